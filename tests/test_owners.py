@@ -50,7 +50,7 @@ def facts_of_plain() -> list[str]:
         {
             node.attr
             for function in nodes("node/clients/session.py")
-            if isinstance(function, ast.FunctionDef) and function.name in ("_is_plain", "only_listens")
+            if isinstance(function, ast.FunctionDef) and function.name in ("_is_plain", "is_resp2_subscriber")
             for node in ast.walk(function)
             if isinstance(node, ast.Attribute) and ast.unparse(node.value) == "self"
         }

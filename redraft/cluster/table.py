@@ -177,11 +177,12 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
 
     def _admit(self, change: Admit) -> Table:
         if not self.version:
-            raise RefusedError("the cluster is not bootstrapped yet")
+            # Joining nodes, including released versions, retry only if this error or the next contains "founded".
+            raise RefusedError("the cluster is not bootstrapped (founded) yet")
         if self.find(change.incarnation) is not None:
             return self
         if self.recovery:
-            raise RefusedError("cluster recovery is in progress; try again shortly")
+            raise RefusedError("cluster recovery is in progress; try again once the new cluster is founded")
         for node, record in self.nodes.items():
             if record.address == change.address:
                 raise RefusedError(f"{change.address} is node {node} already; remove it first if it lost its data")

@@ -171,7 +171,7 @@ def bitfield(context: Context, argv: list[bytes]) -> Any:
 
 @_bitfield(
     "BITFIELD_RO", -2, "readonly fast", since="6.0.0", summary="Get integers of any width in a string",
-    access="RO access", syntax="key [GET {encoding offset}]...", traits="always_answers",
+    access="RO access", syntax="key [GET {encoding offset}]...", traits="opaque_reply",
 )  # fmt: skip
 def bitfield_ro(context: Context, argv: list[bytes]) -> Any:
     operations = _operations(argv)

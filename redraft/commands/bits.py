@@ -148,7 +148,7 @@ def bitcount(context: Context, argv: list[bytes]) -> Any:
 @_bitmap(
     "BITPOS", -3, "readonly", since="2.8.7", summary="Find the first 1 or 0 bit in a string",
     complexity="O(N) where N is the number of bytes examined.", access="RO access",
-    syntax="key bit index=[start end_index=[end index_unit=[BYTE|BIT]^7.0.0]]", traits="always_answers",
+    syntax="key bit index=[start end_index=[end index_unit=[BYTE|BIT]^7.0.0]]", traits="opaque_reply",
 )  # fmt: skip
 def bitpos(context: Context, argv: list[bytes]) -> Any:
     bit = parse.integer(argv[2])

@@ -203,7 +203,7 @@ def _left(context: Context, key: bytes) -> int:
 @command(
     "TTL", 2, "readonly fast", group="generic", since="1.0.0", summary="Get a key's time to live in seconds",
     keys=(1, 1, 1), access="RO access", acl="keyspace", tips=("nondeterministic_output",), syntax="key",
-    history="2.8.0 Returns -2 for a missing key", traits="looks_only always_answers",
+    history="2.8.0 Returns -2 for a missing key", traits="no_touch opaque_reply",
 )  # fmt: skip
 def ttl(context: Context, argv: list[bytes]) -> Any:
     return _in_seconds(_left(context, argv[1]))
@@ -212,7 +212,7 @@ def ttl(context: Context, argv: list[bytes]) -> Any:
 @command(
     "PTTL", 2, "readonly fast", group="generic", since="2.6.0", summary="Get a key's time to live in milliseconds",
     keys=(1, 1, 1), access="RO access", acl="keyspace", tips=("nondeterministic_output",), syntax="key",
-    history="2.8.0 Returns -2 for a missing key", traits="looks_only always_answers",
+    history="2.8.0 Returns -2 for a missing key", traits="no_touch opaque_reply",
 )  # fmt: skip
 def pttl(context: Context, argv: list[bytes]) -> Any:
     return _left(context, argv[1])
@@ -221,7 +221,7 @@ def pttl(context: Context, argv: list[bytes]) -> Any:
 @command(
     "EXPIRETIME", 2, "readonly fast", group="generic", since="7.0.0", acl="keyspace",
     summary="Get the Unix time in seconds at which a key expires", keys=(1, 1, 1), access="RO access", syntax="key",
-    traits="looks_only always_answers",
+    traits="no_touch opaque_reply",
 )  # fmt: skip
 def expiretime(context: Context, argv: list[bytes]) -> Any:
     return _in_seconds(_deadline(context, argv[1]))
@@ -230,7 +230,7 @@ def expiretime(context: Context, argv: list[bytes]) -> Any:
 @command(
     "PEXPIRETIME", 2, "readonly fast", group="generic", since="7.0.0", acl="keyspace",
     summary="Get the Unix time in milliseconds at which a key expires", keys=(1, 1, 1), access="RO access",
-    syntax="key", traits="looks_only always_answers",
+    syntax="key", traits="no_touch opaque_reply",
 )  # fmt: skip
 def pexpiretime(context: Context, argv: list[bytes]) -> Any:
     return _deadline(context, argv[1])

@@ -91,7 +91,7 @@ def geoadd(context: Context, argv: list[bytes]) -> Any:
 
 @_read(
     "GEOPOS", -2, "readonly", since="3.2.0", complexity=_PER_MEMBER, summary="Get the positions of members",
-    syntax="key member...", traits="always_answers",
+    syntax="key member...", traits="opaque_reply",
 )  # fmt: skip
 def geopos(context: Context, argv: list[bytes]) -> Any:
     held = context.collection(argv[1], SortedSet)
@@ -101,7 +101,7 @@ def geopos(context: Context, argv: list[bytes]) -> Any:
 
 @_read(
     "GEOHASH", -2, "readonly", since="3.2.0", complexity=_PER_MEMBER, summary="Get the geohashes of members",
-    syntax="key member...", traits="always_answers",
+    syntax="key member...", traits="opaque_reply",
 )  # fmt: skip
 def geohash_(context: Context, argv: list[bytes]) -> Any:
     held = context.collection(argv[1], SortedSet)

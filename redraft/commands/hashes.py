@@ -158,7 +158,7 @@ def hget(context: Context, argv: list[bytes]) -> Any:
 
 @_hash(
     "HMGET", -3, "readonly fast", since="2.0.0", summary="Get the values of several fields", complexity=_PER_FIELD,
-    access="RO access", syntax="key field...", traits="always_answers",
+    access="RO access", syntax="key field...", traits="opaque_reply",
 )  # fmt: skip
 def hmget(context: Context, argv: list[bytes]) -> Any:
     held = context.collection(argv[1], Hash)
@@ -249,7 +249,7 @@ def hrandfield(context: Context, argv: list[bytes]) -> Any:
 @_hash(
     "HSCAN", -3, "readonly", since="2.8.0", summary="Iterate over a hash with a cursor",
     complexity="O(COUNT) per call, O(N) for a full scan.", access="RO access",
-    tips=("nondeterministic_output",), syntax="key cursor [MATCH pattern] [COUNT count]", traits="always_answers",
+    tips=("nondeterministic_output",), syntax="key cursor [MATCH pattern] [COUNT count]", traits="opaque_reply",
 )  # fmt: skip
 def hscan(context: Context, argv: list[bytes]) -> Any:
     cursor = parse.cursor(argv[2])

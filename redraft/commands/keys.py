@@ -65,7 +65,7 @@ def unlink(context: Context, argv: list[bytes]) -> Any:
     "EXISTS", -2, "readonly fast", group="generic", since="1.0.0", summary="Mark keys as recently used",
     complexity="O(N) where N is the number of keys to check.",
     keys=(1, -1, 1), access="RO", acl="keyspace", tips=_MULTI_SHARD, syntax="key...",
-    history="3.0.3 Takes several keys", traits="looks_only",
+    history="3.0.3 Takes several keys", traits="no_touch",
 )  # fmt: skip
 def exists(context: Context, argv: list[bytes]) -> Any:
     return sum([context.exists(key) for key in argv[1:]])
@@ -82,7 +82,7 @@ def touch(context: Context, argv: list[bytes]) -> Any:
 
 @command(
     "TYPE", 2, "readonly fast", group="generic", since="1.0.0", summary="Get the type of a key's value",
-    keys=(1, 1, 1), access="RO", acl="keyspace", syntax="key", traits="looks_only always_answers",
+    keys=(1, 1, 1), access="RO", acl="keyspace", syntax="key", traits="no_touch opaque_reply",
 )  # fmt: skip
 def type_(context: Context, argv: list[bytes]) -> Any:
     value = context.get(argv[1])
@@ -158,7 +158,7 @@ def _copy_events(call: Call) -> None:
     complexity="O(N) where N is the number of members of a collection, O(1) for a string.",
     keys=(1, 2, 1), access="RO access; OW update", acl="keyspace",
     syntax="source destination [DB destination-db] [REPLACE]", events=_copy_events,
-    traits="reaches_others walks_values",
+    traits="cross_database walks_values",
 )  # fmt: skip
 def copy(context: Context, argv: list[bytes]) -> Any:
     source, target = argv[1], argv[2]
@@ -197,7 +197,7 @@ def _move_events(call: Call) -> None:
 @command(
     "MOVE", 3, "write fast", group="generic", since="1.0.0", summary="Move a key to another database",
     keys=(1, 1, 1), access="RW access update", acl="keyspace", syntax="key db", events=_move_events,
-    traits="reaches_others",
+    traits="cross_database",
 )  # fmt: skip
 def move(context: Context, argv: list[bytes]) -> Any:
     key = argv[1]

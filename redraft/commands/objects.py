@@ -50,7 +50,7 @@ def refcount(value: AnyValue) -> int:
 
 @_about_key(
     "OBJECT ENCODING", since="2.2.3", summary="Get the encoding that Redis would use for a value", syntax="key",
-    traits="misses_nothing looks_only",
+    traits="no_keymiss no_touch",
 )  # fmt: skip
 def object_encoding(context: Context, argv: list[bytes]) -> Any:
     value = context.get(argv[2])
@@ -59,7 +59,7 @@ def object_encoding(context: Context, argv: list[bytes]) -> Any:
 
 @_about_key(
     "OBJECT REFCOUNT", since="2.2.3", summary="Get the reference count that Redis would report for a value",
-    syntax="key", traits="misses_nothing looks_only",
+    syntax="key", traits="no_keymiss no_touch",
 )  # fmt: skip
 def object_refcount(context: Context, argv: list[bytes]) -> Any:
     value = context.get(argv[2])
@@ -68,7 +68,7 @@ def object_refcount(context: Context, argv: list[bytes]) -> Any:
 
 @_about_key(
     "OBJECT IDLETIME", since="2.2.3", summary="Get a key's idle time in seconds; 0 if eviction is off", syntax="key",
-    traits="misses_nothing looks_only",
+    traits="no_keymiss no_touch",
 )  # fmt: skip
 def object_idletime(context: Context, argv: list[bytes]) -> Any:
     if not context.exists(argv[2]):
@@ -82,7 +82,7 @@ def object_idletime(context: Context, argv: list[bytes]) -> Any:
 
 @_about_key(
     "OBJECT FREQ", since="4.0.0", summary="Get a key's logarithmic access counter (LFU policies only)", syntax="key",
-    traits="misses_nothing looks_only",
+    traits="no_keymiss no_touch",
 )  # fmt: skip
 def object_freq(context: Context, argv: list[bytes]) -> Any:
     if not context.exists(argv[2]):
@@ -99,7 +99,7 @@ container("MEMORY", -2, group="server", since="4.0.0", summary="Inspect memory u
     "MEMORY USAGE", -3, "readonly", group="server", since="4.0.0", keys=(2, 2, 1), access="RO", acl="read",
     summary="Estimate the memory of a key and its value",
     complexity="O(N) where N is the number of samples.", syntax="key [SAMPLES count]",
-    traits="misses_nothing looks_only always_answers no_lookup",
+    traits="no_keymiss no_touch opaque_reply no_lookup",
 )  # fmt: skip
 def memory_usage(context: Context, argv: list[bytes]) -> Any:
     for position in range(3, len(argv), 2):

@@ -163,7 +163,7 @@ def sismember(context: Context, argv: list[bytes]) -> Any:
 
 @_of_one(
     "SMISMEMBER", -3, "readonly fast", since="6.2.0", summary="Check several values for membership in a set",
-    complexity=_PER_MEMBER, access="RO access", syntax="key member...", traits="always_answers",
+    complexity=_PER_MEMBER, access="RO access", syntax="key member...", traits="opaque_reply",
 )  # fmt: skip
 def smismember(context: Context, argv: list[bytes]) -> Any:
     held = context.collection(argv[1], Set)
@@ -200,7 +200,7 @@ def srandmember(context: Context, argv: list[bytes]) -> Any:
 @_of_one(
     "SSCAN", -3, "readonly", since="2.8.0", summary="Iterate over a set with a cursor",
     complexity="O(COUNT) per call, O(N) for a full scan.", access="RO access", tips=_RANDOM,
-    syntax="key cursor [MATCH pattern] [COUNT count]", traits="always_answers",
+    syntax="key cursor [MATCH pattern] [COUNT count]", traits="opaque_reply",
 )  # fmt: skip
 def sscan(context: Context, argv: list[bytes]) -> Any:
     cursor = parse.cursor(argv[2])

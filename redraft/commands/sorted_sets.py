@@ -189,7 +189,7 @@ def zscore(context: Context, argv: list[bytes]) -> Any:
 @_zset(
     "ZMSCORE", -3, "readonly fast", since="6.2.0", summary="Get the scores of several members",
     complexity="O(N) where N is the number of members given.", access="RO access", syntax="key member...",
-    traits="always_answers",
+    traits="opaque_reply",
 )  # fmt: skip
 def zmscore(context: Context, argv: list[bytes]) -> Any:
     held = context.collection(argv[1], SortedSet)
@@ -249,7 +249,7 @@ def zrandmember(context: Context, argv: list[bytes]) -> Any:
 @_zset(
     "ZSCAN", -3, "readonly", since="2.8.0", summary="Iterate over a sorted set with a cursor",
     complexity="O(COUNT) per call, O(N) for a full scan.", access="RO access", tips=_RANDOM,
-    syntax="key cursor [MATCH pattern] [COUNT count]", traits="always_answers",
+    syntax="key cursor [MATCH pattern] [COUNT count]", traits="opaque_reply",
 )  # fmt: skip
 def zscan(context: Context, argv: list[bytes]) -> Any:
     cursor = parse.cursor(argv[2])

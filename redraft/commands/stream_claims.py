@@ -37,7 +37,7 @@ _of_one = partial(command, group="stream", acl="stream", keys=(1, 1, 1), since="
     complexity="O(N) where N is the number of entries shown.",
     summary="Summarize or list the pending entries of a consumer group",
     syntax="key group filters=[[IDLE min-idle-time:integer]^6.2.0 start:string end:string count [consumer]]",
-    traits="always_answers",
+    traits="opaque_reply",
 )  # fmt: skip
 def xpending(context: Context, argv: list[bytes]) -> Any:
     if len(argv) == 3:

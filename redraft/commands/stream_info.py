@@ -36,7 +36,7 @@ def _stream(context: Context, key: bytes) -> Stream:
     "XINFO STREAM", -3, summary="Describe a stream; FULL includes its entries, groups and consumers",
     syntax="key full=[FULL {[COUNT count]}]",
     history="6.0.0 Added `FULL`; 7.0.0 Added `max-deleted-entry-id`, `entries-added`, `recorded-first-entry-id`, "
-    "`entries-read` and `lag`", traits="always_answers",
+    "`entries-read` and `lag`", traits="opaque_reply",
 )  # fmt: skip
 def xinfo_stream(context: Context, argv: list[bytes]) -> Any:
     stream = _stream(context, argv[2])
@@ -102,7 +102,7 @@ def _group_in_full(stream: Stream, name: bytes, group: Group, count: int) -> Map
 
 @_xinfo(
     "XINFO GROUPS", 3, summary="Describe a stream's consumer groups", syntax="key",
-    history="7.0.0 Added `entries-read` and `lag`", traits="always_answers",
+    history="7.0.0 Added `entries-read` and `lag`", traits="opaque_reply",
 )  # fmt: skip
 def xinfo_groups(context: Context, argv: list[bytes]) -> Any:
     stream = _stream(context, argv[2])
@@ -120,7 +120,7 @@ def xinfo_groups(context: Context, argv: list[bytes]) -> Any:
 
 @_xinfo(
     "XINFO CONSUMERS", 4, summary="Describe the consumers of a group", tips=("nondeterministic_output",),
-    syntax="key groupname", traits="always_answers",
+    syntax="key groupname", traits="opaque_reply",
 )  # fmt: skip
 def xinfo_consumers(context: Context, argv: list[bytes]) -> Any:
     group = _stream(context, argv[2]).groups.get(argv[3])

@@ -42,7 +42,7 @@ def get_run(context: Context, argvs: list[list[bytes]]) -> list[Any] | None:
 
 @command(
     "GET", 2, "readonly fast", group="string", since="1.0.0", summary="Get a key's string",
-    keys=(1, 1, 1), access="RO access", acl="string", run=get_run, syntax="key", traits="null_tells",
+    keys=(1, 1, 1), access="RO access", acl="string", run=get_run, syntax="key", traits="null_is_miss",
 )  # fmt: skip
 def get(context: Context, argv: list[bytes]) -> Any:
     value = context.db.get(argv[1], context.now_ms)

@@ -15,7 +15,7 @@ _ESCAPE = re.compile(rb"\\x([0-9a-fA-F]{2})")
 def words_of(line: str) -> Words:
     r"""Split a line into arguments, honoring quotes and hex escapes such as `\x00`. Raises ValueError.
 
-    >>> words_of(r"SET key 'two words' '\x00'")
+    >>> parse_command(r"SET key 'two words' '\x00'")
     (b'SET', b'key', b'two words', b'\x00')
     """
     words = [word.encode() for word in shlex.split(line)]
@@ -25,7 +25,7 @@ def words_of(line: str) -> Words:
 def shown(reply: Any, indent: str = "") -> str:
     """Format a reply for display.
 
-    >>> print(shown([b"a", None, {b"b": 1}]))
+    >>> print(format_reply([b"a", None, {b"b": 1}]))
     1) "a"
     2) (nil)
     3) "b" => (integer) 1

@@ -38,7 +38,7 @@ def place(slot: Slot, name: bytes) -> bytes:
     """The key under which an idempotency record is stored. It hashes to `slot`.
 
     >>> from redraft.slots import key_slot
-    >>> key_slot(place(key_slot(b"account:7"), b"a name")) == key_slot(b"account:7")
+    >>> key_slot(record_key(key_slot(b"account:7"), b"a name")) == key_slot(b"account:7")
     True
     """
     return b"{%b}%b" % (_tags()[slot], name)

@@ -88,7 +88,7 @@ class KeyPlaces:
     """Keys indexed by scan position.
 
     >>> keys = [b"%d" % number for number in range(1000)]
-    >>> index = KeyPlaces(lambda keys: list(keys))
+    >>> index = ScanIndex(lambda keys: list(keys))
     >>> index.add_all(keys)
     >>> some, cursor = index.keys_from(0, 400)
     >>> rest, end = index.keys_from(cursor, 1000)

@@ -1,20 +1,19 @@
-"""A node above its sockets: what a tick does, in order.
+"""The I/O-free core of a node: the phases of a tick.
 
-Theory. The server calls, at each wake-up: `begin_tick`; `Input.receive` for all bytes that came
-in; then, as long as `drive_raft` returns something to persist, persists it and calls `on_persisted`; then `end_tick`;
-and sends what the desk has ready. A simulator does the same with time and disk of its own making. While a persist is
-under way in another thread the server skips `drive_raft`, so writes gather into the next entry: group commit comes from
-nothing else.
+On each wake-up the server calls `begin_tick`, then `Input.receive` for all input. While `drive_raft` returns something
+to persist, it persists that and calls `on_persisted`. Finally it calls `end_tick` and sends the pending replies. The
+simulator does the same with virtual time and disks. While a persist runs in another thread the server skips
+`drive_raft`, so writes accumulate into the next entry; this is how group commit works.
 
-Nothing here waits, reads a clock that was not handed in, or touches a file. What takes a disk's time is a *job*: the
-server runs it in a thread and calls its end back on the node's own thread.
+The node never blocks, accesses files, or reads a clock other than the injected one. Disk work is submitted as a job,
+which the server runs in a thread and completes on the node's thread.
 
-A tick visits the sides that have work, not all: those that a command, another node's message or a timer has *stirred*,
-as long as anything is left to be done there. A read that is answered at once stirs nobody. What else stirs nobody (a
-client that goes) is seen to with the side's turn in a Raft tick; at the first side, with the next millisecond.
+A tick visits only the shards activated by a command, a peer message or a timer, for as long as they have work. A read
+that is answered immediately does not activate its shard. Other events that do not, such as a disconnect, are handled at
+the latest in the shard's periodic work on a Raft tick.
 
-Invariants (`check`): every session with ready replies is in `Desk.outgoing`; `plain` is true exactly while the node
-does not load, is not paused, and has no monitors.
+Invariants (`check`): every session with ready replies is in `Desk.outgoing`; the fast path is enabled exactly when the
+node is not loading, not paused and has no monitors.
 """
 
 from __future__ import annotations
@@ -257,7 +256,7 @@ class Node(NodeServices[Side]):
         return self.settings.scan_order == "key" and self.switch is None
 
     def drop_idle_sides(self) -> None:
-        """Remove the sides that have nothing left to do from `visited`. Called on the node itself."""
+        """Remove idle shards from `visited`."""
         visited = self.visited
         self.visited = []
         for side in visited:
@@ -267,7 +266,7 @@ class Node(NodeServices[Side]):
                 self.visited.append(side)
 
     def congested(self) -> bool:
-        """Whether clients should not be read: too much is proposed and not committed."""
+        """Whether to stop reading from clients because too many proposals are uncommitted."""
         return not self.loading and True in [side.shard.congested for side in self.visited]
 
     def flush(self, on_done: Callable[[], None] | None = None) -> None:
@@ -305,14 +304,14 @@ class Node(NodeServices[Side]):
             self.sides[place].forwarding.forget_guest(session)
 
     def open_session(self, address: str, local_address: str, *, unix: bool = False) -> Session:
-        """A client has connected."""
+        """Create the session for a new client connection."""
         self.statistics.connections_received += 1
         return self.desk.open(address, local_address, unix=unix)
 
     # Ticks.
 
     def begin_tick(self) -> None:
-        """Look at the clock, and do what has come due."""
+        """Refresh the cached times, fire timers and resume deferred work."""
         self.limits.replies.reset()
         self.raft_clock.wake()
         self.now_ms = self.clock.now_ms()
@@ -337,10 +336,10 @@ class Node(NodeServices[Side]):
         self.turns.go_on()
 
     def drive_raft(self, *, entries_first: bool = False) -> list[Persist]:
-        """Propose what was gathered, apply what is committed; returns what must be persisted next, if anything.
+        """Propose batched writes and apply committed entries. Returns the Readies to persist next.
 
-        To be called again after `on_persisted`, until it returns nothing. `entries_first`: where another node leads,
-        what must be persisted comes before what is to be applied.
+        Call again after `on_persisted` until the result is empty. With `entries_first`, followers persist new entries
+        before applying committed ones.
         """
         if self.desk.woken:
             self.desk.wake()
@@ -361,7 +360,7 @@ class Node(NodeServices[Side]):
         return persists
 
     def _hand_on(self) -> None:
-        """Divide the pools, execute the gathered reads, and forward the gathered writes and the held requests."""
+        """Dispatch pipeline batches, execute batched reads, and forward batched writes and held requests."""
         if self.pools.gathered:
             self.pools.begin()
         for side in self.visited:
@@ -373,7 +372,7 @@ class Node(NodeServices[Side]):
                 side.forwarding.step()
 
     def on_persisted(self, persists: list[Persist]) -> None:
-        """What `drive_raft` returned is durable; while the log is being repaired, only when that has ended."""
+        """Report the Readies from `drive_raft` as durable. During a log repair they are held until it ends."""
         if self.is_repairing_log:
             self.log_repair.hold(persists)
             return
@@ -386,8 +385,8 @@ class Node(NodeServices[Side]):
                 side.replica.has_moved = True
 
     def speak(self) -> None:
-        """Send the Raft messages that need not wait for the persist under way. A node whose disk hangs stops sending
-        them, so that the others take it for dead."""
+        """Send the Raft messages that need not wait for the current persist. If the disk hangs, sending stops, so that
+        peers treat the node as failed."""
         since_ns = max(self._persists_since_ns, self.log_repair.began_ns)
         if self.clock.monotonic_ns() - since_ns >= self.settings.node_stall_timeout * 1_000_000:
             return
@@ -396,7 +395,7 @@ class Node(NodeServices[Side]):
             self.peers.send_raft(side.shard.group, side.shard.raft.take_urgent())
 
     def end_tick(self, *, idle: bool = False) -> None:
-        """Do the tick's share of background work. `idle`: there was no input."""
+        """Run this tick's background work. `idle` means that there was no input."""
         self._end_shares()
         if self.desk.soon:
             self.desk.hand_out()
@@ -407,7 +406,7 @@ class Node(NodeServices[Side]):
             side.replica.end_tick(idle=idle)
 
     def _end_shares(self) -> None:
-        """Continue the work that waits for the node's internal sessions: divided commands, and moves."""
+        """Advance the work that waits on internal sessions: multi-shard commands and migrations."""
         if self.spreads.under_way:
             self.spreads.answer_finished()
         if self.switch is not None:
@@ -420,7 +419,7 @@ class Node(NodeServices[Side]):
         return bool(left) or self.moving.is_held_up
 
     def has_writes(self) -> bool:
-        """Whether something waits to be proposed, and may be."""
+        """Whether any writes are ready to be proposed."""
         if self.loading or self.is_repairing_log:
             return False
         return self.pools.has_writes or True in [side.shard.may_propose() for side in self.visited]
@@ -432,7 +431,7 @@ class Node(NodeServices[Side]):
         return self.has_rest() or (not self.loading and True in [side.replica.wants_tick() for side in self.visited])
 
     def raft_tick(self) -> None:
-        """A Raft clock interval has passed."""
+        """Advance the Raft clocks and run periodic work."""
         if not self.loading:
             now_ms = self.monotonic_ms()
             if self.resting.tick():
@@ -460,14 +459,14 @@ class Node(NodeServices[Side]):
                 side.on_raft_tick()
 
     def skip_raft_ticks(self, ticks: int) -> None:
-        """Count Raft ticks that were skipped because nothing was due (`raft_clock`)."""
+        """Count Raft ticks that were skipped while idle (`ticker`)."""
         self.resting.skip_ticks(ticks)
         self.door.skip_ticks(ticks)
         for raft in (self.config.raft, *(side.shard.raft for side in self.awake)):
             raft.skip_ticks(ticks)
 
     def take_frames(self) -> list[tuple[NodeId, bytes]]:
-        """What this tick has to say to other nodes: a frame each."""
+        """Return this tick's outgoing frames, one per peer."""
         if not self.loading:
             if self.desk.woken:
                 self.desk.wake()
@@ -476,12 +475,12 @@ class Node(NodeServices[Side]):
                 if side.reads.gathered:
                     side.reads.ask()
             self._end_shares()
-            if self.desk.guests:  # also where no link is left: what leaves next is for clients only
+            if self.desk.guests:  # even without links: only client sessions may remain in the outgoing set
                 self.desk.answer_guests()
         return self.peers.take_frames(self.clock_word) if self.peers.has_links() else []
 
     def on_link_opened(self, peer: NodeId) -> None:
-        """The link to a node is open, so messages can be sent to it."""
+        """Handle a new outbound link to a peer."""
         self.peers.open(peer, self.clock.now_ms())
         self.resting.on_link_opened(peer)
         self.placing.on_link_opened(peer)
@@ -493,7 +492,7 @@ class Node(NodeServices[Side]):
                 side.forwarding.step()
 
     def on_link_lost(self, peer: NodeId) -> None:
-        """The link to a node is gone, and with it what was under way."""
+        """Handle the loss of an outbound link and of the messages in flight on it."""
         self.peers.close(peer)
         self.resting.on_link_lost(peer)
         if not self.loading:

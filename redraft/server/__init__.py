@@ -1,1 +1,1 @@
-"""The only floor with sockets, threads and trio: it drives the node's ticks and puts the whole together (`app`)."""
+"""The I/O layer: sockets, threads and trio. It assembles a node (`app`) and drives its ticks."""

@@ -1,18 +1,17 @@
-"""The composition root: opens the directory, reads the shard back, makes the node and runs it until it is told to stop.
+"""The composition root: opens the data directory, builds the node and runs it until shutdown.
 
-Start-up, in order: listeners are bound (a taken port fails before anything is read); the data directory is locked; the
-log is checked, and the image is read, with progress; the log after it is replayed through Raft like any committed
-entry; then the node serves. Connections that come meanwhile wait in the listeners' backlog.
+Startup binds the listeners (so a port conflict fails early), locks the directory, verifies the log, loads the images
+and replays the rest of the log through Raft. Connections wait in the listen backlog meanwhile.
 
-Until all that is known to be committed has been replayed, nothing is written but the lock: a start that refuses what it
-finds leaves every byte as it was. The exception is work that an earlier process had begun, which is finished first,
-once its files are found whole: the installation of a snapshot, a recovery, letting go of a shard that others hold.
+Nothing but the lock is written until all known committed entries are replayed, so a refused startup leaves the
+directory unchanged. The exception is an interrupted snapshot installation, recovery or replica removal, which is
+completed first, once its files are verified.
 
-Shut-down: what was proposed is applied and answered, the memtable is flushed (unless SHUTDOWN NOSAVE), the stores are
-closed, the lock is let go.
+Shutdown applies and answers pending proposals, flushes the memtable (unless SHUTDOWN NOSAVE), closes the stores and
+releases the lock.
 
-A StorageError that the node cannot mend ends the run: it is logged in a sentence and the exit status is 1. Nothing that
-was not durable has been acknowledged by then.
+An unrecoverable StorageError is logged and ends the process with status 1. Only durable writes have been acknowledged
+at that point.
 """
 
 from __future__ import annotations
@@ -80,18 +79,18 @@ if TYPE_CHECKING:
 log = logging.getLogger("redraft.server")
 
 Handler = Callable[[int, FrameType | None], object]
-"""Handles a signal."""
+"""A signal handler."""
 HOUSEKEEPING_SECONDS = 0.5
 STOPPING = (signal.SIGTERM, signal.SIGINT)
-"""Signals by which the node stops in order."""
+"""Signals that trigger a graceful shutdown."""
 LISTENING = {
     "bind": "Failed to bind to specified addresses.",
     "port": "Unable to listen on this port. Check server logs.",
     "tls-port": "Unable to listen on this port. Check server logs.",
 }
-"""Options of the listeners, each with the error of CONFIG SET where its new value cannot be used."""
+"""Listener options, each with the error that CONFIG SET returns if rebinding fails."""
 COLLECT_EVERY = 2
-"""Housekeeping rounds between two collections of young garbage."""
+"""Housekeeping rounds between young-generation garbage collections."""
 RETENTION_EVERY = 10
 """Housekeeping rounds between two checks of `log-retain-bytes`, which a node without flushes needs."""
 
@@ -114,7 +113,7 @@ class App:
         self._opened = OpenImages(threading.RLock())
 
     def run(self) -> int:
-        """Run until told to stop; the exit status. Raises UserError and StorageError from the start-up."""
+        """Run until shutdown and return the exit status. Raises UserError or StorageError if startup fails."""
         try:
             return self._run()
         except DamagedDataError as error:
@@ -169,7 +168,7 @@ class App:
             advice = f"; {DAMAGE_ADVICE}" if isinstance(self._failure, DamagedDataError) else ""
             log.critical("stopped: %s%s", self._failure, advice)
             return 1
-        log.info("redraft is stopped, bye")
+        log.info("shutdown complete")
         return 0
 
     # Start-up.
@@ -195,7 +194,7 @@ class App:
             for group, storage in storages.items()
         }
         if complete_recovery(directory, store, images):
-            log.warning("the recovery that was begun is complete: this node is a cluster of its own")
+            log.warning("completed an interrupted recovery: this node is now a single-node cluster")
 
         def add_shard(group: GroupId, conf: ConfState) -> tuple[GroupLog, Stored]:
             storage = storages[group] = new_shard(directory, store, group, conf, opened)
@@ -249,7 +248,7 @@ class App:
         node.memory.begin()
         node.door.receive_snapshot = partial(SnapshotReceiver, node, places)
         loaded_indexes = [side.shard.applied.index for side in node.sides]
-        # What is known to be committed is applied before anything is written.
+        # Apply the known committed entries before writing anything.
         persists = node.drive_raft()
         store.open_for_writing()
         opened.open_first(images)
@@ -283,7 +282,7 @@ class App:
 
             reactor.on_job = lambda job: start_work(lambda: run_job(node, reactor, job))
             start(reactor.run)
-            # Before anybody can read that the node is ready, and ask it to stop.
+            # Install the handlers before announcing readiness, since a signal may follow immediately.
             listening = ExitStack()
             signals = listening.enter_context(trio.open_signal_receiver(*STOPPING))
             start(lambda: self._watch_signals(node, reactor, signals, listening), ends_all=False)
@@ -307,12 +306,12 @@ class App:
             self._process.archive = Archive(node, reactor)
             start(self._process.archive.run)
             if http is not None:
-                start_work(partial(http.run, node, reactor))  # turns stay short for good: a request takes many
+                start_work(partial(http.run, node, reactor))  # keeps time slices short: a request needs many
             announce(reactor.acceptor.listeners)
             sd_notify.tell("READY=1")
 
     def _listen_again(self, node: Node, reactor: Reactor, refusal: str) -> None:
-        """CONFIG SET has changed where clients connect. Raises OptionError, and then they connect where they did."""
+        """Rebind the listeners after CONFIG SET. On failure, keep the old ones and raise OptionError."""
         tls = self._settings.tls_cluster
         before = own_address(reactor.acceptor.listeners, tls=tls)
         try:
@@ -326,7 +325,7 @@ class App:
         announce(listeners)
 
     async def _guarded(self, scope: trio.CancelScope, task: Callable[[], Awaitable[None]], ends_all: bool) -> None:
-        """Run a task. The server stops when the disk refuses, or when a task has ended that must go on."""
+        """Run a task. Stop the server if it raises RedraftError, or if it returns and `ends_all` is set."""
         try:
             await task()
         except RedraftError as error:
@@ -351,7 +350,7 @@ class App:
 
     async def _housekeep(self, node: Node, reactor: Reactor) -> None:
         rounds = 0
-        await trio.to_thread.run_sync(int)  # Have trio allocate what it keeps for threads before data fill memory.
+        await trio.to_thread.run_sync(int)  # Allocate trio's thread state before data fills memory.
         while True:
             await reactor.pause(HOUSEKEEPING_SECONDS)
             rounds += 1
@@ -364,7 +363,7 @@ class App:
             if (tidy := self._maybe_tidy_log()) is not None:
                 await trio.to_thread.run_sync(tidy)
             if node.members.was_removed() and node.shutdown_requested is None:
-                log.warning("this node was removed from the cluster: it stops")
+                log.warning("this node was removed from the cluster; shutting down")
                 node.shutdown_requested = ShutdownRequest(flush=True)
                 reactor.wake()
             if rounds % COLLECT_EVERY == 0:
@@ -386,7 +385,7 @@ class App:
 
 
 def _open_http(settings: Settings, certificates: Certificates) -> HttpPort | None:
-    """The port for HTTP, where there shall be one; only then what it needs is loaded. Raises UserError."""
+    """Open the HTTP port if one is configured, importing its dependencies lazily. Raises UserError."""
     if settings.http_port < 0:
         return None
     from redraft.server.web.listener import HttpPort
@@ -395,14 +394,13 @@ def _open_http(settings: Settings, certificates: Certificates) -> HttpPort | Non
 
 
 def _end_scripts(node: Node, tell: Handler, number: int, frame: FrameType | None) -> None:
-    """Handle a signal to stop. trio would hear of it only after a running script has ended, so tell a long script to
-    end."""
+    """Abort a long-running script on a stop signal; otherwise trio would see the signal only after the script ends."""
     node.busy.stop()
     tell(number, frame)
 
 
 def maybe_raise_format(node: Node, directory: DataDirectory, store: LogStore) -> None:
-    """Take up the newest format once the cluster has no way back to an older version. Raises StorageError."""
+    """Upgrade the disk format once the feature level rules out a downgrade. Raises StorageError."""
     if not directory.has_log_checksums and node.config.table.level >= LOG_CHECKSUMS:
         directory.raise_format(FORMAT_WITH_CHECKSUMS)
         store.begin_checksums()
@@ -412,7 +410,7 @@ def maybe_raise_format(node: Node, directory: DataDirectory, store: LogStore) ->
 
 
 def _group_log(store: LogStore, group: GroupId, identity: NodeIdentity) -> GroupLog:
-    """A group's log, begun with its first members when it is new."""
+    """Return a group's log, seeding a new one with its initial membership."""
     log_of_group = store.group(group)
     founders = [NodeId(number) for number in identity.first_voters]
     conf = first_members(NodeId(identity.node_id), founders, group, identity.shards, identity.replicas)
@@ -422,9 +420,9 @@ def _group_log(store: LogStore, group: GroupId, identity: NodeIdentity) -> Group
 
 
 async def run_job(node: Node, reactor: Reactor, job: Job) -> None:
-    """Run a node's job in a thread and tell the node."""
+    """Run a job in a worker thread, then call its completion callback."""
     with trio.CancelScope(shield=True):
-        # A flush that was begun must end one way or the other before the stores are closed.
+        # A running flush must finish or fail before the stores are closed.
         await trio.to_thread.run_sync(job.run)
     job.done()
     reactor.wake()

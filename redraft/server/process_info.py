@@ -1,4 +1,4 @@
-"""What the process knows about itself, for INFO."""
+"""Process statistics for INFO, and returning free memory to the operating system."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ log = logging.getLogger("redraft.server")
 
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 TRIMMED_BYTES = 32 << 20
-"""Less than this is not worth to be given back: what is free is used again."""
+"""Minimum drop in key memory that justifies a trim; smaller amounts are simply reused."""
 GROWN_BYTES = 16 << 20
-"""When the keys have grown by this much, and by an eighth, the tables that their dicts have outgrown are given back."""
+"""Growth in key memory (at least an eighth) that triggers a trim, to release outgrown dict tables."""
 SHRUNK_SHARDS = 16
-"""So many shards at a time give back what their containers do not need."""
+"""Shards whose containers are shrunk per sample."""
 
 
 def _resident_bytes(statm_fd: int) -> int:
@@ -41,7 +41,7 @@ def _resident_bytes(statm_fd: int) -> int:
 
 
 def resident_bytes() -> int:
-    """What this process has in memory now; 0 where that cannot be told."""
+    """Return the process's RSS in bytes, or 0 if it is unavailable."""
     try:
         with open("/proc/self/statm", "rb") as file:
             return _resident_bytes(file.fileno())
@@ -50,7 +50,7 @@ def resident_bytes() -> int:
 
 
 class SystemProcess:
-    """This process, by /proc and getrusage; implements `node.base.process_info.ProcessFacts`."""
+    """Implements `node.base.process_info.ProcessFacts` with /proc and getrusage."""
 
     def __init__(
         self,
@@ -69,22 +69,22 @@ class SystemProcess:
         self.system_bytes = os.sysconf("SC_PHYS_PAGES") * _PAGE_BYTES
         self._rss_bytes = 0
         self._held_bytes = 0
-        """The most that the keys took since memory was given back."""
+        """Peak key memory since the last trim."""
         self.archive: Archive | None = None
         self._trimmed_at_bytes = 0
-        """What the keys took when memory was given back."""
+        """Key memory at the last trim."""
         self._awaited_flush = 0
-        """The number of the flush after which memory is given back once more, since it frees what was still to be
-        written the last time; 0: none is awaited."""
+        """Flush count at which to trim again, since that flush frees data that was dirty at the last trim; 0 for
+        none."""
         self._awaits_order = False
-        """Whether keys were still to be put in order when memory was given back, which frees some more later."""
+        """Whether keys were still unsorted at the last trim; sorting them frees more memory."""
         self._shrunk = 0
-        """The position of the first of the shards that were shrunk last."""
+        """Start index of the last batch of shrunk shards."""
         self._rota = Rota()
         self._shard_bytes: dict[int, int] = {}
-        """What the keys of each shard took when it was last looked at, by its place."""
+        """Last sampled key memory, by shard index."""
         self._statm_fd = -1
-        """Kept open: to look at memory takes no descriptor then, when there may be none left."""
+        """Kept open so that RSS can be read even when descriptors run out."""
         self.rss_bytes()
         self._disk = DiskRoom(settings.dir)
         self._disk.look()
@@ -101,51 +101,53 @@ class SystemProcess:
 
     @property
     def fsyncs(self) -> Fsyncs:
-        """How long fsyncs took."""
+        """The fsync latency histogram."""
         return self._persistence.durations
 
     def rss_bytes(self) -> int:
-        """Resident memory, as far as it can be told: what was told last where it cannot."""
+        """Return the RSS in bytes, or the last known value if it cannot be read."""
         try:
             if self._statm_fd < 0:
                 self._statm_fd = os.open("/proc/self/statm", os.O_RDONLY | os.O_CLOEXEC)
             self._rss_bytes = _resident_bytes(self._statm_fd)
         except OSError as error:
-            log.debug("how much memory the process has cannot be told: %s", error)
+            log.debug("could not read the process's RSS: %s", error)
         return self._rss_bytes
 
     def secret_bytes(self, size: int) -> bytes:
-        """Bytes that nobody can guess."""
+        """Return cryptographically secure random bytes."""
         return os.urandom(size)
 
     def release_memory(self) -> None:
-        """Have the allocators give back what is free (MEMORY PURGE). Slow; in any thread."""
+        """Release free memory to the operating system (MEMORY PURGE). Slow; may run in any thread."""
         collect_young()
         trim()
 
     def give_back(self) -> None:
-        """Give back to the system what is free, when `sample` says so. Slow; in any thread. Where the disk refuses,
-        only memory is kept: whether the log can be written is found out by its next entry."""
+        """Flush the log's write buffers and trim, when `sample` asks for it. Slow; may run in any thread.
+
+        A disk error is only logged: it merely keeps memory allocated, and the next append detects an unwritable log.
+        """
         try:
             self._store.write_out()
         except StorageError as error:
-            log.warning("the log keeps its memory: %s", error)
+            log.warning("could not release the log's write buffers: %s", error)
         trim()
 
     def disk_free_percent(self) -> float:
-        """How much of the disk is free that the data is on."""
+        """Return the free percentage of the data disk."""
         return self._disk.free_percent
 
     def disk_size(self) -> tuple[int, int]:
-        """How many bytes are free there, and how many there are; zeros where that cannot be told."""
+        """Return the data disk's free and total bytes, or zeros if unknown."""
         return self._disk.size()
 
     def log_bytes(self) -> int:
-        """What the files of the log take."""
+        """Return the log's size on disk."""
         return self._store.size_bytes()
 
     def archive_status(self) -> str:
-        """What this node does for archive-log."""
+        """Return this node's `archive-log` status."""
         return self.archive.status() if self.archive is not None else "off"
 
     def archive_until_ms(self) -> int:
@@ -153,11 +155,11 @@ class SystemProcess:
         return self.archive.until_ms if self.archive is not None else 0
 
     def archive_trouble(self) -> str:
-        """Why archive-log does not go on; empty while it does."""
+        """Return why archiving is failing, or an empty string."""
         return self.archive.trouble if self.archive is not None else ""
 
     def cpu_seconds(self) -> dict[str, float]:
-        """CPU time, as INFO tells it."""
+        """Return the CPU times for INFO."""
         parts = {
             "": resource.RUSAGE_SELF,
             "_children": resource.RUSAGE_CHILDREN,
@@ -171,11 +173,11 @@ class SystemProcess:
         }
 
     def buffer_bytes(self) -> int:
-        """What the log takes in memory."""
+        """Return the log's memory usage."""
         return self._store.memory_bytes()
 
     def storage_statistics(self) -> dict[str, Any]:
-        """Figures of the log, the image and the fsyncs."""
+        """Return log, image and fsync statistics."""
         return {
             **self._persistence.statistics(),
             **self._store.statistics(),
@@ -184,9 +186,11 @@ class SystemProcess:
         }
 
     def sample(self, node: Node) -> bool:
-        """Once a second: look at memory and the disk. Whether so much was freed that `give_back` is worthwhile: Python
-        does so by itself with what objects of up to 512 bytes took, and glibc keeps the rest. Where keys have come,
-        it is the tables that their dicts have outgrown: a tenth of what the process has."""
+        """Sample memory and disk usage, once per second. Return whether `give_back` is worthwhile.
+
+        Python releases the memory of objects up to 512 bytes by itself, but glibc retains the rest. Growth leaves free
+        memory too: outgrown dict tables amount to a tenth of the RSS.
+        """
         node.statistics.sample(node.clock.monotonic_ns() // 1_000_000, node.observer.commands_processed())
         self._disk.look()
         self.peak_rss_bytes = max(self.peak_rss_bytes, self.rss_bytes())
@@ -218,12 +222,14 @@ class SystemProcess:
 
 
 def trim() -> None:
-    """Have Python let go of what it keeps for itself, and glibc, where it is the C library, of what is free. For 400 MB
-    in small pieces that takes 0.3 s, and glibc has no memory for any other thread meanwhile: the node is held up.
+    """Clear Python's internal caches and call glibc's `malloc_trim`, if available.
 
-    Python gives memory back to the system a megabyte at a time, once that megabyte is empty. So each name in its cache
-    of attributes (one from each batch for RocksDB) could pin a megabyte, and so could each of some thousand small
-    tuples and lists that it keeps for reuse. Only a full collection frees those; it is short, since all is frozen."""
+    For 400 MB of small blocks this takes 0.3 s and stalls the node, because other threads cannot allocate meanwhile.
+
+    Python releases a 1 MB arena only when it is empty. Any name in the attribute cache (one per RocksDB batch) can pin
+    an arena, as can any of the thousands of tuples and lists on the free lists. Only a full collection clears the free
+    lists; it is fast because all objects are frozen.
+    """
     gc.freeze()
     gc.collect()
     forget = getattr(sys, "_clear_internal_caches", None) or sys._clear_type_cache  # the former since Python 3.13

@@ -71,7 +71,7 @@ def all_bytes(sizes: Sequence[int], looked_at: int, count: int) -> int:
 def spread(parts: Sequence[Sequence[Member]]) -> list[Member]:
     """An evenly spaced sample from a collection stored in parts.
 
-    >>> spread([range(100), range(100, 200)])
+    >>> sample_parts([range(100), range(100, 200)])
     [0, 12, 24, 36, 48, 60, 72, 84, 96, 100, 112, 124, 136, 148, 160, 172, 184, 196]
     """
     some = parts[:: max(1, len(parts) // SAMPLE)]

@@ -38,7 +38,7 @@ _INTEGER_TEXT_MAX = 20
 def show_id(number: int) -> bytes:
     """Format an id as `milliseconds-sequence`.
 
-    >>> show_id(1526919030474 << 64 | 55)
+    >>> format_id(1526919030474 << 64 | 55)
     b'1526919030474-55'
     """
     return b"%d-%d" % (number >> 64, number & MASK64)

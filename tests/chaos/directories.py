@@ -23,7 +23,7 @@ MEANWHILE_ENTRIES = 100
 """So many entries a directory that goes back does not know, at least."""
 FLIPS = 4
 """How many bits of each file of a running node's log are turned over."""
-FOUND, REPAIRED = "the log of this node is damaged", "the log of this node was made anew"
+FOUND, REPAIRED = "the Raft log is corrupt", "Raft log rebuilt"
 
 
 class Directories:

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
-from redraft.cli.commands.slots import read_ranges
+from redraft.cli.common.client import read_ranges
 from redraft.ids import GroupId
 from redraft.slots import SlotRanges
 

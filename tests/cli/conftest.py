@@ -1,4 +1,4 @@
-"""A stopped node's directory, and `redraft` run on it in this process."""
+"""Fixtures for a stopped node's directory and for running `redraft` in-process."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from redraft.cli.main import main
 
 
 class Ended(NamedTuple):
-    """What a command line came to."""
+    """The result of a CLI invocation."""
 
     status: int
     out: str
@@ -25,7 +25,7 @@ class Ended(NamedTuple):
 
     @property
     def records(self) -> list[dict[str, Any]]:
-        """The objects that it has printed."""
+        """The JSON objects that the command printed."""
         return [json.loads(line) for line in self.lines]
 
 
@@ -46,5 +46,5 @@ def redraft(capsys: pytest.CaptureFixture[str]) -> Callable[..., Ended]:
 
 @pytest.fixture
 def path(tmp_path: Path) -> Path:
-    """Where the directory is."""
+    """The path of the data directory."""
     return tmp_path / "node"

@@ -1,4 +1,4 @@
-"""Mistakes on the command line are one sentence and exit status 2."""
+"""Usage errors print one line and exit with status 2."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ MISTAKES = [
     (("server", "--join", "127.0.0.1:72638"), "join: '127.0.0.1:72638' is not HOST:PORT"),
     (("server", "--initial-cluster", "1=a"), "initial-cluster: '1=a' is not ID=HOST:PORT"),
     (("server", "--initial-cluster", "1=a:65536"), "initial-cluster: '1=a:65536' is not ID=HOST:PORT"),
-    (("server", "--initial-cluster", "1=a:1,1=b:2"), "initial-cluster: the node 1 is there twice"),
-    (("server", "--initial-cluster", "1=a:1,2=a:1"), "initial-cluster: the address a:1 is there twice"),
-    (("server", "--node-id", "5"), "without initial-cluster the cluster numbers its nodes itself"),
-    (("server", "--join", "a:1", "--node-id", "5"), "without initial-cluster the cluster numbers its nodes itself"),
+    (("server", "--initial-cluster", "1=a:1,1=b:2"), "initial-cluster: node id 1 is listed twice"),
+    (("server", "--initial-cluster", "1=a:1,2=a:1"), "initial-cluster: the address a:1 is listed twice"),
+    (("server", "--node-id", "5"), "without initial-cluster node ids are assigned automatically"),
+    (("server", "--join", "a:1", "--node-id", "5"), "without initial-cluster node ids are assigned automatically"),
     (("server", "--initial-cluster", "2=a:1", "--node-id", "1"), "initial-cluster has no node 1"),
-    (("server", "--initial-cluster", "2=a:1"), "say with --node-id which node of initial-cluster this one is"),
+    (("server", "--initial-cluster", "2=a:1"), "cannot identify this node in initial-cluster: set --node-id"),
     (("server", "--join", "a:1", "--initial-cluster", "1=a:1"), "only one of them"),
     (("members", "--node-address", "127.0.0.1:72638"), "'127.0.0.1:72638' is not HOST:PORT"),
     (("status", "--node-address", "localhost:"), "'localhost:' is not HOST:PORT"),
@@ -42,7 +42,7 @@ MISTAKES = [
 
 
 @pytest.mark.parametrize(("words", "said"), MISTAKES, ids=lambda value: " ".join(value) if value else "")
-def test_a_mistake_is_one_sentence(
+def test_a_usage_error_is_one_line(
     words: tuple[str, ...], said: str, redraft: Callable[..., Any], tmp_path: Path
 ) -> None:
     where = ("--port", "0", "--dir", str(tmp_path / "node")) if words[0] == "server" and "--port" not in words else ()
@@ -54,7 +54,7 @@ def test_a_mistake_is_one_sentence(
     assert not (tmp_path / "node" / "node.json").exists()
 
 
-def test_a_configuration_file_that_cannot_be_read_or_understood_is_one_sentence(
+def test_an_unreadable_or_invalid_config_file_gives_a_one_line_error(
     redraft: Callable[..., Any], tmp_path: Path
 ) -> None:
     (tmp_path / "bad.conf").write_text("# fine\nport 0\nport-of-call 17\n")
@@ -66,18 +66,18 @@ def test_a_configuration_file_that_cannot_be_read_or_understood_is_one_sentence(
 
 
 @pytest.mark.parametrize("address", ["", ":1", "a", "a:", "a:0", "a:65536", "a:-1", "a:1x", "a:\u0661"])
-def test_what_is_no_address(address: str) -> None:
+def test_invalid_addresses_are_rejected(address: str) -> None:
     with pytest.raises(ValueError, match="is not HOST:PORT"):
         split_address(address)
 
 
-def test_a_time_that_is_none_is_refused_with_one_that_is(redraft: Callable[..., Any], tmp_path: Path) -> None:
+def test_an_invalid_time_is_rejected_with_an_example(redraft: Callable[..., Any], tmp_path: Path) -> None:
     done = redraft("restore", "--from", tmp_path, "--dir", tmp_path / "new", "--at", "yesterday")
     assert done.status == 2
     assert "'yesterday' is not a valid time: use '2026-" in done.err
 
 
-def test_addresses() -> None:
+def test_valid_addresses_are_parsed() -> None:
     assert split_address("localhost:65535") == ("localhost", 65535)
     assert split_address("[::1]:6379") == split_address("::1:6379") == ("::1", 6379)
 
@@ -101,7 +101,9 @@ def test_the_help_of_each_command_has_an_example(redraft: Callable[..., Any], na
     assert [word for word in first.split() if word.startswith("-") and word not in text] == []
 
 
-def test_a_configuration_is_checked_and_shown_without_a_start(redraft: Callable[..., Any], tmp_path: Path) -> None:
+def test_the_configuration_can_be_checked_and_printed_without_starting(
+    redraft: Callable[..., Any], tmp_path: Path
+) -> None:
     (tmp_path / "redraft.conf").write_text(f"port 7001\ndir {tmp_path / 'data'}\nsave 60 1\n")
     shown = redraft("server", tmp_path / "redraft.conf", "--requirepass", "a b", "--print-config")
     assert shown.status == 0
@@ -156,7 +158,7 @@ sys.exit(main())
     [(PRESSED_WHILE_LOADING, -signal.SIGINT), (PRESSED_WHILE_IT_RUNS, 130)],
     ids=["while it loads", "while it runs"],
 )
-def test_ctrl_c_ends_it_without_a_traceback(program: str, status: int) -> None:
+def test_ctrl_c_exits_without_a_traceback(program: str, status: int) -> None:
     done = subprocess.run(
         [sys.executable, "-c", program], capture_output=True, text=True, check=False,
         preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # a shell's background jobs ignore it
@@ -181,7 +183,7 @@ def test_ctrl_c_ends_a_node_that_waits_for_its_cluster_without_a_traceback(tmp_p
         preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
     ) as node:  # fmt: skip
         assert node.stdout is not None
-        assert "waiting until redraft cluster create names this node" in node.stdout.readline()
+        assert "waiting for redraft cluster create to assign this node to a cluster" in node.stdout.readline()
         node.send_signal(signal.SIGINT)
         assert (node.stdout.read(), node.wait()) == ("", 130)
 
@@ -193,7 +195,7 @@ def test_ctrl_c_ends_a_node_that_waits_for_its_cluster_without_a_traceback(tmp_p
         "import redis://127.0.0.1:1 --spool missing", "top --every -1", "repair /",
     ],
 )  # fmt: skip
-def test_a_path_or_a_host_that_cannot_be_is_no_traceback(
+def test_an_invalid_path_or_host_causes_no_traceback(
     line: str, redraft: Callable[..., Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -203,7 +205,7 @@ def test_a_path_or_a_host_that_cannot_be_is_no_traceback(
     assert "redraft" in done.err
 
 
-def test_a_file_is_no_place_for_a_new_directory(tmp_path: Path) -> None:
+def test_a_file_is_rejected_as_the_path_of_a_new_directory(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"")
     with pytest.raises(UserError, match="file: Not a directory"):
         require_empty(tmp_path / "file")

@@ -1,4 +1,4 @@
-"""Slots are planned to move so that all shards have about as many keys, and as few as that takes."""
+"""The slot planner balances key counts across shards with minimal movement."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def owned_by(*ranges: SlotRanges) -> Owned:
 
 
 def after(owned: Owned, steps: list[SlotPlan]) -> dict[GroupId, set[int]]:
-    """The slots of each shard when all is moved."""
+    """Return each shard's slots after applying the plan."""
     slots = {group: {*in_ranges(ranges)} for group, ranges in owned.items()}
     for step in steps:
         moved = in_ranges(step.slots)
@@ -29,12 +29,12 @@ def after(owned: Owned, steps: list[SlotPlan]) -> dict[GroupId, set[int]]:
     return slots
 
 
-def test_nothing_moves_where_all_have_as_many() -> None:
+def test_balanced_shards_need_no_migration() -> None:
     assert plan(owned_by(*((each,) for each in slot_ranges(3))), {}) == []
     assert plan(owned_by(ALL_SLOTS), {}) == []
 
 
-def test_a_new_shard_is_given_its_share_by_all_others() -> None:
+def test_a_new_shard_receives_slots_from_all_others() -> None:
     owned = owned_by(*((each,) for each in slot_ranges(3)), ())
     steps = plan(owned, {})
     assert [step.to for step in steps] == [4, 4, 4]
@@ -42,7 +42,7 @@ def test_a_new_shard_is_given_its_share_by_all_others() -> None:
     assert all(len(step.slots) == 1 for step in steps), "what lies side by side stays so"
 
 
-def test_slots_count_where_there_are_few_keys_or_who_asks_says_so() -> None:
+def test_slot_counts_are_balanced_on_request_or_when_keys_are_few() -> None:
     halves = owned_by(((0, 8191),), ((8192, 16383),))
     few, many = dict.fromkeys(range(100), 1), dict.fromkeys(range(8192), 3)
     assert plan(halves, few) == []
@@ -52,7 +52,7 @@ def test_slots_count_where_there_are_few_keys_or_who_asks_says_so() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_shards_have_as_many_keys_and_no_more_move_than_that_takes(seed: int) -> None:
+def test_key_counts_are_balanced_with_minimal_movement(seed: int) -> None:
     random = Random(seed)
     shards = random.randint(2, 7)
     cuts = sorted(random.sample(range(1, SLOT_COUNT), shards - 1))
@@ -67,7 +67,7 @@ def test_shards_have_as_many_keys_and_no_more_move_than_that_takes(seed: int) ->
     assert len(steps) < 2 * shards
 
 
-def test_a_slot_that_has_more_than_a_share_stays_and_the_others_leave_it() -> None:
+def test_an_oversized_slot_stays_and_the_other_slots_move_away() -> None:
     owned = owned_by(((0, 8191),), ((8192, 12000),), ((12001, 16383),))
     keys = {**dict.fromkeys(range(SLOT_COUNT), 1), 5: 100_000}
     slots = after(owned, plan(owned, keys))

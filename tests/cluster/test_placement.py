@@ -1,4 +1,4 @@
-"""Step by step, a group's members become those that the table wants, and a majority is never lost on the way."""
+"""A Raft group's membership converges on the metadata step by step, without ever losing quorum."""
 
 from __future__ import annotations
 
@@ -26,25 +26,25 @@ def step(
     return next_step(conf, {NodeId(node) for node in wanted}, gone, [NodeId(n) for n in caught_up], NodeId(1))
 
 
-def test_nothing_is_done_where_all_is_well_or_a_change_is_under_way() -> None:
+def test_no_step_is_taken_when_converged_or_during_a_membership_change() -> None:
     assert step(conf(1, 2, 3), {1, 2, 3}) is None
     assert step(ConfState((NodeId(1),), (NodeId(1), NodeId(2))), {1, 2, 3}) is None
 
 
-def test_a_new_member_learns_first_and_votes_when_it_has_caught_up() -> None:
+def test_a_new_member_is_a_learner_until_it_has_caught_up() -> None:
     assert step(conf(1, 2, 3), {1, 2, 3, 4}) == change(("learner", 4))
     learning = conf(1, 2, 3, learners=(4,))
     assert step(learning, {1, 2, 3, 4}, caught_up=(2, 3)) is None
     assert step(learning, {1, 2, 3, 4}) == change(("voter", 4))
 
 
-def test_who_is_not_wanted_goes() -> None:
+def test_an_unwanted_member_is_removed() -> None:
     assert step(conf(1, 2, 3), {1, 2}) == change(("remove", 3))
     assert step(conf(1, 2, 3), {1, 2, 3}, {3: NO_NODE}) == change(("remove", 3))
     assert step(conf(1, 2, learners=(3,)), {1, 2}) == change(("remove", 3))
 
 
-def test_a_successor_takes_its_place_in_one_change() -> None:
+def test_a_replacement_is_swapped_in_by_one_change() -> None:
     leaving = {3: 4}
     assert step(conf(1, 2, 3), {1, 2, 3, 4}, leaving) == change(("learner", 4))
     learning = conf(1, 2, 3, learners=(4,))
@@ -53,29 +53,29 @@ def test_a_successor_takes_its_place_in_one_change() -> None:
     assert step(conf(1, 2, 3, 4), {1, 2, 3, 4}, leaving) == change(("remove", 3))
 
 
-def test_who_leaves_does_not_wait_for_a_successor_that_waits_for_a_voter_that_is_gone() -> None:
-    """That voter could not leave before, and nobody would ever go."""
+def test_a_departing_member_does_not_wait_for_a_replacement_blocked_by_a_dead_voter() -> None:
+    """The dead voter could not be removed first, so waiting would deadlock."""
     learning, nodes = conf(1, 2, 3, 5, learners=(4,)), {NodeId(number) for number in range(1, 6)}
-    leaving, answering = {NodeId(3): NodeId(4)}, [NodeId(2), NodeId(3)]  # 5 is gone
+    leaving, answering = {NodeId(3): NodeId(4)}, [NodeId(2), NodeId(3)]  # node 5 is down
     assert next_step(learning, nodes, leaving, answering, NodeId(1)) is None
     assert next_step(learning, nodes, leaving, answering, NodeId(1), {NodeId(4)}) == change(("remove", 3))
 
 
-def test_a_leader_that_goes_hands_over() -> None:
+def test_a_departing_leader_transfers_leadership() -> None:
     assert step(conf(1, 2, 3), {1, 2, 3}, {1: NO_NODE}) == HandOver(NodeId(2))
     assert step(conf(1, 2, 3), {1, 2, 3}, {1: NO_NODE}, caught_up=(3,)) == HandOver(NodeId(3))
     assert step(conf(1, 2, 3), {1, 2, 3}, {1: NO_NODE}, caught_up=()) is None
 
 
-def test_a_leader_that_is_alone_has_its_successor_vote_first() -> None:
+def test_a_sole_voter_promotes_its_replacement_first() -> None:
     assert step(conf(1, learners=(4,)), {1, 4}, {1: 4}) == change(("voter", 4))
     assert step(conf(1, 4), {1, 4}, {1: 4}) == HandOver(NodeId(4))
 
 
 @pytest.mark.parametrize("leaving", [{}, {1: 0}, {1: 4}, {3: 4}, {3: 0}])
 @pytest.mark.parametrize("start", [(1,), (1, 2), (1, 2, 3), (1, 3)])
-def test_the_steps_end_with_what_was_wanted(start: tuple[int, ...], leaving: dict[int, int]) -> None:
-    """Whoever leads; each step is a change that Raft allows, and two members at most change at once."""
+def test_the_steps_converge_on_the_desired_membership(start: tuple[int, ...], leaving: dict[int, int]) -> None:
+    """With any leader, each step is a valid Raft membership change that affects at most two members."""
     wanted = {1, 2, 3, 4}
     state, own = conf(*start), 1
     gone = {NodeId(node): NodeId(successor) for node, successor in leaving.items()}
@@ -121,7 +121,7 @@ def test_a_shard_moves_to_other_nodes_and_never_has_fewer_replicas_meanwhile(
     assert not state.learners
 
 
-def test_nobody_goes_before_its_successor_has_caught_up_unless_it_is_lost() -> None:
+def test_a_live_replica_is_not_removed_until_its_replacement_has_caught_up() -> None:
     nodes = set(map(NodeId, (1, 2, 4)))
     learning = conf(1, 2, 3, learners=(4,))
     assert next_step_of_shard(learning, nodes, [NodeId(2), NodeId(3)], NodeId(1)) is None
@@ -132,8 +132,8 @@ def test_nobody_goes_before_its_successor_has_caught_up_unless_it_is_lost() -> N
     assert next_step_of_shard(returned, nodes, caught_up, NodeId(1)) == change(("remove", 3), ("remove", 5))
 
 
-def test_who_does_not_answer_goes_first() -> None:
-    """Of nodes 1, 2 and 3 the second is gone: with the third, which has the data, a majority would go."""
+def test_an_unresponsive_member_is_removed_first() -> None:
+    """Node 2 of three is down. Removing node 3, which has the data, would lose quorum."""
     nodes = set(map(NodeId, (1, 4, 5)))
     learning = conf(1, 2, 3, learners=(4, 5))
     answering = [NodeId(3), NodeId(4)]
@@ -147,8 +147,8 @@ def test_who_does_not_answer_goes_first() -> None:
     assert step(conf(1, 2, 3, 4), {1, 4}, caught_up=(2, 4)) == change(("remove", 3))
 
 
-def test_nobody_goes_whom_the_others_need_to_decide() -> None:
-    """Node 2 does not answer, and node 3 is to go: the first would be alone in a group of two."""
+def test_a_member_needed_for_quorum_is_not_removed() -> None:
+    """Node 2 is down and node 3 is leaving, which would leave node 1 alone in a group of two."""
     assert next_step_of_shard(conf(1, 2, 3), {NodeId(1), NodeId(2)}, [NodeId(3)], NodeId(1)) is None
     assert step(conf(1, 2, 3), {1, 2}, caught_up=(3,)) is None
     assert step(conf(1, 2, 3), {1, 2, 3}, {3: NO_NODE}, caught_up=()) is None

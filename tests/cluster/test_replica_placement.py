@@ -1,4 +1,4 @@
-"""Which nodes shall hold which shards: as many replicas as there should be, apart, evenly, and with little movement."""
+"""Replica placement meets the replica count, separates zones, balances nodes and minimizes movement."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from redraft.levels import REPLICAS
 
 
 def founded(nodes: int, shards: int, copies: int, zones: int = 0) -> Table:
-    """A cluster whose nodes are in so many zones, in turn."""
+    """Build a cluster whose nodes are assigned to zones round-robin."""
     records = {
         NodeId(n): NodeRecord(f"n{n}:1", f"i{n}", zone=f"z{n % zones}" if zones else "") for n in range(1, nodes + 1)
     }
@@ -29,7 +29,7 @@ def able(table: Table) -> dict[NodeId, str]:
 
 
 def settled(table: Table) -> Table:
-    """The table once the leaders have done what it wants."""
+    """Return the metadata after the leaders have completed the pending replica changes."""
     for group, shard in table.shards.items():
         for node in shard.leaving:
             table = table.after(Left(group, node, shard.placed)).after(Cleared(group, node, shard.placed))
@@ -38,7 +38,7 @@ def settled(table: Table) -> Table:
 
 
 def rebalanced(table: Table) -> tuple[Table, int]:
-    """The table after all steps that there are, and how many there were."""
+    """Run the planner to completion; return the metadata and the number of steps."""
     steps = 0
     while (place := next_place(table)) is not None:
         table = settled(table.after(place))
@@ -64,7 +64,7 @@ CLUSTERS = st.tuples(st.integers(1, 9), st.integers(1, 20), st.integers(1, 5))
 
 
 @given(CLUSTERS)
-def test_a_new_cluster_is_spread_and_nothing_moves(size: tuple[int, int, int]) -> None:
+def test_a_new_cluster_is_already_balanced(size: tuple[int, int, int]) -> None:
     nodes, shards, copies = size
     table = founded(nodes, shards, copies)
     check(table, copies)
@@ -73,7 +73,7 @@ def test_a_new_cluster_is_spread_and_nothing_moves(size: tuple[int, int, int]) -
 
 
 @given(CLUSTERS)
-def test_a_node_that_joins_is_given_its_share_and_no_more_moves(size: tuple[int, int, int]) -> None:
+def test_a_joining_node_gets_its_share_with_minimal_movement(size: tuple[int, int, int]) -> None:
     nodes, shards, copies = size
     before = founded(nodes, shards, copies).after(Admit("new:1", "new", REPLICAS))
     table, steps = rebalanced(before)
@@ -85,7 +85,7 @@ def test_a_node_that_joins_is_given_its_share_and_no_more_moves(size: tuple[int,
 
 
 @given(CLUSTERS, st.integers(0, 3), st.data())
-def test_whatever_joins_and_leaves_the_shards_are_held_evenly(
+def test_replicas_stay_balanced_across_joins_and_removals(
     size: tuple[int, int, int], zones: int, data: st.DataObject
 ) -> None:
     nodes, shards, copies = size
@@ -113,7 +113,7 @@ def test_whatever_joins_and_leaves_the_shards_are_held_evenly(
 
 
 @given(CLUSTERS)
-def test_no_node_is_to_lead_more_than_another_that_could(size: tuple[int, int, int]) -> None:
+def test_preferred_leaders_are_balanced_among_eligible_nodes(size: tuple[int, int, int]) -> None:
     nodes, shards, copies = size
     table = founded(nodes, shards, copies)
     found = homes(table.shards, able(table))
@@ -123,21 +123,21 @@ def test_no_node_is_to_lead_more_than_another_that_could(size: tuple[int, int, i
         assert all(led[home] - led[other] <= 1 for other in table.shards[group].replicas)
 
 
-def test_leaders_are_spread_although_the_first_choice_is_bad() -> None:
+def test_leaders_are_balanced_even_when_the_greedy_choice_is_wrong() -> None:
     """Shards 1 and 2 could be led by either node, and shard 3 by the first alone."""
     one, two = NodeId(1), NodeId(2)
     table = founded(2, 4, 2).after(Place(GroupId(3), (one,))).after(Place(GroupId(4), (one,)))
     assert Counter(homes(table.shards, [one, two]).values()) == {one: 2, two: 2}
 
 
-def test_replicas_are_dealt_out_in_turn() -> None:
+def test_replicas_are_assigned_round_robin() -> None:
     nodes = [NodeId(n) for n in (3, 1, 2, 4)]
     assert first_replicas(nodes, 3, 2) == [(1, 2), (3, 4), (1, 2)]
     assert first_replicas(nodes, 2, 0) == first_replicas(nodes, 2, 9) == [(1, 2, 3, 4)] * 2
 
 
-def test_who_is_gone_keeps_its_replicas_until_another_node_can_have_them() -> None:
-    """It may come back with its data; a shard of fewer nodes would survive no more, and all would be sent anew."""
+def test_a_dead_node_keeps_its_replicas_until_another_node_can_take_them() -> None:
+    """It may return with its data. Dropping its replica would add no fault tolerance and force a full resync."""
     three = founded(3, 2, 3)
     gone = NodeId(3)
     assert next_place(three, {gone}) is None
@@ -146,8 +146,8 @@ def test_who_is_gone_keeps_its_replicas_until_another_node_can_have_them() -> No
     assert next_place(four, {gone}) == Place(GroupId(1), (NodeId(1), NodeId(2), NodeId(4)))
 
 
-def test_who_has_the_data_still_is_given_the_shard_back_first() -> None:
-    """The shard was on its way from node 3 to node 4, which is gone."""
+def test_a_node_that_still_has_the_data_is_preferred_as_a_replica() -> None:
+    """The shard was moving from node 3 to node 4, which is down."""
     shard, numbers = GroupId(1), [NodeId(n) for n in range(1, 6)]
     table = founded(5, 1, 3).after(Place(shard, (numbers[0], numbers[1], numbers[3])))
     assert table.shards[shard].leaving == (3,)
@@ -158,7 +158,7 @@ def test_who_has_the_data_still_is_given_the_shard_back_first() -> None:
     assert back.shards[shard].leaving == (4,)
 
 
-def test_who_takes_a_place_after_all_has_what_another_was_to_have_who_is_silent_by_now() -> None:
+def test_a_second_replacement_inherits_the_replicas_of_an_unresponsive_first_one() -> None:
     """Node 2 was to be replaced by node 4."""
     shard, (one, two, three, four, five) = GroupId(1), [NodeId(n) for n in range(1, 6)]
     table = founded(5, 1, 2).after(Retire(two, four))
@@ -171,9 +171,9 @@ def test_who_takes_a_place_after_all_has_what_another_was_to_have_who_is_silent_
     assert three not in table.shards[shard].replicas
 
 
-def test_a_question_from_before_a_shard_was_given_back_changes_nothing() -> None:
-    """A node asks for a change again until it hears of it, and may do so when all has happened once more: a member
-    would let go of the shard, or be given it while it has other data."""
+def test_a_stale_proposal_from_before_a_replica_was_reassigned_is_ignored() -> None:
+    """A node retries a proposal until it sees it applied, possibly after the replica has moved again. Applying it then
+    would make a member drop the shard, or assign it the shard while it holds other data."""
     shard, (one, two, three) = GroupId(1), map(NodeId, (1, 2, 3))
     away, back = Place(shard, (one, three)), Place(shard, (one, two))
     first = founded(3, 1, 2).after(away)

@@ -1,4 +1,4 @@
-"""The config table: what each change makes of it, and what is refused."""
+"""Cluster metadata: the effect of each change, and which changes are rejected."""
 
 from __future__ import annotations
 
@@ -38,23 +38,23 @@ def test_a_cluster_begins_with_one_shard_on_all_its_nodes(three: Table) -> None:
     assert three.version == 4
 
 
-def test_a_change_that_is_made_already_makes_no_version(three: Table) -> None:
+def test_a_repeated_change_creates_no_new_version(three: Table) -> None:
     for change in (Found({FOUR: NodeRecord("d:1")}), Announce(ONE, "a:1", "i1"), Admit("a:1", "i1"), Drop(FOUR)):
         assert three.after(change) is three
     leaving = three.after(Retire(TWO))
     assert leaving.after(Retire(TWO)) is leaving
 
 
-def test_a_node_moves_and_keeps_its_incarnation(three: Table) -> None:
+def test_an_address_change_keeps_the_incarnation(three: Table) -> None:
     moved = three.after(Announce(TWO, "b:2", "i2"))
     assert moved.nodes[TWO].address == "b:2"
-    with pytest.raises(RefusedError, match="node 2 has other data than it had"):
+    with pytest.raises(RefusedError, match="node 2 has a different data directory"):
         three.after(Announce(TWO, "b:1", "another"))
     with pytest.raises(RefusedError, match="node 4 is not a member"):
         three.after(Announce(FOUR, "d:1", "i4"))
 
 
-def test_a_new_node_gets_an_id_that_nobody_had(three: Table) -> None:
+def test_a_new_node_gets_an_unused_id(three: Table) -> None:
     joined = three.after(Admit("d:1", "i4"))
     assert joined.find("i4") == 4
     assert joined.shards[FIRST_SHARD_GROUP].replicas == (1, 2, 3, 4)
@@ -63,10 +63,10 @@ def test_a_new_node_gets_an_id_that_nobody_had(three: Table) -> None:
     assert gone.after(Admit("e:1", "i5")).find("i5") == 5
 
 
-def test_nobody_joins_at_the_address_of_another_or_before_the_cluster_is_founded(three: Table) -> None:
+def test_a_join_is_rejected_at_a_used_address_or_before_bootstrap(three: Table) -> None:
     with pytest.raises(RefusedError, match="b:1 is node 2 already; remove it first"):
         three.after(Admit("b:1", "new"))
-    with pytest.raises(RefusedError, match="not founded"):
+    with pytest.raises(RefusedError, match="not bootstrapped"):
         Table().after(Admit("b:1", "new"))
 
 
@@ -81,7 +81,7 @@ def test_one_node_leaves_at_a_time(three: Table) -> None:
 
 def test_a_node_stays_until_it_has_left_its_shards(three: Table) -> None:
     leaving = three.after(Retire(THREE))
-    with pytest.raises(RefusedError, match="node 3 is of shard 1 still"):
+    with pytest.raises(RefusedError, match="node 3 is still a member of shard 1"):
         leaving.after(Drop(THREE))
     left = leaving.after(Left(FIRST_SHARD_GROUP, THREE))
     assert left.shards[FIRST_SHARD_GROUP].replicas == (1, 2)
@@ -94,32 +94,32 @@ def test_a_node_stays_until_it_has_left_its_shards(three: Table) -> None:
     [
         (Retire(FOUR), "node 4 is not a member"),
         (Retire(ONE, FOUR), "node 4 is not a member"),
-        (Retire(ONE, ONE), "cannot take its own place"),
+        (Retire(ONE, ONE), "cannot replace itself"),
         (Drop(ONE), "node 1 is not leaving"),
         (Left(FIRST_SHARD_GROUP, ONE), "node 1 is not leaving"),
     ],
 )
-def test_what_is_refused(three: Table, change: Change, message: str) -> None:
+def test_invalid_changes_are_rejected(three: Table, change: Change, message: str) -> None:
     with pytest.raises(RefusedError, match=message):
         three.after(change)
 
 
-def test_the_last_node_stays() -> None:
-    with pytest.raises(RefusedError, match="node 1 is the last one"):
+def test_the_last_node_cannot_be_removed() -> None:
+    with pytest.raises(RefusedError, match="node 1 is the last node"):
         table_of(Found({ONE: NodeRecord("a:1")}), Retire(ONE))
 
 
-def test_a_survivor_is_alone_and_no_id_is_given_again(three: Table) -> None:
+def test_recovery_leaves_one_member_and_reuses_no_id(three: Table) -> None:
     alone = three.after(Retire(ONE)).after(Survive(ONE))
     assert alone.nodes == {ONE: NodeRecord("a:1", "i1")}
     assert alone.shards[FIRST_SHARD_GROUP].replicas == (1,)
-    with pytest.raises(RefusedError, match="founded anew"):
+    with pytest.raises(RefusedError, match="recovery is in progress"):
         alone.after(Admit("b:1", "new"))
     assert alone.after(Settled()).after(Admit("b:1", "new")).find("new") == 4
 
 
-def test_a_survivor_says_who_owns_what(three: Table) -> None:
-    """Its shards may know of one that the table has not heard of."""
+def test_recovery_sets_slot_ownership(three: Table) -> None:
+    """The survivor's shards may refer to a shard that is not in the metadata yet."""
     assert three.after(Settle({FIRST_SHARD_GROUP: ALL_SLOTS}, 9, 9)) is three, "there was no recovery"
     settle = Settle({FIRST_SHARD_GROUP: ((0, 99),), GroupId(2): ((100, SLOT_COUNT - 1),)}, epoch=5, last_move=7)
     decided = three.after(Survive(ONE)).after(settle)
@@ -129,14 +129,14 @@ def test_a_survivor_says_who_owns_what(three: Table) -> None:
     assert decided.after(Settled()).recovery is Recovery.NONE
 
 
-# Feature levels (design section 7).
+# Feature levels.
 
 
-def test_a_level_is_used_when_every_node_has_said_that_it_knows_it(three: Table) -> None:
+def test_a_feature_level_is_enabled_once_every_node_supports_it(three: Table) -> None:
     assert three.level == three.common_level() == 1
     some = three.after(Announce(ONE, "a:1", "i1", level=2)).after(Announce(TWO, "b:1", "i2", level=3))
     assert some.common_level() == 1
-    with pytest.raises(RefusedError, match="node 3 runs a version of feature level 1"):
+    with pytest.raises(RefusedError, match="node 3 supports only feature level 1"):
         some.after(Rise(2))
     every = some.after(Announce(THREE, "c:1", "i3", level=2))
     assert every.common_level() == 2
@@ -147,21 +147,21 @@ def test_a_level_is_used_when_every_node_has_said_that_it_knows_it(three: Table)
     assert risen.after(Rise(1)) is risen
 
 
-def test_an_older_version_is_not_taken_in_by_a_cluster_that_uses_more(three: Table) -> None:
+def test_a_node_below_the_cluster_feature_level_cannot_join(three: Table) -> None:
     for node, address, incarnation in ((ONE, "a:1", "i1"), (TWO, "b:1", "i2"), (THREE, "c:1", "i3")):
         three = three.after(Announce(node, address, incarnation, level=2))
     older = three.after(Admit("d:1", "i4", level=1))
-    with pytest.raises(RefusedError, match="node 4 runs a version of feature level 1"):
+    with pytest.raises(RefusedError, match="node 4 supports only feature level 1"):
         older.after(Rise(2))
     risen = three.after(Rise(2))
-    with pytest.raises(RefusedError, match="the cluster is at 2: start a newer one"):
+    with pytest.raises(RefusedError, match="the cluster is at 2; upgrade that node"):
         risen.after(Admit("d:1", "i4", level=1))
-    with pytest.raises(RefusedError, match="the cluster is at 2: start a newer one"):
+    with pytest.raises(RefusedError, match="the cluster is at 2; upgrade that node"):
         risen.after(Announce(ONE, "a:1", "i1", level=1))
     assert risen.after(Admit("d:1", "i4", level=3)).nodes[FOUR].level == 3
 
 
-def test_the_level_stays_whatever_else_changes(three: Table) -> None:
+def test_other_changes_preserve_the_feature_level(three: Table) -> None:
     for node, address, incarnation in ((ONE, "a:1", "i1"), (TWO, "b:1", "i2"), (THREE, "c:1", "i3")):
         three = three.after(Announce(node, address, incarnation, level=2))
     table = three.after(Rise(2))
@@ -177,7 +177,7 @@ def test_the_level_stays_whatever_else_changes(three: Table) -> None:
         assert table.level == 2
 
 
-def test_a_table_of_a_version_that_knew_no_levels_is_read() -> None:
+def test_metadata_from_before_feature_levels_is_readable() -> None:
     encoded = msgspec.msgpack.encode([3, {1: ["a:1", "i1", False, 0]}, {}, 1])
     table = msgspec.msgpack.decode(encoded, type=Table)
     assert table.level == table.nodes[ONE].level == 1

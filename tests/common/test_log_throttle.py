@@ -33,7 +33,7 @@ def test_a_line_is_written_once_a_minute_and_then_says_how_often_it_was_not(
     assert caplog.messages == ["10.0.0.1 is refused"]
     time.ns = AGAIN_NS
     often.warning(log, "10.0.0.1", "%s is refused", "10.0.0.1")
-    assert caplog.messages[1:] == ["10.0.0.1 is refused (and 999 times more since this was said last)"]
+    assert caplog.messages[1:] == ["10.0.0.1 is refused (999 similar messages suppressed)"]
     time.ns = 2 * AGAIN_NS
     often.warning(log, "10.0.0.1", "%s is refused", "10.0.0.1")
     assert caplog.messages[2:] == ["10.0.0.1 is refused"]

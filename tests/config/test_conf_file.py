@@ -37,7 +37,7 @@ def test_a_file_that_differs_or_is_missing_is_told_and_left_alone(tmp_path: Path
     path.write_text(CONF.read_text().replace("#port 6379", "#port 6380"))
     checked = tools_conf("--check", path)
     assert checked.returncode == 1
-    assert checked.stderr == f"{path} is not what redraft/config/options.py says; run tools/conf\n"
+    assert checked.stderr == f"{path} is out of date; run tools/conf\n"
     assert "#port 6380" in path.read_text()
 
 

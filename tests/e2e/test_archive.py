@@ -1,5 +1,4 @@
-"""With archive-log a cluster can be restored as it was at any moment, whoever dies; and a place that takes nothing
-stops nobody."""
+"""`archive-log` allows point-in-time restore despite node failures, and a failing archive store blocks no client."""
 
 from __future__ import annotations
 
@@ -29,8 +28,8 @@ def storage(client: redis.Redis) -> dict[str, Any]:
 
 
 def now_of_all_ms(client: redis.Redis, keys: list[str]) -> int:
-    """A time that lies behind all writes to the shards of some keys, and before the next ones. Each shard has a clock
-    of its own, which TIME does not tell, but the deadline of a key does."""
+    """Return a time between past and future writes to the keys' shards. Each shard has its own clock, which is visible
+    through a key's expiry time but not through TIME."""
 
     def times_ms() -> list[int]:
         with client.pipeline(transaction=False) as pipe:
@@ -44,13 +43,13 @@ def now_of_all_ms(client: redis.Redis, keys: list[str]) -> int:
 
 
 def wait_archived(client: redis.Redis) -> None:
-    """Wait until all is there that was written before."""
+    """Wait until all earlier writes are archived."""
     written_ms = time.time_ns() // 1_000_000
     eventually(lambda: storage(client)["archive_log_until_ms"] > written_ms)
 
 
 def restored(place: Path, path: Path, at_ms: int, *keys: str) -> list[bytes | None]:
-    """What keys were at a moment."""
+    """Return the keys' values at a point in time."""
     status, text = redraft("restore", "--from", place, "--dir", path, "--at", moment(at_ms))
     assert status == 0, text
     server = Server(path).wait_ready()
@@ -59,7 +58,7 @@ def restored(place: Path, path: Path, at_ms: int, *keys: str) -> list[bytes | No
     return found
 
 
-def test_any_moment_can_be_restored_also_from_before_the_node_was_killed(tmp_path: Path) -> None:
+def test_any_point_in_time_can_be_restored_including_before_a_crash(tmp_path: Path) -> None:
     place = tmp_path / "archive"
     options = ("--archive-log", str(place), "--requirepass", "p")
     server = Server(tmp_path / "node", *options).wait_ready()
@@ -90,7 +89,7 @@ def test_any_moment_can_be_restored_also_from_before_the_node_was_killed(tmp_pat
     assert restored(place, tmp_path / "second", second_ms, "a", "b") == [None, b"3"]
 
 
-def test_a_new_shard_is_archived_from_its_first_second_on(tmp_path: Path) -> None:
+def test_a_new_shard_is_archived_from_its_creation(tmp_path: Path) -> None:
     place, keys = tmp_path / "archive", [f"key:{number}" for number in range(30)]
     server = Server(tmp_path / "node", "--bootstrap", "--archive-log", str(place), "--archive-keep", "1").wait_ready()
     client = server.client()
@@ -106,8 +105,8 @@ def test_a_new_shard_is_archived_from_its_first_second_on(tmp_path: Path) -> Non
     assert restored(place, tmp_path / "restored", moment_ms, *keys) == [b"new"] * len(keys)
 
 
-def test_what_the_log_let_go_of_is_a_gap_that_is_told(tmp_path: Path) -> None:
-    """While nothing was archived the node has written its image, and removed its log."""
+def test_entries_compacted_before_archiving_are_reported_as_a_gap(tmp_path: Path) -> None:
+    """While archiving was off, the node flushed its image and compacted its log."""
     place = tmp_path / "archive"
     server = Server(tmp_path / "node", "--archive-log", str(place), "--log-retain-entries", "0").wait_ready()
     client = server.client()
@@ -123,7 +122,7 @@ def test_what_the_log_let_go_of_is_a_gap_that_is_told(tmp_path: Path) -> None:
     client.config_set("archive-log", str(place))
     wait_archived(client)
     assert storage(client)["archive_log_gaps"] == 1
-    server.wait_printed("between there and the next backup no moment can be restored")
+    server.wait_printed("restore is unavailable from then until the next backup")
     last_ms = storage(client)["archive_log_until_ms"]
     server.stop()
     status, text = redraft("restore", "--from", place, "--dir", tmp_path / "lost", "--at", moment(lost_ms))
@@ -132,9 +131,9 @@ def test_what_the_log_let_go_of_is_a_gap_that_is_told(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("terms", [2, 0])
-def test_what_a_power_cut_took_is_not_joined_with_what_came_after(tmp_path: Path, terms: int) -> None:
-    """With `appendfsync everysec` the archive may have more than the disk, which then gets other entries instead. So it
-    is when a disk is put back to an older copy, which has not even the terms that there were."""
+def test_entries_lost_in_a_power_failure_are_not_chained_to_later_ones(tmp_path: Path, terms: int) -> None:
+    """With `appendfsync everysec` the archive can be ahead of the disk, where other entries then reuse the indexes. The
+    same happens after a disk rollback, which also loses the terms."""
     place, node = tmp_path / "archive", tmp_path / "node"
     archived = ("--archive-log", str(place))
     server = Server(node, *archived).wait_ready()
@@ -175,7 +174,7 @@ def test_what_a_power_cut_took_is_not_joined_with_what_came_after(tmp_path: Path
     assert first.split("until ")[1] <= moment(killed_ms), "its log ends where the power failed"
 
 
-def test_a_place_that_takes_nothing_is_told_of_and_tried_again(tmp_path: Path) -> None:
+def test_a_failing_archive_store_is_reported_and_retried(tmp_path: Path) -> None:
     place = tmp_path / "archive"
     place.write_text("a file is no directory")
     server = Server(tmp_path / "node").wait_ready()
@@ -197,8 +196,8 @@ def test_a_place_that_takes_nothing_is_told_of_and_tried_again(tmp_path: Path) -
     server.stop()
 
 
-def test_whoever_leads_next_goes_on_where_the_last_one_ended(tmp_path: Path) -> None:
-    """All links by TLS; no node has all shards."""
+def test_a_new_leader_resumes_archiving_where_the_old_one_stopped(tmp_path: Path) -> None:
+    """All links use TLS, and no node holds every shard."""
     place, keys = tmp_path / "archive", [f"key:{number}" for number in range(30)]
     cluster = RealCluster(tmp_path, 4, authority=Authority(tmp_path / "ca"))
     options = ("--initial-shards", "3", "--replicas", "3", "--auto-rebalance", "no", "--archive-log", str(place))

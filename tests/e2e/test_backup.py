@@ -1,4 +1,4 @@
-"""A running cluster is copied to a directory, and a new one is made of that: as of the copy, or of any moment after."""
+"""Online backup to a directory, and restore to the time of the backup or any later point."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def restored(path: Path) -> Server:
     return Server(path, "--port", "0").wait_ready()
 
 
-def test_a_backup_has_everything_and_the_next_one_copies_what_is_new(server: Server, tmp_path: Path) -> None:
+def test_the_first_backup_is_full_and_the_next_is_incremental(server: Server, tmp_path: Path) -> None:
     client, where, node = server.client(), tmp_path / "backups", f"127.0.0.1:{server.port}"
     client.mset(dict.fromkeys(KEYS, "old"))
     client.rpush("list", *range(5000))
@@ -63,7 +63,7 @@ def test_a_backup_has_everything_and_the_next_one_copies_what_is_new(server: Ser
         node_again.stop()
 
 
-def test_a_cluster_is_restored_to_a_moment_between_two_writes(server: Server, tmp_path: Path) -> None:
+def test_a_cluster_is_restored_to_a_point_between_two_writes(server: Server, tmp_path: Path) -> None:
     client, where = server.client(), tmp_path / "backups"
     client.mset(dict.fromkeys(KEYS, "v"))
     words = ["backup", "--to", str(where), "--follow", "--json", "-a", f"127.0.0.1:{server.port}"]
@@ -83,14 +83,14 @@ def test_a_cluster_is_restored_to_a_moment_between_two_writes(server: Server, tm
     follower.stdout.close()
     words = ["restore", "--from", where, "--dir", tmp_path / "new", "--at", _written(between_ms)]
     status, text = redraft(*words, "--dry-run")
-    assert (status, "nothing was made" in text, (tmp_path / "new").exists()) == (0, True, False), text
+    assert (status, "nothing was written" in text, (tmp_path / "new").exists()) == (0, True, False), text
     assert redraft(*words)[0] == 0
     node = restored(tmp_path / "new")
     assert node.client().get("marker") == b"first"
     assert node.client().mget(KEYS) == [b"v"] * len(KEYS)
     node.stop()
     status, text = redraft("restore", "--from", where, "--dir", tmp_path / "early", "--at", "2020-01-01")
-    assert (status, "after that moment" in text, (tmp_path / "early").exists()) == (1, True, False)
+    assert (status, "after the requested time" in text, (tmp_path / "early").exists()) == (1, True, False)
 
 
 def _written(unix_ms: int) -> str:
@@ -99,10 +99,8 @@ def _written(unix_ms: int) -> str:
 
 
 @pytest.mark.parametrize(("after", "words"), [(1, "MOVE 0-16383 1"), (1, "SPLIT 3"), (3, "SPLIT 3")])
-def test_keys_that_move_while_a_backup_is_taken_are_in_it(
-    server: Server, tmp_path: Path, after: int, words: str
-) -> None:
-    """They go to a shard that was copied already, or is new."""
+def test_keys_migrated_during_a_backup_are_included(server: Server, tmp_path: Path, after: int, words: str) -> None:
+    """They migrate to a shard that is new or already copied."""
     client, begun = server.client(), list[int]()
     client.mset(dict.fromkeys(KEYS, "v"))
 
@@ -116,7 +114,7 @@ def test_keys_that_move_while_a_backup_is_taken_are_in_it(
     assert _restored_keys(store, tmp_path) == [b"v"] * len(KEYS)
 
 
-def test_functions_that_are_loaded_while_a_backup_is_taken_are_on_all_shards(server: Server, tmp_path: Path) -> None:
+def test_functions_loaded_during_a_backup_are_restored_on_all_shards(server: Server, tmp_path: Path) -> None:
     client, store = server.client(), Store(Directory(tmp_path / "backups", create=True))
     code = "#!lua name=l\nredis.register_function('f', function(keys) return redis.call('GET', keys[1]) end)"
     client.mset(dict.fromkeys(KEYS, "v"))
@@ -128,10 +126,8 @@ def test_functions_that_are_loaded_while_a_backup_is_taken_are_on_all_shards(ser
     node.stop()
 
 
-def test_keys_that_went_to_a_shard_of_which_there_is_nothing_are_restored_where_they_were(
-    server: Server, tmp_path: Path
-) -> None:
-    """The log was followed until its shard had deleted them."""
+def test_keys_migrated_to_an_unarchived_shard_are_restored_at_their_source(server: Server, tmp_path: Path) -> None:
+    """The source shard's log was archived past the deletion of the keys."""
     client, store = server.client(), Store(Directory(tmp_path / "backups", create=True))
     follower = _follower(server, store)
     client.mset(dict.fromkeys(KEYS, "v"))
@@ -143,9 +139,7 @@ def test_keys_that_went_to_a_shard_of_which_there_is_nothing_are_restored_where_
     assert _restored_keys(store, tmp_path, "--partial") == [b"v"] * len(KEYS)
 
 
-def test_what_is_written_to_a_new_shard_can_be_restored_from_its_first_second_on(
-    server: Server, tmp_path: Path
-) -> None:
+def test_writes_to_a_new_shard_are_restorable_from_its_creation(server: Server, tmp_path: Path) -> None:
     client, store = server.client(), Store(Directory(tmp_path / "backups", create=True))
     client.mset(dict.fromkeys(KEYS, "old"))
     follower = _follower(server, store)
@@ -157,8 +151,8 @@ def test_what_is_written_to_a_new_shard_can_be_restored_from_its_first_second_on
     assert _restored_keys(store, tmp_path) == [b"new"] * len(KEYS)
 
 
-def test_a_moment_in_the_middle_of_a_split_or_of_a_merge_has_all_keys(server: Server, tmp_path: Path) -> None:
-    """The moments are those of their first bulks. The merge's moment needs all bulks of the split, too."""
+def test_a_restore_point_during_a_split_or_merge_has_all_keys(server: Server, tmp_path: Path) -> None:
+    """Each restore point is the migration's first chunk. The merge's point also needs all chunks of the split."""
     client, store = server.client(), Store(Directory(tmp_path / "backups", create=True))
     keys = [f"{{a}}{number}" for number in range(2500)]  # the split moves their slot
     follower = _follower(server, store)
@@ -182,7 +176,7 @@ def test_a_moment_in_the_middle_of_a_split_or_of_a_merge_has_all_keys(server: Se
 
 
 def _steps(server: Server, shard: int) -> dict[str, list[int]]:
-    """The times of each internal command of a shard, as `redraft changes` tells them."""
+    """Return the timestamps of a shard's internal commands, from `redraft changes`."""
     times: dict[str, list[int]] = {}
     _, text = redraft("changes", shard, "-a", f"127.0.0.1:{server.port}", "--json")
     for change in map(json.loads, text.splitlines()):
@@ -206,7 +200,7 @@ def _follower(server: Server, store: Store) -> Follower:
 
 
 def _move_to_the_end(client: Any, words: str) -> None:
-    """Have slots of the third shard move, and wait until it has deleted their keys."""
+    """Migrate slots away from the third shard and wait until it has deleted their keys."""
     client.execute_command("REDRAFT", *words.split())
     names: list[bytes] = []
     while b"CLEAR" not in names:
@@ -224,7 +218,7 @@ def _restored_keys(store: Store, tmp_path: Path, *options: str) -> Any:
     return values
 
 
-def test_a_damaged_backup_is_told_of_and_not_restored(server: Server, tmp_path: Path) -> None:
+def test_a_corrupt_backup_is_reported_and_not_restored(server: Server, tmp_path: Path) -> None:
     where, node = tmp_path / "backups", f"127.0.0.1:{server.port}"
     server.client().mset(dict.fromkeys(KEYS, "v"))
     told("backup", "--to", where, "-a", node)
@@ -234,17 +228,17 @@ def test_a_damaged_backup_is_told_of_and_not_restored(server: Server, tmp_path: 
     data[len(data) // 2] ^= 1
     damaged.write_bytes(data)
     status, text = redraft("backup", "verify", where)
-    assert (status, damaged.name in text, "delete the damaged files" in text) == (1, True, True)
+    assert (status, damaged.name in text, "delete the corrupt files" in text) == (1, True, True)
     status, text = redraft("restore", "--from", where, "--dir", tmp_path / "new")
-    assert (status, "is damaged" in text, (tmp_path / "new").exists()) == (1, True, False)
-    damaged.unlink()  # as `verify` has said
+    assert (status, "is corrupt" in text, (tmp_path / "new").exists()) == (1, True, False)
+    damaged.unlink()  # as `verify` reported
     told("backup", "--to", where, "-a", node)
     assert redraft("backup", "verify", where)[0] == 0
     status, text = redraft("restore", "--from", tmp_path / "nothing", "--dir", tmp_path / "new")
     assert (status, text) == (1, f"redraft: there is no directory {tmp_path / 'nothing'}\n")
 
 
-def test_a_full_disk_ends_a_restore_with_a_sentence_and_leaves_nothing(
+def test_a_restore_to_a_full_disk_fails_cleanly_and_leaves_no_files(
     server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     told("backup", "--to", tmp_path / "backups", "-a", f"127.0.0.1:{server.port}")
@@ -260,7 +254,7 @@ def test_a_full_disk_ends_a_restore_with_a_sentence_and_leaves_nothing(
     assert os.listdir(tmp_path / "volume") == ["lost+found"]
 
 
-def test_changes_are_told_in_order_and_once(server: Server) -> None:
+def test_changes_are_printed_in_order_exactly_once(server: Server) -> None:
     client, node = server.client(), f"127.0.0.1:{server.port}"
     client.set("key:1", "a")
     client.set("key:1", "b")
@@ -275,7 +269,7 @@ def test_changes_are_told_in_order_and_once(server: Server) -> None:
     assert values("--from", first + 1) == [(second, "b")]
 
 
-def test_keys_of_a_backup_come_back_into_a_cluster_that_runs(server: Server, tmp_path: Path) -> None:
+def test_a_backup_can_be_imported_into_a_running_cluster(server: Server, tmp_path: Path) -> None:
     client, where, node = server.client(), tmp_path / "backups", f"127.0.0.1:{server.port}"
     client.mset({"user:1": "one", "user:2": "two", "other": "o"})
     client.hset("user:3", mapping={"field": "value"})
@@ -299,7 +293,7 @@ def test_keys_of_a_backup_come_back_into_a_cluster_that_runs(server: Server, tmp
 
 
 @pytest.mark.parametrize("how", ["backup", "export"])
-def test_a_damaged_image_is_made_anew_before_it_is_copied(tmp_path: Path, how: str) -> None:
+def test_a_corrupt_image_is_rebuilt_before_it_is_backed_up(tmp_path: Path, how: str) -> None:
     server = Server(tmp_path / "node", "--log-retain-entries", "0").wait_ready()
     values = {key: Random(key).randbytes(2000) for key in KEYS}
     server.client().mset(values)

@@ -1,4 +1,4 @@
-"""tools/bench: a small run measures a real server and writes down what it found."""
+"""Smoke tests of tools/bench against a real server."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ RUN_SECONDS = 120
 
 
 @pytest.mark.skipif(shutil.which("redis-benchmark") is None, reason="redis-benchmark is not installed")
-def test_the_bench_tool_measures_redraft_and_writes_the_figures_as_json(tmp_path: Path) -> None:
+def test_the_bench_tool_writes_its_results_as_json(tmp_path: Path) -> None:
     written, data = tmp_path / "bench.json", tmp_path / "data"
     data.mkdir()
     options = ["--requests", "500", "--rounds", "1", "--pipelines", "1", "--tests", "ping"]
@@ -56,7 +56,7 @@ def test_the_bench_tool_compares_heavy_commands(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(shutil.which("redis-benchmark") is None, reason="redis-benchmark is not installed")
-def test_the_bench_tool_compares_numbers_of_processes(tmp_path: Path) -> None:
+def test_the_bench_tool_compares_process_counts(tmp_path: Path) -> None:
     written = tmp_path / "processes.json"
     options = ["--tests", "set", "--pipelines", "1", "--requests", "2000", "--rounds", "1", "--json", written]
     command = [sys.executable, BENCH, "--processes", "1,2", *options]
@@ -67,7 +67,7 @@ def test_the_bench_tool_compares_numbers_of_processes(tmp_path: Path) -> None:
     assert all(each["requests"] > 0 and each["cpu_us"][0] > 0 for each in found)
 
 
-def test_the_bench_tool_measures_shards_that_rest(tmp_path: Path) -> None:
+def test_the_bench_tool_measures_quiesced_shards(tmp_path: Path) -> None:
     written = tmp_path / "idle.json"
     options = ["--only", "shards", "--shards", "6", "--seconds", "0.5", "--calm", "1", "--json", written]
     command = [sys.executable, BENCH.with_name("bench-idle"), *options]
@@ -78,8 +78,8 @@ def test_the_bench_tool_measures_shards_that_rest(tmp_path: Path) -> None:
     assert all(found[name] > 0 for name in ("many_shards_cpu_percent", "many_shards_pulse_mb", "all_serve_again_s"))
 
 
-def test_the_bench_tool_counts_as_many_bytecodes_each_time() -> None:
-    """But for one in a hundred: some of the code goes by the time that has passed."""
+def test_bytecode_counts_are_reproducible() -> None:
+    """The tolerance is 1%, because some code paths depend on elapsed time."""
     command = [sys.executable, BENCH.with_name("bench-bytecodes"), "--tests", "GET", "--clients", "1"]
     first, second = (subprocess.run(command, capture_output=True, text=True, timeout=RUN_SECONDS) for _ in range(2))
     assert first.returncode == 0, first.stderr

@@ -1,4 +1,4 @@
-"""A few seconds of what `tools/chaos` does for as long as one likes; and that its faults are what they say they are."""
+"""A short run of `tools/chaos`, and checks that its fault injection works."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ from chaos.verdict import outages
 SEED = 11
 
 
-def test_clients_histories_can_be_explained_whatever_happens_to_processes_and_disks(tmp_path: Path) -> None:
-    """Without cuts, which take root; and without changes of members, which take long."""
+def test_histories_are_linearizable_under_process_and_disk_faults(tmp_path: Path) -> None:
+    """Excludes partitions, which need root, and membership changes, which are slow."""
     kinds = ["kill-leader", "pause-leader", "transfer", "restart", "slow-disk", "broken-disk", "clock"]
     outcome = run(
         tmp_path, Network(), size=3, seconds=3, seed=SEED, clients=4, pause_seconds=0.04, kinds=kinds, least_faults=2
@@ -37,8 +37,8 @@ def test_clients_histories_can_be_explained_whatever_happens_to_processes_and_di
     assert len(outcome.events) > 1
 
 
-def test_the_same_where_each_node_has_some_of_five_shards(tmp_path: Path) -> None:
-    """Slots are moved to other shards, too."""
+def test_histories_are_linearizable_with_five_partially_replicated_shards(tmp_path: Path) -> None:
+    """Includes slot migrations."""
     kinds, seed = ["kill-leader", "pause-leader", "move-kill", "split"], 5
     outcome = run(
         tmp_path,
@@ -75,12 +75,12 @@ ASK = (
 
 
 def asked(network: NamespaceNetwork, sender: int, receiver: int) -> str:
-    """How long one node takes to reach another, or "lost"."""
+    """Return the latency from one node to another, or "lost"."""
     command = [*network.command(sender), sys.executable, "-c", ASK, network.place(receiver)[0]]
     return subprocess.run(command, capture_output=True, text=True, timeout=120, check=True).stdout.strip()
 
 
-def test_cuts_are_one_way_and_trouble_is_as_large_as_asked_for(network: NamespaceNetwork) -> None:
+def test_partitions_are_one_way_and_network_faults_have_the_requested_size(network: NamespaceNetwork) -> None:
     host = network.place(2)[0]
     network.place(1)
     command = [*network.command(2), sys.executable, "-c", ANSWER, host]
@@ -106,7 +106,7 @@ def test_cuts_are_one_way_and_trouble_is_as_large_as_asked_for(network: Namespac
             server.kill()
 
 
-def test_a_clock_jumps_when_it_is_told_to(tmp_path: Path) -> None:
+def test_a_clock_jump_can_be_injected(tmp_path: Path) -> None:
     nodes = Nodes(1, tmp_path, Network())
     if not nodes.has_shims:
         pytest.skip("clocks are set by a library that takes a C compiler")
@@ -115,7 +115,7 @@ def test_a_clock_jumps_when_it_is_told_to(tmp_path: Path) -> None:
         nodes.wait_for_leader()
         for jump in (3600, -3600, 0):
             nodes.set_clock(1, jump)
-            # TIME is the state's, which does not jump; when it saved, a node tells by the wall clock.
+            # TIME uses the replicated clock, which does not jump; the last save time uses the wall clock.
             nodes.ask(1, "SAVE")
             assert abs(nodes.ask(1, "LASTSAVE") - time.time() - jump) < 60
             seconds, _ = nodes.ask(1, "TIME")
@@ -128,8 +128,8 @@ def test_every_kind_of_fault_has_its_colour_in_the_timeline() -> None:
     assert {group_of(name) for name in DESCRIPTIONS} == set(COLOURS)
 
 
-def test_an_outage_is_that_of_the_fault_in_which_it_begins() -> None:
-    """Writes every tenth of a second, but for those between 5 and 7 s, and between 10 and 11.2 s."""
+def test_an_outage_is_attributed_to_the_fault_during_which_it_starts() -> None:
+    """One write every 100 ms, except from 5 to 7 s and from 10 to 11.2 s."""
     acknowledged = [(x / 10, 0.01) for x in range(1, 200) if not (50 < x < 70 or 100 < x < 112)]
     load = SimpleNamespace(began=0.0, ended=20.0, acknowledged=acknowledged)
     events = [Event("a", "", 5.2, 5.5), Event("b", "", 6.5, 6.6), Event("c", "", 9.0, 9.1), Event("d", "", 15.0, 15.1)]
@@ -137,7 +137,7 @@ def test_an_outage_is_that_of_the_fault_in_which_it_begins() -> None:
     assert found == {"a": [1.8], "b": [0.5], "c": [1.2], "d": [0.1]}
 
 
-def test_while_shards_are_rearranged_only_the_loss_of_a_node_excuses_an_error_and_not_every_one() -> None:
+def test_resharding_allows_only_specific_errors_and_only_after_a_node_failure() -> None:
     seen = [("Connection is closed.", 15), ("UNKNOWN at the loss", 15), ("UNKNOWN later", 25), ("CLUSTERDOWN no", 15)]
     failures = [Failure("ioredis", text, moment_ns, moment_ns + 1) for text, moment_ns in seen]
     assert unexpected(failures, [Loss("a:1", 10, 20)]) == ["ioredis saw: CLUSTERDOWN no", "ioredis saw: UNKNOWN later"]
@@ -157,7 +157,7 @@ NOT_FOUND = "Failed to update cluster slots configuration: could not find node w
         (-6, "Error: Connection reset by peer", "b:2", ["it ended with status -6"]),
     ],
 )
-def test_redis_benchmark_may_hang_only_for_a_master_that_is_gone_and_end_only_for_one_that_is_new(
+def test_redis_benchmark_may_hang_only_on_a_dead_master_and_exit_only_on_a_new_one(
     status: int | None, err: str, lost: str, found: list[str]
 ) -> None:
     lines = complaints(status, "Master 0: aa a:1\nMaster 1: bb b:2\n", err, lambda name: name == "new")

@@ -1,4 +1,4 @@
-"""The programs and the library that people use, against a real server process."""
+"""redis-cli, redis-benchmark and redis-py against a real server process."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 
 @pytest.fixture
 def server(shared: Server) -> Server:
-    """It is empty."""
+    """The shared server, emptied."""
     shared.client().flushall()
     return shared
 
 
 def run(program: str, server: Server, *arguments: str, stdin: bytes = b"") -> str:
-    """What the program prints; it must end well."""
+    """Run a program, require success and return its output."""
     done = subprocess.run(
         [program, "-p", str(server.port), *arguments],
         input=stdin,
@@ -123,7 +123,7 @@ def test_redis_cli_subscribes(server: Server, protocol: list[str]) -> None:
 
 @needs_benchmark
 @pytest.mark.parametrize("pipeline", [1, 16])
-def test_redis_benchmark_runs_to_its_end(server: Server, pipeline: int) -> None:
+def test_redis_benchmark_runs_to_completion(server: Server, pipeline: int) -> None:
     printed = run("redis-benchmark", server, "-q", "-n", "2000", "-r", "1000", "-P", str(pipeline))
     assert "error" not in printed.lower()
     assert printed.count("requests per second") >= 15
@@ -133,7 +133,7 @@ def test_redis_benchmark_runs_to_its_end(server: Server, pipeline: int) -> None:
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_redis_py_s_usual_calls(server: Server, protocol: int) -> None:
+def test_common_redis_py_calls_work(server: Server, protocol: int) -> None:
     client = server.client(protocol=protocol, decode_responses=True)
     assert client.ping()
     assert client.set("key", "value", ex=100, nx=True)
@@ -168,7 +168,7 @@ def test_redis_py_s_usual_calls(server: Server, protocol: int) -> None:
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_redis_py_s_pipelines_and_transactions(server: Server, protocol: int) -> None:
+def test_redis_py_pipelines_and_transactions_work(server: Server, protocol: int) -> None:
     client = server.client(protocol=protocol, decode_responses=True)
     with client.pipeline(transaction=True) as pipeline:
         pipeline.set("a", 1).incr("a").get("a")
@@ -187,7 +187,7 @@ def test_redis_py_s_pipelines_and_transactions(server: Server, protocol: int) ->
     assert client.get("a") == "10"
 
 
-def test_many_clients_of_redis_py_count_together(server: Server) -> None:
+def test_concurrent_redis_py_clients_lose_no_increments(server: Server) -> None:
     each, clients = 200, 8
 
     def count() -> None:

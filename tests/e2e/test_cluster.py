@@ -1,4 +1,4 @@
-"""Three real processes that are one cluster."""
+"""A cluster of three real processes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from support.real_cluster import PATIENCE_SECONDS, RealCluster, digest, eventual
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealCluster]:
-    """For all tests of the file that leave nothing but dead nodes behind."""
+    """A cluster shared by the tests whose only side effect is to kill nodes."""
     cluster = RealCluster(tmp_path_factory.mktemp("cluster"))
     yield cluster
     cluster.stop()
@@ -31,7 +31,7 @@ def cluster(running: RealCluster) -> RealCluster:
     return running
 
 
-def test_any_node_takes_any_command(cluster: RealCluster) -> None:
+def test_any_node_accepts_any_command(cluster: RealCluster) -> None:
     for node in cluster.ports:
         client = cluster.client(node)
         with client.pipeline(transaction=True) as pipe:
@@ -62,7 +62,7 @@ def test_a_killed_leader_loses_nothing_that_was_acknowledged(cluster: RealCluste
     assert acknowledged <= count <= acknowledged + unknown
 
 
-def test_a_write_with_a_name_is_done_once_as_the_readme_says(cluster: RealCluster, tmp_path: Path) -> None:
+def test_the_documented_idempotent_write_is_applied_once(cluster: RealCluster, tmp_path: Path) -> None:
     readme = (Path(__file__).parents[2] / "README.md").read_text()
     (tmp_path / "once.py").write_text("import" + readme.partition("```python\nimport")[2].partition("```")[0])
     once = run_path(str(tmp_path / "once.py"))["once"]
@@ -90,7 +90,7 @@ def test_a_script_at_the_leader_is_killed_from_any_node(cluster: RealCluster) ->
     assert other("SET", "k", "v") == b"OK"
 
 
-def test_a_cluster_restarted_whole(cluster: RealCluster) -> None:
+def test_data_survives_a_full_cluster_restart(cluster: RealCluster) -> None:
     cluster.client(1).mset({f"key:{n}": n for n in range(1000)})
     for node in cluster.ports:
         cluster.servers[node].kill()
@@ -99,7 +99,7 @@ def test_a_cluster_restarted_whole(cluster: RealCluster) -> None:
     assert cluster.client(2).dbsize() == 1000
 
 
-def test_a_follower_that_was_away_catches_up(cluster: RealCluster) -> None:
+def test_a_follower_catches_up_after_downtime(cluster: RealCluster) -> None:
     away = cluster.others(cluster.leader())[0]
     cluster.servers[away].kill()
     client = cluster.client(cluster.leader())
@@ -109,7 +109,7 @@ def test_a_follower_that_was_away_catches_up(cluster: RealCluster) -> None:
     eventually(lambda: cluster.raft(away)["raft_applied_index"] == cluster.raft(cluster.leader())["raft_applied_index"])
 
 
-def test_a_node_with_a_wrong_secret_is_not_let_in(cluster: RealCluster) -> None:
+def test_a_node_with_a_wrong_secret_is_rejected(cluster: RealCluster) -> None:
     follower = cluster.others(cluster.leader())[0]
     cluster.servers[follower].kill()
     server = cluster.start(follower, secret="wrong")
@@ -122,18 +122,18 @@ def test_a_node_with_a_wrong_secret_is_not_let_in(cluster: RealCluster) -> None:
 @pytest.mark.parametrize(
     ("line", "said"),
     [
-        (b"REDRAFT PEER %b other 2 1 00" % VERSION, "it is of another cluster"),
-        (b"REDRAFT PEER 9 other 2 1 00", "it speaks version 9"),
-        (b"REDRAFT PROOF x 00 FRAMES h:1", "it does not know the cluster's secret"),
+        (b"REDRAFT PEER %b other 2 1 00" % VERSION, "it belongs to another cluster"),
+        (b"REDRAFT PEER 9 other 2 1 00", "it uses protocol version 9"),
+        (b"REDRAFT PROOF x 00 FRAMES h:1", "wrong cluster secret"),
     ],
 )
-def test_a_wrong_greeting_is_refused(cluster: RealCluster, line: bytes, said: str) -> None:
+def test_an_invalid_handshake_is_rejected(cluster: RealCluster, line: bytes, said: str) -> None:
     reply = Connection(cluster.ports[1])(*line.split())
     assert isinstance(reply, ReplyError)
     assert said in str(reply)
 
 
-def test_a_node_of_a_new_cluster_finds_itself_by_its_port_and_later_by_its_directory(tmp_path: Path) -> None:
+def test_a_node_is_identified_by_its_port_at_bootstrap_and_later_by_its_directory(tmp_path: Path) -> None:
     ports = [free_port(), free_port()]
     members = ",".join(f"{number}=127.0.0.1:{port}" for number, port in zip((7, 8), ports, strict=True))
     for started in (1, 2):
@@ -148,7 +148,7 @@ def test_a_node_of_a_new_cluster_finds_itself_by_its_port_and_later_by_its_direc
                 server.stop()
 
 
-def test_a_follower_that_lacks_what_is_gone_from_the_log_gets_a_snapshot(tmp_path: Path) -> None:
+def test_a_follower_behind_the_compacted_log_gets_a_snapshot(tmp_path: Path) -> None:
     few = ("--log-retain-entries", "10", "--flush-dirty-keys", "50")
     cluster = RealCluster(tmp_path)
     try:
@@ -162,13 +162,13 @@ def test_a_follower_that_lacks_what_is_gone_from_the_log_gets_a_snapshot(tmp_pat
             insist(client, "SET", f"key:{number % 100}", number)
         client.rpush("list", *range(1000))
         for node in cluster.others(away):
-            cluster.ask(node, "SAVE")  # the log is cut when a flush has ended
+            cluster.ask(node, "SAVE")  # the log is compacted after a flush
         server = cluster.start(away, *few)
         for number in range(100):
             insist(client, "SET", f"later:{number}", number)
-        server.wait_printed("is installed")
+        server.wait_printed("installing the snapshot")
         eventually(lambda: digest(cluster, away) == digest(cluster, leader))
-        # It is as good a member as before, also after a power cut.
+        # The follower is a full member again, even after a power failure.
         server.kill()
         cluster.start(away, *few)
         insist(client, "SET", "last", "one")

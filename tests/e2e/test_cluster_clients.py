@@ -1,4 +1,4 @@
-"""Redis Cluster's own clients, redis-cli -c and redis-py's RedisCluster, with real processes and a leader that dies."""
+"""`redis-cli -c` and redis-py's RedisCluster against real processes, including leader failover."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ RETRIES = 100
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealCluster]:
-    """For all tests of the file, which leave nothing but dead nodes behind."""
+    """A shared cluster; the tests' only side effect is to kill nodes."""
     cluster = RealCluster(tmp_path_factory.mktemp("cluster"))
     yield cluster
     cluster.stop()
@@ -45,11 +45,11 @@ def smart_client(cluster: RealCluster, node: int, *, read_from_replicas: bool = 
 
 
 def knows_all(client: Redis) -> bool:
-    """Whether a node has heard the replicas: others are not named to clients."""
+    """Whether a node has heard from the replicas; only then does it list them to clients."""
     return all(len(shard) == 5 for shard in client.execute_command("CLUSTER", "SLOTS"))  # two numbers, three nodes
 
 
-def test_redis_py_finds_the_leader_by_any_node_and_the_next_one_when_it_dies(cluster: RealCluster) -> None:
+def test_redis_py_discovers_the_leader_from_any_node_and_follows_a_failover(cluster: RealCluster) -> None:
     leader = cluster.leader()
     follower = cluster.others(leader)[0]
     eventually(lambda: knows_all(cluster.client(follower)))
@@ -93,7 +93,7 @@ def test_redis_py_reads_from_replicas_and_keeps_hash_tags_together(cluster: Real
 
 
 @pytest.mark.skipif(shutil.which("redis-cli") is None, reason="redis-cli is not installed")
-def test_redis_cli_follows_to_the_leader(cluster: RealCluster) -> None:
+def test_redis_cli_follows_redirects_to_the_leader(cluster: RealCluster) -> None:
     def cli(node: int, *words: str) -> str:
         command = ["redis-cli", "-p", str(cluster.ports[node]), "-c", *words]
         return subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_SECONDS).stdout.strip()

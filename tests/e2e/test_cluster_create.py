@@ -1,4 +1,4 @@
-"""`redraft cluster create`: nodes that wait found a cluster together."""
+"""`redraft cluster create` bootstraps a cluster from waiting nodes."""
 
 from __future__ import annotations
 
@@ -25,23 +25,23 @@ def redis_cli(*words: str) -> str:
     return done.stdout + done.stderr
 
 
-def test_nodes_that_wait_say_so_and_found_a_cluster_when_they_are_told(tmp_path: Path) -> None:
+def test_waiting_nodes_report_their_state_and_bootstrap_on_request(tmp_path: Path) -> None:
     ports = [free_port() for _ in range(4)]
     options = ("--await-cluster", "--cluster-secret", "s", "--requirepass", PASSWORD)
     servers = [Server(tmp_path / f"n{port}", "--port", str(port), *options) for port in ports]
     try:
         for server in servers:
-            server.wait_printed("waiting until redraft cluster create names this node")
+            server.wait_printed("waiting for redraft cluster create to assign this node to a cluster")
         client = redis.Redis(port=ports[0], password=PASSWORD, socket_timeout=60)
         assert client.ping()
-        with pytest.raises(redis.ResponseError, match="waits until redraft cluster create"):
+        with pytest.raises(redis.ResponseError, match="waiting for redraft cluster create"):
             client.get("k")
         with pytest.raises(redis.AuthenticationError):
             redis.Redis(port=ports[0]).ping()
         addresses = [f"127.0.0.1:{port}" for port in ports]
-        assert "waits until redraft cluster create" in redis_cli("create", *addresses, "--cluster-yes")
+        assert "waiting for redraft cluster create" in redis_cli("create", *addresses, "--cluster-yes")
         words = ["cluster", "create", "--shards", "3", "--replicas", "2", "--password", PASSWORD]
-        for _ in range(2):  # who asks twice does no harm
+        for _ in range(2):  # the command is idempotent
             assert told(*words, *addresses) == {"nodes": addresses, "shards": 3, "replicas": 2}
         shards = told("shards", "--password", PASSWORD, "-a", addresses[3])
         assert [shard["replicas"] for shard in shards] == [[1, 2], [3, 4], [1, 2]]
@@ -51,13 +51,13 @@ def test_nodes_that_wait_say_so_and_found_a_cluster_when_they_are_told(tmp_path:
         for look in ("check", "info"):
             assert "[OK]" in redis_cli(look, addresses[1])
         status, text = redraft(*words[:3], "5", *words[4:], *addresses)
-        assert (status, "of another cluster, or of one that was founded otherwise" in text) == (4, True)
+        assert (status, "another cluster, or one bootstrapped with different" in text) == (4, True)
     finally:
         for server in servers:
             server.kill()
 
 
-def test_nodes_that_take_only_who_shows_a_certificate(tmp_path: Path) -> None:
+def test_create_works_with_mutual_tls(tmp_path: Path) -> None:
     authority = Authority(tmp_path / "ca")
     words = ["--tls", "--cacert", str(authority.path), "--cert", *map(str, authority.issue("client"))]
     words.insert(-1, "--key")
@@ -66,7 +66,7 @@ def test_nodes_that_take_only_who_shows_a_certificate(tmp_path: Path) -> None:
     servers = [Server(tmp_path / f"n{port}", "--tls-port", str(port), *options) for port in ports]
     try:
         for server in servers:
-            server.wait_printed("waiting until redraft cluster create names this node")
+            server.wait_printed("waiting for redraft cluster create to assign this node to a cluster")
         addresses = [f"127.0.0.1:{port}" for port in ports]
         assert told("cluster", "create", *addresses, *words)["nodes"] == addresses
         assert [member["address"] for member in told("members", "-a", addresses[1], *words)] == addresses

@@ -1,7 +1,7 @@
-"""Clients for Redis Cluster on three nodes with four shards, while a node that leads dies.
+"""Redis Cluster client libraries on three nodes and four shards, while a leader dies.
 
-Each knows one address at first, and counts up keys of all shards. Clients may be told of what was under way when the
-node died, and of nothing else; and nothing that was acknowledged is lost.
+Each client starts with one address and increments keys on all shards. Only requests in flight at the crash may fail,
+and no acknowledged write is lost.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ LOST = (
     *("UNKNOWN ", "Connection", "Socket", "Disconnects client"),
     *("read ECONNRESET", "write ECONNRESET", "connect ECONNREFUSED"),
 )
-"""How the errors begin that tell of a write which was under way to the node that died."""
+"""Error prefixes allowed for a write in flight to the killed node."""
 
 
 @pytest.fixture(scope="module")
@@ -59,24 +59,24 @@ def cluster(running: RealCluster) -> RealCluster:
 
 
 def wait_spread(cluster: RealCluster) -> None:
-    """Wait until each node leads, and all know it: from then on no shard is handed over."""
+    """Wait until every node leads a shard and all agree, after which no leadership is transferred."""
     eventually(lambda: {*cluster.leaders(1)} == {*cluster.ports} and cluster.is_settled())
 
 
 def kill_a_leader(cluster: RealCluster) -> None:
-    """Another one than the first node, which is the only one that some clients know."""
+    """Pick a node other than the first, which is the only one that some clients know."""
     cluster.servers[max(cluster.leaders(1))].kill()
 
 
 def check(acknowledged: dict[str, int], found: list[bytes | None], errors: list[str]) -> None:
-    """Whether all is there that was acknowledged, and nobody was told of anything else than of what was under way."""
+    """Check that all acknowledged writes survived and only in-flight requests failed."""
     assert [error for error in errors if not error.startswith(LOST)] == []
     assert all(int(value or 0) >= acknowledged[key] for key, value in zip(KEYS, found, strict=True))
     assert sum(acknowledged.values()) >= ROUNDS * len(KEYS) - len(errors)
 
 
-def test_redis_py(cluster: RealCluster) -> None:
-    wait_spread(cluster)  # DBSIZE is asked of those that led when the client looked last
+def test_redis_py_survives_a_failover(cluster: RealCluster) -> None:
+    wait_spread(cluster)  # DBSIZE goes to the leaders in the client's cached slot map
     client = RedisCluster(
         startup_nodes=[ClusterNode("127.0.0.1", cluster.ports[1])],
         retry=Retry(ConstantBackoff(PAUSE_SECONDS), RETRIES), socket_timeout=PATIENCE_SECONDS,
@@ -95,10 +95,10 @@ def test_redis_py(cluster: RealCluster) -> None:
             except (ConnectionError, TimeoutError, ResponseError) as error:
                 errors.append(str(error))
     check(acknowledged, client.mget_nonatomic(KEYS), errors)
-    assert {*client.scan_iter()} == {key.encode() for key in KEYS}  # twice, perhaps, since others lead
+    assert {*client.scan_iter()} == {key.encode() for key in KEYS}  # possibly twice, since the leaders changed
 
 
-def test_redis_py_with_asyncio(cluster: RealCluster) -> None:
+def test_asyncio_redis_py_survives_a_failover(cluster: RealCluster) -> None:
     async def count() -> None:
         client = AsyncRedisCluster(
             startup_nodes=[redis.asyncio.cluster.ClusterNode("127.0.0.1", cluster.ports[1])],
@@ -113,7 +113,7 @@ def test_redis_py_with_asyncio(cluster: RealCluster) -> None:
                 acknowledged[key] += 1
             except (ConnectionError, TimeoutError, ResponseError) as error:
                 errors.append(str(error))
-            except AttributeError as error:  # redis-py's word for a connection that is closed while it is made
+            except AttributeError as error:  # redis-py's error for a connection that is closed during setup
                 errors.append(f"Connection closed: {error}")
 
         for number in range(ROUNDS):
@@ -127,7 +127,7 @@ def test_redis_py_with_asyncio(cluster: RealCluster) -> None:
 
 
 @pytest.mark.parametrize("library", ["ioredis", "node-redis"])
-def test_clients_of_node_js(cluster: RealCluster, library: str) -> None:
+def test_node_js_clients_survive_a_failover(cluster: RealCluster, library: str) -> None:
     try:
         home = packages.node()
     except packages.UnavailableError as error:
@@ -146,8 +146,8 @@ def test_clients_of_node_js(cluster: RealCluster, library: str) -> None:
 
 
 @pytest.mark.skipif(shutil.which("redis-cli") is None, reason="redis-cli is not installed")
-def test_redis_s_own_tools(cluster: RealCluster) -> None:
-    """redis-benchmark ends when a node leads that did not when it began, as one does that was just started."""
+def test_redis_command_line_tools_work_with_the_cluster(cluster: RealCluster) -> None:
+    """redis-benchmark exits when a new master appears, as happens after a node restarts."""
     wait_spread(cluster)
     where = f"127.0.0.1:{cluster.ports[3]}"
     masters = len(cluster.ports)

@@ -1,4 +1,4 @@
-"""CONFIG SET of where clients connect, while a server runs; and what it says in its log of options without effect."""
+"""CONFIG SET of listener options at run time, and the log line about ignored options."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ TAKEN = "Unable to listen on this port. Check server logs."
 
 
 def refuses(port: int, host: str = "127.0.0.1") -> bool:
-    """Whether nobody listens there."""
+    """Whether the address refuses connections."""
     try:
         socket.create_connection((host, port)).close()
     except ConnectionRefusedError:
@@ -24,7 +24,7 @@ def refuses(port: int, host: str = "127.0.0.1") -> bool:
     return False
 
 
-def test_a_port_changes_and_those_who_are_connected_stay(server: Server) -> None:
+def test_changing_the_port_keeps_existing_connections(server: Server) -> None:
     client, before, port = Connection(server.port), server.port, free_port()
     assert client("CONFIG", "SET", "port", port) == b"OK"
     assert client("CONFIG", "GET", "port") == [b"port", b"%d" % port]
@@ -34,7 +34,7 @@ def test_a_port_changes_and_those_who_are_connected_stay(server: Server) -> None
     assert refuses(before)
 
 
-def test_a_port_that_is_taken_changes_nothing(server: Server) -> None:
+def test_setting_a_port_in_use_changes_nothing(server: Server) -> None:
     client = Connection(server.port)
     with socket.create_server(("127.0.0.1", 0)) as other:
         taken = other.getsockname()[1]
@@ -44,7 +44,7 @@ def test_a_port_that_is_taken_changes_nothing(server: Server) -> None:
     assert Connection(server.port)("PING") == b"PONG"
 
 
-def test_addresses_change(server: Server) -> None:
+def test_bind_addresses_can_be_changed(server: Server) -> None:
     client, port = Connection(server.port), server.port
     assert client("CONFIG", "SET", "bind", "127.0.0.1 127.0.0.2 -192.0.2.1") == b"OK"
     assert Connection(port, "127.0.0.2")("PING") == b"PONG"
@@ -59,7 +59,7 @@ def test_addresses_change(server: Server) -> None:
     assert refuses(port)
 
 
-def test_a_port_for_tls_comes_and_goes(start: Callable[..., Server], tmp_path: Path) -> None:
+def test_the_tls_port_can_be_enabled_and_disabled(start: Callable[..., Server], tmp_path: Path) -> None:
     authority, port = Authority(tmp_path), free_port()
     server = start(*authority.options())
     client = Connection(server.port)
@@ -71,7 +71,7 @@ def test_a_port_for_tls_comes_and_goes(start: Callable[..., Server], tmp_path: P
     assert client("PING") == b"PONG"
 
 
-def test_every_option_can_be_set_to_what_it_is(server: Server) -> None:
+def test_every_option_accepts_its_current_value(server: Server) -> None:
     client = Connection(server.port)
     told = client("CONFIG", "GET", "*")
     answers = {name: client("CONFIG", "SET", name, value) for name, value in zip(told[::2], told[1::2], strict=True)}
@@ -88,11 +88,11 @@ REDIS_FIXES = {
     "logfile", "pidfile", "rdbchecksum", "server_cpulist", "set-proc-title", "socket-mark-id",
     "supervised", "syslog-enabled", "syslog-facility", "syslog-ident", "tcp-backlog", "unixsocket", "unixsocketperm",
 }  # fmt: skip
-"""What cannot be set in Redis 7.0 either, not even to what it is."""
+"""Options that are also immutable in Redis 7.0, even if the value is unchanged."""
 
 
 @pytest.mark.parametrize("by_file", [True, False])
-def test_an_option_without_effect_is_one_line_when_starting(
+def test_an_ignored_option_logs_one_line_at_startup(
     start: Callable[..., Server], tmp_path: Path, *, by_file: bool
 ) -> None:
     path = tmp_path / "redraft.conf"

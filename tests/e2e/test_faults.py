@@ -1,4 +1,4 @@
-"""What can go wrong around a server ends it with a sentence and a non-zero status, and loses nothing acknowledged."""
+"""Environment faults stop the server with a one-line error and a non-zero status, and lose no acknowledged write."""
 
 from __future__ import annotations
 
@@ -26,8 +26,7 @@ MEGABYTE = 1 << 20
 
 
 def refusal(*words: object, prefix: tuple[str, ...] = ()) -> str:
-    """Run `redraft server`, which must end by itself with a non-zero status; the one sentence that it says, but for a
-    warning that the disk is nearly full."""
+    """Run `redraft server`, expect a non-zero exit and return its one-line error, ignoring low disk space warnings."""
     process = run_redraft("server", *map(str, words), prefix=prefix)
     patience = threading.Timer(START_SECONDS, process.send_signal, [signal.SIGKILL])
     patience.start()
@@ -43,12 +42,12 @@ def refusal(*words: object, prefix: tuple[str, ...] = ()) -> str:
 
 
 def refused_directory(directory: Path, *words: object, prefix: tuple[str, ...] = ()) -> str:
-    """The sentence with which a directory is refused."""
+    """Return the error with which the server rejects a directory."""
     return refusal("--port", 0, "--dir", directory, *words, prefix=prefix)
 
 
 def ended_with_a_message(server: Any) -> str:
-    """Wait until a server ends by itself; what it said last. It must not be a traceback."""
+    """Wait for a server to exit without a traceback, and return its last log line."""
     status = server.wait()
     assert status == 1, (status, server.output)
     assert "Traceback" not in server.output
@@ -57,7 +56,7 @@ def ended_with_a_message(server: Any) -> str:
 
 @pytest.fixture
 def mount(tmp_path: Path) -> Iterator[Callable[..., Path]]:
-    """Mount small disks (in memory): `mount(16)` is one of 16 MB. Skips where that is not allowed."""
+    """Mount small in-memory file systems: `mount(16)` has 16 MB. Skips the test if mounting is not permitted."""
     mounted: list[Path] = []
 
     def mount_one(megabytes: int) -> Path:
@@ -81,7 +80,7 @@ def remount(path: Path, option: str) -> None:
 
 
 def fill(disk: Path) -> Path:
-    """Take all the room that a disk has left; the file that takes it."""
+    """Fill the disk and return the filler file."""
     path = disk / "filler"
     with path.open("wb", buffering=0) as file:
         for block in (b"\0" * MEGABYTE, b"\0" * 4096):
@@ -93,7 +92,7 @@ def fill(disk: Path) -> Path:
     return path
 
 
-def test_a_configuration_file_that_is_no_text_is_refused(tmp_path: Path) -> None:
+def test_a_binary_config_file_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "redraft.conf"
     path.write_bytes(bytes(range(128, 256)))
     assert str(path) in refusal(path)
@@ -115,11 +114,11 @@ def test_a_port_in_use_is_refused(tmp_path: Path) -> None:
     assert f"cannot listen on 127.0.0.1 port {port}: Address already in use" in sentence
 
 
-def test_an_address_that_is_not_ours_is_refused(tmp_path: Path) -> None:
+def test_a_non_local_bind_address_is_rejected(tmp_path: Path) -> None:
     assert "cannot listen on 192.0.2.1" in refused_directory(tmp_path / "data", "--bind", "192.0.2.1")
 
 
-def test_a_unix_socket_that_cannot_be_made_is_refused(tmp_path: Path) -> None:
+def test_a_unix_socket_that_cannot_be_created_is_rejected(tmp_path: Path) -> None:
     for path in (tmp_path / "none" / "socket", tmp_path / ("long" * 60)):
         assert "cannot listen on the Unix socket" in refused_directory(tmp_path / "data", "--unixsocket", path)
 
@@ -145,12 +144,12 @@ def test_a_path_through_a_file_is_refused(tmp_path: Path) -> None:
         assert f"the data directory {path} cannot be used" in refused_directory(path)
 
 
-def test_a_path_where_nothing_can_be_made_is_refused() -> None:
+def test_a_directory_that_cannot_be_created_is_rejected() -> None:
     assert "the data directory /proc/redraft cannot be used" in refused_directory(Path("/proc/redraft"))
 
 
 def obeying_permissions() -> tuple[str, ...]:
-    """What to put before a command so that root too is refused what the permissions of files refuse."""
+    """Return a command prefix that makes file permissions apply to root too."""
     if os.geteuid() != 0:
         return ()
     prefix = ("setpriv", "--bounding-set", "-dac_override,-dac_read_search")
@@ -161,7 +160,7 @@ def obeying_permissions() -> tuple[str, ...]:
     return prefix
 
 
-def test_a_directory_that_may_not_be_read_or_written_is_refused(start: Callable[..., Any], tmp_path: Path) -> None:
+def test_a_directory_without_read_or_write_permission_is_rejected(start: Callable[..., Any], tmp_path: Path) -> None:
     prefix = obeying_permissions()
     server = start()
     server.client().set("key", "value")
@@ -177,7 +176,7 @@ def test_a_directory_that_may_not_be_read_or_written_is_refused(start: Callable[
     assert start().client().get("key") == b"value"
 
 
-def test_a_new_directory_where_none_may_be_made_is_refused(tmp_path: Path) -> None:
+def test_a_new_directory_under_an_unwritable_parent_is_rejected(tmp_path: Path) -> None:
     prefix = obeying_permissions()
     (tmp_path / "closed").mkdir(0o500)
     sentence = refused_directory(tmp_path / "closed" / "data", prefix=prefix)
@@ -196,7 +195,7 @@ def test_a_disk_that_is_read_only_is_refused(mount: Callable[..., Path], start: 
     assert start(directory=disk / "data").client().get("key") == b"value"
 
 
-# Damage.
+# Corruption.
 
 
 def flip_a_byte(path: Path) -> None:
@@ -210,22 +209,22 @@ def cut_short(path: Path) -> None:
 
 
 DAMAGES: list[tuple[str, Callable[[Path], object], str]] = [
-    ("shard-1/image/*.sst", flip_a_byte, "the data is damaged"),
-    ("shard-1/image/*.sst", Path.unlink, "the data is damaged"),
+    ("shard-1/image/*.sst", flip_a_byte, "the data is corrupt"),
+    ("shard-1/image/*.sst", Path.unlink, "the data is corrupt"),
     ("shard-1/image", shutil.rmtree, "its image is empty"),
     ("log", shutil.rmtree, "has data but no log"),
-    ("log/*.log", cut_short, "a log file is damaged or cut short"),
-    ("log/MANIFEST-*", Path.unlink, "the data is damaged"),
+    ("log/*.log", cut_short, "a log file is corrupt or truncated"),
+    ("log/MANIFEST-*", Path.unlink, "the data is corrupt"),
     (
         "node.json",
         lambda path: [each.write_text("{") for each in path.parent.glob("node.json*")],
-        "node.json is damaged",
+        "node.json is corrupt",
     ),
 ]
 
 
-def test_damage_found_at_the_start_is_refused(start: Callable[..., Any], tmp_path: Path) -> None:
-    """In a directory with flushed keys and, in the log behind them, later ones."""
+def test_corruption_prevents_startup(start: Callable[..., Any], tmp_path: Path) -> None:
+    """The directory has flushed keys, and later writes in the log."""
     server = start("--log-retain-entries", "0")
     server.client().mset({f"key:{number}": "x" * 100 for number in range(100)})
     assert server.stop() == 0
@@ -259,12 +258,12 @@ def test_a_full_disk_is_refused_at_the_start(mount: Callable[..., Path], start: 
 
 
 def value(number: int) -> bytes:
-    """Bytes that no disk makes smaller."""
+    """Incompressible bytes."""
     return random.Random(number).randbytes(60_000)
 
 
 def write_until_refused(client: redis.Redis) -> tuple[int, redis.RedisError]:
-    """Write values until the server refuses more, or is gone; how many it acknowledged, and the error."""
+    """Write until the server refuses or exits; return the number of acknowledged writes and the error."""
     for number in range(4000):
         try:
             client.set(f"key:{number}", value(number))
@@ -274,7 +273,7 @@ def write_until_refused(client: redis.Redis) -> tuple[int, redis.RedisError]:
 
 
 @pytest.mark.parametrize("flush", [False, True], ids=["while the log is written", "while an image is written too"])
-def test_a_disk_that_fills_up_ends_the_server_and_every_acknowledged_write_is_kept(
+def test_a_full_disk_stops_the_server_without_losing_acknowledged_writes(
     mount: Callable[..., Path], start: Callable[..., Any], flush: bool
 ) -> None:
     disk = mount(24)
@@ -289,12 +288,12 @@ def test_a_disk_that_fills_up_ends_the_server_and_every_acknowledged_write_is_ke
     client.set("after", "wards")
 
 
-def test_a_disk_that_is_nearly_full_takes_no_more_writes_that_need_room(
+def test_a_nearly_full_disk_rejects_writes_that_need_space(
     mount: Callable[..., Path], start: Callable[..., Any]
 ) -> None:
     disk = mount(128)
     client = start(directory=disk / "data").client()
-    acknowledged, error = write_until_refused(client)  # the next write may find room again, after a flush
+    acknowledged, error = write_until_refused(client)  # a flush may free space for the next write
     assert str(error).startswith("MISCONF the disks of this shard's nodes are nearly full")
     assert all(client.get(f"key:{number}") == value(number) for number in range(acknowledged))
     assert client.delete("key:0") == 1
@@ -303,14 +302,14 @@ def test_a_disk_that_is_nearly_full_takes_no_more_writes_that_need_room(
 
 
 def accepts(client: redis.Redis) -> bool:
-    """Whether a write finds room."""
+    """Whether a write is accepted."""
     try:
         return bool(client.set("more", "v"))
     except redis.ResponseError:
         return False
 
 
-def test_a_flush_at_the_end_that_finds_the_disk_full_loses_nothing(
+def test_a_full_disk_during_the_shutdown_flush_loses_nothing(
     mount: Callable[..., Path], start: Callable[..., Any]
 ) -> None:
     disk = mount(64)

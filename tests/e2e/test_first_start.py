@@ -44,14 +44,14 @@ def test_the_tls_probe_keeps_early_clients_and_detects_members(tmp_path: Path) -
         first.wait_ready()
         second = Server(tmp_path / "n2", *common, "--tls-port", str(free_port()), "--join", f"127.0.0.1:{port}")
         stack.callback(second.kill)
-        second.wait_printed(f"at 127.0.0.1:{port} is reached")
+        second.wait_printed(f"connected to node 1 at 127.0.0.1:{port}")
         first.kill()
         shutil.rmtree(first.directory)
         again = subprocess.run(
             [sys.executable, "-c", LONG_PROBE, "server", "--dir", first.directory, *own],
             capture_output=True, text=True, timeout=START_SECONDS, check=False,
         )  # fmt: skip
-    assert (again.returncode, "takes this address for a member" in again.stderr) == (1, True)
+    assert (again.returncode, "considers this address a member" in again.stderr) == (1, True)
     assert not first.directory.exists()
 
 
@@ -59,7 +59,7 @@ def test_require_bootstrap_applies_to_processes(tmp_path: Path) -> None:
     strict = ("--cluster-secret", "s", "--require-bootstrap", "yes")
     server = Server(tmp_path, "--port", str(free_port(3)), "--processes", "2", *strict)
     assert server.wait() == 1
-    assert "with --bootstrap this node is the first" in server.output
+    assert "use --bootstrap to start a new cluster" in server.output
 
 
 @pytest.mark.parametrize(("level", "mark"), [("notice", "*"), ("warning", "#")])

@@ -1,4 +1,4 @@
-"""Data directories of earlier formats: their entries have no checksums, or none is sideloaded."""
+"""Data directories in older formats, without entry checksums or sideloaded entries."""
 
 from __future__ import annotations
 
@@ -35,9 +35,7 @@ def checksums_of(path: Path) -> list[bool]:
         return [bool(log.db[key][ENTRY_HEAD.size - 1] & HAS_CHECKSUM) for key in keys]
 
 
-def test_a_directory_takes_up_checksums_when_the_feature_level_has_risen(
-    start: Callable[..., Server], tmp_path: Path
-) -> None:
+def test_checksums_are_enabled_after_the_feature_level_rises(start: Callable[..., Server], tmp_path: Path) -> None:
     path = tmp_path / "data"
     DataDirectory(path, NodeIdentity(1, 1, "c" * 40, incarnation="old")).close()
     server = start()
@@ -49,7 +47,7 @@ def test_a_directory_takes_up_checksums_when_the_feature_level_has_risen(
     assert Connection(start().port)("GET", "key") == b"value"
 
 
-def test_a_directory_stays_as_older_versions_read_it_while_the_feature_level_is_lower(tmp_path: Path) -> None:
+def test_a_directory_keeps_the_old_format_at_a_lower_feature_level(tmp_path: Path) -> None:
     node: Any = SimpleNamespace(config=SimpleNamespace(table=SimpleNamespace(level=LOG_CHECKSUMS - 1)))
     with DataDirectory(tmp_path, NodeIdentity(1, 1, "c")) as directory, closing(LogStore.of(directory)) as store:
         maybe_raise_format(node, directory, store)
@@ -57,7 +55,7 @@ def test_a_directory_stays_as_older_versions_read_it_while_the_feature_level_is_
     assert (format_of(tmp_path), checksums_of(tmp_path)) == (1, [False])
 
 
-def test_large_entries_are_sideloaded_only_when_no_older_version_can_come_back(tmp_path: Path) -> None:
+def test_large_entries_are_sideloaded_only_once_a_downgrade_is_impossible(tmp_path: Path) -> None:
     with DataDirectory(tmp_path, NodeIdentity(1, 1, "c")) as directory, closing(LogStore.of(directory)) as store:
         for index, level, expected in ((1, SIDELOADING - 1, (2, [])), (2, SIDELOADING, (FORMAT, [1]))):
             node: Any = SimpleNamespace(config=SimpleNamespace(table=SimpleNamespace(level=level)))
@@ -67,7 +65,7 @@ def test_large_entries_are_sideloaded_only_when_no_older_version_can_come_back(t
             assert (format_of(tmp_path), numbers_in(directory.log_path)) == expected
 
 
-def test_a_server_removes_the_files_of_entries_that_its_image_has(start: Callable[..., Server], tmp_path: Path) -> None:
+def test_sideloaded_files_are_removed_once_the_image_covers_them(start: Callable[..., Server], tmp_path: Path) -> None:
     log = tmp_path / "data" / "log"
     with DataDirectory(log.parent) as directory, closing(LogStore.of(directory)) as store:
         store.open_for_writing()

@@ -1,4 +1,4 @@
-"""The differential fuzz, in short: no family differs from Redis, and a difference would be found and shrunk."""
+"""A short differential fuzz run against Redis, and a check that a difference would be found and shrunk."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SEED = 20261124
 
 @pytest.mark.redis_server
 @pytest.mark.usefixtures("redis_server")
-def test_no_family_answers_otherwise_than_redis(tmp_path: Path) -> None:
+def test_every_command_group_replies_like_redis(tmp_path: Path) -> None:
     tool = load("fuzz")
     known = tool.families()
     assert {"strings", "hashes", "sets", "sorted_sets", "lists", "node"} <= set(known)
@@ -30,7 +30,7 @@ def test_no_family_answers_otherwise_than_redis(tmp_path: Path) -> None:
 
 @pytest.mark.redis_server
 @pytest.mark.usefixtures("redis_server")
-def test_a_difference_is_shrunk_told_and_counted(tmp_path: Path) -> None:
+def test_a_difference_is_shrunk_reported_and_counted(tmp_path: Path) -> None:
     tool = load("fuzz")
     own = [(b"GET", b"key"), (b"SET", b"key", b"value"), (b"CLIENT", b"NO-TOUCH", b"on"), (b"PING",)]
     family = tool.Family("own", lambda most: st.lists(st.sampled_from(own), min_size=9, max_size=most))
@@ -45,7 +45,7 @@ def test_a_difference_is_shrunk_told_and_counted(tmp_path: Path) -> None:
     assert str(report).splitlines()[-1].split()[-1] == "1"
 
 
-def test_other_tests_try_more_when_it_is_asked_for(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_other_tests_run_more_examples_on_request(monkeypatch: pytest.MonkeyPatch) -> None:
     started: list[str] = []
 
     def execute(program: str, words: list[str]) -> NoReturn:

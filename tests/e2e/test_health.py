@@ -1,4 +1,4 @@
-"""What an operator is told of a cluster that loses one node after the other: by `redraft`, and by the logs."""
+"""CLI output and logs while a cluster loses its nodes one by one."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from support.real_cluster import eventually
 
 PATIENCE_SECONDS = 120
 NO_WORDS = re.compile(r"\[Errno|<\w|\w=\w|\w\(\w|Error\b")
-"""What a line has that was made for programmers."""
+"""Patterns of internal detail that must not appear in operator output."""
 
 
 @pytest.fixture
 def servers(tmp_path: Path) -> Iterator[list[Server]]:
-    """Three nodes of one cluster, the first of which was there first."""
+    """A three-node cluster bootstrapped by the first node."""
     servers: list[Server] = []
     try:
         for name in ("n1", "n2", "n3"):
@@ -37,21 +37,21 @@ def servers(tmp_path: Path) -> Iterator[list[Server]]:
 
 
 def wait_health(where: str, status: int, *words: str) -> str:
-    """Wait until the cluster is so; what is said of it then."""
+    """Wait until the cluster has the given health, and return the report."""
     deadline = time.monotonic() + PATIENCE_SECONDS
     while (found := redraft("health", "-a", where, *words))[0] != status:
         assert time.monotonic() < deadline, found
     return found[1]
 
 
-def test_a_cluster_that_loses_one_node_after_the_other(servers: list[Server]) -> None:
+def test_health_reports_each_successive_node_failure(servers: list[Server]) -> None:
     first, _, third = (f"127.0.0.1:{server.port}" for server in servers)
     assert re.fullmatch(r"well: node \d leads, all 3 nodes answer\n", wait_health(first, 0))
 
     status, text = redraft("top", "-a", first)
     assert (status, "well: " in text, len(text.splitlines())) == (0, True, 6)
     _, text = redraft("check", "perf", "--seconds", 0.2, "--clients", 3, "-a", first)
-    assert re.search(r"3 clients: [\d,]+ writes a second", text), text
+    assert re.search(r"3 clients: [\d,]+ writes/s", text), text
     assert servers[0].client().dbsize() == 0
 
     servers[2].kill()
@@ -77,13 +77,13 @@ def test_a_cluster_that_loses_one_node_after_the_other(servers: list[Server]) ->
         assert [line for line in server.lines if NO_WORDS.search(line)] == []
         texts = [line.split(" ", 6)[-1] for line in server.lines]
         assert len(set(texts)) == len(texts), "a line is said once"
-        assert all(" * " in line or "not reached" in line for line in server.lines), "ordinary life is a notice"
+        assert all(" * " in line or "unreachable" in line for line in server.lines), "ordinary life is a notice"
 
 
-def test_an_ordinary_life_is_notices(tmp_path: Path) -> None:
+def test_normal_operation_logs_only_notices(tmp_path: Path) -> None:
     server = Server(tmp_path, "--log-format", "json", "--loglevel", "debug").wait_ready()
     assert server.client().set("k", "v")
     assert server.stop() == 0
     lines = [json.loads(line) for line in server.lines]
     assert {line["level"] for line in lines} <= {"notice", "debug"}
-    assert lines[-1]["message"] == "redraft is stopped, bye"
+    assert lines[-1]["message"] == "shutdown complete"

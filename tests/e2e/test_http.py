@@ -19,7 +19,7 @@ from support.processes import START_SECONDS, Server, free_port
 from support.real_cluster import RealCluster, eventually
 
 
-def test_a_server_without_an_http_port_loads_nothing_for_it() -> None:
+def test_http_modules_are_not_loaded_without_an_http_port() -> None:
     loaded = (
         "import sys, redraft.server.app; print([each for each in ('starlette', 'hypercorn') if each in sys.modules])"
     )
@@ -28,7 +28,7 @@ def test_a_server_without_an_http_port_loads_nothing_for_it() -> None:
     )
 
 
-def test_a_server_answers_http_and_stops_in_order(start: Callable[..., Server]) -> None:
+def test_a_server_serves_http_and_shuts_down_cleanly(start: Callable[..., Server]) -> None:
     server = start("--http-port", "0")
     port = server.wait_http_port()
     assert fetch(port, "GET", "/readyz").status == 200
@@ -38,7 +38,7 @@ def test_a_server_answers_http_and_stops_in_order(start: Callable[..., Server]) 
     idle.close()
 
 
-def test_a_port_that_is_taken_is_said_before_anything_is_read(start: Callable[..., Server], tmp_path: Path) -> None:
+def test_a_port_in_use_is_reported_before_data_is_loaded(start: Callable[..., Server], tmp_path: Path) -> None:
     port = start("--http-port", "0").wait_http_port()
     second = start("--http-port", str(port), directory=tmp_path / "second", ready=False)
     assert second.wait() == 1
@@ -46,8 +46,8 @@ def test_a_port_that_is_taken_is_said_before_anything_is_read(start: Callable[..
     assert not (tmp_path / "second").exists()
 
 
-def test_every_node_of_a_cluster_answers_for_all(tmp_path: Path) -> None:
-    """Whatever `redirect` says: an HTTP client knows one node."""
+def test_every_node_serves_http_for_the_whole_cluster(tmp_path: Path) -> None:
+    """This holds for any `redirect` setting, because an HTTP client knows only one node."""
     cluster = RealCluster(tmp_path)
     try:
         for node in cluster.ports:
@@ -73,7 +73,7 @@ def test_every_node_of_a_cluster_answers_for_all(tmp_path: Path) -> None:
         cluster.stop()
 
 
-def test_a_node_that_waits_is_taken_in_and_out_again(start: Callable[..., Server], tmp_path: Path) -> None:
+def test_a_waiting_node_can_be_added_and_removed(start: Callable[..., Server], tmp_path: Path) -> None:
     secret = ("--cluster-secret", "s", "--requirepass", "p", "--http-port", "0")
     port, address = start("--bootstrap", *secret).wait_http_port(), f"127.0.0.1:{free_port()}"
 
@@ -81,25 +81,25 @@ def test_a_node_that_waits_is_taken_in_and_out_again(start: Callable[..., Server
         return fetch(port, method, path, json.dumps(body).encode(), Authorization="Bearer p")
 
     assert "does not join: Connection refused" in ask("POST", address=address).json["detail"]
-    assert "does not join" in ask("POST", address="nowhere").json["detail"]
+    assert "could not add" in ask("POST", address="nowhere").json["detail"]
     assert ask("POST", adress=address).status == 400
     early = free_port()
     waits = ("--await-cluster", "--port", address.rpartition(":")[2], "--http-port", str(early))
     second = start(*secret, *waits, directory=tmp_path / "second", ready=False)
-    second.wait_printed("waiting until redraft cluster create names this node")
+    second.wait_printed("waiting for redraft cluster create to assign this node to a cluster")
     assert fetch(early, "GET", "/livez").body == b"ok\n"
-    assert "waits for its cluster" in fetch(early, "GET", "/readyz").json["detail"]
+    assert "waiting for its cluster" in fetch(early, "GET", "/readyz").json["detail"]
     assert ask("POST", address=address).status == 202
     eventually(lambda: [member["role"] for member in ask("GET").json] == ["leader", "voter"])
     eventually(lambda: fetch(early, "GET", "/readyz").status == 200)
-    assert "does not join" in ask("POST", address=address).json["detail"]
+    assert "could not add" in ask("POST", address=address).json["detail"]
     assert ask("DELETE", "/members/2").status == 204
     assert second.wait() == 0
     assert len(ask("GET").json) == 1
 
 
 @pytest.mark.skipif(not browser.IS_THERE, reason="chromium and chromedriver are not installed")
-def test_a_browser_shows_what_changes_by_itself(start: Callable[..., Server], tmp_path: Path) -> None:
+def test_the_web_page_updates_automatically_in_a_browser(start: Callable[..., Server], tmp_path: Path) -> None:
     server = start("--http-port", "0")
     page = f"http://127.0.0.1:{server.wait_http_port()}"
     with browser.Browser(tmp_path / "browser") as chromium:
@@ -121,7 +121,7 @@ def test_a_browser_shows_what_changes_by_itself(start: Callable[..., Server], tm
         eventually(lambda: chromium.run("return document.body.className") == "stale")
 
 
-def test_https_has_the_certificates_of_the_redis_port(start: Callable[..., Server], tmp_path: Path) -> None:
+def test_https_uses_the_certificates_of_the_redis_port(start: Callable[..., Server], tmp_path: Path) -> None:
     authority = Authority(tmp_path / "ca")
     server = start("--http-port", "0", "--http-tls", "yes", "--tls-auth-clients", "no", *authority.options())
     context = ssl.create_default_context(cafile=str(authority.path))

@@ -1,4 +1,4 @@
-"""`redraft import` into a cluster of several shards, of which a node dies meanwhile: all is there, and once."""
+"""`redraft import` into a sharded cluster applies everything exactly once, even if a node dies."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ LIBRARY = b"#!lua name=l\nredis.register_function('seven', function() return 7 e
 
 
 def write_file(path: Path) -> None:
-    """A function, many strings, and collections that are brought in parts among them."""
+    """A function, many strings, and collections large enough to be imported in chunks."""
     out = io.BytesIO()
     file = FileWriter(out.write)
     file.add(file_writer.library(LIBRARY))
@@ -39,8 +39,8 @@ def write_file(path: Path) -> None:
     path.write_bytes(out.getvalue())
 
 
-def test_a_node_dies_while_a_file_is_brought(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The nodes send clients to each other, but not this one, which knows no slots."""
+def test_a_file_import_survives_a_node_failure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The nodes redirect other clients, but not the importer, which has no slot map."""
     monkeypatch.setattr("redraft.rdb.file.LARGE_BYTES", 1000)
     write_file(tmp_path / "dump.rdb")
     cluster = RealCluster(tmp_path)
@@ -78,8 +78,8 @@ COUNTERS = 300
 ROUNDS = 30
 
 
-def test_a_node_dies_while_commands_are_executed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each is done once, though nobody knows of the last ones whether they were."""
+def test_command_replay_survives_a_node_failure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each command is applied once, although the outcome of those in flight is unknown."""
     rounds = []
     for number in range(ROUNDS):
         rounds += [pack((b"INCR", b"n:%d" % counter)) for counter in range(COUNTERS)]

@@ -1,4 +1,4 @@
-"""What the pods of the manifests for Kubernetes run becomes a cluster, which pods join and leave as it is scaled."""
+"""The pod commands in the Kubernetes manifests form a cluster that follows the StatefulSet's scale."""
 
 from __future__ import annotations
 
@@ -34,12 +34,12 @@ if "ACCOUNT" in os.environ:
     import redraft.cli.common.kubernetes
     redraft.cli.common.kubernetes.ACCOUNT = pathlib.Path(os.environ["ACCOUNT"])
 """
-"""Every name of the cluster is this machine; each node has a port of its own."""
+"""Resolves every cluster host name to this machine; each node has its own port."""
 STATEFUL_SET = "/apis/apps/v1/namespaces/db/statefulsets/redraft"
 
 
 class Kubernetes(ThreadingHTTPServer):
-    """What tells the pods' account how many pods there shall be."""
+    """A fake Kubernetes API that reports the desired replica count to the service account."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__(("127.0.0.1", 0), _Answer)
@@ -66,7 +66,7 @@ class _Answer(BaseHTTPRequestHandler):
         self.wfile.write(json.dumps({"spec": {"replicas": self.server.replicas}, "metadata": {}}).encode())
 
     def log_message(self, *_: object) -> None:
-        """Nobody reads it."""
+        """Suppress request logging."""
 
 
 def manifests() -> list[dict[str, Any]]:
@@ -74,7 +74,7 @@ def manifests() -> list[dict[str, Any]]:
 
 
 class Pods:
-    """What runs in each pod of the StatefulSet, as processes of this machine."""
+    """The StatefulSet's pods, run as local processes."""
 
     def __init__(self, directory: Path) -> None:
         (pod,) = manifests()[-1]["spec"]["template"]["spec"]["containers"]
@@ -88,15 +88,14 @@ class Pods:
         command.chmod(0o755)
 
     def start(self, number: int) -> None:
-        """Start a pod: as Kubernetes would, but for its data directory and its ports."""
+        """Start a pod as Kubernetes would, except for its data directory and ports."""
         port = str(self.ports[number])
         words = [self._adapted(word, number) for word in (*self._pod["command"], *self._pod["args"], "--port", port)]
         with (self._directory / f"{number}.log").open("ab") as log:
             self._processes[number] = subprocess.Popen(words, env=self._environment(number), stdout=log, stderr=log)
 
     def scale(self, replicas: int) -> list[str]:
-        """Have so many pods, as Kubernetes does: those that are too many are told to stop, all at once, and then end.
-        What they say."""
+        """Scale as Kubernetes does, stopping all surplus pods at once. Return their output."""
         self._kubernetes.replicas = replicas
         for number in range(replicas):
             if number not in self._processes:
@@ -132,17 +131,17 @@ class Pods:
         return text.replace("--dir /data", f"--dir {self._directory}/data-{number}")
 
     def roles(self) -> list[str]:
-        """What each member is, as the first pod knows it."""
+        """Return each member's role as seen by the first pod."""
         status, text = redraft("members", "-a", f"127.0.0.1:{self.ports[0]}", "--password", "secret", "--json")
         return [each["role"] for each in json.loads(text.splitlines()[0])] if status == 0 else []
 
     def lose_volume(self, number: int) -> None:
-        """End a pod, and delete what it has written."""
+        """Stop a pod and delete its volume."""
         self._end(number)
         shutil.rmtree(self._directory / f"data-{number}")
 
     def last_words(self, number: int) -> str:
-        """Start a pod that ends by itself; the last line of its log."""
+        """Start a pod that is expected to exit; return its last log line."""
         self.start(number)
         self._processes[number].wait()
         return (self._directory / f"{number}.log").read_text().splitlines()[-1]
@@ -180,11 +179,11 @@ def test_the_cluster_follows_its_stateful_set(pods: Pods) -> None:
     eventually(lambda: sorted(pods.roles()) == ["leader", "voter", "voter"])
 
 
-def test_a_pod_whose_volume_is_lost_joins_anew_when_its_node_is_removed(pods: Pods) -> None:
+def test_a_pod_that_lost_its_volume_rejoins_after_its_node_is_removed(pods: Pods) -> None:
     pods.scale(3)
     eventually(lambda: sorted(pods.roles()) == ["leader", "voter", "voter"])
     pods.lose_volume(2)
-    assert "node 3 has other data than it had; remove it" in pods.last_words(2)
+    assert "node 3 has a different data directory than before; remove the node" in pods.last_words(2)
     redraft("remove", 3, "-a", f"127.0.0.1:{pods.ports[0]}", "--password", "secret")
     assert "node 3 was removed from the cluster" in pods.last_words(2)
     pods.start(2)

@@ -26,14 +26,14 @@ OWN_PID = re.compile(r"^(n\d+) +\| .*, pid (\d+); try:")
 
 
 class Local:
-    """One `redraft local` process; in another current directory it is started by its true command line."""
+    """A `redraft local` process. With a custom working directory it is started through its real command line."""
 
     def __init__(self, *arguments: object, cwd: Path | None = None) -> None:
         words = ["local", *map(str, arguments)]
         if cwd is None:
             self.process = run_redraft(*words)
         else:
-            # -P, as the command `redraft` has it, whose own folder Python looks into and not the current directory.
+            # -P keeps the working directory off sys.path, as with the installed `redraft` command.
             command = [sys.executable, "-P", "-m", "redraft", *words]
             self.process = subprocess.Popen(
                 command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, cwd=cwd
@@ -53,7 +53,7 @@ class Local:
 
     @property
     def pids(self) -> dict[str, int]:
-        """The nodes' processes, as they tell them themselves."""
+        """The process IDs that the nodes have logged."""
         return {found[1]: int(found[2]) for line in list(self.lines) if (found := OWN_PID.match(line))}
 
     def wait_printed(self, text: str) -> Local:
@@ -64,13 +64,13 @@ class Local:
         return self
 
     def wait_ready(self, nodes: int) -> Local:
-        """Wait until the cluster is ready, and each of so many nodes has told its process: that line may come later."""
+        """Wait until the cluster is ready and every node has logged its process ID, which may come later."""
         self.wait_printed("ready; try:")
         eventually(lambda: len(self.pids) == nodes)
         return self
 
     def signal(self, number: signal.Signals) -> int:
-        """Send a signal; the exit status, once all that it had started is gone."""
+        """Send a signal, wait for all child processes to exit and return the exit status."""
         self.process.send_signal(number)
         return self.wait()
 
@@ -88,7 +88,7 @@ class Local:
 
 @pytest.fixture
 def local(tmp_path: Path) -> Iterator[Callable[..., Local]]:
-    """Run `redraft local`, by default with a directory of the test's."""
+    """Run `redraft local`, by default in a temporary directory."""
     started: list[Local] = []
 
     def start(*arguments: object, directory: Path = tmp_path / "cluster", cwd: Path | None = None) -> Local:
@@ -113,14 +113,14 @@ def client(port: int) -> redis.Redis:
     return redis.Redis(port=port, socket_timeout=PATIENCE_SECONDS)
 
 
-def test_the_same_directory_is_the_same_cluster_again_and_a_node_that_dies_stays_dead(
+def test_a_directory_restarts_the_same_cluster_and_dead_nodes_are_not_restarted(
     local: Callable[..., Local], tmp_path: Path
 ) -> None:
     first = local("--port", 0).wait_ready(3)
     where = ports(tmp_path)
     assert client(where[2]).set("k", "v")
     assert first.signal(signal.SIGTERM) == 0, first.output
-    ended = [line.split(" |")[0] for line in first.lines if "redraft is stopped, bye" in line]
+    ended = [line.split(" |")[0] for line in first.lines if "shutdown complete" in line]
     assert ended == ["n3", "n2", "n1"], "one after the other"
     assert not any(map(runs, first.pids.values()))
 
@@ -129,7 +129,7 @@ def test_the_same_directory_is_the_same_cluster_again_and_a_node_that_dies_stays
     assert client(where[0]).get("k") == b"v"
     assert client(where[1]).config_get("appendfsync") == {"appendfsync": "everysec"}
     os.kill(second.pids["n2"], signal.SIGKILL)
-    second.wait_printed("n2 | was killed by SIGKILL; it is not started again")
+    second.wait_printed("n2 | was killed by SIGKILL; not restarting it")
     assert insist(client(where[0]), "SET", "k", "w"), "the others go on"
     with pytest.raises(ConnectionRefusedError):
         socket.create_connection(("127.0.0.1", where[1]))
@@ -137,23 +137,23 @@ def test_the_same_directory_is_the_same_cluster_again_and_a_node_that_dies_stays
     assert not any(map(runs, second.pids.values()))
 
 
-def test_when_all_nodes_have_died_it_ends(local: Callable[..., Local]) -> None:
+def test_the_command_exits_when_all_nodes_have_died(local: Callable[..., Local]) -> None:
     cluster = local("--port", 0, "--nodes", 1).wait_ready(1)
     os.kill(cluster.pids["n1"], signal.SIGKILL)
     assert cluster.wait() == 1
 
 
-def test_a_second_signal_kills(local: Callable[..., Local]) -> None:
+def test_a_second_signal_kills_the_nodes(local: Callable[..., Local]) -> None:
     cluster = local("--port", 0, "--nodes", 2).wait_ready(2)
     os.kill(cluster.pids["n2"], signal.SIGSTOP)
     cluster.process.send_signal(signal.SIGINT)
-    cluster.wait_printed("SIGINT received, stopping all nodes; once more kills them")
+    cluster.wait_printed("SIGINT received, stopping all nodes; repeat to kill them")
     assert cluster.signal(signal.SIGINT) == 1
     assert not any(map(runs, cluster.pids.values()))
 
 
 def test_nodes_whose_ports_are_taken_are_not_started(local: Callable[..., Local], tmp_path: Path) -> None:
-    """They may be nodes of an earlier time, which would answer in their place."""
+    """Nodes of an earlier run might hold the ports and reply instead."""
     running = local("--port", 0, "--nodes", 2).wait_ready(2)
     plan = tmp_path / "cluster" / "local.json"
     before = plan.read_text()
@@ -166,19 +166,21 @@ def test_nodes_whose_ports_are_taken_are_not_started(local: Callable[..., Local]
     assert running.signal(signal.SIGTERM) == 0
 
 
-def test_a_new_cluster_that_lacks_a_node_is_not_called_ready(local: Callable[..., Local], tmp_path: Path) -> None:
+def test_a_new_cluster_with_a_missing_node_is_not_reported_as_ready(
+    local: Callable[..., Local], tmp_path: Path
+) -> None:
     (tmp_path / "cluster").mkdir()
     (tmp_path / "cluster" / "n2").write_text("")
     cluster = local("--port", 0, "--nodes", 2).wait_printed(
-        "no node leads yet, and nothing can be written; see why n2 ended"
+        "no leader yet, so writes will fail; see above why n2 exited"
     )
     assert "n2 cannot be used: it is not a directory" in cluster.output
-    assert "n2 | has ended with status 1; it is not started again" in cluster.output
+    assert "n2 | exited with status 1; not restarting it" in cluster.output
     assert "ready; try:" not in cluster.output
     assert cluster.signal(signal.SIGINT) == 1
 
 
-def test_mistakes_are_told_in_a_sentence(local: Callable[..., Local], tmp_path: Path) -> None:
+def test_invalid_arguments_give_a_one_line_error(local: Callable[..., Local], tmp_path: Path) -> None:
     (tmp_path / "cluster").mkdir()
     (tmp_path / "cluster" / "local.json").write_text('{"ports": [1, 2, 3], "secret": "s"}')
     (tmp_path / "file").write_text("")
@@ -187,18 +189,18 @@ def test_mistakes_are_told_in_a_sentence(local: Callable[..., Local], tmp_path: 
     (processes / "processes.json").write_text("")
     for words, directory, status, said in (
         (("--nodes", "5"), cluster, 2, f"redraft: {cluster} has a cluster of 3 nodes, not 5\n"),
-        (("--nodes", "0"), new, 2, "redraft: --nodes is from 1 to 99\n"),
-        (("--port", "65535"), new, 2, "redraft: there are no 3 ports from 65535 on\n"),
+        (("--nodes", "0"), new, 2, "redraft: --nodes must be from 1 to 99\n"),
+        (("--port", "65535"), new, 2, "redraft: 3 ports starting at 65535 do not fit in the range 1-65535\n"),
         ((), tmp_path / "file", 1, f"redraft: the directory {tmp_path / 'file'} cannot be used: File exists\n"),
-        (("--", "--port=1"), new, 2, "redraft: the nodes cannot all have the same port: leave it out behind --\n"),
+        (("--", "--port=1"), new, 2, "redraft: port is set per node; remove it from the options after --\n"),
         (("--", "--x", "1"), new, 2, "redraft: '--x 1': Bad directive or wrong number of arguments\n"),
-        ((), processes, 1, f"redraft: {processes} is of several processes: start them with --processes\n"),
+        ((), processes, 1, f"redraft: {processes} belongs to a multi-process server; start it with --processes\n"),
     ):
         ended = local(*words, directory=directory)
         assert (ended.wait(), ended.output) == (status, said)
 
 
-def test_the_secret_is_nobody_elses(local: Callable[..., Local], tmp_path: Path) -> None:
+def test_the_cluster_secret_is_private(local: Callable[..., Local], tmp_path: Path) -> None:
     cluster = local("--port", 0, "--nodes", 1).wait_ready(1)
     path = tmp_path / "cluster" / "local.json"
     secret = json.loads(path.read_text())["secret"]
@@ -209,7 +211,7 @@ def test_the_secret_is_nobody_elses(local: Callable[..., Local], tmp_path: Path)
     assert cluster.signal(signal.SIGTERM) == 0
 
 
-def test_what_lies_in_the_current_directory_is_not_executed(local: Callable[..., Local], tmp_path: Path) -> None:
+def test_modules_in_the_working_directory_are_not_imported(local: Callable[..., Local], tmp_path: Path) -> None:
     here = tmp_path / "here"
     here.mkdir()
     for name in ("socket", "json", "mmap", "trio", "msgspec", "redraft", "sitecustomize"):

@@ -1,4 +1,4 @@
-"""A cluster that is founded with several shards, as real processes: each node has some of them, and clients see one."""
+"""Real processes bootstrapped with several shards: each node holds some, and clients see one keyspace."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ def cluster(tmp_path: Path) -> RealCluster:
 
 
 def count(server: Server) -> int:
-    """The keys of all shards that a node itself has."""
+    """The keys in a node's local replicas."""
     shards = server.client().info("shards")
     assert shards["shards"] == SHARDS
     return sum(int(shards[f"shard{number}"]["keys"]) for number in range(1, SHARDS + 1))
 
 
-def test_each_shard_is_on_three_nodes_whoever_joins_and_dies(cluster: RealCluster, tmp_path: Path) -> None:
+def test_each_shard_keeps_three_replicas_as_nodes_join_and_die(cluster: RealCluster, tmp_path: Path) -> None:
     options = ("--initial-shards", str(SHARDS), "--node-gone-after", "3")
     newcomer = None
     try:
@@ -45,7 +45,7 @@ def test_each_shard_is_on_three_nodes_whoever_joins_and_dies(cluster: RealCluste
             assert each.mget(KEYS) == [key.encode() for key in KEYS]
         left = [cluster.servers[1], cluster.servers[2], newcomer]
         eventually(lambda: [count(server) for server in left] == [len(KEYS)] * 3)
-        cluster.start(3, *options)  # what it had is others' now, and it is given a share anew
+        cluster.start(3, *options)  # its replicas have moved to other nodes, so it is assigned new ones
         servers = [*left, cluster.servers[3]]
         eventually(lambda: count(servers[3]) > 0 and sum(map(count, servers)) == 3 * len(KEYS))
         by_slot = RedisCluster(

@@ -1,4 +1,4 @@
-"""Making and changing a cluster of real processes, as an operator does it."""
+"""Creating a cluster of real processes and changing its membership with the operator's tools."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from redraft.server.startup import member_probe
 callers.LISTEN_SECONDS = {PATIENCE_SECONDS}
 raise SystemExit(main())
 """
-"""The command redraft, for a machine that is so busy that a node dials late."""
+"""Run `redraft`, allowing for nodes that connect late on a loaded machine."""
 
 
 class Nodes:
@@ -37,7 +37,7 @@ class Nodes:
         self.servers: list[Server] = []
 
     def start(self, name: str, *arguments: str) -> Server:
-        port = ("--port", str(free_port()))  # nobody else takes it while the node is dead
+        port = ("--port", str(free_port()))  # reserved while the node is down
         server = Server(self.directory / name, *port, "--cluster-secret", "s", "--loglevel", "verbose", *arguments)
         self.servers.append(server)
         return server.wait_ready()
@@ -63,7 +63,7 @@ def nodes(tmp_path: Path) -> Iterator[Nodes]:
 
 @pytest.fixture(scope="module")
 def watched(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Server]]:
-    """Three nodes of one cluster, for the tests that only look, or hand over."""
+    """A shared three-node cluster for tests that only read or transfer leadership."""
     nodes = Nodes(tmp_path_factory.mktemp("watched"))
     yield three(nodes)
     nodes.stop()
@@ -71,7 +71,7 @@ def watched(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Server]]:
 
 @pytest.fixture(scope="module")
 def alone(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    """A node alone, for the tests that change nothing."""
+    """A shared single node for read-only tests."""
     nodes = Nodes(tmp_path_factory.mktemp("alone"))
     yield nodes.found("n1")
     nodes.stop()
@@ -93,7 +93,7 @@ def eventually(look: Callable[[], bool]) -> None:
 
 
 def wait_voters(server: Server, leader: int, *others: int) -> None:
-    """Wait until these are the members, and voters, and have `leader` lead: a busy machine may have elected another."""
+    """Wait until these nodes are the voters, then make `leader` lead: under load another may have been elected."""
 
     def so() -> bool:
         found = roles(server)
@@ -107,7 +107,7 @@ def wait_voters(server: Server, leader: int, *others: int) -> None:
 
 
 def three(nodes: Nodes) -> list[Server]:
-    """A node alone, and two that join it, the second by way of the first to join."""
+    """Start one node and join two more, the second through the first joiner."""
     first = nodes.found("n1")
     first.client().mset({f"key:{number}": number for number in range(100)})
     second = nodes.join("n2", first)
@@ -120,8 +120,8 @@ def three(nodes: Nodes) -> list[Server]:
 
 
 def all_know_the_same(servers: list[Server]) -> bool:
-    """Whether each node hears the others, and has the same roles and the same table, of the newest level. `redraft
-    members` tells only what the leader knows."""
+    """Whether all nodes are connected and agree on roles and metadata at the newest feature level. `redraft members`
+    shows only the leader's view."""
     views = [server.client().execute_command("REDRAFT", "VIEW") for server in servers]
     tables = [asked(server, "table") for server in servers]
     return (
@@ -139,15 +139,15 @@ def test_nodes_join_catch_up_and_become_voters(nodes: Nodes) -> None:
     servers[0].kill()
     eventually(lambda: "leader" in [role for node, role in roles(servers[2]).items() if node != 1])
     assert servers[2].client().get("key:7") == b"7"
-    # They need not be told again who they are.
+    # They keep their identity across a restart.
     servers[1].kill()
     again = nodes.start("n2", "--port", str(servers[1].port))
     eventually(lambda: "leader" in roles(again).values())
     assert again.client(socket_timeout=PATIENCE_SECONDS).set("after", "1")
 
 
-def test_a_node_joins_a_cluster_whose_founders_are_gone(nodes: Nodes) -> None:
-    """What it begins with tells of them only, and it must answer a leader of whom it has not heard."""
+def test_a_node_can_join_after_all_initial_members_have_left(nodes: Nodes) -> None:
+    """Its initial state lists only those members, so it must respond to an unknown leader."""
     first = nodes.found("n1")
     second = nodes.join("n2", first)
     wait_voters(first, 1, 2)
@@ -158,18 +158,18 @@ def test_a_node_joins_a_cluster_whose_founders_are_gone(nodes: Nodes) -> None:
     assert third.client(socket_timeout=PATIENCE_SECONDS).incr("n") == 1
 
 
-def test_a_node_joins_that_needs_a_snapshot(nodes: Nodes) -> None:
+def test_a_joining_node_catches_up_from_a_snapshot(nodes: Nodes) -> None:
     first = nodes.found("n1", "--log-retain-entries", "1")
     for number in range(50):
         first.client().set(f"key:{number}", number)
     first.client().execute_command("SAVE")
     second = nodes.join("n2", first)
-    second.wait_printed("is installed")
+    second.wait_printed("installing the snapshot")
     wait_voters(first, 1, 2)
     assert second.client().execute_command("DEBUG", "DIGEST") == first.client().execute_command("DEBUG", "DIGEST")
 
 
-def test_a_node_that_joins_answers_no_read_before_it_has_the_data(nodes: Nodes) -> None:
+def test_a_joining_node_serves_no_read_before_it_has_the_data(nodes: Nodes) -> None:
     """Jepsen's #30: empty lists from nodes that had just been added."""
     first = nodes.found("n1", "--log-retain-entries", "1")
     first.client().rpush("list", *range(100))
@@ -192,7 +192,7 @@ def test_a_node_that_joins_answers_no_read_before_it_has_the_data(nodes: Nodes) 
     assert answers[-1] == 100
 
 
-def test_leadership_is_handed_over(watched: list[Server]) -> None:
+def test_leadership_can_be_transferred(watched: list[Server]) -> None:
     servers = watched
     assert asked(servers[0], "transfer-leader", "3") == {"leader-id": 3}
     eventually(lambda: asked(servers[1], "status")["leader-id"] == 3)
@@ -213,7 +213,7 @@ def test_nodes_are_removed_alive_or_dead(nodes: Nodes) -> None:
     assert servers[0].client().incr("n") == 1
     assert servers[1].wait() == 0
     assert "this node was removed from the cluster" in servers[1].output
-    # Who was away and has not heard of it is told.
+    # A node that was removed while down is notified when it returns.
     again = Server(servers[2].directory, "--cluster-secret", "s", "--port", str(servers[2].port))
     assert again.wait() == 1
     assert "node 1 says: node 3 was removed from the cluster" in again.output
@@ -227,7 +227,7 @@ def test_a_leader_leaves_while_clients_write(nodes: Nodes) -> None:
     assert servers[2].client(socket_timeout=PATIENCE_SECONDS).incr("n") == 1
 
 
-def test_a_node_takes_the_place_of_another(nodes: Nodes) -> None:
+def test_a_node_can_replace_another(nodes: Nodes) -> None:
     servers = three(nodes)
     fourth = nodes.join("n4", servers[0])
     assert asked(servers[1], "replace", "3", "4") == {"removed": 3}
@@ -236,7 +236,7 @@ def test_a_node_takes_the_place_of_another(nodes: Nodes) -> None:
     assert fourth.client().dbsize() == 100
 
 
-def test_a_node_that_has_lost_its_data_is_not_listened_to(nodes: Nodes) -> None:
+def test_a_node_that_lost_its_data_is_fenced(nodes: Nodes) -> None:
     servers = three(nodes)
     servers[2].kill()
     shutil.rmtree(servers[2].directory)
@@ -247,28 +247,28 @@ def test_a_node_that_has_lost_its_data_is_not_listened_to(nodes: Nodes) -> None:
     (servers[2].directory / "node.json").write_text(json.dumps(wiped | {"incarnation": "another"}))
     again = Server(servers[2].directory, "--initial-cluster", members, "--node-id", "3", "--cluster-secret", "s")
     assert again.wait() == 1
-    assert "node 3 has other data than it had; remove it, and have it join anew" in again.output
+    assert "node 3 has a different data directory than before; remove the node, then rejoin" in again.output
     address = f"127.0.0.1:{servers[2].port}"
     status, text = redraft("members", "--node-address", f"127.0.0.1:{servers[0].port}")
     assert status == 0
     assert address in text
 
 
-def test_a_copy_is_told_to_stop_and_who_is_of_another_cluster_does_not_count(nodes: Nodes) -> None:
+def test_a_cloned_node_is_stopped_and_a_node_of_another_cluster_is_ignored(nodes: Nodes) -> None:
     servers = three(nodes)
     copied = nodes.directory / "copy"
     shutil.copytree(servers[1].directory, copied)
     copy = Server(copied, "--cluster-secret", "s", "--loglevel", "verbose")
     assert copy.wait() == 1
-    assert f"runs already, at 127.0.0.1:{servers[1].port}: of two copies of a directory only one may run" in copy.output
-    assert copy.output.count("of two copies") == 1
+    assert f"is already running at 127.0.0.1:{servers[1].port}; only one copy of a data directory may run" in copy.output
+    assert copy.output.count("only one copy") == 1
     assert servers[1].process.poll() is None
     assert "the link to node 2 is lost" not in servers[0].output + servers[2].output
     servers[2].kill()
     shutil.rmtree(servers[2].directory)
     again = Server(servers[2].directory, "--cluster-secret", "s", "--require-bootstrap", "yes")
     assert again.wait() == 1
-    assert "has no data: with --bootstrap this node is the first of a new cluster" in again.output
+    assert "has no data: use --bootstrap to start a new cluster" in again.output
     nodes.found("elsewhere").stop()
     nodes.start("elsewhere", "--port", str(servers[2].port))
     row = asked(servers[0], "status")["nodes"][2]
@@ -276,7 +276,7 @@ def test_a_copy_is_told_to_stop_and_who_is_of_another_cluster_does_not_count(nod
 
 
 @pytest.mark.parametrize("how", ["", "--cluster-secret s", "--cluster-secret s --initial-cluster 1={}"])
-def test_a_wiped_founder_that_is_started_by_its_old_command_founds_nothing(nodes: Nodes, how: str) -> None:
+def test_a_wiped_initial_member_does_not_bootstrap_again(nodes: Nodes, how: str) -> None:
     port = free_port()
     words = how.format(f"127.0.0.1:{port}").split()
     command = ("--port", str(port), *words)
@@ -291,11 +291,11 @@ def test_a_wiped_founder_that_is_started_by_its_old_command_founds_nothing(nodes
         capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False,
     )  # fmt: skip
     assert again.returncode == 1
-    assert "a node at 127.0.0.1 takes this address for a member of its cluster" in again.stderr
+    assert "a node at 127.0.0.1 considers this address a member of its cluster" in again.stderr
     assert not first.directory.exists()
 
 
-def test_a_wiped_machine_of_several_processes_founds_nothing(nodes: Nodes) -> None:
+def test_a_wiped_multi_process_server_does_not_bootstrap_again(nodes: Nodes) -> None:
     port = free_port(3)
     command = ("--port", str(port), "--processes", "2", "--cluster-secret", "s")
     first = Server(nodes.directory / "m1", *command)
@@ -303,7 +303,7 @@ def test_a_wiped_machine_of_several_processes_founds_nothing(nodes: Nodes) -> No
         first.wait_printed("ready; try")
         later = Server(nodes.directory / "n3", "--cluster-secret", "s", "--join", f"127.0.0.1:{port + 1}")
         nodes.servers.append(later)
-        later.wait_printed(f"at 127.0.0.1:{port + 1} is reached")
+        later.wait_printed(f"connected to node 1 at 127.0.0.1:{port + 1}")
     finally:
         first.stop()
     shutil.rmtree(first.directory)
@@ -314,11 +314,11 @@ def test_a_wiped_machine_of_several_processes_founds_nothing(nodes: Nodes) -> No
         assert again.stdout is not None
         said = again.stdout.readline()
         again.terminate()
-    assert "takes this address for a member of its cluster" in said
+    assert "considers this address a member of its cluster" in said
     assert not list(first.directory.iterdir())
 
 
-def test_every_version_of_the_table_can_be_seen(watched: list[Server]) -> None:
+def test_every_metadata_version_can_be_shown(watched: list[Server]) -> None:
     first, _, third = watched
     newest = asked(third, "table")
     assert [node["id"] for node in newest["nodes"]] == [1, 2, 3]
@@ -334,13 +334,13 @@ def test_every_version_of_the_table_can_be_seen(watched: list[Server]) -> None:
     assert lines[5:] == ["shard 1: slots 0-16383 on nodes 1 2 3"]
 
 
-def test_what_makes_no_sense_is_refused(alone: Server, tmp_path: Path) -> None:
+def test_invalid_requests_are_rejected(alone: Server, tmp_path: Path) -> None:
     address = ("--node-address", f"127.0.0.1:{alone.port}")
     for words, status, said in (
         (("remove", "9"), 4, "node 9 is not a member"),
-        (("remove", "1"), 4, "node 1 is the last one"),
+        (("remove", "1"), 4, "node 1 is the last node"),
         (("promote", "1"), 4, "node 1 is a voter already"),
-        (("promote", "0"), 4, "a node id is a whole number from 1 on"),
+        (("promote", "0"), 4, "node id must be a positive integer"),
     ):
         found, text = redraft(*words, *address)
         assert found == status, text
@@ -349,10 +349,10 @@ def test_what_makes_no_sense_is_refused(alone: Server, tmp_path: Path) -> None:
     assert redraft("members", "--node-address", "nowhere:")[0] == 2
     stranger = Server(tmp_path / "x", "--join", f"127.0.0.1:{alone.port}", "--cluster-secret", "other")
     assert stranger.wait() == 1
-    assert "does not know the cluster's secret" in stranger.output
+    assert "wrong cluster secret" in stranger.output
 
 
-def test_the_status_of_all_nodes_is_seen_from_any_and_dead_ones_are_told(nodes: Nodes) -> None:
+def test_any_node_reports_the_status_of_all_nodes_including_dead_ones(nodes: Nodes) -> None:
     first, second, third = three(nodes)
     found = asked(second, "status")
     assert (found["node-id"], found["leader-id"]) == (2, 1)
@@ -371,7 +371,7 @@ def test_the_status_of_all_nodes_is_seen_from_any_and_dead_ones_are_told(nodes: 
     assert text.splitlines()[1].split()[:4] == ["id", "address", "role", "answers"]
 
 
-def test_a_table_for_people(alone: Server) -> None:
+def test_members_prints_a_human_readable_table(alone: Server) -> None:
     status, text = redraft("members", "--node-address", f"127.0.0.1:{alone.port}")
     assert status == 0
     assert text.splitlines()[0].split() == [

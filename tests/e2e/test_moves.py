@@ -1,4 +1,4 @@
-"""Slots move to and fro between the shards of real processes while clients write: each write is done once."""
+"""Slots migrate back and forth between real processes under load, and each write is applied exactly once."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ KEYS = [f"count:{number}" for number in range(64)]
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[RealCluster]:
-    """Three nodes and four shards. Two nodes send clients to the slots' leaders, the third asks these itself."""
+    """Three nodes and four shards. Two nodes redirect clients and the third forwards."""
     cluster = RealCluster(tmp_path)
     try:
         for node in cluster.ports:
@@ -36,7 +36,7 @@ def cluster(tmp_path: Path) -> Iterator[RealCluster]:
 
 
 class Writers:
-    """Threads that count up keys until they are told to stop, and keep how often each write was answered."""
+    """Threads that increment keys until stopped and count the acknowledged writes."""
 
     def __init__(self, *increments: Callable[[str], None]) -> None:
         self.counted: Counter[str] = Counter()
@@ -73,12 +73,12 @@ def by_slots(cluster: RealCluster) -> RedisCluster:
 
 
 def have_moved(cluster: RealCluster, slots: str, to: int) -> None:
-    """Have slots moved, and wait until they are."""
+    """Migrate slots and wait for completion."""
     with NodeClient(f"127.0.0.1:{cluster.ports[3]}") as node:
         move(node, slots, to, waits=True)
 
 
-def test_no_client_notices_that_slots_move(cluster: RealCluster) -> None:
+def test_slot_migration_is_transparent_to_clients(cluster: RealCluster) -> None:
     plain = cluster.client(3)
     with Writers(by_slots(cluster).incr, by_slots(cluster).incr, cluster.client(3).incr) as writers:
         for _ in range(3):
@@ -88,9 +88,9 @@ def test_no_client_notices_that_slots_move(cluster: RealCluster) -> None:
     assert plain.mget(KEYS) == [b"%d" % writers.counted[key] for key in KEYS]
 
 
-def test_a_move_goes_on_when_a_node_is_killed(cluster: RealCluster) -> None:
+def test_a_migration_continues_after_a_node_is_killed(cluster: RealCluster) -> None:
     def increment(key: str) -> None:
-        """By the same name until there is an answer."""
+        """Retry with the same idempotency key until a reply arrives."""
         name = uuid.uuid4().hex
         while True:
             for node in (3, 1):

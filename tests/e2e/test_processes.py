@@ -40,7 +40,7 @@ def client(port: int, **options: object) -> redis.Redis:
     return redis.Redis(port=port, socket_timeout=PATIENCE_SECONDS, **options)  # type: ignore[arg-type]
 
 
-def test_processes_share_the_keys_and_a_port_and_one_that_dies_is_started_again(start: Start) -> None:
+def test_processes_share_a_keyspace_and_a_port_and_are_restarted_on_failure(start: Start) -> None:
     port = free_port(COUNT + 1)
     server = start("data", "--port", port, "--processes", COUNT, "--replicas", 1)
     server.wait_printed("ready; try")
@@ -52,34 +52,34 @@ def test_processes_share_the_keys_and_a_port_and_one_that_dies_is_started_again(
     asked = {client(port).info("server")["tcp_port"] for _ in range(50)}  # type: ignore[index]
     assert asked == {port + number for number in range(1, COUNT + 1)}
     os.kill(client(port + 2).info("server")["process_id"], signal.SIGKILL)  # type: ignore[index]
-    server.wait_printed("p2 | was killed by SIGKILL; it is started again")
-    eventually(lambda: "p2" in server.output.rpartition("Ready to accept")[0].rpartition("started again")[2])
+    server.wait_printed("p2 | was killed by SIGKILL; restarting it")
+    eventually(lambda: "p2" in server.output.rpartition("Ready to accept")[0].rpartition("restarting it")[2])
 
     def has_all() -> bool:
-        with suppress(redis.exceptions.ClusterDownError):  # a busy machine takes its time
+        with suppress(redis.exceptions.ClusterDownError):  # allow for a loaded machine
             return client(port + 1).mget(KEYS) == [key.encode() for key in KEYS]
         return False
 
     eventually(has_all)
     with pytest.raises(EOFError):
         Connection(port + 1)("SHUTDOWN")
-    server.wait_printed("p1 | has ended with status 0; it is not started again")
+    server.wait_printed("p1 | exited with status 0; not restarting it")
     assert server.stop() == 0
-    assert server.output.count("redraft is stopped, bye") == COUNT
+    assert server.output.count("shutdown complete") == COUNT
     assert redraft("server", "--dir", server.directory) == (
         1,
-        f"redraft: {server.directory} is of several processes: start them with --processes\n",
+        f"redraft: {server.directory} belongs to a multi-process server; start it with --processes\n",
     )
 
 
-def test_processes_with_a_password_are_ready_when_they_know_who_leads(start: Start) -> None:
+def test_processes_with_a_password_become_ready_once_they_know_the_leaders(start: Start) -> None:
     server = start("data", "--port", free_port(3), "--processes", 2, "--requirepass", "p")
     server.wait_printed("ready; try")
     assert "shard 1: node" in server.output.partition("ready; try")[0]
 
 
-def test_a_port_that_others_share_is_not_shared_by_mistake(start: Start) -> None:
-    """Clients would find now these keys and now those."""
+def test_a_port_shared_by_another_server_is_rejected(start: Start) -> None:
+    """Otherwise clients would reach either of two data sets at random."""
     port = free_port(4)
     start("data", "--port", port, "--processes", 1, "--shared-port", port + 1).wait_ready()
     other = start("other", "--port", port + 1, "--processes", 1 + 1)
@@ -87,7 +87,7 @@ def test_a_port_that_others_share_is_not_shared_by_mistake(start: Start) -> None
     assert other.output == f"redraft: cannot listen on 127.0.0.1 port {port + 1}: Address already in use"
 
 
-def test_processes_with_tls(start: Start, tmp_path: Path) -> None:
+def test_processes_work_with_tls(start: Start, tmp_path: Path) -> None:
     port, authority = free_port(3), Authority(tmp_path / "ca")
     tls = authority.options("node", "--tls-cluster", "yes")
     server = start("data", "--tls-port", port, *tls, "--processes", 2, "--replicas", 1)
@@ -98,7 +98,7 @@ def test_processes_with_tls(start: Start, tmp_path: Path) -> None:
 
 
 def test_the_processes_of_two_machines_are_one_cluster(start: Start) -> None:
-    """Each shard has a replica on either."""
+    """Each shard has a replica on both machines."""
     ports = free_port(3), free_port(3)
     machines = ",".join(f"{number}=127.0.0.1:{port}" for number, port in enumerate(ports, 1))
     servers = [
@@ -113,29 +113,27 @@ def test_the_processes_of_two_machines_are_one_cluster(start: Start) -> None:
     assert [shard["replicas"] for shard in shards] == [[1, 2], [3, 4]] * 2
 
 
-def test_the_data_of_one_node_is_not_passed_over(start: Start) -> None:
+def test_existing_single_node_data_is_not_ignored(start: Start) -> None:
     server = start("data").wait_ready()
     assert server.stop() == 0
     status, text = redraft("server", "--dir", server.directory, "--processes", 2)
-    assert (status, f"{server.directory} is of one node" in text) == (1, True)
+    assert (status, f"{server.directory} belongs to a single node" in text) == (1, True)
 
 
 @pytest.mark.parametrize(
     ("options", "text"),
     [
-        (("--port", 1, "--tls-port", 2), "processes have one port together: set port or tls-port, and the other to 0"),
-        (("--port", 0), "processes have one port together: set port or tls-port, and the other to 0"),
+        (("--port", 1, "--tls-port", 2), "processes share one port; set port or tls-port, and the other to 0"),
+        (("--port", 0), "processes share one port; set port or tls-port, and the other to 0"),
         (("--port", 0, "--tls-port", 2), "processes reach each other by the tls-port as well: set tls-cluster to yes"),
         (
             ("--port", 1, "--processes", "auto", "--initial-cluster", "1=a:1"),
-            "with initial-cluster all machines have as many processes: say how many, and not auto",
+            "initial-cluster needs the same process count on all machines; set processes to a number, not auto",
         ),
-        (("--port", 1, "--bind", "*"), "other nodes need an address to reach these at: say it with --announce-address"),
+        (("--port", 1, "--bind", "*"), "other nodes cannot connect to a wildcard address; set --announce-address"),
     ],
 )
-def test_what_does_not_go_together_is_refused_in_a_sentence(
-    tmp_path: Path, options: tuple[object, ...], text: str
-) -> None:
+def test_conflicting_options_give_a_one_line_error(tmp_path: Path, options: tuple[object, ...], text: str) -> None:
     status, printed = redraft("server", "--dir", tmp_path / "data", "--processes", 2, *options)
     assert status in (1, 2)
     assert printed == f"redraft: {text}\n"

@@ -68,7 +68,7 @@ def test_waiting_processes_must_be_named_by_their_own_ports(tmp_path: Path) -> N
     shared, *own = (f"127.0.0.1:{port + number}" for number in range(3))
     server = Server(tmp_path, "--port", str(port), "--processes", "2", "--await-cluster", "--cluster-secret", "s")
     try:
-        eventually(lambda: server.output.count("waiting until redraft cluster create") == 2)
+        eventually(lambda: server.output.count("waiting for redraft cluster create") == 2)
         assert "SHAREDPORT" in str(replies(port, f"REDRAFT INVITE {own[0]}")[0])
         status, text = redraft("cluster", "create", own[0], shared)
         assert (status, f"own port: {port + 1}" in text) == (4, True)

@@ -1,4 +1,4 @@
-"""A real node that is held up, and the process that its pulse leaves from."""
+"""The out-of-band keepalive process of a stalled node."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from support.processes import START_SECONDS
 from support.real_cluster import RealCluster, eventually
 
 HELD_UP_SECONDS = 1.5
-"""Three election timeouts; who misses its leader stands within two."""
+"""Three election timeouts; a follower campaigns within two."""
 LARGE_BYTES = 32 << 20
-"""A value that is on the links, and on disk, for longer than a heartbeat takes."""
+"""A value that takes longer than a heartbeat interval to send and persist."""
 
 
 def pulse_of(cluster: RealCluster, node: int) -> int:
-    """The process that a node's pulse leaves from, once there is one: it is started again after a pause."""
+    """Wait for a node's keepalive process, which is restarted after a delay."""
     parent = cluster.servers[node].process.pid
     children = Path(f"/proc/{parent}/task/{parent}/children")
     eventually(lambda: bool(children.read_text()))
@@ -36,13 +36,13 @@ def has_pulses(cluster: RealCluster, node: int) -> bool:
 
 
 def has_taken_signals(pid: int) -> bool:
-    """Whether none is on its way to a process."""
+    """Whether the process has no pending signal."""
     lines = Path(f"/proc/{pid}/status").read_text().splitlines()
     return all(int(line.split()[1], 16) == 0 for line in lines if line.startswith(("SigPnd:", "ShdPnd:")))
 
 
 def runs(pid: int) -> bool:
-    """Whether a process is there, and no zombie."""
+    """Whether a process exists and is not a zombie."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
     except FileNotFoundError:
@@ -51,7 +51,7 @@ def runs(pid: int) -> bool:
 
 @pytest.fixture
 def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RealCluster]:
-    """Three nodes; one leads, and all have each other's pulse."""
+    """Three nodes with a leader, all receiving each other's keepalives."""
     authority = Authority(tmp_path / "ca") if getattr(request, "param", "") == "tls" else None
     cluster = RealCluster(tmp_path, authority=authority)
     for node in cluster.ports:
@@ -63,7 +63,7 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RealClus
     cluster.stop()
 
 
-def test_a_leader_that_stands_still_for_seconds_keeps_its_lead_and_answers_all(cluster: RealCluster) -> None:
+def test_a_leader_stalled_for_seconds_keeps_leadership_and_answers_every_request(cluster: RealCluster) -> None:
     leader = cluster.leader()
     term = cluster.raft(leader)["raft_term"]
     clients = {node: cluster.client(node) for node in cluster.ports}
@@ -94,8 +94,8 @@ def test_a_leader_that_stands_still_for_seconds_keeps_its_lead_and_answers_all(c
     assert {cluster.raft(node)["raft_term"] for node in cluster.ports} == {term}
 
 
-def test_a_script_that_takes_seconds_costs_no_lead(cluster: RealCluster) -> None:
-    """A script that is at work does not stand still: it may take longer than `node-stall-timeout`."""
+def test_a_slow_script_causes_no_election(cluster: RealCluster) -> None:
+    """A running script does not count as a stall, so it may exceed `node-stall-timeout`."""
     leader = cluster.leader()
     term = cluster.raft(leader)["raft_term"]
     for node in cluster.ports:
@@ -129,7 +129,7 @@ def test_a_script_that_takes_seconds_costs_no_lead(cluster: RealCluster) -> None
 
 
 @pytest.mark.parametrize("cluster", ["tls"], indirect=True)
-def test_the_process_lives_as_long_as_its_node(cluster: RealCluster) -> None:
+def test_the_keepalive_process_lives_as_long_as_its_node(cluster: RealCluster) -> None:
     node = cluster.leader()
     pulse = pulse_of(cluster, node)
     command_line = Path(f"/proc/{pulse}/cmdline").read_bytes() + Path(f"/proc/{pulse}/environ").read_bytes()
@@ -139,7 +139,7 @@ def test_the_process_lives_as_long_as_its_node(cluster: RealCluster) -> None:
     eventually(lambda: has_taken_signals(pulse))
     assert runs(pulse)
     os.kill(pulse, signal.SIGKILL)
-    cluster.servers[node].wait_printed("the process of this node's pulse has ended with -9: it is started again")
+    cluster.servers[node].wait_printed("the keepalive process exited with status -9; restarting it")
     others = cluster.others(node)
     eventually(lambda: all(has_pulses(cluster, each) for each in others))
     first, second, third = pulse_of(cluster, node), *(pulse_of(cluster, each) for each in others)

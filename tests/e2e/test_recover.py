@@ -1,4 +1,4 @@
-"""The majority of a cluster is gone for good; one node is left, and goes on."""
+"""Recovery from surviving nodes after a permanent loss of quorum."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def eventually(look: Callable[[], bool]) -> None:
 
 
 class Machines:
-    """Nodes whose processes and directories come and go."""
+    """Manages the processes and directories of the test's nodes."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -40,7 +40,7 @@ class Machines:
         return server.wait_ready()
 
     def member(self, node: int, name: str = "", *more: str) -> Server:
-        """Start one of the three."""
+        """Start one of the three nodes."""
         members = ",".join(f"{n}=127.0.0.1:{port}" for n, port in self.ports.items())
         where = ("--port", str(self.ports[node]), "--node-id", str(node), "--initial-cluster", members)
         return self.start(name or f"n{node}", *where, *more)
@@ -67,11 +67,11 @@ def member_ids(server: Server) -> list[int]:
 
 
 def last_index(server: Server) -> int:
-    """How far a node's own log goes."""
+    """Return the last index of a node's local log."""
     return int(told("status", "-a", f"127.0.0.1:{server.port}")["last-index"])
 
 
-def test_a_survivor_goes_on_alone_with_all_that_it_holds(machines: Machines) -> None:
+def test_a_survivor_becomes_a_single_node_cluster_with_all_its_data(machines: Machines) -> None:
     first, second, third = (machines.member(node) for node in (1, 2, 3))
     for number in range(100):
         assert client(third).set(f"key:{number}", number)
@@ -87,7 +87,7 @@ def test_a_survivor_goes_on_alone_with_all_that_it_holds(machines: Machines) -> 
         shutil.rmtree(machines.directory / name)
 
     status, text = redraft("recover", "--dir", str(directory))
-    assert (status, text.splitlines()[-1]) == (2, "redraft: nothing was changed: say --yes to do it")
+    assert (status, text.splitlines()[-1]) == (2, "redraft: nothing was changed: use --yes to confirm")
     assert "members: voters 1 2 3" in text
     status, text = redraft("recover", "--dir", str(directory), "--yes")
     assert status == 0, text
@@ -105,14 +105,14 @@ def test_a_survivor_goes_on_alone_with_all_that_it_holds(machines: Machines) -> 
     assert client(fresh).incr("n") == 1
 
     old = machines.member(2, "copy-of-n2")
-    old.wait_printed("is not reached: it says: ERR this node does not take that peer: it is of another cluster")
+    old.wait_printed("is unreachable: the peer replied: ERR peer connection rejected: it belongs to another cluster")
     with pytest.raises(redis.ResponseError, match="no leader was found in time"):
         client(old).get("key:7")
     assert member_ids(survivor) == [1, 4]
     assert client(survivor).incr("n") == 2
 
 
-def test_survivors_with_different_shards_go_on_together(machines: Machines) -> None:
+def test_survivors_with_different_shards_are_merged(machines: Machines) -> None:
     shards = ("--initial-shards", "3", "--replicas", "1")
     servers = [machines.member(node, "", *shards) for node in (1, 2, 3)]
     keys = {f"key:{number}": b"%d" % number for number in range(300)}
@@ -124,10 +124,10 @@ def test_survivors_with_different_shards_go_on_together(machines: Machines) -> N
     shutil.rmtree(machines.directory / "n3")
 
     status, text = redraft("recover", "--dir", first)
-    assert (status, "It has nothing of shards 2, 3" in text) == (2, True), text
+    assert (status, "It has no replica of shards 2, 3" in text) == (2, True), text
     assert redraft("recover", "--dir", first, "--dir", second)[0] == 2
     status, text = redraft("recover", "--dir", first, "--dir", second, "--to", new, "--yes")
-    assert (status, "shard 3: nobody has it, and it will be empty" in text) == (0, True), text
+    assert (status, "shard 3: no replica survives; it will be empty" in text) == (0, True), text
     together = machines.start("new")
     eventually(lambda: redraft("health", "-a", f"127.0.0.1:{together.port}")[0] == 0)
     found = dict(zip(keys, client(together).mget(*keys), strict=True))
@@ -136,7 +136,7 @@ def test_survivors_with_different_shards_go_on_together(machines: Machines) -> N
     assert client(together).dbsize() == len(keys)
 
 
-def test_a_copy_from_when_a_node_was_alone_does_not_run_beside_its_cluster(machines: Machines) -> None:
+def test_a_copy_from_before_the_cluster_grew_cannot_run_alongside_it(machines: Machines) -> None:
     first, where = machines.directory / "n1", ("--port", str(machines.ports[1]), "--bootstrap")
     machines.start("n1", *where).stop()
     shutil.copytree(first, machines.directory / "copy")
@@ -151,16 +151,16 @@ def test_a_copy_from_when_a_node_was_alone_does_not_run_beside_its_cluster(machi
     again = Server(first, "--cluster-secret", "s", *where)
     assert again.wait() == 1
     for said in (old.output, again.output):
-        assert "the data directory is an old copy, from when this node was alone" in said
+        assert "the data directory is an old copy from before other nodes joined" in said
     second.kill()
     assert redraft("recover", "--dir", str(first), "--yes")[0] == 0
     assert member_ids(machines.start("n1", *where)) == [1]
 
 
-def test_a_recovery_that_was_cut_off_is_completed_by_the_next_start(machines: Machines) -> None:
+def test_an_interrupted_recovery_is_completed_at_the_next_start(machines: Machines) -> None:
     first, second, third = (machines.member(node) for node in (1, 2, 3))
     assert client(first).set("k", "v")
-    assert client(first).get("k") == b"v"  # now it has the entry, which the two others may have committed alone
+    assert client(first).get("k") == b"v"  # now it has the entry, which the other two may have committed without it
     eventually(lambda: (raft := client(first).info("raft"))["raft_stable_index"] == raft["raft_last_index"])
     for server in (second, third, first):
         server.kill()
@@ -168,14 +168,14 @@ def test_a_recovery_that_was_cut_off_is_completed_by_the_next_start(machines: Ma
     identity = json.loads(node.read_text())
     node.write_text(json.dumps({**identity, "cluster_id": "new", "recovering": True}))
     survivor = machines.member(1)
-    assert "the recovery that was begun is complete" in survivor.output
+    assert "completed an interrupted recovery" in survivor.output
     assert client(survivor).get("k") == b"v"
     assert client(survivor).set("after", "1")
     found = json.loads(node.read_text())
     assert (found["cluster_id"], found["recovering"]) == ("new", False)
 
 
-def test_what_cannot_be_recovered_is_told_in_a_sentence(machines: Machines) -> None:
+def test_an_impossible_recovery_gives_a_one_line_error(machines: Machines) -> None:
     directory = machines.directory
     assert redraft("recover", "--dir", str(directory / "nowhere"), "--yes")[0] == 1
     assert not (directory / "nowhere").exists()

@@ -1,4 +1,4 @@
-"""All nodes are restarted, or replaced, one after the other, and clients of the others notice nothing."""
+"""Rolling restarts and replacements are invisible to clients of the other nodes."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from support.processes import Connection, Server
 from support.real_cluster import PATIENCE_SECONDS, RealCluster, eventually
 
 SHARE = 13
-"""Of a hundred writes, by eight clients or more."""
+"""Each client's share of 100 writes, given at least eight clients."""
 
 
 class Counting:
-    """A client of one node that counts, and keeps every error."""
+    """A client that increments a counter on one node and records every error."""
 
     def __init__(self, port: int) -> None:
         self.acknowledged = 0
@@ -37,7 +37,7 @@ class Counting:
                 self.errors.append(str(reply))
 
     def wait_counted(self) -> None:
-        """Wait until it has done its share of a test's hundred writes, or has met an error."""
+        """Wait until the client has completed its share of the writes or has seen an error."""
         eventually(lambda: self.acknowledged >= SHARE or bool(self.errors))
 
     def stop(self) -> None:
@@ -60,7 +60,7 @@ def test_a_rolling_restart_fails_no_command_of_clients_of_other_nodes(tmp_path: 
         for node in cluster.ports:
             eventually(lambda node=node: follows(node))  # type: ignore[misc]
         acknowledged = 0
-        # The leader among them, wherever it has gone by then; and it is the last, so that it is restarted once more.
+        # Restart the current leader last, so that a leader is restarted once more.
         for stopped in [*cluster.ports, cluster.leader()]:
             clients = {node: Counting(cluster.ports[node]) for node in cluster.others(stopped)}
             assert cluster.servers[stopped].stop() == 0
@@ -99,7 +99,7 @@ def test_a_rolling_replacement_fails_no_command_of_clients_of_other_nodes(tmp_pa
             start(number, "--join", f"127.0.0.1:{servers[1].port}")
             voters(1, *servers)
         acknowledged = 0
-        for old in (1, 2, 3):  # the leader first, and wherever leadership has gone
+        for old in (1, 2, 3):  # the leader first, then each new leader
             new = old + 3
             stays = [number for number in servers if number != old]
             start(new, "--join", f"127.0.0.1:{servers[old].port}")
@@ -122,12 +122,12 @@ def test_a_rolling_replacement_fails_no_command_of_clients_of_other_nodes(tmp_pa
             server.kill()
 
 
-def test_what_clients_of_a_node_that_leaves_are_not_answered_was_not_executed(tmp_path: Path) -> None:
+def test_commands_left_unanswered_by_a_departing_node_were_not_executed(tmp_path: Path) -> None:
     cluster = RealCluster(tmp_path)
     try:
         for node in cluster.ports:
             cluster.start(node)
-        cluster.wait_settled()  # a node that does not hear both others refuses to leave
+        cluster.wait_settled()  # a node refuses to leave unless it is connected to both peers
         leaving = cluster.others(cluster.leader())[0]
         clients = [Counting(cluster.ports[leaving]) for _ in range(20)]
         eventually(lambda: all(client.acknowledged for client in clients))

@@ -1,4 +1,4 @@
-"""Scripts at real servers: libraries that rely on them, and what ends one that takes too long."""
+"""Scripts on real servers: client libraries that use them, and stopping a busy script."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def server(tmp_path: Path) -> Any:
 
 
 def wait_busy(connection: Connection) -> ReplyError:
-    """Ask until a script takes too long."""
+    """Poll until the server replies BUSY."""
     while True:
         reply = connection("GET", "k")
         if isinstance(reply, ReplyError):
@@ -30,7 +30,7 @@ def wait_busy(connection: Connection) -> ReplyError:
 
 
 @pytest.mark.parametrize("call", ["EVAL", "EVAL_RO"])
-def test_a_script_without_end_is_killed(server: Server, call: str) -> None:
+def test_an_endless_script_can_be_killed(server: Server, call: str) -> None:
     answers = []
     caller = Connection(server.port)
     script = Thread(target=lambda: answers.append(caller(call, ENDLESS, 0)))
@@ -44,7 +44,7 @@ def test_a_script_without_end_is_killed(server: Server, call: str) -> None:
     assert str(other("SCRIPT", "KILL")).startswith("NOTBUSY ")
 
 
-def test_a_script_that_reads_and_had_to_wait_is_answered_though_it_takes_long(server: Server) -> None:
+def test_a_slow_read_only_script_that_had_to_wait_gets_its_reply(server: Server) -> None:
     caller, other = Connection(server.port), Connection(server.port)
     caller.send(b"SET k v\r\nINFO keyspace\r\nEVAL_RO '%b' 0\r\n" % ENDLESS.encode())  # INFO waits for the write
     wait_busy(other)
@@ -52,7 +52,7 @@ def test_a_script_that_reads_and_had_to_wait_is_answered_though_it_takes_long(se
     assert str([caller.read() for _ in range(3)][-1]).startswith("ERR Script killed by user")
 
 
-def test_a_transaction_that_is_refused_meanwhile_has_ended(server: Server) -> None:
+def test_a_transaction_rejected_with_busy_is_discarded(server: Server) -> None:
     caller, other = Connection(server.port), Connection(server.port)
     script = Thread(target=lambda: caller("EVAL", ENDLESS, 0))
     script.start()
@@ -87,7 +87,7 @@ def test_a_signal_stops_a_server_whose_script_never_ends(server: Server) -> None
     script.join()
 
 
-def test_locks_of_redis_py(server: Server) -> None:
+def test_redis_py_locks_work(server: Server) -> None:
     client = server.client()
     lock = client.lock("resource", timeout=10)
     assert lock.acquire(blocking=False)

@@ -1,4 +1,4 @@
-"""An orderly end, whatever the node is doing just then."""
+"""Graceful shutdown while the node is busy."""
 
 from __future__ import annotations
 
@@ -13,9 +13,7 @@ PIPELINE = 1000
 
 
 @pytest.mark.parametrize("phase", ["writing", "finishing"])
-def test_a_shutdown_in_the_middle_of_a_flush_loses_nothing_and_ends_well(
-    start: Callable[..., Server], phase: str
-) -> None:
+def test_a_shutdown_during_a_flush_is_clean_and_loses_nothing(start: Callable[..., Server], phase: str) -> None:
     server = start("--flush-dirty-keys", "20000")
     client = Connection(server.port)
     written = 0

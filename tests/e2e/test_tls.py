@@ -1,5 +1,4 @@
-"""TLS with real processes: redis-cli, redis-py and openssl as clients, nodes that talk to nodes, certificates that are
-wrong in each way, files that change."""
+"""TLS with real processes: redis-cli, redis-py and openssl clients, peer links, invalid certificates and reloading."""
 
 from __future__ import annotations
 
@@ -25,19 +24,19 @@ MEGABYTE = 1 << 20
 
 @pytest.fixture(scope="module")
 def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
-    """The CA that all believe."""
+    """The trusted CA."""
     return Authority(tmp_path_factory.mktemp("ca"))
 
 
 @pytest.fixture(scope="module")
 def stranger(tmp_path_factory: pytest.TempPathFactory) -> Authority:
-    """A CA that nobody believes."""
+    """An untrusted CA."""
     return Authority(tmp_path_factory.mktemp("stranger"))
 
 
 @pytest.fixture
 def start(tmp_path: Path, authority: Authority) -> Iterator[Callable[..., Server]]:
-    """Starts servers with a TLS port only, and ends them."""
+    """Start TLS-only servers and stop them after the test."""
     servers: list[Server] = []
 
     def start_one(*arguments: str) -> Server:
@@ -55,7 +54,7 @@ def start(tmp_path: Path, authority: Authority) -> Iterator[Callable[..., Server
 
 
 def redis_cli(server: Server, authority: Authority, *words: str) -> str:
-    """What `redis-cli --tls` prints; its errors too."""
+    """Return the output of `redis-cli --tls`, including errors."""
     if shutil.which("redis-cli") is None:
         pytest.skip("redis-cli is not installed")
     done = subprocess.run(
@@ -66,7 +65,7 @@ def redis_cli(server: Server, authority: Authority, *words: str) -> str:
 
 
 def certificate_words(authority: Authority, *, expired: bool = False) -> list[str]:
-    """redis-cli's options for a certificate of an authority."""
+    """Return redis-cli options for a client certificate signed by a CA."""
     certificate, key = authority.issue("expired" if expired else "client", expired=expired)
     return ["--cert", str(certificate), "--key", str(key)]
 
@@ -74,7 +73,7 @@ def certificate_words(authority: Authority, *, expired: bool = False) -> list[st
 # Clients.
 
 
-def test_who_must_show_a_certificate_and_which(
+def test_client_certificates_are_verified_as_configured(
     start: Callable[..., Server], authority: Authority, stranger: Authority
 ) -> None:
     good, bad = certificate_words(authority), certificate_words(stranger)
@@ -85,12 +84,12 @@ def test_who_must_show_a_certificate_and_which(
         assert (redis_cli(server, authority, "PING") == "PONG") is without
         for words in (bad, expired):
             assert (redis_cli(server, authority, *words, "PING") == "PONG") is (ask == "no")
-    # A client that does not believe the server's certificate goes away.
+    # A client that does not trust the server's certificate disconnects.
     assert "certificate verify failed" in redis_cli(server, stranger, "PING")
-    server.wait_printed("is cut: TLS: ")
+    server.wait_printed("disconnected: TLS: ")
 
 
-def test_the_certificates_of_the_documentation_are_good_for_redrafts_own_client(tmp_path: Path) -> None:
+def test_the_documented_certificates_work_with_the_cli(tmp_path: Path) -> None:
     """Python 3.13 refused them."""
     page = (Path(__file__).parents[2] / "docs" / "tls.md").read_text()
     commands = [line.removeprefix("$ ") for line in page.splitlines() if line.startswith("$ openssl")]
@@ -100,12 +99,12 @@ def test_the_certificates_of_the_documentation_are_good_for_redrafts_own_client(
     server = Server(tmp_path / "node", "--tls-port", str(port := free_port()), *files).wait_ready()
     try:
         shown = "--tls", "--cacert", ca, "--cert", certificate, "--key", key
-        assert redraft("health", "-a", f"127.0.0.1:{port}", *shown) == (0, "well: node 1 leads, it is alone\n")
+        assert redraft("health", "-a", f"127.0.0.1:{port}", *shown) == (0, "well: node 1 leads, single-node cluster\n")
     finally:
         server.kill()
 
 
-def test_redis_py_and_values_of_megabytes_both_ways(start: Callable[..., Server], authority: Authority) -> None:
+def test_redis_py_sends_and_receives_megabyte_values(start: Callable[..., Server], authority: Authority) -> None:
     client = start().client(**authority.client_options(), socket_timeout=PATIENCE_SECONDS)
     source = random.Random(1)
     values = {f"key:{number}": source.randbytes(size) for number, size in enumerate(
@@ -119,7 +118,9 @@ def test_redis_py_and_values_of_megabytes_both_ways(start: Callable[..., Server]
         assert pipe.execute() == [True] * len(values) + list(values.values()) * 2
 
 
-def test_a_client_that_sends_much_before_it_reads(start: Callable[..., Server], authority: Authority) -> None:
+def test_a_large_pipeline_sent_before_reading_does_not_deadlock(
+    start: Callable[..., Server], authority: Authority
+) -> None:
     """Both directions are full at once: neither may wait for the other."""
     server = start("--tls-auth-clients", "no")
     context = ssl.create_default_context(cafile=str(authority.path))
@@ -138,7 +139,7 @@ def test_a_client_that_sends_much_before_it_reads(start: Callable[..., Server], 
         assert received == expected * 32
 
 
-def test_many_small_commands_at_once(start: Callable[..., Server], authority: Authority) -> None:
+def test_a_pipeline_of_many_small_commands_works(start: Callable[..., Server], authority: Authority) -> None:
     client = start().client(**authority.client_options())
     with client.pipeline(transaction=False) as pipe:
         for _ in range(20_000):
@@ -146,7 +147,7 @@ def test_many_small_commands_at_once(start: Callable[..., Server], authority: Au
         assert pipe.execute() == list(range(1, 20_001))
 
 
-def test_both_ports_side_by_side(start: Callable[..., Server], authority: Authority) -> None:
+def test_tls_and_plaintext_ports_work_together(start: Callable[..., Server], authority: Authority) -> None:
     server = start("--port", str(free_port()), "--tls-auth-clients", "no")
     server.wait_printed("Ready to accept TLS connections")
     plain = Connection(server.port)
@@ -159,13 +160,13 @@ def test_both_ports_side_by_side(start: Callable[..., Server], authority: Author
     assert ports == {str(server.port), str(server.tls_port)}
 
 
-def test_only_the_tls_port_with_port_0(start: Callable[..., Server], authority: Authority) -> None:
+def test_port_0_leaves_only_the_tls_port(start: Callable[..., Server], authority: Authority) -> None:
     server = start("--tls-auth-clients", "no")
     assert server.port == 0
     assert f"tcp_port:{server.tls_port}" in redis_cli(server, authority, "INFO", "server")
 
 
-def test_whoever_does_not_speak_tls_is_cut_and_told_of_quietly(
+def test_a_plaintext_client_is_disconnected_without_log_noise(
     start: Callable[..., Server], authority: Authority
 ) -> None:
     server = start("--tls-auth-clients", "no")
@@ -187,13 +188,13 @@ def test_whoever_does_not_speak_tls_is_cut_and_told_of_quietly(
                     pass
             except TimeoutError:
                 pytest.fail(f"it is not cut: {data!r}, seed {seed}")
-            except OSError as error:  # it may be cut before this end can say that it sends no more
+            except OSError as error:  # the server may disconnect before the half-close
                 if error.errno not in (errno.ECONNRESET, errno.ENOTCONN):
                     raise
     assert redis_cli(server, authority, "PING") == "PONG"
     assert "Traceback" not in server.output, f"seed {seed}"
-    server.wait_printed("is cut: TLS: wrong version number")
-    assert all(" - client 127.0.0.1:" in line for line in server.lines if " is cut: " in line)
+    server.wait_printed("disconnected: TLS: wrong version number")
+    assert all(" - client 127.0.0.1:" in line for line in server.lines if " disconnected: " in line)
 
 
 def client_hello() -> bytes:
@@ -225,7 +226,7 @@ def test_tls_protocols_and_ciphers(start: Callable[..., Server], authority: Auth
 
 
 def served_serial(server: Server, authority: Authority) -> str:
-    """The serial number of the certificate that a server shows."""
+    """Return the serial number of the server's certificate."""
     context = ssl.create_default_context(cafile=str(authority.path))
     with context.wrap_socket(socket.create_connection((HOST, server.tls_port)), server_hostname=HOST) as client:
         shown = client.getpeercert()
@@ -233,7 +234,7 @@ def served_serial(server: Server, authority: Authority) -> str:
         return str(shown["serialNumber"])
 
 
-def test_certificates_are_read_again_by_config_set_all_or_none(
+def test_config_set_reloads_certificates_atomically(
     start: Callable[..., Server], authority: Authority, stranger: Authority, tmp_path: Path
 ) -> None:
     server = start("--tls-auth-clients", "no")
@@ -243,7 +244,7 @@ def test_certificates_are_read_again_by_config_set_all_or_none(
     refusal = "Unable to update TLS configuration"
     for wrong in (
         {"tls-cert-file": str(tmp_path / "absent")},
-        {"tls-cert-file": str(certificate)},  # not of the present key
+        {"tls-cert-file": str(certificate)},  # does not match the current key
         {"tls-key-file": str(key)},
         {"tls-cert-file": str(certificate), "tls-key-file": str(key), "tls-ca-cert-file": str(key)},
         {"tls-protocols": "SSLv3"},
@@ -260,7 +261,7 @@ def test_certificates_are_read_again_by_config_set_all_or_none(
     client.execute_command("CONFIG", "SET", "tls-cert-file", str(certificate), "tls-key-file", str(key))
     second = served_serial(server, authority)
     assert second != first
-    # The same names, other contents.
+    # Same paths, new contents.
     authority.issue("renewed")
     client.execute_command("CONFIG", "SET", "tls-cert-file", str(certificate))
     third = served_serial(server, authority)
@@ -272,14 +273,14 @@ def test_certificates_are_read_again_by_config_set_all_or_none(
         client.execute_command("CONFIG", "SET", "tls-cert-file", str(certificate))
     assert served_serial(server, authority) == third
     certificate.write_bytes(whole)
-    # Who is asked for a certificate changes at once, for those who come then.
+    # A change of client authentication applies to new connections immediately.
     assert redis_cli(server, authority, "PING") == "PONG"
     assert client.config_set("tls-auth-clients", "yes")
     assert redis_cli(server, authority, "PING") != "PONG"
     assert client.ping()
 
 
-def test_what_is_wrong_with_the_files_is_told_in_a_sentence(
+def test_invalid_certificate_files_give_a_one_line_error(
     tmp_path: Path, authority: Authority, stranger: Authority
 ) -> None:
     certificate, key = authority.issue("told")
@@ -300,17 +301,17 @@ def test_what_is_wrong_with_the_files_is_told_in_a_sentence(
         ((*pair, *ca, "--tls-cert-file", str(absent)), f"redraft: tls-cert-file: '{absent}' cannot be read: No such"),
         ((*pair, *ca, "--tls-key-file", str(tmp_path)), f"redraft: tls-key-file: '{tmp_path}' cannot be read: Is a"),
         ((*pair, *ca, "--tls-ca-cert-file", str(absent)), f"redraft: tls-ca-cert-file: '{absent}' cannot be read"),
-        ((*pair, *ca, "--tls-ca-cert-file", str(garbage)), f"redraft: tls-ca-cert-file: '{garbage}' has no cert"),
+        ((*pair, *ca, "--tls-ca-cert-file", str(garbage)), f"cannot load certificates in PEM from '{garbage}'"),
         ((*pair, "--tls-ca-cert-dir", str(absent)), f"redraft: tls-ca-cert-dir: '{absent}' is not a directory"),
         ((*pair, *ca, "--tls-key-file", str(other_key)), f"tls-key-file: '{other_key}' is not the key of the cert"),
         ((*pair, *ca, "--tls-cert-file", str(garbage)), f"'{garbage}' and tls-key-file '{key}' are not a certificate"),
         ((*pair, *ca, "--tls-key-file", str(locked)), "or the password is wrong"),
         ((*pair, *ca, "--tls-protocols", "SSLv3"), "redraft: tls-protocols: use a combination of"),
-        ((*pair, *ca, "--tls-protocols", "TLSv1.1 TLSv1.3"), "leaves out a version between others"),
+        ((*pair, *ca, "--tls-protocols", "TLSv1.1 TLSv1.3"), "not a contiguous range of versions"),
         ((*pair, *ca, "--tls-ciphers", "none"), "redraft: tls-ciphers: OpenSSL finds no cipher in 'none'"),
         ((*pair, *ca, "--tls-dh-params-file", str(garbage)), f"redraft: tls-dh-params-file: '{garbage}' has no param"),
         ((*pair, *ca, "--tls-cluster", "yes", "--tls-client-cert-file", str(certificate)), "needs a tls-client-key"),
-        ((*pair, *ca, "--join", "127.0.0.1:1"), "redraft: with port 0 other nodes can come by TLS only"),
+        ((*pair, *ca, "--join", "127.0.0.1:1"), "redraft: with port 0, peers can only connect over TLS"),
         ((*pair, *ca, "--tls-port", "0", "--tls-cluster", "yes"), "redraft: tls-cluster needs a tls-port"),
     ):
         where = ("--port", "0", "--tls-port", "7002", "--dir", tmp_path / "data")
@@ -341,7 +342,7 @@ def cluster(tmp_path: Path, authority: Authority) -> Iterator[RealCluster]:
     cluster.stop()
 
 
-def test_a_cluster_over_tls_loses_its_leader(cluster: RealCluster) -> None:
+def test_failover_works_over_tls(cluster: RealCluster) -> None:
     for node in cluster.ports:
         assert cluster.client(node).incr("n") == node
     leader = cluster.leader()
@@ -369,9 +370,9 @@ def test_a_snapshot_is_installed_over_tls(tmp_path: Path, authority: Authority) 
         for number in range(200):
             insist(client, "SET", f"key:{number}", value + b"%d" % number)
         for node in cluster.others(away):
-            cluster.ask(node, "SAVE")  # the log is cut when a flush has ended
+            cluster.ask(node, "SAVE")  # the log is compacted after a flush
         server = cluster.start(away, *few)
-        server.wait_printed("is installed")
+        server.wait_printed("installing the snapshot")
         applied = "raft_applied_index"
         eventually(lambda: cluster.raft(away)[applied] == cluster.raft(cluster.leader())[applied])
         assert digest(cluster, away) == digest(cluster, leader)
@@ -397,7 +398,7 @@ def test_a_node_joins_over_tls_and_the_command_line_sees_it(start: Callable[...,
 
 
 @pytest.mark.skipif(shutil.which("redis-server") is None, reason="redis-server is not installed")
-def test_a_redis_that_wants_a_certificate_is_brought(
+def test_import_works_from_a_redis_that_requires_a_client_certificate(
     start: Callable[..., Server], authority: Authority, tmp_path: Path
 ) -> None:
     tls_port, target = free_port(), start()
@@ -412,12 +413,12 @@ def test_a_redis_that_wants_a_certificate_is_brought(
         source.stop()
 
 
-def test_a_node_with_a_certificate_of_another_ca_is_not_believed(cluster: RealCluster, stranger: Authority) -> None:
+def test_a_peer_certificate_from_another_ca_is_rejected(cluster: RealCluster, stranger: Authority) -> None:
     follower = cluster.others(cluster.leader())[0]
     cluster.servers[follower].kill()
     server = cluster.start(follower, *stranger.options(f"n{follower}"))
-    server.wait_printed("is not reached: TLS: ")
+    server.wait_printed("is unreachable: TLS: ")
     for other in cluster.others(follower):
-        said = f"node {follower} at {HOST}:{cluster.ports[follower]} is not reached: TLS: "
+        said = f"node {follower} at {HOST}:{cluster.ports[follower]} is unreachable: TLS: "
         cluster.servers[other].wait_printed(said)
         assert insist(cluster.client(other), "SET", "k", "v")

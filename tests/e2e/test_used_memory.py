@@ -1,7 +1,8 @@
-"""`used_memory` of a real server is what its allocators have given out for the data.
+"""`used_memory` of a real server tracks the memory allocated for data.
 
-It is within a tenth of that for the keys alone (`tests/commands/test_memory_usage.py`); of the few here a real server
-has some megabytes besides, however many they are."""
+For the keys alone it is accurate to 10% (`tests/commands/test_memory_usage.py`). A real server adds a fixed overhead of
+a few megabytes.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +25,7 @@ LOADS: tuple[tuple[int, Callable[[redis.client.Pipeline, bytes, int], object]], 
     (2_000, lambda pipe, key, number: pipe.zadd(b"z:" + key, {b"m%d" % n: n + 0.5 for n in range(10)})),
     (2_000, lambda pipe, key, number: pipe.rpush(b"l:" + key, *(b"%020d" % n for n in range(10)))),
 )
-"""How many keys, and what makes one."""
+"""The number of keys, and how to create one."""
 
 
 def _allocated(server: Server, told: Path) -> int:

@@ -168,7 +168,7 @@ def test_records_of_a_generation_that_no_database_has_are_passed_by() -> None:
 
 
 def test_two_databases_of_one_generation_are_damage() -> None:
-    with pytest.raises(DamagedDataError, match="one generation"):
+    with pytest.raises(DamagedDataError, match="same generation"):
         Keyspace.load(KeyspaceMeta([0, 1, 0], 2, 3), [])
 
 

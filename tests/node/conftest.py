@@ -1,4 +1,4 @@
-"""Worlds: nodes without sockets, disk or wall clock (see `support.world`)."""
+"""Fixtures for nodes without sockets, disk or wall clock (see `support.world`)."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ from support.world import Client, World
 
 @pytest.fixture
 def world() -> World:
-    """A world with the default settings."""
+    """A single test node with default settings."""
     return World()
 
 
 @pytest.fixture
 def client(world: World) -> Client:
-    """A client of the world."""
+    """A client of the test node."""
     return world.connect()
 
 
 @pytest.fixture
 def other(world: World) -> Client:
-    """Another client of the world."""
+    """A second client of the test node."""
     return world.connect()
 
 

@@ -1,4 +1,4 @@
-"""Nodes that are one cluster: any of them takes any command, and a lost leader loses nothing that was acknowledged."""
+"""Any node of a cluster accepts any command, and failover loses no acknowledged write."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def test_a_follower_takes_every_command(fleet: Fleet) -> None:
     assert say(fleet, fleet[1].connect(), "GET k") == [b"v"]
 
 
-def test_every_replica_has_applied_the_same(fleet: Fleet) -> None:
+def test_all_replicas_apply_the_same_entries(fleet: Fleet) -> None:
     say(fleet, fleet[3].connect(), "RPUSH l a b c", "SADD s x y", "SPOP s")
     fleet.pass_time(100)
     states = [fleet[n].node.sides[0].shard.keyspace for n in (1, 2, 3)]
@@ -31,7 +31,7 @@ def test_every_replica_has_applied_the_same(fleet: Fleet) -> None:
     assert len({fleet[n].node.sides[0].shard.applied.index for n in (1, 2, 3)}) == 1
 
 
-def test_a_session_keeps_its_database_protocol_and_transaction_where_the_client_is(fleet: Fleet) -> None:
+def test_database_protocol_and_transaction_state_stay_on_the_node_of_the_client(fleet: Fleet) -> None:
     client = fleet[2].connect()
     say(fleet, client, "SELECT 3", "SET k three")
     assert say(fleet, client, "MULTI", "GET k", "INCR n", "EXEC") == [b"OK", b"QUEUED", b"QUEUED", [b"three", 1]]
@@ -59,7 +59,7 @@ def test_a_blocked_client_of_a_follower_is_woken(fleet: Fleet) -> None:
     assert waiter.replies() == [[b"l", b"x"], b"PONG"]
 
 
-def test_a_blocked_client_that_leaves_takes_nothing_with_it(fleet: Fleet) -> None:
+def test_a_blocked_client_that_disconnects_pops_nothing(fleet: Fleet) -> None:
     waiter = fleet[2].connect()
     say(fleet, waiter, "BLPOP l 0")
     waiter.hang_up()
@@ -67,7 +67,7 @@ def test_a_blocked_client_that_leaves_takes_nothing_with_it(fleet: Fleet) -> Non
     assert say(fleet, fleet[3].connect(), "RPUSH l x", "LRANGE l 0 -1") == [1, [b"x"]]
 
 
-def test_another_leader_has_what_was_acknowledged(fleet: Fleet) -> None:
+def test_a_new_leader_has_all_acknowledged_writes(fleet: Fleet) -> None:
     client = fleet[2].connect()
     assert say(fleet, client, "SET k v") == [b"OK"]
     fleet.kill(1)
@@ -79,7 +79,7 @@ def test_another_leader_has_what_was_acknowledged(fleet: Fleet) -> None:
     assert say(fleet, fleet[1].connect(), "GET k") == [b"w"]
 
 
-def test_a_write_under_way_when_the_leader_dies_is_answered_as_unknown(fleet: Fleet) -> None:
+def test_a_write_in_flight_when_the_leader_dies_has_an_unknown_outcome(fleet: Fleet) -> None:
     client = fleet[2].connect()
     client.ask("INCR n")
     fleet.tick_all()
@@ -92,7 +92,7 @@ def test_a_write_under_way_when_the_leader_dies_is_answered_as_unknown(fleet: Fl
     assert count in (None, b"1")
 
 
-def test_reads_under_way_when_the_leader_dies_are_asked_again(fleet: Fleet) -> None:
+def test_reads_in_flight_when_the_leader_dies_are_retried(fleet: Fleet) -> None:
     client = fleet[2].connect()
     say(fleet, client, "SET k v")
     client.ask("GET k")
@@ -102,7 +102,7 @@ def test_reads_under_way_when_the_leader_dies_are_asked_again(fleet: Fleet) -> N
     assert client.replies() == [b"v"]
 
 
-def test_a_leader_that_is_cut_off_serves_nothing(fleet: Fleet) -> None:
+def test_a_partitioned_leader_serves_nothing(fleet: Fleet) -> None:
     inside, outside = fleet[1].connect(), fleet[2].connect()
     say(fleet, outside, "SET k old")
     fleet.cut(1)
@@ -120,7 +120,7 @@ def test_a_leader_that_is_cut_off_serves_nothing(fleet: Fleet) -> None:
 
 
 def test_a_paused_leader_answers_no_stale_read(fleet: Fleet) -> None:
-    """It stands still; when it goes on, requests wait in its sockets, and it does not know of its successor."""
+    """On resuming, it finds requests in its sockets and is unaware of the new leader."""
     inside, outside = fleet[1].connect(), fleet[2].connect()
     say(fleet, outside, "SET k old")
     fleet.cut(1)
@@ -185,7 +185,7 @@ def replication(reply: bytes) -> dict[str, str]:
     return dict(line.split(":", 1) for line in reply.decode().split("\r\n")[1:-1])
 
 
-def test_info_tells_of_the_replicas_and_of_the_master() -> None:
+def test_info_reports_the_replicas_and_the_master() -> None:
     fleet = Fleet(redirect="moved")
     fleet.pass_time(2000)
     told = [replication(say(fleet, fleet[node].connect(), "INFO replication")[0]) for node in (1, 2, 3)]

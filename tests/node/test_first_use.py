@@ -1,4 +1,4 @@
-"""Replicas make their databases when they first use them, and no client can tell."""
+"""Replicas create databases lazily, which is invisible to clients."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from support.member import state
 from support.shards import finish_moves, fleet_of_four, know_each_other
 
 
-def test_replicas_stay_identical_though_one_has_made_databases_for_reads() -> None:
+def test_replicas_stay_identical_when_reads_create_databases_on_one() -> None:
     fleet = Fleet(3)
     fleet.elect(1)
     know_each_other(fleet)
@@ -25,7 +25,7 @@ def test_replicas_stay_identical_though_one_has_made_databases_for_reads() -> No
     assert state(keyspaces[0]) == state(keyspaces[1]) == state(keyspaces[2])
 
 
-def test_watches_waits_and_notifications_reach_a_database_that_nobody_had_used() -> None:
+def test_watches_waits_and_notifications_work_on_an_unused_database() -> None:
     fleet = Fleet(3)
     fleet.elect(1)
     watcher, waiter, listener, writer = (fleet[1].connect() for _ in range(4))
@@ -38,7 +38,7 @@ def test_watches_waits_and_notifications_reach_a_database_that_nobody_had_used()
     assert say(fleet, listener) == [[b"message", b"__keyspace@8__:l", b"move_to"]]
 
 
-def test_a_move_carries_keys_of_databases_that_are_made_before_and_while_it_runs() -> None:
+def test_a_migration_includes_databases_created_before_and_during_it() -> None:
     fleet = fleet_of_four()
     client, slot = fleet[1].connect(), key_slot(b"k")
     to = (fleet[1].node.slot_map.owners[slot] + 1) % 4

@@ -19,8 +19,8 @@ ELECTION_MS = 1000
 
 
 @pytest.mark.parametrize("node", NODES)
-def test_a_write_is_one_entry_and_is_executed_once_whatever_node_passes_it_on(fleet: Fleet, node: int) -> None:
-    """#13: RPUSH through a follower was executed without end."""
+def test_a_forwarded_write_is_logged_and_executed_once(fleet: Fleet, node: int) -> None:
+    """#13: RPUSH through a follower was executed in an infinite loop."""
     client = fleet[node].connect()
     last = fleet[1].node.sides[0].shard.raft.last_index
     assert say(fleet, client, "RPUSH l x") == [1]
@@ -74,12 +74,12 @@ def test_no_write_is_lost_when_members_change_during_a_partition() -> None:
     elements = say(fleet, fleet[1].connect(), "LRANGE l 0 -1")[0]
     assert isinstance(elements, list)
     assert elements[:2] == [b"before", b"during"]
-    # Of what was sent to the isolated leader it is known, or it is not, whether it was executed.
+    # Requests sent to the isolated leader may have an unknown outcome.
     if b"isolated" in elements:
         assert str(push).startswith("UNKNOWN ")
 
 
-def test_a_leader_alone_on_its_island_removes_nobody() -> None:
+def test_an_isolated_leader_cannot_remove_members() -> None:
     """#28 and #44: two halves of a cluster, each with a leader that took writes."""
     fleet = founded(5)
     before = say(fleet, fleet[2].connect(), "SET k shared")
@@ -121,7 +121,7 @@ def test_a_read_after_a_restart_is_never_older_than_what_was_acknowledged(seed: 
             assert client.replies() == [b"%d" % count], (seed, count)
 
 
-def test_a_healthy_cluster_keeps_its_leader_and_refuses_nobody(fleet: Fleet) -> None:
+def test_a_healthy_cluster_keeps_its_leader_and_rejects_no_request(fleet: Fleet) -> None:
     """#21: a leader of a healthy cluster began to say that there was none."""
     term = fleet[1].node.sides[0].shard.raft.term
     clients = [fleet[node].connect() for node in NODES]
@@ -134,7 +134,7 @@ def test_a_healthy_cluster_keeps_its_leader_and_refuses_nobody(fleet: Fleet) -> 
 
 
 @pytest.mark.parametrize("seed", range(tries(3)))
-def test_a_cluster_that_is_whole_again_has_a_leader_at_once(seed: int) -> None:
+def test_a_healed_cluster_elects_a_leader_promptly(seed: int) -> None:
     """#21: after faults a cluster had no leader although all of its nodes were up and heard each other."""
     random_ = Random(seed)
     fleet = Fleet()
@@ -167,8 +167,8 @@ def test_a_cluster_that_is_whole_again_has_a_leader_at_once(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(tries(2)))
 def test_connections_may_close_at_any_moment(seed: int) -> None:
-    """#49: an assertion failed when connections closed. Here clients go away in the middle of all that they can be in
-    the middle of, links break under them, and every node is looked at after each step."""
+    """#49: an assertion failed when connections closed. Here clients disconnect in every state, links break, and all
+    nodes' invariants are checked after each step."""
     random_ = Random(seed)
     fleet = Fleet()
     fleet.elect()
@@ -214,7 +214,7 @@ def test_connections_may_close_at_any_moment(seed: int) -> None:
 
 @pytest.mark.parametrize("node", NODES)
 def test_discard_needs_no_leader(fleet: Fleet, node: int) -> None:
-    """#25: DISCARD was refused where nobody led, and the commands behind it were still queued."""
+    """#25: DISCARD was rejected without a leader, and later commands were still queued."""
     client = fleet[node].connect()
     assert say(fleet, client, "MULTI", "SET k v") == [b"OK", b"QUEUED"]
     for other in NODES:
@@ -226,8 +226,8 @@ def test_discard_needs_no_leader(fleet: Fleet, node: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(tries(2)))
-def test_every_reply_goes_to_the_client_that_asked_whatever_becomes_of_leaders_and_links(seed: int) -> None:
-    """#26: after a partition clients got replies to what others had asked. Here each asks for what only it has set."""
+def test_replies_reach_the_right_client_despite_leader_and_link_failures(seed: int) -> None:
+    """#26: after a partition, clients got each other's replies. Here each client reads a value that only it has set."""
     random_ = Random(seed)
     fleet = Fleet()
     fleet.elect()

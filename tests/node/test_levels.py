@@ -1,4 +1,4 @@
-"""Feature levels (design section 7): a cluster is upgraded a node at a time, and uses what is new when all know it."""
+"""Feature levels: during a rolling upgrade, new features are enabled only once all nodes support them."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def levels(fleet: Fleet) -> list[int]:
 def test_a_newer_command_is_refused_until_the_last_node_is_upgraded(fleet: Fleet) -> None:
     for node in (2, 3):
         upgrade(fleet, node)
-        # A node that does not know it forwards nothing that it cannot read; one that does knows the cluster's level.
+        # An old node does not forward the unknown command; an upgraded node checks the cluster's level.
         client = fleet[node].connect()
         assert [str(each) for each in say(fleet, client, "SETNEWER key 1", "setnewer key 1")] == [NOT_YET] * 2
         (answer,) = say(fleet, fleet[1].connect(), "SETNEWER key 1")
@@ -56,18 +56,18 @@ def test_a_transaction_with_a_newer_command_is_refused_as_a_whole(fleet: Fleet) 
     assert str(aborted).startswith("EXECABORT")
 
 
-def test_an_older_version_stops_on_the_data_of_a_cluster_that_uses_more(fleet: Fleet) -> None:
+def test_an_older_version_refuses_data_of_a_higher_feature_level(fleet: Fleet) -> None:
     for node in (1, 2, 3):
         upgrade(fleet, node)
     assert levels(fleet) == [NEWER] * 3
     fleet.kill(3)
     fleet[3].level = NEWEST
     fleet.start(3)
-    with pytest.raises(StorageError, match=f"is at feature level {NEWER}, and this version knows {NEWEST}: start"):
+    with pytest.raises(StorageError, match=f"is at feature level {NEWER}, but this version supports only {NEWEST}"):
         fleet.pass_time(SETTLING_MS)
 
 
-def test_a_node_that_was_not_heard_of_holds_the_level_down(fleet: Fleet) -> None:
+def test_a_node_of_unknown_version_keeps_the_level_from_rising(fleet: Fleet) -> None:
     fleet.pass_time(SETTLING_MS)
     fleet.kill(3)
     for node in (1, 2):
@@ -80,8 +80,8 @@ def test_a_node_that_was_not_heard_of_holds_the_level_down(fleet: Fleet) -> None
     assert levels(fleet) == [NEWER] * 3
 
 
-def test_what_the_log_holds_is_executed_before_the_level_is_known_here(fleet: Fleet) -> None:
-    """The two groups have logs of their own, and a node may hear from one of them later."""
+def test_logged_commands_are_applied_before_the_new_level_is_known_locally(fleet: Fleet) -> None:
+    """The shard and the metadata group have separate logs, and either may lag."""
     for node in (1, 2, 3):
         upgrade(fleet, node)
     client = fleet[fleet.leader()].connect()
@@ -98,7 +98,7 @@ def test_what_the_log_holds_is_executed_before_the_level_is_known_here(fleet: Fl
     assert follower.node.sides[0].shard.keyspace.databases[0].peek(b"key") == b"3"
 
 
-def test_a_leader_that_does_not_know_the_level_yet_takes_what_a_node_sends_that_does(fleet: Fleet) -> None:
+def test_a_leader_unaware_of_the_new_level_accepts_commands_from_a_node_that_knows_it(fleet: Fleet) -> None:
     for node in (1, 2, 3):
         upgrade(fleet, node)
     leader = fleet.leader()
@@ -109,7 +109,7 @@ def test_a_leader_that_does_not_know_the_level_yet_takes_what_a_node_sends_that_
     assert say(fleet, client, "SETNEWER key 2", "GET key") == [b"OK", b"2"]
 
 
-def test_a_node_alone_uses_at_once_what_it_knows() -> None:
+def test_a_single_node_uses_its_newest_level_immediately() -> None:
     world = World()
     world.level = NEWER
     world.restart()

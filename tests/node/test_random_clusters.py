@@ -1,7 +1,7 @@
-"""Clients on all nodes while leaders change, links break and nodes die: nothing is lost, doubled or read too late.
+"""Random leader changes, link failures and crashes cause no lost write, duplicate write or stale read.
 
-Every step is drawn from a seed. Clients ask one thing at a time, on a connection to a node that is up; what they are
-owed is looked at after each step. A node that is killed loses its clients.
+Every step derives from a seed. Each client has one request outstanding on a running node, and replies are checked after
+each step. Killing a node disconnects its clients.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ CALM_MS = 8000
 
 
 class Asker:
-    """A client that asks one thing at a time, and what it had asked."""
+    """A client with at most one outstanding request."""
 
     def __init__(self, fleet: Fleet, random: Random) -> None:
         self._fleet = fleet
@@ -29,7 +29,7 @@ class Asker:
         self._node = 0
         self.asked = ""
         self.floor = 0
-        """What a read must be at least: what was acknowledged before it was asked."""
+        """The lower bound for a read: the value acknowledged before it was sent."""
 
     def ask(self, line: str) -> None:
         if self._client is None or self._is_gone():
@@ -42,7 +42,7 @@ class Asker:
         return self._node in self._fleet.down or (self._client is not None and self._client.closed)
 
     def maybe_reply(self) -> object:
-        """The reply if it is there; an error if it will never come; None while it may."""
+        """Return the reply, an error if none can arrive, or None while it is pending."""
         if self._is_gone():
             return ReplyError("UNKNOWN its node is gone")
         assert self._client is not None
@@ -54,14 +54,14 @@ class Asker:
 
 
 class History:
-    """What was acknowledged, and what may have happened."""
+    """Acknowledged operations, and those with an unknown outcome."""
 
     def __init__(self) -> None:
         self.pushed: set[bytes] = set()
         self.maybe_pushed: set[bytes] = set()
         self.popped: list[bytes] = []
         self.lost_pops = 0
-        """Pops that may have taken something, and did not say."""
+        """Pops with an unknown outcome."""
         self.count = 0
         self.maybe_counted = 0
         self.stale: list[str] = []
@@ -110,7 +110,7 @@ def disturb(fleet: Fleet, random: Random) -> None:
 
 
 @pytest.mark.parametrize("seed", range(tries(4)))
-def test_no_element_is_lost_no_count_is_doubled_and_no_read_is_old(seed: int) -> None:
+def test_no_element_is_lost_no_increment_is_duplicated_and_no_read_is_stale(seed: int) -> None:
     random = Random(seed)
     fleet = Fleet()
     fleet.elect()

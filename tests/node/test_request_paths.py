@@ -1,4 +1,4 @@
-"""The roads that docs/architecture.md describes are those that commands take."""
+"""Commands follow the request paths described in docs/architecture.md."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def described(road: str) -> list[tuple[str, str]]:
 
 
 @pytest.mark.parametrize("road", ROADS)
-def test_a_command_takes_the_road_that_is_described(fleet: Fleet, road: str) -> None:
+def test_a_command_follows_its_documented_request_path(fleet: Fleet, road: str) -> None:
     asked, command, reply = ROADS[road]
     assert say(fleet, fleet[1].connect(), "SET k v") == [b"OK"]
     client = fleet[asked].connect()
@@ -76,8 +76,8 @@ def test_a_command_takes_the_road_that_is_described(fleet: Fleet, road: str) -> 
 
 
 @pytest.mark.parametrize("file", FILES)
-def test_nothing_in_node_or_shard_goes_by_the_name_of_a_command(file: str) -> None:
-    """What is special about one is declared with it."""
+def test_node_and_shard_code_never_branches_on_a_command_name(file: str) -> None:
+    """Special behaviour belongs in the command's declaration."""
     names = {name for command in TABLE for name in (command.name, *(sub.name for sub in command.subcommands.values()))}
     tree = ast.parse((PACKAGE / file).read_text())
     words = [node.value for node in ast.walk(tree) if isinstance(node, ast.Constant)]

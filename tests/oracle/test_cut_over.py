@@ -22,7 +22,7 @@ from support.processes import Connection, RedisServer, Server
 from support.real_cluster import eventually
 from support.releases import RELEASES, server_program
 
-SWITCH = "send its clients to the target"
+SWITCH = "switch its clients to the target"
 MANUAL = Path(__file__).parents[2] / "docs" / "migrating.md"
 
 

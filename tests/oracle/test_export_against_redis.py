@@ -118,5 +118,5 @@ def test_slots_that_move_meanwhile_spoil_it(
 
     monkeypatch.setattr(export_data, "_take", take_and_split)
     status, said = redraft("export", "--rdb", tmp_path / "dump.rdb", "-a", address)
-    assert (status, said.startswith("redraft: slots have gone from one shard to another meanwhile")) == (4, True), said
+    assert (status, said.startswith("redraft: slots migrated during the export")) == (4, True), said
     assert list(tmp_path.glob("dump*")) == []

@@ -140,7 +140,7 @@ def test_a_broken_link_goes_on_where_it_was(
     after(600, end, monkeypatch)
     status, said = redraft("import", f"redis://127.0.0.1:{source.port}", "-a", f"127.0.0.1:{server.port}")
     assert status == 0, said
-    assert "the link to the source is made anew" in said
+    assert "reconnecting to the source" in said
     assert b"sync_partial_ok:1" in asked("INFO", "stats")
     assert everything(server.port) == everything(source.port)
 
@@ -158,7 +158,7 @@ def test_a_source_that_wants_a_password_or_is_none_says_so(server: Server, sourc
         assert "word" not in said
     status, said = redraft("import", f"redis://127.0.0.1:{server.port}", *target)
     assert status == 4
-    assert "redraft: the source takes no replica" in said
+    assert "; see --scan" in said
 
 
 def test_who_has_keys_is_not_told_to_keep_them_where_that_cannot_be(server: Server, source: RedisServer) -> None:
@@ -170,7 +170,7 @@ def test_who_has_keys_is_not_told_to_keep_them_where_that_cannot_be(server: Serv
     assert "--existing keep" not in said
     status, said = redraft(*words, "--existing", "keep")
     assert status != 0
-    assert "--existing keep is for files of RDB and --scan" in said
+    assert "--existing keep needs an RDB file or --scan" in said
     TypedConnection(source.port)("SET", "here", "2")
     status, said = redraft(*words[:-2], "--scan", "--existing", "keep")
     assert status == 0, said
@@ -213,7 +213,7 @@ def test_an_import_that_was_killed_goes_on_where_it_was(
 
     def begin_another(words: list[str]) -> None:
         status, said = redraft(*words)
-        assert (status, said) == (2, "redraft: another process imports the same at this moment\n")
+        assert (status, said) == (2, "redraft: another process is running the same import\n")
 
     target = Server(tmp_path / "target", "--initial-shards", str(shards)).wait_ready()
     words = ended(target, begin_another)
@@ -236,7 +236,7 @@ def test_an_import_cannot_go_on_without_the_changes_that_it_has_missed(
     asked("CONFIG", "SET", "repl-backlog-size", 16384)
     asked("SET", "long", "x" * 100_000)
     status, said = redraft(*words)
-    assert (status, "the source has let go of changes" in said) == (4, True)
+    assert (status, "backlog no longer has the writes" in said) == (4, True)
     status, said = redraft(*words)
     assert (status, "nothing was written: the target has" in said) == (2, True)
     assert redraft(*words, "--existing", "replace")[0] == 0
@@ -261,7 +261,7 @@ def test_changes_that_the_source_has_let_go_of_are_missed_and_that_is_said(
     clients.is_over = True
     clients.join()
     assert status == 4
-    assert "the source has let go of changes that were made while the link was broken: begin anew" in said
+    assert "backlog no longer has the writes made while the link was down" in said
 
 
 def test_a_source_that_dies_has_left_all_that_came(
@@ -279,8 +279,8 @@ def test_a_source_that_dies_has_left_all_that_came(
     monkeypatch.setattr(Loading, "load", load_and_write)
     status, said = redraft("import", f"redis://127.0.0.1:{source.port}", "-a", f"127.0.0.1:{server.port}")
     assert status == 3
-    assert "the source is not reached any more" in said
-    assert "all that came before is done" in said
+    assert "the source is unreachable" in said
+    assert "all earlier writes were applied" in said
     assert TypedConnection(server.port)("GET", "last") == b"word"
 
 
@@ -295,4 +295,4 @@ def test_a_source_that_breaks_off_every_copy_is_given_up(
     monkeypatch.setattr("redraft.cli.transfer.replica_link.CopyEnd", break_off)
     status, said = redraft("import", f"redis://127.0.0.1:{source.port}", "-a", f"127.0.0.1:{server.port}")
     assert status == 4
-    assert "the source has broken off 3 copies; its log says why" in said
+    assert "the source aborted 3 snapshot transfers; check its log" in said

@@ -87,7 +87,7 @@ def test_a_leader_that_hears_another_of_its_term_stops() -> None:
         ready = raft.ready()
         storage.write(ready.hard_state, ready.entries)
         raft.advance(ready)
-    with pytest.raises(DivergedError, match="node 3 leads term 1, and so does this node, 1: "):
+    with pytest.raises(DivergedError, match="node 3 leads term 1, and so does this node, 1; "):
         raft.step(Append(OTHER, LEADER, raft.term, Index(0), Term(0), [], Index(0), 0))
 
 

@@ -143,7 +143,7 @@ def test_a_file_that_ends_early_is_refused_wherever_it_ends() -> None:
     for end in range(len(data)):
         with pytest.raises(FileError) as refusal:
             read_all(data[:end], 16)
-        assert str(refusal.value) == f"at byte {refusal.value.offset}: the file ends early"
+        assert str(refusal.value) == f"at byte {refusal.value.offset}: unexpected end of file"
         assert refusal.value.offset <= end
 
 
@@ -159,14 +159,14 @@ def test_every_bit_is_under_the_checksum() -> None:
 @pytest.mark.parametrize(
     ("data", "sentence"),
     [
-        (b"", "at byte 0: the file ends early"),
-        (b"*1\r\n$4\r\nPING\r\n", "at byte 0: this is no file of RDB"),
-        (b"REDIS0015\xff" + bytes(8), "at byte 5: the file is of version 15, and 14 is the last one known"),
+        (b"", "at byte 0: unexpected end of file"),
+        (b"*1\r\n$4\r\nPING\r\n", "at byte 0: not an RDB file"),
+        (b"REDIS0015\xff" + bytes(8), "at byte 5: unsupported RDB version 15; the newest supported is 14"),
         (b"REDIS0011\x06\x01k", "at byte 9: this module value has an obsolete format that cannot be skipped"),
-        (b"REDIS0011\xf7\x01\x09", "at byte 9: a value has an item of the unknown type 9"),
-        (b"REDIS0010\xf6\x01k", "at byte 9: these are functions as only a release candidate of Redis 7.0 wrote them"),
-        (b"REDIS0011\x08\x01k", "at byte 9: a record is of the unknown kind 8"),
-        (b"REDIS0011\x00\x01k\x81" + b"\x7f" * 8 + bytes(300_000), "bytes is longer than any can be"),
+        (b"REDIS0011\xf7\x01\x09", "at byte 9: unknown item type 9 in a value"),
+        (b"REDIS0010\xf6\x01k", "at byte 9: unsupported function format from a release candidate of Redis 7.0"),
+        (b"REDIS0011\x08\x01k", "at byte 9: unknown record type 8"),
+        (b"REDIS0011\x00\x01k\x81" + b"\x7f" * 8 + bytes(300_000), "bytes exceeds the maximum length"),
     ],
 )
 def test_what_is_not_read_is_said_so(data: bytes, sentence: str) -> None:
@@ -263,5 +263,5 @@ def test_a_file_of_valkey_has_hashes_of_its_own(monkeypatch: pytest.MonkeyPatch,
     assert [content_of(each) for each in records if isinstance(each, Key | LargeKey)] == [
         HashContent([b"f1", b"f2"], [b"v", b"v"])
     ]
-    with pytest.raises(FileError, match="of the unknown kind 22"):
+    with pytest.raises(FileError, match="unknown record type 22"):
         read_all(b"REDIS0012" + key)

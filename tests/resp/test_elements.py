@@ -52,7 +52,7 @@ def test_replies_are_parted_where_they_were_joined(replies: list[object], protoc
 @pytest.mark.parametrize("data", [b"", b"*-1\r\n", b"_\r\n", b"-ERR x\r\n", b"+OK\r\n"])
 def test_what_is_no_array_is_told_from_one(data: bytes) -> None:
     assert not is_array(data)
-    with pytest.raises(ValueError, match="no array"):
+    with pytest.raises(ValueError, match="not an array"):
         elements(data)
 
 

@@ -140,7 +140,7 @@ def test_a_double_is_shown_as_printf_does_with_17_digits(number: float, text: by
 @pytest.mark.parametrize("value", ["text", object(), {b"a": 1}, {b"a"}])
 def test_what_is_no_reply_value_is_refused(value: object) -> None:
     for reply in (value, [value]):
-        with pytest.raises(TypeError, match="is no reply value"):
+        with pytest.raises(TypeError, match="cannot encode"):
             encode(reply, 2)
 
 

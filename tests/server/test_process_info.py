@@ -1,4 +1,4 @@
-"""What the process gives back to the system."""
+"""Returning freed memory to the operating system."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ from support.world import World
 
 @pytest.fixture(autouse=True)
 def _all_is_collected_again() -> Iterator[None]:
-    """`trim` hides what there is from the collector."""
+    """`trim` freezes existing objects, hiding them from the collector."""
     yield
     gc.unfreeze()
 
 
-def test_names_that_python_remembers_hold_no_memory() -> None:
-    """As rocksdict makes one for each batch: a new string, which stays in the cache by which attributes are found."""
+def test_the_attribute_cache_does_not_pin_memory() -> None:
+    """rocksdict creates a new name string for each batch, which stays in Python's attribute cache."""
     name = "".join(("tri", "m"))
     known = sys.getrefcount(name)
     assert getattr(sys.modules["redraft.server.process_info"], name) is trim
@@ -34,7 +34,7 @@ def test_names_that_python_remembers_hold_no_memory() -> None:
     assert sys.getrefcount(name) == known
 
 
-def test_tuples_that_python_keeps_to_use_them_again_hold_no_memory() -> None:
+def test_the_tuple_free_list_does_not_pin_memory() -> None:
     made = [(number,) for number in range(1000)]
     del made
     blocks = sys.getallocatedblocks()
@@ -42,7 +42,7 @@ def test_tuples_that_python_keeps_to_use_them_again_hold_no_memory() -> None:
     assert sys.getallocatedblocks() < blocks - 900
 
 
-def test_what_was_still_to_be_written_when_keys_went_is_given_back_when_it_is(tmp_path: Path) -> None:
+def test_memory_for_pending_writes_of_deleted_keys_is_released_once_they_are_written(tmp_path: Path) -> None:
     world, nothing = World(), cast(Any, Mock())
     client = world.connect()
 
@@ -66,7 +66,7 @@ def test_what_was_still_to_be_written_when_keys_went_is_given_back_when_it_is(tm
     assert not process.sample(world.node), "there is nothing to be given back"
 
 
-def test_what_is_left_when_new_keys_are_in_order_is_given_back(tmp_path: Path) -> None:
+def test_memory_is_released_after_new_keys_are_sorted(tmp_path: Path) -> None:
     world, nothing = World(), cast(Any, Mock())
     client = world.connect()
     process = SystemProcess(Settings(dir=str(tmp_path)), [], nothing, nothing, 0)
@@ -81,10 +81,8 @@ def test_what_is_left_when_new_keys_are_in_order_is_given_back(tmp_path: Path) -
     assert not process.sample(world.node)
 
 
-def test_a_disk_that_refuses_when_memory_is_given_back_stops_nothing(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_disk_error_while_releasing_memory_is_not_fatal(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     store = Mock()
     store.write_out.side_effect = StorageError("the disk is full")
     SystemProcess(Settings(dir=str(tmp_path)), [], store, Mock(), 0).give_back()
-    assert "the log keeps its memory: the disk is full" in caplog.text
+    assert "could not release the log's write buffers: the disk is full" in caplog.text

@@ -1,4 +1,4 @@
-"""Batches: what is executed in which order, and what of it is logged."""
+"""Execution order and log encoding of batches."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def executed(batch: Batch) -> list[tuple[Any, str, list[bytes], int]]:
 
 
 def logged(batch: Batch) -> list[tuple[int, list[bytes]]]:
-    """What the log will hold, the marks of transactions left out."""
+    """Return the logged commands, without transaction markers."""
     commands = entry.commands(batch.encode(0, 0))
     return [(database, argv) for database, argv in commands if argv not in MARKS]
 
@@ -52,7 +52,7 @@ def raw(batch: Batch) -> bytes:
     return b"".join(batch.fragments)
 
 
-def test_neighbours_that_call_one_command_make_one_run_whoever_sent_them() -> None:
+def test_consecutive_calls_of_a_command_form_one_run_across_clients() -> None:
     batch = Batch()
     batch.add_write("x", SET, A, 0)
     batch.add_write("x", SET, B, 0)
@@ -73,7 +73,7 @@ def test_another_command_or_another_database_begins_a_run() -> None:
     assert [run.database for run in batch.items] == [0, 0, 0, 1, 1]
 
 
-def test_reads_stand_where_they_were_put_and_are_not_logged() -> None:
+def test_reads_keep_their_position_and_are_not_logged() -> None:
     batch = Batch()
     batch.add_write("x", SET, A, 0)
     batch.add_unlogged("x", GET, [b"GET", b"a"], 0)
@@ -114,7 +114,7 @@ def test_a_transaction_s_writes_are_logged_between_multi_and_exec() -> None:
     assert [name for _, name, _, _ in executed(batch)] == ["set", "transaction", "set"]
 
 
-def test_the_steps_of_a_transaction_may_be_of_several_databases() -> None:
+def test_a_transaction_may_span_several_databases() -> None:
     batch = Batch()
     every = Transaction([*steps(A, database=1).steps, *steps(B, database=0).steps, *steps(C, database=1).steps])
     batch.add_transaction("x", every, [b"EXEC"], 0)
@@ -149,7 +149,7 @@ turn = st.tuples(st.sampled_from("xyz"), st.sampled_from([0, 0, 0, 1, 15]), run 
 
 @given(turns=st.lists(turn, max_size=12))
 @settings(max_examples=tries(80), deadline=None, print_blob=True)
-def test_a_run_with_its_bytes_is_logged_as_what_does_the_same_as_its_commands_one_by_one(turns: list[Any]) -> None:
+def test_a_run_with_raw_bytes_is_logged_as_the_equivalent_of_its_commands(turns: list[Any]) -> None:
     one_by_one, whole = Batch(), Batch()
     for owner, database, (command, tails) in turns:
         argvs = [[command.name.upper().encode(), *tail] for tail in tails]
@@ -173,7 +173,7 @@ def test_a_run_with_its_bytes_is_logged_as_what_does_the_same_as_its_commands_on
 
 
 def sets_apart(commands: list[tuple[int, list[bytes]]]) -> list[tuple[int, list[bytes]]]:
-    """Each MSET as so many SETs."""
+    """Expand each MSET into SETs."""
     found = []
     for database, argv in commands:
         pairs = zip(argv[1::2], argv[2::2], strict=True) if argv[0] == b"MSET" else ()
@@ -186,7 +186,7 @@ def added(batch: Batch, *argvs: list[bytes], database: int = 0) -> None:
     batch.add_writes("x", named(argvs[0][0].lower()), list(argvs), database, packed)
 
 
-def test_sets_in_a_row_are_logged_as_one_mset_whoever_sent_them() -> None:
+def test_consecutive_sets_are_logged_as_one_mset_across_clients() -> None:
     batch = Batch()
     added(batch, A)
     added(batch, B, A)
@@ -210,7 +210,7 @@ def test_sets_in_a_row_are_logged_as_one_mset_whoever_sent_them() -> None:
         lambda batch: added(batch, B, database=3),
     ],
 )
-def test_a_set_is_executed_and_logged_behind_whatever_has_come_since_the_last(between: Any) -> None:
+def test_a_set_is_not_merged_across_intervening_commands(between: Any) -> None:
     one_by_one, joined = Batch(), Batch()
     for argv in (A, B):
         one_by_one.add_write("x", SET, argv, 0)
@@ -235,7 +235,7 @@ def test_a_set_is_executed_and_logged_behind_whatever_has_come_since_the_last(be
         [[b"SET", b"a", SET_BEGINS], [b"SET", b"a", b"1", b"NX"]],
     ],
 )
-def test_other_sets_are_logged_as_they_came(argvs: list[list[bytes]]) -> None:
+def test_other_sets_are_logged_verbatim(argvs: list[list[bytes]]) -> None:
     batch = Batch()
     added(batch, *argvs)
     assert logged(batch) == [(0, argv) for argv in argvs]

@@ -1,4 +1,4 @@
-"""What stands in a log entry: round trips, and that damage is damage and nothing else."""
+"""Log entry encoding: round trips and corruption detection."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def test_an_entry_holds_its_header_and_its_commands(commands: list[LoggedCommand
     assert list(entry.commands(data)) == commands
 
 
-def test_an_entry_reads_as_redis_would_write_it() -> None:
+def test_an_entry_uses_the_redis_aof_encoding() -> None:
     data = entry.encode(0x0102, 3, [entry.pack((b"SET", b"k", b"v")), entry.select(7), entry.pack((b"DEL", b"k"))])
     assert data == (
         b"\x02" + b"\0\0\0\0\0\0\1\2" + b"\0\0\0\0\0\0\0\3" + b"\0\0\0\3"
@@ -63,7 +63,7 @@ def test_multi_and_exec_mark_a_transaction() -> None:
 
 
 @pytest.mark.parametrize("size", range(entry.HEADER_BYTES))
-def test_an_entry_without_a_whole_header_is_damaged(size: int) -> None:
+def test_an_entry_with_a_partial_header_is_corrupt(size: int) -> None:
     with pytest.raises(DamagedDataError, match=f"{size} bytes, less than its header"):
         entry.header(data_of([])[:size])
 
@@ -108,7 +108,7 @@ def test_an_entry_of_another_format_is_refused(version: int) -> None:
         entry.pack((b"SELECT", b"")),
     ],
 )
-def test_what_is_no_command_is_damage(fragment: bytes) -> None:
+def test_a_payload_that_is_not_commands_is_corrupt(fragment: bytes) -> None:
     whole = entry.pack((b"SET", b"k", b"v"))
     for fragments in ([fragment], [whole, fragment]):
         with pytest.raises(DamagedDataError):
@@ -122,21 +122,21 @@ SAMPLE = [
 ]
 
 
-def test_an_entry_that_was_cut_is_damaged() -> None:
+def test_a_truncated_entry_is_corrupt() -> None:
     data = data_of(SAMPLE)
     for size in range(len(data)):
         with pytest.raises(DamagedDataError):
             list(entry.commands(data[:size]))
 
 
-def test_an_entry_with_more_than_it_says_is_damaged() -> None:
+def test_an_entry_with_trailing_data_is_corrupt() -> None:
     with pytest.raises(DamagedDataError):
         list(entry.commands(data_of(SAMPLE) + entry.pack((b"DEL", b"k"))))
 
 
 @pytest.mark.parametrize("position", range(entry.HEADER_BYTES, len(data_of(SAMPLE))))
-def test_an_entry_with_a_changed_byte_is_damaged_or_holds_other_commands(position: int) -> None:
-    """The log's checksums find a changed byte; if they ever do not, nothing but DamagedDataError may come of it."""
+def test_an_entry_with_a_changed_byte_is_corrupt_or_holds_other_commands(position: int) -> None:
+    """The log's checksums detect a changed byte. If they miss one, decoding may raise only `DamagedDataError`."""
     data = bytearray(data_of(SAMPLE))
     for value in (*b"\0\r\n$*:+-0129 S", 0xFF, data[position] ^ 1, data[position] ^ 0x80):
         changed = data.copy()

@@ -1,4 +1,4 @@
-"""Execution: what becomes of errors, of time, of randomness; what is counted."""
+"""The executor's handling of errors, time, randomness and statistics."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ HEADER = EntryHeader(1_700_000_000_000, 7)
 
 
 class Bench:
-    """An executor with a table to which a test adds commands, and a clock that only commands move."""
+    """An executor with an extensible command table and a clock that only commands advance."""
 
     def __init__(self) -> None:
         self.ns = 1000
@@ -78,7 +78,7 @@ def bench() -> Bench:
 # Errors.
 
 
-def test_an_error_that_a_command_means_is_its_reply_and_the_next_is_executed(bench: Bench) -> None:
+def test_a_command_error_becomes_its_reply_and_execution_continues(bench: Bench) -> None:
     replies = bench.apply("SET a x", "INCR a", "INCR b")
     assert isinstance(replies[1], CommandError)
     assert replies[1].text == "ERR value is not an integer or out of range"
@@ -134,7 +134,7 @@ def _raise(error: BaseException) -> Any:
     ids=lambda error: type(error).__name__,
 )
 @pytest.mark.parametrize("flags", ["write", "readonly"])
-def test_what_depends_on_the_machine_is_let_through(bench: Bench, error: BaseException, flags: str) -> None:
+def test_machine_dependent_errors_propagate(bench: Bench, error: BaseException, flags: str) -> None:
     bench.define("break", _raise(error), flags)
     with pytest.raises(type(error)) as caught:
         bench.apply("break")
@@ -153,7 +153,7 @@ def test_every_command_of_an_entry_sees_the_entry_s_time(bench: Bench) -> None:
     assert bench.apply("now", "see", "now", header=EntryHeader(55, 0)) == [55, 55, 55]
 
 
-def test_reads_see_the_last_entry_s_time_and_a_present_that_is_no_earlier(bench: Bench) -> None:
+def test_reads_see_the_last_entry_time_and_a_current_time_no_earlier(bench: Bench) -> None:
     context = bench.executor.read_context
     context.clock_ms = 100
     assert bench.apply("now", "see", header=EntryHeader(55, 0)) == [55, 55]
@@ -168,7 +168,7 @@ def _run(bench: Bench, line: str) -> tuple[Command, list[list[bytes]]]:
     return command, [argv]
 
 
-def test_writes_draw_from_the_entry_s_seed_in_order_whatever_is_read_between(bench: Bench) -> None:
+def test_random_values_in_writes_follow_the_entry_seed_regardless_of_reads(bench: Bench) -> None:
     plain = bench.apply("draw", "draw", "draw")
     assert len(set(plain)) == 3
     mixed = bench.apply("look", "draw", "look", "draw", "look", "draw")
@@ -185,7 +185,7 @@ def test_writes_draw_from_the_entry_s_seed_in_order_whatever_is_read_between(ben
 # Transactions.
 
 
-def test_a_transaction_s_reply_has_one_for_each_step(bench: Bench) -> None:
+def test_a_transaction_has_one_reply_per_command(bench: Bench) -> None:
     bench.apply("SET a x")
     transaction = bench.transaction("INCR n", "INCR a", "GET n", "fail", "INCR n")
     transaction.steps.insert(1, TransactionStep(None, [b"PING"], 0, lambda: b"%d" % bench.keyspace.databases[0].size))
@@ -202,16 +202,16 @@ def test_the_steps_of_a_transaction_work_on_their_own_databases(bench: Bench) ->
     assert bench.executor.transaction("x", Transaction(steps)) == [1, 1, 2]
 
 
-# A replica on which nobody waits.
+# A replica without waiting clients.
 
 
 def test_a_logged_command_that_is_not_known_stops_the_node(bench: Bench) -> None:
     for argv in ([b"TOMORROW", b"x"], [b"SET", b"too few"]):
-        with pytest.raises(StorageError, match="written by a newer version; start that one"):
+        with pytest.raises(StorageError, match="a command from a newer version"):
             bench.executor.apply_logged(HEADER, [LoggedRun(0, [argv])])
 
 
-def test_a_logged_write_to_a_database_that_is_not_there_does_nothing_and_is_answered_with_an_error(
+def test_a_logged_write_to_a_nonexistent_database_is_an_error_without_effect(
     bench: Bench,
 ) -> None:
     for number in (16, 1 << 20):
@@ -232,8 +232,8 @@ def test_a_run_that_fails_unexpectedly_is_answered_as_each_of_its_commands_would
     assert list(map(str, bench.apply("fail", "fail"))) == [INTERNAL_ERROR] * 2
 
 
-def test_a_wait_s_name_is_that_of_the_next_command_only(bench: Bench) -> None:
-    """Whether that one had to wait or not: what comes later is nobody's wait."""
+def test_a_wait_token_applies_only_to_the_next_command(bench: Bench) -> None:
+    """The token is consumed whether or not that command blocks."""
 
     def apply(*lines: str) -> list[Any]:
         runs = [LoggedRun(0, [[word.encode() for word in line.split()]]) for line in lines]
@@ -250,10 +250,10 @@ def test_a_wait_s_name_is_that_of_the_next_command_only(bench: Bench) -> None:
     assert not bench.keyspace.waiters
 
 
-# Counting.
+# Statistics.
 
 
-def test_calls_of_clients_here_are_counted_with_their_time(bench: Bench) -> None:
+def test_calls_of_local_clients_are_counted_and_timed(bench: Bench) -> None:
     bench.apply("take 5", "take 6", "take 7")
     bench.executor.transaction("x", bench.transaction("take 10", "take 20"))
     bench.executor.apply_logged(HEADER, [LoggedRun(0, [[b"take", b"100"]])])
@@ -267,7 +267,7 @@ def test_calls_of_clients_here_are_counted_with_their_time(bench: Bench) -> None
     assert original.calls == calls, "the node's table counts, not the declarations"
 
 
-def test_a_command_that_took_long_is_told_with_the_client_that_sent_it(bench: Bench) -> None:
+def test_a_slow_command_is_reported_with_its_client(bench: Bench) -> None:
     bench.executor.slow_ns = 10
     batch = Batch()
     command = bench.command("take 1")[0]
@@ -282,7 +282,7 @@ def test_a_command_that_took_long_is_told_with_the_client_that_sent_it(bench: Be
     ]
 
 
-def test_reads_and_transactions_that_took_long_are_told_too(bench: Bench) -> None:
+def test_slow_reads_and_transactions_are_reported(bench: Bench) -> None:
     bench.executor.slow_ns = 10
     bench.executor.read([("x", 1)], *_run(bench, "dwell 10"), 0)
     bench.executor.transaction("y", bench.transaction("take 9", "take 20", "dwell 30"))
@@ -305,7 +305,7 @@ def test_changes_count_the_writes_of_leaders_and_followers_alike(bench: Bench) -
     assert bench.keyspace.changes() == 6
 
 
-def test_sets_and_the_mset_that_is_logged_for_them_do_the_same_to_who_waits_and_to_counts() -> None:
+def test_sets_and_their_logged_mset_affect_waiters_and_counters_equally() -> None:
     leader, follower = Bench(), Bench()
     sets = ["SET x 1", "SET s2 1", "SET s1 2", "SET s2 3"]
     for bench in (leader, follower):
@@ -329,7 +329,7 @@ def test_sets_and_the_mset_that_is_logged_for_them_do_the_same_to_who_waits_and_
     assert not leader.keyspace.waiters
 
 
-def test_another_keyspace_takes_the_place_of_the_first(bench: Bench) -> None:
+def test_the_keyspace_can_be_replaced(bench: Bench) -> None:
     bench.apply("SET a old")
     fresh = Keyspace()
     bench.executor.replace_keyspace(fresh)
@@ -373,9 +373,11 @@ class Records(RecordWriter):
 
 
 @given(st.lists(NUMBERS, min_size=2, max_size=2), st.lists(COUNTING, min_size=1, max_size=12), st.booleans())
-def test_counters_in_a_row_do_what_each_would(values: list[str], commands: list[str], flushing: bool) -> None:
-    """With keys that have no number, a deadline that has come or not, a string that was changed in place, another type;
-    before or while a flush runs; whoever watches is told of the same keys."""
+def test_a_run_of_counter_commands_matches_single_execution(
+    values: list[str], commands: list[str], flushing: bool
+) -> None:
+    """Covers non-numeric, expired, expiring, mutated and wrong-type keys, before and during a flush. Observers must see
+    the same keys."""
     found = []
     for slow_ns in (0, 1 << 62):
         bench = Bench()
@@ -407,8 +409,8 @@ def test_counters_in_a_row_do_what_each_would(values: list[str], commands: list[
 @pytest.mark.parametrize(
     "words", ["LPUSH {} x{}", "RPUSH {} x{}", "RPUSH {} y x{}", "HSET {} f{} v", "HSET {} f {}", "HSET {} f v odd{}"]
 )
-def test_pushes_and_hsets_in_a_row_do_what_each_would(words: str, keys: str, flushing: bool) -> None:
-    """With one key and with several; with a key that is due (d), has time left (e), is not there (n), or a string."""
+def test_a_run_of_pushes_or_hsets_matches_single_execution(words: str, keys: str, flushing: bool) -> None:
+    """Covers one and several keys that are expired (d), expiring (e), missing (n) or strings."""
     found = []
     for slow_ns in (0, 1 << 62):
         bench = Bench()
@@ -432,7 +434,7 @@ def test_pushes_and_hsets_in_a_row_do_what_each_would(words: str, keys: str, flu
 
 
 @pytest.mark.parametrize("slow_ns", [0, 1 << 62])
-def test_sets_in_a_row_do_what_each_would(slow_ns: int) -> None:
+def test_a_run_of_sets_matches_single_execution(slow_ns: int) -> None:
     bench = Bench()
     bench.executor.slow_ns = slow_ns
     changed: list[bytes] = []
@@ -453,7 +455,7 @@ def test_sets_in_a_row_do_what_each_would(slow_ns: int) -> None:
     database.check()
 
 
-def test_the_thresholds_of_one_keyspace_are_not_those_of_another_in_the_same_process(bench: Bench) -> None:
+def test_thresholds_are_per_keyspace_and_not_per_process(bench: Bench) -> None:
     other = Bench()
     bench.keyspace.thresholds = Thresholds(hash_max_listpack_entries=2)
     for each in (bench, other, bench):

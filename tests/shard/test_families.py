@@ -1,6 +1,7 @@
-"""Commands of every data type, in batches, transactions and waits, with a flush among them: a follower that reads the
-log, and a replica that starts from the image and the rest of it, end with the same bytes and the same waiters, and
-answer the same to DUMP.
+"""Replicas converge under batches, transactions and blocking commands of every data type.
+
+A follower that replays the log, and a replica that restarts from a flushed image, end with the leader's records,
+waiters and DUMP payloads.
 """
 
 from __future__ import annotations
@@ -26,11 +27,11 @@ from support.member import Member, state
 from support.tries import tries
 
 IN_ITS_PLACE = (b"EXISTS", b"none")
-"""Stands for a command that gets no further than the router: to filter it out would cost whole examples."""
+"""A substitute for commands that the dispatcher rejects; filtering them would discard whole examples."""
 
 
 def is_data(argv: tuple[bytes, ...]) -> bool:
-    """Whether the command gets as far as a shard."""
+    """Whether the command reaches a shard."""
     try:
         command = TABLE.lookup(list(argv))
     except CommandError:
@@ -57,7 +58,7 @@ def steps_of(family: st.SearchStrategy[tuple[bytes, ...]]) -> st.SearchStrategy[
 
 
 class Image(RecordWriter):
-    """What a flush writes."""
+    """Collects the records of a flush."""
 
     def __init__(self) -> None:
         self.records: dict[bytes, bytes] = {}
@@ -70,7 +71,7 @@ class Image(RecordWriter):
 
 
 class Driver:
-    """A leader that is led through steps."""
+    """A leader driven by generated steps."""
 
     def __init__(self) -> None:
         self.member = Member(seed=5, max_uncommitted_bytes=400).lead()
@@ -78,7 +79,7 @@ class Driver:
         self.point: FlushPoint | None = None
 
     def take(self, step: tuple[Any, ...]) -> list[Outcome]:
-        """One step. The first flush begins one, and those that follow do a unit of its work."""
+        """Run one step. The first flush step starts a flush, and later ones advance it."""
         member = self.member
         member.now_ms += 7
         match step:
@@ -101,7 +102,7 @@ class Driver:
 
 
 def everything(keyspace: Keyspace) -> Any:
-    """All keys as they are stored and as DUMP tells them, and who waits."""
+    """Return all stored records, DUMP payloads and waiters."""
     keyspace.check()
     dumps = [
         [

@@ -1,9 +1,8 @@
-"""Whatever a replica has lived through, it is the same as the others at each entry, and answers the same.
+"""Replicas have the same state and replies at every index, whatever their local history.
 
-Random commands of all families, in several databases, in transactions and waits, with whole databases emptied,
-exchanged and added, go as entries to replicas that flush, start again, take each other's snapshots, put keys in order
-and have clients of their own, each at other moments (see `support.replicas`). A sequence that fails is shrunk, and
-printed with a blob that repeats it.
+Entries hold random commands of all types, including transactions, blocking commands and commands that empty, swap or
+add databases. Replicas flush, restart, exchange snapshots, sort keys and serve clients at different times (see
+`support.replicas`). A failing sequence is shrunk and printed with a reproduction blob.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from support.replicas import Item, Replicas, is_data
 from support.tries import tries
 
 TOKENS = 12
-"""One of so many waits that began last is ended early."""
+"""How many of the most recent waits are candidates for unblocking."""
 
 number = st.sampled_from([b"0", b"0", b"1", b"2", b"15"])
 WHOLE: st.SearchStrategy[Command] = st.one_of(
@@ -34,18 +33,18 @@ WHOLE: st.SearchStrategy[Command] = st.one_of(
     words("REDRAFT", st.just(b"UNBLOCK"), st.integers(1, TOKENS).map(lambda token: b"%d" % token), st.just(b"CHANGE")),
     words("REDRAFT", st.just(b"UNBLOCK"), st.just(b"ALL"), st.just(b"7")),
 )  # fmt: skip
-"""What is of whole databases, of the keyspace, and of who waits."""
+"""Commands that affect whole databases, the keyspace or waiters."""
 database = st.sampled_from([0] * 6 + [1, 1, 2])
 
 
 def known(argv: Command) -> list[bytes]:
-    """A command that gets as far as a shard."""
+    """A command that reaches a shard."""
     words_ = list(argv)
     return words_ if is_data(TABLE, words_) and not TABLE.lookup_logged(words_).blocks(words_) else [b"EXISTS", b"none"]
 
 
 def items(family: st.SearchStrategy[Command]) -> st.SearchStrategy[Any]:
-    """A part of an entry; a wait has a token later."""
+    """A part of an entry; waits get their tokens later."""
     command = st.one_of(family, family, family, PLAIN).map(known)
     placed = st.tuples(database, command)
     waits = st.tuples(database, WAITS.map(list))
@@ -60,12 +59,12 @@ def items(family: st.SearchStrategy[Command]) -> st.SearchStrategy[Any]:
 
 
 def _plain(commands: list[tuple[int, list[bytes]]]) -> list[tuple[int, list[bytes]]]:
-    """Without the log's own words, which stand in no transaction."""
+    """Exclude internal commands, which never occur in a transaction."""
     return [each for each in commands if not TABLE.lookup_logged(each[1]).internal] or [(0, [b"FLUSHDB"])]
 
 
 def _meant(argv: list[bytes], token: int) -> list[bytes]:
-    """An UNBLOCK is of a wait that began lately."""
+    """Make each UNBLOCK refer to a recent wait."""
     if argv[0].lower() == b"redraft" and argv[1] == b"UNBLOCK" and argv[2].isdigit():
         return [*argv[:2], b"%d" % (token - int(argv[2])), *argv[3:]]
     return argv
@@ -83,7 +82,7 @@ def entries(family: st.SearchStrategy[Command]) -> st.SearchStrategy[list[list[I
     print_blob=True,
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large, HealthCheck.filter_too_much],
 )
-def test_replicas_of_any_history_are_alike(family: str, data: st.DataObject) -> None:
+def test_replicas_with_different_histories_are_identical(family: str, data: st.DataObject) -> None:
     replicas = Replicas(data.draw(st.integers(0, 1 << 32)), size=3)
     token = TOKENS
     for entry in data.draw(entries(FAMILIES[family])):

@@ -1,8 +1,7 @@
-"""Nothing that a client sends stops a replica that finds it in the log.
+"""No logged command crashes a replica.
 
-Every command of the table is put straight into the log, with arguments that often mean nothing, for databases that are
-there and that are not, among the log's own words with numbers that no node would send. No replica stops, and replicas
-of different settings and histories stay the same.
+Every command is written directly to the log, often with invalid arguments or databases, among internal commands with
+impossible values. Replicas with different settings and histories must survive and stay identical.
 """
 
 from __future__ import annotations
@@ -44,7 +43,7 @@ def item(random: Random, number: int) -> Item:
 
 
 @pytest.mark.parametrize("seed", range(tries(3)))
-def test_no_command_in_the_log_stops_a_replica_or_sets_two_apart(seed: int) -> None:
+def test_no_logged_command_crashes_a_replica_or_causes_divergence(seed: int) -> None:
     random = Random(seed)
     replicas = Replicas(seed, size=3)
     number = 0
@@ -64,7 +63,7 @@ def test_no_command_in_the_log_stops_a_replica_or_sets_two_apart(seed: int) -> N
 
 
 def run(seed: int, entries: int) -> str:
-    """What replicas are at the end of so many random entries."""
+    """Return the replicas' state after the given number of random entries."""
     random = Random(seed)
     replicas = Replicas(seed, size=2)
     for number in range(entries):
@@ -73,8 +72,8 @@ def run(seed: int, entries: int) -> str:
     return hashlib.sha256(repr(replicas.replicas[0].everything()).encode()).hexdigest()
 
 
-def test_processes_whose_sets_have_other_orders_end_with_the_same_bytes() -> None:
-    """Python gives bytes other hashes in each process, so nothing replicated may go through a set in its order."""
+def test_processes_with_different_hash_seeds_end_with_the_same_bytes() -> None:
+    """Python randomizes hashes per process, so replicated state must not depend on set iteration order."""
     program = f"import sys; sys.path[:0] = {sys.path!r}; from test_hostile_entries import run; print(run(5, 60))"
     path = str(Path(__file__).parent)
     found = [

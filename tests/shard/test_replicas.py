@@ -1,13 +1,13 @@
-"""Whatever commands a leader takes, every replica ends with the same bytes, and every reply is what order and time say.
+"""Replicas end with identical bytes, and replies match sequential execution.
 
-Random commands of the string, key and expiry families, in random batches, with reads and transactions among them, a
-clock that jumps forward and back, and a flush somewhere. Then:
+The input is random batches of string, key and expiry commands, with reads, transactions, clock jumps in both directions
+and a flush. Afterwards:
 
-* another replica that was only handed the log, entry by entry (`apply_logged`), has the same keyspace, byte for byte;
-* so has one that starts from the image and the rest of the log;
-* the leader's replies are those of a single list of commands, executed one after the other.
+* a replica that only applied the log (`apply_logged`) has a byte-identical keyspace;
+* so does one that starts from the image and the rest of the log;
+* the leader's replies equal those of executing the commands one at a time.
 
-Hypothesis prints a failing run, and a blob that repeats it.
+Hypothesis prints a failing run and a reproduction blob.
 """
 
 from __future__ import annotations
@@ -48,11 +48,11 @@ data_command = st.one_of(
     words("REDRAFT", st.just(b"REAP"), st.sampled_from([b"1", b"100"])),
 ).map(lambda argv: argv if is_data(list(argv)) else IN_ITS_PLACE)
 IN_ITS_PLACE = (b"EXISTS", b"none")
-"""Stands for a command that gets no further than the router: to filter it out would cost whole examples."""
+"""A substitute for commands that the dispatcher rejects; filtering them would discard whole examples."""
 
 
 def is_data(argv: list[bytes]) -> bool:
-    """Whether the command gets as far as a shard: it is one, and has the right number of arguments."""
+    """Whether the command reaches a shard: it exists and has a valid arity."""
     try:
         command = TABLE.lookup_logged(argv)
     except CommandError:
@@ -78,7 +78,7 @@ examples = settings(
 
 
 class Image(RecordWriter):
-    """What a flush writes."""
+    """Collects the records of a flush."""
 
     def __init__(self) -> None:
         self.records: dict[bytes, bytes] = {}
@@ -91,7 +91,7 @@ class Image(RecordWriter):
 
 
 class Sequence:
-    """The same commands, executed one after the other on a keyspace of its own."""
+    """The reference model: sequential execution on a separate keyspace."""
 
     def __init__(self) -> None:
         self.context = Context(Keyspace())
@@ -99,12 +99,12 @@ class Sequence:
         self.clock_ms = 0
 
     def begin(self, time_ms: int) -> None:
-        """What follows is of an entry of this time."""
+        """Set the entry timestamp for the following commands."""
         self.entry_ms = time_ms
         self.clock_ms = max(self.clock_ms, time_ms)
 
     def execute(self, number: int, command: Command, argv: list[bytes]) -> Any:
-        """The command's reply; an error is one."""
+        """Return the command's reply or error."""
         self.context.begin(self.entry_ms, 0)
         if command.kind is Kind.DATA_READ:
             self.context.clock_ms = self.clock_ms
@@ -117,7 +117,7 @@ class Sequence:
 
 
 def comparable(reply: Any) -> Any:
-    """A reply as something that has an equal: errors by their text, cursors by whether the walk goes on."""
+    """Normalize a reply for comparison: errors by their text, cursors by whether the scan continues."""
     if isinstance(reply, CommandError):
         return "error", reply.text
     if isinstance(reply, list) and len(reply) == 2 and isinstance(reply[1], list):
@@ -126,7 +126,7 @@ def comparable(reply: Any) -> Any:
 
 
 class Driver:
-    """A leader that is led through steps, and a sequence that answers the same commands."""
+    """A leader driven by generated steps, together with the reference model."""
 
     def __init__(self) -> None:
         self.member = Member(seed=7, max_uncommitted_bytes=150).lead()
@@ -136,7 +136,7 @@ class Driver:
         self.owners = 0
 
     def take(self, step: tuple[Any, ...]) -> None:
-        """One step. The first flush begins one, and those that follow do a unit of its work."""
+        """Run one step. The first flush step starts a flush, and later ones advance it."""
         member = self.member
         self.owners += 1
         match step:
@@ -168,7 +168,7 @@ class Driver:
                 self.check(member.settle())
 
     def check(self, outcomes: list[Outcome]) -> None:
-        """What batches answer is what the sequence answers at the times that stand in their entries."""
+        """Check that batch replies match the model's at the entries' timestamps."""
         for batch, replies, _ in outcomes:
             if batch.index is not None:
                 (logged,) = self.member.log.entries(batch.index, Index(batch.index + 1), 0)
@@ -231,7 +231,7 @@ def table() -> CommandTable:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_what_a_write_draws_is_the_same_on_every_replica(table: CommandTable, seed: int) -> None:
+def test_random_values_in_writes_are_the_same_on_every_replica(table: CommandTable, seed: int) -> None:
     rng = random.Random(seed)
     leader = Member(seed=seed, table=table).lead()
     drawn = []

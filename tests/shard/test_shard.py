@@ -1,4 +1,4 @@
-"""A shard: from commands to entries, from entries to replies, and what becomes of them when it does not go well."""
+"""A shard's path from commands to entries to replies, including failures."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def answers(outcomes: list[Outcome]) -> list[Any]:
     return [reply for outcome in outcomes for replies in outcome.replies for reply in replies]
 
 
-# The road of a write.
+# The write path.
 
 
 def test_the_writes_of_a_tick_are_one_entry(member: Member) -> None:
@@ -88,7 +88,7 @@ def test_a_tick_without_writes_is_no_entry(member: Member) -> None:
     assert member.raft.last_index == before
 
 
-def test_a_script_that_waits_for_what_is_under_way_takes_no_empty_batch_with_it() -> None:
+def test_a_script_waiting_for_pending_entries_creates_no_empty_batch() -> None:
     member = Member(table=table_with_try()).lead()
     member.add("SET", "k", "1")
     assert member.propose() == []
@@ -123,7 +123,7 @@ def test_a_read_behind_a_write_sees_it_and_nothing_later(member: Member) -> None
     assert member.replies() == [OK, b"1", b"1", OK, b"2", 1, None]
 
 
-def test_a_read_joins_the_last_write_wherever_it_is_on_its_way(member: Member) -> None:
+def test_a_read_attaches_to_the_last_pending_write_at_any_stage(member: Member) -> None:
     first = member.add("SET", "a", 1)
     assert member.add("GET", "a") is first, "in the open batch"
     member.propose()
@@ -138,7 +138,7 @@ def test_a_read_joins_the_last_write_wherever_it_is_on_its_way(member: Member) -
     assert member.replies() == [b"2"]
 
 
-def test_a_transaction_that_only_reads_stands_behind_writes_too(member: Member) -> None:
+def test_a_read_only_transaction_is_also_ordered_after_writes(member: Member) -> None:
     member.add("SET", "a", 1)
     member.propose()
     member.add_exec(member.transaction("GET a", "EXISTS a"))
@@ -153,7 +153,7 @@ def test_a_transaction_is_logged_with_its_writes_only(member: Member) -> None:
     assert commands(member) == [[[b"SET", b"a", b"1"], [b"INCR", b"a"]]]
 
 
-def test_what_is_not_applied_yet_is_told_in_order(member: Member, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unapplied_commands_are_listed_in_order(member: Member, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shard, "BATCH_BYTES", 30)
     first = member.add("SET", "a", "x" * 30)
     member.propose()
@@ -165,17 +165,17 @@ def test_what_is_not_applied_yet_is_told_in_order(member: Member, monkeypatch: p
     assert member.shard.unapplied() == [member.shard.batch]
 
 
-# Time.
+# Timeouts.
 
 
-def test_the_time_of_entries_never_goes_back(member: Member) -> None:
+def test_entry_timestamps_never_decrease(member: Member) -> None:
     for now_ms in (100, 90, 101, -5, 101, 300):
         member.now_ms = NOW_MS + now_ms
         member("SET", "a", now_ms)
     assert [time_ms - NOW_MS for time_ms in times(member)] == [100, 100, 101, 101, 101, 300]
 
 
-def test_a_key_that_was_due_stays_so_when_the_clock_is_put_back(member: Member) -> None:
+def test_an_expired_key_stays_expired_when_the_clock_goes_back(member: Member) -> None:
     member("SET", "a", "v", "PX", 10)
     member.now_ms += 10
     member("SET", "b", "v")
@@ -197,7 +197,7 @@ def test_time_does_not_go_back_after_a_restart(member: Member) -> None:
     assert times(from_image)[-1] == NOW_MS + 7000, "the image tells the time too"
 
 
-def test_reads_tell_of_the_present_and_hide_what_the_log_has_decided(member: Member) -> None:
+def test_reads_report_the_current_time_and_hide_keys_expired_by_the_log(member: Member) -> None:
     shard = member.shard
     member("SET", "a", "v", "PX", 10)
     assert member.read("PTTL", "a") == 10
@@ -213,7 +213,7 @@ def test_reads_tell_of_the_present_and_hide_what_the_log_has_decided(member: Mem
     assert shard.keyspace.databases[0].exists(b"a", 0), "a read removes nothing"
 
 
-def test_what_is_due_by_the_clock_and_not_by_the_log_is_found(member: Member) -> None:
+def test_keys_expired_by_the_clock_but_not_yet_by_the_log_are_found(member: Member) -> None:
     shard = member.shard
     member("SET", "a", "v", "PX", 10)
     member("SET", "b", "v", "PX", 20)
@@ -234,7 +234,7 @@ def test_what_is_due_by_the_clock_and_not_by_the_log_is_found(member: Member) ->
     assert [words for words in reads if due(*words)] == [("GET", "b"), ("KEYS", "*")], "a is hidden and still there"
 
 
-def test_a_leader_whose_clock_is_behind_does_not_take_the_state_s_time_back(member: Member) -> None:
+def test_a_leader_with_a_slow_clock_does_not_rewind_the_replicated_clock(member: Member) -> None:
     """Its first entries are proposed before it has applied what its predecessor has left in the log."""
     member("SET", "a", "v", "PXAT", NOW_MS + 10)
     for time_ms, words in ((NOW_MS + 10, (b"DEL", b"b")), (NOW_MS + 5, (b"APPEND", b"a", b"w"))):
@@ -245,10 +245,10 @@ def test_a_leader_whose_clock_is_behind_does_not_take_the_state_s_time_back(memb
     assert again.read("GET", "a") == b"w", "it was gone, and is begun anew"
 
 
-# What Raft refuses.
+# Rejected proposals.
 
 
-def test_beyond_its_uncommitted_bytes_a_group_is_congested_and_nothing_is_lost() -> None:
+def test_exceeding_the_uncommitted_bytes_limit_causes_congestion_without_loss() -> None:
     member = Member(max_uncommitted_bytes=200).lead()
     first = member.add("SET", "a", "x" * 300)
     assert member.propose() == []
@@ -281,7 +281,7 @@ def test_a_batch_of_reads_waits_behind_a_congested_one() -> None:
     assert answers(member.settle()) == [OK, OK, b"y"]
 
 
-def test_a_replica_that_does_not_lead_refuses_writes_and_says_so() -> None:
+def test_a_follower_rejects_writes_with_an_error() -> None:
     member = Member()
     batch = member.add("SET", "a", 1)
     member.add("GET", "a")
@@ -302,12 +302,12 @@ def test_an_entry_that_is_too_large_is_refused_and_the_next_is_not() -> None:
     member.add("SET", "a", "x" * 100)
     (outcome,) = member.propose()
     (reply,) = answers([outcome])
-    assert "the limit is 100" in reply.text
+    assert "the limit of 100" in reply.text
     assert member("SET", "a", "x") == OK
     assert commands(member) == [[[b"SET", b"a", b"x"]]]
 
 
-# Batches that are lost: a group of one never loses any, so Raft is a fake here.
+# Lost batches. A single-member group never loses one, so these tests use a fake Raft.
 
 
 class FakeRaft:
@@ -364,13 +364,13 @@ def unknown(outcomes: list[Outcome]) -> bool:
 
 
 def refused(outcomes: list[Outcome]) -> bool:
-    """Whether another leader may have what is in some batches."""
+    """Whether another leader may have the batches' entries."""
     replies = answers(outcomes)
     is_told = all(isinstance(reply, CommandError) and reply.text == NOT_PROPOSED for reply in replies)
     return bool(replies) and is_told and all(outcome.is_free for outcome in outcomes)
 
 
-def test_a_batch_in_whose_place_an_entry_of_another_leader_stands_is_not_done(follower: Follower) -> None:
+def test_a_batch_overwritten_by_another_leader_is_not_executed(follower: Follower) -> None:
     batch = follower.add("SET", "a", "ours")
     follower.add("GET", "a")
     follower.add_exec(follower.transaction("GET a", "SET a b"))
@@ -385,7 +385,7 @@ def test_a_batch_in_whose_place_an_entry_of_another_leader_stands_is_not_done(fo
     assert follower.shard.applied == AppliedPoint(Index(11), Term(6), NOW_MS)
 
 
-def test_nor_are_those_behind_it_in_the_same_term(follower: Follower) -> None:
+def test_later_batches_of_the_same_term_are_not_executed_either(follower: Follower) -> None:
     for _ in range(2):
         follower.add("SET", "a", "ours")
         follower.shard.propose(NOW_MS, everything=True)
@@ -395,7 +395,7 @@ def test_nor_are_those_behind_it_in_the_same_term(follower: Follower) -> None:
     assert follower.read("GET", "a") is None
 
 
-def test_a_batch_that_was_passed_over_is_lost_and_those_behind_it_are_not(follower: Follower) -> None:
+def test_a_skipped_batch_is_lost_and_later_ones_are_not(follower: Follower) -> None:
     batches = []
     for number in range(3):
         batches.append(follower.add("SET", "a", number))
@@ -407,7 +407,7 @@ def test_a_batch_that_was_passed_over_is_lost_and_those_behind_it_are_not(follow
     assert follower.read("GET", "a") == b"2"
 
 
-def test_what_comes_in_while_an_entry_is_under_way_gathers_in_one_more(follower: Follower) -> None:
+def test_writes_arriving_during_an_in_flight_entry_share_the_next_one(follower: Follower) -> None:
     for number in range(4):
         follower.add("SET", "a", number)
         follower.propose()
@@ -419,7 +419,7 @@ def test_what_comes_in_while_an_entry_is_under_way_gathers_in_one_more(follower:
     assert [batch.writes for batch in follower.shard.unapplied()] == [3, 0]
 
 
-def test_a_full_batch_does_not_wait_for_the_entry_under_way_unless_too_many_are(follower: Follower) -> None:
+def test_a_full_batch_waits_only_if_too_many_entries_are_in_flight(follower: Follower) -> None:
     for number in range(MOST_IN_FLIGHT + 2):
         follower.add("SET", "a", "x" * FULL_BYTES)
         follower.propose()
@@ -428,7 +428,7 @@ def test_a_full_batch_does_not_wait_for_the_entry_under_way_unless_too_many_are(
     assert not follower.shard.may_propose()
 
 
-def test_a_batch_waits_for_those_who_were_just_answered(follower: Follower) -> None:
+def test_a_batch_waits_for_clients_that_just_got_their_replies(follower: Follower) -> None:
     def write(count: int) -> None:
         for number in range(count):
             follower.add("SET", "a", number)
@@ -446,7 +446,7 @@ def test_a_batch_waits_for_those_who_were_just_answered(follower: Follower) -> N
     assert not follower.shard.expects_more(), "all are there"
 
 
-def test_a_batch_of_a_node_that_is_alone_waits_for_nobody() -> None:
+def test_a_single_node_does_not_delay_its_batches() -> None:
     member = Member().lead()
     for _ in range(2):
         for number in range(FEW_WRITES + 2):
@@ -490,7 +490,7 @@ def test_a_refused_batch_does_not_hold_up_those_behind_it(follower: Follower, er
     assert follower.commit("SET a 2", index=11)[0].replies == [[OK]]
 
 
-def test_entries_of_others_are_applied_and_answered_to_nobody(follower: Follower) -> None:
+def test_entries_of_other_leaders_are_applied_without_replies(follower: Follower) -> None:
     assert follower.commit("SET a 1", "INCR a", index=11, time_ms=NOW_MS + 5) == []
     assert follower.read("GET", "a") == b"2"
     assert follower.shard.applied == AppliedPoint(Index(11), Term(5), NOW_MS + 5)
@@ -505,7 +505,7 @@ def test_a_leader_s_clock_starts_at_the_last_entry_s_time(follower: Follower) ->
     assert answers(follower.propose()) == [1000]
 
 
-def test_a_membership_change_becomes_part_of_what_is_applied(follower: Follower) -> None:
+def test_a_membership_change_becomes_part_of_the_applied_state(follower: Follower) -> None:
     added = (MemberChange(ChangeKind.ADD_VOTER, NodeId(3)),)
     change = Entry(Index(11), Term(5), EntryKind.CHANGE, encode_change(ConfChange(added, b"7")))
     follower.shard.apply_committed(Ready(None, [], [change], False))
@@ -531,7 +531,7 @@ class Writer(RecordWriter):
         self.records.pop(key, None)
 
 
-def test_an_image_is_of_the_index_at_which_its_flush_began(member: Member) -> None:
+def test_an_image_reflects_the_index_at_which_its_flush_began(member: Member) -> None:
     for number in range(50):
         member("SET", f"k{number}", number)
     writer = Writer()
@@ -562,7 +562,7 @@ def test_there_is_one_flush_at_a_time(member: Member) -> None:
         member.shard.begin_flush(Writer())
 
 
-def test_statistics_count_what_is_under_way(member: Member) -> None:
+def test_statistics_count_in_flight_work(member: Member) -> None:
     member("SET", "a", 1)
     member.add("SET", "b", 1)
     member.propose()

@@ -1,5 +1,5 @@
-"""Scripts are executed on trial, and what they wrote is logged: after a trial everything is as it was, and the effects
-in earnest are those of the trial, for every write command of the table, on every replica."""
+"""Scripts run speculatively and their writes are logged. For every write command, the rollback restores the prior
+state, and applying the entry reproduces the effects on every replica."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def member(seed: int = 1, **limits: Any) -> Member:
 
 
 def counts(keyspace: Keyspace) -> Any:
-    """What a trial must leave as it was beside the keys."""
+    """State other than keys that speculative execution must leave unchanged."""
     return [
         (each.generation, each.changes, each.expired, each.dirty.copy(), each.dirty_strings.copy(), each.size)
         for each in keyspace.databases.values()
@@ -39,7 +39,7 @@ def counts(keyspace: Keyspace) -> Any:
 
 
 def try_and_settle(leader: Member) -> list[Any]:
-    """Propose what was added, which holds a script: until it is applied, nothing has changed. The replies."""
+    """Propose a batch with a script, check that nothing changes until it is applied, and return the replies."""
     before = everything(leader.keyspace), counts(leader.keyspace)
     outcomes = leader.propose()
     if not outcomes:
@@ -48,7 +48,7 @@ def try_and_settle(leader: Member) -> list[Any]:
     return [reply for outcome in outcomes for replies in outcome.replies for reply in replies]
 
 
-def test_a_script_answers_when_what_it_wrote_is_applied() -> None:
+def test_a_script_replies_once_its_writes_are_applied() -> None:
     leader = member()
     leader.add(*script(("SET", "k", 1), ("INCR", "k"), ("GET", "k")))
     leader.add("GET", "k")
@@ -74,7 +74,7 @@ def test_a_script_that_wrote_nothing_needs_no_entry() -> None:
     assert not leader.entries()
 
 
-def test_a_script_waits_for_what_is_under_way_and_others_go_on_behind_it() -> None:
+def test_a_script_waits_for_pending_entries_and_later_commands_follow_it() -> None:
     leader = member()
     leader.add("SET", "k", 1)
     leader.propose()
@@ -85,7 +85,7 @@ def test_a_script_waits_for_what_is_under_way_and_others_go_on_behind_it() -> No
     assert leader.replies() == [OK, [b"1"], OK]
 
 
-def test_a_client_that_waits_is_served_behind_the_whole_script() -> None:
+def test_a_blocked_client_is_served_after_the_whole_script() -> None:
     leader = member()
     leader.add("REDRAFT", "WAITER", 5)
     leader.add("BLPOP", "queue", 0)
@@ -98,7 +98,7 @@ def test_a_client_that_waits_is_served_behind_the_whole_script() -> None:
     assert leader.shard.executor.take_served() == [(5, [b"queue", b"a"])]
 
 
-def test_an_error_in_the_middle_keeps_what_was_done() -> None:
+def test_an_error_mid_script_keeps_earlier_writes() -> None:
     leader = member()
     leader.add(*script(("SET", "k", "x"), ("INCR", "k"), ("SET", "other", 1)))
     replies = try_and_settle(leader)[0]
@@ -106,14 +106,14 @@ def test_an_error_in_the_middle_keeps_what_was_done() -> None:
     assert leader.read("EXISTS", "k", "other") == 2
 
 
-def test_a_script_in_a_transaction_stands_in_its_place() -> None:
+def test_a_script_keeps_its_position_in_a_transaction() -> None:
     leader = member()
     transaction = leader.transaction(("INCR", "k"), script(("INCR", "k"), ("GET", "k")), ("INCR", "k"))
     leader.add_exec(transaction)
     assert try_and_settle(leader) == [[1, [2, b"2"], 3]]
 
 
-def test_whole_databases_come_back() -> None:
+def test_whole_database_operations_are_rolled_back() -> None:
     leader = member()
     leader("RPUSH", "k", "a")
     leader("SET", "other", "b", database=1)
@@ -129,7 +129,7 @@ def test_whole_databases_come_back() -> None:
     assert leader.read("KEYS", "*", database=3) == [b"last"]
 
 
-def test_the_log_goes_on_in_the_database_where_the_script_began() -> None:
+def test_the_log_returns_to_the_database_in_which_the_script_started() -> None:
     leader = member()
     leader.add("SET", "a", 1, database=2)
     leader.add(*script(("SELECT", 4), ("SET", "b", 1)), database=2)
@@ -145,7 +145,9 @@ WRITES = [each for each in EVERY if each.kind is Kind.DATA_WRITE and "names_wait
 
 @pytest.mark.parametrize("large", [0, change_tracking.LARGE])
 @pytest.mark.parametrize("command", WRITES, ids=lambda command: command.name)
-def test_every_write_is_undone_and_done_again(monkeypatch: pytest.MonkeyPatch, command: Command, large: int) -> None:
+def test_every_write_is_rolled_back_and_reapplied(
+    monkeypatch: pytest.MonkeyPatch, command: Command, large: int
+) -> None:
     monkeypatch.setattr(change_tracking, "LARGE", large)
     random = Random(command.name)
     leader = member()
@@ -167,7 +169,7 @@ def test_every_write_is_undone_and_done_again(monkeypatch: pytest.MonkeyPatch, c
     print_blob=True,
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large, HealthCheck.filter_too_much],
 )
-def test_scripts_among_everything_else(family: str, data: st.DataObject) -> None:
+def test_scripts_mixed_with_other_commands_keep_replicas_identical(family: str, data: st.DataObject) -> None:
     driver = Driver()
     leader = driver.member = member(seed=5, max_uncommitted_bytes=400)
     scripts = st.lists(data_commands(FAMILIES[family]), min_size=1, max_size=4)

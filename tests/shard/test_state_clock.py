@@ -1,4 +1,4 @@
-"""The clock of the state: at the pace of real time, and drawn by little."""
+"""The replicated clock advances in real time and slews slowly."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ SECOND = 1_000_000_000
 HOUR = 3600 * SECOND
 
 
-def test_it_goes_on_with_the_monotonic_clock() -> None:
+def test_the_clock_advances_with_the_monotonic_clock() -> None:
     clock = StateClock()
     assert not clock.is_set
     clock.set(HOUR, 5 * SECOND)
@@ -18,7 +18,7 @@ def test_it_goes_on_with_the_monotonic_clock() -> None:
     assert clock.read_ns(7 * SECOND) == HOUR + 2 * SECOND
 
 
-def test_a_word_that_is_ahead_counts_at_once_and_a_late_one_hardly() -> None:
+def test_a_reading_that_is_ahead_applies_at_once_and_a_late_one_barely() -> None:
     clock = FollowedClock()
     clock.on_word(HOUR, 0)
     clock.on_word(HOUR + SECOND + 20, SECOND)
@@ -30,7 +30,7 @@ def test_a_word_that_is_ahead_counts_at_once_and_a_late_one_hardly() -> None:
     assert clock.read_ns(10_000 * SECOND) == HOUR + 10_000 * SECOND - 7, "what is behind for long counts in the end"
 
 
-def test_of_many_words_the_least_delay_counts() -> None:
+def test_the_least_delayed_reading_wins() -> None:
     random = Random(1)
     clock = FollowedClock()
     worst = 0
@@ -42,7 +42,7 @@ def test_of_many_words_the_least_delay_counts() -> None:
     assert 1_000_000 <= worst < 10_000_000
 
 
-def test_it_is_drawn_by_a_thousandth_of_what_passes_and_not_beyond() -> None:
+def test_the_clock_slews_by_one_part_in_a_thousand_without_overshooting() -> None:
     clock = StateClock()
     clock.set(HOUR, 0)
     clock.draw(HOUR + 3 * SECOND, HOUR + 3 * SECOND, SECOND)
@@ -57,7 +57,7 @@ def test_it_is_drawn_by_a_thousandth_of_what_passes_and_not_beyond() -> None:
     assert clock.read_ns(1006 * SECOND) == HOUR + 1006 * SECOND - 1001 * SECOND // 1000
 
 
-def test_it_never_goes_back_while_it_is_drawn_whatever_the_spans_are() -> None:
+def test_the_clock_is_monotonic_while_slewing() -> None:
     random = Random(2)
     clock = StateClock()
     clock.set(HOUR, 0)
@@ -73,7 +73,7 @@ def test_it_never_goes_back_while_it_is_drawn_whatever_the_spans_are() -> None:
     assert abs(last - HOUR - now) <= now // 1000
 
 
-def test_it_is_raised_to_what_an_entry_says_and_no_further() -> None:
+def test_an_entry_raises_the_clock_exactly_to_its_timestamp() -> None:
     clock = StateClock()
     clock.raise_to(HOUR, 0)
     assert not clock.is_set, "an entry may be old"

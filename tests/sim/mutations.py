@@ -278,7 +278,7 @@ MUTATIONS = (
         ("shard/shard.py", "FULL_BYTES = 32 * 1024", "FULL_BYTES = 1"),
     )),
     Mutation("trials-leave-traces", "what a script has done to a collection on trial stays at the leader", (
-        ("keyspace/undo_log.py", "value if noted.maybe_note(value) else value.copy()", "value"),
+        ("keyspace/undo_log.py", "value if change_tracking.maybe_note(value) else value.copy()", "value"),
         ("keyspace/undo_log.py", "if value is copy:", "if False:"),
     )),
     Mutation("scripts-draw-anew", "what a script took by chance on trial is not what it takes in earnest", (

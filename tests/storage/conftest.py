@@ -1,4 +1,4 @@
-"""A whole node without sockets, threads and trio, on a real directory; and a disk that forgets what was not synced."""
+"""A full node on a real directory without sockets, threads or trio, and a disk that loses unsynced data."""
 
 from __future__ import annotations
 
@@ -39,9 +39,9 @@ from support.databases import by_number
 
 SECTOR_BYTES = 512
 CHECK_EVERY = 16
-"""Ticks; and always when a flush has ended."""
+"""Ticks between invariant checks, which also run after every flush."""
 QUIET_SECONDS = 120
-"""The longest that RocksDB's background work may take here."""
+"""The timeout for RocksDB's background work."""
 
 
 BACKGROUND_WORK = (
@@ -51,11 +51,11 @@ BACKGROUND_WORK = (
     "compaction-pending",
     "num-running-compactions",
 )
-"""RocksDB's counts, all zero while it does nothing by itself."""
+"""RocksDB properties that are all zero when no background work is running."""
 
 
 _synced_bytes: dict[int, int] = {}
-"""How much of a file was there at its last fdatasync, by inode."""
+"""Each file's size at its last fdatasync, by inode."""
 
 
 @pytest.fixture(autouse=True)
@@ -69,7 +69,7 @@ def _watch_fdatasync(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class FakeClock:
-    """A clock that goes on by 10 ms whenever it is looked at, so that a flush takes many ticks."""
+    """A clock that advances 10 ms per read, so that a flush takes many ticks."""
 
     def __init__(self) -> None:
         self._now_ns = 1_700_000_000_000_000_000
@@ -86,13 +86,13 @@ class FakeClock:
 
 
 class PowerCut(BaseException):
-    """The power is gone: nothing of what runs may go on. Not an Exception, so that no handler takes it for an error."""
+    """A simulated power failure. It is not an Exception, so that no error handler catches it."""
 
 
 class ShardNode:
-    """A node with one client, ticked by hand.
+    """A node with one client, ticked manually.
 
-    `at` is called with the name of each place that it passes where the power may be cut.
+    `at` is called with the name of each crash point that the node passes.
     """
 
     def __init__(self, path: Path, **settings: object) -> None:
@@ -117,7 +117,7 @@ class ShardNode:
         self.storage = DiskShardStorage(self.image, self.store, FIRST_SHARD_GROUP)
         loaded = self.storage.load()
         self.storages = {FIRST_SHARD_GROUP: self.storage}
-        """Those of the shards that were there at the start."""
+        """The storage of each shard that existed at startup."""
         self.loaded_index = loaded[1].index
         shards, images = {FIRST_SHARD_GROUP: Stored(loaded, self.storage)}, [self.image]
         for group in shard_groups(self.directory.identity)[1:]:
@@ -149,7 +149,7 @@ class ShardNode:
         self.store.survive_damage(self.node.log_repair)
         self.session = self.node.open_session("client", "node")
         self.answered = 0
-        """Replies that the client has."""
+        """The replies delivered to the client."""
         self._reader = hiredis.Reader(replyError=str)
 
     def _stored(self, storage: DiskShardStorage) -> Stored:
@@ -165,7 +165,7 @@ class ShardNode:
         self.node.receive(self.session, b"".join(hiredis.pack_command(tuple(argv)) for argv in commands))
 
     def tick(self) -> list[object]:
-        """One tick; the replies that came of it, errors as str."""
+        """Run one tick and return its replies, with errors as str."""
         self.node.begin_tick()
         self._persist()
         replies = self._take_replies()
@@ -199,7 +199,7 @@ class ShardNode:
         return reply
 
     def flush(self) -> None:
-        """Write the memtable to the image, whole."""
+        """Flush the whole memtable to the image."""
         self.node.sides[0].flusher.request()
         for _ in range(10_000):
             self.tick()
@@ -226,19 +226,18 @@ class ShardNode:
 
 
 class Disk:
-    """What a power cut leaves of a node's directory (or of one that has no more than a log in `log`).
+    """Simulates a power failure for a node's directory, or for one that has only a log in `log`.
 
-    Of a log file, each sector that was written since the last sync is there or is not, by chance, whatever its order; a
-    file made since then may be missing. Of a file of sideloaded entries, what was not synced is gone. `SYNCED` and
-    its copy hold any value that they had. The file of an unfinished flush holds anything. All else is taken to be there
-    as it stands: RocksDB syncs its other files before it relies on them.
+    Each WAL sector written since the last sync survives at random, and a file created since then may be missing.
+    Sideloaded files lose their unsynced data. `SYNCED` and its copy hold any earlier value, and the file of an
+    unfinished flush holds arbitrary bytes. Other files are intact, since RocksDB syncs them before relying on them.
     """
 
     def __init__(self, path: Path, log: LogStore, image: Image | None, rng: random.Random) -> None:
         self._path = path
         log.open_for_writing()
         self._databases = [log._db] if image is None else [log._db, image._db]
-        # Its own: what it draws depends on which files RocksDB has just now, and must not change what the test does.
+        # A separate generator: its use depends on RocksDB's current files, which must not affect the test.
         self._rng = random.Random(rng.getrandbits(64))
         self._log = path / "log"
         _synced_bytes.update({each.st_ino: each.st_size for each in map(Path.stat, self._log.glob("entries-*"))})
@@ -255,7 +254,7 @@ class Disk:
         self._marks.append((self._log / "SYNCED").read_bytes())
 
     def cut_power(self, destination: Path) -> Path:
-        """Copy what is left to a directory of its own."""
+        """Copy the surviving data to a new directory."""
         for _ in range(100):
             for database in self._databases:
                 wait_until_quiet(database)
@@ -267,7 +266,7 @@ class Disk:
         raise AssertionError("RocksDB is never quiet")
 
     def _files(self) -> list[tuple[Path, int, int, int]]:
-        """What tells whether anything was written, made or removed meanwhile."""
+        """Return a fingerprint that changes when a file is written, created or removed."""
         found = []
         for path in sorted(self._path.rglob("*")):
             with suppress(FileNotFoundError):
@@ -326,7 +325,7 @@ def wait_until_quiet(database: Any) -> None:
 
 @pytest.fixture(autouse=True)
 def _turns_without_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    """By `FakeClock` every command would take a client's whole turn."""
+    """With `FakeClock`, every command would use up a client's time slice."""
     monkeypatch.setattr(scheduler, "TURN_NS", 1 << 60)
 
 
@@ -337,7 +336,7 @@ def wait_until_quiet_fixture() -> Callable[[Any], None]:
 
 
 def contents(keyspace: Keyspace) -> list[dict[bytes, bytes]]:
-    """All that a keyspace holds, deadlines included: by database and key, as records."""
+    """Return a keyspace's records, including expiry times, by database and key."""
     return [
         {key: codec.encode(database.get(key, -1), database.deadline(key)) for key in database.keys_from(b"")}  # type: ignore[arg-type]
         for database in by_number(keyspace)
@@ -360,7 +359,7 @@ def open_node(tmp_path: Path) -> Iterator[Callable[..., ShardNode]]:
 
 @pytest.fixture
 def harness(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
-    """What the tests of this folder need of this module, and places to stop at inside the making of an image."""
+    """This module's helpers for the storage tests, and crash points inside a flush."""
     current: list[ShardNode] = []
     real_options, real_sync = images.IngestExternalFileOptions, images.sync_directory
 
@@ -373,7 +372,7 @@ def harness(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
         real_sync(path)
 
     def watch(node: ShardNode) -> None:
-        """Have `node` pass the places inside the making of an image too."""
+        """Enable the crash points inside a flush for `node`."""
         current.append(node)
         monkeypatch.setattr(images, "IngestExternalFileOptions", options)
         monkeypatch.setattr(images, "sync_directory", sync)

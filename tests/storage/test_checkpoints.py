@@ -1,4 +1,4 @@
-"""The image of a shard that is split off begins as a checkpoint of its source's, without the ranges of other slots."""
+"""After a split, the new shard's image starts as a checkpoint of the source's, minus the other slot ranges."""
 
 from __future__ import annotations
 
@@ -49,12 +49,12 @@ def image_of(path: Path, records: dict[bytes, bytes]) -> Image:
 
 
 def all_records(image: Image) -> dict[bytes, bytes]:
-    """Also the parts, which no reader would miss or stumble over."""
+    """Includes the parts of large records, since readers would not notice stray ones."""
     return {key: record for key, record in image._db.items() if key != META_KEY}  # type: ignore[misc]
 
 
 @pytest.mark.parametrize("seed", range(tries(10)))
-def test_a_checkpoint_ends_with_the_records_that_it_is_given_whatever_it_had(tmp_path: Path, seed: int) -> None:
+def test_a_checkpoint_ends_up_with_exactly_the_given_records(tmp_path: Path, seed: int) -> None:
     rng = random.Random(seed)
     names = [bytes(3) + bytes((generation,)) + b"%02d" % number for generation in range(3) for number in range(40)]
 
@@ -73,18 +73,18 @@ def test_a_checkpoint_ends_with_the_records_that_it_is_given_whatever_it_had(tmp
         assert all_records(source) == before
 
 
-def test_all_that_differs_may_be_one_part_of_a_large_record(tmp_path: Path) -> None:
+def test_a_difference_in_one_part_of_a_large_record_is_written(tmp_path: Path) -> None:
     with closing(image_of(tmp_path, {b"\0key": bytes(2500)})) as image:
         fill(CheckpointWriter(image), {b"\0key": bytes(2499) + b"x"})
         assert dict(image.items()) == {b"\0key": bytes(2499) + b"x"}
 
 
 def files(path: Path) -> dict[int, int]:
-    """The sizes of the sorted files, by inode."""
+    """Return the SST file sizes by inode."""
     return {status.st_ino: status.st_size for status in map(Path.stat, path.glob("*.sst"))}
 
 
-def test_files_of_the_kept_range_are_shared_and_those_of_the_dropped_one_go(tmp_path: Path) -> None:
+def test_files_of_the_kept_range_are_shared_and_the_others_are_deleted(tmp_path: Path) -> None:
     records = {b"\0\0\0\0%04d" % number: b"\0" + random.Random(number).randbytes(400) for number in range(1000)}
     kept = dict([*records.items()][300:700])
     with closing(image_of(tmp_path / "source", {})) as source:
@@ -108,7 +108,7 @@ def flip(image: Path, content: bytes) -> None:
 
 
 @pytest.mark.parametrize("size", [400, 2500])
-def test_damage_in_the_checkpoint_is_told_at_the_end(tmp_path: Path, size: int) -> None:
+def test_checkpoint_corruption_is_reported_on_finish(tmp_path: Path, size: int) -> None:
     records = {b"\0\0\0\0%04d" % number: b"\0" + random.Random(number).randbytes(size) for number in range(100)}
     image_of(tmp_path, records).close()
     flip(tmp_path, records[b"\0\0\0\0" + b"0050"][100:120])
@@ -143,7 +143,7 @@ def filled(open_node: Callable[..., Any], *first: list[bytes]) -> Any:
 
 
 def split(node: Any) -> Any:
-    """The flusher of the new shard, whose move is over."""
+    """The new shard's flusher after the migration has finished."""
     say(node, [b"REDRAFT", b"SPLIT", b"1"])
     until(node, lambda: len(node.node.sides) == 2 and is_at_rest(node))
     return node.node.sides[1].flusher
@@ -186,7 +186,7 @@ def test_a_move_to_a_shard_with_keys_is_flushed_once_when_it_is_over(
     assert served(open_node()) == {*KEYS}
 
 
-def test_the_process_may_end_at_any_step_of_that_flush(open_node: Callable[..., Any], tmp_path: Path) -> None:
+def test_a_split_survives_a_crash_at_any_step_of_its_flush(open_node: Callable[..., Any], tmp_path: Path) -> None:
     node, copies = filled(open_node), list[Path]()
     say(node, [b"REDRAFT", b"SPLIT", b"1"])
     until(node, lambda: (node.path / "shard-2" / "new-image").exists() or node.node.sides[-1].flusher._next_source)
@@ -207,20 +207,20 @@ def test_the_process_may_end_at_any_step_of_that_flush(open_node: Callable[..., 
         assert not (path / "shard-2" / "new-image").exists()
 
 
-def test_damage_in_the_source_is_not_handed_on_and_both_images_are_made_anew(
+def test_source_corruption_does_not_propagate_and_both_images_are_rebuilt(
     open_node: Callable[..., Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.WARNING, "redraft")
     node = filled(open_node)
     flip(node.image.path, value(sorted(MOVED, key=key_slot)[20])[100:120])
     split(node)
-    until(node, lambda: caplog.text.count("was made anew") == 2)
+    until(node, lambda: caplog.text.count("image was rebuilt") == 2)
     node.close()
     assert served(open_node()) == {*KEYS}
 
 
 @pytest.mark.parametrize("finder", [0, 1])
-def test_damage_in_a_file_that_is_still_shared_has_both_images_made_anew(
+def test_corruption_in_a_shared_file_rebuilds_both_images(
     open_node: Callable[..., Any], caplog: pytest.LogCaptureFixture, finder: int
 ) -> None:
     caplog.set_level(logging.WARNING, "redraft")
@@ -232,8 +232,8 @@ def test_damage_in_a_file_that_is_still_shared_has_both_images_made_anew(
     shared = max(each for each in node.image.path.glob("*.sst") if each.stat().st_nlink > 1)
     with shared.open("r+b") as opened:
         opened.write(bytes(100))
-    node.node.sides[finder].flusher.on_image_damaged(DamagedDataError("the data is damaged"))
+    node.node.sides[finder].flusher.on_image_damaged(DamagedDataError("the data is corrupt"))
     node.node.sides[finder].visit()
-    until(node, lambda: caplog.text.count("was made anew") == 2)
+    until(node, lambda: caplog.text.count("image was rebuilt") == 2)
     node.close()
     assert served(open_node()) == {*KEYS}

@@ -1,6 +1,7 @@
-"""Damaged files: a node refuses to start and says why, or starts with everything; it never starts with less.
+"""With corrupt files, a node either starts with all its data or refuses to start and says why.
 
-Whenever something is refused here, every byte of the directory is as it was (the lock's file tells who had it last)."""
+A refused start changes no file except the lock file, which records its last holder.
+"""
 
 from __future__ import annotations
 
@@ -41,13 +42,13 @@ def flip(path: Path, at: float, length: int = 1) -> None:
 
 
 def cut(path: Path, to: float) -> None:
-    """Cut a file to a fraction of its length."""
+    """Truncate a file to a fraction of its length."""
     data = path.read_bytes()
     path.write_bytes(data[: int(len(data) * to)])
 
 
 def everything(path: Path) -> dict[str, tuple[int, bytes]]:
-    """Every file and directory below one but the lock: when it was changed, and its bytes."""
+    """Return the mtime and contents of everything under a directory, except the lock file."""
     return {
         str(each): (each.stat().st_mtime_ns, each.read_bytes() if each.is_file() else b"")
         for each in sorted(path.rglob("*"))
@@ -57,7 +58,7 @@ def everything(path: Path) -> dict[str, tuple[int, bytes]]:
 
 @contextmanager
 def untouched_if_refused(path: Path) -> Iterator[None]:
-    """Nothing below a directory may have changed when the block ends with an error."""
+    """Assert that the directory is unchanged if the block raises."""
     before = everything(path)
     try:
         yield
@@ -68,7 +69,7 @@ def untouched_if_refused(path: Path) -> Iterator[None]:
 
 @pytest.fixture(name="open_node")
 def open_node_fixture(open_node: Callable[..., Any]) -> Callable[..., Any]:
-    """Open nodes; a start that is refused must leave all as it was."""
+    """Open nodes, asserting that a refused start changes nothing."""
 
     def opened(path: Path, **settings: object) -> Any:
         with untouched_if_refused(path):
@@ -91,7 +92,7 @@ def log_entry(index: int) -> Entry:
 
 @pytest.fixture(scope="module")
 def crashed_log(tmp_path_factory: pytest.TempPathFactory, wait_until_quiet: Callable[[Any], None]) -> Path:
-    """The log of a process that was killed: 300 synced entries, the older of them in sorted files, and nothing else."""
+    """The log of a killed process: 300 synced entries, the older ones in SST files."""
     path = tmp_path_factory.mktemp("crashed")
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(log_store, "WRITE_BUFFER_BYTES", 64 << 10)
@@ -107,12 +108,12 @@ def crashed_log(tmp_path_factory: pytest.TempPathFactory, wait_until_quiet: Call
 
 @pytest.fixture
 def log(crashed_log: Path, tmp_path: Path) -> Path:
-    """A copy of it, to be damaged."""
+    """A copy for the test to corrupt."""
     return shutil.copytree(crashed_log, tmp_path / "log")
 
 
 def refusal(path: Path) -> str:
-    """Why a log is not opened, neither at the first attempt nor at the second."""
+    """Return the error from opening a log, which must fail on a second attempt too."""
     texts = [refused_once(path) for _ in range(2)]
     assert not any("another process" in text for text in texts)
     return texts[0]
@@ -131,38 +132,38 @@ def newest_wal(log: Path) -> Path:
     return max(log.glob("*.log"))
 
 
-def test_an_undamaged_log_is_read_whole(log: Path) -> None:
+def test_an_intact_log_is_read_completely(log: Path) -> None:
     store = LogStore(log)
     assert store.read(ONE, Index(1), Index(301), 1 << 30) == [log_entry(index) for index in range(1, 301)]
     store.close()
 
 
 @pytest.mark.parametrize("to", [0.0, 0.05, 0.3])
-def test_a_log_file_cut_short_is_refused(log: Path, to: float) -> None:
+def test_a_truncated_log_file_is_refused(log: Path, to: float) -> None:
     cut(newest_wal(log), to)
     assert "writes up to 300 were synced, only those up to" in refusal(log)
 
 
 def test_a_missing_log_file_is_refused(log: Path) -> None:
     newest_wal(log).unlink()
-    assert "a log file is damaged or cut short" in refusal(log)
+    assert "a log file is corrupt or truncated" in refusal(log)
 
 
 @pytest.mark.parametrize("at", [0.0, 0.001, 0.1, 0.2])
 def test_a_hole_in_a_log_file_is_refused(log: Path, at: float) -> None:
     flip(newest_wal(log), at)
-    assert "a log file is damaged or cut short" in refusal(log)
+    assert "a log file is corrupt or truncated" in refusal(log)
 
 
-def test_a_zeroed_stretch_of_a_log_file_is_refused(log: Path) -> None:
+def test_a_zeroed_range_in_a_log_file_is_refused(log: Path) -> None:
     path = newest_wal(log)
     data = bytearray(path.read_bytes())
     data[4096:8192] = bytes(4096)
     path.write_bytes(data)
-    assert "a log file is damaged or cut short" in refusal(log)
+    assert "a log file is corrupt or truncated" in refusal(log)
 
 
-def test_a_log_that_was_refused_is_whole_once_its_damage_is_put_right(log: Path) -> None:
+def test_a_refused_log_is_intact_once_the_corruption_is_undone(log: Path) -> None:
     path = newest_wal(log)
     whole = path.read_bytes()
     flip(path, 0.1)
@@ -181,7 +182,7 @@ def test_log_files_without_a_current_file_are_not_taken_for_a_new_log(tmp_path: 
     assert "no CURRENT file" in refusal(tmp_path / "log")
 
 
-# What tells how much must be there.
+# The SYNCED markers.
 
 
 def start_of(log: Path) -> int:
@@ -195,7 +196,7 @@ def start_of(log: Path) -> int:
 
 @pytest.mark.parametrize("name", synced.FILES)
 @pytest.mark.parametrize("bit", [0, 7, 25, 63, 64, 95])
-def test_a_flipped_bit_of_what_must_be_there_refuses_nothing_and_hides_nothing(log: Path, name: str, bit: int) -> None:
+def test_a_bit_flip_in_a_synced_marker_neither_prevents_startup_nor_hides_loss(log: Path, name: str, bit: int) -> None:
     flip_bit(log / name, bit)
     copy = shutil.copytree(log, log.parent / "copy")
     assert start_of(log) == 300
@@ -212,7 +213,7 @@ def flip_bit(path: Path, bit: int) -> None:
 
 @pytest.mark.parametrize("names", [synced.FILES[:1], synced.FILES[1:], synced.FILES])
 @pytest.mark.parametrize("data", [None, b"", bytes(4096), bytes(range(256)) * 16])
-def test_files_of_what_must_be_there_that_are_spoiled_never_hide_a_cut_tail(
+def test_corrupt_synced_markers_never_hide_a_truncated_tail(
     log: Path, names: tuple[str, ...], data: bytes | None
 ) -> None:
     for name in names:
@@ -220,12 +221,12 @@ def test_files_of_what_must_be_there_that_are_spoiled_never_hide_a_cut_tail(
     cut(newest_wal(log), 0.3)
     said = refusal(log)
     if names == synced.FILES:
-        assert "SYNCED, which tells what must be there, is damaged" in said or "SYNCED is missing" in said
+        assert "SYNCED and the copy are both corrupt" in said or "SYNCED is missing" in said
     else:
         assert "writes up to 300 were synced, only those up to" in said
 
 
-def test_what_must_be_there_as_it_was_written_without_a_checksum_is_believed_and_made_anew(log: Path) -> None:
+def test_a_synced_marker_without_a_checksum_is_trusted_and_rewritten(log: Path) -> None:
     number = synced.NUMBER.pack(300)
     (log / "SYNCED").write_bytes(number.ljust(4096, b"\0"))
     (log / "SYNCED.2").unlink()
@@ -236,14 +237,14 @@ def test_what_must_be_there_as_it_was_written_without_a_checksum_is_believed_and
     assert "writes up to 300 were synced, only those up to" in refusal(copy)
 
 
-def test_an_older_version_that_wrote_its_part_of_it_alone_does_no_harm(log: Path) -> None:
-    """It knows neither the checksum nor the copy, which tells of less then."""
+def test_a_synced_marker_updated_by_an_older_version_is_accepted(log: Path) -> None:
+    """The older version updates neither the checksum nor the copy, which therefore lags."""
     path = log / "SYNCED"
     path.write_bytes(synced.NUMBER.pack(400) + path.read_bytes()[synced.NUMBER.size :])
     assert start_of(log) == 300
 
 
-def test_a_power_cut_while_the_files_are_made_leaves_a_log_that_opens(
+def test_a_power_failure_while_creating_the_markers_leaves_a_usable_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class PowerCut(BaseException):
@@ -269,18 +270,18 @@ def test_a_power_cut_while_the_files_are_made_leaves_a_log_that_opens(
 
 
 @pytest.mark.parametrize("at", [0.0, 0.2, 0.5, 0.9, 0.99, 1.0])
-def test_a_damaged_sorted_file_of_the_log_is_refused(log: Path, at: float) -> None:
+def test_a_corrupt_sst_file_of_the_log_is_refused(log: Path, at: float) -> None:
     for path in sorted(log.glob("*.sst")):
         whole = path.read_bytes()
         flip(path, at)
-        assert "the data is damaged" in refusal(log), path
+        assert "the data is corrupt" in refusal(log), path
         path.write_bytes(whole)
 
 
-def test_a_missing_sorted_file_of_the_log_is_refused(log: Path) -> None:
+def test_a_missing_sst_file_of_the_log_is_refused(log: Path) -> None:
     for path in sorted(log.glob("*.sst")):
         hidden = path.rename(log / "hidden")
-        assert "the data is damaged" in refusal(log), path
+        assert "the data is corrupt" in refusal(log), path
         hidden.rename(path)
 
 
@@ -290,30 +291,30 @@ def test_a_log_without_its_current_file_is_refused(log: Path) -> None:
 
 
 @pytest.mark.parametrize("text", [b"", b"MANIFEST", b"MANIFEST-999999\n"])
-def test_a_damaged_current_file_of_the_log_is_refused(log: Path, text: bytes) -> None:
+def test_a_corrupt_current_file_of_the_log_is_refused(log: Path, text: bytes) -> None:
     (log / "CURRENT").write_bytes(text)
-    assert "the data is damaged" in refusal(log)
+    assert "the data is corrupt" in refusal(log)
 
 
 def test_a_log_without_its_manifest_is_refused(log: Path) -> None:
     only(log, "MANIFEST-*").unlink()
-    assert "the data is damaged" in refusal(log)
+    assert "the data is corrupt" in refusal(log)
 
 
 @pytest.mark.parametrize("at", [0.0, 0.3, 0.6])
-def test_a_damaged_manifest_of_the_log_is_refused(log: Path, at: float) -> None:
+def test_a_corrupt_log_manifest_is_refused(log: Path, at: float) -> None:
     flip(only(log, "MANIFEST-*"), at)
-    assert "the data is damaged" in refusal(log)
+    assert "the data is corrupt" in refusal(log)
 
 
 @pytest.mark.parametrize("to", [0.0, 0.1, 0.5])
-def test_a_manifest_of_the_log_cut_short_is_refused(log: Path, to: float) -> None:
+def test_a_truncated_log_manifest_is_refused(log: Path, to: float) -> None:
     cut(only(log, "MANIFEST-*"), to)
     refusal(log)
 
 
-def test_a_manifest_of_the_log_without_its_newest_lines_is_refused_or_does_no_harm(log: Path) -> None:
-    """The log files may still hold what the lost lines tell of."""
+def test_a_log_manifest_without_its_newest_records_is_refused_or_harmless(log: Path) -> None:
+    """The WAL may still hold the data that the lost records refer to."""
     whole = only(log, "MANIFEST-*").read_bytes()
     for to in (0.8, 0.9, 0.95, 0.99):
         copy = shutil.copytree(log, log.parent / f"{to}")
@@ -327,7 +328,7 @@ def test_a_manifest_of_the_log_without_its_newest_lines_is_refused_or_does_no_ha
         store.close()
 
 
-def test_a_torn_end_that_was_never_synced_is_dropped(log: Path) -> None:
+def test_an_unsynced_torn_tail_is_dropped(log: Path) -> None:
     store = LogStore(log)
     store.write([GroupUpdate(ONE, None, [log_entry(301)])])
     torn = shutil.copytree(log, log.parent / "torn")
@@ -358,7 +359,7 @@ def test_a_state_record_that_cannot_be_read_is_refused(log: Path, key: bytes, re
 
 
 @pytest.mark.parametrize("record", [b"", b"\x00" * 8, b"\x00" * 8 + b"\x63data"])
-def test_an_entry_that_cannot_be_read_is_damage(log: Path, record: bytes) -> None:
+def test_an_unreadable_entry_is_corruption(log: Path, record: bytes) -> None:
     store = LogStore(log)
     store.open_for_writing()
     store._db.put(log_records.entry_key(ONE, 150), record)
@@ -386,7 +387,7 @@ def whole_image(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def image(whole_image: Path, tmp_path: Path) -> Path:
-    """A copy of it, to be damaged."""
+    """A copy for the test to corrupt."""
     return shutil.copytree(whole_image, tmp_path / "image")
 
 
@@ -401,31 +402,31 @@ def read_image(path: Path) -> int:
             image.close()
 
 
-def test_an_undamaged_image_is_read_whole(image: Path) -> None:
+def test_an_intact_image_is_read_completely(image: Path) -> None:
     assert read_image(image) == 600
 
 
 @pytest.mark.parametrize("at", [0.0, 0.2, 0.5, 0.9, 0.99, 1.0])
-def test_a_damaged_sorted_file_of_the_image_is_refused(image: Path, at: float) -> None:
+def test_a_corrupt_sst_file_of_the_image_is_refused(image: Path, at: float) -> None:
     for path in sorted(image.glob("*.sst")):
         whole = path.read_bytes()
         flip(path, at)
-        with pytest.raises(DamagedDataError, match="the data is damaged"):
+        with pytest.raises(DamagedDataError, match="the data is corrupt"):
             read_image(image)
         path.write_bytes(whole)
 
 
 @pytest.mark.parametrize("to", [0.0, 0.5, 0.999])
-def test_a_sorted_file_of_the_image_cut_short_is_refused(image: Path, to: float) -> None:
+def test_a_truncated_sst_file_of_the_image_is_refused(image: Path, to: float) -> None:
     cut(min(image.glob("*.sst")), to)
-    with pytest.raises(DamagedDataError, match="the data is damaged"):
+    with pytest.raises(DamagedDataError, match="the data is corrupt"):
         read_image(image)
 
 
-def test_a_missing_sorted_file_of_the_image_is_refused(image: Path) -> None:
+def test_a_missing_sst_file_of_the_image_is_refused(image: Path) -> None:
     for path in sorted(image.glob("*.sst")):
         hidden = path.rename(image / "hidden")
-        with pytest.raises(DamagedDataError, match="the data is damaged"):
+        with pytest.raises(DamagedDataError, match="the data is corrupt"):
             read_image(image)
         hidden.rename(path)
 
@@ -438,14 +439,14 @@ def test_an_image_without_its_current_file_is_refused(image: Path) -> None:
 
 def test_an_image_without_its_manifest_is_refused(image: Path) -> None:
     only(image, "MANIFEST-*").unlink()
-    with pytest.raises(DamagedDataError, match="the data is damaged"):
+    with pytest.raises(DamagedDataError, match="the data is corrupt"):
         read_image(image)
 
 
 @pytest.mark.parametrize("at", [0.0, 0.3, 0.6])
-def test_a_damaged_manifest_of_the_image_is_refused(image: Path, at: float) -> None:
+def test_a_corrupt_image_manifest_is_refused(image: Path, at: float) -> None:
     flip(only(image, "MANIFEST-*"), at)
-    with pytest.raises(DamagedDataError, match="the data is damaged"):
+    with pytest.raises(DamagedDataError, match="the data is corrupt"):
         read_image(image)
 
 
@@ -484,7 +485,7 @@ def test_a_node_whose_log_is_gone_is_refused(stopped_node: Path, open_node: Call
         open_node(stopped_node)
 
 
-def test_a_node_whose_image_went_back_in_time_is_refused(open_node: Callable[..., Any], tmp_path: Path) -> None:
+def test_a_node_whose_image_was_rolled_back_is_refused(open_node: Callable[..., Any], tmp_path: Path) -> None:
     node = open_node(tmp_path / "data", log_retain_entries=0)
     node.call(b"SET", b"a", b"1")
     node.flush()
@@ -567,7 +568,7 @@ def test_an_entry_that_is_not_commands_is_refused(
         b"*2\r\n$6\r\nSELECT\r\n$2\r\n-1\r\n*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\nb\r\n",
     ],
 )
-def test_an_entry_whose_commands_make_no_sense_is_refused(
+def test_an_entry_with_invalid_commands_is_refused(
     stopped_node: Path, open_node: Callable[..., Any], commands: bytes
 ) -> None:
     append(stopped_node, b"\x01" + bytes(16) + commands)
@@ -575,9 +576,7 @@ def test_an_entry_whose_commands_make_no_sense_is_refused(
         open_node(stopped_node)
 
 
-def test_a_log_that_lost_its_mark_of_what_was_synced_is_refused(
-    stopped_node: Path, open_node: Callable[..., Any]
-) -> None:
+def test_a_log_without_its_synced_marker_is_refused(stopped_node: Path, open_node: Callable[..., Any]) -> None:
     for name in synced.FILES:
         (stopped_node / "log" / name).unlink()
     with pytest.raises(DamagedDataError, match="SYNCED is missing"):
@@ -585,7 +584,7 @@ def test_a_log_that_lost_its_mark_of_what_was_synced_is_refused(
 
 
 def append(directory: Path, data: bytes) -> None:
-    """Put a committed entry behind the log of a node."""
+    """Append a committed entry to a node's log."""
     store = LogStore(directory / "log")
     log = store.group(ONE)
     last = log.last_index()
@@ -605,7 +604,7 @@ def test_a_log_with_a_group_of_more_voters_is_refused(stopped_node: Path, open_n
 
 @pytest.mark.parametrize("damage", [flip, cut])
 @pytest.mark.parametrize("seed", range(tries(12)))
-def test_damage_to_any_file_is_harmless_or_refused(
+def test_corruption_of_any_file_is_harmless_or_refused(
     seed: int, damage: Callable[[Path, float], None], stopped_node: Path, open_node: Callable[..., Any]
 ) -> None:
     rng = random.Random(seed)

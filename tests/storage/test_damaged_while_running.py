@@ -1,4 +1,4 @@
-"""An image that turns out to be damaged while its node runs: nobody is sent it, and it is made anew from memory."""
+"""An image found corrupt at run time is never sent to a peer, and is rebuilt from memory."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ IMAGE = Path(f"shard-{FIRST_SHARD_GROUP}") / "image"
 
 @pytest.fixture
 def node(open_node: Callable[..., Any], caplog: pytest.LogCaptureFixture) -> Any:
-    """A node whose image, of most of its keys, has just lost a bit on the disk; its log begins behind them."""
+    """A node with a flipped bit in its image, which holds most keys; their log entries are compacted."""
     caplog.set_level(logging.WARNING, "redraft")
     node = open_node(log_retain_entries=0, enable_debug_command="yes")
     for number in range(KEYS):
@@ -37,7 +37,7 @@ def node(open_node: Callable[..., Any], caplog: pytest.LogCaptureFixture) -> Any
     data = bytearray(path.read_bytes())
     data[len(data) // 2] ^= 4
     path.write_bytes(data)
-    # RocksDB's cache still has what was there before.
+    # RocksDB's cache still holds the intact block.
     node.image.close()
     node.image.reopen()
     node.image.open_for_writing()
@@ -45,7 +45,7 @@ def node(open_node: Callable[..., Any], caplog: pytest.LogCaptureFixture) -> Any
 
 
 def run_until_idle(node: Any) -> list[object]:
-    """Ticks until nothing is left to flush; the replies of all of them."""
+    """Tick until nothing is left to flush, and return all replies."""
     replies = []
     for _ in range(10_000):
         replies += node.tick()
@@ -55,10 +55,10 @@ def run_until_idle(node: Any) -> list[object]:
 
 
 def assert_made_anew(node: Any, open_node: Callable[..., Any], caplog: pytest.LogCaptureFixture) -> None:
-    said = [record for record in caplog.records if "the image of this node" in record.message]
+    said = [record for record in caplog.records if "this node's image" in record.message]
     assert [record.levelname for record in said] == ["ERROR", "WARNING"]
-    assert "is damaged: " in said[0].message
-    assert "was made anew" in said[1].message
+    assert "is corrupt: " in said[0].message
+    assert "was rebuilt" in said[1].message
     node.close()
     again = open_node()
     assert again.call(b"DBSIZE") == KEYS + 1
@@ -69,10 +69,10 @@ def assert_made_anew(node: Any, open_node: Callable[..., Any], caplog: pytest.Lo
     assert sorted(path.name for path in (again.path / IMAGE).parent.iterdir()) == ["image"]
 
 
-def test_what_is_sent_to_another_node_is_read_first(
+def test_a_snapshot_is_verified_before_it_is_sent(
     node: Any, open_node: Callable[..., Any], caplog: pytest.LogCaptureFixture, tmp_path: Path
 ) -> None:
-    with pytest.raises(DamagedDataError, match="the data is damaged"):
+    with pytest.raises(DamagedDataError, match="the data is corrupt"):
         node.storage.checkpoint(tmp_path / "sending")
     try:
         node.storage.checkpoint(tmp_path / "sending")
@@ -84,7 +84,7 @@ def test_what_is_sent_to_another_node_is_read_first(
     assert_made_anew(node, open_node, caplog)
 
 
-def test_a_reload_that_finds_it_damaged_goes_on_once_it_is_made_anew(
+def test_a_reload_that_finds_corruption_resumes_after_the_rebuild(
     node: Any, open_node: Callable[..., Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     node.execute([b"DEBUG", b"RELOAD"], [b"DBSIZE"])
@@ -92,15 +92,15 @@ def test_a_reload_that_finds_it_damaged_goes_on_once_it_is_made_anew(
     assert_made_anew(node, open_node, caplog)
 
 
-def test_a_flush_that_meets_damage_is_done_to_a_new_image(
+def test_a_flush_that_hits_corruption_writes_a_new_image(
     node: Any, open_node: Callable[..., Any], caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As when RocksDB has met a damaged block while it merged files: it takes nothing more from then on."""
+    """RocksDB rejects all writes once a compaction has hit a corrupt block."""
     ingest = Image.ingest
 
     def refuse(image: Image, *arguments: Any) -> None:
         if image is node.image:
-            raise DamagedDataError("finishing a flush: the data is damaged (Corruption: block checksum mismatch)")
+            raise DamagedDataError("finishing a flush: the data is corrupt (Corruption: block checksum mismatch)")
         ingest(image, *arguments)
 
     monkeypatch.setattr(Image, "ingest", refuse)
@@ -112,7 +112,7 @@ def test_a_flush_that_meets_damage_is_done_to_a_new_image(
     assert_made_anew(node, open_node, caplog)
 
 
-def test_an_image_that_was_damaged_while_it_was_closed_is_made_anew(
+def test_an_image_corrupted_while_closed_is_rebuilt(
     node: Any, open_node: Callable[..., Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     """A node with many shards closes the images that it does not use."""
@@ -124,7 +124,7 @@ def test_an_image_that_was_damaged_while_it_was_closed_is_made_anew(
     assert_made_anew(node, open_node, caplog)
 
 
-def test_the_log_is_kept_until_there_is_a_whole_image(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_log_is_kept_until_an_intact_image_exists(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     first = node.store.group(FIRST_SHARD_GROUP).first_index()
     flusher = node.node.flusher
     flusher.request()
@@ -143,25 +143,25 @@ def test_the_log_is_kept_until_there_is_a_whole_image(node: Any, monkeypatch: py
     assert node.store.group(FIRST_SHARD_GROUP).first_index() > first
 
 
-def test_a_disk_that_damages_the_new_image_too_stops_the_node(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_corruption_of_the_rebuilt_image_stops_the_node(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     def damaged(*arguments: Any, **options: Any) -> None:
-        raise DamagedDataError("the data is damaged")
+        raise DamagedDataError("the data is corrupt")
 
     monkeypatch.setattr(shard_storage, "_check_snapshot", damaged)
-    node.node.flusher.on_image_damaged(DamagedDataError("the data is damaged"))
+    node.node.flusher.on_image_damaged(DamagedDataError("the data is corrupt"))
     with pytest.raises(DamagedDataError):
         run_until_idle(node)
 
 
 class PowerCut(BaseException):
-    """Nothing of what runs may go on."""
+    """A simulated power failure."""
 
 
 @pytest.mark.parametrize("steps", range(4))
-def test_a_power_cut_while_the_new_image_takes_its_place(
+def test_a_power_failure_while_swapping_in_the_new_image_is_safe(
     steps: int, node: Any, open_node: Callable[..., Any], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """Until the new image is marked the damaged one is refused; from then on a start goes on with the new one."""
+    """Before the marker is written, startup refuses the corrupt image; afterwards it uses the new one."""
     left = steps
     sync = shard_storage.sync_directory
 
@@ -178,7 +178,7 @@ def test_a_power_cut_while_the_new_image_takes_its_place(
 
     monkeypatch.setattr(shard_storage, "sync_directory", cut)
     monkeypatch.setattr(shard_storage, "write_file", mark)
-    node.node.flusher.on_image_damaged(DamagedDataError("the data is damaged"))
+    node.node.flusher.on_image_damaged(DamagedDataError("the data is corrupt"))
     if steps < 3:
         with pytest.raises(PowerCut):
             run_until_idle(node)

@@ -1,4 +1,4 @@
-"""Databases on disk: another number of them after a restart, and what emptied ones leave in the image."""
+"""Databases on disk: changing their number across a restart, and cleanup after they are emptied."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def count_in(node: Any, database: int) -> object:
     return node.tick()[-1]
 
 
-def test_emptied_and_swapped_databases_are_so_after_a_restart(open_node: Callable[..., Any]) -> None:
+def test_flushdb_and_swapdb_survive_a_restart(open_node: Callable[..., Any]) -> None:
     node = open_node()
     set_in(node, 1, b"a")
     set_in(node, 2, b"b")
@@ -54,9 +54,7 @@ def test_more_databases_than_before_can_be_used(open_node: Callable[..., Any], m
 
 
 @FROM_BOTH
-def test_fewer_databases_than_before_are_refused_or_keep_what_the_others_hold(
-    open_node: Callable[..., Any], flushed: bool
-) -> None:
+def test_reducing_the_database_count_is_refused_or_loses_no_data(open_node: Callable[..., Any], flushed: bool) -> None:
     node = open_node(databases=16)
     set_in(node, 9, b"a")
     if flushed:

@@ -1,4 +1,4 @@
-"""The data directory: one process at a time, an identity that stays, and a sentence when it cannot be used."""
+"""The data directory: exclusive locking, a stable identity and clear errors."""
 
 from __future__ import annotations
 
@@ -28,16 +28,14 @@ def identity(path: Path) -> NodeIdentity:
         return directory.identity
 
 
-def test_a_directory_is_made_with_its_parents(path: Path) -> None:
+def test_a_directory_is_created_with_its_parents(path: Path) -> None:
     with DataDirectory(path) as directory:
         assert path.is_dir()
         assert directory.log_path == path / "log"
         assert directory.image_path(GroupId(12)) == path / "shard-12" / "image"
 
 
-def test_every_directory_that_is_made_is_made_durable(
-    path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_every_created_directory_is_synced(path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The name of a new directory is durable once the directory above it was synced."""
     synced: set[Path] = set()
     fsync = os.fsync
@@ -57,7 +55,7 @@ def test_every_directory_that_is_made_is_made_durable(
     assert {path, path / "shard-1"} <= synced
 
 
-def test_a_copy_of_a_directory_was_born_later(path: Path, tmp_path: Path) -> None:
+def test_a_copied_directory_has_a_later_creation_time(path: Path, tmp_path: Path) -> None:
     with DataDirectory(path) as directory:
         born_ns = directory.born_ns()
     if not born_ns:
@@ -74,7 +72,7 @@ def test_a_copy_of_a_directory_was_born_later(path: Path, tmp_path: Path) -> Non
         assert directory.born_ns() == born_ns
 
 
-def test_the_identity_stays(path: Path) -> None:
+def test_the_identity_is_persistent(path: Path) -> None:
     first = identity(path)
     assert identity(path) == first
     assert first.format == FORMAT
@@ -84,7 +82,7 @@ def test_two_directories_have_different_cluster_ids(tmp_path: Path) -> None:
     assert identity(tmp_path / "a").cluster_id != identity(tmp_path / "b").cluster_id
 
 
-def test_the_lock_is_let_go_at_the_end(path: Path) -> None:
+def test_the_lock_is_released_on_close(path: Path) -> None:
     for _ in range(3):
         with DataDirectory(path):
             pass
@@ -96,7 +94,7 @@ def test_a_directory_in_use_is_refused_and_its_holder_named(path: Path) -> None:
     assert str(refused.value) == f"the data directory {path} is in use by another process (pid {os.getpid()})"
 
 
-def test_being_refused_takes_nothing_from_the_holder(path: Path) -> None:
+def test_a_refused_open_does_not_affect_the_lock_holder(path: Path) -> None:
     with DataDirectory(path) as holder:
         for _ in range(2):
             with pytest.raises(DirectoryInUseError, match=f"pid {os.getpid()}"):
@@ -104,7 +102,7 @@ def test_being_refused_takes_nothing_from_the_holder(path: Path) -> None:
         assert holder.identity == msgspec.json.decode((path / "node.json").read_bytes(), type=NodeIdentity)
 
 
-def test_the_lock_of_a_process_that_died_does_not_hold(path: Path) -> None:
+def test_the_lock_of_a_dead_process_is_released(path: Path) -> None:
     script = "import os, sys; from pathlib import Path; from redraft.storage.directory import DataDirectory\n"
     script += "directory = DataDirectory(Path(sys.argv[1])); os._exit(7)"
     status = subprocess.run([sys.executable, "-c", script, str(path)], timeout=120, check=False).returncode
@@ -120,7 +118,7 @@ def test_a_shorter_process_id_does_not_leave_digits_of_the_last_holder(path: Pat
         assert (path / "LOCK").read_text() == f"{os.getpid()}\n"
 
 
-def test_a_path_through_a_file_is_refused_in_a_sentence(tmp_path: Path) -> None:
+def test_a_path_through_a_file_gives_a_one_line_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     for path in (tmp_path / "file", tmp_path / "file" / "data"):
         with pytest.raises(StorageError, match=r"cannot be used: it.* is not a directory"):
@@ -136,11 +134,11 @@ def test_a_directory_that_a_newer_version_wrote_is_refused(path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", [b"", b"{", b"[]", b'{"format": 1}', b"\xff\xfe", b'{"format": "1"}'])
-def test_an_identity_that_is_damaged_twice_is_refused(path: Path, text: bytes) -> None:
+def test_an_identity_with_both_copies_corrupt_is_refused(path: Path, text: bytes) -> None:
     identity(path)
     for name in IDENTITY_FILES:
         (path / name).write_bytes(text)
-    with pytest.raises(DamagedDataError, match=r"node\.json is damaged"):
+    with pytest.raises(DamagedDataError, match=r"node\.json is corrupt"):
         DataDirectory(path)
 
 
@@ -154,7 +152,7 @@ def test_a_log_without_an_identity_is_refused(path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", IDENTITY_FILES)
-def test_any_raised_bit_of_an_identity_is_found_and_its_copy_counts(path: Path, name: str) -> None:
+def test_any_bit_set_in_an_identity_is_detected_and_its_copy_is_used(path: Path, name: str) -> None:
     before = identity(path)
     whole = (path / name).read_bytes()
     for place in range(len(whole)):
@@ -188,13 +186,13 @@ def test_a_refused_directory_is_not_left_locked(path: Path) -> None:
             DataDirectory(path)
 
 
-def test_an_identity_that_a_crash_left_half_written_is_made_anew(path: Path) -> None:
+def test_an_identity_torn_by_a_crash_is_recreated(path: Path) -> None:
     path.mkdir(parents=True)
     (path / "node.new").write_bytes(b'{"form')
     assert identity(path) == identity(path)
 
 
-def test_a_log_that_was_deleted_is_missed(path: Path) -> None:
+def test_a_deleted_log_is_detected(path: Path) -> None:
     with DataDirectory(path) as directory:
         directory.image_path(GroupId(1)).mkdir(parents=True)
     with pytest.raises(DamagedDataError, match="has data but no log"):

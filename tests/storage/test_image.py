@@ -1,4 +1,4 @@
-"""An image: each finished file of changes becomes part of it whole, and an unfinished one not at all."""
+"""An image ingests a finished flush atomically and ignores an unfinished one."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def image(open_image: Callable[[], Image]) -> Image:
 
 
 def before_and_after(image: Image, open_image: Callable[[], Image]) -> Iterator[Image]:
-    """The image as it is, then as it is after a restart."""
+    """Yield the image, and again after reopening it."""
     yield image
     yield open_image()
 
@@ -71,7 +71,7 @@ def test_a_new_image_holds_nothing(open_image: Callable[[], Image]) -> None:
         assert list(image.items()) == []
 
 
-def test_a_finished_flush_is_there_with_its_meta(open_image: Callable[[], Image]) -> None:
+def test_a_finished_flush_is_visible_with_its_metadata(open_image: Callable[[], Image]) -> None:
     image = open_image()
     records = {b"\0\0\0\0": b"", b"\0\0\0\0a": b"\x00" * 5000, b"\0\0\0\0a\0": b"x", b"\0\0\1\0z": b"\xff"}
     writer = image.writer()
@@ -100,7 +100,7 @@ def test_a_key_may_come_back_after_it_was_deleted(open_image: Callable[[], Image
     assert list(open_image().items()) == [(b"a", b"3")]
 
 
-def test_a_flush_of_nothing_only_moves_the_index(open_image: Callable[[], Image]) -> None:
+def test_an_empty_flush_only_advances_the_index(open_image: Callable[[], Image]) -> None:
     image = open_image()
     flush(image, 1, {b"a": b"1"})
     flush(image, 2, {})
@@ -131,7 +131,7 @@ def test_after_an_aborted_flush_another_can_be_written(image: Image) -> None:
     assert list(image.items()) == [(b"b", b"2")]
 
 
-def test_a_flush_that_a_crash_left_unfinished_is_swept_away(open_image: Callable[[], Image], path: Path) -> None:
+def test_a_flush_interrupted_by_a_crash_is_cleaned_up(open_image: Callable[[], Image], path: Path) -> None:
     image = open_image()
     flush(image, 1, {b"a": b"1"})
     writer = image.writer()
@@ -157,12 +157,12 @@ def test_nothing_of_a_flush_is_seen_before_it_is_finished(image: Image) -> None:
     assert list(image.items()) == [(b"a", b"2")]
 
 
-def test_a_finished_flush_leaves_no_file_in_the_making(image: Image, path: Path) -> None:
+def test_a_finished_flush_leaves_no_temporary_file(image: Image, path: Path) -> None:
     flush(image, 1, {b"a": b"1"})
     assert not (path / NEW_FILE).exists()
 
 
-def test_keys_that_do_not_ascend_are_refused(image: Image) -> None:
+def test_unsorted_keys_are_rejected(image: Image) -> None:
     writer = image.writer()
     writer.put(b"b", b"")
     for key in (b"a", b"b"):
@@ -215,7 +215,7 @@ def test_a_meta_record_of_a_newer_format_is_refused(image: Image) -> None:
 
 
 @pytest.mark.parametrize("record", [b"", b"\xc1", b"\x93\x01", msgspec.msgpack.encode(["1", 2, b""])])
-def test_a_meta_record_that_cannot_be_read_is_damage(image: Image, record: bytes) -> None:
+def test_an_unreadable_meta_record_is_corruption(image: Image, record: bytes) -> None:
     write_meta_record(image, record)
     with pytest.raises(DamagedDataError, match="no readable meta record"):
         image.meta()
@@ -228,7 +228,7 @@ def test_an_image_that_is_open_is_not_opened_twice(image: Image, path: Path) -> 
 
 
 @pytest.mark.parametrize("seed", range(tries(3)))
-def test_flushes_add_up_to_a_dict(seed: int, open_image: Callable[[], Image]) -> None:
+def test_a_sequence_of_flushes_matches_a_dict_model(seed: int, open_image: Callable[[], Image]) -> None:
     rng = random.Random(seed)
     image = open_image()
     model: dict[bytes, bytes] = {}
@@ -259,7 +259,7 @@ NAMES = [b"a", b"a\0", b"a\0\0", b"a\0\0\0\0\0", b"a\0\0\0\0\0\1", b"a\0\xff", b
 
 
 @pytest.mark.parametrize("seed", range(tries(2)))
-def test_large_records_are_split_and_put_together(seed: int, open_image: Callable[[], Image]) -> None:
+def test_large_records_are_split_and_reassembled(seed: int, open_image: Callable[[], Image]) -> None:
     rng = random.Random(seed)
     image = open_image()
     model: dict[bytes, bytes] = {}
@@ -282,7 +282,7 @@ def test_large_records_are_split_and_put_together(seed: int, open_image: Callabl
         assert count_records(image) == len(model) + parts + 1
 
 
-def test_parts_go_with_their_generation(image: Image, open_image: Callable[[], Image]) -> None:
+def test_parts_are_dropped_with_their_generation(image: Image, open_image: Callable[[], Image]) -> None:
     large = bytes(PART_BYTES * 2)
     flush(image, 1, {b"\0\0\0\0a": large, b"\0\0\0\1a": large})
     image.drop_generations([0])
@@ -291,10 +291,10 @@ def test_parts_go_with_their_generation(image: Image, open_image: Callable[[], I
         assert count_records(each) == 1 + 2 + 1
 
 
-def test_a_missing_part_is_damage(image: Image) -> None:
+def test_a_missing_part_is_corruption(image: Image) -> None:
     flush(image, 1, {b"\0\0\0\0a": bytes(PART_BYTES * 3)})
     del image._db[b"\x80\0\0\0a\0\0\0\0\0\1"]
-    with pytest.raises(DamagedDataError, match="lacks its part 2 of 3"):
+    with pytest.raises(DamagedDataError, match="is missing part 2 of 3"):
         list(image.items())
 
 

@@ -1,5 +1,5 @@
-"""A log store that turns out to be damaged while its node runs: it is made anew. The image covers the applied entries
-that are lost, and other nodes bring the rest again."""
+"""A log store found corrupt at run time is rebuilt. The image covers lost applied entries, and peers resend the
+rest."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ from redraft.storage.log_store import GroupUpdate, LogStore
 from redraft.storage.open_images import OpenImages
 
 VALUES = {b"key%02d" % number: Random(number).randbytes(5000) for number in range(12)}
-"""Each fills a block of its own, and stands in it as it is."""
+"""Each value fills its own block and is stored uncompressed."""
 MIDDLE, LAST = VALUES[b"key05"], VALUES[b"key11"]
 
 
 @pytest.fixture
 def node(open_node: Callable[..., Any], caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> Any:
-    """A node that was started again, whose keys are in a sorted file of the log and in memory only."""
+    """A restarted node whose keys are only in memory and in an SST file of the log."""
     caplog.set_level(logging.WARNING, "redraft")
     monkeypatch.setattr(log_store, "WRITE_BUFFER_BYTES", 256 << 10)
     first = open_node()
@@ -48,7 +48,7 @@ def node(open_node: Callable[..., Any], caplog: pytest.LogCaptureFixture, monkey
 
 
 def flip(log: Path, value: bytes | None) -> None:
-    """Flip a bit of the block that has a value; None: of the first block of each file."""
+    """Flip a bit in the block that holds a value, or with None in the first block of each file."""
     for path in log.glob("*.sst"):
         at = 20 if value is None else path.read_bytes().find(value[2000:2020])
         if at >= 0:
@@ -63,7 +63,7 @@ def flip_back(log: Path, value: bytes) -> None:
 
 
 def read_all(node: Any) -> object:
-    """Read the whole log, and let no tick pass."""
+    """Read the whole log without ticking."""
     node.execute([b"REDRAFT", b"CHANGES", b"1", b"FROM", b"1"], [b"REDRAFT", b"CHANGES", b"1", b"FROM", b"-"])
     return node._take_replies()
 
@@ -77,10 +77,10 @@ def come_to_rest(node: Any) -> list[object]:
 
 
 def assert_whole(node: Any, open_node: Callable[..., Any], caplog: pytest.LogCaptureFixture) -> Any:
-    """Returns the node, started again."""
-    said = [record for record in caplog.records if "the log of this node" in record.message]
+    """Return the restarted node."""
+    said = [record for record in caplog.records if "Raft log" in record.message]
     assert [record.levelname for record in said] == ["ERROR", "WARNING"]
-    assert "is damaged: " in said[0].message
+    assert "is corrupt: " in said[0].message
     assert [path.name for path in node.path.glob("log*")] == ["log"]
     node.store.check()
     term, tables = node.shard.raft.term, node.node.config.tables
@@ -92,7 +92,7 @@ def assert_whole(node: Any, open_node: Callable[..., Any], caplog: pytest.LogCap
     return again
 
 
-def test_a_reader_is_told_that_damaged_entries_are_gone_and_gets_those_behind_them(
+def test_a_reader_sees_corrupt_entries_as_compacted_and_gets_the_later_ones(
     node: Any, open_node: Callable[..., Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     flip(node.path / "log", MIDDLE)
@@ -114,7 +114,7 @@ def test_a_write_that_rocksdb_refuses_goes_to_the_new_log(
     assert assert_whole(node, open_node, caplog).call(b"GET", b"count") == b"1"
 
 
-def test_the_log_of_the_config_group_comes_from_memory(
+def test_the_metadata_log_is_rebuilt_from_memory(
     node: Any, open_node: Callable[..., Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     flip(node.path / "log", None)
@@ -140,14 +140,14 @@ def readable(log: Path) -> list[Entry]:
         return [entry for entry in found if not isinstance(entry, Hole)]
 
 
-def test_nothing_is_deleted_until_the_image_has_what_is_lost(node: Any) -> None:
+def test_nothing_is_deleted_until_the_image_covers_the_lost_entries(node: Any) -> None:
     flip(node.path / "log", MIDDLE)
     before = readable(node.path / "log")
     read_all(node)
     assert readable(node.path / "log") == readable(node.path / "log.aside-1") == before
 
 
-def test_an_entry_that_is_not_applied_stops_a_node_that_is_alone_and_its_files_stay(node: Any) -> None:
+def test_a_corrupt_unapplied_entry_stops_a_single_node_and_keeps_its_files(node: Any) -> None:
     value = Random(99).randbytes(5000)
     node.execute([b"SET", b"last", value])
     persists = node.node.drive_raft()
@@ -158,7 +158,7 @@ def test_an_entry_that_is_not_applied_stops_a_node_that_is_alone_and_its_files_s
     flip(node.path / "log", value)
     assert node.tick() == []
     index = node.shard.raft.last_index
-    with pytest.raises(DamagedDataError, match=f"entry {index} of shard 1 cannot be read, this node has not applied"):
+    with pytest.raises(DamagedDataError, match=f"entry {index} of shard 1 cannot be read, is not applied"):
         node.tick()
     assert "redraft repair" in DAMAGE_ADVICE, "the server adds it to each such error"
     node.close()
@@ -167,7 +167,7 @@ def test_an_entry_that_is_not_applied_stops_a_node_that_is_alone_and_its_files_s
     assert value in readable(node.path / "log")[-1].data
 
 
-def test_the_term_of_the_last_applied_entry_is_known_though_the_entry_is_damaged(node: Any) -> None:
+def test_the_term_of_the_last_applied_entry_is_known_even_if_it_is_corrupt(node: Any) -> None:
     log, applied = node.store.group(FIRST_SHARD_GROUP), node.shard.applied
     log._runs.clear()  # as for entries that an earlier process has written
     flip(node.path / "log", LAST)
@@ -176,10 +176,10 @@ def test_the_term_of_the_last_applied_entry_is_known_though_the_entry_is_damaged
 
 
 class Cuts:
-    """Copies of a node's directory, as the end of its process would leave it after each step of a repair."""
+    """Copies of a node's directory as a crash after each repair step would leave it."""
 
     STEPS = (
-        (log_copy, "_write"), (LogStore, "_open_copy"), (LogStore, "_write"), (DataDirectory, "keep_lives"),
+        (log_copy, "_write"), (LogStore, "_open_copy"), (LogStore, "_write"), (DataDirectory, "save_boot_history"),
         (DiskShardStorage, "finish"), (log_store, "exchange"), (LogStore, "_delete_copies"),
     )  # fmt: skip
 
@@ -201,12 +201,12 @@ class Cuts:
 
 
 def _copy(source: str, destination: str) -> None:
-    with suppress(FileNotFoundError):  # RocksDB deletes in a thread what it needs no more
+    with suppress(FileNotFoundError):  # RocksDB deletes obsolete files in the background
         shutil.copyfile(source, destination)
 
 
 def start_after_cut(open_node: Callable[..., Any], path: Path, damaged: bytes) -> tuple[Any, bool]:
-    """Start a node, and tell whether it has found the old store. That must lack nothing but the flipped bit."""
+    """Start a node and return whether it found the old store, which must be intact except for the flipped bit."""
     try:
         return open_node(path), False
     except DamagedDataError:
@@ -214,7 +214,7 @@ def start_after_cut(open_node: Callable[..., Any], path: Path, damaged: bytes) -
         return open_node(path), True
 
 
-def test_a_start_after_any_step_of_a_repair_finds_the_old_store_or_a_whole_one(
+def test_a_crash_at_any_repair_step_leaves_the_old_store_or_a_complete_new_one(
     node: Any, open_node: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     flip(node.path / "log", MIDDLE)
@@ -242,7 +242,7 @@ ENTRIES = [
 
 
 def append(follower: Any, entries: list[Entry], commit: int) -> None:
-    """Node 2, which leads term 3, sends entries behind those that the follower has."""
+    """Append entries to the follower from node 2, the leader of term 3."""
     raft = follower.shard.raft
     end = raft.log_end()
     raft.step(Append(NodeId(2), raft.id, Term(3), end.index, end.term, entries, Index(commit), 0))
@@ -265,7 +265,7 @@ def follower(open_node: Callable[..., Any], tmp_path: Path) -> Any:
     return open_node(tmp_path / "follower")
 
 
-def test_a_start_after_any_step_finds_the_entries_that_a_follower_drops_or_that_it_has_forgotten(
+def test_after_a_crash_at_any_step_a_follower_has_its_entries_or_is_amnesiac(
     follower: Any, open_node: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     flip(follower.path / "log", LAST)
@@ -299,7 +299,7 @@ def test_raft_knows_the_terms_of_unreadable_entries_until_it_drops_them(follower
     assert follower.shard.raft.commit_index == log.hard_state.commit == log.last_index() == 1
 
 
-def test_a_disk_that_damages_the_copy_too_stops_the_node(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_corruption_of_the_rebuilt_log_stops_the_node(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     write = log_copy._write
 
     def write_badly(*arguments: Any) -> None:
@@ -308,12 +308,12 @@ def test_a_disk_that_damages_the_copy_too_stops_the_node(node: Any, monkeypatch:
 
     monkeypatch.setattr(log_copy, "_write", write_badly)
     flip(node.path / "log", MIDDLE)
-    with pytest.raises(DamagedDataError, match="writing the log anew"):
+    with pytest.raises(DamagedDataError, match="rebuilding the log"):
         read_all(node)
     assert [path.name for path in node.path.glob("log*")] == ["log"]
 
 
-def test_a_copy_that_is_found_damaged_by_the_drop_of_entries_costs_the_earlier_ones_too(follower: Any) -> None:
+def test_corruption_found_while_dropping_entries_also_drops_the_earlier_ones(follower: Any) -> None:
     store = follower.store
     flip(follower.path / "log", LAST)
     store.rebuild("a block had a wrong checksum when it was read")
@@ -328,7 +328,7 @@ def test_a_copy_that_is_found_damaged_by_the_drop_of_entries_costs_the_earlier_o
     assert follower.shard.raft.log_end() == Position(Term(1), Index(1))
 
 
-def test_a_node_that_is_alone_answers_what_it_has_written_before_it_stops(node: Any) -> None:
+def test_a_single_node_answers_its_persisted_writes_before_it_stops(node: Any) -> None:
     flip(node.path / "log", MIDDLE)
     node.store.rebuild("a block had a wrong checksum when it was read")
     node.execute([b"INCR", b"count"])
@@ -339,7 +339,7 @@ def test_a_node_that_is_alone_answers_what_it_has_written_before_it_stops(node: 
 
 
 @pytest.mark.parametrize("is_cleared", [False, True])
-def test_a_log_that_begins_anew_within_a_repair_does_so_in_the_old_store_too(node: Any, *, is_cleared: bool) -> None:
+def test_a_log_reset_during_repair_also_applies_to_the_old_store(node: Any, *, is_cleared: bool) -> None:
     group, conf = GroupId(FIRST_SHARD_GROUP + 1), ConfState(voters=(NodeId(1), NodeId(7)))
     flip(node.path / "log", MIDDLE)
     node.store.rebuild("a block had a wrong checksum when it was read")
@@ -360,7 +360,7 @@ def test_a_log_that_begins_anew_within_a_repair_does_so_in_the_old_store_too(nod
 
 
 def test_the_old_store_is_durable_before_the_image_gets_ahead_of_it(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """By `appendfsync everysec` it has entries that are acknowledged and not synced; later syncs are the copy's."""
+    """With `appendfsync everysec` the old store has acknowledged, unsynced entries, and later syncs go to the copy."""
     synced: set[Path] = set()
     fsync = os.fsync
 

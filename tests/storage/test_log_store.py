@@ -1,4 +1,4 @@
-"""The log store: what was written is there after a reopening, entries are contiguous, and either end may be cut off."""
+"""The log store is durable, keeps entries contiguous, and can be truncated at either end."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def write(store: LogStore, written: list[Entry], group: GroupId = ONE, hard_stat
 
 
 def read(store: LogStore, group: GroupId = ONE) -> list[Entry]:
-    """All entries of a group, through the memory and from disk, which must agree."""
+    """Return a group's entries, checking that the cache and the disk agree."""
     log = store.group(group)
     low, high = log.first_index(), Index(log.last_index() + 1)
     if low == high:
@@ -65,7 +65,7 @@ def open_store(tmp_path: Path) -> Iterator[Callable[[], LogStore]]:
 
 
 def before_and_after(store: LogStore, open_store: Callable[[], LogStore]) -> Iterator[LogStore]:
-    """The store as it is, then as it is after a restart."""
+    """Yield the store, and again after reopening it."""
     yield store
     yield open_store()
 
@@ -85,7 +85,7 @@ def test_a_group_that_was_never_written_is_empty(store: LogStore) -> None:
     assert (log.first_index(), log.last_index(), log.term(Index(0))) == (1, 0, 0)
 
 
-def test_what_was_written_and_synced_is_there_after_a_reopening(open_store: Callable[[], LogStore]) -> None:
+def test_synced_writes_survive_reopening(open_store: Callable[[], LogStore]) -> None:
     store = open_store()
     written = [entry(1, 1, b"", EntryKind.NOOP), entry(2, 1, b"\x00" * 1000), entry(3, 2, b"c", EntryKind.CHANGE)]
     hard_state = HardState(Term(2), NodeId(1), Index(3))
@@ -103,7 +103,7 @@ def test_closing_syncs(open_store: Callable[[], LogStore]) -> None:
     assert read(open_store()) == entries(1, 3)
 
 
-def test_the_last_hard_state_counts_and_none_leaves_it(open_store: Callable[[], LogStore]) -> None:
+def test_the_last_hard_state_wins_and_none_keeps_it(open_store: Callable[[], LogStore]) -> None:
     store = open_store()
     write(store, [], hard_state=HardState(Term(1), NodeId(1), Index(0)))
     write(store, [], hard_state=HardState(Term(3), NodeId(2), Index(0)))
@@ -125,7 +125,7 @@ def test_groups_do_not_see_each_other(open_store: Callable[[], LogStore]) -> Non
         assert opened.group(TWO).hard_state == hard_state
 
 
-def test_group_numbers_beyond_one_byte_keep_apart(open_store: Callable[[], LogStore]) -> None:
+def test_group_ids_above_one_byte_do_not_collide(open_store: Callable[[], LogStore]) -> None:
     store = open_store()
     groups = [GroupId(number) for number in (1, 255, 256, 65536, 2**40)]
     for number, group in enumerate(groups, 1):
@@ -135,7 +135,7 @@ def test_group_numbers_beyond_one_byte_keep_apart(open_store: Callable[[], LogSt
         assert read(store, group) == entries(1, number, term=number)
 
 
-def test_entries_come_within_the_bytes_asked_for_but_at_least_one(store: LogStore) -> None:
+def test_reads_respect_the_byte_limit_but_return_at_least_one_entry(store: LogStore) -> None:
     write(store, [entry(index, data=b"x" * 100) for index in range(1, 11)])
     log = store.group(ONE)
 
@@ -150,7 +150,7 @@ def test_entries_come_within_the_bytes_asked_for_but_at_least_one(store: LogStor
     assert indexes(ALL) == [3, 4, 5, 6, 7, 8]
 
 
-def test_entries_that_are_not_all_there_are_refused(store: LogStore) -> None:
+def test_reading_a_partly_missing_range_fails(store: LogStore) -> None:
     write(store, entries(1, 5))
     store.compact(ONE, Index(2), CONF)
     log = store.group(ONE)
@@ -166,7 +166,7 @@ def test_entries_that_are_not_all_there_are_refused(store: LogStore) -> None:
         log.entries(Index(4), Index(4), ALL)
 
 
-def test_more_than_the_memory_keeps_is_read_from_disk(
+def test_entries_beyond_the_cache_are_read_from_disk(
     monkeypatch: pytest.MonkeyPatch, open_store: Callable[[], LogStore]
 ) -> None:
     monkeypatch.setattr(group_log, "TAIL_BYTES", 1000)
@@ -179,9 +179,7 @@ def test_more_than_the_memory_keeps_is_read_from_disk(
     assert store.group(ONE).term(Index(1)) == 1
 
 
-def test_an_idle_group_gives_up_memory_for_groups_that_are_added(
-    monkeypatch: pytest.MonkeyPatch, store: LogStore
-) -> None:
+def test_an_idle_group_yields_cache_space_to_new_groups(monkeypatch: pytest.MonkeyPatch, store: LogStore) -> None:
     monkeypatch.setattr(group_log, "TAIL_BYTES", 10_000)
     written = [entry(index, data=b"x" * 100) for index in range(1, 41)]
     write(store, written)
@@ -192,7 +190,7 @@ def test_an_idle_group_gives_up_memory_for_groups_that_are_added(
     assert read(store) == written
 
 
-def test_an_emptied_memory_leaves_the_log_as_it_is(store: LogStore) -> None:
+def test_clearing_the_cache_does_not_change_the_log(store: LogStore) -> None:
     write(store, [entry(1, data=b"x" * 1000), entry(2)])
     before = store.memory_bytes()
     store.empty_memory()
@@ -204,7 +202,7 @@ def test_an_emptied_memory_leaves_the_log_as_it_is(store: LogStore) -> None:
     store.check()
 
 
-def test_a_log_that_was_written_out_takes_no_memory_and_is_as_it_was(open_store: Callable[[], LogStore]) -> None:
+def test_a_flushed_log_uses_no_memory_and_is_unchanged(open_store: Callable[[], LogStore]) -> None:
     store = open_store()
     written = [entry(index, data=b"x" * 50_000) for index in range(1, 30)]
     write(store, written)
@@ -216,7 +214,7 @@ def test_a_log_that_was_written_out_takes_no_memory_and_is_as_it_was(open_store:
     assert read(store) == [*written, entry(30)]
 
 
-def test_however_many_groups_there_are_they_keep_no_more_in_memory_together(
+def test_the_total_cache_size_is_independent_of_the_group_count(
     monkeypatch: pytest.MonkeyPatch, store: LogStore
 ) -> None:
     monkeypatch.setattr(group_log, "TAIL_BYTES", 4000)
@@ -228,7 +226,7 @@ def test_however_many_groups_there_are_they_keep_no_more_in_memory_together(
     assert 0 < min(held) <= sum(held) <= 40
 
 
-def test_a_term_is_told_without_reading_what_was_written_or_was_read_before(
+def test_terms_of_previously_written_or_read_entries_need_no_disk_read(
     monkeypatch: pytest.MonkeyPatch, open_store: Callable[[], LogStore]
 ) -> None:
     """Each heartbeat asks for one, and an entry may be large."""
@@ -276,9 +274,7 @@ def test_no_entry_is_read_beyond_the_last_that_was_asked_for(monkeypatch: pytest
     assert looked == [1, 2]
 
 
-def test_an_entry_that_is_too_large_to_go_with_others_is_read_when_its_turn_comes(
-    monkeypatch: pytest.MonkeyPatch, store: LogStore
-) -> None:
+def test_an_oversized_entry_is_not_read_until_it_comes_first(monkeypatch: pytest.MonkeyPatch, store: LogStore) -> None:
     monkeypatch.setattr(group_log, "LARGE_BYTES", 100)
     written = [entry(1), entry(2), entry(3, data=b"x" * 1000), entry(4), entry(5, data=b"y" * 1000)]
     write(store, written)
@@ -293,7 +289,7 @@ def test_an_entry_that_is_too_large_to_go_with_others_is_read_when_its_turn_come
     assert sum(len(record) > 1000 for record in records) == 2
 
 
-# Where entries may go.
+# Valid append positions.
 
 
 @pytest.mark.parametrize("first", [5, 6, 100])
@@ -308,7 +304,7 @@ def test_entries_beyond_a_gap_are_refused_and_leave_no_trace(open_store: Callabl
         assert opened.group(ONE).hard_state == HardState()
 
 
-def test_entries_that_were_let_go_are_not_written_again(store: LogStore) -> None:
+def test_compacted_entries_are_not_written_again(store: LogStore) -> None:
     write(store, entries(1, 5))
     store.compact(ONE, Index(3), CONF)
     with pytest.raises(StorageError, match="contiguous"):
@@ -322,13 +318,11 @@ def test_entries_with_a_gap_among_them_are_refused(store: LogStore) -> None:
     assert read(store) == []
 
 
-# Cutting the end off.
+# Suffix truncation.
 
 
 @pytest.mark.parametrize("first", [1, 2, 4, 5])
-def test_new_entries_replace_all_that_have_their_indexes_or_later_ones(
-    open_store: Callable[[], LogStore], first: int
-) -> None:
+def test_new_entries_replace_the_conflicting_suffix(open_store: Callable[[], LogStore], first: int) -> None:
     store = open_store()
     write(store, entries(1, 5, term=1))
     write(store, entries(first, first, term=2))
@@ -348,7 +342,7 @@ def test_a_replaced_suffix_does_not_come_back_when_the_log_grows_again(open_stor
         assert read(opened) == entries(1, 2, term=1) + entries(3, 4, term=2)
 
 
-# Cutting the beginning off.
+# Compaction.
 
 
 def test_a_compacted_log_begins_after_the_entry_and_knows_its_term(open_store: Callable[[], LogStore]) -> None:
@@ -363,7 +357,7 @@ def test_a_compacted_log_begins_after_the_entry_and_knows_its_term(open_store: C
         assert log.initial_state()[1] == CONF
 
 
-def test_a_log_that_was_let_go_whole_goes_on_where_it_was(open_store: Callable[[], LogStore]) -> None:
+def test_a_fully_compacted_log_continues_at_its_next_index(open_store: Callable[[], LogStore]) -> None:
     store = open_store()
     write(store, entries(1, 4, term=3))
     store.compact(ONE, Index(4), CONF)
@@ -391,7 +385,7 @@ def test_compacting_beyond_the_end_is_refused(store: LogStore) -> None:
     assert read(store) == entries(1, 3)
 
 
-def test_an_installed_snapshot_takes_the_place_of_all_entries(open_store: Callable[[], LogStore]) -> None:
+def test_an_installed_snapshot_replaces_all_entries(open_store: Callable[[], LogStore]) -> None:
     store = open_store()
     write(store, entries(1, 6))
     for start in (SnapshotMeta(Index(4), Term(2), CONF), SnapshotMeta(Index(50), Term(3), CONF)):
@@ -413,7 +407,7 @@ def test_a_log_may_begin_anywhere(open_store: Callable[[], LogStore]) -> None:
         assert opened.group(ONE).term(Index(1000)) == 7
 
 
-# Failure, and the rest.
+# Failures and miscellaneous.
 
 
 def test_after_a_failed_write_nothing_is_accepted(store: LogStore, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -437,7 +431,7 @@ def test_after_a_failed_write_nothing_is_accepted(store: LogStore, monkeypatch: 
         lambda: store.compact(ONE, Index(1), CONF),
         store.sync,
     ):
-        with pytest.raises(StorageError, match="takes nothing any more"):
+        with pytest.raises(StorageError, match="accepts no more writes"):
             attempt()
     assert read(store) == entries(1, 1)
 
@@ -466,7 +460,7 @@ def test_measuring_the_fsync_leaves_no_file_behind(tmp_path: Path) -> None:
 def test_a_group_log_behaves_as_a_list(
     seed: int, monkeypatch: pytest.MonkeyPatch, open_store: Callable[[], LogStore]
 ) -> None:
-    """With small buffers, so that RocksDB writes its files and the memory lets entries go."""
+    """Small buffers force RocksDB flushes and cache eviction."""
     monkeypatch.setattr(log_store, "WRITE_BUFFER_BYTES", 64 << 10)
     monkeypatch.setattr(group_log, "TAIL_BYTES", 4000)
     rng = random.Random(seed)

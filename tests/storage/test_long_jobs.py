@@ -1,4 +1,4 @@
-"""Copies, digests and snapshots wait for threads that may take long, and the node goes on meanwhile."""
+"""The node keeps running while exports, digests and snapshots wait for slow background jobs."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ REACTOR = cast(Any, SimpleNamespace(wake=lambda: None, peer_context=lambda: None
 
 
 @pytest.mark.parametrize("words", [b"REDRAFT IMAGE 1", b"REDRAFT EXPORT 1", b"SYNC", b"REDRAFT DIGEST"])
-async def test_a_shard_that_was_let_go_of_meanwhile_is_not_passed_off_as_empty(
+async def test_a_replica_dropped_during_a_job_is_not_reported_as_empty(
     open_node: Callable[..., Any], words: bytes
 ) -> None:
     node = filled(open_node)
@@ -34,7 +34,7 @@ async def test_a_shard_that_was_let_go_of_meanwhile_is_not_passed_off_as_empty(
         while not (replies := node.tick()):
             await trio.lowlevel.checkpoint()
         nursery.cancel_scope.cancel()
-    assert "this node has nothing of shard 1" in str(replies[0])
+    assert "this node has no replica of shard 1" in str(replies[0])
 
 
 @pytest.mark.parametrize(
@@ -42,10 +42,10 @@ async def test_a_shard_that_was_let_go_of_meanwhile_is_not_passed_off_as_empty(
     [(b"0-8191 2", b"0-8191 1"), (b"8192-16383 1", b"8192-16383 2")],
     ids=["keys in both", "keys in neither"],
 )
-async def test_copies_of_shards_between_which_slots_have_moved_are_not_sent(
+async def test_an_export_is_not_sent_if_slots_migrated_between_its_shards(
     open_node: Callable[..., Any], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, there: bytes, back: bytes
 ) -> None:
-    """The slots are back where they were by the end, so the config table looks as it did."""
+    """The slots migrate back before the end, so the metadata looks unchanged."""
     DataDirectory(tmp_path / "data", NodeIdentity(FORMAT, 1, "cluster", shards=2)).close()
     node = open_node()
     write(node, KEYS)
@@ -70,10 +70,10 @@ async def test_copies_of_shards_between_which_slots_have_moved_are_not_sent(
         while not (replies := node.tick()):
             await trio.lowlevel.checkpoint()
         nursery.cancel_scope.cancel()
-    assert "slots are on their way" in str(replies[0])
+    assert "a slot migration is in progress" in str(replies[0])
 
 
-async def test_the_only_shard_is_not_sent_for_everything_when_it_was_divided_meanwhile(
+async def test_a_single_shard_export_is_not_sent_as_complete_after_a_split(
     open_node: Callable[..., Any],
 ) -> None:
     node = filled(open_node)
@@ -86,10 +86,10 @@ async def test_the_only_shard_is_not_sent_for_everything_when_it_was_divided_mea
         while not (replies := node.tick()):
             await trio.lowlevel.checkpoint()
         nursery.cancel_scope.cancel()
-    assert "slots are on their way" in str(replies[0])
+    assert "a slot migration is in progress" in str(replies[0])
 
 
-def test_a_digest_that_finds_damage_is_of_the_image_that_is_made_anew(open_node: Callable[..., Any]) -> None:
+def test_a_digest_that_finds_corruption_uses_the_rebuilt_image(open_node: Callable[..., Any]) -> None:
     node = filled(open_node)
     flip(node.image.path, value(KEYS[20])[100:120])
     [flat] = say(node, [b"REDRAFT", b"DIGEST"])
@@ -98,10 +98,10 @@ def test_a_digest_that_finds_damage_is_of_the_image_that_is_made_anew(open_node:
     assert served(open_node()) == {*KEYS}
 
 
-async def test_the_log_behind_a_snapshot_is_kept_while_that_is_read(
+async def test_the_log_after_a_snapshot_is_retained_while_the_snapshot_is_read(
     open_node: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Else a node that is sent a large snapshot needs another as soon as it has it, again and again."""
+    """Otherwise the receiver of a large snapshot would need another one immediately, in an endless loop."""
     node = filled(open_node)
     taken, checkpoint = node.shard.flushed, node.storage.checkpoint
 

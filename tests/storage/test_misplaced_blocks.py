@@ -27,7 +27,7 @@ BLOCKS = 6
 
 
 def killed_log(path: Path, entry_bytes: int) -> list[Entry]:
-    """Leave at `path` what a killed process leaves of a log of some blocks; its entries."""
+    """Write a multi-block log at `path`, as left by a killed process; return its entries."""
     count = BLOCKS * BLOCK_BYTES // entry_bytes + 1
     written = [
         Entry(Index(index), Term(1), EntryKind.NORMAL, random.Random(index).randbytes(entry_bytes))
@@ -38,7 +38,7 @@ def killed_log(path: Path, entry_bytes: int) -> list[Entry]:
 
 
 def killed_after(path: Path, updates: list[GroupUpdate]) -> Path:
-    """Leave at `path` what a killed process leaves of a log with a batch for each update; the file that has them."""
+    """Write a log with one batch per update at `path`, as left by a killed process; return its WAL file."""
     with closing(LogStore(path.with_name("running"))) as store:
         for update in updates:
             store.write([update])
@@ -52,7 +52,7 @@ def block(number: int) -> slice:
 
 
 def each_misplacement(log: Path) -> Iterator[tuple[int, int]]:
-    """Put each block in the place of each other, one at a time."""
+    """Overwrite each block with each other block, one pair at a time."""
     path = max(log.glob("*.log"))
     whole = path.read_bytes()
     for source, target in permutations(range(BLOCKS), 2):
@@ -84,7 +84,7 @@ def test_a_log_with_a_misplaced_block_is_refused(tmp_path: Path, entry_bytes: in
 
 
 @pytest.mark.parametrize("entry_bytes", [3000, 32_700, 100_000])
-def test_what_is_saved_of_a_log_with_a_misplaced_block_is_what_was_written(tmp_path: Path, entry_bytes: int) -> None:
+def test_salvaging_a_log_with_a_misplaced_block_returns_only_written_entries(tmp_path: Path, entry_bytes: int) -> None:
     written = killed_log(tmp_path / "log", entry_bytes)
     for places in each_misplacement(tmp_path / "log"):
         found = salvaged(tmp_path / "log")
@@ -92,7 +92,7 @@ def test_what_is_saved_of_a_log_with_a_misplaced_block_is_what_was_written(tmp_p
         assert len(written) - len(found) <= BLOCK_BYTES // entry_bytes + 3, places
 
 
-def test_a_block_from_another_file_costs_only_the_entries_that_were_in_its_place(tmp_path: Path) -> None:
+def test_a_block_from_another_file_loses_only_the_entries_that_it_overwrote(tmp_path: Path) -> None:
     written = killed_log(tmp_path / "log", 3000)
     with closing(LogStore(tmp_path / "other" / "running")) as other:
         other.open_for_writing()
@@ -107,8 +107,8 @@ def test_a_block_from_another_file_costs_only_the_entries_that_were_in_its_place
     assert len(written) - len(found) == BLOCK_BYTES // 3000 + 2
 
 
-def test_a_block_that_takes_away_the_bit_which_tells_of_a_checksum_is_found(tmp_path: Path) -> None:
-    """The second block begins within the head of the second entry, and zeros take its place."""
+def test_a_block_that_clears_the_checksum_flag_is_detected(tmp_path: Path) -> None:
+    """The second block starts inside the second entry's header and is zeroed."""
     datas = [b"x" * (BLOCK_BYTES - 105), b"y" * 2 * BLOCK_BYTES, bytes(3 * BLOCK_BYTES)]
     written = [Entry(Index(index), Term(1), EntryKind.NORMAL, data) for index, data in enumerate(datas, 1)]
     path = killed_after(tmp_path / "log", [GroupUpdate(ONE, None, [entry]) for entry in written])
@@ -116,7 +116,7 @@ def test_a_block_that_takes_away_the_bit_which_tells_of_a_checksum_is_found(tmp_
     assert HAS_CHECKSUM | EntryKind.NORMAL in data[block(1)][11 : 11 + ENTRY_HEAD.size]
     data[block(1)] = data[block(4)]
     path.write_bytes(data)
-    with pytest.raises(DamagedDataError, match="entry 2 is damaged"):
+    with pytest.raises(DamagedDataError, match="entry 2 is corrupt"):
         LogStore(tmp_path / "log")
     assert salvaged(tmp_path / "log") == [written[0], written[2]]
 
@@ -136,7 +136,7 @@ def test_a_zeroed_block_that_held_the_last_entry_of_a_quiet_group_is_found(tmp_p
         LogStore(tmp_path / "log")
 
 
-def test_a_vote_in_a_sorted_file_that_an_older_manifest_does_not_name_is_missed(tmp_path: Path) -> None:
+def test_a_vote_in_an_sst_file_missing_from_an_older_manifest_is_detected_as_lost(tmp_path: Path) -> None:
     running, log = tmp_path / "running", tmp_path / "log"
     with closing(LogStore(running)) as store:
         store.write([GroupUpdate(TWO, HardState(Term(1)), [])])
@@ -156,7 +156,7 @@ def test_a_vote_in_a_sorted_file_that_an_older_manifest_does_not_name_is_missed(
         LogStore(log)
 
 
-def test_a_log_that_has_checksums_goes_on_with_them_although_its_directory_says_otherwise(tmp_path: Path) -> None:
+def test_a_checksummed_log_keeps_its_checksums_whatever_the_directory_format(tmp_path: Path) -> None:
     for index, writes_checksums in enumerate([False, True, False], 1):
         with closing(LogStore(tmp_path, writes_checksums=writes_checksums)) as store:
             store.write([GroupUpdate(ONE, None, [Entry(Index(index), Term(1))])])

@@ -1,5 +1,4 @@
-"""An image of the form that came first, without slots: it is read, kept while older versions are in the cluster, and
-then written anew."""
+"""An image in the original format, without slots, is readable, kept while older nodes remain, and then rewritten."""
 
 from __future__ import annotations
 
@@ -30,13 +29,13 @@ OTHERS = 2 + len(RECEIPTS)
 
 
 def old_key(generation: int, key: bytes) -> bytes:
-    """As the versions below that feature level name it."""
+    """As encoded by versions below that feature level."""
     return generation.to_bytes(4, "big") + key
 
 
 @pytest.fixture
 def node(open_node: Callable[..., Any]) -> Any:
-    """A node that was started on such a directory, with keys in two databases, and receipts."""
+    """A node started on an old-format directory, with keys in two databases and idempotency records."""
     node = open_node()
     for key in KEYS:
         node.call(b"SET", key, b"in the log")
@@ -79,9 +78,7 @@ def assert_is_all_there(node: Any) -> None:
     assert node.call(b"REDRAFT", b"ONCE", b"long", b"DEL", KEYS[0]) == LARGE
 
 
-def test_it_stays_as_it_is_while_a_node_of_the_cluster_does_not_know_the_new_form(
-    node: Any, open_node: Callable[..., Any]
-) -> None:
+def test_the_old_format_is_kept_while_any_node_lacks_the_new_one(node: Any, open_node: Callable[..., Any]) -> None:
     assert_is_all_there(node)
     node.node.table.allow(SLOTS_IN_IMAGES - 1)
     node.call(b"SET", b"new", b"1")
@@ -94,7 +91,9 @@ def test_it_stays_as_it_is_while_a_node_of_the_cluster_does_not_know_the_new_for
     assert_is_all_there(open_node())
 
 
-def test_the_first_flush_at_the_new_level_writes_all_of_it_with_slots(node: Any, open_node: Callable[..., Any]) -> None:
+def test_the_first_flush_at_the_new_level_rewrites_the_image_with_slots(
+    node: Any, open_node: Callable[..., Any]
+) -> None:
     node.node.table.allow(SLOTS_IN_IMAGES)
     node.flush()
     form, records = image_of(node)
@@ -111,7 +110,7 @@ def test_the_first_flush_at_the_new_level_writes_all_of_it_with_slots(node: Any,
     again.shard.check()
 
 
-def test_the_power_may_fail_before_what_it_had_is_dropped(
+def test_a_power_failure_before_the_old_records_are_dropped_is_safe(
     node: Any, open_node: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node.node.table.allow(SLOTS_IN_IMAGES)

@@ -1,4 +1,4 @@
-"""Images that rest are closed, and nobody notices."""
+"""Idle images are closed and reopened transparently."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def opened() -> OpenImages:
 
 @pytest.fixture
 def images(tmp_path: Path, opened: OpenImages) -> Iterator[list[Image]]:
-    """More than may be open."""
+    """More images than the open limit."""
     made = [Image(tmp_path / str(number), opened=opened) for number in range(5)]
     yield made
     for image in made:
@@ -37,7 +37,7 @@ def flush(image: Image, index: int, records: dict[bytes, bytes]) -> None:
     writer.finish(ImageMeta(FORMAT, index, b""))
 
 
-def test_images_that_nobody_uses_are_closed_and_opened_again(images: list[Image], opened: OpenImages) -> None:
+def test_unused_images_are_closed_and_reopened(images: list[Image], opened: OpenImages) -> None:
     for number, image in enumerate(images):
         flush(image, number + 1, {b"k": b"%d" % number})
         assert len(opened) == min(number + 1, MOST)
@@ -49,8 +49,8 @@ def test_images_that_nobody_uses_are_closed_and_opened_again(images: list[Image]
         assert len(opened) == MOST
 
 
-def test_what_is_used_stays_open(images: list[Image], opened: OpenImages) -> None:
-    """A flush that is being written, and a reader, beside others' flushes."""
+def test_images_in_use_stay_open(images: list[Image], opened: OpenImages) -> None:
+    """An active flush and a reader keep their images open while other shards flush."""
     flush(images[0], 1, {b"a": b"1", b"b": b"2"})
     reader, writer = images[0].items(), images[1].writer()
     assert next(reader) == (b"a", b"1")
@@ -66,9 +66,7 @@ def test_what_is_used_stays_open(images: list[Image], opened: OpenImages) -> Non
     assert [*images[1].items()] == [(b"k", b"v")]
 
 
-def test_the_image_of_a_shard_that_rests_is_closed_when_it_was_not_used_for_long(
-    images: list[Image], opened: OpenImages
-) -> None:
+def test_the_image_of_a_quiesced_shard_is_closed_after_an_idle_period(images: list[Image], opened: OpenImages) -> None:
     resting, awake = images[:2]
     for image in (resting, awake):
         flush(image, 1, {b"k": b"v"})
@@ -84,7 +82,7 @@ def test_the_image_of_a_shard_that_rests_is_closed_when_it_was_not_used_for_long
     assert len(opened) == 2
 
 
-def test_as_many_are_opened_first_as_may_be(images: list[Image], opened: OpenImages) -> None:
+def test_images_are_initially_opened_up_to_the_limit(images: list[Image], opened: OpenImages) -> None:
     for number, image in enumerate(images):
         flush(image, number + 1, {})
         image.close()
@@ -94,7 +92,7 @@ def test_as_many_are_opened_first_as_may_be(images: list[Image], opened: OpenIma
     assert [meta.applied_index for image in images if (meta := image.meta()) is not None] == [1, 2, 3, 4, 5]
 
 
-def test_a_start_looks_at_no_more_images_at_a_time_than_may_be_open(
+def test_startup_inspection_respects_the_open_image_limit(
     tmp_path: Path, images: list[Image], opened: OpenImages
 ) -> None:
     def files() -> dict[Path, bytes]:
@@ -116,8 +114,8 @@ def test_a_start_looks_at_no_more_images_at_a_time_than_may_be_open(
 
 
 @pytest.mark.parametrize("seed", range(tries(2)))
-def test_any_use_by_several_threads(seed: int, tmp_path: Path, images: list[Image]) -> None:
-    """Each thread has images of its own; all share what may be open."""
+def test_concurrent_use_by_several_threads_is_safe(seed: int, tmp_path: Path, images: list[Image]) -> None:
+    """Each thread has its own images, and all share the open limit."""
     failures: list[BaseException] = []
 
     def work(own: list[Image], number: int) -> None:

@@ -62,7 +62,7 @@ def test_offline_repair_does_not_execute_overwritten_writes(
 @pytest.mark.parametrize(
     ("replicated", "term", "expected"), [({SHARD}, 2, {2, 3}), ({SHARD}, 1, set()), ((), 2, set())]
 )
-def test_uncommitted_entries_before_a_gap_are_discarded_only_if_another_node_may_have_led(
+def test_uncommitted_entries_before_a_gap_are_dropped_only_if_a_peer_may_have_led(
     tmp_path: Path, replicated: Any, term: int, expected: set[int]
 ) -> None:
     with closing(LogStore(tmp_path / "log")) as store:

@@ -1,4 +1,4 @@
-"""Power loss at any instant: every acknowledged write is there, each entry is applied once, there is never a hole."""
+"""After a power failure at any instant, acknowledged writes survive, entries apply once, and the log has no gap."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ SETTINGS = {"flush_dirty_keys": 100, "log_retain_entries": 5}
 
 @pytest.fixture(autouse=True)
 def _small_buffers(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Have RocksDB change its log files, and use old ones again, every few dozen entries; and sideload some."""
+    """Make RocksDB rotate and recycle its WAL every few dozen entries, and sideload some entries."""
     monkeypatch.setattr(log_store, "WRITE_BUFFER_BYTES", 64 << 10)
     monkeypatch.setattr(group_log, "TAIL_BYTES", 8 << 10)
     monkeypatch.setattr(log_store, "SIDELOADED_BYTES", 2500)
@@ -78,7 +78,7 @@ def test_a_log_keeps_what_was_synced_and_a_prefix_of_the_rest(seed: int, harness
 
 
 class History:
-    """Commands in the order in which they were sent. Every other one counts: a state tells how many it has seen."""
+    """The commands sent, in order. Every second one increments a counter, which identifies the applied prefix."""
 
     COUNTER = b"counter"
     DATABASES = 3
@@ -128,7 +128,7 @@ class History:
         return keyspace
 
     def find(self, contents: list[dict[bytes, bytes]], describe: Callable[[Keyspace], Any]) -> int:
-        """How many of the commands the contents are the result of; fails when they are of none."""
+        """Return the length of the command prefix that produces the contents; fail if there is none."""
         counted = int(contents[self.DATABASES].get(self.COUNTER, b"\x000")[1:])
         for count in (2 * counted, 2 * counted - 1):
             if 0 <= count <= len(self.sent) and describe(self.replay(count)) == contents:
@@ -137,7 +137,7 @@ class History:
 
 
 class Crashes:
-    """Runs a node on a disk whose power fails, again and again, and compares what is left with what was sent."""
+    """Runs a node through repeated power failures and compares the surviving data with the commands sent."""
 
     def __init__(self, seed: int, open_node: Callable[..., Any], harness: Any, tmp_path: Path) -> None:
         self.rng = random.Random(seed)
@@ -204,7 +204,7 @@ class Crashes:
 
 
 @pytest.mark.parametrize("place", PLACES)
-def test_a_power_cut_there_loses_nothing_acknowledged_and_applies_nothing_twice(
+def test_a_power_cut_at_each_crash_point_loses_and_duplicates_no_acknowledged_write(
     place: str, open_node: Callable[..., Any], harness: Any, tmp_path: Path
 ) -> None:
     crashes = Crashes(PLACES.index(place), open_node, harness, tmp_path)
@@ -232,7 +232,7 @@ def test_power_cuts_anywhere_lose_nothing_acknowledged_and_apply_nothing_twice(
 def test_without_fsync_a_power_cut_loses_the_newest_writes_only_and_the_node_starts(
     seed: int, open_node: Callable[..., Any], harness: Any, tmp_path: Path
 ) -> None:
-    """`appendfsync no`: the image of a flush must not become durable before the log that it is of."""
+    """With `appendfsync no`, an image must not become durable before the log entries that it covers."""
     rng = random.Random(seed)
     node = open_node(tmp_path / "data", appendfsync="no")
     disk = harness.Disk(tmp_path / "data", node.store, node.image, rng)

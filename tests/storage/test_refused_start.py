@@ -1,4 +1,4 @@
-"""The whole start of a process that refuses what it finds: not a byte of the directory changes but the lock's."""
+"""A server process that refuses to start changes nothing in its directory but the lock file."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SHARD = Path(f"shard-{FIRST_SHARD_GROUP}")
 
 @pytest.fixture
 def directory(open_node: Callable[..., Any], tmp_path: Path) -> Path:
-    """A stopped node's: keys in the image and behind it, and garbage of an emptied database."""
+    """A stopped node's directory, with flushed keys, later keys and the remains of an emptied database."""
     node = open_node(tmp_path / "data")
     for number in range(20):
         node.call(b"SET", b"key%d" % number, b"%d" % number)
@@ -55,20 +55,20 @@ def flip(path: Path) -> None:
     path.write_bytes(data)
 
 
-def test_of_a_damaged_image(directory: Path) -> None:
+def test_refusing_a_corrupt_image_changes_nothing(directory: Path) -> None:
     flip(next((directory / SHARD / "image").glob("*.sst")))
     said = refusal(directory)
-    assert "the data is damaged" in said
+    assert "the data is corrupt" in said
     assert said.endswith(DAMAGE_ADVICE)
 
 
-def test_of_a_damaged_log(directory: Path) -> None:
+def test_refusing_a_corrupt_log_changes_nothing(directory: Path) -> None:
     for path in (directory / "log").glob("*.sst"):
         flip(path)
-    assert "the data is damaged" in refusal(directory)
+    assert "the data is corrupt" in refusal(directory)
 
 
-def test_of_an_image_that_the_log_does_not_reach(directory: Path) -> None:
+def test_refusing_a_gap_between_image_and_log_changes_nothing(directory: Path) -> None:
     shutil.rmtree(directory / SHARD / "image")
     store = LogStore(directory / "log")
     store.compact(FIRST_SHARD_GROUP, Index(5), store.group(FIRST_SHARD_GROUP).start.conf)
@@ -76,7 +76,7 @@ def test_of_an_image_that_the_log_does_not_reach(directory: Path) -> None:
     assert "but its image is empty" in refusal(directory)
 
 
-def test_of_an_entry_that_this_version_does_not_understand(directory: Path) -> None:
+def test_refusing_an_unsupported_entry_changes_nothing(directory: Path) -> None:
     store = LogStore(directory / "log")
     log = store.group(FIRST_SHARD_GROUP)
     last, term = log.last_index(), log.term(log.last_index())
@@ -87,15 +87,15 @@ def test_of_an_entry_that_this_version_does_not_understand(directory: Path) -> N
     assert "FROM-FUTURE" in refusal(directory)
 
 
-def test_of_a_damaged_snapshot_that_was_to_become_the_image(directory: Path) -> None:
-    """The image and the log go only once what takes their place was read."""
+def test_refusing_a_corrupt_pending_snapshot_changes_nothing(directory: Path) -> None:
+    """The image and the log are deleted only after their replacement has been read."""
     shutil.copytree(directory / SHARD / "image", directory / SHARD / "incoming")
     meta = SnapshotMeta(Index(1000), store_term(directory))
     (directory / SHARD / "INSTALL").write_bytes(msgspec.msgpack.encode(meta))
     assert "instead of 1000" in refusal(directory)
     for path in (directory / SHARD / "incoming").glob("*.sst"):
         flip(path)
-    assert "the data is damaged" in refusal(directory)
+    assert "the data is corrupt" in refusal(directory)
 
 
 def store_term(directory: Path) -> Any:
@@ -105,6 +105,6 @@ def store_term(directory: Path) -> Any:
     return log.hard_state.term
 
 
-def test_of_a_damaged_list_of_met_nodes(directory: Path) -> None:
+def test_refusing_a_corrupt_list_of_known_peers_changes_nothing(directory: Path) -> None:
     (directory / "peers.json").write_bytes(b"{")
-    assert "peers.json is damaged" in refusal(directory)
+    assert "peers.json is corrupt" in refusal(directory)

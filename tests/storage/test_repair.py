@@ -1,4 +1,4 @@
-"""`redraft repair`: what can be read is kept, what is lost is named, and the old directory stays as it was."""
+"""`redraft repair` keeps readable data, reports losses and preserves the old directory."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def value(number: int) -> bytes:
 
 @pytest.fixture
 def directory(open_node: Callable[..., Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A killed node's: 400 keys in the image, 40 later ones in the log, which begins behind the image."""
+    """A killed node's directory: 400 keys in the image and 40 later ones in the compacted log."""
     monkeypatch.setattr(log_store, "RECYCLED_LOG_FILES", 0)
     node = open_node(tmp_path / "running", log_retain_entries=0)
     for number in range(KEYS):
@@ -47,7 +47,7 @@ def directory(open_node: Callable[..., Any], tmp_path: Path, monkeypatch: pytest
 
 @pytest.fixture
 def repair(capsys: pytest.CaptureFixture[str]) -> Callable[..., tuple[int, str]]:
-    """Run the command: its status and what it has said."""
+    """Run the command and return its status and output."""
 
     def run(*words: object) -> tuple[int, str]:
         capsys.readouterr()
@@ -61,7 +61,7 @@ def repair(capsys: pytest.CaptureFixture[str]) -> Callable[..., tuple[int, str]]
 def everything(path: Path) -> dict[str, bytes]:
     return {
         str(each.relative_to(path)): each.read_bytes() for each in sorted(path.rglob("*")) if each.is_file()
-    }  # the lock is only looked at
+    }  # the lock is only checked
 
 
 def flip(path: Path, at: float) -> None:
@@ -71,7 +71,7 @@ def flip(path: Path, at: float) -> None:
 
 
 def keys_of(node: Any) -> set[int]:
-    """The numbers of the keys that a node has; what they hold must be what was written."""
+    """Return the numbers of a node's keys, verifying their values."""
     found = node.call(b"MGET", *[b"key%03d" % number for number in range(KEYS)])
     there = {number for number in range(KEYS) if found[number] is not None}
     assert all(found[number] == value(number) for number in there)
@@ -83,10 +83,10 @@ def kept_of(directory: Path) -> Path:
     return kept
 
 
-def test_a_directory_without_damage_is_left_alone(directory: Path, repair: Callable[..., Any]) -> None:
+def test_an_intact_directory_is_left_alone(directory: Path, repair: Callable[..., Any]) -> None:
     before = everything(directory)
     status, said = repair(directory)
-    assert (status, "nothing in" in said) == (0, True)
+    assert (status, "no corruption found" in said) == (0, True)
     assert everything(directory) == before
     assert sorted(each.name for each in directory.parent.iterdir()) == ["data", "running"]
 
@@ -102,17 +102,17 @@ def test_nothing_is_changed_until_it_is_confirmed(directory: Path, repair: Calla
     assert sorted(each.name for each in directory.parent.iterdir()) == ["data", "running"]
 
 
-def test_a_flipped_bit_of_the_log_costs_the_entries_that_it_is_in(
+def test_a_bit_flip_in_the_log_loses_only_the_affected_entries(
     directory: Path, repair: Callable[..., Any], open_node: Callable[..., Any]
 ) -> None:
-    """Those behind it are kept, also where RocksDB would read no further."""
+    """Later entries are kept, even where RocksDB would stop reading."""
     (path,) = [path for path in (directory / "log").glob("*.log") if path.stat().st_size]
     data = path.read_bytes()
     damaged = bytearray(data)
     damaged[data.index(b"key410")] ^= 1
     path.write_bytes(damaged)
     before = everything(directory)
-    with pytest.raises(RedraftError, match="a log file is damaged or cut short"):
+    with pytest.raises(RedraftError, match="a log file is corrupt or truncated"):
         open_node(directory)
     status, said = repair(directory, "--yes")
     assert status == 0, said
@@ -131,7 +131,7 @@ def test_a_flipped_bit_of_the_log_costs_the_entries_that_it_is_in(
     assert len(lost) < 25
 
 
-def test_a_damaged_block_of_the_image_costs_its_keys_and_they_are_told(
+def test_keys_lost_in_a_corrupt_image_block_are_reported(
     directory: Path, repair: Callable[..., Any], open_node: Callable[..., Any]
 ) -> None:
     path = max((directory / IMAGE).glob("*.sst"), key=lambda path: (path.read_bytes().count(b"key2"), path))
@@ -147,12 +147,12 @@ def test_a_damaged_block_of_the_image_costs_its_keys_and_they_are_told(
     in_image = sorted((key_slot(key), key) for key in keys)
     places = [place for place, (_, key) in enumerate(in_image) if key != b"set" and int(key[3:]) in lost]
     before, after = in_image[places[0] - 1], in_image[places[-1] + 1]
-    assert f'behind "{before[1].decode()}" of database 0, slot {before[0]}, and before "{after[1].decode()}"' in said
+    assert f'after "{before[1].decode()}" of database 0, slot {before[0]}, and before "{after[1].decode()}"' in said
     assert path.name in said
     assert places == list(range(places[0], places[-1] + 1))
 
 
-def test_a_last_entry_that_is_lost_before_another_write_is_not_said_to_be_in_the_image(
+def test_a_lost_last_entry_before_another_write_is_not_reported_as_flushed(
     directory: Path, repair: Callable[..., Any], open_node: Callable[..., Any], tmp_path: Path
 ) -> None:
     node = open_node(directory)
@@ -165,13 +165,13 @@ def test_a_last_entry_that_is_lost_before_another_write_is_not_said_to_be_in_the
     status, said = repair(killed, "--yes")
     assert status == 0, said
     assert open_node(killed).call(b"EXISTS", b"last") == 0
-    assert "behind the last one that is kept, they are lost" in said
+    assert "after the last salvaged one, they are lost" in said
 
 
-def test_a_damaged_block_that_the_image_makes_good_costs_nothing(
+def test_a_corrupt_block_covered_by_the_image_loses_nothing(
     repair: Callable[..., Any], open_node: Callable[..., Any], tmp_path: Path
 ) -> None:
-    """A node refuses it all the same, so there is something to repair."""
+    """A node still refuses to start, so a repair is needed."""
     node = open_node(tmp_path / "data")
     for number in range(60):
         node.call(b"SET", b"key%03d" % number, value(number))
@@ -179,43 +179,43 @@ def test_a_damaged_block_that_the_image_makes_good_costs_nothing(
     node.close()
     (table,) = (tmp_path / "data" / "log").glob("*.sst")
     flip(table, 0.3)
-    with pytest.raises(RedraftError, match="the data is damaged"):
+    with pytest.raises(RedraftError, match="the data is corrupt"):
         open_node(tmp_path / "data")
     status, said = repair(tmp_path / "data", "--yes")
     assert status == 0, said
-    assert "the image has what that did, so nothing of it is lost" in said
+    assert "the image already contains those writes, so nothing is lost" in said
     assert keys_of(open_node(tmp_path / "data")) == set(range(60))
 
 
-def test_a_log_without_its_manifest_is_put_in_order(
+def test_a_log_without_its_manifest_is_repaired(
     directory: Path, repair: Callable[..., Any], open_node: Callable[..., Any]
 ) -> None:
     next((directory / "log").glob("MANIFEST-*")).unlink()
     status, said = repair(directory, "--yes")
     assert status == 0, said
     assert "damaged: " in said
-    assert "behind the last entry that is kept" in said
+    assert "after the last recovered entry" in said
     assert len(keys_of(open_node(directory))) == KEYS
 
 
-def test_an_image_that_cannot_be_opened_leaves_what_the_log_has(
+def test_logged_writes_survive_an_image_that_cannot_be_opened(
     directory: Path, repair: Callable[..., Any], open_node: Callable[..., Any]
 ) -> None:
     (directory / IMAGE / "CURRENT").unlink()
     status, said = repair(directory, "--yes")
     assert status == 0, said
-    assert "nothing of the image is kept" in said
-    assert "what the entries up to" in said
+    assert "the whole image is discarded" in said
+    assert "the writes up to entry" in said
     assert keys_of(open_node(directory)) == set(range(FLUSHED, KEYS))
 
 
-def test_files_that_tell_what_must_be_there_are_made_anew(
+def test_the_synced_markers_are_recreated(
     directory: Path, repair: Callable[..., Any], open_node: Callable[..., Any]
 ) -> None:
     for name in synced.FILES:
         (directory / "log" / name).write_bytes(bytes(4096))
     status, said = repair(directory, "--yes")
-    assert (status, "SYNCED, which tells what must be there, is damaged" in said) == (0, True)
+    assert (status, "SYNCED and the copy are both corrupt" in said) == (0, True)
     assert len(keys_of(open_node(directory))) == KEYS
 
 
@@ -237,17 +237,17 @@ def test_a_member_of_a_cluster_is_not_repaired(directory: Path, repair: Callable
 def test_a_log_that_other_nodes_have_made_obsolete_is_not_repaired(
     directory: Path, repair: Callable[..., Any], marker: str
 ) -> None:
-    """The entries that name the other nodes may be the lost ones: then only the marker tells of them."""
+    """The membership entries may be the lost ones, leaving the marker as the only evidence of other nodes."""
     (directory / IMAGE).with_name(marker).touch()
     flip(next((directory / IMAGE).glob("*.sst")), 0.3)
     before = everything(directory)
     status, said = repair(directory, "--yes")
-    assert (status, "it is not alone" in said) == (1, True)
+    assert (status, "has other members" in said) == (1, True)
     assert everything(directory) == before
 
 
 @pytest.mark.parametrize("is_moved_away", [False, True])
-def test_a_new_image_that_was_about_to_replace_the_damaged_one_is_kept(
+def test_a_pending_replacement_for_a_corrupt_image_is_kept(
     directory: Path, repair: Callable[..., Any], open_node: Callable[..., Any], *, is_moved_away: bool
 ) -> None:
     image = directory / IMAGE
@@ -273,7 +273,7 @@ def test_a_running_nodes_directory_is_refused(open_node: Callable[..., Any], rep
 def test_a_directory_that_cannot_be_replaced_stays_where_it_is(
     directory: Path, repair: Callable[..., Any], monkeypatch: pytest.MonkeyPatch, refused: str
 ) -> None:
-    """As a mount point cannot. If nothing were left in its place, the node's next start would have no data."""
+    """A mount point is an example. If it were left empty, the node would restart without data."""
     rename = Path.rename
 
     def refuse(path: Path, target: Path) -> Path:
@@ -289,7 +289,7 @@ def test_a_directory_that_cannot_be_replaced_stays_where_it_is(
     assert everything(directory) == before
 
 
-def test_a_flipped_bit_within_an_entry_of_several_blocks_does_not_cost_all_later_ones(
+def test_a_bit_flip_in_a_multi_block_entry_does_not_lose_all_later_entries(
     repair: Callable[..., Any], open_node: Callable[..., Any], tmp_path: Path
 ) -> None:
     node = open_node(tmp_path / "running")
@@ -306,7 +306,7 @@ def test_a_flipped_bit_within_an_entry_of_several_blocks_does_not_cost_all_later
     assert "lost: group 1's entry " in said
 
 
-def test_a_damaged_image_costs_nothing_where_the_log_has_all_from_its_first_entry(
+def test_a_corrupt_image_loses_nothing_if_the_log_is_complete(
     repair: Callable[..., Any], open_node: Callable[..., Any], tmp_path: Path
 ) -> None:
     node = open_node(tmp_path / "data", log_retain_entries=1000)
@@ -316,11 +316,11 @@ def test_a_damaged_image_costs_nothing_where_the_log_has_all_from_its_first_entr
     node.close()
     flip(next((tmp_path / "data" / IMAGE).glob("*.sst")), 0.3)
     status, said = repair(tmp_path / "data", "--yes")
-    assert (status, "lost: " in said, "nothing of it is lost" in said) == (0, False, True), said
+    assert (status, "lost: " in said, "no keys are lost" in said) == (0, False, True), said
     assert keys_of(open_node(tmp_path / "data")) == {*range(KEYS)}
 
 
-def test_an_image_that_the_log_makes_up_for_does_not_hide_that_its_last_entry_is_lost(
+def test_rebuilding_the_image_from_the_log_does_not_hide_a_lost_last_entry(
     repair: Callable[..., Any], open_node: Callable[..., Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(log_store, "RECYCLED_LOG_FILES", 0)

@@ -30,7 +30,7 @@ def value(key: bytes) -> bytes:
 
 
 def tick(node: Any) -> list[Any]:
-    """A tick, and one of Raft's clock: moves and the settling of slots go by that."""
+    """Tick the node and Raft, which drives migrations and slot recovery."""
     node.node.raft_tick()
     return node.tick()
 
@@ -73,7 +73,7 @@ def flush(node: Any) -> None:
 
 
 def served(node: Any) -> set[bytes]:
-    """The keys that a node serves. It has no others, has none twice, and takes writes for all."""
+    """Return the keys that a node serves, checking that none is extra or duplicated and that all are writable."""
     until(node, lambda: is_at_rest(node))
     values = say(node, *[[b"GET", key] for key in KEYS])
     there = {key for key, found in zip(KEYS, values, strict=True) if found is not None}
@@ -85,7 +85,7 @@ def served(node: Any) -> set[bytes]:
 
 
 class Case:
-    """A node that runs, and the copy of its directory that is damaged and repaired."""
+    """A running node, and a copy of its directory to corrupt and repair."""
 
     def __init__(self, path: Path, open_node: Callable[..., Any], capsys: pytest.CaptureFixture[str]) -> None:
         self._open_node, self._capsys = open_node, capsys
@@ -97,7 +97,7 @@ class Case:
         return self._node
 
     def split(self) -> Any:
-        """A node whose second shard was brought its keys by a split."""
+        """A node whose second shard was created by a split."""
         node = self.start(1)
         write(node, KEYS[:100])
         move(node, b"REDRAFT SPLIT 1")
@@ -108,7 +108,7 @@ class Case:
         self._node.close()
 
     def lose(self, group: int, word: bytes) -> None:
-        """Take the entries that have a word out of a group's log."""
+        """Remove the entries that contain a given word from a group's log."""
         with LogReader(self.path / "log") as log:
             (state,) = [state for state in log.groups() if state.group == group]
             entries = list(log.entries(state, Index(0), Index(LAST_NUMBER)))
@@ -149,12 +149,12 @@ def case(
     return Case(tmp_path, open_node, capsys)
 
 
-def test_a_damaged_block_of_one_image_costs_keys_of_that_shard_alone(case: Case) -> None:
+def test_a_corrupt_image_block_loses_keys_of_only_its_shard(case: Case) -> None:
     node = case.start(2)
     write(node, KEYS)
     flush(node)
     case.kill()
-    assert "nothing in" in case.repair()
+    assert "no corruption found" in case.repair()
     case.flip("shard-2/image/*.sst", value(HIGH[0]))
     said = case.repair()
     lost = set(KEYS) - case.served()
@@ -163,7 +163,7 @@ def test_a_damaged_block_of_one_image_costs_keys_of_that_shard_alone(case: Case)
     assert f"kept: {len(HIGH) - len(lost)} keys of shard 2" in said
 
 
-def test_a_flipped_bit_that_takes_the_last_entries_of_a_shard_is_told(case: Case) -> None:
+def test_a_bit_flip_that_loses_the_last_entries_of_a_shard_is_reported(case: Case) -> None:
     """No later entry of that shard shows that some are missing."""
     node = case.start(2)
     write(node, HIGH[1:])
@@ -172,11 +172,11 @@ def test_a_flipped_bit_that_takes_the_last_entries_of_a_shard_is_told(case: Case
         write(node, LOW)
     case.kill()
     case.flip("log/*.log", value(HIGH[0])[:20])
-    assert "if a group had more entries behind the last one that is kept, they are lost" in case.repair()
+    assert "if a group had entries after the last salvaged one, they are lost" in case.repair()
     assert set(KEYS) - case.served() == {HIGH[0]}
 
 
-def test_a_lost_write_after_a_split_costs_its_key(case: Case) -> None:
+def test_a_lost_write_after_a_split_loses_only_its_key(case: Case) -> None:
     node = case.split()
     write(node, HIGH[-1:])
     write(node, [key for key in KEYS[100:] if key != HIGH[-1]])
@@ -187,7 +187,7 @@ def test_a_lost_write_after_a_split_costs_its_key(case: Case) -> None:
 
 
 @pytest.mark.parametrize("word", [b"found", b"split"])
-def test_a_lost_change_of_the_config_table_costs_no_key(case: Case, word: bytes) -> None:
+def test_a_lost_metadata_change_loses_no_key(case: Case, word: bytes) -> None:
     write(case.split(), KEYS[100:])
     case.kill()
     case.lose(CONFIG_GROUP, word)
@@ -205,7 +205,7 @@ def test_a_source_that_has_lost_its_seal_does_not_serve_its_old_keys(case: Case)
     assert set(KEYS) - case.served() == {HIGH[0]}
 
 
-def test_a_move_that_is_under_way_leaves_the_keys_with_its_source(case: Case) -> None:
+def test_an_unfinished_migration_leaves_the_keys_at_its_source(case: Case) -> None:
     node = case.start(2)
     write(node, KEYS)
     node.execute([b"REDRAFT", b"MERGE", b"1", b"2"])
@@ -217,26 +217,26 @@ def test_a_move_that_is_under_way_leaves_the_keys_with_its_source(case: Case) ->
     assert case.served() == set(KEYS)
 
 
-def test_a_shard_whose_image_is_lost_keeps_the_slots_that_a_move_has_brought(case: Case) -> None:
+def test_a_shard_whose_image_is_lost_keeps_its_imported_slots(case: Case) -> None:
     node = case.split()
     flush(node)
     write(node, KEYS[100:])
     case.kill()
     (case.path / "shard-2" / "image" / "CURRENT").unlink()
-    assert "shard 2: what the entries up to" in case.repair()
+    assert "shard 2: the writes up to entry" in case.repair()
     assert case.served() == {*LOW, *KEYS[100:]}
 
 
 @pytest.mark.parametrize("word", [b"RECEIVE", b"OWN\r\n"])
-def test_writes_to_slots_that_lost_steps_of_a_move_have_brought_are_not_dropped(case: Case, word: bytes) -> None:
+def test_writes_to_imported_slots_survive_lost_migration_entries(case: Case, word: bytes) -> None:
     write(case.split(), KEYS[100:])
     case.kill()
     case.lose(2, word)
-    assert "writes to a slot that only lost entries have brought" in case.refusal()
+    assert "writes to a slot that was acquired in lost entries" in case.refusal()
 
 
-def test_keys_that_a_move_has_brought_are_not_dropped_on_the_word_of_a_table_that_is_behind(case: Case) -> None:
-    """The table says that the move is under way, and its source has deleted the keys."""
+def test_stale_metadata_does_not_drop_imported_keys(case: Case) -> None:
+    """The metadata shows the migration as running, but the source has deleted the keys."""
     node = case.start(2)
     write(node, KEYS)
     move(node, b"REDRAFT MERGE 1 2")
@@ -244,7 +244,7 @@ def test_keys_that_a_move_has_brought_are_not_dropped_on_the_word_of_a_table_tha
     case.kill()
     for group, word in ((1, b"RECEIVE"), (1, b"OWN\r\n"), (CONFIG_GROUP, b"\xa3end")):
         case.lose(group, word)
-    assert "brings keys by a move whose earlier steps are lost" in case.refusal()
+    assert "imports keys for a migration whose earlier steps are lost" in case.refusal()
 
 
 def test_a_lost_seal_that_would_take_slots_from_their_owner_is_refused(case: Case) -> None:
@@ -252,16 +252,16 @@ def test_a_lost_seal_that_would_take_slots_from_their_owner_is_refused(case: Cas
     move(case.split(), b"REDRAFT SPLIT 1 AGAIN")
     case.kill()
     case.lose(1, b"SEAL\r\n$1\r\n1\r\n")
-    assert "its lost entries have given slots to shard 2" in case.refusal()
+    assert "its lost entries transferred slots to shard 2" in case.refusal()
 
 
-def test_a_lost_image_is_refused_where_the_config_table_cannot_tell_its_slots(case: Case) -> None:
+def test_a_lost_image_is_refused_if_the_metadata_cannot_determine_its_slots(case: Case) -> None:
     node = case.start(2)
     write(node, KEYS)
     flush(node)
     say(node, [b"REDRAFT", b"MERGE", b"1", b"2"])
     case.kill()
     (case.path / "shard-2" / "image" / "CURRENT").unlink()
-    assert "slots were on their way to it or from it" in case.refusal()
+    assert "it had a slot migration in progress" in case.refusal()
     case.lose(CONFIG_GROUP, b"found")
-    assert "the config table may be behind" in case.refusal()
+    assert "the cluster metadata may be stale" in case.refusal()

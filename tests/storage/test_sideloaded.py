@@ -1,4 +1,4 @@
-"""Large entries stand in files of their own, which are checked as the rest of the log is, and go with their entries."""
+"""Large entries are sideloaded to separate files, which are verified like the log and deleted with their entries."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ def test_nothing_is_sideloaded_for_a_caller_that_cannot_wait(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_file_goes_with_its_last_entry_and_no_other_group_keeps_it(tmp_path: Path, *, restarts: bool) -> None:
+def test_a_file_is_deleted_with_its_last_entry_and_no_other_group_pins_it(tmp_path: Path, *, restarts: bool) -> None:
     store = LogStore(tmp_path)
     write(store, entry(1), entry(2), entry(3))
     write(store, entry(1), group=TWO)
@@ -126,11 +126,11 @@ def test_no_power_cut_brings_back_an_entry_whose_file_is_gone(harness: Any, tmp_
 
 
 @pytest.mark.parametrize("damage", DAMAGES)
-def test_a_start_refuses_a_damaged_file_and_a_reader_passes_over_its_entry(tmp_path: Path, damage: str) -> None:
+def test_startup_refuses_a_corrupt_file_and_a_reader_skips_its_entry(tmp_path: Path, damage: str) -> None:
     with closing(LogStore(tmp_path)) as store:
         write(store, entry(1), entry(2), entry(3), entry(4, 10))
     DAMAGES[damage](path_of(tmp_path, 2))
-    with pytest.raises(DamagedDataError, match=r"group 1's entry 3 is damaged .*entries-000002"):
+    with pytest.raises(DamagedDataError, match=r"group 1's entry 3 is corrupt .*entries-000002"):
         LogStore(tmp_path)
     with LogReader(tmp_path) as reader:
         found = [*reader.entries(reader.groups()[0], Index(1), Index(LAST_NUMBER))]
@@ -139,13 +139,15 @@ def test_a_start_refuses_a_damaged_file_and_a_reader_passes_over_its_entry(tmp_p
     ]  # fmt: skip
 
 
-def test_a_log_that_has_nothing_but_such_files_is_no_new_one(tmp_path: Path) -> None:
+def test_a_log_with_only_sideloaded_files_is_not_treated_as_new(tmp_path: Path) -> None:
     path_of(tmp_path, 1).write_bytes(entry(1).data)
     with pytest.raises(DamagedDataError, match="no CURRENT file"):
         LogStore(tmp_path)
 
 
-def test_a_full_disk_ends_all_writing_and_leaves_a_whole_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_disk_stops_all_writes_and_leaves_the_log_intact(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def fail(_: int) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
@@ -154,7 +156,7 @@ def test_a_full_disk_ends_all_writing_and_leaves_a_whole_log(tmp_path: Path, mon
         monkeypatch.setattr("redraft.storage.sideloaded.os.fdatasync", fail)
         with pytest.raises(DiskFullError):
             write(store, entry(2))
-        with pytest.raises(StorageError, match="takes nothing any more"):
+        with pytest.raises(StorageError, match="accepts no more writes"):
             write(store, entry(2, 10))
     with closing(LogStore(tmp_path)) as store:
         assert read(store) == [entry(1)]
@@ -168,7 +170,7 @@ def large_values(node: Any) -> dict[bytes, bytes]:
 
 
 @pytest.mark.parametrize("damage", DAMAGES)
-def test_a_node_that_runs_survives_a_damaged_file(open_node: Callable[..., Any], damage: str) -> None:
+def test_a_running_node_survives_a_corrupt_file(open_node: Callable[..., Any], damage: str) -> None:
     node = open_node()
     values = large_values(node)
     node.store.empty_memory()
@@ -183,7 +185,7 @@ def test_a_node_that_runs_survives_a_damaged_file(open_node: Callable[..., Any],
     assert open_node().call(b"MGET", *values) == [*values.values()]
 
 
-def test_a_repair_keeps_all_but_the_damaged_entry(open_node: Callable[..., Any]) -> None:
+def test_a_repair_keeps_all_but_the_corrupt_entry(open_node: Callable[..., Any]) -> None:
     node = open_node()
     values = large_values(node)
     node.close()

@@ -43,5 +43,5 @@ def test_a_log_with_a_changed_vote_does_not_open(tmp_path: Path) -> None:
     with closing(LogStore(tmp_path)) as store:
         store.open_for_writing()
         store._db[key] = record.replace(b"\x07\x02", b"\x07\x03")
-    with pytest.raises(DamagedDataError, match="record H is damaged: its checksum differs"):
+    with pytest.raises(DamagedDataError, match="record H is corrupt: checksum mismatch"):
         LogStore(tmp_path)

@@ -1,4 +1,4 @@
-"""Looking into a stopped node's directory: nothing in it changes, and as much is read as can be."""
+"""Inspecting a stopped node's directory reads as much as possible and changes nothing."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def entry(index: int) -> Entry:
 
 @pytest.fixture
 def node(tmp_path: Path) -> Path:
-    """A node's directory: a log of two groups, partly in sorted files, and an image."""
+    """A node's directory with an image and a log of two groups, partly in SST files."""
     path = tmp_path / "node"
     with DataDirectory(path) as directory, pytest.MonkeyPatch.context() as patch:
         patch.setattr(log_store, "WRITE_BUFFER_BYTES", 64 << 10)
@@ -52,7 +52,7 @@ def node(tmp_path: Path) -> Path:
 
 
 def everything(path: Path) -> dict[str, tuple[int, bytes]]:
-    """Every file below a directory: when it was changed, and its bytes; and when the directories were."""
+    """Return the mtime and contents of every file under a directory, and the mtimes of the directories."""
     return {
         str(each): (each.stat().st_mtime_ns, each.read_bytes() if each.is_file() else b"")
         for each in sorted([path, *path.rglob("*")])
@@ -91,7 +91,7 @@ def test_the_log_of_a_node_that_was_killed_is_read_whole(tmp_path: Path) -> None
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="root may write anywhere")
-def test_a_directory_that_may_not_be_written_is_read(node: Path) -> None:
+def test_a_read_only_directory_can_be_inspected(node: Path) -> None:
     places = [node, *node.rglob("*")]
     for place in places:
         place.chmod(0o500 if place.is_dir() else 0o400)
@@ -103,8 +103,8 @@ def test_a_directory_that_may_not_be_written_is_read(node: Path) -> None:
             place.chmod(0o700)
 
 
-def test_several_may_look_and_no_node_starts_meanwhile(node: Path) -> None:
-    refused = pytest.raises(DirectoryInUseError, match="being looked at by another process")
+def test_readers_share_the_lock_and_keep_a_node_from_starting(node: Path) -> None:
+    refused = pytest.raises(DirectoryInUseError, match="being inspected by another process")
     with StoppedDirectory(node), StoppedDirectory(node), refused:
         DataDirectory(node)
     with DataDirectory(node):
@@ -119,7 +119,7 @@ def test_a_running_nodes_directory_is_refused_and_the_node_named(node: Path) -> 
     )
 
 
-def test_what_is_no_nodes_directory_is_refused_and_stays_as_it_is(tmp_path: Path) -> None:
+def test_a_foreign_directory_is_refused_and_left_unchanged(tmp_path: Path) -> None:
     (tmp_path / "other").mkdir()
     with pytest.raises(UserError, match="is not a node's directory"):
         StoppedDirectory(tmp_path / "other")
@@ -134,22 +134,22 @@ def flip(path: Path, at: int) -> None:
     path.write_bytes(data)
 
 
-def test_entries_around_a_damaged_block_are_read(node: Path) -> None:
+def test_entries_around_a_corrupt_block_are_read(node: Path) -> None:
     for path in sorted((node / "log").glob("*.sst")):
         whole = path.read_bytes()
         flip(path, len(whole) // 2)
         found = read(node / "log")
         path.write_bytes(whole)
         [hole] = [each for each in found if isinstance(each, Hole)]
-        assert "the data is damaged" in hole.reason
+        assert "the data is corrupt" in hole.reason
         assert str(node / "log") in hole.reason, "it names the real file"
         there = [*range(21, hole.first), *range(hole.last + 1, 301)]
         assert [each for each in found if isinstance(each, Entry)][:-2] == [entry(index) for index in there]
 
 
-def test_damage_of_one_file_does_not_hide_what_others_hold(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_corrupt_file_does_not_hide_the_contents_of_others(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log_store, "WRITE_BUFFER_BYTES", 64 << 10)
-    last = 70  # fewer files than are merged into one behind the test's back
+    last = 70  # too few files to trigger a background compaction
     store = LogStore(tmp_path / "log")
     for index in range(1, last + 1):
         store.write([GroupUpdate(ONE, STATE, [entry(index)])])
@@ -163,13 +163,13 @@ def test_damage_of_one_file_does_not_hide_what_others_hold(tmp_path: Path, monke
 
 
 @pytest.mark.parametrize("name", ["CURRENT", "MANIFEST-*", "*.sst"])
-def test_a_log_that_cannot_be_opened_is_damaged(node: Path, name: str) -> None:
+def test_a_log_that_cannot_be_opened_is_corrupt(node: Path, name: str) -> None:
     next((node / "log").glob(name)).unlink()
     with StoppedDirectory(node) as directory, pytest.raises(DamagedDataError, match="reading the log"):
         directory.log()
 
 
-def test_entries_that_are_missing_or_no_entries_are_told(node: Path) -> None:
+def test_missing_and_malformed_entries_are_reported(node: Path) -> None:
     def spoil(store: Any) -> None:
         store._db.delete(log_records.entry_key(ONE, 40))
         store._db.delete(log_records.entry_key(ONE, 41))
@@ -180,7 +180,7 @@ def test_entries_that_are_missing_or_no_entries_are_told(node: Path) -> None:
     with LogReader(node / "log") as log:
         first, second = log.groups()
         assert second.hard_state is None
-        assert ["group 2's record H is damaged" in each for each in log.damage] == [True]
+        assert ["group 2's record H is corrupt" in each for each in log.damage] == [True]
         found = list(log.entries(first, Index(39), Index(51)))
     holes = [each for each in found if isinstance(each, Hole)]
     assert [(hole.first, hole.last) for hole in holes] == [(40, 41), (50, 50)]
@@ -194,7 +194,7 @@ def spoiled(node: Path, spoil: Callable[[Any], None]) -> None:
     store.close()
 
 
-def test_a_log_that_lacks_what_was_synced_says_so(node: Path) -> None:
+def test_missing_synced_entries_are_reported(node: Path) -> None:
     files = [node / "log" / name for name in synced.FILES]
     for file in files:
         file.write_bytes(synced.record(100_000))
@@ -207,7 +207,7 @@ def test_a_log_that_lacks_what_was_synced_says_so(node: Path) -> None:
         assert ["its file SYNCED" in each for each in log.damage] == [True]
 
 
-def test_a_damaged_image_is_read_up_to_the_damage(node: Path) -> None:
+def test_a_corrupt_image_is_read_up_to_the_corruption(node: Path) -> None:
     flip(next((node / "shard-1" / "image").glob("*.sst")), 0)
     refused = pytest.raises(DamagedDataError, match="reading the image")
     with StoppedDirectory(node) as directory, directory.image(ONE) as image, refused:

@@ -157,7 +157,7 @@ def test_an_empty_record_is_refused() -> None:
 def test_a_record_that_ends_inside_its_deadline_is_refused(value: Any) -> None:
     record = codec.encode(value, 1)
     for length in range(1, 9):
-        with pytest.raises(DamagedDataError, match="inside its deadline"):
+        with pytest.raises(DamagedDataError, match="truncated expiry time"):
             codec.decode(record[:length])
 
 

@@ -18,7 +18,7 @@ from redraft.ids import GroupId
 from redraft.keyspace.image_keys import key_of, slot_of
 from redraft.keyspace.keyspace import KeyspaceMeta
 from redraft.resp.quoting import quoted
-from redraft.server.recovery.repair import Found, make_anew, members_of
+from redraft.server.recovery.repair import RepairResult, make_anew, members_of
 from redraft.server.store.shard_storage import shard_groups
 from redraft.storage.directory import OWN_NAMES, sync_directory
 from redraft.storage.salvage import LostKeys
@@ -136,7 +136,7 @@ def _require_alone(directory: StoppedDirectory, scratch: Path) -> None:
         )
 
 
-def _report(directory: StoppedDirectory, found: Found) -> str:
+def _report(directory: StoppedDirectory, found: RepairResult) -> str:
     lines = [f"node {directory.identity.node_id} of cluster {directory.identity.cluster_id}, {directory.path}"]
     lines += [f"damaged: {sentence}" for sentence in found.damage]
     lines += [

@@ -1,6 +1,6 @@
-"""What may run now: the refusals that come before a command is looked at any further (server.c, processCommand).
+"""Admission checks that precede all other processing of a command (server.c, processCommand).
 
-They are the same for a command that is executed here, passed on or queued: every route checks them first.
+The same checks apply whether the command is executed locally, forwarded or queued.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from redraft.node.replica.memory_quota import Room
 
 
 class Admission:
-    """Decides which commands a node refuses."""
+    """Decides which commands a node rejects."""
 
     def __init__(self, node: NodeState[ShardState], room: Room) -> None:
         self._node = node
         self._room = room
 
     def admit(self, session: Session, command: Command, argv: list[bytes]) -> None:
-        """Refuse what may not run now. Raises CommandError, in the order of Redis's processCommand."""
+        """Raise CommandError if a command may not run now, checking in the order of Redis's processCommand."""
         flags = command.flags
         if session.is_surplus and FROM_NODES not in command.traits:
             session.close_when_answered()
@@ -38,7 +38,7 @@ class Admission:
             raise CommandError(errors.NOT_IN_MULTI)
         queued = [each for each, _ in session.multi or ()] if EXECUTES_QUEUE in command.traits else []
         if session.multi is not None and NOT_QUEUED not in command.traits and self._room.is_memory_full():
-            raise CommandError(errors.OUT_OF_MEMORY)  # the queue takes memory, whatever is in it
+            raise CommandError(errors.OUT_OF_MEMORY)  # queuing any command takes memory
         if command.denies_oom or queued:
             self.admit_queue([command, *queued])
         if session.only_listens and WHILE_SUBSCRIBED not in command.traits:
@@ -49,7 +49,7 @@ class Admission:
             raise CommandError(errors.MONITORS)
 
     def admit_queue(self, commands: Sequence[Command]) -> None:
-        """Refuse commands that are executed together if one needs room, and there is none. Raises CommandError."""
+        """Raise CommandError if any of these commands needs space and the quota is exhausted."""
         if any(each.denies_oom for each in commands) and self._room.is_full():
             raise CommandError(self._room.refusal)
 

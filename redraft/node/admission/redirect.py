@@ -1,8 +1,7 @@
-"""`redirect moved`: a client is told where the leader is, as Redis Cluster's clients expect it.
+"""`redirect moved`: redirects clients to a shard's leader with MOVED, as in Redis Cluster.
 
-Each shard has a side of its own here (`side`), which knows who leads it. A leader counts as known while there is a link
-to it: clients that are sent to a node which has just died would only come back. Until another is known they wait
-(`forwarding`).
+A leader counts as known only while this node has a link to it, because clients redirected to a dead node would just
+come back. Until a leader is known, their commands wait (`forwarder`).
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from redraft.slots import key_slot
 
 
 class Redirect:
-    """Where one node sends clients that must ask another."""
+    """Builds the redirects to one shard's leader."""
 
     def __init__(self, node: NodeState[ShardState], state: ShardState, members: Members, peers: Peers) -> None:
         self._node = node
@@ -30,17 +29,17 @@ class Redirect:
         self._peers = peers
 
     def applies_to(self, session: Session) -> bool:
-        """Whether a session's client is sent to the leader rather than served by way of this node."""
+        """Whether a session gets redirects instead of having its commands forwarded."""
         return (session.redirect or self._node.settings.redirect) == "moved"
 
     @property
     def mode(self) -> str:
-        """What HELLO and INFO tell clients."""
+        """The server mode reported by HELLO and INFO."""
         return "cluster" if self._node.settings.redirect == "moved" or len(self._node.sides) > 1 else "standalone"
 
     @property
     def role(self) -> str:
-        """The node's role in Redis's terms. A node that passes commands on takes writes like any master, and clients
+        """The node's role in Redis's terms. A forwarding node reports master, because it accepts writes and clients
         would not send them to a replica."""
         node = self._node
         leads = node.loading or any(side.shard.raft.leader is not None for side in node.sides)
@@ -57,7 +56,7 @@ class Redirect:
         return leader if leader == self._node.id or self._peers.linked(leader) else NO_NODE
 
     def maybe_error(self, command: Command, argv: list[bytes]) -> CommandError | None:
-        """The error that sends a client to the leader; None where it is not known, or no key is named."""
+        """The MOVED error for a command; None if the leader is unknown or the command has no keys."""
         leader = self.leader()
         if (
             leader in (NO_NODE, self._node.id)
@@ -68,14 +67,14 @@ class Redirect:
         return CommandError(self.error_texts([slot])[0])
 
     def error_texts(self, slots: Iterable[int]) -> list[str]:
-        """The errors that send a client to the leader, which must be known, for each of some slots."""
+        """The MOVED error text for each slot. The leader must be known."""
         host, port = host_and_port(self._members.address(self.leader()))
         return [f"MOVED {slot} {host}:{port}" for slot in slots]
 
 
 def host_and_port(address: str) -> tuple[str, int]:
-    """A node's address as clients are told it: an IPv6 address stands without brackets. Empty and 0 if not known; with
-    the port alone they go on with the host that they have."""
+    """Split an address for clients, without IPv6 brackets. Unknown parts are empty or 0; with an empty host, clients
+    keep using the one they connected to."""
     host, _, port = address.rpartition(":")
     if is_anywhere(address):
         host = ""
@@ -83,7 +82,7 @@ def host_and_port(address: str) -> tuple[str, int]:
 
 
 def maybe_slot(command: Command, argv: list[bytes]) -> Slot | None:
-    """The slot of a command's first key; None where it names none."""
+    """The slot of a command's first key; None if it has no keys."""
     try:
         positions = command.key_positions(argv)
     except CommandError:

@@ -58,8 +58,8 @@ class SessionCommands:
         in_transaction: bool = False,
         handler: Callable[[Any, list[bytes]], Any] | None = None,
     ) -> Any:
-        """Run a session command's handler. Returns its reply, an error included. `in_transaction`: it is a step of an
-        EXEC. `handler` takes the place of the command's own."""
+        """Run a session command and return its reply or error. `in_transaction` is set during EXEC; `handler` overrides
+        the command's handler."""
         node = self._node
         context = self._context
         context.session, context.permission, context.in_transaction = session, permission, in_transaction
@@ -71,7 +71,7 @@ class SessionCommands:
         except Exception as error:
             if depends_on_machine(error):
                 raise
-            log.exception("the command %s with %d arguments failed", command.name, len(argv) - 1)
+            log.exception("internal error in command %s (%d arguments)", command.name, len(argv) - 1)
             reply = CommandError(INTERNAL_ERROR)
         if isinstance(reply, CommandError):
             command.failed_calls += 1

@@ -16,7 +16,7 @@ def _stretched(password: bytes, cluster_id: str) -> bytes:
 
 
 class Cluster(NamedTuple):
-    """What a node knows of the cluster that it is of."""
+    """The id and credentials of a node's cluster."""
 
     id: str
     secret: bytes

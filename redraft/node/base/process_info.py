@@ -1,4 +1,4 @@
-"""What a node is told about the process that it runs in; the server implements it, a simulator answers zeros."""
+"""Information about the node's process. The server provides it; the simulator reports zeros."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ FSYNC_BUCKETS = 32
 
 
 class Fsyncs:
-    """How long fsyncs took."""
+    """The fsync latency histogram."""
 
     def __init__(self) -> None:
         self.by_bits = [0] * FSYNC_BUCKETS
-        """Bucket b counts those shorter than 2**b microseconds (and not shorter than half of that)."""
+        """Bucket b counts fsyncs that took [2**(b-1), 2**b) microseconds."""
         self.total_ns = 0
 
     def took(self, nanoseconds: int) -> None:
@@ -22,7 +22,7 @@ class Fsyncs:
 
 
 class ProcessFacts(Protocol):
-    """Figures of the process and its disk."""
+    """Process and disk statistics."""
 
     peak_rss_bytes: int
     startup_rss_bytes: int
@@ -40,31 +40,31 @@ class ProcessFacts(Protocol):
 
     @property
     def fsyncs(self) -> Fsyncs:
-        """How long fsyncs took."""
+        """The fsync latency histogram."""
 
     def rss_bytes(self) -> int:
         """Resident memory."""
 
     def secret_bytes(self, size: int) -> bytes:
-        """Bytes that nobody can guess."""
+        """Return cryptographically secure random bytes."""
 
     def release_memory(self) -> None:
-        """Give memory that is not used back to the system. Slow; in any thread."""
+        """Return unused memory to the operating system. Slow; may run in any thread."""
 
     def disk_free_percent(self) -> float:
-        """How much of the disk is free that the data is on."""
+        """The percentage of free space on the data disk."""
 
     def disk_size(self) -> tuple[int, int]:
-        """How many bytes are free there, and how many there are; zeros where that cannot be told."""
+        """The free and total bytes of the data disk; zeros if unknown."""
 
     def log_bytes(self) -> int:
-        """What the files of the log take."""
+        """The size of the log files."""
 
     def archive_status(self) -> str:
-        """What this node does for archive-log: off, standby, starting, ok or failing."""
+        """The state of archive-log on this node: off, standby, starting, ok or failing."""
 
     def archive_trouble(self) -> str:
-        """Why archive-log does not go on; empty while it does."""
+        """The error that stops archive-log from making progress; empty if there is none."""
 
     def archive_until_ms(self) -> int:
         """The latest restorable time; 0 if this node is not archiving."""
@@ -73,14 +73,14 @@ class ProcessFacts(Protocol):
         """CPU time: `sys` and `user` of the process, and the same of its children and its main thread."""
 
     def buffer_bytes(self) -> int:
-        """What the log takes in memory: entries for other nodes, and buffers for the disk."""
+        """The memory used by the log: entries cached for peers, and write buffers."""
 
     def storage_statistics(self) -> dict[str, Any]:
-        """Figures of the log, the image and the fsyncs."""
+        """Log, image and fsync statistics."""
 
 
 class NoProcess:
-    """The facts of a node that has no process and no disk of its own, as in tests: all figures are zero."""
+    """A stub for nodes without their own process or disk, as in tests. All statistics are zero."""
 
     fsyncs = Fsyncs()
     peak_rss_bytes = startup_rss_bytes = system_bytes = 0
@@ -92,14 +92,14 @@ class NoProcess:
         return 0
 
     def secret_bytes(self, size: int) -> bytes:
-        """Bytes that everybody can guess."""
+        """Return zero bytes, which are not secure."""
         return bytes(size)
 
     def release_memory(self) -> None:
         """Nothing to do."""
 
     def disk_free_percent(self) -> float:
-        """No disk that could be full."""
+        """Report an empty disk."""
         return 100.0
 
     def disk_size(self) -> tuple[int, int]:
@@ -119,7 +119,7 @@ class NoProcess:
         return 0
 
     def archive_trouble(self) -> str:
-        """Nothing is archived, so nothing goes wrong with that."""
+        """Report no archiver error."""
         return ""
 
     def cpu_seconds(self) -> dict[str, float]:
@@ -131,5 +131,5 @@ class NoProcess:
         return 0
 
     def storage_statistics(self) -> dict[str, Any]:
-        """There is no storage that could report figures."""
+        """Report no storage statistics."""
         return {}

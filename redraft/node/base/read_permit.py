@@ -1,21 +1,22 @@
-"""By what right a node executes commands that need data, and as of when: a value that goes with them.
+"""Read permits: proof that a node may execute data commands that arrived before a given point.
 
-Theory. A read is linearizable if it sees all that was acknowledged before it was sent. That a node still leads, or that
-its data are new enough, is true as of some instant, and helps only the commands that had been read by then: what comes
-in a moment later may be newer than another leader.
+A read is linearizable if it sees every write acknowledged before it was sent. A leadership or freshness check holds
+only at one instant, so it covers only the commands already received: a later command may have been sent after another
+leader was elected.
 
-So a node numbers *moments* (`Desk.moments`): each chunk of bytes gets the next number when it comes in, and so does
-each look at the lease and each request for a read index. A clock would not do, since it may show the same time twice.
-A session knows the moment at which its commands came in (`Session.arrival`), a `Permission` the moment as of which it
-holds, and whoever executes commands compares the two. Only two parts make permissions (`tests/test_owners.py`):
+The node orders these events by *sequence number* (`Desk.moments`). Each received chunk, lease check and read index
+request takes the next number. Timestamps would not work, because two events can share one. Before commands are
+executed, their number (`Session.arrival`) is compared with that of the `Permission`. Only two components issue permits
+(`tests/test_owners.py`):
 
-* `Leadership`: the node leads, as of the look at its lease. A node that is alone leads `ALWAYS`.
-* `Reads`: the node has applied up to a read index, as of the request for that; or the reads accept any data, `ALWAYS`.
+* `Leadership`: the node was the leader at the lease check. A sole voter's permit is valid `ALWAYS`.
+* `Reads`: the node has applied up to a read index, and the permit dates from the request for that index. A permit for
+  stale reads is valid `ALWAYS`.
 
-Example. A GET comes in at moment 7, and a read index is requested at 8. The client sends a second GET at 9, which waits
-in its backlog. The index permits the first GET; the second needs a permission of its own.
+For example, a GET arrives at 7 and a read index is requested at 8. A second GET arrives at 9 and waits in the backlog.
+The index covers only the first GET; the second needs a new permit.
 
-Without a permission the router executes nothing that needs data, but has the leader do it (`away`).
+Without a permit, the dispatcher passes data commands to `follower_dispatch`.
 """
 
 from __future__ import annotations
@@ -25,31 +26,31 @@ import enum
 import msgspec
 
 ALWAYS = 1 << 62
-"""A moment after all others."""
+"""A sequence number greater than any real one."""
 
 
 class Right(enum.Enum):
-    """Why commands may be executed here."""
+    """The basis on which a read permit was issued."""
 
     LEADER = "leader"
     """This node was the only possible leader after the commands were read."""
     INDEX = "index"
     """This node has applied up to a read index that it requested after the commands were read."""
     STALE = "stale"
-    """The commands accept this node's data, however old."""
+    """The commands accept arbitrarily stale data."""
 
 
 class Permission(msgspec.Struct, frozen=True, gc=False):
-    """By what right commands are executed, and as of when."""
+    """Allows the local execution of commands that arrived before `as_of`."""
 
     right: Right
     as_of: int
-    """It holds for the commands that came in before this moment."""
+    """The permit covers commands with a lower arrival sequence number."""
 
 
 class OutdatedPermissionError(AssertionError):
-    """Commands were about to be executed by a permission that is older than they are. That is a defect of the node,
-    which stops rather than answer from data that may be stale."""
+    """Commands were about to execute under a permit issued before they arrived. This is a bug, and the node stops
+    rather than serve possibly stale data."""
 
     def __init__(self, permission: Permission, arrival: int) -> None:
-        super().__init__(f"{permission} does not hold for commands that came in at moment {arrival}")
+        super().__init__(f"{permission} does not cover commands that arrived at sequence number {arrival}")

@@ -1,9 +1,9 @@
-"""Looking after many shards at the cost of a few.
+"""Round-robin polling, which bounds the cost of periodic checks over many shards.
 
-Some parts of a node look at its shards again and again, in case there is something to do. Little changes in a shard
-that rests (`resting`), so such a part looks at those that are awake, and at the others in turns.
+Little changes in a quiescent shard (see `quiescence`), so each poll visits all active shards but only a rotating subset
+of the others.
 
-Invariant: while their number stays the same, N sides have all had their turn after N / `AT_A_TIME` looks, rounded up.
+Invariant: while the shard count N is constant, every shard is visited within ceil(N / `AT_A_TIME`) polls.
 """
 
 from __future__ import annotations
@@ -12,19 +12,19 @@ from collections.abc import Sequence
 from typing import TypeVar
 
 AT_A_TIME = 64
-"""So many sides have their turn at each look; a node that has no more looks at all of them."""
+"""The size of the rotating subset. A node with at most this many shards visits all of them in every poll."""
 
 _Side = TypeVar("_Side")
 
 
 class Rota:
-    """Whose turn it is, for one part of a node."""
+    """One component's position in the rotation."""
 
     def __init__(self) -> None:
         self._next = 0
 
     def take(self, sides: Sequence[_Side], awake: Sequence[_Side] = ()) -> Sequence[_Side]:
-        """The sides to look at now, each once: those whose turn it is, and the `awake` ones."""
+        """Return the next shards in the rotation plus the `awake` ones, without duplicates."""
         if len(sides) <= AT_A_TIME:
             return sides
         first = self._next if self._next < len(sides) else 0

@@ -1,13 +1,16 @@
-"""Which of a node's sides has each slot, as far as this node knows.
+"""This node's map from hash slots to shards.
 
-Theory. The config table says which shard owns each slot. A move is decided by the logs of two
-shards (`keyspace.ownership`), and the table hears of it after that. So where this node holds one of the two shards, it
-goes by that shard's log: a slot that was sealed and is not given yet is *shut*, and commands for it wait. A slot is
-also shut if a local replica has given it away while the table, or a move in it, still leads there: the table is behind,
-and a later version will name the owner. A seal outlasts a move that has ended without moving anything, and its slots
-stay shut until it is undone. After a recovery all slots are shut until it is settled who has each (`settling`).
+The cluster metadata names the owner of each slot. A migration, however, is decided by the logs of the two shards
+(`keyspace.ownership`), and the metadata follows later. So if this node has a replica of either shard, that log takes
+precedence. Commands wait while their slot is *frozen*, which is the case when:
 
-What this leaves out: what waits while a slot is shut (`switch`), and how slots move (`moving`).
+* the slot is sealed but not yet transferred;
+* a local replica has transferred it, but the metadata, or a migration recorded there, still routes to that shard. A
+  later metadata version will name the owner;
+* a migration ended without moving anything, and its seal has not been undone yet;
+* ownership has not been resolved after a recovery (`slot_recovery`). This freezes all slots.
+
+See `shard_router` for the waiting commands, and `node.migration` for how slots move.
 """
 
 from __future__ import annotations
@@ -22,43 +25,43 @@ from redraft.shard.shard import Shard
 from redraft.slots import SlotRanges, bits_of, in_ranges, ranges_in, ranges_of
 
 SHUT = -2
-"""Stands for the place of a slot that nobody has for now."""
+"""The shard index of a frozen slot."""
 
 
 def place_of(group: GroupId) -> int:
-    """The position of a shard's side."""
+    """The index of a shard in the node's list of shards."""
     return group - FIRST_SHARD_GROUP
 
 
 class SlotMap:
-    """The slots of one node's sides."""
+    """Maps each slot to the index of its shard."""
 
     def __init__(self, node: NodeState[ShardState], shards: int) -> None:
-        """`shards`: how many the cluster was founded with."""
+        """`shards` is the cluster's initial shard count."""
         self._node = node
         self._first_shards = shards
         self.version = 1
-        """Rises when a slot is another side's, or shut, or open again; and when a shard that is led here has others."""
+        """Incremented when a slot changes owner, freezes or unfreezes, or a locally led shard logs a slot change."""
         self.places = [0] * SLOT_COUNT
-        """The position of each slot's side, or SHUT."""
+        """The shard index of each slot, or `SHUT`."""
         self.owners = self.places
-        """Like `places`, but with the last owner in place of SHUT."""
+        """Like `places`, but with the last owner instead of `SHUT`."""
         self._ranges: list[SlotRanges] = []
         self._ranges_of = (0, 0)
-        """The map version and the number of sides for which the ranges were cached."""
+        """The map version and shard count for which the ranges were cached."""
         self.done: set[int] = set()
-        """Moves that this node has carried out, and of which the config table says nothing yet."""
+        """Migrations that this node has completed but the cluster metadata does not reflect yet."""
         self._logged: dict[GroupId, SlotRanges | None] = {}
-        """The slots of each shard by its log here, as of the last `refresh`."""
+        """The slots of each shard according to its local log, as of the last `refresh`."""
         self._epochs: dict[GroupId, int] = {}
         self._made_of: tuple[list[tuple[int, SlotRanges]], int, int] | None = None
-        """The inputs of the last `refresh`: the slots of each place (later pairs override earlier ones), the shut slots
-        as bits, and the number of sides."""
+        """The inputs of the last `refresh`: the slots per shard index (later pairs override earlier ones), a bitmap of
+        frozen slots, and the shard count."""
         for place, (first, last) in enumerate(slot_ranges(shards)):
             self.places[first : last + 1] = [place] * (last + 1 - first)
 
     def ranges(self) -> list[SlotRanges]:
-        """The slots of each side. To find them takes some milliseconds, so they are kept until there are others."""
+        """The slot ranges of each shard. Cached, because computing them takes milliseconds."""
         if self._ranges_of != (self.version, len(self._node.sides)):
             self._ranges_of, self._ranges = (self.version, len(self._node.sides)), self._find_ranges()
         return self._ranges
@@ -71,17 +74,17 @@ class SlotMap:
         return list(map(ranges_of, slots))
 
     def began_with(self, group: GroupId) -> SlotRanges:
-        """The slots that a shard had when it was made. A node may lead it before the config table has arrived."""
+        """A shard's initial slots. Works without the cluster metadata, which a leader may not have received yet."""
         table = self._node.config.table
         return table.began_with(group) if table.shards else first_slots(group, self._first_shards)
 
     def slots_by_log(self, shard: Shard) -> AbstractSet[int]:
-        """The slots that a shard has, as far as its log was applied here."""
+        """A shard's slots according to its locally applied log."""
         ownership = shard.keyspace.ownership
         return in_ranges(self.began_with(shard.group) if ownership is None else ownership.slots)
 
     def is_any_shut(self) -> bool:
-        """Whether commands for some slots wait."""
+        """Whether any slot is frozen."""
         return self.places is not self.owners
 
     def epoch_of(self, group: GroupId) -> int:
@@ -90,8 +93,8 @@ class SlotMap:
         return self._epochs.get(group, 0)
 
     def refresh(self) -> bool:
-        """Update the map after a change of the table, of a shard's slots, or of whether this node holds a shard.
-        Returns whether the version has risen, so that waiting commands must be routed again."""
+        """Update the map after a change to the metadata, a shard's slots, or the set of local replicas. Returns whether
+        the version changed, in which case waiting commands must be routed again."""
         has_changed = self._refresh_places()
         if self._have_led_slots_changed() and not has_changed:
             self.version += 1
@@ -99,8 +102,8 @@ class SlotMap:
         return has_changed
 
     def _have_led_slots_changed(self) -> bool:
-        """Whether the log of a shard that this node leads has changed its slots since the last call. The map may have
-        known that before; but guests are let in by the log, of which a new leader has not applied everything."""
+        """Whether a locally led shard has applied a slot change since the last call. The map may already reflect it,
+        but forwarded requests are checked against the log, which a new leader has not fully applied."""
         has_changed = False
         for side in self._node.sides:
             shard = side.shard
@@ -158,7 +161,7 @@ class SlotMap:
         for place, ranges in owned:
             _give(owners, ranges, place)
         places = owners
-        if any(place >= sides for place, _ in owned) and max(owners) >= sides:  # it will be made here in a moment
+        if any(place >= sides for place, _ in owned) and max(owners) >= sides:  # the shard is not created yet
             places = [place if place < sides else SHUT for place in owners]
         if shut:
             places = places.copy()
@@ -170,8 +173,8 @@ class SlotMap:
         return True
 
     def _refresh_without_table(self) -> bool:
-        """Update the map while the config table has not arrived. The initial places are right for a new cluster; if
-        slots may have moved, their owners are unknown until it arrives."""
+        """Update the map before the cluster metadata has arrived. The initial assignment is correct for a new cluster;
+        if slots may have migrated, all are frozen until the metadata arrives."""
         if self.is_any_shut() or all(self._ownership_of(side.shard.group) is None for side in self._node.sides):
             return False
         self.places = [SHUT] * SLOT_COUNT
@@ -179,16 +182,16 @@ class SlotMap:
         return True
 
     def _ownership_of(self, group: GroupId) -> Ownership | None:
-        """What a shard's replica here knows of its slots."""
+        """The slot ownership recorded by the local replica of a shard, if any."""
         if place_of(group) >= len(self._node.sides):
             return None
         shard = self._node.sides[place_of(group)].shard
         return shard.keyspace.ownership if shard.is_held else None
 
     def check(self) -> None:
-        """Assert that the map has followed every change."""
+        """Assert that the map is up to date."""
         has_changed = self.refresh()
-        assert not has_changed, "the map of slots is out of date"
+        assert not has_changed, "the slot map is out of date"
 
 
 def _give(places: list[int], ranges: SlotRanges, place: int) -> None:

@@ -24,7 +24,7 @@ S_co = TypeVar("S_co", bound="ShardState", covariant=True)
 
 
 class ShutdownRequest(NamedTuple):
-    """SHUTDOWN was asked for."""
+    """A pending SHUTDOWN request."""
 
     flush: bool
 
@@ -160,8 +160,8 @@ class ShardState:
         return (self._node.clock.monotonic_ns() - self.leader_heard_ns) // 1_000_000
 
     def is_in_charge(self) -> bool:
-        """Whether this node would execute a client's command for the shard: it serves, or it leads and has no lease
-        only because of a rest, or it governs and a majority has answered it lately. No read may rely on this."""
+        """Whether this node is the shard's effective leader: it holds the lease, lacks it only because of quiescence,
+        or is a ready leader with recent quorum contact. Not sufficient for serving reads."""
         leader = self.shard.raft.leader
         if self.serves or leader is None:
             return self.serves
@@ -170,8 +170,8 @@ class ShardState:
         )
 
     def databases(self) -> int:
-        """How many databases clients may select: as many as the log says, or is about to say where this node leads.
-        (Where other nodes hold the first shard, the settings say it.)"""
+        """Return the number of selectable databases. Followers use the replicated value. The leader, which is about to
+        log its setting, and nodes without a replica use the local setting."""
         if self._node.loading or self.shard.raft.leader is not None or not self.shard.is_held:
             return self._node.settings.databases
         return self.shard.keyspace.limit

@@ -1,8 +1,7 @@
-"""Deadlines of the node: blocked sessions, pauses, sleeps. Time is handed in.
+"""Timers for blocked sessions, pauses and sleeps. The caller supplies the current time.
 
-A heap of (deadline, sequence, timer). A timer that is called off is only marked, since it may stand anywhere in the
-heap; it is dropped when its time comes, or when another one is called off and more than half of the heap is marked (as
-asyncio does it). A cancelled timer drops its callback at once.
+Timers are kept in a heap of (deadline, sequence, timer). As in asyncio, cancellation is lazy: a cancelled timer stays
+in the heap until it reaches the top or more than half of the heap is cancelled. Its callback is released immediately.
 """
 
 from __future__ import annotations
@@ -11,11 +10,11 @@ import heapq
 from collections.abc import Callable
 
 FEW = 64
-"""A heap up to this size is left as it is."""
+"""Heaps up to this size are never compacted."""
 
 
 class Timer:
-    """One deadline; `cancel` makes it never fire."""
+    """A cancellable one-shot timer."""
 
     __slots__ = ("_timers", "callback")
 
@@ -24,7 +23,7 @@ class Timer:
         self._timers = timers
 
     def cancel(self) -> None:
-        """Do not fire."""
+        """Prevent the timer from firing."""
         if self.callback is not None:
             self.callback = None
             if self._timers is not None:
@@ -32,7 +31,7 @@ class Timer:
 
 
 class Timers:
-    """All deadlines of a node, in monotonic nanoseconds."""
+    """A node's timers. Deadlines are in monotonic nanoseconds."""
 
     def __init__(self) -> None:
         self._heap: list[tuple[int, int, Timer]] = []
@@ -44,14 +43,14 @@ class Timers:
         return len(self._heap) - self._cancelled
 
     def at(self, deadline_ns: int, callback: Callable[[], None]) -> Timer:
-        """Have `callback` called at or after `deadline_ns`."""
+        """Schedule `callback` to run at or after `deadline_ns`."""
         timer = Timer(callback, self)
         self._sequence += 1
         heapq.heappush(self._heap, (deadline_ns, self._sequence, timer))
         return timer
 
     def on_cancelled(self) -> None:
-        """A timer was cancelled."""
+        """Count a cancellation, and compact the heap if most of it is cancelled."""
         self._cancelled += 1
         if self._cancelled * 2 > len(self._heap) > FEW:
             self._heap = [each for each in self._heap if each[2].callback is not None]
@@ -67,7 +66,7 @@ class Timers:
         return heap[0][0] if heap else None
 
     def fire(self, now_ns: int) -> None:
-        """Call everything that is due, earliest first."""
+        """Fire all expired timers, earliest first."""
         while (deadline := self.next_ns()) is not None and deadline <= now_ns:
             timer = heapq.heappop(self._heap)[2]
             callback, timer.callback = timer.callback, None

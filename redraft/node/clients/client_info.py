@@ -1,4 +1,4 @@
-"""A session in words: a line of CLIENT LIST (Redis: networking.c, catClientInfoString)."""
+"""Formats a session as a CLIENT LIST line (Redis: networking.c, catClientInfoString)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from redraft.node.clients.subscriptions import NAMED, PATTERN, SHARD, Subscripti
 from redraft.shard.entry import pack
 
 SESSION_BYTES = 3700
-"""What a connection takes that holds nothing (measured with CPython 3.11)."""
+"""The memory used by an idle connection (measured with CPython 3.11)."""
 
 
 def describe(session: Session, steady_ms: int, argv: Sequence[bytes] = ()) -> str:

@@ -25,7 +25,7 @@ class Greeting(NamedTuple):
 
 
 def greeting(argv: list[bytes], protocol: int) -> Greeting:
-    """What a HELLO asks for, where `protocol` is spoken now. Raises CommandError."""
+    """Parse HELLO's arguments; `protocol` is the session's current RESP version. Raises CommandError."""
     position = 2
     if len(argv) > 1:
         protocol = parse.integer(argv[1], "ERR Protocol version is not an integer or out of range")
@@ -49,7 +49,7 @@ def greeting(argv: list[bytes], protocol: int) -> Greeting:
 
 
 def check_credentials(settings: Settings, user: bytes, password: bytes) -> None:
-    """Raises WRONGPASS if the credentials are wrong. There is one user, `default`, until ACLs come."""
+    """Raise WRONGPASS if the credentials are wrong. The only user is `default`."""
     required = settings.requirepass
     right = not required or hmac.compare_digest(password, required)
     if user != b"default" or not right:
@@ -57,13 +57,13 @@ def check_credentials(settings: Settings, user: bytes, password: bytes) -> None:
 
 
 def check_is_in(session: Session) -> None:
-    """Raises NOAUTH, in HELLO's words."""
+    """Raise HELLO's NOAUTH error if the session is not authenticated."""
     if not session.authenticated:
         raise CommandError(_NEEDS_AUTH)
 
 
 def checked_name(name: bytes) -> bytes:
-    """A client's name as CLIENT SETNAME takes it. Raises CommandError for spaces and control characters."""
+    """Validate and return a client name. Raises CommandError for spaces and control characters."""
     if any(byte < 33 or byte > 126 for byte in name):
         raise CommandError("ERR Client names cannot contain spaces, newlines or special characters.")
     return name

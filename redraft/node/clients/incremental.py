@@ -1,14 +1,13 @@
-"""Commands that look at much: they are answered over several ticks, so that no other client waits for all of it.
+"""Incremental execution of expensive commands over several ticks, so that they do not stall other clients.
 
-Theory. CLIENT LIST looks at all clients, and CLUSTER SLOT-STATS at all keys. What they tell need not be of one moment.
-So each is written as *steps*: a generator that yields often, and returns the reply. Most are done with their first
-slice, and answered at once. Else the session is blocked until its reply is there, and each tick does a slice.
+CLIENT LIST scans all clients and CLUSTER SLOT-STATS all keys, but neither needs a point-in-time view. Each is written
+as a generator that yields often and returns the reply. Most calls finish in their first time slice and are answered
+immediately. Otherwise the session blocks, and each tick runs one slice. Listing 9,000 clients takes the caller 200 ms,
+but delays other clients by only 2 ms at a time.
 
-Example. 9,000 clients are listed in 200 ms. The caller waits for that, and everybody else for 2 ms at a time.
+Data commands and transactions are atomic, and never run incrementally.
 
-What this leaves out: commands on data, whose reply is of one moment; and transactions, whose steps are not divided.
-
-Invariant (`check`): a session that waits here is blocked.
+Invariant (`check`): a session with an unfinished command is blocked.
 """
 
 from __future__ import annotations
@@ -27,14 +26,14 @@ from redraft.shard.executor import INTERNAL_ERROR, depends_on_machine
 log = logging.getLogger("redraft.node")
 
 SLICE_NS = 2_000_000
-"""How long a tick works on all such commands together."""
+"""The time budget per tick for all incremental commands."""
 
 Steps = Generator[None, None, Any]
-"""The work of a command; it returns the reply, and may raise CommandError."""
+"""A generator that executes a command and returns its reply. It may raise CommandError."""
 
 
 class _Work:
-    """A command that is not answered yet."""
+    """An unfinished incremental command."""
 
     __slots__ = ("on_end", "session", "steps", "took_ns")
 
@@ -43,21 +42,21 @@ class _Work:
         self.steps = steps
         self.took_ns = 0
         self.on_end: Callable[[int], None] | None = None
-        """Is told how long all slices took."""
+        """Called on completion with the total execution time in nanoseconds."""
 
 
 class Slices:
-    """The commands of one node that are answered over several ticks."""
+    """Runs a node's incremental commands."""
 
     def __init__(self, clock: Clock, desk: Desk) -> None:
         self._clock = clock
         self._desk = desk
         self.unfinished: deque[_Work] = deque()
-        """The commands that go on in the next tick, in order."""
+        """The commands waiting for their next time slice, in order."""
 
     def answer(self, session: Session, steps: Steps, *, whole: bool) -> Any:
-        """The reply to a session's command, or NO_REPLY if it takes longer than a slice and is not to be done as a
-        `whole`. Raises CommandError."""
+        """Run a command for one time slice, or to completion if `whole` is set. Returns the reply, or blocks the
+        session and returns NO_REPLY. Raises CommandError."""
         reply = self._go_on(steps, whole=whole)
         if reply is NO_REPLY:
             work = _Work(session, steps)
@@ -66,13 +65,13 @@ class Slices:
         return reply
 
     def measure(self, session: Session, took_ns: int, on_end: Callable[[int], None]) -> None:
-        """If a session's command is being worked on here, have `on_end` called with its total duration when it ends. It
-        has taken `took_ns` so far."""
+        """If the session has just started an incremental command, call `on_end` with its total duration when it
+        completes. `took_ns` is the time used so far."""
         if self.unfinished and self.unfinished[-1].session is session:
             self.unfinished[-1].took_ns, self.unfinished[-1].on_end = took_ns, on_end
 
     def step(self) -> None:
-        """Do one slice of the next unfinished command; the commands take turns."""
+        """Run one time slice of the next unfinished command, round robin."""
         if not self.unfinished:
             return
         work, began_ns = self.unfinished[0], self._clock.monotonic_ns()
@@ -83,7 +82,7 @@ class Slices:
         except Exception as error:
             if depends_on_machine(error):
                 raise
-            log.exception("a command that is answered over several ticks failed")
+            log.exception("internal error in an incrementally executed command")
             reply = CommandError(INTERNAL_ERROR)
         work.took_ns += self._clock.monotonic_ns() - began_ns
         self.unfinished.popleft()
@@ -95,7 +94,7 @@ class Slices:
         self._desk.unblock(work.session, reply)
 
     def _go_on(self, steps: Steps, *, whole: bool = False) -> Any:
-        """The reply, or NO_REPLY if there is more to do."""
+        """Run one time slice. Returns the reply, or NO_REPLY if the command is unfinished."""
         ends_ns = self._clock.monotonic_ns() + SLICE_NS
         try:
             next(steps)

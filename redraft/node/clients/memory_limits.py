@@ -79,7 +79,7 @@ class MemoryLimits:
         return min(ceiling - used_bytes, self.measure_free(capacity) - capacity // RESERVE_DIVISOR) // copies
 
     def reply_limit_bytes(self) -> int:
-        """How many bytes of replies one client may be owed."""
+        """The limit for one client's pending replies."""
         return max(MIN_REPLY_LIMIT_BYTES, (self.capacity_bytes() - self.used_bytes()) // REPLY_COPIES)
 
     def _held_bytes(self) -> int:

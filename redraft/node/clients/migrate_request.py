@@ -1,7 +1,7 @@
-"""MIGRATE, as far as a node knows of it: what is to be moved, and who does it.
+"""Parsing of MIGRATE, and the interface to the server component that executes it.
 
-The node only understands the command and waits. Keys are moved by a *carrier*, the server's, which is a client of both
-sides: it reads and deletes keys as any client of this node would, so it does not matter whether this node leads.
+The node only parses the command and blocks the session. The server's `Carrier` moves the keys as a client of both
+sides. It reads and deletes them like any other client, so this node need not be the leader.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ REFUSED = "ERR Target instance replied with error: {error}"
 
 @dataclass(frozen=True, slots=True)
 class Migration:
-    """Keys that are to be moved, or copied, to another server."""
+    """A request to move or copy keys to another server."""
 
     host: str
     port: int
     source: int
-    """The database that they are in here."""
+    """The local database that holds the keys."""
     destination: int
     timeout_ms: int
     """The timeout of each network operation."""
@@ -49,24 +49,24 @@ class Carrier(Protocol):
 
     @property
     def cached_connections(self) -> int:
-        """Connections that are kept for a next time."""
+        """The number of connections kept for reuse."""
 
     def begin(self, migration: Migration, done: Callable[[Any], None]) -> None:
         """Move keys; `done` is called with the reply later, on the node's thread."""
 
 
 class NoCarrier:
-    """A Carrier of a node without a network."""
+    """A `Carrier` stub for nodes without a network."""
 
     cached_connections = 0
 
     def begin(self, migration: Migration, done: Callable[[Any], None]) -> None:
-        """No server can be reached."""
+        """Fail with a connection error."""
         done(CommandError(IO_ERROR.format(step=CONNECTING)))
 
 
 def migration_of(argv: list[bytes], database: int) -> Migration:
-    """What a MIGRATE asks for. Raises CommandError, in the order of Redis's migrateCommand."""
+    """Parse MIGRATE's arguments. Raises CommandError, checking in the order of Redis's migrateCommand."""
     keys, words = [argv[3]], set()
     credentials: tuple[bytes, ...] = ()
     at = 6
@@ -94,5 +94,5 @@ def migration_of(argv: list[bytes], database: int) -> Migration:
 
 
 def _port(word: bytes) -> int:
-    """Parse a port; an invalid one becomes 0, at which nobody listens."""
+    """Parse a port. An invalid one becomes 0, so that connecting fails."""
     return int(word) if word.isdigit() and len(word) <= 5 and int(word) < 1 << 16 else 0

@@ -1,10 +1,10 @@
-"""CLIENT PAUSE: commands of all clients, or their writes, are put off for a time.
+"""CLIENT PAUSE: temporarily defers all client commands, or only writes.
 
-A session that must wait is blocked with its command in its backlog, and goes on when the pause ends. No key is removed
-meanwhile because its time is over (`reaper`): to readers it is gone all the same.
+A paused session is blocked with its command in the backlog, and resumes when the pause ends. Active expiry is suspended
+meanwhile (`expiry`), but expired keys remain invisible to readers.
 
-Guests are put off like clients, so a leader's pause also holds the commands and transactions that other nodes forward.
-If it ceases to lead meanwhile, it refuses the requests that it has not begun, and they go to the next leader.
+Proxy sessions are paused too, so a pause on the leader also defers forwarded commands and transactions. If the node
+loses leadership, it rejects the requests that it has not started, and they are retried on the next leader.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from redraft.node.clients.session import NO_REPLY, Blocked, Session
 
 
 class Pause:
-    """The pause of one node, if one is in force."""
+    """A node's CLIENT PAUSE state."""
 
     def __init__(self, desk: Desk, clock: Clock, on_change: Callable[[], None]) -> None:
-        """`on_change` is called when a pause has begun, and when it has ended, before anybody goes on."""
+        """`on_change` is called when a pause begins or ends, before any session resumes."""
         self._desk = desk
         self._clock = clock
         self._on_change = on_change
@@ -32,11 +32,11 @@ class Pause:
 
     @property
     def in_force(self) -> bool:
-        """Whether some commands are put off."""
+        """Whether a pause is active."""
         return bool(self._until_ns)
 
     def begin(self, milliseconds: int, *, writes_only: bool) -> None:
-        """Put off commands (all, or writes) for a time; a longer pause that is in force stays."""
+        """Pause all commands, or only writes. An active pause is never shortened."""
         until = self._clock.monotonic_ns() + milliseconds * 1_000_000
         if self._until_ns and not self._writes_only:
             writes_only = False
@@ -46,7 +46,7 @@ class Pause:
         self._desk.timers.at(self._until_ns, self._end_when_over)
 
     def end(self) -> None:
-        """End the pause, so that the clients that it holds go on."""
+        """End the pause and resume the paused sessions."""
         self._until_ns = 0
         self._on_change()
         sessions, self._sessions = self._sessions, []
@@ -59,7 +59,7 @@ class Pause:
             self.end()
 
     def puts_off(self, command: Command, session: Session) -> bool:
-        """Whether the pause in force puts this command off."""
+        """Whether an active pause defers this command."""
         if not self._until_ns or DURING_PAUSE in command.traits:
             return False
         if not self._writes_only:
@@ -69,11 +69,11 @@ class Pause:
         return _is_write(command)
 
     def put_off(self, session: Session) -> None:
-        """Put a session off until the pause ends; its command stays in its backlog."""
+        """Block a session until the pause ends; its command stays in its backlog."""
         self._sessions.append(session)
         self._desk.block(session, Blocked("pause"))
 
 
 def _is_write(command: Command) -> bool:
     changes_keys = command.kind is Kind.DATA_WRITE and ("write" in command.flags or command.has_keys)
-    return changes_keys or PAUSES_WITH_WRITES in command.traits  # to remember a script changes none
+    return changes_keys or PAUSES_WITH_WRITES in command.traits  # caching a script changes no keys

@@ -1,17 +1,16 @@
-"""Channels: who listens to which, and what is published (Redis: pubsub.c).
+"""Pub/Sub subscriptions and message delivery (Redis: pubsub.c).
 
-Theory. There are three kinds: channels that a client subscribes to by name, patterns of such names, and shard channels,
-whose names are separate from the others. One code serves them all; what differs is the words that clients are told.
+Named channels, patterns and shard channels (a separate namespace) share one implementation, and differ only in the type
+names of their push messages.
 
-A message is for those who listen at this moment, and is kept for nobody: it reaches each client once or, if its
-connection or a link between nodes breaks, never. It does not pass through the log. The node that a client publishes at
-gives it to its own clients and to every other node, over links that keep their order: so a client's messages arrive
-everywhere in the order in which it sent them. Those of its scripts start at a leader (see `message_order`).
+Delivery is at most once, to current subscribers only: messages bypass the log, and are lost if a client connection or
+peer link breaks. The publishing node delivers to its own clients and sends to all peers over ordered links, so a
+client's messages arrive everywhere in the order sent. Messages from scripts originate on a leader (see `pubsub_order`).
 
-A message is encoded once for each protocol, not for each subscriber, and all of them hold the same bytes. Sending is
-what takes time, so a tick sends to a few hundred subscribers only (`Desk.send_soon`).
+A message is encoded once per RESP version, and subscribers share the bytes. Sending dominates the cost, so each tick
+sends to only a few hundred subscribers (`Desk.send_soon`).
 
-Invariant (`check`): a session has subscriptions exactly while it listens to something, and is listed at each of those.
+Invariant (`check`): `Session.subscriptions` is None or non-empty, and mirrors the subscribers of each channel.
 """
 
 from __future__ import annotations
@@ -44,19 +43,19 @@ def kind_of(command: Command) -> ChannelKind:
 
 
 class Channels:
-    """The channels of one node."""
+    """A node's Pub/Sub channels and their subscribers."""
 
     def __init__(self, node: NodeState[ShardState], desk: Desk, peers: Peers, replies: ReplyBudget) -> None:
         self._desk = desk
         self._peers = peers
         self._replies = replies
         self._listeners: dict[ChannelKind, dict[bytes, dict[Session, None]]] = {kind: {} for kind in KINDS}
-        """The sessions that listen to each channel, by kind and channel, in order of arrival."""
+        """Subscribers by kind and channel, in subscription order."""
         self._matchers: dict[bytes, Matcher] = {}
-        """What tells whether a channel matches, for each pattern that somebody listens to."""
+        """The compiled matcher of each subscribed pattern."""
         self.order = MessageOrder(node, desk, peers, self._on_turn)
 
-    # Listening.
+    # Subscribing.
 
     def subscribe(self, session: Session, kind: ChannelKind, names: Iterable[bytes]) -> list[Push]:
         """Subscribe a session to channels. Returns the confirmation for each."""
@@ -88,7 +87,7 @@ class Channels:
         return told or [Push([kind.unsubscribed, None, subscriptions.told(kind)])]
 
     def forget(self, session: Session) -> None:
-        """A session listens to nothing any more."""
+        """Remove all subscriptions of a session."""
         if session.subscriptions is not None:
             for kind, names in session.subscriptions.by_kind.items():
                 for name in names:
@@ -117,8 +116,8 @@ class Channels:
         self.publish_here(SHARD if published.sharded else NAMED, published.channel, published.message)
 
     def publish_here(self, kind: ChannelKind, channel: bytes, message: bytes) -> int:
-        """Deliver a message to this node's subscribers. Returns how many subscriptions got it. O(their number),
-        and for a channel that is named O(patterns of all clients) besides."""
+        """Deliver a message to local subscribers, and return the number of matching subscriptions. O(subscribers), plus
+        O(patterns) for a named channel."""
         count = 0
         listeners = self._listeners[kind].get(channel)
         if listeners is not None:
@@ -140,7 +139,9 @@ class Channels:
         """Close subscribers that would otherwise miss a message without noticing."""
         for session in listeners:
             if not session.killed:
-                log.warning("client %s is closed: its messages do not fit in this node's memory", session.address)
+                log.warning(
+                    "disconnecting client %s: its Pub/Sub messages do not fit in this node's memory", session.address
+                )
                 self._desk.hang_up(session)
 
     def _deliver(self, listeners: dict[Session, None], message: Push) -> None:
@@ -155,14 +156,14 @@ class Channels:
                 session.out.append(data)
         self._desk.send_soon(listeners)
 
-    # Looking.
+    # Introspection.
 
     def names(self, kind: ChannelKind) -> list[bytes]:
-        """The channels of a kind that somebody listens to here."""
+        """The channels of a kind that have local subscribers."""
         return list(self._listeners[kind])
 
     def listeners(self, kind: ChannelKind, name: bytes) -> int:
-        """How many sessions listen to a channel here."""
+        """The number of local subscribers of a channel."""
         return len(self._listeners[kind].get(name, ()))
 
     def audience(self, kind: ChannelKind, channel: bytes) -> int:
@@ -171,7 +172,7 @@ class Channels:
         return self.listeners(kind, channel) + sum(self.listeners(PATTERN, name) for name in patterns)
 
     def count(self, kind: ChannelKind) -> int:
-        """How many channels of a kind somebody listens to here."""
+        """The number of channels of a kind that have local subscribers."""
         return len(self._listeners[kind])
 
     def check(self) -> None:

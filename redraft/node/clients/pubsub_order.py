@@ -1,19 +1,20 @@
-"""The order in which a node's clients hear what was published at several nodes.
+"""Causal ordering of Pub/Sub messages that originate on different nodes.
 
-Theory. Links keep their order, which is enough while all of a client's messages start at its own node. But its scripts
-publish at a leader, *by proxy*, and a third node may get the two kinds in either order. So each node numbers its
-messages, and a message names the last ones of other nodes that it must not overtake (causal broadcast: Birman, Schiper
-and Stephenson, 1991). A message by proxy follows all messages that its node has received; any other follows only those
-by proxy, so without scripts nothing ever waits. A node's messages stay in their order, so a message need not repeat
-what an earlier one has named.
+Ordered links suffice if all of a client's messages originate on its own node. But its scripts publish on a leader
+(*proxied* messages), so a third node may receive the two kinds in either order. Each node therefore numbers its
+messages, and each message lists the latest messages of other nodes that it depends on (causal broadcast: Birman,
+Schiper and Stephenson, 1991). A proxied message depends on everything its node has received. Other messages depend only
+on proxied ones, so nothing is delayed without scripts. A node's messages stay in order, so each dependency is listed
+only once.
 
-Example. A client of node 2 has a script publish at node 1, whose message 7 that is, and then publishes itself. Node 2
-has got message 7 no later than the script's reply, so its own names (1, 7), and node 3 holds that until 7 is there.
+For example, a client of node 2 runs a script that publishes message 7 on node 1, and then calls PUBLISH. Node 2
+receives message 7 no later than the script's reply, so its own message depends on (1, 7), and node 3 holds it until 7
+arrives.
 
-Messages may be lost. So none waits for a node that there is no link to, nor for longer than `HOLD_NS`. An older version
-numbers nothing, and nothing waits for its messages.
+Messages can be lost, so none waits for a disconnected node or longer than `HOLD_NS`. Messages from older versions are
+unnumbered and are never waited for.
 
-Invariant (`check`): no queue is empty, and a timer runs while there is any.
+Invariant (`check`): no hold queue is empty, and a timer is running while any exists.
 """
 
 from __future__ import annotations
@@ -27,13 +28,13 @@ from redraft.node.clients.registry import Desk
 from redraft.node.transport.outbox import Peers, Published
 
 HOLD_NS = 500_000_000
-"""Long enough for TCP to send a lost segment again."""
+"""The maximum wait for a dependency: long enough for a TCP retransmission."""
 LOOK_NS = 20_000_000
-"""How often held messages are looked at, for a link that is gone or a time that is over."""
+"""The interval at which held messages are checked for lost links and timeouts."""
 
 
 class MessageOrder:
-    """Numbers the messages of one node, and holds those that come too early."""
+    """Numbers outgoing messages, and holds incoming ones until their dependencies are delivered."""
 
     def __init__(
         self, node: NodeState[ShardState], desk: Desk, peers: Peers, deliver: Callable[[Published], None]
@@ -46,16 +47,16 @@ class MessageOrder:
         self._received: dict[NodeId, int] = {}
         """The number of each node's last message."""
         self._unnamed: dict[NodeId, tuple[int, int]] = {}
-        """That number and when the message came, until a message by proxy from here has named it."""
+        """The number and arrival time of each node's last message, until a local proxied message depends on it."""
         self._unnamed_by_proxy: dict[NodeId, tuple[int, int]] = {}
-        """The same of each node's last message by proxy, until any message from here has named it."""
+        """The number and arrival time of each node's last proxied message, until any local message depends on it."""
         self._held: dict[NodeId, deque[tuple[Published, int]]] = {}
-        """The messages of each node that wait, this one's too, and until when."""
+        """Held messages and their deadlines, by origin (including this node)."""
         self._timer_runs = False
 
     def stamp(self, channel: bytes, message: bytes, *, sharded: bool, by_proxy: bool) -> Published:
-        """This node's next message."""
-        # Numbers begin at the time in microseconds, and so above those of the node's last process.
+        """Build an outgoing message with its sequence number and dependencies."""
+        # Start at the time in microseconds, so that numbers keep increasing across restarts.
         self._number = (self._number or self._node.clock.now_us()) + 1
         unnamed = self._unnamed if by_proxy else self._unnamed_by_proxy
         follows: tuple[tuple[NodeId, int], ...] = ()
@@ -71,7 +72,7 @@ class MessageOrder:
         return bool(self._held) and self._hold_if_early(self._node.id, published)
 
     def on_published(self, sender: NodeId, published: Published) -> None:
-        """A message has come from another node: deliver it, now or in its turn."""
+        """Deliver a peer's message, or hold it until its dependencies are delivered."""
         self._received[sender] = published.number
         self._unnamed[sender] = published.number, self._node.clock.monotonic_ns()
         if published.by_proxy:
@@ -105,7 +106,7 @@ class MessageOrder:
             self._deliver(published)
 
     def _maybe_next(self, now_ns: int) -> NodeId | None:
-        """A node whose first message need wait no more, or else the one whose time has been over for longest."""
+        """A node whose first held message is deliverable, or else the node with the most overdue message."""
         overdue: NodeId | None = None
         first_ns = now_ns
         for sender, queue in self._held.items():

@@ -1,12 +1,13 @@
-"""The desk: who is connected to a node, who waits for what, and whose replies are ready.
+"""The session registry: which sessions are connected, which are blocked, and which have replies ready.
 
-Theory. A session's commands are looked at by the router; all other parts reach sessions through the desk. To
-*block* a session is to look at nothing more that it sends until it is *unblocked*, with the answer to what blocked it.
-It then goes on, but not at once (`wake`): whoever unblocks it may stand in the middle of what the router is doing.
-Nobody but the desk sets or clears `Session.blocked` (`tests/test_owners.py`).
+The dispatcher processes a session's commands; other components access sessions through the registry. A *blocked*
+session processes no further input until it is unblocked with a reply. It then resumes in `wake` rather than
+immediately, because the dispatcher may be on the call stack.
 
-Invariants (`check`): a session with replies that are ready is in `outgoing`, or in `soon`; a blocked session's timer is
-set as long as it is blocked.
+Only the registry modifies `Session.blocked` (`tests/test_owners.py`).
+
+Invariants (`check`): a session with ready replies is in `outgoing` or `soon`; a blocked session's timer stays set while
+it is blocked.
 """
 
 from __future__ import annotations
@@ -29,36 +30,36 @@ _NOTHING = (encode(NIL_ARRAY, 2), encode(NIL_ARRAY, 3))
 HELD = Blocked("leader")
 """The value of `Session.blocked` after `Desk.hold`."""
 SENT_SOON = 512
-"""How many sessions a tick moves from `soon` to `outgoing`: some milliseconds of sending."""
+"""The maximum number of sessions moved from `soon` to `outgoing` per tick: a few milliseconds of sending."""
 
 
 class Desk:
     """The sessions of one node."""
 
     def __init__(self, settings: Settings, clock: Clock) -> None:
-        """`resume` looks at what a session has sent while it was blocked."""
+        """`resume` processes the input that a session received while it was blocked."""
         self._settings = settings
         self._clock = clock
         self.clients: dict[int, Session] = {}
-        """The clients' sessions by id, in order of arrival. Guests are not included."""
+        """Client sessions by id, in connection order. Excludes proxy sessions."""
         self.parts: dict[int, Session] = {}
-        """Sessions without a client: they do one shard's share of a command (see `spread`), or speak for the node (see
-        `moving`)."""
+        """Internal sessions that execute a sub-request on one shard (`scatter_gather`) or the node's own commands
+        (`node.migration`)."""
         self.guests: dict[Session, Callable[[Session], None]] = {}
-        """The sessions of other nodes' clients, each with what sends its answer (see `guests`)."""
+        """Proxy sessions for clients of other nodes, each with its response callback (see `request_handler`)."""
         self.outgoing: dict[Session, None] = {}
-        """Sessions with something ready to be sent, or to be closed, in order (a dict, since a set has no order)."""
+        """An ordered set of the sessions that have output to send or must be closed."""
         self.soon: dict[Session, None] = {}
-        """Sessions that have got messages, and will be in `outgoing` within the next ticks, in order."""
+        """An ordered set of the sessions with Pub/Sub messages, moved to `outgoing` over the next ticks."""
         self.timers = Timers()
         self.session_closed: Event[[Session]] = Event()
-        """Called with each session that has ended, guests among them."""
+        """Callbacks for each closed session, including proxy sessions."""
         self.woken: dict[Session, None] = {}
-        """Sessions that are not blocked any more, and are to go on, in order."""
+        """An ordered set of the unblocked sessions that are waiting to resume."""
         self.is_crowded = False
-        """Whether many clients have sent something at once: then it pays to execute equal reads together (`crowd`)."""
+        """Whether enough clients sent input at once to make read batching worthwhile (`read_batcher`)."""
         self.moments: Iterator[int] = count(1)
-        """Numbers that tell in which order bytes came in and permissions were made (`permission`)."""
+        """Sequence numbers that order input chunks and read permits (`read_permit`)."""
         self._next_id = 1
         self.batched_calls: dict[int, Callable[[], list[tuple[Session, list[bytes]]]]] = {}
         """For each internal session that carries commands of several clients: lists who sent which, for the slowlog."""
@@ -72,7 +73,7 @@ class Desk:
         self.resumed.emit(session)
 
     def open(self, address: str, local_address: str, *, unix: bool = False) -> Session:
-        """A client has connected."""
+        """Create the session for a new client connection."""
         settings = self._settings
         limits = Limits(
             max_bulk_bytes=settings.proto_max_bulk_len,
@@ -86,12 +87,12 @@ class Desk:
         return session
 
     def new_id(self) -> int:
-        """A number that no other session of this node has, or had."""
+        """Allocate a session id. Ids are never reused."""
         self._next_id += 1
         return self._next_id - 1
 
     def close(self, session: Session) -> None:
-        """A connection is gone: forget the session; what it has in flight is still applied."""
+        """Remove the session of a closed connection. Its in-flight writes are still applied."""
         if session.closed:
             return
         session.mark_closed()
@@ -104,7 +105,7 @@ class Desk:
         if session.link is not None:
             session.link.close()
         if (blocked := session.blocked) is not None:
-            session.blocked = None  # each holds the other, and old garbage is not collected
+            session.blocked = None  # break the reference cycle: old objects are not garbage collected
             if blocked.timer is not None:
                 blocked.timer.cancel()
             if blocked.on_cancel is not None:
@@ -114,13 +115,13 @@ class Desk:
         session.unread.clear()
 
     def hangs_up_on(self, session: Session) -> bool:
-        """Whether a session loses its connection in place of an answer that tells of a lost leader. Guests do not: the
-        node that has their clients decides."""
+        """Whether to disconnect a session instead of sending it a lost-leader error. Never true for a proxy session,
+        because the client's own node decides."""
         chosen = session.on_unknown_outcome or self._settings.on_unknown_outcome
         return chosen == "close" and not session.is_guest
 
     def hang_up(self, session: Session) -> None:
-        """Have a session closed once what is ready was sent; nothing that it sent behind that is answered."""
+        """Close a session after sending its ready replies. Its later commands get no reply."""
         session.drain()
         session.segments.clear()
         session.backlog.clear()
@@ -134,28 +135,28 @@ class Desk:
             session.parser.query_buffer_limit = self._settings.client_query_buffer_limit
 
     def let_all_in(self) -> None:
-        """No client needs a password any more."""
+        """Mark all clients as authenticated, because no password is required any more."""
         for session in self.clients.values():
             session.set_authenticated(True)
 
     def answer_guests(self) -> None:
-        """Take the guests out of `outgoing`, and send what they were answered. A guest may have gone on in a tick that
-        does not visit its shard: after a pause, in a later turn, or at a shard to which its slots have moved."""
+        """Remove proxy sessions from `outgoing` and send their responses. A proxy session may resume in a tick that
+        does not visit its shard: after a pause, in a later time slice, or after its slots have migrated."""
         guests = self.guests
         for guest in [session for session in self.outgoing if session in guests]:
             del self.outgoing[guest]
             guests[guest](guest)
 
     def take_outgoing(self) -> dict[Session, None]:
-        """Empty `outgoing`, and return the sessions whose clients are to be sent something, in order."""
+        """Drain `outgoing`, and return the client sessions that have output, in order."""
         taken, self.outgoing = self.outgoing, {}
-        for part in self.parts.values():  # what these are answered, this node reads itself
+        for part in self.parts.values():  # their replies are consumed internally
             taken.pop(part, None)
         return taken
 
     def send_within_tick(self, send: Callable[[], None]) -> None:
-        """Have `send` send what clients are answered so far, while a script takes long. All sessions stay in
-        `outgoing`: whoever has put one there may still answer it, and the answers of guests leave with the frames."""
+        """Use `send` to write ready client replies during a long script. All sessions stay in `outgoing`: they may
+        still get more replies, and proxy responses are sent with the peer frames."""
         marked = self.outgoing
         self.outgoing = {
             each: None for each in marked if (each.out or each.close_after_reply) and self.clients.get(each.id) is each
@@ -164,12 +165,11 @@ class Desk:
         self.outgoing = {each: None for each in (*marked, *self.outgoing) if not each.closed}
 
     def send_soon(self, sessions: dict[Session, None]) -> None:
-        """Have messages sent that are in `out`: there may be thousands who get the same, which one tick is too short
-        for."""
+        """Schedule the output of these subscribers over the next ticks, since there may be too many for one."""
         self.soon.update(sessions)
 
     def hand_out(self) -> None:
-        """Put as many of the sessions in `soon` into `outgoing` as a tick has time for."""
+        """Move up to `SENT_SOON` sessions from `soon` to `outgoing`."""
         if len(self.soon) <= SENT_SOON:
             self.outgoing.update(self.soon)
             self.soon.clear()
@@ -181,7 +181,7 @@ class Desk:
     # Blocking.
 
     def block(self, session: Session, blocked: Blocked) -> None:
-        """Execute nothing more of a session until `unblock`. If it is blocked already, this continues the same wait."""
+        """Suspend a session until `unblock`. If it is already blocked, this continues the same wait."""
         blocked.is_given_up = session.blocked is not None and session.blocked.is_given_up
         session.blocked = blocked
         if blocked.deadline_ns is not None and blocked.on_timeout is not None:
@@ -189,18 +189,17 @@ class Desk:
 
     @staticmethod
     def hold(session: Session) -> None:
-        """A faster `block` for the usual case: the session's commands are gathered with those of others, and the wait
-        has no deadline and cannot be ended early."""
+        """A faster `block` for batched commands, whose wait has no deadline and cannot be interrupted."""
         session.blocked = HELD
 
     @staticmethod
     def release(session: Session) -> None:
-        """End a wait that has no deadline, without an answer. The caller sees to what becomes of the session."""
+        """End a wait that has no deadline, without a reply. The caller is responsible for resuming the session."""
         session.blocked = None
 
     def set_backlog_aside(self, session: Session) -> list[list[bytes]]:
-        """Release a session so that the commands it waited with can be routed. Returns what it has sent behind them,
-        which the caller puts back afterwards (`go_on_with`)."""
+        """Release a session so that its waiting commands can be dispatched. Removes and returns its backlog, which the
+        caller restores afterwards with `go_on_with`."""
         self.release(session)
         self.outgoing[session] = None
         later = list(session.backlog)
@@ -208,12 +207,12 @@ class Desk:
         return later
 
     def go_on_with(self, session: Session, later: list[list[bytes]]) -> None:
-        """Give a session back what `set_backlog_aside` took, and have it go on at once."""
+        """Restore the backlog removed by `set_backlog_aside`, and resume the session immediately."""
         session.backlog.extend(later)
         self.resume(session)
 
     def unblock(self, session: Session, reply: Any) -> None:
-        """Answer a blocked session (unless NO_REPLY) and go on with what it sent meanwhile."""
+        """Reply to a blocked session (unless NO_REPLY) and schedule it to resume."""
         blocked, session.blocked = session.blocked, None
         if blocked is not None and blocked.timer is not None:
             blocked.timer.cancel()
@@ -228,7 +227,7 @@ class Desk:
         self.woken[session] = None
 
     def finish(self, session: Session, data: bytes) -> None:
-        """Answer a blocked session with encoded replies, and go on with what it sent meanwhile."""
+        """Give a blocked session its encoded replies and schedule it to resume."""
         hangs_up = ends_with_lost_leader(data) and self.hangs_up_on(session)
         if hangs_up:
             data = without_lost_leader(data)
@@ -254,8 +253,9 @@ class Desk:
             self.woken[session] = None
 
     def end_wait(self, session: Session) -> bool:
-        """The client has stopped sending: end its wait now, and return whether it had one. If the wait was served just
-        before, the client gets that reply; otherwise the session ends without executing later commands, as in Redis."""
+        """End the wait of a client that has closed its sending side, and return whether it had one. If the wait was
+        just served, the client gets that reply; otherwise the session closes without executing later commands, as in
+        Redis."""
         blocked = session.blocked
         if blocked is None or blocked.on_timeout is None or blocked.kind == "sleep" or blocked.is_given_up:
             return False
@@ -264,15 +264,15 @@ class Desk:
         return True
 
     def wake(self) -> None:
-        """Have sessions go on that are not blocked any more."""
+        """Resume all unblocked sessions."""
         while self.woken:
             woken, self.woken = self.woken, {}
             for session in woken:
-                self.outgoing[session] = None  # what ended the wait may have been sent already
+                self.outgoing[session] = None  # the reply that ended the wait may already have been sent
                 self.resume(session)
 
     def is_woken(self, session: Session) -> bool:
-        """Whether a session will go on with the next `wake`."""
+        """Whether the next `wake` will resume a session."""
         return session in self.woken
 
     def _time_out(self, session: Session, blocked: Blocked) -> None:

@@ -1,20 +1,16 @@
-"""A client's protocol state, and its replies in order.
+"""A client's protocol state and ordered reply queue.
 
-Theory. Replies must come in the order of requests, but a write is answered only when its entry is applied, while a
-read or a PING behind it may be ready at once. So what a session has been promised is a queue of *segments*: a segment
-belongs to one batch and fills when that batch is applied, or belongs to none and is ready. Replies leave when no
-unfilled segment stands before them. Most of the time there is no segment at all and replies go straight to `out`.
+Replies must follow request order, but a write is answered only once its entry is applied, while a later read or PING
+may be ready immediately. Pending replies therefore form a queue of *segments*. A segment is either ready or waits for
+one batch to be applied, and is sent once all earlier segments are ready. Usually the queue is empty and replies go
+directly to `out`.
 
-Most sessions are *plain*: nothing about them needs a look before a command is executed. `Session.plain` is a field,
-since every command reads it, and so are the facts that it follows from. Only the session's own methods change those
-facts (`tests/test_owners.py`), and each keeps `plain` true to them.
+Most sessions are eligible for the *fast path*: none of their state must be checked before a command executes.
+`Session.plain` and its inputs are fields rather than properties, because every command reads them. Only the session's
+own methods modify those inputs (`tests/test_owners.py`), and each updates the flag.
 
-Invariants (`check`): a session that is `plain` has no state that any command would have to look at; `segments` never
-begins with a ready one.
-
-What this leaves out: what a command does, sockets, when bytes are sent.
-
-The file is long because all that can make a session not plain is changed here, and nowhere else.
+Invariants (`check`): a fast-path session has no state that a command would have to check; the first segment is never
+ready.
 """
 
 from __future__ import annotations
@@ -41,8 +37,7 @@ if TYPE_CHECKING:
 MAY_NOT_COME = ("members", "pause", "peer")
 """The reasons for blocking that may last long and cannot be ended early."""
 NO_REPLY: Any = object()
-"""What a command's handler returns when it has answered already, will answer later (the session is blocked) or must
-not."""
+"""Returned by a handler that has already replied, will reply later (the session is blocked), or must not reply."""
 
 
 class ReplyMode(enum.Enum):
@@ -62,12 +57,12 @@ class Segment:
     def __init__(self, session: Session, batch: Batch | None) -> None:
         self.session = session
         self.batch = batch
-        """The batch that they wait for; None once they are ready."""
+        """The batch that the replies wait for; None once they are ready."""
         self.parts: list[bytes] = []
 
 
 class Blocked:
-    """Why a session's commands are not executed for now, and how to end that early."""
+    """The reason a session is blocked, and the callbacks that end the wait early."""
 
     __slots__ = ("deadline_ns", "is_given_up", "kind", "on_cancel", "on_error", "on_timeout", "timer")
 
@@ -84,17 +79,17 @@ class Blocked:
         """Monotonic time at which `on_timeout` is called."""
         self.on_timeout = on_timeout
         self.on_cancel = on_cancel
-        """Called when the session goes away while blocked."""
+        """Called if the session closes while blocked."""
         self.on_error = on_error
-        """Called by CLIENT UNBLOCK … ERROR, where an error cannot be given at once."""
+        """Called by CLIENT UNBLOCK … ERROR if the error cannot be returned immediately."""
         self.timer: Timer | None = None
-        """What calls `on_timeout`."""
+        """The timer that calls `on_timeout`."""
         self.is_given_up = False
         """Whether the client has stopped sending, so that the wait is being ended (`Desk.end_wait`)."""
 
 
 class Session:
-    """One client connection above its socket."""
+    """The state of one client connection, independent of its socket."""
 
     __slots__ = (
         "address",
@@ -169,15 +164,15 @@ class Session:
         self.local_address = local_address
         self.unix = unix
         self.encrypted = False
-        """Whether it came by TLS."""
+        """Whether the connection uses TLS."""
         self.parser = parser
         self.transport: Any = None
         """The server's own record of the connection (its descriptor, its unsent bytes)."""
         self.connected_ms = steady_ms
-        """When it connected, on the monotonic clock."""
+        """The monotonic time at which the client connected."""
         self.last_active_ms = steady_ms
         self.sent_away_ms = -1
-        """When it was last told to ask another node (MOVED), on the monotonic clock; -1 if never."""
+        """The monotonic time of the last MOVED redirect; -1 if never."""
         self.last_command: Command | None = None
         self.name = b""
         self.library_name = b""
@@ -190,64 +185,60 @@ class Session:
         """CLIENT NO-EVICT, NO-TOUCH and the like."""
         self.monitor = False
         self.subscriptions: Subscriptions | None = None
-        """The channels that it listens to, if there are any."""
+        """The session's Pub/Sub subscriptions, if any."""
         self.reply_mode = ReplyMode.ON
         self.multi: list[tuple[Command, list[bytes]]] | None = None
         """Commands queued since MULTI, or None outside a transaction."""
         self.multi_bytes = 0
-        """How many bytes the arguments of those commands have."""
+        """The total size of the queued commands' arguments."""
         self.multi_failed = False
         self.watched: set[tuple[int, bytes]] = set()
         self.watch_dirty = False
         """A watched key was changed."""
         self.watches_remotely = False
-        """WATCH was passed on: the keys are watched where the leader is."""
+        """Whether WATCH was forwarded, so that the leader watches the keys."""
         self.watch_suspect: Batch | None = None
         """The last batch, perhaps not yet applied, with a write aimed at a watched key."""
         self.reads_stale = False
-        """READONLY: a node that does not lead may answer reads from what it has."""
+        """READONLY: a follower may serve reads from possibly stale local data."""
         self.on_unknown_outcome = ""
-        """Whether a lost leader gives the client an error or closes its connection (CLIENT ON-UNKNOWN-OUTCOME); where
-        this is empty, the setting counts."""
+        """Whether leader loss returns an error or closes the connection (CLIENT ON-UNKNOWN-OUTCOME); empty to use the
+        node's setting."""
         self.redirect = ""
-        """What becomes of its commands for keys that other nodes lead (CLIENT REDIRECT); where this is empty, the
-        setting counts."""
+        """How to handle commands for shards led by other nodes (CLIENT REDIRECT); empty to use the node's setting."""
         self.written: dict[GroupId, int] = {}
-        """The index in each shard's log of the last write that it was answered, as far as that was noted."""
+        """The log index of the session's last acknowledged write in each shard, if recorded."""
         self.guest_places: tuple[int, ...] = ()
-        """The places of the sides that have passed on its commands: only their leaders may have a guest for it."""
+        """The indexes of the shards to which it forwarded commands. Only their leaders can have a proxy session."""
         self.side = 0
-        """The place among the node's sides (`node.shards.context`) of the shard whose keys it watches; for a guest, of its
-        shard."""
+        """The index of the shard whose keys the session watches or, for a proxy session, of its target shard."""
         self.map_version = 0
-        """The version of the node's map of slots by which a guest's commands were found to be of that side, or by which
-        a client has begun to watch keys."""
+        """The slot map version with which a proxy session's commands were routed, or a client's WATCH began."""
         self.is_guest = False
-        """Whether its client is at another node (see `guests`)."""
+        """Whether the session is internal, such as a proxy for another node's client (see `request_handler`)."""
         self.whole: Session | None = None
-        """The session for whose command this one executes a shard's share (see `spread`); otherwise None."""
+        """The parent session, if this one executes a sub-request on one shard (see `scatter_gather`)."""
         self.asker: tuple[NodeId, int] | None = None
         """For a proxy session: the forwarding node, and the id of the session there."""
         self.is_surplus = False
-        """Whether it was let in beyond `maxclients`, since it may be another node."""
+        """Whether the connection was accepted beyond `maxclients` because it may be a peer."""
         self.wait_began_ms = 0
-        """When the wait of its next command began, by the state's time, if it had begun under an earlier leader; else
-        0."""
+        """When the next command first blocked, on the replicated clock, if under an earlier leader; otherwise 0."""
         self.wait_token = 0
-        """For a guest, the token that its node has given to the wait of its next command; 0 for none."""
+        """For a proxy session, the wait token that the origin node assigned to the next command; 0 for none."""
         self.hello: Hello | None = None
-        """The greeting of another node, which must still prove who it is."""
+        """The hello of a peer that has not authenticated yet."""
         self.link: Link | None = None
-        """Takes all bytes that come from another node, once that was let in."""
+        """Consumes all input once the session is an authenticated peer link."""
         self.blocked: Blocked | None = None
         self.backlog: deque[list[bytes]] = deque()
-        """Commands received and not yet looked at: something before them must finish first."""
+        """Parsed commands that wait for an earlier command to finish."""
         self.arrival = 0
-        """The moment by which its present commands had come in (`permission`)."""
+        """The sequence number by which the current commands had arrived (`read_permit`)."""
         self.backlog_arrival = 0
-        """The last moment at which bytes came in while it was blocked; they count once it goes on."""
+        """The sequence number of the last input received while blocked; it applies once the session resumes."""
         self.unread: deque[memoryview] = deque()
-        """Bytes that it has sent behind those, and that are not parsed yet (see `turns`)."""
+        """Unparsed input that follows the backlog (see `scheduler`)."""
         self.segments: deque[Segment] = deque()
         self.out: list[bytes] = []
         """Encoded replies ready to be sent."""
@@ -255,9 +246,9 @@ class Session:
         self.killed = False
         self.closed = False
         self.plain = True
-        """Whether its commands may skip the resolver (see `router`)."""
+        """Whether the session's commands may take the fast path, which skips the resolver (see `dispatcher`)."""
 
-    # The facts that `plain` follows from.
+    # State that determines fast-path eligibility.
 
     def _is_plain(self) -> bool:
         return (
@@ -272,7 +263,7 @@ class Session:
         )
 
     def set_authenticated(self, authenticated: bool) -> None:
-        """Let the client call all commands, or only those that authenticate it. Its parser's limits follow."""
+        """Set whether the client is authenticated, and update its parser's limits."""
         self.authenticated = self.parser.authenticated = authenticated
         self.plain = self._is_plain()
 
@@ -282,17 +273,17 @@ class Session:
         self.plain = self._is_plain()
 
     def set_reply_mode(self, mode: ReplyMode) -> None:
-        """Say which of the next commands are answered."""
+        """Set the CLIENT REPLY mode."""
         self.reply_mode = mode
         self.plain = self._is_plain()
 
     def set_monitor(self, monitor: bool) -> None:
-        """Note whether the client is shown all commands (`Observer.add_monitor`)."""
+        """Set whether the client is in MONITOR mode (`Observer.add_monitor`)."""
         self.monitor = monitor
         self.plain = self._is_plain()
 
     def set_subscriptions(self, subscriptions: Subscriptions | None) -> None:
-        """Note what the client listens to; None for nothing."""
+        """Set the client's subscriptions; None if it has none."""
         self.subscriptions = subscriptions
         self.plain = self._is_plain()
 
@@ -308,27 +299,27 @@ class Session:
         self.plain = self._is_plain()
 
     def mark_surplus(self) -> None:
-        """Note that the client was let in beyond `maxclients`."""
+        """Record that the connection was accepted beyond `maxclients`."""
         self.is_surplus = True
         self.plain = False
 
     def close_when_answered(self) -> None:
-        """Execute no further command, and have the connection closed once the earlier ones are answered."""
+        """Stop executing commands, and close the connection after sending the pending replies."""
         self.close_after_reply = True
         self.plain = False
 
     def cut_off(self) -> None:
-        """Execute no further command, and have the connection closed without waiting for replies."""
+        """Stop executing commands, and close the connection without waiting for replies."""
         self.killed = True
         self.close_when_answered()
 
     def mark_closed(self) -> None:
-        """Note that the connection is gone (`Desk.close`)."""
+        """Record that the connection has closed (`Desk.close`)."""
         self.closed = True
         self.plain = False
 
     def stand_in_for(self, session: Session, place: int, map_version: int) -> None:
-        """Execute one shard's share of another session's commands from now on, as that one would (see `spread`)."""
+        """Become a sub-session of `session` for one shard, inheriting its state (see `scatter_gather`)."""
         self.is_guest, self.side, self.map_version, self.whole = True, place, map_version, session.whole or session
         self.address, self.arrival, self.database = session.address, session.arrival, session.database
         self.flags, self.reads_stale, self.written = session.flags, session.reads_stale, session.written
@@ -346,9 +337,9 @@ class Session:
         self.multi_bytes += sum(map(len, argv))
 
     def input_bytes(self) -> int:
-        """What is held of its input: bytes of commands that wait, that are not parsed or not complete."""
+        """The size of the buffered input: backlog, unparsed bytes and incomplete commands."""
         size = self.parser.pending_bytes
-        if self.backlog or self.unread:  # INFO asks each of thousands, most of whom have sent nothing
+        if self.backlog or self.unread:  # usually empty, and INFO calls this for thousands of sessions
             size += sum(sum(map(len, argv)) for argv in self.backlog) + sum(map(len, self.unread))
         return size
 
@@ -357,18 +348,18 @@ class Session:
         return sum(map(len, self.out)) + sum([sum(map(len, segment.parts)) for segment in self.segments])
 
     def is_owed(self) -> bool:
-        """Whether replies to what it has sent are still to come, and none of them waits for what may never come."""
+        """Whether replies are pending, not counting a wait that may never end."""
         comes = self.blocked is not None and self.blocked.kind not in MAY_NOT_COME
         return bool(self.segments or self.backlog or self.unread or comes)
 
     @property
     def only_listens(self) -> bool:
-        """Whether it listens to channels by a protocol in which messages cannot be told from replies."""
+        """Whether the session is in RESP2 subscriber mode, where messages are indistinguishable from replies."""
         return self.subscriptions is not None and self.protocol == 2
 
     @property
     def host(self) -> str:
-        """Where its client is, without the port."""
+        """The client's address without the port."""
         return self.address.rpartition(":")[0]
 
     def is_local(self) -> bool:
@@ -376,16 +367,15 @@ class Session:
         return self.unix or self.address.startswith(("127.", "[::1]:"))
 
     def is_blocked(self) -> bool:
-        """Whether nothing more of the session is executed for now: its command waits, or earlier ones have yet to be
-        looked at (its turn was over in the middle of a run)."""
+        """Whether new commands must wait: the session is blocked, or has a backlog because it was preempted."""
         return self.blocked is not None or bool(self.backlog)
 
     def is_waiting(self) -> bool:
-        """Whether its command waits for something other than another node's answer."""
+        """Whether the session is blocked on something other than a peer's response."""
         return self.blocked is not None and (self.blocked.kind != "leader" or self.blocked.on_timeout is not None)
 
     def segment_for(self, batch: Batch) -> Segment:
-        """The segment for replies that wait for `batch`, behind all others."""
+        """The segment at the end of the queue for replies that wait for `batch`, created if necessary."""
         segments = self.segments
         if segments and segments[-1].batch is batch:
             return segments[-1]
@@ -395,7 +385,7 @@ class Session:
         return segment
 
     def reply(self, reply: Any) -> None:
-        """Answer the present command, if the client wants that. NO_REPLY means that the reply comes later, or never."""
+        """Reply to the current command, subject to CLIENT REPLY. NO_REPLY is ignored."""
         if reply is NO_REPLY:
             return
         if self.reply_mode is ReplyMode.ON:
@@ -404,21 +394,21 @@ class Session:
             self.set_reply_mode(ReplyMode.ON)
 
     def taker_of(self, batch: Batch) -> Segment:
-        """The segment that gets the reply of the present command when `batch` is applied. Its content is dropped if the
-        client wants no reply; what the client sends next stands behind the command all the same."""
+        """The segment that receives the current command's reply when `batch` is applied. If replies are off, its
+        content is discarded, but later commands are still ordered after this one."""
         segment = self.segment_for(batch)
         if self.reply_mode is ReplyMode.ON:
             return segment
         if self.reply_mode is ReplyMode.SKIP_NEXT:
             self.set_reply_mode(ReplyMode.ON)
-        return Segment(self, batch)  # nobody reads what it gets, but SLOWLOG knows by it who has asked
+        return Segment(self, batch)  # never sent, but identifies the client to SLOWLOG
 
     def answer(self, reply: Any) -> None:
-        """Add a reply that is ready, behind all that were promised before it."""
+        """Append a ready reply after all pending ones."""
         self.answer_encoded(encode(reply, self.protocol))
 
     def answer_encoded(self, data: bytes) -> None:
-        """Add encoded replies, behind all that were promised before them."""
+        """Append encoded replies after all pending ones."""
         if not self.segments:
             self.out.append(data)
             return
@@ -429,14 +419,14 @@ class Session:
         last.parts.append(data)
 
     def refuse_protocol(self) -> None:
-        """Its client broke the protocol: tell it so behind the replies to all that it sent before, and close."""
+        """Report a protocol error after the replies to all earlier commands, then close the connection."""
         if self.close_after_reply or self.backlog or self.blocked is not None:
             return
         self.answer(CommandError(f"ERR {self.parser.error}"))
         self.close_when_answered()
 
     def drain(self) -> None:
-        """Move what is ready to `out`."""
+        """Move the leading ready segments to `out`."""
         segments = self.segments
         while segments and segments[0].batch is None:
             self.out += segments.popleft().parts

@@ -1,10 +1,10 @@
-"""What one session listens to (see `channels`)."""
+"""Per-session Pub/Sub state (see `pubsub`)."""
 
 from __future__ import annotations
 
 
 class ChannelKind:
-    """A kind of channels, and the words in which its subscribers are told of them."""
+    """A kind of channel, and the type names of its push messages."""
 
     __slots__ = ("message", "subscribed", "unsubscribed")
 
@@ -21,7 +21,7 @@ KINDS = (NAMED, PATTERN, SHARD)
 
 
 class Subscriptions:
-    """What one session listens to, in the order in which it asked for it."""
+    """One session's subscriptions, in subscription order."""
 
     __slots__ = ("by_kind",)
 
@@ -32,9 +32,9 @@ class Subscriptions:
         return any(self.by_kind.values())
 
     def count(self, kind: ChannelKind) -> int:
-        """How many there are of a kind."""
+        """The number of subscriptions of a kind."""
         return len(self.by_kind[kind])
 
     def told(self, kind: ChannelKind) -> int:
-        """The number that a client is told: names and patterns are counted together, shard channels apart."""
+        """The count reported to the client: channels and patterns together, shard channels separately."""
         return self.count(SHARD) if kind is SHARD else self.count(NAMED) + self.count(PATTERN)

@@ -1,7 +1,7 @@
-"""Copies of what a node has, in Redis's own form, on request: SYNC, and `redraft export`.
+"""The interface for sending a node's data in RDB format, for SYNC and `redraft export`.
 
-The node only understands the commands. The server makes the copy: it takes a *checkpoint* of a shard's image,
-which is of one log entry, and sends what is in it, while the node goes on.
+The node only parses the commands. The server takes a checkpoint of a shard's image, which reflects one log index, and
+streams it while the node keeps serving.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from redraft.node.clients.session import Session
 
 
 class Parts(NamedTuple):
-    """What is in a file of RDB."""
+    """Selects the contents of an RDB file."""
 
     keys: bool = True
     functions: bool = True
@@ -28,23 +28,22 @@ class Copier(Protocol):
     """The part of the server that sends clients a copy of the data."""
 
     def begin(self, session: Session, groups: Sequence[GroupId], parts: Parts = EVERYTHING, *, is_file: bool) -> None:
-        """Send a session a copy of some shards, a whole file of RDB or the records of one, and unblock it then. Raises
-        CommandError."""
+        """Send shards to a session, as a complete RDB file or as bare records, then unblock it. Raises CommandError."""
 
     def keep(self, session: Session, group: GroupId) -> None:
-        """Keep a copy of a shard's image until the session ends or asks for another, and answer with the log entry that
-        it reflects and its files. Raises CommandError."""
+        """Checkpoint a shard's image, and reply with its log position and files. The checkpoint is kept until the
+        session closes or requests another. Raises CommandError."""
 
     def read(self, session: Session, name: str, offset: int, size: int) -> None:
-        """Answer with bytes of a file of that copy. Raises CommandError."""
+        """Reply with a byte range of a file in the session's checkpoint. Raises CommandError."""
 
 
 class NoCopier:
-    """A Copier of a node without a network."""
+    """A `Copier` stub for nodes without a network."""
 
     def begin(self, session: Session, groups: Sequence[GroupId], parts: Parts = EVERYTHING, *, is_file: bool) -> None:
         """Refuse, since there is no network. Raises CommandError."""
-        raise CommandError("ERR this node cannot send a copy")
+        raise CommandError("ERR this node cannot export its data")
 
     def keep(self, session: Session, group: GroupId) -> None:
         """Refuse, since there is no network. Raises CommandError."""

@@ -1,6 +1,5 @@
-"""The commands that concern a connection or the node: they are declared in the same table as the data commands.
+"""Commands that act on a connection or on the node. They share one command table with the data commands.
 
-They stand on this floor, not in `commands/`, because they need the node itself; a protocol that lists all that they
-need would only repeat it. A handler is `(context: SessionContext, argv) -> reply`, runs in the client's order as soon
-as it is routed, and is never logged.
+They live here rather than in `commands/` because they need the node. A handler has the signature `(context:
+SessionContext, argv) -> reply`, runs in the client's command order as soon as it is dispatched, and is never logged.
 """

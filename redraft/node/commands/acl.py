@@ -1,7 +1,6 @@
-"""ACL: what may be asked about the only user there is, `default`, and the categories of commands (Redis: acl.c).
+"""Read-only ACL subcommands for the single `default` user, and command categories (Redis: acl.c).
 
-The user may do everything; whether a password is wanted of it is the option `requirepass`. What makes or changes users
-is not offered: there is nothing to change.
+The default user has all permissions, and `requirepass` sets its password. Users cannot be created or modified.
 """
 
 from __future__ import annotations
@@ -29,22 +28,22 @@ DEFAULT_LOG_ENTRIES = 10
 _LOGGED = "O(N) with N being the number of entries shown."
 _PER_USER = "O(N) where N is the number of users: one."
 
-container("ACL", -2, group="server", since="6.0.0", summary="Who may do what", help_since="6.0.0")
+container("ACL", -2, group="server", since="6.0.0", summary="Access control commands", help_since="6.0.0")
 
 
 def _passwords(context: SessionContext) -> list[bytes]:
-    """The default user's passwords, by their SHA-256 as Redis shows them."""
+    """Return the SHA-256 hashes of the default user's passwords, as Redis shows them."""
     required = context.node.settings.requirepass
     return [password_digest(required).encode()] if required else []
 
 
-@_anyone("ACL WHOAMI", 2, summary="Tell the name of the connection's user")
+@_anyone("ACL WHOAMI", 2, summary="Return this connection's user name")
 def whoami(context: SessionContext, argv: list[bytes]) -> Any:
     return context.session.user
 
 
 @_anyone(
-    "ACL CAT", -2, summary="List the categories of commands, or the commands of one", complexity="O(1)",
+    "ACL CAT", -2, summary="List the ACL categories, or the commands in one", complexity="O(1)",
     syntax="[categoryname]",
 )  # fmt: skip
 def cat(context: SessionContext, argv: list[bytes]) -> Any:
@@ -63,15 +62,15 @@ def users(context: SessionContext, argv: list[bytes]) -> Any:
     return [DEFAULT_USER]
 
 
-@_admin("ACL LIST", 2, summary="List users and their rules, as a file would have them", complexity=_PER_USER)
+@_admin("ACL LIST", 2, summary="List users and their rules in ACL file format", complexity=_PER_USER)
 def list_(context: SessionContext, argv: list[bytes]) -> Any:
     proof = [b"#" + password for password in _passwords(context)] or [b"nopass"]
     return [b" ".join([b"user", DEFAULT_USER, b"on", *proof, _KEYS, _CHANNELS, _COMMANDS])]
 
 
 @_admin(
-    "ACL GETUSER", 3, summary="Tell the rules of a user", complexity="O(1)", syntax="username",
-    history="6.2.0 Tells the patterns of channels; 7.0.0 Tells selectors, and patterns as rules",
+    "ACL GETUSER", 3, summary="Return a user's ACL rules", complexity="O(1)", syntax="username",
+    history="6.2.0 Reports channel patterns; 7.0.0 Reports selectors, and patterns as rules",
 )  # fmt: skip
 def getuser(context: SessionContext, argv: list[bytes]) -> Any:
     if argv[2] != DEFAULT_USER:
@@ -90,7 +89,7 @@ def getuser(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 @_anyone(
-    "ACL GENPASS", -2, summary="Make a password: 256 random bits, or as many as asked for, in hexadecimal",
+    "ACL GENPASS", -2, summary="Generate a random hexadecimal password (256 bits by default)",
     syntax="[bits]",
 )  # fmt: skip
 def genpass(context: SessionContext, argv: list[bytes]) -> Any:
@@ -107,7 +106,7 @@ def genpass(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 @_admin(
-    "ACL LOG", -2, summary="Show whom a password was refused, the newest first, or forget it", complexity=_LOGGED,
+    "ACL LOG", -2, summary="List failed logins, newest first, or clear the list", complexity=_LOGGED,
     syntax="operation=[count|RESET]",
 )  # fmt: skip
 def log(context: SessionContext, argv: list[bytes]) -> Any:

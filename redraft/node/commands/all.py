@@ -1,4 +1,4 @@
-"""Every command, data and session: importing this module fills `commands.table.TABLE`."""
+"""Importing this module registers every data and session command in `commands.table.TABLE`."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
-"""The logs' contents, for clients that follow them: REDRAFT CHANGES, and what backups are made of (REDRAFT ENTRIES,
-IMAGE).
+"""Commands that read the Raft logs: the change feed (REDRAFT CHANGES) and backups (REDRAFT ENTRIES, IMAGE).
 
-Entries are told once they are committed, in their order, each with its index. So whoever goes on behind the last index
-that it has seen gets every change exactly once, whatever crashes meanwhile, and at whichever node it asks.
+Only committed entries are returned, in log order and with their indexes. A client that resumes after the last index it
+saw receives every change exactly once, across crashes and from any node.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ from redraft.shard import entry as entries
 
 _FLAGS = "noscript no_multi admin"
 MOST_BYTES = 1 << 20
-"""Roughly how much of a log is read for one answer."""
+"""Approximate limit on the log bytes read for one reply."""
 DEFAULT_COUNT = 1000
 LOOK_NS = 20_000_000
 """How often the log is polled for a client that waits for a change."""
@@ -33,26 +32,26 @@ MOST_PIECE_BYTES = 4 << 20
 
 
 def _group(node: Node, word: bytes, first: int) -> RaftNode:
-    """This node's member of a group that it has data of. Raises CommandError."""
-    number = parse.integer_in(word, first, len(node.sides), f"ERR the shards are 1 to {len(node.sides)}")
+    """Parse a group number and return its local Raft member. Raises CommandError if there is no local replica."""
+    number = parse.integer_in(word, first, len(node.sides), f"ERR shard must be between 1 and {len(node.sides)}")
     if number == CONFIG_GROUP:
         return node.config.raft
     shard = node.sides[number - 1].shard
     if not shard.is_held:
-        raise CommandError(f"ERR this node has nothing of shard {number}: REDRAFT TABLE says who has")
+        raise CommandError(f"ERR this node has no replica of shard {number}; see REDRAFT TABLE")
     return shard.raft
 
 
 def _read(raft: RaftNode, first: int) -> list[Entry]:
-    """Committed entries. Raises CommandError."""
+    """Read committed entries from index `first`. Raises CommandError if they were compacted."""
     try:
         return raft.committed(Index(first), MOST_BYTES)
     except CompactedError as error:
-        raise CommandError(f"GONE {error}: begin with a copy (redraft backup, redraft export)") from error
+        raise CommandError(f"GONE {error}: start from a full copy (redraft backup, redraft export)") from error
 
 
 def _told(found: list[Entry], count: int) -> list[Any]:
-    """The changes in entries: index, time in Unix ms, and commands, each behind the number of its database."""
+    """Format up to `count` changes as [index, Unix ms, commands]; each command starts with its database number."""
     told: list[Any] = []
     for entry in found:
         if entry.kind is EntryKind.NORMAL and entry.data:
@@ -65,7 +64,7 @@ def _told(found: list[Entry], count: int) -> list[Any]:
 
 @command(
     "REDRAFT CHANGES", -5, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
-    summary="Tell committed writes of a shard, in order",
+    summary="Return a shard's committed writes in log order",
 )  # fmt: skip
 def changes(context: SessionContext, argv: list[bytes]) -> Any:
     node, session = context.node, context.session
@@ -113,8 +112,10 @@ def _look_later(node: Node, session: Session, blocked: Blocked, raft: RaftNode, 
 
 @command(
     "REDRAFT ENTRIES", -4, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
-    summary="For backups: where a group's log begins, committed entries from an index on, as the log has them, and its"
-    " commit index; with BEFORE also the index and the term of the last committed entry before them",
+    summary=(
+        "For backups: return a group's membership at the start of its log, raw committed entries from an index, and "
+        "the commit index; BEFORE adds the index and term of the preceding committed entry"
+    ),
 )  # fmt: skip
 def raw_entries(context: SessionContext, argv: list[bytes]) -> Any:
     raft = _group(context.node, argv[2], CONFIG_GROUP)
@@ -131,8 +132,10 @@ def raw_entries(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "REDRAFT IMAGE", 3, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
-    summary="For backups: keep a copy of a shard's data until this connection ends; what it is of, its files, and the"
-    " slots that have all their keys there",
+    summary=(
+        "For backups: pin a checkpoint of a shard until this connection closes; return its log position, its files, "
+        "and the slots it fully contains"
+    ),
 )  # fmt: skip
 def image(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
@@ -145,7 +148,7 @@ def image(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "REDRAFT IMAGE-READ", 5, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
-    summary="For backups: bytes of a file of that copy: <name> <offset> <size>",
+    summary="For backups: read from a file of the pinned checkpoint: <name> <offset> <size>",
 )  # fmt: skip
 def image_read(context: SessionContext, argv: list[bytes]) -> Any:
     node, size = context.node, min(MOST_PIECE_BYTES, parse.positive(argv[4]))

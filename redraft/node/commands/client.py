@@ -1,4 +1,4 @@
-"""CLIENT: what a connection may ask about itself and others, and do to them (Redis: networking.c)."""
+"""CLIENT subcommands: inspect and manage connections (Redis: networking.c)."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _anyone = partial(command, flags="noscript loading stale", group="connection", a
 _admin = partial(command, flags="admin noscript loading stale", group="connection", acl="connection")
 
 container(
-    "CLIENT", -2, group="connection", since="2.4.0", summary="What clients are connected, and themselves",
+    "CLIENT", -2, group="connection", since="2.4.0", summary="Inspect and manage client connections",
     help_acl="connection",
 )  # fmt: skip
 
@@ -49,12 +49,12 @@ def _by_age(node: Node) -> list[Session]:
     return sorted(clients, key=lambda session: session.id)
 
 
-@_anyone("CLIENT ID", 2, since="5.0.0", summary="Tell the connection's id")
+@_anyone("CLIENT ID", 2, since="5.0.0", summary="Return the connection's id")
 def client_id(context: SessionContext, argv: list[bytes]) -> Any:
     return context.session.id
 
 
-@_anyone("CLIENT GETNAME", 2, since="2.6.9", summary="Tell the connection's name")
+@_anyone("CLIENT GETNAME", 2, since="2.6.9", summary="Return the connection's name")
 def client_getname(context: SessionContext, argv: list[bytes]) -> Any:
     return context.session.name or None
 
@@ -65,7 +65,7 @@ def client_setname(context: SessionContext, argv: list[bytes]) -> Any:
     return OK
 
 
-@_anyone("CLIENT SETINFO", 4, since="7.2.0", summary="Tell the name or the version of the client's library")
+@_anyone("CLIENT SETINFO", 4, since="7.2.0", summary="Record the name or version of the client library")
 def client_setinfo(context: SessionContext, argv: list[bytes]) -> Any:
     option = argv[2].lower()
     if option not in (b"lib-name", b"lib-ver"):
@@ -79,15 +79,15 @@ def client_setinfo(context: SessionContext, argv: list[bytes]) -> Any:
     return OK
 
 
-@_anyone("CLIENT INFO", 2, since="6.2.0", summary="Tell about the connection", tips=("nondeterministic_output",))
+@_anyone("CLIENT INFO", 2, since="6.2.0", summary="Describe this connection", tips=("nondeterministic_output",))
 def client_info(context: SessionContext, argv: list[bytes]) -> Any:
     return _listing(context, [context.session], argv)
 
 
 @_admin(
-    "CLIENT LIST", -2, since="2.4.0", summary="Tell about all connections", tips=("nondeterministic_output",),
+    "CLIENT LIST", -2, since="2.4.0", summary="Describe all connections", tips=("nondeterministic_output",),
     syntax="[TYPE (NORMAL|MASTER|REPLICA|PUBSUB)]^5.0.0 id=[ID {client-id...}]^6.2.0",
-    history="2.8.12 Tells `id`; 6.0.0 Tells `user`; 7.0.0 Tells `resp`, `multi-mem`, `rbs` and `rbp`; 7.0.3 Tells "
+    history="2.8.12 Shows `id`; 6.0.0 Shows `user`; 7.0.0 Shows `resp`, `multi-mem`, `rbs` and `rbp`; 7.0.3 Shows "
     "`ssub`",
 )  # fmt: skip
 def client_list(context: SessionContext, argv: list[bytes]) -> Any:
@@ -111,7 +111,7 @@ def _client_type(word: bytes) -> bytes:
 
 
 def _type_of(session: Session) -> bytes:
-    """Masters and replicas are not among the clients here."""
+    """Return the client type. Peers are not listed as clients, so it is never `master` or `replica`."""
     return b"normal" if session.subscriptions is None else b"pubsub"
 
 
@@ -159,12 +159,12 @@ def client_kill(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 def _kill(context: SessionContext, victims: list[Session]) -> None:
-    """Have sessions closed: the one that asks after its reply, the others at once."""
+    """Close the sessions: the caller's own after its reply, the others immediately."""
     for session in victims:
         if session is context.session:
             session.close_when_answered()
         elif any(side.forwarding.is_waiting_elsewhere(session) for side in context.node.sides):
-            # Its command ends first: the reply may hold an element that would be lost with the connection.
+            # Finish its blocking command first: the reply may hold a popped element that would otherwise be lost.
             context.node.desk.end_wait(session)
             session.close_when_answered()
         else:
@@ -173,7 +173,7 @@ def _kill(context: SessionContext, victims: list[Session]) -> None:
 
 
 @_admin(
-    "CLIENT PAUSE", -3, since="2.9.50", summary="Put off commands for some milliseconds",
+    "CLIENT PAUSE", -3, since="2.9.50", summary="Pause clients for a number of milliseconds",
     syntax="timeout:integer mode=[WRITE|ALL]^6.2.0", traits="after_replies during_pause",
 )  # fmt: skip
 def client_pause(context: SessionContext, argv: list[bytes]) -> Any:
@@ -191,7 +191,7 @@ def client_pause(context: SessionContext, argv: list[bytes]) -> Any:
     return OK
 
 
-@_admin("CLIENT UNPAUSE", 2, since="6.2.0", summary="End a pause", traits="during_pause")
+@_admin("CLIENT UNPAUSE", 2, since="6.2.0", summary="Resume paused clients", traits="during_pause")
 def client_unpause(context: SessionContext, argv: list[bytes]) -> Any:
     context.node.pause.end()
     return OK
@@ -201,7 +201,7 @@ def client_unpause(context: SessionContext, argv: list[bytes]) -> Any:
     "CLIENT REPLY",
     3,
     since="3.2.0",
-    summary="Choose whether commands are answered",
+    summary="Turn replies on or off, or skip the next one",
     syntax="(ON|OFF|SKIP)",
     traits="after_replies",
 )
@@ -222,7 +222,7 @@ def client_reply(context: SessionContext, argv: list[bytes]) -> Any:
 
 @_anyone(
     "CLIENT ON-UNKNOWN-OUTCOME", 3, since="7.0.0", syntax="notices=(ERROR|CLOSE)",
-    summary="Choose what the connection notices when its leader is lost before a command was answered",
+    summary="Choose between an error and a disconnect when the leader fails with a command in flight",
 )  # fmt: skip
 def client_on_unknown_outcome(context: SessionContext, argv: list[bytes]) -> Any:
     chosen = argv[2].lower()
@@ -234,7 +234,7 @@ def client_on_unknown_outcome(context: SessionContext, argv: list[bytes]) -> Any
 
 @_anyone(
     "CLIENT REDIRECT", 3, since="7.0.0", syntax="where=(PROXY|MOVED)",
-    summary="Choose whether the node answers the connection for other nodes' keys, or says where they are",
+    summary="Choose whether commands for other nodes' keys are forwarded or answered with MOVED",
 )  # fmt: skip
 def client_redirect(context: SessionContext, argv: list[bytes]) -> Any:
     chosen = argv[2].lower()
@@ -245,14 +245,14 @@ def client_redirect(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 @_admin(
-    "CLIENT NO-EVICT", 3, since="7.0.0", summary="Keep the connection when memory for clients is short, or not",
+    "CLIENT NO-EVICT", 3, since="7.0.0", summary="Set or clear this connection's no-evict flag",
     syntax="enabled=(ON|OFF)",
 )  # fmt: skip
 def client_no_evict(context: SessionContext, argv: list[bytes]) -> Any:
     return _switch(context.session, "no-evict", argv[2])
 
 
-@_anyone("CLIENT NO-TOUCH", 3, since="7.2.0", summary="Have the connection's reads not count as use of keys, or not")
+@_anyone("CLIENT NO-TOUCH", 3, since="7.2.0", summary="Choose whether this connection's reads affect LRU and LFU")
 def client_no_touch(context: SessionContext, argv: list[bytes]) -> Any:
     return _switch(context.session, "no-touch", argv[2])
 
@@ -267,12 +267,12 @@ def _switch(session: Session, flag: str, word: bytes) -> Any:
     return OK
 
 
-@_anyone("CLIENT GETREDIR", 2, since="6.0.0", summary="Tell where invalidations are sent: nowhere (-1)")
+@_anyone("CLIENT GETREDIR", 2, since="6.0.0", summary="Return -1: client tracking is not supported")
 def client_getredir(context: SessionContext, argv: list[bytes]) -> Any:
     return -1
 
 
-@_anyone("CLIENT TRACKINGINFO", 2, since="6.2.0", summary="Tell about client-side caching: it is off")
+@_anyone("CLIENT TRACKINGINFO", 2, since="6.2.0", summary="Report that client tracking is off")
 def client_trackinginfo(context: SessionContext, argv: list[bytes]) -> Any:
     return Map([(b"flags", SetReply([b"off"])), (b"redirect", -1), (b"prefixes", [])])
 
@@ -313,7 +313,7 @@ def client_tracking(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 @_anyone(
-    "CLIENT CACHING", 3, since="6.0.0", summary="An error: there is no client-side caching to be chosen for",
+    "CLIENT CACHING", 3, since="6.0.0", summary="Return an error: client-side caching is not supported",
     syntax="mode=(YES|NO)",
 )  # fmt: skip
 def client_caching(context: SessionContext, argv: list[bytes]) -> Any:

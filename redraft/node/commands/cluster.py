@@ -1,12 +1,12 @@
-"""CLUSTER, READONLY, READWRITE, ASKING: the cluster as Redis Cluster's clients know one (Redis: cluster.c).
+"""CLUSTER, READONLY, READWRITE and ASKING: the topology as Redis Cluster clients expect it (Redis: cluster.c).
 
-A shard's leader is the master of its slots, and the nodes that lead nothing are its replicas. A node may lead one shard
-and follow another, and to Redis's clients a node is one or the other: one that they see first as a replica they do not
-ask when all masters are to answer (DBSIZE, SCAN). So it is a master if it leads any. A node's name is made of the
-cluster's id and its own, so every node tells the same. The epoch is Raft's term. What changes a Redis Cluster by hand
-(MEET, ADDSLOTS …) is refused with a word about how it is done here.
+A shard's leader is reported as the master of its slots, and nodes that lead no shard as its replicas. A node can lead
+one shard and follow another, but cluster clients give each node one role, and skip replicas when they query all masters
+(DBSIZE, SCAN). A node is therefore a master if it leads any shard.
 
-What this leaves out: what stands in slots (`cluster_slots`).
+Node names derive from the cluster id and node id, so all nodes agree on them. The epoch is the Raft term. Manual
+topology commands (MEET, ADDSLOTS, ...) return an error that names the redraft equivalent. Commands about the contents
+of slots are in `cluster_slots`.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ from redraft.node.node import Node, SessionContext
 from redraft.node.shards.context import Side
 from redraft.resp.reply import OK, Map, Verbatim
 
-_BY_TABLE = "the config table has the only epochs, and counts them by itself: see redraft table"
-_BY_SHARDS = "slots go to another shard by redraft move (REDRAFT MOVE), and redraft rebalance spreads them evenly"
+_BY_TABLE = "epochs are managed automatically; see redraft table"
+_BY_SHARDS = "use redraft move (REDRAFT MOVE) to migrate slots, or redraft rebalance to even them out"
 _OTHERWISE = {
     "ADDSLOTS": _BY_SHARDS,
     "ADDSLOTSRANGE": _BY_SHARDS,
@@ -35,10 +35,10 @@ _OTHERWISE = {
     "DELSLOTS": _BY_SHARDS,
     "DELSLOTSRANGE": _BY_SHARDS,
     "FLUSHSLOTS": _BY_SHARDS,
-    "FORGET": "a node is taken out by redraft remove, or by redraft replace when another takes its place",
-    "MEET": "a node joins when it is started by redraft server --join",
-    "REPLICATE": "replicas are placed by the cluster, or by redraft replicas (REDRAFT REPLICAS)",
-    "RESET": "a node is taken out by redraft leave, and joins anew on an empty directory",
+    "FORGET": "use redraft remove, or redraft replace to swap in another node",
+    "MEET": "start the new node with redraft server --join",
+    "REPLICATE": "replicas are placed automatically, or with redraft replicas (REDRAFT REPLICAS)",
+    "RESET": "use redraft leave, then rejoin with an empty data directory",
     "SET-CONFIG-EPOCH": _BY_TABLE,
     "SETSLOT": _BY_SHARDS,
 }
@@ -46,11 +46,11 @@ _OTHERWISE = {
 
 _anyone = partial(command, flags="stale", group="cluster")
 
-container("CLUSTER", -2, group="cluster", since="3.0.0", summary="The cluster as Redis Cluster tells it")
+container("CLUSTER", -2, group="cluster", since="3.0.0", summary="Redis Cluster compatibility commands")
 
 
 def name_of(node: Node, member: NodeId) -> bytes:
-    """A node's name: 40 hexadecimal digits."""
+    """Return a member's Redis Cluster node name (40 hexadecimal digits)."""
     return hashlib.sha1(f"{node.cluster.id} {member}".encode()).hexdigest().encode()
 
 
@@ -60,8 +60,11 @@ def _host_and_port(node: Node, member: NodeId) -> tuple[bytes, int]:
 
 
 def _members(node: Node, side: Side) -> list[NodeId]:
-    """A shard's leader, then those of its nodes that lead nothing, as far as their addresses are known. While no leader
-    is reached, all of its nodes, the reachable ones first: cluster clients take a shard without nodes for an error."""
+    """Return a shard's leader, then its replicas that lead no shard. Nodes with unknown addresses are omitted.
+
+    Without a reachable leader, return all its nodes, reachable ones first: cluster clients treat a shard without nodes
+    as an error.
+    """
     leader = side.redirect.reached_leader()
     masters = {each.shard.raft.leader_id for each in node.sides} - {leader} if leader != NO_NODE else set()
     members = {*node.members.of_shard(side.shard), leader} - masters - {NO_NODE}
@@ -70,17 +73,17 @@ def _members(node: Node, side: Side) -> list[NodeId]:
 
 
 def _all_members(node: Node) -> list[NodeId]:
-    """All nodes of all shards whose address is known, the first shard's leader first."""
+    """Return the members of all shards that have a known address, starting with the first shard's leader."""
     return list(dict.fromkeys(member for side in node.sides for member in _members(node, side)))
 
 
 def _led(node: Node, member: NodeId) -> list[tuple[int, int]]:
-    """The slots of the shards that a node leads, as ranges."""
+    """Return the slot ranges of the shards that `member` leads."""
     return [each for side, each in _ranges(node) if side.shard.raft.leader_id == member]
 
 
 def _ranges(node: Node) -> list[tuple[Side, tuple[int, int]]]:
-    """Each range of slots, with the side of its shard, in the order of the shards."""
+    """Return every slot range with its shard context, in shard order."""
     return [(side, each) for side, slots in zip(node.sides, node.slot_map.ranges(), strict=True) for each in slots]
 
 
@@ -88,14 +91,14 @@ def _is_online(node: Node, member: NodeId) -> bool:
     return member == node.id or node.peers.linked(member)
 
 
-@_anyone("CLUSTER MYID", 2, since="3.0.0", summary="Tell the node's name")
+@_anyone("CLUSTER MYID", 2, since="3.0.0", summary="Return this node's cluster name")
 def myid(context: SessionContext, argv: list[bytes]) -> Any:
     return name_of(context.node, context.node.id)
 
 
 @_anyone(
     "CLUSTER MYSHARDID", 2, since="7.2.0", tips=("nondeterministic_output",),
-    summary="Tell the name of the node's shard: of the first one that it leads, or replicates",
+    summary="Return the id of the first shard that this node leads or replicates",
 )  # fmt: skip
 def myshardid(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
@@ -105,11 +108,11 @@ def myshardid(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 @_anyone(
-    "CLUSTER LINKS", 2, since="7.0.0", summary="Tell the links to and from the other nodes",
+    "CLUSTER LINKS", 2, since="7.0.0", summary="List inbound and outbound peer links",
     tips=("nondeterministic_output",),
 )  # fmt: skip
 def links(context: SessionContext, argv: list[bytes]) -> Any:
-    """Each node speaks over the links that it has opened, and listens at the others."""
+    """Links are one-way: a node writes to the links it dialed and reads from those it accepted."""
     node = context.node
     peers, inbound = node.peers, node.inbound
     began_ms = node.now_ms - node.steady_ms
@@ -130,7 +133,7 @@ def links(context: SessionContext, argv: list[bytes]) -> Any:
     ]
 
 
-@_anyone("CLUSTER INFO", 2, since="3.0.0", summary="Tell how the cluster is", tips=("nondeterministic_output",))
+@_anyone("CLUSTER INFO", 2, since="3.0.0", summary="Report cluster state", tips=("nondeterministic_output",))
 def info(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
     leaders = [side.redirect.leader() for side in node.sides]
@@ -155,13 +158,13 @@ def info(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 @_anyone(
-    "CLUSTER SLOTS", 2, since="3.0.0", summary="Tell which nodes have which slots, the leader first",
+    "CLUSTER SLOTS", 2, since="3.0.0", summary="List slot ranges with their nodes, leader first",
     tips=("nondeterministic_output",),
-    history="4.0.0 Tells the nodes' ids; 7.0.0 Tells where else a node can be reached",
+    history="4.0.0 Reports node ids; 7.0.0 Reports alternative endpoints",
     deprecated="7.0.0 `CLUSTER SHARDS`", traits="awaits_leader",
 )  # fmt: skip
 def slots(context: SessionContext, argv: list[bytes]) -> Any:
-    """Replicas that are not reached are left out, as in Redis: clients that read from replicas would go on asking."""
+    """Omit unreachable replicas, as Redis does, so that clients stop sending reads to them."""
     node = context.node
 
     def told(member: NodeId) -> list[Any]:
@@ -175,7 +178,7 @@ def slots(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 @_anyone(
-    "CLUSTER SHARDS", 2, since="7.0.0", summary="Tell the shards: their slots and nodes",
+    "CLUSTER SHARDS", 2, since="7.0.0", summary="List shards with their slots and nodes",
     tips=("nondeterministic_output",), traits="awaits_leader",
 )  # fmt: skip
 def shards(context: SessionContext, argv: list[bytes]) -> Any:
@@ -211,7 +214,7 @@ def _shard_node(node: Node, side: Side, member: NodeId) -> Map:
 
 
 def _line(node: Node, member: NodeId) -> str:
-    """A node as CLUSTER NODES shows it; one that leads nothing is a replica of the first shard's leader."""
+    """Format a CLUSTER NODES line. A node that leads no shard appears as a replica of the first shard's leader."""
     raft = node.sides[0].shard.raft
     host, port = _host_and_port(node, member)
     leads = _led(node, member)
@@ -226,7 +229,7 @@ def _line(node: Node, member: NodeId) -> str:
     return " ".join([*fields, *(f"{first}-{last}" for first, last in leads)])
 
 
-@_anyone("CLUSTER NODES", 2, since="3.0.0", summary="Tell the nodes", tips=("nondeterministic_output",))
+@_anyone("CLUSTER NODES", 2, since="3.0.0", summary="List the cluster's nodes", tips=("nondeterministic_output",))
 def nodes(context: SessionContext, argv: list[bytes]) -> Any:
     lines = [_line(context.node, member) + "\n" for member in sorted(_all_members(context.node))]
     return Verbatim("txt", "".join(lines).encode())
@@ -244,7 +247,7 @@ def _replicas(context: SessionContext, argv: list[bytes]) -> Any:
 
 for _name, _since in (("REPLICAS", "5.0.0"), ("SLAVES", "3.0.0")):
     command(
-        f"CLUSTER {_name}", 3, "admin stale", group="cluster", since=_since, summary="Tell the replicas of a master",
+        f"CLUSTER {_name}", 3, "admin stale", group="cluster", since=_since, summary="List a master's replicas",
         tips=("nondeterministic_output",), syntax="node-id",
         deprecated="5.0.0 `CLUSTER REPLICAS`" if _name == "SLAVES" else "",
     )(_replicas)  # fmt: skip
@@ -252,7 +255,7 @@ for _name, _since in (("REPLICAS", "5.0.0"), ("SLAVES", "3.0.0")):
 
 @command(
     "CLUSTER COUNT-FAILURE-REPORTS", 3, "admin stale", group="cluster", since="3.0.0",
-    summary="Tell how many nodes report that one has failed: 0, since Raft has no such reports",
+    summary="Return 0: Raft does not use failure reports",
     tips=("nondeterministic_output",), syntax="node-id",
 )  # fmt: skip
 def count_failure_reports(context: SessionContext, argv: list[bytes]) -> Any:
@@ -261,19 +264,19 @@ def count_failure_reports(context: SessionContext, argv: list[bytes]) -> Any:
     return 0
 
 
-# Changing.
+# Topology changes.
 
 
 @command(
     "CLUSTER FAILOVER", -2, "admin stale no_async_loading", group="cluster", since="3.0.0",
-    summary="Have leadership handed over to this node", syntax="options=[FORCE|TAKEOVER]",
+    summary="Transfer leadership to this node", syntax="options=[FORCE|TAKEOVER]",
 )  # fmt: skip
 def failover(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
     if context.in_transaction:
         raise CommandError(errors.NOT_IN_MULTI)
     if len(argv) > 2:
-        raise CommandError("ERR leadership is not taken by force: without a leader the nodes elect one by themselves")
+        raise CommandError("ERR forced failover is not supported: a new leader is elected automatically")
     if context.side.shard.raft.leader is not None:
         raise CommandError("ERR You should send CLUSTER FAILOVER to a replica")
     context.side.forwarding.forward(ForwardedRequest(context.session, [[b"REDRAFT", b"TRANSFER", b"%d" % node.id]]))
@@ -282,7 +285,7 @@ def failover(context: SessionContext, argv: list[bytes]) -> Any:
 
 def _refuse(context: SessionContext, argv: list[bytes]) -> Any:
     name = argv[1].decode().upper()
-    raise CommandError(f"ERR CLUSTER {name} is not how it is done here: {_OTHERWISE[name]}")
+    raise CommandError(f"ERR CLUSTER {name} is not supported: {_OTHERWISE[name]}")
 
 
 for _name, _arity, _since, _syntax in (
@@ -301,27 +304,27 @@ for _name, _arity, _since, _syntax in (
 ):
     command(
         f"CLUSTER {_name}", _arity, "admin noscript stale" if _name == "RESET" else "admin stale no_async_loading",
-        group="cluster", since=_since, summary="An error that says how it is done here",
+        group="cluster", since=_since, summary="Not supported; the error names the redraft equivalent",
         tips=("nondeterministic_output",) if _name == "BUMPEPOCH" else (), syntax=_syntax,
     )(_refuse)  # fmt: skip
 
 
 @command(
     "CLUSTER SAVECONFIG", 2, "admin stale no_async_loading", group="cluster", since="3.0.0",
-    summary="Do nothing: who is in the cluster is durable",
+    summary="No-op: cluster membership is always persisted",
 )  # fmt: skip
 def saveconfig(context: SessionContext, argv: list[bytes]) -> Any:
     return OK
 
 
-# The connection.
+# Connection flags.
 
 _CONNECTION = "loading stale fast"
 
 
 @command(
     "READONLY", 1, _CONNECTION, group="cluster", since="3.0.0", acl="connection",
-    summary="Let a node that does not lead answer this connection's reads from what it has, which may be old",
+    summary="Allow followers to serve possibly stale reads on this connection",
 )  # fmt: skip
 def readonly(context: SessionContext, argv: list[bytes]) -> Any:
     context.session.reads_stale = True
@@ -329,7 +332,7 @@ def readonly(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 @command(
-    "READWRITE", 1, _CONNECTION, group="cluster", since="3.0.0", acl="connection", summary="End what READONLY allows"
+    "READWRITE", 1, _CONNECTION, group="cluster", since="3.0.0", acl="connection", summary="Turn READONLY mode off"
 )  # fmt: skip
 def readwrite(context: SessionContext, argv: list[bytes]) -> Any:
     context.session.reads_stale = False
@@ -338,7 +341,7 @@ def readwrite(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "ASKING", 1, "fast", group="cluster", since="3.0.0", acl="connection",
-    summary="Do nothing: no slot is ever between two nodes",
+    summary="No-op: slot migration is atomic, so there are no ASK redirects",
 )  # fmt: skip
 def asking(context: SessionContext, argv: list[bytes]) -> Any:
     return OK

@@ -1,9 +1,8 @@
-"""CLUSTER MIGRATION: slots are moved as Redis 8.4 has it (Redis: cluster_asm.c), by REDRAFT's moves (node/migration/manager.py).
+"""Redis 8.4's CLUSTER MIGRATION (Redis: cluster_asm.c), implemented on `node/migration/manager.py`.
 
-The node that is asked leads the shard that gets the slots: the first one, if there are several. Any node tells of all
-tasks, and cancels them. A task's id is made of the cluster's id and the move's number, so every node tells the same.
-
-What this leaves out: a task ends by itself, whatever fails, so none is ever `failed`.
+IMPORT moves slots to the first shard that the receiving node leads. Any node can list or cancel any task. Task ids
+derive from the cluster id and the migration number, so all nodes agree on them. Migrations retry after failures, so a
+task's state is never `failed`.
 """
 
 from __future__ import annotations
@@ -28,14 +27,14 @@ from redraft.slots import in_ranges, ranges_of
 _NAME = "cluster|migration"
 _BAD_SLOT = "ERR Invalid or out of range slot"
 _OWNS_ALREADY = "ERR this node is already the owner of the slot range"
-_OF_SEVERAL = "ERR slots belong to different shards: ask for those of one at a time, or say REDRAFT MOVE"
+_OF_SEVERAL = "ERR slots belong to different shards: import from one shard at a time, or use REDRAFT MOVE"
 _UNKNOWN = -1
-"""A time that is not known."""
+"""Reported in place of an unknown timestamp."""
 
 
 @command(
     "CLUSTER MIGRATION", -4, "admin stale no_async_loading", group="cluster", since="8.4.0", level=MOVES,
-    summary="Have this node's shard get slots; tell of such moves, and cancel them",
+    summary="Import slots into this node's shard, or list or cancel migrations",
     complexity="O(N) with N keys in those slots",
     syntax="subcommand=({IMPORT {start-slot end-slot}...}|{CANCEL tasks=(ID task-id|ALL)}|"
     "{STATUS tasks=(ID task-id|ALL)})",
@@ -43,7 +42,7 @@ _UNKNOWN = -1
 def migration(context: SessionContext, argv: list[bytes]) -> Any:
     word = argv[2].lower()
     if context.in_transaction and word in (b"import", b"cancel"):
-        raise CommandError(errors.NOT_IN_MULTI)  # they wait for the config group, which EXEC and scripts cannot
+        raise CommandError(errors.NOT_IN_MULTI)  # EXEC and scripts cannot wait for the metadata group
     if word == b"import":
         return _import(context, argv)
     if word not in (b"status", b"cancel"):
@@ -77,7 +76,7 @@ def _cancel(context: SessionContext, argv: list[bytes], wanted: bytes | None) ->
 
 
 def _wanted(words: list[bytes]) -> bytes | None:
-    """The id that is asked for; None for all."""
+    """Parse `ID <task-id>` or `ALL`; return the id, or None for all tasks."""
     kind = words[0].lower()
     if kind not in (b"id", b"all"):
         raise CommandError("ERR unknown argument")
@@ -101,7 +100,7 @@ def _import(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
     to = next((side.shard.group for side in node.sides if side.shard.raft.leader is not None), None)
     if to is None:
-        raise CommandError("ERR this node leads no shard: ask one that does, or say REDRAFT MOVE")
+        raise CommandError("ERR this node leads no shard: connect to a leader, or use REDRAFT MOVE")
 
     def plan() -> MoveSlots:
         sources = {group for group, shard in node.config.table.shards.items() if slots & in_ranges(shard.slots)}
@@ -112,7 +111,7 @@ def _import(context: SessionContext, argv: list[bytes]) -> Any:
         return MoveSlots(ranges_of(slots), to)
 
     def task_id() -> bytes | CommandError:
-        """If some of the slots were on their way already, several moves bring them: the last one stands for all."""
+        """Return the id of the newest matching migration; there are several if some slots were already moving."""
         table = node.config.table
         moves = {each.end.move: each.move for each in table.ended} | table.moves
         numbers = [number for number, move in moves.items() if move.to == to and slots & in_ranges(move.slots)]
@@ -129,12 +128,12 @@ def _task_id(node: Node, number: int) -> bytes:
 
 
 def _maybe_shard(node: Node, group: GroupId) -> Shard | None:
-    """None for a new shard that this node has not made yet."""
+    """Return the shard, or None if this node has not created it yet."""
     return node.sides[place_of(group)].shard if place_of(group) < len(node.sides) else None
 
 
 def _status(node: Node, number: int, move: SlotMove, end: EndMove | None) -> Map:
-    """A task, under way or over, in Redis's fields."""
+    """Describe a running or finished migration with Redis's field names."""
     source, to = (_maybe_shard(node, group) for group in (move.source, move.to))
     source_leader, to_leader = (NO_NODE if shard is None else shard.raft.leader_id for shard in (source, to))
     progress = node.moving.progress.get(number)

@@ -1,8 +1,7 @@
-"""What this node has in the cluster's slots: CLUSTER KEYSLOT, COUNTKEYSINSLOT, GETKEYSINSLOT, SLOT-STATS.
+"""Commands about the local contents of slots: CLUSTER KEYSLOT, COUNTKEYSINSLOT, GETKEYSINSLOT and SLOT-STATS.
 
-Keys count while they are there for readers; SLOT-STATS, which looks at all, counts what is in memory, as Redis does.
-
-What this leaves out: which nodes have the slots (`cluster_compat`).
+Expired keys are excluded, except by SLOT-STATS, which counts all keys in memory as Redis does. Slot ownership is
+reported by `cluster.py`.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ _anyone = partial(command, flags="stale", group="cluster")
 
 
 @_anyone(
-    "CLUSTER KEYSLOT", 3, since="3.0.0", summary="Tell the slot of a key", complexity="O(N) with N bytes",
+    "CLUSTER KEYSLOT", 3, since="3.0.0", summary="Compute a key's hash slot", complexity="O(N) with N bytes",
     syntax="key:string",
 )  # fmt: skip
 def keyslot(context: SessionContext, argv: list[bytes]) -> Any:
@@ -48,7 +47,7 @@ def _keys_in(context: SessionContext, slot: int) -> Iterator[bytes]:
 
 @_anyone(
     "CLUSTER COUNTKEYSINSLOT", 3, since="3.0.0", summary="Count the keys that this node has in a slot",
-    complexity="O(N) with N keys in the slot", syntax="slot", traits="after_replies tells_of_data",
+    complexity="O(N) with N keys in the slot", syntax="slot", traits="after_replies reports_data",
 )  # fmt: skip
 def countkeysinslot(context: SessionContext, argv: list[bytes]) -> Any:
     slot = parse.integer(argv[2])
@@ -58,9 +57,9 @@ def countkeysinslot(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 @_anyone(
-    "CLUSTER GETKEYSINSLOT", 4, since="3.0.0", summary="Tell keys that this node has in a slot",
+    "CLUSTER GETKEYSINSLOT", 4, since="3.0.0", summary="List this node's keys in a slot",
     complexity="O(N) with N keys in the slot", tips=("nondeterministic_output",), syntax="slot count",
-    traits="after_replies tells_of_data",
+    traits="after_replies reports_data",
 )  # fmt: skip
 def getkeysinslot(context: SessionContext, argv: list[bytes]) -> Any:
     slot, count = parse.integer(argv[2]), parse.integer(argv[3])
@@ -70,10 +69,10 @@ def getkeysinslot(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 @_anyone(
-    "CLUSTER SLOT-STATS", -4, since="8.2.0", summary="Count the keys of many slots, and what they take",
+    "CLUSTER SLOT-STATS", -4, since="8.2.0", summary="Report key counts and resource usage per slot",
     complexity="O(N) with N keys in those slots", tips=("nondeterministic_output", "request_policy:all_shards"),
     syntax="filter=({SLOTSRANGE start-slot end-slot}|{ORDERBY metric [LIMIT limit] [order=ASC|DESC]})",
-    traits="after_replies tells_of_data",
+    traits="after_replies reports_data",
 )  # fmt: skip
 def slot_stats(context: SessionContext, argv: list[bytes]) -> Any:
     first, last, limit, metric, descends = 0, _LAST_SLOT, SLOT_COUNT, 0, False
@@ -102,7 +101,7 @@ def slot_stats(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 def _limit_and_order(words: list[bytes]) -> tuple[int, bool]:
-    """How many slots are told, and whether those with the most keys come first."""
+    """Parse LIMIT and ASC or DESC; return the limit and whether the order is descending."""
     limit, order = None, None
     while words:
         word = words.pop(0).lower()
@@ -116,8 +115,7 @@ def _limit_and_order(words: list[bytes]) -> tuple[int, bool]:
 
 
 def _figures(node: Node, first: int, last: int) -> Generator[None, None, list[list[int]]]:
-    """Of each of the slots from one to another, how many keys stand there, and the other metrics where these are
-    counted."""
+    """Collect the key count of each slot from `first` to `last`, plus the other metrics if they are enabled."""
     owners = node.slot_map.owners
     metrics = len(_METRICS) if node.settings.cluster_slot_stats_enabled else 1
     found = [[0] * metrics for _ in range(first, last + 1)]

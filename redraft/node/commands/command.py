@@ -1,4 +1,4 @@
-"""COMMAND: the command table, told to clients (Redis: server.c, commandCommand and its sub-commands)."""
+"""COMMAND: command table introspection (Redis: server.c, commandCommand and its subcommands)."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ _sub = partial(command, flags="loading stale", group="server", acl="connection")
 
 
 def _all(context: SessionContext) -> Iterator[Command]:
-    """Of REDRAFT's sub-commands, only those with keys (ONCE) are listed: clients for Redis Cluster look here whether
-    there are any. The rest is for people, and for nodes."""
+    """Yield the top-level commands. REDRAFT lists only subcommands that take keys (ONCE), which cluster clients need
+    for routing; the others are for operators and peers."""
     for declared in context.node.table:
         if declared.name == "redraft":
             named = {word: sub for word, sub in declared.subcommands.items() if sub.has_keys and not sub.internal}
@@ -35,7 +35,7 @@ def _all(context: SessionContext) -> Iterator[Command]:
 
 
 def public_commands(context: SessionContext) -> Iterator[Command]:
-    """Every command that clients may know of, and the sub-commands of each behind it."""
+    """Yield every public command, each followed by its subcommands."""
     for declared in _all(context):
         yield declared
         yield from declared.public_subcommands()
@@ -48,7 +48,7 @@ def command_(context: SessionContext, argv: list[bytes]) -> Any:
 
 container(
     "COMMAND", -1, "loading stale", group="server", since="2.8.13", acl="connection",
-    summary="Tell about all commands", handler=command_, tips=_UNORDERED,
+    summary="Describe all commands", handler=command_, tips=_UNORDERED,
 )  # fmt: skip
 
 
@@ -58,8 +58,8 @@ def count(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 @_sub(
-    "COMMAND INFO", -2, since="2.8.13", summary="Tell about the named commands, or all", tips=_UNORDERED,
-    syntax="[command-name...]", history="7.0.0 Without a name it tells about all commands",
+    "COMMAND INFO", -2, since="2.8.13", summary="Describe the given commands, or all", tips=_UNORDERED,
+    syntax="[command-name...]", history="7.0.0 Describes all commands if none is given",
 )  # fmt: skip
 def info(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) == 2:
@@ -70,7 +70,7 @@ def info(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 @_sub(
-    "COMMAND DOCS", -2, since="7.0.0", summary="Explain the named commands, or all", tips=_UNORDERED,
+    "COMMAND DOCS", -2, since="7.0.0", summary="Show help for the given commands, or all", tips=_UNORDERED,
     syntax="[command-name...]",
 )  # fmt: skip
 def docs(context: SessionContext, argv: list[bytes]) -> Any:
@@ -104,13 +104,13 @@ def list_(context: SessionContext, argv: list[bytes]) -> Any:
     raise CommandError(errors.SYNTAX)
 
 
-@_sub("COMMAND GETKEYS", -4, since="2.8.13", summary="Tell the keys of a whole command line")
+@_sub("COMMAND GETKEYS", -4, since="2.8.13", summary="List the keys in a full command line")
 def getkeys(context: SessionContext, argv: list[bytes]) -> Any:
     _, words, positions = _keys_of(context, argv)
     return [words[position] for position in positions]
 
 
-@_sub("COMMAND GETKEYSANDFLAGS", -4, since="7.0.0", summary="Tell the keys of a whole command line and their use")
+@_sub("COMMAND GETKEYSANDFLAGS", -4, since="7.0.0", summary="List a command line's keys and access flags")
 def getkeysandflags(context: SessionContext, argv: list[bytes]) -> Any:
     declared, words, positions = _keys_of(context, argv)
     uses = key_uses.uses(declared, words)

@@ -1,4 +1,4 @@
-"""CONFIG: the settings while the node runs (Redis: config.c)."""
+"""CONFIG: read and change settings at run time (Redis: config.c)."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ log = logging.getLogger("redraft.node")
 
 _sub = partial(command, flags="admin noscript loading stale", group="server", traits="in_place")
 
-container("CONFIG", -2, group="server", since="2.0.0", summary="Settings while the node runs")
+container("CONFIG", -2, group="server", since="2.0.0", summary="Read and change settings at run time")
 
 
 @_sub(
-    "CONFIG GET", -3, since="2.0.0", summary="Tell the settings whose names match", syntax="{parameter}...",
+    "CONFIG GET", -3, since="2.0.0", summary="Return the settings matching patterns", syntax="{parameter}...",
     history="7.0.0 Takes several patterns",
 )  # fmt: skip
 def get(context: SessionContext, argv: list[bytes]) -> Any:
@@ -42,7 +42,7 @@ def _passwords(argv: list[bytes]) -> Iterator[int]:
 
 
 @_sub(
-    "CONFIG SET", -4, since="2.0.0", summary="Change settings: all of them or none",
+    "CONFIG SET", -4, since="2.0.0", summary="Change settings atomically",
     tips=("request_policy:all_nodes", "response_policy:all_succeeded"), syntax="{parameter value}...",
     history="7.0.0 Takes several options", secrets=_passwords,
 )  # fmt: skip
@@ -52,13 +52,13 @@ def set_(context: SessionContext, argv: list[bytes]) -> Any:
     return _execute(context, SetConfig(list(zip(argv[2::2], argv[3::2], strict=True))))
 
 
-@_sub("CONFIG RESETSTAT", 2, since="2.0.0", summary="Let INFO count anew")
+@_sub("CONFIG RESETSTAT", 2, since="2.0.0", summary="Reset the INFO counters")
 def resetstat(context: SessionContext, argv: list[bytes]) -> Any:
     context.node.observer.reset_statistics()
     return OK
 
 
-@_sub("CONFIG REWRITE", 2, since="2.8.0", summary="Make the configuration file say the present settings")
+@_sub("CONFIG REWRITE", 2, since="2.8.0", summary="Save the current settings to the configuration file")
 def rewrite(context: SessionContext, argv: list[bytes]) -> Any:
     return _execute(context, RewriteConfig())
 

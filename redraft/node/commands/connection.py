@@ -16,7 +16,7 @@ from redraft.node.stats.acl_log import Refusal
 from redraft.resp.reply import OK, PONG, Map, Status
 
 REDIS_VERSION = "7.0.15"
-"""The Redis whose behaviour is offered; clients switch features on by it."""
+"""The Redis version whose behaviour is implemented; clients use it for feature detection."""
 
 _AUTH_WITHOUT_PASSWORD = (
     "ERR AUTH <password> called without any password configured for the default user."
@@ -26,7 +26,7 @@ _AUTH_WITHOUT_PASSWORD = (
 
 @command(
     "PING", -1, "fast", group="connection", since="1.0.0", acl="connection",
-    summary="Answer PONG, or the message that was sent", traits="while_subscribed only_answers",
+    summary="Return PONG or the given message", traits="while_subscribed stateless",
     tips=("request_policy:all_shards", "response_policy:all_succeeded"), syntax="[message]",
 )  # fmt: skip
 def ping(context: SessionContext, argv: list[bytes]) -> Any:
@@ -38,8 +38,8 @@ def ping(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 @command(
-    "ECHO", 2, "loading stale fast", group="connection", since="1.0.0", acl="connection", summary="Answer the message",
-    syntax="message", traits="only_answers",
+    "ECHO", 2, "loading stale fast", group="connection", since="1.0.0", acl="connection", summary="Return the message",
+    syntax="message", traits="stateless",
 )  # fmt: skip
 def echo(context: SessionContext, argv: list[bytes]) -> Any:
     return argv[1]
@@ -47,10 +47,10 @@ def echo(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "SELECT", 2, "loading stale fast", group="connection", since="1.0.0", acl="connection",
-    summary="Make a numbered database the connection's own", syntax="index", traits="selects",
+    summary="Switch this connection to another database", syntax="index", traits="selects",
 )  # fmt: skip
 def select(context: SessionContext, argv: list[bytes]) -> Any:
-    # A guest's own node has checked that the database exists; if it does not here, its commands say so.
+    # A proxy session's origin node has validated the index. If the database is missing here, later commands fail.
     count = parse.INT_MAX if context.session.is_guest else context.side.databases()
     context.session.database = parse.database_number(argv[1], count)
     return OK
@@ -63,13 +63,13 @@ def select(context: SessionContext, argv: list[bytes]) -> Any:
 def quit_(context: SessionContext, argv: list[bytes]) -> Any:
     session = context.session
     session.close_when_answered()
-    context.node.desk.outgoing[session] = None  # also when it wants no reply
+    context.node.desk.outgoing[session] = None  # close even if replies are off
     return OK
 
 
 @command(
     "AUTH", -2, "noscript loading stale fast no_auth allow_busy", group="connection", since="1.0.0", acl="connection",
-    summary="Prove who the connection is", complexity="O(N) where N is the number of passwords defined for the user",
+    summary="Log in with a password", complexity="O(N) where N is the number of passwords defined for the user",
     syntax="[username]^6.0.0 password", secrets=lambda argv: range(1, len(argv)),
 )  # fmt: skip
 def auth(context: SessionContext, argv: list[bytes]) -> Any:
@@ -83,7 +83,7 @@ def auth(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 def _authenticate(context: SessionContext, argv: list[bytes], user: bytes, password: bytes) -> None:
-    """Let the session in, or raise WRONGPASS, which ACL LOG tells of."""
+    """Authenticate the session, or record the failure in ACL LOG and raise WRONGPASS."""
     node = context.node
     try:
         check_credentials(node.settings, user, password)
@@ -96,8 +96,7 @@ def _authenticate(context: SessionContext, argv: list[bytes], user: bytes, passw
 
 
 def _passwords_of_hello(argv: list[bytes]) -> Iterator[int]:
-    """The arguments after every AUTH. An AUTH may be a client's name, but hiding too much is better than showing a
-    password."""
+    """Yield the positions to redact after each AUTH. A client named "auth" matches too, which errs on the safe side."""
     for position in range(2, len(argv)):
         if argv[position].lower() == b"auth":
             yield from (position + 1, position + 2)
@@ -105,10 +104,10 @@ def _passwords_of_hello(argv: list[bytes]) -> Iterator[int]:
 
 @command(
     "HELLO", -1, "noscript loading stale fast no_auth allow_busy", group="connection", since="6.0.0", acl="connection",
-    summary="Choose the protocol's version, and tell who both sides are",
+    summary="Negotiate the protocol version and return server details",
     syntax="arguments=[protover [AUTH {username password}] [SETNAME clientname]]",
-    history="6.2.0 Without arguments it changes nothing, and tells about the connection",
-    traits="after_replies greets", secrets=_passwords_of_hello,
+    history="6.2.0 Without arguments, only describes the connection",
+    traits="after_replies sets_protocol", secrets=_passwords_of_hello,
 )  # fmt: skip
 def hello(context: SessionContext, argv: list[bytes]) -> Any:
     session = context.session
@@ -134,7 +133,7 @@ def hello(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "RESET", 1, "noscript loading stale fast no_auth allow_busy", group="connection", since="6.2.0", acl="connection",
-    summary="Make the connection as good as new", traits="after_replies not_queued while_subscribed",
+    summary="Restore the connection's initial state", traits="after_replies not_queued while_subscribed",
 )  # fmt: skip
 def reset(context: SessionContext, argv: list[bytes]) -> Any:
     session = context.session

@@ -1,7 +1,7 @@
-"""DEBUG: the forms that test suites call (Redis: debug.c).
+"""The DEBUG subcommands that test suites use (Redis: debug.c).
 
-What would crash the process (SEGFAULT, PANIC …) or shows the inside of Redis's allocator is not offered.
-Subcommands that inspect data read this node's replicas and are never forwarded.
+Subcommands that crash the process (SEGFAULT, PANIC, ...) or expose Redis's allocator are not supported. Subcommands
+that inspect data read this node's replicas and are never forwarded.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ log = logging.getLogger("redraft.node")
 
 LONGEST_SLEEP_S = 86_400.0
 LARGEST_PACKED_BYTES = (1 << 32) - (1 << 20)
-"""Redis's bound of `quicklist-packed-threshold`."""
+"""Redis's upper limit for `quicklist-packed-threshold`."""
 
 _sub = partial(
     command,
@@ -54,7 +54,7 @@ _sub = partial(
     traits="in_place",
 )
 _blocking = partial(_sub, flags="admin noscript loading stale no_multi")
-"""Declares what blocks its session: a transaction could not wait for it."""
+"""Declares a subcommand that blocks its session and therefore cannot run in MULTI."""
 
 container(
     "DEBUG",
@@ -62,11 +62,11 @@ container(
     "admin noscript loading stale",
     group="server",
     since="1.0.0",
-    summary="For tests of clients and servers",
+    summary="Commands for testing clients and servers",
 )
 
 
-@_sub("DEBUG SLEEP", 3, summary="Serve nobody for some seconds")
+@_sub("DEBUG SLEEP", 3, summary="Block all clients for a number of seconds")
 def sleep(context: SessionContext, argv: list[bytes]) -> Any:
     node, session = context.node, context.session
     took_ns = _sleep_ns(argv)
@@ -75,7 +75,7 @@ def sleep(context: SessionContext, argv: list[bytes]) -> Any:
         _has_slept(node, session, argv, took_ns)
         node.desk.unblock(session, OK)
 
-    if context.in_transaction:  # which has slept before it began, see `sleep_first`
+    if context.in_transaction:  # EXEC has already slept; see `sleep_first`
         _has_slept(node, session, argv, took_ns)
         return OK
     _fall_asleep(node, session, took_ns, on_wake)
@@ -83,8 +83,10 @@ def sleep(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 def sleep_first(node: Node, session: Session, then: Callable[[], None]) -> bool:
-    """Sleep for as long as the transaction's DEBUG SLEEPs add up to, then call `then`. Returns False if it has none.
-    (Nobody else is served meanwhile, so nobody sees when the rest of it is done.)"""
+    """Sleep for the total of a transaction's DEBUG SLEEPs, then call `then`. Return False if there are none.
+
+    All clients are paused meanwhile, so none can observe that the sleeps run before the other commands.
+    """
     took_ns = 0
     for queued, argv in session.multi or ():
         if queued.name == "debug|sleep":
@@ -135,7 +137,7 @@ def _value(context: SessionContext, key: bytes) -> AnyValue:
     return value
 
 
-@_sub("DEBUG OBJECT", 3, summary="Tell about a key's value")
+@_sub("DEBUG OBJECT", 3, summary="Show a value's encoding and serialized length")
 def object_(context: SessionContext, argv: list[bytes]) -> Any:
     value = _value(context, argv[2])
     size = len(codec.encode(value, None)) - 1
@@ -180,13 +182,13 @@ def _reload(context: SessionContext) -> Any:
     return NO_REPLY
 
 
-@_sub("DEBUG SET-ACTIVE-EXPIRE", 3, summary="Have due keys removed by themselves (1) or only by writes (0)")
+@_sub("DEBUG SET-ACTIVE-EXPIRE", 3, summary="Enable (1) or disable (0) active expiry")
 def set_active_expire(context: SessionContext, argv: list[bytes]) -> Any:
     context.node.settings.set_many([(b"active-expire", b"yes" if parse.integer(argv[2]) else b"no")])
     return OK
 
 
-@_sub("DEBUG DIGEST", 2, summary="A checksum of all keys and values; equal for equal data")
+@_sub("DEBUG DIGEST", 2, summary="Return a checksum of all keys and values")
 def digest(context: SessionContext, argv: list[bytes]) -> Any:
     whole = hashlib.sha1(usedforsecurity=False)
     is_empty = True
@@ -200,7 +202,7 @@ def digest(context: SessionContext, argv: list[bytes]) -> Any:
     return Status(b"0" * 40 if is_empty else whole.hexdigest().encode())
 
 
-@_sub("DEBUG DIGEST-VALUE", -2, summary="Checksums of the values of keys")
+@_sub("DEBUG DIGEST-VALUE", -2, summary="Return a checksum of each key's value")
 def digest_value(context: SessionContext, argv: list[bytes]) -> Any:
     return [_digest_value(context, key) for key in argv[2:]]
 
@@ -219,7 +221,7 @@ def _record(database: Database, key: bytes) -> bytes:
     return codec.encode(plain, database.deadline(key))
 
 
-@_sub("DEBUG LISTPACK", 3, summary="Tell whether Redis would hold a key's value in a listpack")
+@_sub("DEBUG LISTPACK", 3, summary="Check whether Redis would encode a value as a listpack")
 def listpack(context: SessionContext, argv: list[bytes]) -> Any:
     value = _value(context, argv[2])
     if objects.encoding(value) != b"listpack":
@@ -241,7 +243,7 @@ def htstats(context: SessionContext, argv: list[bytes]) -> Any:
     return Verbatim("txt", text.encode())
 
 
-@_sub("DEBUG SET-DISABLE-DENY-SCRIPTS", 3, summary="Let scripts call commands for administrators (1) or not (0)")
+@_sub("DEBUG SET-DISABLE-DENY-SCRIPTS", 3, summary="Allow (1) or deny (0) admin commands in scripts")
 def set_disable_deny_scripts(context: SessionContext, argv: list[bytes]) -> Any:
     if not context.node.settings.enable_debug_command:  # it weakens the script sandbox, so it is opt-in
         raise CommandError(errors.NOT_ENABLED.format(name="DEBUG", option="enable-debug-command"))
@@ -250,16 +252,16 @@ def set_disable_deny_scripts(context: SessionContext, argv: list[bytes]) -> Any:
     return OK
 
 
-# What would change something inside Redis that is not there: accepted, since suites set it and then test what they see.
+# These tune Redis internals that redraft lacks. They are accepted as no-ops because test suites call them.
 
 
-@_sub("DEBUG JMAP", 2, summary="Nothing: there is no map of memory to be written")
-@_sub("DEBUG CHANGE-REPL-ID", 2, summary="Nothing: a node's history is told by its log, not by an id")
+@_sub("DEBUG JMAP", 2, summary="No-op: there is no memory map to dump")
+@_sub("DEBUG CHANGE-REPL-ID", 2, summary="No-op: Raft does not use replication ids")
 def accept(context: SessionContext, argv: list[bytes]) -> Any:
     return OK
 
 
-@_sub("DEBUG QUICKLIST-PACKED-THRESHOLD", 3, summary="Nothing: lists have no packed nodes")
+@_sub("DEBUG QUICKLIST-PACKED-THRESHOLD", 3, summary="No-op: lists have no packed nodes")
 def quicklist_packed_threshold(context: SessionContext, argv: list[bytes]) -> Any:
     size = scalar_types.parse_memory(argv[2].decode("latin-1"))
     if size is None or size > LARGEST_PACKED_BYTES:
@@ -267,7 +269,7 @@ def quicklist_packed_threshold(context: SessionContext, argv: list[bytes]) -> An
     return OK
 
 
-@_sub("DEBUG REPLYBUFFER", 4, summary="Nothing: replies have no buffer of a fixed size")
+@_sub("DEBUG REPLYBUFFER", 4, summary="No-op: there is no fixed-size reply buffer")
 def replybuffer(context: SessionContext, argv: list[bytes]) -> Any:
     if argv[2].lower() not in (b"peak-reset-time", b"resizing"):
         raise errors.wrong_subcommand(argv)
@@ -280,18 +282,18 @@ def stringmatch_len(context: SessionContext, argv: list[bytes]) -> Any:
     return int(bool(glob.matcher(argv[3])(b"a" * length)))
 
 
-@_sub("DEBUG ERROR", 3, summary="Answer the given error")
+@_sub("DEBUG ERROR", 3, summary="Reply with the given error")
 def error(context: SessionContext, argv: list[bytes]) -> Any:
     raise CommandError(argv[2].decode("latin-1"))
 
 
-@_sub("DEBUG LOG", 3, summary="Write a line into the log")
+@_sub("DEBUG LOG", 3, summary="Write a message to the server log")
 def log_(context: SessionContext, argv: list[bytes]) -> Any:
     log.warning("DEBUG LOG: %s", argv[2].decode("utf-8", "backslashreplace"))
     return OK
 
 
-@_sub("DEBUG PROTOCOL", 3, summary="Answer a value of the named type of the protocol")
+@_sub("DEBUG PROTOCOL", 3, summary="Reply with a sample value of the given RESP type")
 def protocol(context: SessionContext, argv: list[bytes]) -> Any:
     kind = argv[2].lower().decode("latin-1")
     if kind not in _PROTOCOL:

@@ -1,4 +1,4 @@
-"""Functions: FCALL, FUNCTION and their kin (Redis: functions.c)."""
+"""FCALL, FCALL_RO and the FUNCTION subcommands (Redis: functions.c)."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ _call = partial(
 
 
 def fcall_run(trial: Trial, argvs: list[list[bytes]]) -> list[Any] | None:
-    """FCALLs in a row."""
+    """Execute a run of consecutive FCALLs."""
     return scripts_of(trial).call_series(trial, argvs)
 
 
 @_call(
-    "FCALL", -3, CALLED, summary="Call a function", access=f"RW access update:{KEYS}RW and UPDATE", traits="tried",
+    "FCALL", -3, CALLED, summary="Call a function", access=f"RW access update:{KEYS}RW and UPDATE", traits="speculative",
     run=fcall_run,
 )  # fmt: skip
 def fcall(trial: Trial, argv: list[bytes]) -> Any:
@@ -44,7 +44,7 @@ def fcall(trial: Trial, argv: list[bytes]) -> Any:
 
 
 @_call(
-    "FCALL_RO", -3, f"readonly {CALLED}", summary="Call a function that only reads",
+    "FCALL_RO", -3, f"readonly {CALLED}", summary="Call a read-only function",
     access=f"RO access:{KEYS}RO and ACCESS", traits="walks_keys",
 )  # fmt: skip
 def fcall_ro(context: Context, argv: list[bytes]) -> Any:
@@ -52,7 +52,7 @@ def fcall_ro(context: Context, argv: list[bytes]) -> Any:
 
 
 container(
-    "FUNCTION", -2, group="scripting", since="7.0.0", summary="Libraries of functions", help_since="7.0.0",
+    "FUNCTION", -2, group="scripting", since="7.0.0", summary="Manage function libraries", help_since="7.0.0",
     help_acl="scripting",
 )  # fmt: skip
 
@@ -60,7 +60,7 @@ container(
 @_function(
     "FUNCTION LOAD", -3, "write denyoom noscript", summary="Load a library", tips=_EVERY_SHARD, level=SCRIPTS,
     complexity="O(1) (considering compilation time is redundant)", syntax="[REPLACE] function-code",
-    traits="tried not_twice",
+    traits="speculative not_twice",
 )  # fmt: skip
 def function_load(trial: Trial, argv: list[bytes]) -> Any:
     for word in argv[2:-1]:
@@ -70,9 +70,9 @@ def function_load(trial: Trial, argv: list[bytes]) -> Any:
 
 
 @_function(
-    "FUNCTION RESTORE", -3, "write denyoom noscript", summary="Load the libraries of a payload", tips=_EVERY_SHARD,
+    "FUNCTION RESTORE", -3, "write denyoom noscript", summary="Load libraries from a dump", tips=_EVERY_SHARD,
     complexity="O(N) where N is the number of functions on the payload", level=SCRIPTS,
-    traits="tried not_twice", syntax="serialized-value policy=[FLUSH|APPEND|REPLACE]",
+    traits="speculative not_twice", syntax="serialized-value policy=[FLUSH|APPEND|REPLACE]",
 )  # fmt: skip
 def function_restore(trial: Trial, argv: list[bytes]) -> Any:
     if len(argv) > 4:
@@ -90,7 +90,7 @@ def function_restore(trial: Trial, argv: list[bytes]) -> Any:
 
 @_function(
     "FUNCTION DELETE", 3, "write noscript", summary="Delete a library", tips=_EVERY_SHARD, syntax="library-name",
-    traits="tried not_twice",
+    traits="speculative not_twice",
 )  # fmt: skip
 def function_delete(trial: Trial, argv: list[bytes]) -> Any:
     if argv[2].decode("latin-1") not in trial.keyspace.library.functions:
@@ -100,11 +100,11 @@ def function_delete(trial: Trial, argv: list[bytes]) -> Any:
 
 
 @_function(
-    "FUNCTION FLUSH", -2, "write noscript", summary="Delete all libraries", tips=_EVERY_SHARD, traits="tried",
+    "FUNCTION FLUSH", -2, "write noscript", summary="Delete all libraries", tips=_EVERY_SHARD, traits="speculative",
     complexity="O(N) where N is the number of functions deleted", syntax="async=[ASYNC|SYNC]",
 )  # fmt: skip
 def function_flush(trial: Trial, argv: list[bytes]) -> Any:
-    # (Versions without functions have logged it as it is. There were none, so it does nothing when it is read.)
+    # Versions without functions logged this command verbatim. No libraries existed then, so replaying it is a no-op.
     if len(argv) > 3:
         raise errors.wrong_subcommand(argv)
     check_flush_mode(argv, "ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
@@ -150,7 +150,7 @@ def function_list(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 @_function(
-    "FUNCTION DUMP", 2, "noscript", summary="Answer all libraries as a payload", traits="for_leader",
+    "FUNCTION DUMP", 2, "noscript", summary="Serialize all libraries", traits="for_leader",
     complexity="O(N) where N is the number of functions",
 )  # fmt: skip
 def function_dump(context: SessionContext, argv: list[bytes]) -> Any:
@@ -158,7 +158,7 @@ def function_dump(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 @_function(
-    "FUNCTION STATS", 2, "noscript allow_busy", summary="Tell what function runs, and how many there are",
+    "FUNCTION STATS", 2, "noscript allow_busy", summary="Report the running function and library counts",
     tips=("nondeterministic_output", "request_policy:all_shards", "response_policy:special"),
 )  # fmt: skip
 def function_stats(context: SessionContext, argv: list[bytes]) -> Any:
@@ -174,7 +174,7 @@ def function_stats(context: SessionContext, argv: list[bytes]) -> Any:
     "FUNCTION KILL",
     2,
     "noscript allow_busy",
-    summary="End the function that runs",
+    summary="Abort the running function",
     tips=_ONE_SUCCEEDS,
     traits="for_leader",
 )

@@ -1,7 +1,7 @@
-"""INFO: the node in figures, in Redis's sections and three of its own: `raft`, `shards`, `storage` (Redis: server.c).
+"""INFO: Redis's sections plus `raft`, `shards` and `storage` (Redis: server.c).
 
-A section is a function that gives its lines, in Redis's order, with fields of redraft's own behind them. What Redis has
-and redraft has not (forks, replication buffers) is reported as 0.
+Each section is a function that returns its fields in Redis's order, followed by redraft's own. Fields for features that
+redraft lacks (forks, replication buffers) are reported as 0.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ TTLS_DRAWN = 32
 
 @command(
     "INFO", -1, "loading stale", group="server", since="1.0.0", acl="dangerous",
-    summary="Tell about the node: all default sections, or the named ones",
+    summary="Report node statistics: the default sections, or the given ones",
     tips=("nondeterministic_output", "request_policy:all_shards", "response_policy:special"), syntax="[section...]",
-    history="7.0.0 Takes several sections", traits="in_place tells_of_data",
+    history="7.0.0 Takes several sections", traits="in_place reports_data",
 )  # fmt: skip
 def info(context: SessionContext, argv: list[bytes]) -> Any:
     asked = {word.lower().decode("latin-1") for word in argv[1:]} or {"default"}
@@ -55,7 +55,7 @@ def info(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 def human(size: float) -> str:
-    """Bytes for people, as Redis writes them (util.c, bytesToHuman)."""
+    """Format a byte count as Redis does (util.c, bytesToHuman)."""
     if size < 1024:
         return f"{int(size)}B"
     for unit in "KMGT":
@@ -66,7 +66,7 @@ def human(size: float) -> str:
 
 
 def _of_scripts(node: Node) -> dict[str, object]:
-    """Scripts and functions run in one Lua, which counts as that of the scripts."""
+    """Return the Lua memory fields. Scripts and functions share one VM, which is reported as the EVAL VM."""
     library, lua = node.sides[0].shard.keyspace.library, node.sides[0].scripts.memory_bytes()
     scripts: dict[str, bytes] = {}
     for side in node.sides:
@@ -90,7 +90,7 @@ def _of_scripts(node: Node) -> dict[str, object]:
 
 
 def _none(names: str) -> Lines:
-    """Fields for things that redraft does not have."""
+    """Return zeros for fields that do not apply to redraft."""
     return dict.fromkeys(names.split(), 0)
 
 
@@ -147,7 +147,7 @@ def _clients(node: Node) -> Lines:
 
 
 def _sessions(node: Node) -> list[Session]:
-    """The sessions of clients, without those of other nodes."""
+    """Return the client sessions, excluding peer links."""
     return [session for session in node.desk.clients.values() if session.link is None]
 
 
@@ -157,9 +157,11 @@ def _unsent_bytes(session: Session) -> int:
 
 
 def memory(node: Node) -> Lines:
-    """What the data take, and the whole process beside it. As in Redis, `maxmemory` is of `used_memory` without
-    `mem_not_counted_for_evict`: what the log takes, the list of keys that are still to be written to the image, and the
-    counts of keys by slot."""
+    """Return the `memory` section, which covers the dataset and the whole process.
+
+    As in Redis, `maxmemory` applies to `used_memory` minus `mem_not_counted_for_evict`. The latter includes log
+    buffers, the set of dirty keys and the per-slot key counts.
+    """
     rss = node.process.rss_bytes()
     of_keys, _ = node.sides[0].room.used_bytes()
     of_log, unwritten = node.process.buffer_bytes(), sum(each.shard.keyspace.unwritten_bytes() for each in node.sides)
@@ -367,7 +369,7 @@ def _keyspace(node: Node) -> Lines:
 
 
 def _mean_ttl_ms(database: Database, now_ms: int) -> int:
-    """The mean of some deadlines, evenly drawn from all in their order."""
+    """Estimate the mean TTL from evenly spaced samples of the sorted expiry times."""
     due = database.due
     if not due:
         return 0

@@ -1,4 +1,4 @@
-"""REDRAFT's commands about the cluster's members (see node/placement/membership.py), for redis-cli and for `redraft`."""
+"""REDRAFT subcommands for cluster membership and status (see `node/placement/membership.py`)."""
 
 from __future__ import annotations
 
@@ -25,33 +25,33 @@ _FLAGS = "noscript no_multi admin"
 
 
 def _node_id(word: bytes) -> NodeId:
-    return NodeId(parse.integer_in(word, 1, (1 << 63) - 1, "ERR a node id is a whole number from 1 on"))
+    return NodeId(parse.integer_in(word, 1, (1 << 63) - 1, "ERR node id must be a positive integer"))
 
 
 @command(
     "REDRAFT JOIN", -5, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
-    summary="Admit the node at an address as a learner (a new node does it by itself)",
+    summary="Add the node at an address as a learner (sent by the joining node)",
 )  # fmt: skip
 def join(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
     if node.settings.tls_cluster and not context.session.encrypted:
-        raise CommandError("ERR this cluster takes nodes by TLS only (tls-cluster)")
+        raise CommandError("ERR this cluster requires TLS between nodes (tls-cluster)")
     address, incarnation = argv[2].decode("latin-1"), argv[3].decode("latin-1")
     try:
         split_address(address)
     except ValueError as error:
         raise CommandError(f"ERR {error}") from None
     if not hmac.compare_digest(argv[4], join_proof(node.cluster.secret, address, incarnation)):
-        raise CommandError("ERR the new node does not know the cluster's secret")
+        raise CommandError("ERR the joining node has the wrong cluster secret")
     level = FIRST
     if len(argv) > 5:
-        level = parse.integer_in(argv[5], FIRST, (1 << 31) - 1, "ERR a feature level is a whole number from 1 on")
+        level = parse.integer_in(argv[5], FIRST, (1 << 31) - 1, "ERR feature level must be a positive integer")
     return node.membership.join(context.session, address, incarnation, level)
 
 
 @command(
     "REDRAFT REMOVE", 3, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
-    summary="Take a node out of the cluster, whether it is there or not",
+    summary="Remove a node from the cluster, even if it is down",
 )  # fmt: skip
 def remove(context: SessionContext, argv: list[bytes]) -> Any:
     return context.node.membership.remove(context.session, _node_id(argv[2]))
@@ -59,7 +59,7 @@ def remove(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "REDRAFT REPLACE", 4, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
-    summary="Have a node that has joined take the place of another, in one change",
+    summary="Replace a node with one that has already joined, in one membership change",
 )  # fmt: skip
 def replace(context: SessionContext, argv: list[bytes]) -> Any:
     return context.node.membership.remove(context.session, _node_id(argv[2]), _node_id(argv[3]))
@@ -67,13 +67,13 @@ def replace(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "REDRAFT TABLE", -2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
-    summary="The config table as this node has it, the newest version or the one that is asked for",
+    summary="Return this node's copy of the cluster metadata, at the latest or the given version",
 )  # fmt: skip
 def table(context: SessionContext, argv: list[bytes]) -> Any:
     tables = context.node.config.tables
     version = len(tables) - 1
     if len(argv) > 2:
-        version = parse.integer_in(argv[2], 0, version, f"ERR this node knows the versions 0 to {version}")
+        version = parse.integer_in(argv[2], 0, version, f"ERR version must be between 0 and {version}")
     found = tables[version]
     nodes = [
         Map(
@@ -114,7 +114,7 @@ def table(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "REDRAFT SHARDS", 2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
-    summary="The shards: their slots, who leads each, and how far this node is",
+    summary="List shards with their slots, leaders and local replication progress",
 )  # fmt: skip
 def shards(context: SessionContext, argv: list[bytes]) -> Any:
     found = []
@@ -140,7 +140,7 @@ def shards(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "REDRAFT LEADERS", 2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
-    summary="Who has led each shard lately, as the node that is asked has seen it, and why it is another one now",
+    summary="List the recent leader changes seen by this node, with their reasons",
 )  # fmt: skip
 def leaders(context: SessionContext, argv: list[bytes]) -> Any:
     changes = [(each, side.shard.group) for side in context.node.sides for each in side.leadership.changes.kept]
@@ -160,7 +160,7 @@ def leaders(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "REDRAFT PROMOTE", 3, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
-    summary="Make a learner a voter that has caught up", traits="for_leader",
+    summary="Promote a caught-up learner to voter", traits="for_leader",
 )  # fmt: skip
 def promote(context: SessionContext, argv: list[bytes]) -> Any:
     return context.node.membership.promote(context.session, _node_id(argv[2]))
@@ -168,7 +168,7 @@ def promote(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "REDRAFT TRANSFER", 3, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
-    summary="Hand leadership over to another voter", traits="for_leader",
+    summary="Transfer leadership to another voter", traits="for_leader",
 )  # fmt: skip
 def transfer(context: SessionContext, argv: list[bytes]) -> Any:
     return context.node.membership.transfer(_node_id(argv[2]))
@@ -176,7 +176,7 @@ def transfer(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "REDRAFT MEMBERS", 2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
-    summary="The cluster's nodes as the leader knows them", traits="for_leader",
+    summary="List the cluster's members as seen by the leader", traits="for_leader",
 )  # fmt: skip
 def members(context: SessionContext, argv: list[bytes]) -> Any:
     return _statuses(context.node)
@@ -184,7 +184,7 @@ def members(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "REDRAFT VIEW", 2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
-    summary="The cluster's nodes as the node that is asked knows them, also while nobody leads",
+    summary="List the cluster's members as seen by this node; works without a leader",
 )  # fmt: skip
 def view(context: SessionContext, argv: list[bytes]) -> Any:
     return _statuses(context.node)
@@ -211,7 +211,7 @@ def _statuses(node: Node) -> list[Map]:
 
 @command(
     "REDRAFT LEAVE", 2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
-    summary="Take this node out of the cluster",
+    summary="Remove this node from the cluster",
 )  # fmt: skip
 def leave(context: SessionContext, argv: list[bytes]) -> Any:
     return context.node.membership.remove(context.session, context.node.id)
@@ -220,23 +220,25 @@ def leave(context: SessionContext, argv: list[bytes]) -> Any:
 @command(
     "REDRAFT DIGEST", -2, "admin noscript no_async_loading no_multi", group="server", since="7.0.0",
     acl="admin dangerous", complexity="O(N) where N is the number of keys; in a thread",
-    summary="A checksum of this node's data of a shard (the first if none is named), and the entry that it is as of: "
-    "equal on all replicas as of one entry",
+    summary=(
+        "Return a checksum of the local replica of a shard (default: the first) and its applied index; replicas at "
+        "the same index have the same checksum"
+    ),
 )  # fmt: skip
 def digest(context: SessionContext, argv: list[bytes]) -> Any:
-    """The digest of the image, which is flushed first: what a restart would read."""
+    """Flush, then hash the image, so that the digest covers what a restart would load."""
     node, session = context.node, context.session
     side = node.sides[0]
     if len(argv) > 2:
         shards = len(node.sides)
-        side = node.sides[parse.integer_in(argv[2], 1, shards, f"ERR the shards are 1 to {shards}") - 1]
-    nothing = f"ERR this node has nothing of shard {side.shard.group}"
+        side = node.sides[parse.integer_in(argv[2], 1, shards, f"ERR shard must be between 1 and {shards}") - 1]
+    nothing = f"ERR this node has no replica of shard {node.shard.group}"
     if not side.shard.is_held:
         raise CommandError(nothing)
 
     def on_computed(found: ImageDigest) -> None:
         applied = found.point.applied
-        if not applied.conf.has(node.id):  # it has let go of the shard meanwhile
+        if not applied.conf.has(node.id):  # the replica was dropped meanwhile
             node.desk.unblock(session, CommandError(nothing))
             return
         pairs: list[tuple[Any, Any]] = [(b"applied-index", applied.index), (b"applied-term", applied.term)]
@@ -251,7 +253,7 @@ def digest(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "REDRAFT STATUS", 2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
-    summary="What this node knows of its group: who leads, terms and indexes; and its version",
+    summary="Report this node's Raft state (leader, term, indexes) and version",
 )  # fmt: skip
 def status(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node

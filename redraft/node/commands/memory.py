@@ -1,4 +1,4 @@
-"""What MEMORY tells of a whole node (Redis: object.c, zmalloc.c): of Python's allocator, since there is no jemalloc."""
+"""Node-wide MEMORY subcommands, based on Python's allocator rather than jemalloc (Redis: object.c, zmalloc.c)."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ LITTLE_BYTES = 5 * 1024 * 1024
 HIGH_SHARE = 1.5
 HIGH_CLIENT_BYTES = 200 * 1024
 
-_memory = partial(command, group="server", since="4.0.0", traits="in_place tells_of_data")
+_memory = partial(command, group="server", since="4.0.0", traits="in_place reports_data")
 
 
 @_memory(
-    "MEMORY DOCTOR", 2, summary="Tell in words what is remarkable about memory",
+    "MEMORY DOCTOR", 2, summary="Diagnose memory problems",
     tips=("nondeterministic_output", "request_policy:all_shards", "response_policy:special"),
 )  # fmt: skip
 def doctor(context: SessionContext, argv: list[bytes]) -> Any:
@@ -34,19 +34,19 @@ def doctor(context: SessionContext, argv: list[bytes]) -> Any:
     held = sum(session.input_bytes() + sum(map(len, session.out)) for session in sessions)
     words = []
     if rss < LITTLE_BYTES:
-        words.append("This node takes very little memory: there is nothing to be said about it.")
+        words.append("This node uses too little memory for a diagnosis.")
     if peak > rss * HIGH_SHARE:
-        words.append(f"It took {human(peak)} once and takes {human(rss)} now; MEMORY PURGE gives back what is free.")
+        words.append(f"RSS peaked at {human(peak)} and is now {human(rss)}; MEMORY PURGE releases free memory.")
     used, _ = context.side.room.used_bytes()
     if limit and used > limit * 9 // 10:
-        words.append(f"Its keys take {human(used)} of the {human(limit)} that maxmemory allows.")
+        words.append(f"Keys use {human(used)} of the {human(limit)} that maxmemory allows.")
     if sessions and held / len(sessions) > HIGH_CLIENT_BYTES:
-        words.append(f"Its {len(sessions)} clients have {human(held)} waiting for them; CLIENT LIST shows whose.")
-    return Verbatim("txt", (" ".join(words) or "Nothing is remarkable about this node's memory.").encode())
+        words.append(f"Buffers of {len(sessions)} clients use {human(held)}; see CLIENT LIST.")
+    return Verbatim("txt", (" ".join(words) or "No memory problems found on this node.").encode())
 
 
 @_memory(
-    "MEMORY STATS", 2, summary="Tell what takes how much memory",
+    "MEMORY STATS", 2, summary="Break down memory usage",
     tips=("nondeterministic_output", "request_policy:all_shards", "response_policy:special"),
 )  # fmt: skip
 def stats(context: SessionContext, argv: list[bytes]) -> Any:
@@ -104,7 +104,7 @@ def stats(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 @_memory(
-    "MEMORY PURGE", 2, summary="Give memory that is free back to the system",
+    "MEMORY PURGE", 2, summary="Release free memory to the operating system",
     tips=("request_policy:all_shards", "response_policy:all_succeeded"),
 )  # fmt: skip
 def purge(context: SessionContext, argv: list[bytes]) -> Any:
@@ -118,7 +118,7 @@ def purge(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 @_memory(
-    "MEMORY MALLOC-STATS", 2, summary="Tell how many blocks Python's allocator holds",
+    "MEMORY MALLOC-STATS", 2, summary="Report the block count of Python's allocator",
     tips=("nondeterministic_output", "request_policy:all_shards", "response_policy:special"),
 )  # fmt: skip
 def malloc_stats(context: SessionContext, argv: list[bytes]) -> Any:

@@ -1,4 +1,4 @@
-"""MIGRATE: keys go to another server (Redis: cluster.c, migrateCommand)."""
+"""MIGRATE: move keys to another server (Redis: cluster.c, migrateCommand)."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from redraft.node.clients.migrate_request import migration_of
 from redraft.node.clients.session import NO_REPLY, Blocked
 from redraft.node.node import SessionContext
 
-_IN_TRANSACTION = "ERR MIGRATE cannot be part of a transaction here: it waits for another server"
+_IN_TRANSACTION = "ERR MIGRATE cannot run in a transaction because it waits for another server"
 
 
 def _passwords(argv: list[bytes]) -> Iterator[int]:
@@ -27,7 +27,7 @@ def _passwords(argv: list[bytes]) -> Iterator[int]:
     "MIGRATE", -6, "write movablekeys", group="generic", since="2.6.0", traits="by_node after_replies", keys=(3, 3, 1),
     find_keys=MigratedFinder(), access="RW access delete; RW access delete incomplete", acl="keyspace dangerous",
     summary="Move keys to another server", tips=("nondeterministic_output",),
-    complexity="O(N) where N is the size of the keys, here and there.",
+    complexity="O(N) on both servers, where N is the size of the keys.",
     syntax='host port key_or_empty_string=(key|empty_string="") destination-db timeout:integer [COPY]^3.0.0 '
     "[REPLACE]^3.0.0 authentication=[[AUTH password]^4.0.7|[AUTH2 {username password}]^6.0.0] [KEYS key...]^3.0.6",
     secrets=_passwords,

@@ -1,4 +1,4 @@
-"""REDRAFT's commands about slots that move from one shard to another (see node/migration/manager.py)."""
+"""REDRAFT subcommands that migrate slots between shards (see `node/migration/manager.py`)."""
 
 from __future__ import annotations
 
@@ -37,10 +37,10 @@ from redraft.node.shards.context import Side
 from redraft.resp.reply import Map
 from redraft.slots import SlotRanges, bits_of, in_ranges, ranges_of
 
-_NOT_SLOTS = f"ERR slots are whole numbers from 0 to {SLOT_COUNT - 1}, as in 0-4095 or 7,9-11"
-_NOT_SO_MANY = "ERR a shard is divided into 2 parts or more, and into no more than it has slots"
-_NOT_A_NUMBER = "ERR shards and moves are whole numbers from 1 on"
-_HOW_TO_SPLIT = "ERR say REDRAFT SPLIT <shard> [AT <slot>|INTO <parts>] [AGAIN] [AFTER <move>]"
+_NOT_SLOTS = f"ERR slots must be integers from 0 to {SLOT_COUNT - 1}, as in 0-4095 or 7,9-11"
+_NOT_SO_MANY = "ERR the number of parts must be between 2 and the shard's slot count"
+_NOT_A_NUMBER = "ERR shard and move ids must be positive integers"
+_HOW_TO_SPLIT = "ERR usage: REDRAFT SPLIT <shard> [AT <slot>|INTO <parts>] [AGAIN] [AFTER <move>]"
 
 _admin = partial(
     command, flags="noscript no_multi admin", group="server", since="7.0.0", acl="admin dangerous", level=MOVES
@@ -48,7 +48,7 @@ _admin = partial(
 
 
 def read_slots(word: bytes) -> SlotRanges:
-    """Slots as people write them. Raises CommandError.
+    """Parse a comma-separated list of slots and slot ranges. Raises CommandError.
 
     >>> read_slots(b"5000,0-4095")
     ((0, 4095), (5000, 5000))
@@ -61,7 +61,7 @@ def read_slots(word: bytes) -> SlotRanges:
     return ranges_of(slots)
 
 
-@_admin("REDRAFT MOVE", 4, summary="Have slots belong to a shard, wherever they are; tells the numbers of the moves")
+@_admin("REDRAFT MOVE", 4, summary="Migrate slots from their current owners to a shard; return the move ids")
 def move(context: SessionContext, argv: list[bytes]) -> Any:
     slots, to = read_slots(argv[2]), GroupId(parse.integer_in(argv[3], 1, (1 << 31) - 1, _NOT_A_NUMBER))
     return _ask_to_move(context, MoveSlots(slots, to))
@@ -79,14 +79,14 @@ def _ask_to_move(context: SessionContext, change: MoveSlots) -> Any:
     return context.node.membership.change_moves(context.session, change, numbers)
 
 
-@_admin("REDRAFT CANCEL", 3, summary="End a move without moving anything, unless it is all but done")
+@_admin("REDRAFT CANCEL", 3, summary="Cancel a slot migration, unless it is about to complete")
 def cancel(context: SessionContext, argv: list[bytes]) -> Any:
     number = parse.integer_in(argv[2], 1, (1 << 62), _NOT_A_NUMBER)
     return context.node.membership.change_moves(context.session, CancelMove(number), None)
 
 
 @_admin(
-    "REDRAFT MOVES", 2, summary="The moves of slots that are under way, and the last ones that are over",
+    "REDRAFT MOVES", 2, summary="List running and recently finished slot migrations",
     tips=("request_policy:all_shards", "nondeterministic_output"), traits="for_leader",
 )  # fmt: skip
 def moves(context: SessionContext, argv: list[bytes]) -> Any:
@@ -136,7 +136,7 @@ def _under_way(number: int, each: SlotMove, moving: Moving, now_ns: int) -> Map:
 
 
 @_admin(
-    "REDRAFT SLOT-KEYS", 4, summary="How many keys each slot has of those from one to another: [<slot> <keys> ...]",
+    "REDRAFT SLOT-KEYS", 4, summary="Count the keys in each slot of a range: [<slot> <keys> ...]",
     complexity="O(N) with N slots that have keys", tips=("request_policy:all_shards", "nondeterministic_output"),
     traits="for_leader",
 )  # fmt: skip
@@ -147,18 +147,17 @@ def slot_keys(context: SessionContext, argv: list[bytes]) -> Any:
 
 @_admin(
     "REDRAFT SLOT-BYTES", 4,
-    summary="What the keys take in memory in each slot of those from one to another: [<slot> <bytes> ...]",
+    summary="Report the memory usage of each slot in a range: [<slot> <bytes> ...]",
     complexity="O(N) with N keys in those slots", tips=("request_policy:all_shards", "nondeterministic_output"),
     traits="for_leader",
 )  # fmt: skip
 def slot_bytes(context: SessionContext, argv: list[bytes]) -> Any:
-    """Like SLOT-KEYS. Every key is looked at, over several ticks, since one of them may outweigh all others."""
+    """Like SLOT-KEYS, but in bytes. Scans every key, over several ticks, because one large key can dominate a slot."""
     return _tell_by_slot(context, argv, _count_bytes)
 
 
 def _tell_by_slot(context: SessionContext, argv: list[bytes], count: Callable[[Node, Side, range], Steps]) -> Any:
-    """Answer with a figure for each of the slots that are asked for, and that the shard owns when `count` has returned
-    the figures."""
+    """Reply with the result of `count` for each requested slot that the shard still owns when counting ends."""
     node = context.node
     first, last = (parse.integer_in(each, 0, SLOT_COUNT - 1, _NOT_SLOTS) for each in argv[2:])
     asked = range(first, last + 1)
@@ -193,7 +192,7 @@ def _count_bytes(node: Node, side: Side, slots: range) -> Steps:
 
 
 class _Division(NamedTuple):
-    """What REDRAFT SPLIT says behind the shard."""
+    """The parsed options of REDRAFT SPLIT."""
 
     into: int
     at: int | None
@@ -201,14 +200,14 @@ class _Division(NamedTuple):
     after: int | None
 
     def parts(self, slots: list[int]) -> list[list[int]]:
-        """What a shard with these slots keeps, and what each of the others gets."""
+        """Partition `slots`. The source shard keeps the first part, and each other part goes to a new shard."""
         if self.at is None:
             return into_parts(slots, self.into)
         return [[slot for slot in slots if slot < self.at], [slot for slot in slots if slot >= self.at]]
 
 
 def _read_division(words: list[bytes]) -> _Division:
-    """Raises CommandError."""
+    """Parse the arguments after the shard number. Raises CommandError."""
     words, into, at, after = [word.lower() for word in words], 2, None, None
     if words[-2:-1] == [b"after"]:
         after, words = parse.positive(words[-1]), words[:-2]
@@ -224,26 +223,27 @@ def _read_division(words: list[bytes]) -> _Division:
 
 @_admin(
     "REDRAFT SPLIT", -3,
-    summary="Give slots of a shard to others, which are made for that: half of them, those from AT a slot on, or of"
-    " INTO so many parts all but the first; the same split twice in a row only with AGAIN; with AFTER only if no move"
-    " is newer than that one",
+    summary=(
+        "Split a shard in half, AT a slot, or INTO several parts; AGAIN is required to repeat the previous split; "
+        "AFTER refuses the split if a move newer than the given one exists"
+    ),
 )  # fmt: skip
 def split(context: SessionContext, argv: list[bytes]) -> Any:
-    """Tells the numbers of the split's moves, also to whoever repeats a split that is under way. The config group
-    refuses a split that was planned by an old table."""
+    """Reply with the split's move ids, also when the client retries a running split. The metadata group rejects a split
+    that was planned from stale metadata."""
     group = GroupId(parse.integer_in(argv[2], 1, (1 << 31) - 1, _NOT_A_NUMBER))
     node, asked = context.node, _read_division(argv[3:])
 
     def ask(change: SplitShard) -> Any:
         first = change.last_move + 1
-        numbers = list(range(first, first + len(change.parts)))  # one for each part, or the table refuses
+        numbers = list(range(first, first + len(change.parts)))  # one per part, unless the split is rejected
         return node.membership.change_moves(context.session, change, lambda: numbers)
 
     return follow_plan(context, argv, lambda: _plan_split(node.config.tables, group, asked), ask)
 
 
 def _plan_split(tables: Sequence[Table], group: GroupId, asked: _Division) -> SplitShard | list[int]:
-    """The change that divides a shard; where none is needed, the moves to tell of. Raises CommandError."""
+    """Return the change that splits a shard or, if none is needed, the move ids to reply with. Raises CommandError."""
     table = tables[-1]
     if group not in table.shards:
         raise CommandError(f"ERR there is no shard {group}")
@@ -256,9 +256,7 @@ def _plan_split(tables: Sequence[Table], group: GroupId, asked: _Division) -> Sp
         if asked.at is not None and not is_under_way:
             return []
         if not asked.is_again:
-            raise CommandError(
-                f"ERR shard {group} {IS_DIVIDED}: to divide it once more, say AGAIN (redraft split --again)"
-            )
+            raise CommandError(f"ERR shard {group} {IS_DIVIDED}: to split it again, add AGAIN (redraft split --again)")
     if last_move < table.last_move:
         raise CommandError(f"ERR {HAVE_BEGUN}")
     slots = sorted(in_ranges(table.shards[group].slots))
@@ -267,18 +265,20 @@ def _plan_split(tables: Sequence[Table], group: GroupId, asked: _Division) -> Sp
     parts = asked.parts(slots)
     if asked.at is not None:
         if slots[-1] == asked.at - 1:
-            return []  # it is divided there already
+            return []  # already split at this slot
         if leaving := _leaving_together(table.moves, group, parts[1]):
             return leaving
     if not all(parts):
         raise CommandError(
-            _NOT_SO_MANY if asked.at is None else f"ERR slot {asked.at} does not divide the slots of shard {group}"
+            _NOT_SO_MANY
+            if asked.at is None
+            else (f"ERR cannot split shard {group} at slot {asked.at}: one part would be empty")
         )
     return SplitShard(group, tuple(map(ranges_of, parts[1:])), last_move, table.epoch_of(group))
 
 
 def _leaving_together(moves: Moves, group: GroupId, slots: list[int]) -> list[int]:
-    """The move that takes exactly these slots from a shard, if there is one: the same split was asked for before."""
+    """Find a running migration of exactly these slots out of the shard, which means that this split is a retry."""
     wanted = ranges_of(slots)
     return [
         number
@@ -287,7 +287,7 @@ def _leaving_together(moves: Moves, group: GroupId, slots: list[int]) -> list[in
     ]
 
 
-@_admin("REDRAFT MERGE", 4, summary="Have a shard take all slots of another one")
+@_admin("REDRAFT MERGE", 4, summary="Merge the second shard's slots into the first")
 def merge(context: SessionContext, argv: list[bytes]) -> Any:
     to, emptied = (GroupId(parse.integer_in(word, 1, (1 << 31) - 1, _NOT_A_NUMBER)) for word in argv[2:])
     if to == emptied:
@@ -298,7 +298,7 @@ def merge(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 def _plan_merge(table: Table, to: GroupId, emptied: GroupId) -> MoveSlots | list[int]:
-    """The change that empties a shard; no moves if it is empty. Raises CommandError."""
+    """Return the change that empties a shard, or an empty list if it has no slots. Raises CommandError."""
     if emptied not in table.shards:
         raise CommandError(f"ERR there is no shard {emptied} to be merged into shard {to}")
     if to not in table.shards:

@@ -1,9 +1,9 @@
-"""REDRAFT ONCE: a write that carries its own name, and is done once however often it is sent (`keyspace.idempotency`).
+"""REDRAFT ONCE: an idempotent write, applied once per name however often it is sent (`keyspace.idempotency`).
 
-It is tried as a script is (`shard.speculation`): so the leader sees all that was done before, the same name among it, and
-what the write does is logged together with its receipt.
+Like a script, it runs speculatively on the leader (`shard.speculation`). It therefore sees all earlier writes,
+including one with the same name, and its effects are logged together with its idempotency record.
 
-A write that was refused, or failed before it changed anything, leaves no receipt: a client that is answered NOSCRIPT
+A write that is rejected, or fails before changing anything, leaves no record. After NOSCRIPT, for example, the client
 can send the script under the same name.
 """
 
@@ -22,22 +22,22 @@ from redraft.shard.speculation import Trial
 from redraft.slots import key_slot
 
 BEFORE_CALL = 3
-"""Words before the write: REDRAFT, ONCE and the name."""
-NO_WRITE = "ERR '{name}' is no write that REDRAFT ONCE can do: send it by itself"
-MAY_BLOCK = "ERR '{name}' may wait, which REDRAFT ONCE cannot: use its form that does not"
-TOO_MANY = "ERR {limit} writes are remembered already (once-limit): wait, or have them forgotten sooner (once-window)"
+"""Number of arguments before the wrapped command: REDRAFT, ONCE and the name."""
+NO_WRITE = "ERR '{name}' is not a write that REDRAFT ONCE supports: send it directly"
+MAY_BLOCK = "ERR '{name}' may block, which REDRAFT ONCE does not support: use its non-blocking form"
+TOO_MANY = "ERR limit of {limit} idempotency records reached (once-limit): retry later, or lower once-window"
 
 
 def find_keys(argv: list[bytes]) -> list[int]:
-    """The keys of the write. Raises CommandError."""
+    """Return the key positions of the wrapped command. Raises CommandError."""
     call = argv[BEFORE_CALL:]
     return [BEFORE_CALL + position for position in TABLE.lookup_forwarded(call).key_positions(call)]
 
 
 @command(
     "REDRAFT ONCE", -4, "write noscript no_mandatory_keys movablekeys", group="server", since="7.0.0",
-    summary="Do a write, or answer what one of its name was answered that was done", complexity="That of the write.",
-    syntax="name command [arg...]", find_keys=find_keys, access="RW access update", traits="tried", level=RECEIPTS,
+    summary="Run a write once per name; a retry returns the original reply", complexity="That of the write.",
+    syntax="name command [arg...]", find_keys=find_keys, access="RW access update", traits="speculative", level=RECEIPTS,
 )  # fmt: skip
 def once(trial: Trial, argv: list[bytes]) -> Any:
     name, call = argv[2], argv[BEFORE_CALL:]
@@ -46,7 +46,7 @@ def once(trial: Trial, argv: list[bytes]) -> Any:
     place = idempotency.place(key_slot(call[positions[0]] if positions else name), name)
     scripts = scripts_of(trial)
     if not positions and scripts.check_keys is not None:
-        scripts.check_keys(called, call)  # one shard of several cannot do what concerns all
+        scripts.check_keys(called, call)  # rejects commands that span all shards
     known = trial.keyspace.receipts
     receipt = known.get(place, trial.time_ms)
     if receipt is not None:
@@ -67,7 +67,7 @@ def once(trial: Trial, argv: list[bytes]) -> Any:
 
 
 def _write(trial: Trial, call: list[bytes]) -> Command:
-    """The write that is called. Raises CommandError."""
+    """Look up the wrapped command. Raises CommandError unless it is a non-blocking write."""
     called = trial.table.lookup(call)
     if called.kind is not Kind.DATA_WRITE or called.name == "redraft|once":
         raise CommandError(NO_WRITE.format(name=called.name))

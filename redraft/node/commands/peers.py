@@ -1,4 +1,4 @@
-"""REDRAFT PEER and PROOF: how another node opens a link (see node/transport/handshake.py)."""
+"""REDRAFT PEER and PROOF: the accepting end of the peer handshake (see `node/transport/handshake.py`)."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ log = logging.getLogger("redraft.peers")
 
 @command(
     "REDRAFT PEER", -7, "noscript loading stale skip_slowlog no_auth no_multi admin", group="server", since="7.0.0",
-    summary="Greet as another node of the cluster (nodes do it by themselves)", acl="admin", traits="from_nodes",
+    summary="Internal: start the handshake between two nodes", acl="admin", traits="from_nodes",
 )  # fmt: skip
 def peer(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
     if node.loading:
         raise CommandError(f"{REFUSED}it is loading")
     if node.settings.tls_cluster and not context.session.encrypted:
-        raise CommandError(f"{REFUSED}it takes none but by TLS (tls-cluster)")
+        raise CommandError(f"{REFUSED}it requires TLS (tls-cluster)")
     nonce = node.random.randbytes(NONCE_BYTES)
     if argv[3].decode("latin-1") != node.cluster.id:
         node.door.on_foreign_node(context.session, argv[3])
@@ -36,15 +36,13 @@ def peer(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "REDRAFT PROOF", 6, "noscript loading stale skip_slowlog no_auth no_multi admin", group="server", since="7.0.0",
-    summary="Prove to know the cluster's secret, after PEER", acl="admin", traits="from_nodes",
+    summary="Internal: prove knowledge of the cluster secret", acl="admin", traits="from_nodes",
 )  # fmt: skip
 def proof(context: SessionContext, argv: list[bytes]) -> Any:
     node, session = context.node, context.session
     hello, session.hello = session.hello, None
     incarnation = argv[2].decode("latin-1")
     if hello is None or not is_proof(node.cluster, b"dials", incarnation, hello, hello.introduction, argv[3]):
-        node.often.warning(
-            log, session.host, "the node at %s is refused: it does not know the cluster's secret", session.address
-        )
-        raise CommandError(f"{REFUSED}it does not know the cluster's secret (without cluster-secret: the password)")
+        node.often.warning(log, session.host, "rejected peer at %s: wrong cluster secret", session.address)
+        raise CommandError(f"{REFUSED}wrong cluster secret (check cluster-secret, or requirepass if that is unset)")
     return node.door.on_proof(session, hello, incarnation, argv[4], argv[5].decode("latin-1"))

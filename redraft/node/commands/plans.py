@@ -1,7 +1,7 @@
-"""Commands that plan a change of slots by this node's config table, which may be old.
+"""Support for commands that plan a slot change from the local, possibly stale, cluster metadata.
 
-A change is judged by the config group. A refusal, or an answer that there is nothing to do, would be judged by nobody:
-so the node gives it only after it has caught up with the table.
+The metadata group validates a proposed change, but never sees an error or a "nothing to do" result. The node therefore
+returns those only after catching up with the metadata.
 """
 
 from __future__ import annotations
@@ -16,15 +16,15 @@ from redraft.node.node import SessionContext
 
 _Change = TypeVar("_Change", SplitShard, MoveSlots, CancelMove)
 _Answer = list[int] | int
-"""What a command replies that has nothing to change."""
+"""The reply of a command that has nothing to change."""
 
 
 def follow_plan(
     context: SessionContext, argv: list[bytes], plan: Callable[[], _Change | _Answer], ask: Callable[[_Change], Any]
 ) -> Any:
-    """Ask for the change that a command plans. If `plan` finds nothing to change (it returns the reply, or raises
-    CommandError), the node catches up, and plans again."""
-    session = context.session  # the context will be another client's
+    """Propose the change that `plan` returns. If it returns a reply or raises CommandError instead, catch up with the
+    metadata and plan again."""
+    session = context.session  # the context is reused for other clients
 
     def outcome() -> _Change | _Answer | CommandError:
         try:
@@ -35,7 +35,7 @@ def follow_plan(
     def once_caught_up() -> Any:
         if isinstance(answer := outcome(), list | int | CommandError):
             return answer
-        session.backlog.appendleft(argv)  # there is something to do after all
+        session.backlog.appendleft(argv)  # a change is needed after all: rerun the command
         return NO_REPLY
 
     if isinstance(change := outcome(), list | int | CommandError):

@@ -1,4 +1,4 @@
-"""Publish and subscribe: SUBSCRIBE PUBLISH PUBSUB and their kin for patterns and shard channels (Redis: pubsub.c)."""
+"""Pub/Sub commands for channels, patterns and shard channels (Redis: pubsub.c)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _looking = partial(command, flags="pubsub loading stale", group="pubsub")
 
 
 def _tell(context: SessionContext, told: list[Push]) -> Pushes:
-    """What a client is told of its subscriptions, also one that wants no replies."""
+    """Return subscription confirmations. They are delivered even if CLIENT REPLY has turned replies off."""
     pushes = Pushes(told)
     if context.session.reply_mode is not ReplyMode.ON and not context.in_transaction:
         context.session.answer(pushes)
@@ -45,51 +45,51 @@ def _unsubscribe(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], A
 
 def _publish(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], Any]:
     def publish(context: SessionContext, argv: list[bytes]) -> Any:
-        by_proxy = context.session.id <= 0  # a script's session, or a guest
+        by_proxy = context.session.id <= 0  # a script or proxy session
         return context.node.channels.publish(kind, argv[1], argv[2], by_proxy=by_proxy)
 
     return publish
 
 
 _listening(
-    "SUBSCRIBE", -2, since="2.0.0", summary="Hear what is published to channels", syntax="channel...",
+    "SUBSCRIBE", -2, since="2.0.0", summary="Subscribe to channels", syntax="channel...",
     complexity="O(N) where N is the number of channels to subscribe to.",
 )(_subscribe(NAMED))  # fmt: skip
 _listening(
-    "PSUBSCRIBE", -2, since="2.0.0", summary="Hear what is published to channels whose names match patterns",
+    "PSUBSCRIBE", -2, since="2.0.0", summary="Subscribe to channel patterns",
     syntax="{pattern}...", complexity="O(N) where N is the number of patterns.",
 )(_subscribe(PATTERN))  # fmt: skip
 _listening(
-    "SSUBSCRIBE", -2, since="7.0.0", summary="Hear what is published to shard channels", syntax="shardchannel...",
+    "SSUBSCRIBE", -2, since="7.0.0", summary="Subscribe to shard channels", syntax="shardchannel...",
     complexity="O(N) where N is the number of shard channels to subscribe to.", keys=(1, -1, 1), access="not_key",
 )(_subscribe(SHARD))  # fmt: skip
 _listening(
-    "UNSUBSCRIBE", -1, since="2.0.0", summary="Hear no more of channels, or of none at all", syntax="[channel...]",
+    "UNSUBSCRIBE", -1, since="2.0.0", summary="Unsubscribe from some or all channels", syntax="[channel...]",
     complexity="O(N) where N is the number of channels.",
 )(_unsubscribe(NAMED))  # fmt: skip
 _listening(
-    "PUNSUBSCRIBE", -1, since="2.0.0", summary="Hear no more by patterns, or by none at all", syntax="[pattern...]",
+    "PUNSUBSCRIBE", -1, since="2.0.0", summary="Unsubscribe from some or all patterns", syntax="[pattern...]",
     complexity="O(N) where N is the number of patterns.",
 )(_unsubscribe(PATTERN))  # fmt: skip
 _listening(
-    "SUNSUBSCRIBE", -1, since="7.0.0", summary="Hear no more of shard channels, or of none at all",
+    "SUNSUBSCRIBE", -1, since="7.0.0", summary="Unsubscribe from some or all shard channels",
     syntax="[shardchannel...]", complexity="O(N) where N is the number of shard channels.", keys=(1, -1, 1),
     access="not_key",
 )(_unsubscribe(SHARD))  # fmt: skip
 _publishing(
-    "PUBLISH", 3, since="2.0.0", summary="Send a message to all who listen to a channel", syntax="channel message",
+    "PUBLISH", 3, since="2.0.0", summary="Send a message to a channel's subscribers", syntax="channel message",
     complexity="O(N+M) where N is the number of clients subscribed to the receiving channel and M is the total number "
     "of subscribed patterns (by any client).",
 )(_publish(NAMED))  # fmt: skip
 _publishing(
-    "SPUBLISH", 3, since="7.0.0", summary="Send a message to all who listen to a shard channel",
+    "SPUBLISH", 3, since="7.0.0", summary="Send a message to a shard channel's subscribers",
     syntax="shardchannel message", keys=(1, 1, 1), access="not_key",
     traits="in_place pauses_with_writes publishes to_shard_channel",
     complexity="O(N) where N is the number of clients subscribed to the receiving shard channel.",
 )(_publish(SHARD))  # fmt: skip
 
 container(
-    "PUBSUB", -2, group="pubsub", since="2.8.0", summary="Who listens to what at this node", help_since="6.2.0",
+    "PUBSUB", -2, group="pubsub", since="2.8.0", summary="Inspect this node's subscriptions", help_since="6.2.0",
     usages={
         "CHANNELS": "[<pattern>]", "NUMPAT": "", "NUMSUB": "[<channel> ...]", "SHARDCHANNELS": "[<pattern>]",
         "SHARDNUMSUB": "[<shardchannel> ...]", "HELP": "",
@@ -116,23 +116,23 @@ def _numbers(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], Any]:
 
 
 _looking(
-    "PUBSUB CHANNELS", -2, since="2.8.0", summary="List the channels that somebody listens to", syntax="[pattern]",
+    "PUBSUB CHANNELS", -2, since="2.8.0", summary="List the channels that have subscribers", syntax="[pattern]",
     complexity="O(N) where N is the number of active channels.",
 )(_names(NAMED))  # fmt: skip
 _looking(
-    "PUBSUB SHARDCHANNELS", -2, since="7.0.0", summary="List the shard channels that somebody listens to",
+    "PUBSUB SHARDCHANNELS", -2, since="7.0.0", summary="List the shard channels that have subscribers",
     syntax="[pattern]", complexity="O(N) where N is the number of active shard channels.",
 )(_names(SHARD))  # fmt: skip
 _looking(
-    "PUBSUB NUMSUB", -2, since="2.8.0", summary="Count the clients that listen to each of these channels",
+    "PUBSUB NUMSUB", -2, since="2.8.0", summary="Count the subscribers of each given channel",
     syntax="[channel...]", complexity="O(N) where N is the number of requested channels.",
 )(_numbers(NAMED))  # fmt: skip
 _looking(
-    "PUBSUB SHARDNUMSUB", -2, since="7.0.0", summary="Count the clients that listen to each of these shard channels",
+    "PUBSUB SHARDNUMSUB", -2, since="7.0.0", summary="Count the subscribers of each given shard channel",
     syntax="[shardchannel...]", complexity="O(N) where N is the number of requested shard channels.",
 )(_numbers(SHARD))  # fmt: skip
 
 
-@_looking("PUBSUB NUMPAT", 2, since="2.8.0", summary="Count the patterns by which somebody listens")
+@_looking("PUBSUB NUMPAT", 2, since="2.8.0", summary="Count the subscribed patterns")
 def numpat(context: SessionContext, argv: list[bytes]) -> Any:
     return context.node.channels.count(PATTERN)

@@ -1,4 +1,4 @@
-"""Scripts: EVAL, SCRIPT and their kin (Redis: script.c, eval.c)."""
+"""The EVAL commands and the SCRIPT subcommands (Redis: script.c, eval.c)."""
 
 from __future__ import annotations
 
@@ -29,21 +29,21 @@ CALLED = "noscript stale skip_monitor no_mandatory_keys movablekeys"
 
 
 def eval_run(trial: Trial, argvs: list[list[bytes]], *, by_sha: bool = False) -> list[Any] | None:
-    """EVALs or EVALSHAs in a row."""
+    """Execute a run of consecutive EVALs or EVALSHAs."""
     return scripts_of(trial).write_series(trial, argvs, by_sha=by_sha)
 
 
 @_call(
     "EVAL", -3, CALLED, since="2.6.0", summary="Run a Lua script", syntax="script numkeys [key...] [arg...]",
-    access=f"RW access update:{KEYS}RW and UPDATE", traits="tried carries_script", run=eval_run,
+    access=f"RW access update:{KEYS}RW and UPDATE", traits="speculative carries_script", run=eval_run,
 )  # fmt: skip
 def eval_(trial: Trial, argv: list[bytes]) -> Any:
     return trial.surroundings.write(trial, argv, by_sha=False)
 
 
 @_call(
-    "EVALSHA", -3, CALLED, since="2.6.0", summary="Run a Lua script that was sent before, by its SHA-1",
-    syntax="sha1 numkeys [key...] [arg...]", access="RW access update", traits="tried names_script",
+    "EVALSHA", -3, CALLED, since="2.6.0", summary="Run a cached Lua script by its SHA-1",
+    syntax="sha1 numkeys [key...] [arg...]", access="RW access update", traits="speculative names_script",
     run=partial(eval_run, by_sha=True),
 )  # fmt: skip
 def evalsha(trial: Trial, argv: list[bytes]) -> Any:
@@ -51,7 +51,7 @@ def evalsha(trial: Trial, argv: list[bytes]) -> Any:
 
 
 @_call(
-    "EVAL_RO", -3, f"readonly {CALLED}", since="7.0.0", summary="Run a Lua script that only reads",
+    "EVAL_RO", -3, f"readonly {CALLED}", since="7.0.0", summary="Run a read-only Lua script",
     syntax="script numkeys [key...] [arg...]", access=f"RO access:{KEYS}RO and ACCESS",
     traits="walks_keys carries_script",
 )  # fmt: skip
@@ -61,7 +61,7 @@ def eval_ro(context: Context, argv: list[bytes]) -> Any:
 
 @_call(
     "EVALSHA_RO", -3, f"readonly {CALLED}", since="7.0.0", traits="walks_keys names_script",
-    summary="Run a Lua script that only reads and was sent before, by its SHA-1",
+    summary="Run a cached read-only Lua script by its SHA-1",
     syntax="sha1 numkeys [key...] [arg...]", access="RO access",
 )  # fmt: skip
 def evalsha_ro(context: Context, argv: list[bytes]) -> Any:
@@ -69,20 +69,20 @@ def evalsha_ro(context: Context, argv: list[bytes]) -> Any:
 
 
 def scripts_of(trial: Trial) -> Scripts:
-    """The runner of a trial's scripts."""
+    """Return the script runner of a speculative execution."""
     assert isinstance(trial.surroundings, Scripts)
     return trial.surroundings
 
 
 container(
-    "SCRIPT", -2, group="scripting", since="2.6.0", summary="The scripts that can be called by their SHA-1",
+    "SCRIPT", -2, group="scripting", since="2.6.0", summary="Manage the script cache",
     help_acl="scripting",
 )  # fmt: skip
 
 
 @_script(
-    "SCRIPT LOAD", 3, "noscript stale", summary="Remember a script, to be called by its SHA-1", syntax="script",
-    complexity="O(N) with N being the length in bytes of the script body.", level=SCRIPTS, traits="tried",
+    "SCRIPT LOAD", 3, "noscript stale", summary="Cache a script and return its SHA-1", syntax="script",
+    complexity="O(N) with N being the length in bytes of the script body.", level=SCRIPTS, traits="speculative",
     tips=("request_policy:all_nodes", "response_policy:all_succeeded"),
 )  # fmt: skip
 def script_load(trial: Trial, argv: list[bytes]) -> Any:
@@ -92,18 +92,18 @@ def script_load(trial: Trial, argv: list[bytes]) -> Any:
 
 
 @_script(
-    "SCRIPT FLUSH", -2, "noscript", summary="Forget all scripts", traits="tried",
+    "SCRIPT FLUSH", -2, "noscript", summary="Empty the script cache", traits="speculative",
     tips=("request_policy:all_nodes", "response_policy:all_succeeded"), syntax="async=[ASYNC|SYNC]^6.2.0",
     complexity="O(N) with N being the number of scripts in cache",
 )  # fmt: skip
 def script_flush(trial: Trial, argv: list[bytes]) -> Any:
     check_flush_mode(argv, "ERR SCRIPT FLUSH only support SYNC|ASYNC option")
-    trial.record([b"REDRAFT", b"FORGET"])  # also where the log knows none: nodes may have seen some
+    trial.record([b"REDRAFT", b"FORGET"])  # even if none was logged: nodes also cache scripts locally
     return OK
 
 
 @_script(
-    "SCRIPT EXISTS", -3, "noscript", summary="Tell which scripts can be called by their SHA-1", traits="for_leader",
+    "SCRIPT EXISTS", -3, "noscript", summary="Check which SHA-1s are in the script cache", traits="for_leader",
     complexity="O(N) where N is the number of scripts asked for.",
     tips=("request_policy:all_shards", "response_policy:agg_logical_and"), syntax="sha1...",
 )  # fmt: skip
@@ -112,17 +112,17 @@ def script_exists(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 @_script(
-    "SCRIPT DEBUG", 3, "noscript", summary="The Lua debugger, which is not offered", syntax="mode=(YES|SYNC|NO)",
+    "SCRIPT DEBUG", 3, "noscript", summary="Not supported: the Lua debugger", syntax="mode=(YES|SYNC|NO)",
     since="3.2.0",
 )  # fmt: skip
 def script_debug(context: SessionContext, argv: list[bytes]) -> Any:
     if argv[2].lower() == b"no":
         return OK
-    raise CommandError("ERR scripts run here without a debugger: try them on a Redis of your own with redis-cli --ldb")
+    raise CommandError("ERR the Lua debugger is not supported: debug the script against Redis with redis-cli --ldb")
 
 
 @_script(
-    "SCRIPT KILL", 2, "noscript allow_busy", summary="End the script that runs", tips=_ONE_SUCCEEDS, traits="for_leader"
+    "SCRIPT KILL", 2, "noscript allow_busy", summary="Abort the running script", tips=_ONE_SUCCEEDS, traits="for_leader"
 )
 def script_kill(context: SessionContext, argv: list[bytes]) -> Any:
     return kill_script(context, argv, is_function=False)

@@ -1,6 +1,6 @@
-"""The node itself: TIME SAVE BGSAVE LASTSAVE SHUTDOWN ROLE MONITOR LOLWUT (Redis: server.c, rdb.c, lolwut.c).
+"""Server commands: TIME SAVE BGSAVE LASTSAVE SHUTDOWN ROLE MONITOR LOLWUT (Redis: server.c, rdb.c, lolwut.c).
 
-A save is a flush of the memtable into the image. Writes are durable without it; it only shortens the next start.
+A save flushes the memtable to the image. Writes are durable without it; it only shortens the next startup.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ _SAVE_IN_PROGRESS = "ERR Background save already in progress"
 
 
 @command(
-    "TIME", 1, "loading stale fast", group="server", since="2.6.0", summary="Tell the time of the state: seconds, µs",
-    tips=("nondeterministic_output",), traits="tells_time",
+    "TIME", 1, "loading stale fast", group="server", since="2.6.0", summary="Return the replicated clock: seconds, µs",
+    tips=("nondeterministic_output",), traits="returns_time",
 )  # fmt: skip
 def time(context: SessionContext, argv: list[bytes]) -> Any:
     now_us = context.side.clocks.now_us()
@@ -33,7 +33,7 @@ def time(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "SAVE", 1, "admin noscript no_async_loading no_multi", group="server", since="1.0.0",
-    summary="Write the memtable into the image and wait", complexity="O(N) where N is the number of changed keys",
+    summary="Flush the memtable to disk and wait", complexity="O(N) where N is the number of changed keys",
     traits="after_replies",
 )  # fmt: skip
 def save(context: SessionContext, argv: list[bytes]) -> Any:
@@ -45,7 +45,7 @@ def save(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "BGSAVE", -1, "admin noscript no_async_loading", group="server", since="1.0.0",
-    summary="Begin to write the memtable into the image", complexity="O(1)", syntax="[SCHEDULE]^3.2.2",
+    summary="Flush the memtable to disk in the background", complexity="O(1)", syntax="[SCHEDULE]^3.2.2",
 )  # fmt: skip
 def bgsave(context: SessionContext, argv: list[bytes]) -> Any:
     scheduled = len(argv) == 2 and argv[1].lower() == b"schedule"
@@ -60,7 +60,7 @@ def bgsave(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "BGREWRITEAOF", 1, "admin noscript no_async_loading", group="server", since="1.0.0",
-    summary="Begin to write the memtable into the image, so that the log can be cut", complexity="O(1)",
+    summary="Flush the memtable in the background so that the log can be compacted", complexity="O(1)",
 )  # fmt: skip
 def bgrewriteaof(context: SessionContext, argv: list[bytes]) -> Any:
     context.node.flush()
@@ -69,7 +69,7 @@ def bgrewriteaof(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "LASTSAVE", 1, "loading stale fast", group="server", since="1.0.0", acl="admin dangerous",
-    summary="Tell the Unix time of the last save", tips=("nondeterministic_output",),
+    summary="Return the Unix time of the last save", tips=("nondeterministic_output",),
 )  # fmt: skip
 def lastsave(context: SessionContext, argv: list[bytes]) -> Any:
     return min(side.flusher.last_flush_ms for side in context.node.sides) // 1000
@@ -77,7 +77,7 @@ def lastsave(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "SHUTDOWN", -1, "admin noscript loading stale no_multi allow_busy", group="server", since="1.0.0",
-    summary="Stop the node; with NOSAVE the next start replays the log instead of reading a fresh image",
+    summary="Stop the node; NOSAVE skips the final flush, so the next startup replays the log",
     complexity="O(N) where N is the number of changed keys",
     syntax="[NOSAVE|SAVE] [NOW]^7.0.0 [FORCE]^7.0.0 [ABORT]^7.0.0", traits="after_replies saves_first",
 )  # fmt: skip
@@ -95,7 +95,7 @@ def shutdown(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "ROLE", 1, "noscript loading stale fast", group="server", since="2.8.12", acl="admin dangerous",
-    summary="Tell the node's role in Redis's terms",
+    summary="Report the node's role as master or replica",
 )  # fmt: skip
 def role(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
@@ -119,7 +119,7 @@ def _text(value: object) -> bytes:
 
 @command(
     "MONITOR", 1, "admin noscript loading stale", group="server", since="1.0.0",
-    summary="Show every command that the node is sent, from now on", traits="after_replies",
+    summary="Stream every command that this node receives", traits="after_replies",
 )  # fmt: skip
 def monitor(context: SessionContext, argv: list[bytes]) -> Any:
     session = context.session
@@ -142,19 +142,19 @@ _RAFT = r"""
 
 @command(
     "LOLWUT", -1, "readonly fast", group="server", since="5.0.0", acl="read",
-    summary="Draw a raft, and tell the version", syntax="[VERSION version]",
+    summary="Draw a raft and show the version", syntax="[VERSION version]",
 )  # fmt: skip
 def lolwut(context: Any, argv: list[bytes]) -> Any:
     return Verbatim("txt", f"{_RAFT.lstrip(chr(10))}\nredraft {__version__}\nRedis ver. {REDIS_VERSION}\n".encode())
 
 
-container("MODULE", -2, group="server", since="4.0.0", summary="Code of others in the server: there is none")
+container("MODULE", -2, group="server", since="4.0.0", summary="Module commands; modules are not supported")
 
-_MODULES = "ERR Error loading the extension: redraft runs no code of others"
+_MODULES = "ERR Error loading the extension: redraft does not support modules"
 
 
 @command(
-    "MODULE LIST", 2, "admin noscript", group="server", since="4.0.0", summary="List the modules: none",
+    "MODULE LIST", 2, "admin noscript", group="server", since="4.0.0", summary="List modules (always empty)",
     tips=("nondeterministic_output_order",),
 )  # fmt: skip
 def module_list(context: SessionContext, argv: list[bytes]) -> Any:
@@ -172,6 +172,6 @@ for _name, _arity, _since, _syntax in (
 ):
     command(
         f"MODULE {_name}", _arity, "admin noscript no_async_loading", group="server", since=_since,
-        summary="Refused: redraft runs no code of others", enabled_by="enable-module-command",
+        summary="Return an error: modules are not supported", enabled_by="enable-module-command",
         syntax=_syntax,
     )(_refuse_module)  # fmt: skip

@@ -1,4 +1,4 @@
-"""SLOWLOG and LATENCY: what took long (Redis: slowlog.c, latency.c)."""
+"""The SLOWLOG and LATENCY subcommands (Redis: slowlog.c, latency.c)."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ _latency = partial(
     tips=("nondeterministic_output", "request_policy:all_nodes", "response_policy:special"), traits="in_place",
 )  # fmt: skip
 
-container("SLOWLOG", -2, group="server", since="2.2.12", summary="The slowest commands", help_since="6.2.0")
+container("SLOWLOG", -2, group="server", since="2.2.12", summary="Inspect the slow log", help_since="6.2.0")
 
 
 @_slowlog(
-    "SLOWLOG GET", -2, since="2.2.12", summary="Show the newest entries: 10, or as many as asked for, or all (-1)",
+    "SLOWLOG GET", -2, since="2.2.12", summary="Show the newest slow log entries (default 10, -1 for all)",
     tips=("request_policy:all_nodes", "nondeterministic_output"), syntax="[count]",
-    history="4.0.0 Tells the client's address and name",
+    history="4.0.0 Reports the client's address and name",
 )  # fmt: skip
 def slowlog_get(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) > 3:
@@ -41,7 +41,7 @@ def slowlog_get(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 @_slowlog(
-    "SLOWLOG LEN", 2, since="2.2.12", summary="Count the entries",
+    "SLOWLOG LEN", 2, since="2.2.12", summary="Count the slow log entries",
     tips=("request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"),
 )  # fmt: skip
 def slowlog_len(context: SessionContext, argv: list[bytes]) -> Any:
@@ -49,7 +49,7 @@ def slowlog_len(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 @_slowlog(
-    "SLOWLOG RESET", 2, since="2.2.12", summary="Forget the entries",
+    "SLOWLOG RESET", 2, since="2.2.12", summary="Clear the slow log",
     tips=("request_policy:all_nodes", "response_policy:all_succeeded"),
 )  # fmt: skip
 def slowlog_reset(context: SessionContext, argv: list[bytes]) -> Any:
@@ -57,7 +57,7 @@ def slowlog_reset(context: SessionContext, argv: list[bytes]) -> Any:
     return OK
 
 
-container("LATENCY", -2, group="server", since="2.8.13", summary="Events that took long", help_since="2.8.13")
+container("LATENCY", -2, group="server", since="2.8.13", summary="Inspect latency spikes", help_since="2.8.13")
 
 
 @_latency("LATENCY LATEST", 2, since="2.8.13", summary="Show the newest and the worst sample of every event")
@@ -85,7 +85,7 @@ def latency_graph(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "LATENCY HISTOGRAM", -2, "admin noscript loading stale", group="server", since="7.0.0",
-    summary="Tell how many calls of the named commands, or all, took how long",
+    summary="Return latency histograms for the given commands, or all",
     tips=("nondeterministic_output", "request_policy:all_nodes", "response_policy:special"), syntax="[command...]",
 )  # fmt: skip
 def latency_histogram(context: SessionContext, argv: list[bytes]) -> Any:
@@ -101,19 +101,19 @@ def latency_histogram(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "LATENCY RESET", -2, "admin noscript loading stale", group="server", since="2.8.13",
-    summary="Forget the samples of the named events, or all",
+    summary="Clear the samples of the given events, or all",
     tips=("request_policy:all_nodes", "response_policy:all_succeeded"), syntax="[event...]", traits="in_place",
 )  # fmt: skip
 def latency_reset(context: SessionContext, argv: list[bytes]) -> Any:
     return context.node.observer.latency.reset([name.decode("latin-1") for name in argv[2:]])
 
 
-@_latency("LATENCY DOCTOR", 2, since="2.8.13", summary="Tell in words what was slow")
+@_latency("LATENCY DOCTOR", 2, since="2.8.13", summary="Diagnose latency spikes")
 def latency_doctor(context: SessionContext, argv: list[bytes]) -> Any:
     threshold = context.node.settings.latency_monitor_threshold
     events = context.node.observer.latency.events
     if not threshold:
-        text = "Nothing is measured: set a threshold, e.g. CONFIG SET latency-monitor-threshold 100 (milliseconds).\n"
+        text = "Latency monitoring is off. To enable it: CONFIG SET latency-monitor-threshold 100 (milliseconds).\n"
     elif not events:
         text = f"No event has taken {threshold} ms or longer.\n"
     else:
@@ -126,8 +126,8 @@ def latency_doctor(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 _ADVICE = {
-    "command": "Look into SLOWLOG for commands over many members.",
-    "fast-command": "A command that should be fast waited for the processor: is the machine overloaded?",
-    "fsync": "The disk is slow to make writes durable; see INFO storage.",
-    "tick": "Many commands came at once, or one of them was slow.",
+    "command": "Check SLOWLOG for commands on large collections.",
+    "fast-command": "A fast command had to wait for the CPU; check whether the machine is overloaded.",
+    "fsync": "The disk has high fsync latency; see INFO storage.",
+    "tick": "A burst of commands or one slow command stalled the event loop.",
 }

@@ -1,8 +1,8 @@
-"""SYNC, PSYNC, REPLCONF and REDRAFT EXPORT: the client is sent a copy in Redis's own form (Redis: replication.c).
+"""SYNC, PSYNC, REPLCONF and REDRAFT EXPORT: send an RDB snapshot to a client (Redis: replication.c).
 
-`redis-cli --rdb` says SYNC, other tools PSYNC, and they hang up when they have the copy. No changes follow. So a Redis
-that wants to be a replica is refused: it would take an old copy for the present. It is known by `REPLCONF capa psync2`,
-which tools do not say.
+`redis-cli --rdb` uses SYNC and other tools use PSYNC; both disconnect after the snapshot. No replication stream
+follows, so a real Redis replica is rejected: it would serve the snapshot as current data. Replicas are recognized by
+`REPLCONF capa psync2`, which tools do not send.
 """
 
 from __future__ import annotations
@@ -20,19 +20,19 @@ from redraft.node.node import Node, SessionContext
 from redraft.node.shards.context import Side
 from redraft.resp.reply import OK
 
-_ELSEWHERE = "ERR this node does not have all shards: say redraft export, which asks the others, too"
-_NOT_LED = "ERR another node leads shard {shard}: ask that one"
+_ELSEWHERE = "ERR this node does not have all shards: use redraft export, which reads from all nodes"
+_NOT_LED = "ERR another node leads shard {shard}: send the command to the leader"
 LOOK_NS, LOOKS = 20_000_000, 50
 _OPTIONS = (b"capa", b"rdb-only", b"rdb-filter-only", b"listening-port", b"ip-address")
 REPLICA, NO_KEYS, NO_FUNCTIONS = "replica", "no-keys", "no-functions"
-"""Flags of a session: what it is, and what it wants to be left out of its copy."""
-NO_REPLICAS = "NOMASTERLINK a copy can be had here, but no changes follow it: see redraft export and redraft changes"
-"""A Redis that gets this error retries each second. After any other it would retry at once, hundreds of times."""
+"""Session flags set by REPLCONF: the client is a Redis replica, or wants keys or functions omitted."""
+NO_REPLICAS = "NOMASTERLINK Redis replicas are not supported: use redraft export and redraft changes"
+"""On NOMASTERLINK a Redis replica retries once per second; on other errors it would retry in a tight loop."""
 
 
 @command(
     "SYNC", 1, "admin noscript no_async_loading no_multi", group="server", since="1.0.0",
-    summary="Be sent a copy of everything, as a file of RDB", traits="after_replies in_place",
+    summary="Send all data as an RDB file", traits="after_replies in_place",
 )  # fmt: skip
 def sync(context: SessionContext, argv: list[bytes]) -> Any:
     node, session = context.node, context.session
@@ -48,7 +48,7 @@ def sync(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "PSYNC", -3, "admin noscript no_async_loading no_multi", group="server", since="2.8.0",
-    summary="Be sent a copy of everything, as after SYNC, behind a line about it", traits="after_replies in_place",
+    summary="Like SYNC, preceded by a FULLRESYNC line", traits="after_replies in_place",
     syntax="replicationid offset",
 )  # fmt: skip
 def psync(context: SessionContext, argv: list[bytes]) -> Any:
@@ -60,7 +60,7 @@ def psync(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "REPLCONF", -1, "admin noscript loading stale allow_busy", group="server", since="3.0.0",
-    summary="Say before SYNC what a client understands, and what it wants", traits="in_place",
+    summary="Declare client capabilities and filters before SYNC", traits="in_place",
 )  # fmt: skip
 def replconf(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) % 2 == 0:
@@ -76,7 +76,7 @@ def replconf(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 def _leave_out(session: Session, wanted: bytes) -> None:
-    """Have only `wanted` in the copy: functions, or nothing. Raises CommandError."""
+    """Apply `rdb-filter-only`: include only functions, or nothing if `wanted` is empty. Raises CommandError."""
     session.flags |= {NO_KEYS, NO_FUNCTIONS}
     for word in wanted.split():
         if word.lower() != b"functions":
@@ -86,12 +86,12 @@ def _leave_out(session: Session, wanted: bytes) -> None:
 
 @command(
     "REDRAFT EXPORT", 3, "noscript no_multi admin", group="server", since="7.0.0", acl="admin dangerous",
-    summary="Be sent the records of a shard that this node leads, as they stand in a file of RDB",
+    summary="Send the RDB records of a shard that this node leads",
     traits="after_replies in_place",
 )  # fmt: skip
 def export(context: SessionContext, argv: list[bytes]) -> Any:
     node, session = context.node, context.session
-    number = parse.integer_in(argv[2], 1, len(node.sides), f"ERR the shards are 1 to {len(node.sides)}")
+    number = parse.integer_in(argv[2], 1, len(node.sides), f"ERR shard must be between 1 and {len(node.sides)}")
     side = node.sides[number - 1]
     node.desk.block(session, Blocked("copy"))
     _begin(node, session, side, next(node.desk.moments), LOOKS)
@@ -99,7 +99,7 @@ def export(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 def _begin(node: Node, session: Session, side: Side, asked_at: int, looks: int) -> None:
-    """Begin the copy once this node serves the shard, or has a read index from after the moment `asked_at`."""
+    """Start the export once this node holds the lease or has a read index newer than sequence number `asked_at`."""
     if session.closed:
         return
     may_read = side.leadership.permission() is not None or side.reads.confirmed_as_of > asked_at

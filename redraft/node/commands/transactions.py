@@ -1,7 +1,7 @@
 """Transactions: MULTI EXEC DISCARD WATCH UNWATCH (Redis: multi.c).
 
-A transaction's writes are one run in one log entry, so they are applied all together or not at all; see
-`node.replica.watches` for how WATCH decides.
+A transaction's writes form one run in one log entry, so they apply atomically. See `node.replica.watches` for how WATCH
+detects conflicts.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _FLAGS = "noscript loading stale fast allow_busy"
 
 @command(
     "MULTI", 1, _FLAGS, group="transactions", since="1.2.0", acl="transaction",
-    summary="Queue the commands that follow, to be executed together", traits="not_queued",
+    summary="Start queuing commands for a transaction", traits="not_queued",
 )  # fmt: skip
 def multi(context: SessionContext, argv: list[bytes]) -> Any:
     session = context.session
@@ -50,7 +50,7 @@ def exec_(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "DISCARD", 1, _FLAGS, group="transactions", since="2.0.0", acl="transaction",
-    summary="Forget the queued commands", complexity="O(N), when N is the number of queued commands",
+    summary="Drop the queued commands", complexity="O(N), when N is the number of queued commands",
     traits="not_queued",
 )  # fmt: skip
 def discard(context: SessionContext, argv: list[bytes]) -> Any:
@@ -81,7 +81,7 @@ def watch(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "UNWATCH", 1, _FLAGS, group="transactions", since="2.2.0", acl="transaction",
-    summary="Watch no key any more", traits="unwatches for_leader",
+    summary="Stop watching all keys", traits="unwatches for_leader",
 )  # fmt: skip
 def unwatch(context: SessionContext, argv: list[bytes]) -> Any:
     context.side.watches.unwatch(context.session)

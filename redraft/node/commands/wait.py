@@ -1,4 +1,7 @@
-"""WAIT and WAITAOF: whether other nodes have a client's writes (Redis: replication.c). See node/replica/durability_waits.py."""
+"""WAIT and WAITAOF: wait for a client's writes to replicate (Redis: replication.c).
+
+See `node/replica/durability_waits.py`.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +38,7 @@ def _wait(context: SessionContext, wanted: Wanted, timeout_ms: int) -> Any:
 
 @command(
     "WAIT", 3, "noscript", group="generic", since="3.0.0", acl="connection",
-    summary="Wait until so many other nodes have the connection's writes on disk; tell how many have",
+    summary="Wait until enough followers have persisted this connection's writes; return their number",
     tips=("request_policy:all_shards", "response_policy:agg_min"), syntax="numreplicas timeout:integer",
     traits="after_replies for_leader may_wait",
 )  # fmt: skip
@@ -47,7 +50,7 @@ def wait(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "WAITAOF", 4, "noscript", group="generic", since="7.2.0", acl="connection",
-    summary="Wait until the leader and so many other nodes have the connection's writes on disk; tell how many have",
+    summary="Wait until the leader and enough followers have persisted this connection's writes; return the counts",
     tips=("request_policy:all_shards", "response_policy:agg_min"), traits="after_replies for_leader may_wait",
 )  # fmt: skip
 def waitaof(context: SessionContext, argv: list[bytes]) -> Any:

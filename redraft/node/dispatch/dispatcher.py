@@ -1,17 +1,17 @@
-"""Routing: what becomes of each command that a client sends.
+"""Dispatches client commands within one shard.
 
-Theory. A session's commands take effect in its order. A read with nothing of the session's pending
-is executed at once. A write is put into its shard's open batch and its reply waits in a segment. A read behind such a
-write is put into the same batch, unlogged, and is executed in its turn. A session command is executed at once; its
-reply is queued behind the others. A command that changes how *earlier* replies are encoded or sent (HELLO, RESET,
-CLIENT REPLY), and any that blocks, waits until the session owes nothing: the commands from it on are put into the
-backlog.
+A session's commands take effect in order:
 
-`route` is the fast path and flat on purpose: a plain session (no MULTI, authenticated, …) on a plain node (no monitor,
-not paused, not loading) pays one table look-up and one arity check before its handler. All else takes the
-slow path, `act`.
+* A read executes immediately if the session has nothing pending.
+* A write joins the shard's open batch, and a segment reserves the position of its reply.
+* A read after such a write joins the same batch, unlogged, and executes in sequence.
+* A session command executes immediately; its reply is queued behind the pending ones.
+* A command that blocks, or would affect how earlier replies are encoded or sent (HELLO, RESET, CLIENT REPLY), waits in
+  the backlog with all later commands until no replies are pending.
 
-The two paths must answer alike, so they stand in one file, which is longer than most.
+`route` is the fast path and is deliberately flat. If the session (authenticated, no MULTI, …) and the node (no MONITOR,
+not paused, not loading) are eligible, a command costs one table lookup and one arity check before its handler.
+Everything else takes the slow path, `act`. Both paths must give the same replies.
 """
 
 from __future__ import annotations
@@ -51,29 +51,29 @@ from redraft.shard.entry import pack_all
 
 log = logging.getLogger("redraft.node")
 
-READ, WRITE = Kind.DATA_READ, Kind.DATA_WRITE  # to look a member up takes as long as a call
+READ, WRITE = Kind.DATA_READ, Kind.DATA_WRITE  # an enum member lookup costs as much as a call
 LEADER = Right.LEADER
 
 READS_PER_LOOK = 64
-"""How many replies are made between two looks at how much a client is owed."""
+"""Number of replies between checks of a client's output buffer size."""
 MOST_PACKED = 1000
-"""The longest run of writes that is packed anew to be logged in one go."""
+"""Maximum length of a run of writes that is re-encoded to be logged as a unit."""
 
 
 def skip(rest: Iterator[object], count: int) -> None:
-    """Advance an iterator past so many items."""
+    """Advance an iterator by `count` items."""
     next(islice(rest, count, count), None)
 
 
 def _maybe_packed(commands: list[list[bytes]]) -> bytes | None:
-    """The bytes of a run that came inline or has waited; None where it is a single command, or too much for one go."""
+    """Encode an inline or backlogged run as RESP; None for a single command or an oversized run."""
     if not 1 < len(commands) <= MOST_PACKED or sum(map(len, chain.from_iterable(commands))) > PIECE_BYTES:
         return None
     return pack_all(commands)
 
 
 class Router:
-    """Takes commands from sessions to the shard or to their session handlers."""
+    """Dispatches commands to the shard or to session command handlers."""
 
     def __init__(
         self,
@@ -115,15 +115,15 @@ class Router:
         self._watches = watches
         self.permit_missing: Event[[Session, list[list[bytes]], bytes | None]] = Event()
         """Commands arrived that this node may not execute as the leader."""
-        """What session commands see."""
+        """The context passed to session command handlers."""
 
     def route(
         self, session: Session, commands: list[list[bytes]], packed: bytes | None, permission: Permission | None
     ) -> None:
-        """Look at commands that the session sent, in order; what cannot be looked at yet goes to its backlog.
+        """Dispatch a session's commands in order; those that must wait go to its backlog.
 
-        `packed` is what `entry.pack` would make of all of them, where that is known already. Without a
-        `permission`, what needs data is the leader's to execute. Raises OutdatedPermissionError.
+        `packed` is their `entry.pack` encoding, if available. Without a `permission`, data commands take the follower
+        path. Raises OutdatedPermissionError.
         """
         if session.backlog or session.blocked is not None:
             session.backlog.extend(commands)
@@ -177,7 +177,7 @@ class Router:
                         if self._watches.watchers:
                             self._watches.on_batched(command, argv, session.database, batch)
                         continue
-            is_lone = position != after_mistake and session.plain and node.plain  # mistakes in a row go together
+            is_lone = position != after_mistake and session.plain and node.plain  # consecutive errors are batched
             if is_lone and (text := self._resolver.maybe_mistake(session, command, argv)) is not None:
                 self._statistics.errors.count(text)
                 session.answer_encoded(encode_error(text))
@@ -257,11 +257,11 @@ class Router:
         return True
 
     def _route_scripts(self, session: Session, command: Command, commands: list[list[bytes]]) -> bool:
-        """Take a run of scripts, if nobody watches keys. Returns whether it did."""
+        """Add a run of scripts to the batch, unless keys are watched. Returns whether it was handled."""
         if self._watches.watchers:
             return False
         if session.segments and self._shard.scripts_wait_ahead():
-            session.backlog.extend(commands)  # with these behind them, earlier ones could not be taken back (`turns`)
+            session.backlog.extend(commands)  # batching these would prevent deferring earlier scripts (`scheduler`)
             return True
         if len(commands) > 1 and len(commands) > (most := self._turns.most(command)):
             session.backlog.extend(commands[most:])
@@ -274,7 +274,7 @@ class Router:
         return True
 
     def _read_run(self, session: Session, command: Command, commands: list[list[bytes]]) -> None:
-        """Execute a run of reads, as far as the session's turn goes."""
+        """Execute a run of reads until the session's time slice ends."""
         database = session.database
         position, look = 0, self._turns.next_look(command)
         while position < len(commands):
@@ -291,8 +291,8 @@ class Router:
             look = self._turns.look_after(look, began_ns)
 
     def _close_if_owed_too_much(self, session: Session) -> bool:
-        """Close a session whose replies of this tick alone exceed client-output-buffer-limit. Returns whether it did. A
-        guest's limit is checked by its own node."""
+        """Close a session whose replies in this tick alone exceed client-output-buffer-limit. Returns whether it did.
+        For a proxy session, the client's node enforces the limit."""
         if session.is_guest and session.whole is None:
             return False
         limit = self._node.settings.output_limit_normal.hard_bytes
@@ -300,7 +300,11 @@ class Router:
         if size <= limit or session.killed:
             return session.killed
         self._node.often.warning(
-            log, session.host, "client %s is closed: it is owed %d bytes of replies in one tick", session.address, size
+            log,
+            session.host,
+            "disconnected client %s: output buffer limit exceeded with %d bytes of replies in one tick",
+            session.address,
+            size,
         )
         session.cut_off()
         session.out.clear()
@@ -309,9 +313,8 @@ class Router:
     # The slow path.
 
     def answer_run(self, session: Session, found: Resolved, commands: list[list[bytes]], start: int) -> int:
-        """Answer the commands from `start` on that fare as the one before them, which was just answered as `found`
-        says: more refusals behind a refusal, more PINGs behind a PING. Returns how many it answered, which is no more
-        than may stand between two looks at the turn."""
+        """Bulk-answer the commands from `start` that have the same outcome as the previous one (`found`): errors after
+        an error, PINGs after a PING. Returns the number answered, at most `READS_PER_LOOK`."""
         node = self._node
         where, command, error = found
         if error is not None and session.reply_mode is ReplyMode.ON:
@@ -319,7 +322,7 @@ class Router:
             if where is Where.MOVED and following is not None and following is command:
                 texts = self._resolver.redirections(session, following, commands[start : start + READS_PER_LOOK])
             elif following is not None and not following.denies_oom:
-                return 0  # a lone mistake should not pay for the search
+                return 0  # skip the scan for an isolated error
             else:
                 texts = self._resolver.refusals(session, commands, start, READS_PER_LOOK)
             if count := len(texts):
@@ -340,8 +343,7 @@ class Router:
         return count
 
     def act(self, session: Session, found: Resolved, argv: list[bytes], permission: Permission | None) -> bool:
-        """Carry out the resolver's decision for a command that involves no other node; False if it must wait in the
-        backlog."""
+        """Carry out the resolver's decision for a local command. Returns False if it must wait in the backlog."""
         self._busy.caller = session.id
         where, command, error = found
         if error is not None:
@@ -352,7 +354,7 @@ class Router:
             session.reply(self.refuse(session, argv, error))
             return True
         if command is None:
-            return where is Where.IGNORED  # else it comes later
+            return where is Where.IGNORED  # otherwise deferred
         if where is Where.PAUSED:
             self._pause.put_off(session)
             return False
@@ -371,8 +373,8 @@ class Router:
             raise AssertionError(f"{command.name} needs data, which this node does not serve")
         elif command.group == "scripting":
             self._crowd.execute()  # a script may take long
-            self._busy.caller = session.id  # what other clients have sent may have been looked at
-            self.show(session, command, argv)  # before what the script calls
+            self._busy.caller = session.id  # other clients' commands may just have been dispatched
+            self.show(session, command, argv)  # before the commands that the script calls
             (self._write if command.kind is Kind.DATA_WRITE else self._read)(session, command, argv)
             return True
         elif command.blocks(argv):
@@ -388,29 +390,27 @@ class Router:
         return True
 
     def _refuse_http(self, session: Session) -> None:
-        """Disconnect a client that speaks HTTP: most likely a browser that a web page has led here (server.c,
+        """Disconnect a client that sends HTTP, most likely a browser driven by a web page (server.c,
         processCommand)."""
         self._node.often.warning(
             log, "",
-            "Possible SECURITY ATTACK detected. It looks like somebody is sending POST or Host: commands here. This"
-            " is likely due to an attacker attempting to use Cross Protocol Scripting to compromise your instance."
-            " Connection from %s aborted.",
+            "disconnected client %s: HTTP request (POST or Host:) on the RESP port; this may be a cross-protocol "
+            "attack from a web page",
             session.address,
         )  # fmt: skip
         session.cut_off()
 
     def show(self, session: Session, command: Command, argv: list[bytes]) -> None:
-        """Show a command to the monitoring sessions, once it was executed or is on its way into the log. (Scripts are
-        shown although they have the flag `skip_monitor`: Redis sets it since it shows them earlier than other
-        commands.)"""
+        """Feed an executed or batched command to MONITOR clients. Scripts are included despite `skip_monitor`, which
+        Redis sets only because it reports them earlier than other commands."""
         if not self._observer.monitors or "admin" in command.flags:
             return
         if "skip_monitor" not in command.flags or command.group == "scripting":
             self._observer.feed_monitors(session, command.shown(argv))
 
     def refuse(self, session: Session, argv: list[bytes], error: CommandError) -> CommandError:
-        """Refuse a command, and return its answer. A refusal in a transaction spoils it; a refused EXEC ends it, and
-        says so even where there is none, as in Redis."""
+        """Reject a command and return the error reply. Inside MULTI this marks the transaction as failed. A rejected
+        EXEC discards the transaction and returns EXECABORT, even outside MULTI, as in Redis."""
         command = self._node.table.maybe_called(argv)
         if command is not None and not command.accepts(len(argv)) and not command.internal:
             self._node.table.reject(command)

@@ -1,4 +1,4 @@
-"""The record of one session's request to the leader; `forwarding` sends and tracks these."""
+"""The state of a request forwarded to the leader; `forwarder` sends and tracks these."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from redraft.node.dispatch.transaction_plan import Split
 
 NOBODY = (NO_NODE, Term(0), 0)
 Share = tuple[Session, list[list[bytes]], bytes]
-"""What one client has sent, and the same as `entry.pack` makes it."""
+"""One client's part of a write batch: its session, its commands and their `entry.pack` encoding."""
 
 
 class ForwardedRequest:
-    """Commands of one session that the leader must execute, and which node has them now."""
+    """One session's commands for the leader, and their delivery state."""
 
     __slots__ = (
         "began_ms", "begins_watch", "calls", "command", "commands", "deadline_ns", "ends", "epoch", "is_internal",
@@ -29,29 +29,28 @@ class ForwardedRequest:
         self.is_internal = False
         """Whether it is an internal command, which this node sends on its own behalf."""
         self.packed: bytes | None = None
-        """What `entry.pack` makes of the commands, where that is known already."""
+        """The `entry.pack` encoding of the commands, if available."""
         self.shares: list[Share] = []
-        """Each client's share, if it is a bundle (see `bundles`); then `session` is the bundle's carrier, and
+        """The per-client parts of a write batch (`write_batcher`). If set, `session` is an internal session and
         `commands` is empty."""
         self.command: Command | None = None
-        """The command that all of its `calls` name, if that is known. It is always known for a bundle."""
+        """The command common to all `calls`, if known. Always set for a write batch."""
         self.calls = 0
         self.writes = False
         self.may_wait = False
         """Whether it is a single command that may block, as BLPOP does."""
         self.waits_here = False
-        """Whether it is a read that may block (XREAD). It blocks at this node, once the leader has said how new the
-        data must be."""
+        """Whether it is a blocking read (XREAD), which blocks locally after obtaining a read index."""
         self.split: Split | None = None
-        """The transaction, if the commands are one."""
+        """The transaction plan, if the commands form a transaction."""
         self.watches = False
         """Whether it is a transaction that depends on keys which the session watches at the leader."""
         self.begins_watch = False
         """Whether it contains a WATCH: the keys are then watched at the node that executes it."""
         self.began_ms = 0
-        """When its client began to wait, by the state's time, if that was under an earlier leader; else 0."""
+        """Replicated-clock time at which the client first blocked, if under an earlier leader; otherwise 0."""
         self.token = 0
-        """The name of the wait in the log; 0 for none."""
+        """Identifies the blocked command in the log; 0 for none."""
         self.ends: Any = NO_REPLY
         """The reply for a client that was unblocked, in case no node has executed the request."""
         self.number = 0
@@ -62,13 +61,12 @@ class ForwardedRequest:
         self.epoch = 0
         """The shard's epoch when it was sent."""
         self.map_version = 0
-        """The version of this node's map of slots when it was sent."""
+        """The local slot map version when the request was sent."""
         self.refused_by = NOBODY
-        """The node that refused it last, with the term and the shard's epoch of that time: it is not sent there again
-        until these change."""
+        """(node, term, shard epoch) of the last refusal. The request is not resent until one of them changes."""
         self.round = 0
-        """The number of the read index that must come back before this node may execute it."""
+        """The read index round that must complete before local execution."""
         self.deadline_ns = 0
-        """When it is given up if no leader has been found."""
+        """Deadline for finding a leader."""
         self.last_word_ns = 0
-        """Until when a node that has lost its lead may still answer; 0 while it leads."""
+        """Deadline for a former leader's reply; 0 while the target is still leader."""

@@ -1,10 +1,10 @@
-"""Reads that many clients have sent alike: executed in one go, which costs half of one after the other.
+"""Batches reads of the same command from many clients, which halves their cost.
 
-Equal writes that follow each other in a batch form one run anyway (`shard.batch`). Reads are in no batch, so they are
-gathered here: at a follower until it knows how new its data must be (`reads`), at the leader until the tick has read
-all input (`take`). The node checks that it may still serve them when it executes them, never before.
+Consecutive writes already form runs in the shard's batch (`shard.batch`). Reads are collected separately: on a follower
+until the read index is known (`read_index`), on the leader until the tick has read all input (`take`). The read permit
+is checked at execution time, never earlier.
 
-Invariant (`check`): a session that waits here is blocked, and waits here once.
+Invariant (`check`): a queued session is blocked and is queued only once.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ from redraft.node.replica.leadership import Leadership
 from redraft.resp.encoder import encode_each
 
 Reading = tuple[Session, list[list[bytes]], Command | None]
-"""What a session has sent; and the command that all of it calls, where that is known."""
+"""A session, its reads, and their common command if known."""
 Kind = tuple[Command, int, int]
-"""What is executed in one go: a command, the database and the protocol."""
+"""Batch key: command, database and protocol."""
 _ARRIVAL = attrgetter("arrival")
 
 
 class Crowd:
-    """The reads of one shard that this node gathers to execute them together."""
+    """Collects one shard's reads and executes them in batches."""
 
     def __init__(
         self, node: NodeState[ShardState], state: ShardState, desk: Desk, leadership: Leadership, turns: Turns
@@ -48,7 +48,7 @@ class Crowd:
         """These reads could not be batched and must be dispatched one by one."""
 
     def take(self, session: Session, commands: list[list[bytes]], command: Command) -> None:
-        """This node serves: execute reads before the tick is over, with those of others."""
+        """Queue reads on the leader for batched execution in this tick."""
         Desk.hold(session)
         kind = (command, session.database, session.protocol)
         if (alike := self.gathered.get(kind)) is not None:
@@ -58,7 +58,7 @@ class Crowd:
             self.gathered[kind] = [(session, commands, command)]
 
     def execute(self) -> None:
-        """Execute what was taken."""
+        """Execute the queued reads."""
         gathered, self.gathered = self.gathered, {}
         self._desk.is_crowded = False
         permission = self._leadership.standing or self._leadership.permission()
@@ -72,7 +72,7 @@ class Crowd:
         return [each for alike in gathered.values() for each in alike]
 
     def execute_alike(self, reads: Iterable[Reading], permission: Permission) -> list[Reading]:
-        """Execute reads, each kind in one go. Returns those that must be executed separately."""
+        """Execute reads in batches. Returns those that must be executed separately."""
         left: list[Reading] = []
         kinds: dict[Kind, list[Reading]] = {}
         for reading in reads:
@@ -86,7 +86,7 @@ class Crowd:
         return left
 
     def _execute_kind(self, kind: Kind, alike: list[Reading], permission: Permission) -> list[Reading]:
-        """Execute the reads of one kind from many sessions. Returns those that cannot be executed together. Raises
+        """Execute the reads that share a batch key. Returns those that cannot be batched. Raises
         OutdatedPermissionError."""
         command, database, protocol = kind
         shard, answer = self._shard, self._desk.answer

@@ -1,28 +1,27 @@
-"""Where a command is executed: the one place in which that is decided.
+"""The single place that decides where a command executes.
 
-Theory. A command that names data is executed by a node that may serve them; which one does, and
-whether now, follows from the command's declaration, its session, and what this node knows of who leads. The first row
-that fits counts:
+The decision depends on the command's declaration, the session, and this node's view of leadership. The first matching
+row applies:
 
-| what becomes of it | when |
+| outcome | condition |
 |---|---|
-| `IGNORED`  | its session is about to be closed |
-| `REFUSED`  | it may not run (`admission`), and is answered with an error |
-| `PAUSED`   | CLIENT PAUSE holds it |
-| `LATER`    | something that its session has sent before must be done first |
-| `BEHIND`   | it tells of this node's data (INFO), which has yet to apply what the session has written |
-| `HERE`     | it concerns its session or this node; or it needs data, and this node may serve them |
-| `MOVED`    | with `redirect moved` its client is to ask the leader itself (`redirect`) |
+| `IGNORED`  | the session is closing |
+| `REFUSED`  | an admission check fails; the reply is an error |
+| `PAUSED`   | CLIENT PAUSE applies |
+| `LATER`    | an earlier command of the session must finish first |
+| `BEHIND`   | it reports on local data (INFO), and the session's writes are not yet applied locally |
+| `HERE`     | a session or node command, or a data command that this node may serve |
+| `MOVED`    | `redirect moved` sends the client to the leader (`redirect`) |
 | `HERE`     | MULTI queues it |
-| `OWN_DATA` | a read that accepts this node's data, however old (`read-consistency stale`, READONLY) |
-| `NO_DATA`  | a script with the flag `allow-stale`, where a leader was waited for in vain; it runs here, without data |
-| `INDEX`    | a read from this node's data, once the leader has said how new they must be (`reads`) |
-| `LEADER`   | all else is forwarded to the leader (`forwarding`), also reads where the shard's data are not here |
+| `OWN_DATA` | a read that accepts stale local data (`read-consistency stale`, READONLY) |
+| `NO_DATA`  | an `allow-stale` script after the wait for a leader timed out; it runs without data |
+| `INDEX`    | a local read after obtaining a read index (`read_index`) |
+| `LEADER`   | anything else, including reads without a local replica, is forwarded (`forwarder`) |
 
-While memory may be full, a session's next command is `LATER` before all else: what is under way decides whether it is
-refused.
+Near the memory limit, `LATER` takes precedence: the session's pending writes determine whether its next command is
+rejected.
 
-The router has a fast path for the commands of plain sessions at a node that serves data: they are `HERE`.
+The dispatcher's fast path skips this table for commands that are certain to be `HERE`.
 """
 
 from __future__ import annotations
@@ -67,24 +66,24 @@ class Where(enum.Enum):
 
 
 class Resolved(NamedTuple):
-    """What was found out about a command."""
+    """The resolver's decision for one command."""
 
     where: Where
     command: Command | None = None
-    """The command that was called; None where it was not looked up, or there is none."""
+    """The command; None if it is unknown or was not looked up."""
     error: CommandError | None = None
-    """The answer to one that is refused, or belongs to another node."""
+    """The error reply for a rejected or redirected command."""
 
 
 IGNORED = Resolved(Where.IGNORED)
 LATER = Resolved(Where.LATER)
 
 HTTP = (b"post", b"host:")
-"""Words with which requests of HTTP begin."""
+"""Command names that indicate an HTTP request."""
 
 
 class Resolver:
-    """Finds out where commands are executed that come to one node."""
+    """Decides where each incoming command executes."""
 
     def __init__(
         self,
@@ -112,19 +111,19 @@ class Resolver:
         self._slot_map = slot_map
 
     def resolve(self, session: Session, argv: list[bytes], *, may_serve: bool) -> Resolved:
-        """What becomes of a command of a session. `may_serve`: this node has a permission to serve data."""
+        """Decide where a command executes. `may_serve` says whether this node holds a read permit."""
         node = self._node
         if session.close_after_reply or session.closed:
             return IGNORED
         if session.segments and self._room.may_be_full():
             return LATER
         try:
-            # What another node has let pass need not pass here: names and levels are looked at where the client is.
+            # Renamed commands and feature levels are checked on the client's node, not again after forwarding.
             command = node.table.lookup_forwarded(argv) if session.is_guest else node.table.lookup(argv)
             session.last_command = command
             self._admission.admit(session, command, argv)
         except CommandError as error:
-            return Resolved(Where.REFUSED, None, error.with_traceback(None))  # whose frames would hold it in a cycle
+            return Resolved(Where.REFUSED, None, error.with_traceback(None))  # avoids a reference cycle
         if command.handler is None:  # a container named without a sub-command
             return Resolved(Where.REFUSED, command, errors.wrong_arity(command.name))
         if self._pause.puts_off(command, session):
@@ -138,11 +137,11 @@ class Resolver:
         return self._without_permission(session, command, argv)
 
     def maybe_mistake(self, session: Session, command: Command | None, argv: list[bytes]) -> str | None:
-        """The error of a command that nobody knows or that has the wrong number of arguments, which is counted as
-        rejected. `command` is what the table has by that very name.
+        """Return the error for an unknown command or wrong arity, counting the latter as rejected. `command` is the
+        result of an exact-name lookup.
 
-        None for any other, and for what needs more than an answer (EXEC, HTTP) or a closer look (sub-commands that
-        exist, names that were changed or are spelled in mixed case).
+        Returns None for valid commands, for errors with side effects (EXEC, HTTP), and if a full lookup is needed
+        (existing subcommands, renamed or mixed-case names).
         """
         table = self._node.table
         if command is None:
@@ -155,14 +154,14 @@ class Resolver:
         return table.reject(command)
 
     def refusals(self, session: Session, commands: list[list[bytes]], start: int, most: int) -> list[str]:
-        """The errors of the commands from `start` on, which follow a refusal, as long as `resolve` would refuse them
-        too; at most `most`. A refusal changes nothing for the next command, so `admission` is asked once about each."""
+        """Return the errors of up to `most` consecutive commands from `start` that `resolve` would reject. They follow
+        a rejection and change no state, so admission is checked once per distinct command."""
         if session.close_after_reply or session.closed or session.is_surplus:
             return []
         by_name = self._node.table.by_name
         texts: list[str] = []
         not_admitted: dict[Command, str] = {}
-        unknown: list[bytes] = []  # the last command, if nobody knows it: a flood repeats it
+        unknown: list[bytes] = []  # the previous command if unknown; floods tend to repeat it
         for position in range(start, min(start + most, len(commands))):
             argv = commands[position]
             if argv == unknown:
@@ -184,7 +183,7 @@ class Resolver:
         return texts
 
     def redirections(self, session: Session, command: Command, argvs: list[list[bytes]]) -> list[str]:
-        """The errors of calls that follow one of `command` that was answered MOVED, as long as they call it too."""
+        """Return the redirects for the consecutive calls of `command` that follow one answered with MOVED."""
         if command.find_keys is not None or self._accepts_stale(session):
             return []
         by_name, keys = self._node.table.by_name, []
@@ -195,12 +194,12 @@ class Resolver:
         return self._redirect.error_texts(slots_of(keys))
 
     def is_unknown(self, name: bytes) -> bool:
-        """Whether a name is that of no command, for clients and guests alike, and needs no more than an error."""
+        """Whether a name is unknown to both clients and proxy sessions, and needs only an error reply."""
         name = name.lower()
         return name not in HTTP and name not in self._node.table.names
 
     def _without_permission(self, session: Session, command: Command, argv: list[bytes]) -> Resolved:
-        """As `resolve`, at a node that may not serve data: it does not lead, or is not sure that it does."""
+        """Continue `resolve` without a read permit: this node is not the leader, or cannot confirm that it is."""
         if AWAITS_LEADER in command.traits and session.multi is None and self._redirect.leader() == NO_NODE:
             return Resolved(Where.LEADER, command)
         if not command.needs_leader:
@@ -218,7 +217,7 @@ class Resolver:
         return Resolved(Where.NO_DATA if self.runs_without_data(command, argv) else Where.LEADER, command)
 
     def runs_without_data(self, command: Command, argv: list[bytes]) -> bool:
-        """Whether a command is a script that runs here while others are refused for want of a leader."""
+        """Whether the command is an `allow-stale` script and the wait for a leader has timed out."""
         return self._state.is_leaderless and self._scripts.allows_stale(command, argv)
 
     def resolve_queue(self, session: Session, queued: Queued, *, may_serve: bool) -> Resolved:
@@ -242,8 +241,8 @@ class Resolver:
         return session.written.get(shard.group, 0) > shard.applied.index
 
     def maybe_moved(self, session: Session, command: Command, argv: list[bytes]) -> CommandError | None:
-        """The answer to a command that its client is to send to another node; None if this one shall look after it, as
-        it does for nodes that pass commands on."""
+        """Return the redirect for a command, or None if this node handles it. Internal sessions are never
+        redirected."""
         redirect = self._redirect
         is_clients_own = session.whole is None and not session.is_guest
         if not (redirect.applies_to(session) and is_clients_own) or self._may_read_own_data(session, command, argv):
@@ -257,15 +256,15 @@ class Resolver:
         return session.reads_stale or self._node.settings.read_consistency == "stale"
 
     def _may_read_own_data(self, session: Session, command: Command, argv: list[bytes]) -> bool:
-        """Whether a command is a read that accepts stale data. A node that is still founding the cluster serves none,
-        since it may have lost its data."""
+        """Whether a command may be served as a stale read. Never during bootstrap, since the node may have lost its
+        data."""
         if not self._accepts_stale(session) or self._founding.under_way or not self._shard.is_held:
             return False
         return command.kind is Kind.DATA_READ and not command.blocks(argv) and self._has_slots(command, argv)
 
     def _has_slots(self, command: Command, argv: list[bytes]) -> bool:
-        """Whether this node has heard by the shard's log that the slots of a command are the shard's. Before that it
-        has a part of their keys, or none."""
+        """Whether the locally applied log assigns the command's slots to this shard. Until then, keys may be
+        missing."""
         table, shard = self._node.config.table, self._shard
         ownership = shard.keyspace.ownership
         if not table.moves and table.epoch_of(shard.group) <= (1 if ownership is None else ownership.epoch):
@@ -274,12 +273,12 @@ class Resolver:
         try:
             return all(key_slot(argv[position]) in slots for position in command.key_positions(argv))
         except CommandError:
-            return True  # it will be refused
+            return True  # the command will be rejected
 
 
 def _follows_replies(session: Session, command: Command, argv: list[bytes]) -> bool:
-    """Whether a command waits until its session owes nothing. EXEC does so while a write aimed at a watched key is
-    under way: it may be the session's own, and may turn out to change nothing."""
+    """Whether a command must wait for the session's pending replies. EXEC waits while a write to a watched key is in
+    flight: it may be the session's own, and may be a no-op."""
     if EXECUTES_QUEUE in command.traits:
         return session.watch_suspect is not None and not session.watch_suspect.applied
     if AFTER_REPLIES in command.traits or IN_PLACE in command.traits:

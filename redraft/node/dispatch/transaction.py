@@ -1,7 +1,7 @@
-"""EXEC: what MULTI has queued becomes one transaction, here or at the leader.
+"""EXEC: executes the commands queued by MULTI, locally or on the leader.
 
-A transaction's commands that need data are executed together, in one log entry where any of them writes. Those of the
-session and the node are executed where the client is. A node that forwards a transaction keeps those back (`split`).
+Data commands execute atomically, in one log entry if any of them writes. Session and node commands always execute on
+the client's node (`transaction_plan`).
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from redraft.slots import key_slot
 
 
 class Exec:
-    """The transactions of one node's sessions."""
+    """Executes transactions for one shard."""
 
     def __init__(
         self,
@@ -65,8 +65,7 @@ class Exec:
         self._watches = watches
 
     def execute(self, session: Session, permission: Permission | None) -> Any:
-        """EXEC: make a transaction of what the session queued. Returns its reply, or NO_REPLY when a batch will bring
-        it. Raises OutdatedPermissionError."""
+        """Execute EXEC. Returns the reply, or NO_REPLY if it is delivered later. Raises OutdatedPermissionError."""
         if permission is not None and permission.as_of < session.arrival:
             raise OutdatedPermissionError(permission, session.arrival)
         queued = session.multi
@@ -75,9 +74,9 @@ class Exec:
         failed = session.multi_failed
         spoiled = self._watches.spoiled(session, self._state.state_ms)
         if session.watched and self._shard.scripts_wait_ahead():
-            spoiled = True  # nobody knows yet what they will change
+            spoiled = True  # the keys that pending scripts will change are unknown
         if session.watched and not self._shard.takes({key_slot(key) for _, key in session.watched}):
-            spoiled = True  # they may be changed elsewhere
+            spoiled = True  # the keys may change on another shard
         session.end_multi()
         if failed or spoiled:
             self._desk.unwatching.emit(session)
@@ -94,11 +93,11 @@ class Exec:
             with self._shard.present.as_of(self._state.state_ms):
                 return self._execute_here(session, queued)
         if watched and self._shard.batch.tried and any(_comes_first(command) for command, _ in queued):
-            return NIL_ARRAY  # these would be executed whatever becomes of the others
+            return NIL_ARRAY  # session commands would run even if the transaction later aborts
         return self._execute_here(session, queued, watched, until_ms)
 
     def _pass_on(self, session: Session, queued: Queued) -> None:
-        """Have the leader execute the commands of a transaction that need data."""
+        """Forward a transaction's data commands to the leader."""
         for command, argv in queued:
             self._router.show(session, command, argv)
         split = Split(queued, session.database, self._state.databases(), session.protocol, self._node.settings)
@@ -107,12 +106,12 @@ class Exec:
         request.writes = any(command.kind is Kind.DATA_WRITE for command, _ in queued)
         if session.watches_remotely:
             self._watches.unwatch(session)
-        # What it watches at this node is looked at again if this node leads by then.
+        # Local watches are rechecked if this node ends up executing the request as leader.
         self._needs_leader.emit(request)
 
     def own_replies(self, session: Session, split: Split) -> list[Any]:
-        """The leader has executed its share of a transaction. Execute what concerns the session and this node, and
-        return those replies."""
+        """Execute a transaction's session and node commands after the leader has run the rest. Returns their
+        replies."""
         replies: list[Any] = []
         for position, (command, argv) in enumerate(split.queued):
             if command.needs_leader:

@@ -1,16 +1,14 @@
-"""A transaction whose data are at another node: what of it is sent there, and what is done here.
+"""Divides a forwarded transaction into commands for the leader and commands to execute locally.
 
-Theory. A session stays where its client is. So of a transaction that is passed on, only what needs data (or is the
-leader's business) goes to the leader, with a SELECT before what is of another database; the commands of the session and
-of this node (HELLO, CLIENT SETNAME, CONFIG SET …) are executed here. That is done once the leader has answered, since
-nothing of a transaction may be done if its watched keys were changed; their replies then take their places in the
-leader's array. What they mean for the data is known before: which databases they select, and by which protocol the
-array is to be encoded.
+Session state stays on the client's node. Only commands that need data or the leader are forwarded, with SELECT inserted
+where the database changes. Session and node commands (HELLO, CLIENT SETNAME, CONFIG SET, …) run locally after the
+leader replies, because nothing may run if a watched key changed. Their replies are merged into the leader's array.
+Their effect on the selected database and the reply protocol is computed in advance.
 
-A script publishes at the leader. So a PUBLISH that stands before one is sent along, lest it be overtaken; its reply is
-still made here, since it counts this node's subscribers.
+Scripts publish on the leader, so a PUBLISH that precedes a script is forwarded too, to preserve message order. Its
+reply is still computed locally, because it counts this node's subscribers.
 
-Where all that was queued goes to the leader as it is, its answer is the client's.
+If the whole queue is forwarded unchanged, so is the leader's reply.
 """
 
 from __future__ import annotations
@@ -29,13 +27,13 @@ if TYPE_CHECKING:
     from redraft.config.settings import Settings
 
 PLACEHOLDER = b"UNWATCH"
-"""Sent in place of a transaction that needs no data: the leader then only says whether a watched key was changed."""
+"""Sent when a transaction has no data commands, so that the leader only checks the watched keys."""
 
 AGAIN: list[bytes] = [OwnName(b"EXEC")]
-"""The command that executes a transaction which was put back into its session's queue, however EXEC is renamed."""
+"""Executes a requeued transaction, even if EXEC was renamed."""
 
 Queued = list[tuple[Command, list[bytes]]]
-"""What MULTI has queued."""
+"""The commands queued by MULTI."""
 
 
 class Split:
@@ -44,7 +42,7 @@ class Split:
     __slots__ = ("_places", "commands", "own", "protocol", "queued", "sent_along")
 
     def __init__(self, queued: Queued, database: int, databases: int, protocol: int, settings: Settings) -> None:
-        """`database` and `protocol` are the session's, `databases` how many it may select."""
+        """`database` and `protocol` are the session's current values; `databases` is the number of databases."""
         self.queued = queued
         self.commands: list[list[bytes]] = []
         """The commands that are sent to the leader."""
@@ -76,20 +74,19 @@ class Split:
         if not self.commands:
             self.commands.append([PLACEHOLDER])
         self.protocol = protocol
-        """The protocol by which the leader is to encode its answer."""
+        """The RESP version for the leader's reply."""
 
     def is_done(self, answer: bytes) -> bool:
-        """Whether the leader has executed it."""
+        """Whether the reply shows that the leader executed the transaction."""
         return is_array(answer)
 
     def whole(self, answer: bytes, own: list[bytes]) -> bytes:
-        """The client's answer: the leader's, with the replies to what was executed here. Raises ValueError where the
-        leader's has not as many as it was sent commands."""
+        """Merge the leader's replies with the local ones. Raises ValueError if the leader's reply count is wrong."""
         if self.queued and not self.own:
             return answer
         found = elements(answer)
         if len(found) != len(self.commands):
-            raise ValueError("not as many replies as there were commands")
+            raise ValueError("reply count does not match command count")
         here = iter(own)
         return array([next(here) if place < 0 else found[place] for place in self._places])
 

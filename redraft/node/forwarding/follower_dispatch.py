@@ -1,9 +1,9 @@
-"""Commands at a node that may not serve data: it does not lead, or is not sure that it does.
+"""Dispatches commands on a node without a read permit: a follower, or a leader that has no lease.
 
-The `resolver` decides which of them need another node. This module gathers the commands that a client has sent in
-a row and that can go together, since they then cost one message each way, or one question for all. Reads that stand
-before or behind a command for the leader go with it, which is cheaper than a request of their own. A command that may
-block goes alone; a blocking read (XREAD) blocks at this node, so a change of leader does not end it.
+The `resolver` decides which commands need another node. This module groups a client's consecutive compatible commands,
+so that they cost one round trip or one read index request. Reads adjacent to a forwarded command are forwarded with it,
+which is cheaper than a separate request. A blocking command is sent alone; a blocking read (XREAD) blocks locally, so
+it survives a leader change.
 """
 
 from __future__ import annotations
@@ -67,8 +67,8 @@ class Away:
         self._watches = watches
 
     def route(self, session: Session, commands: list[list[bytes]], packed: bytes | None) -> None:
-        """Look at commands that the session sent, in order; what cannot be looked at yet goes to its backlog. For
-        `packed` see `Router.route`."""
+        """Dispatch a session's commands in order; those that must wait go to its backlog. See `Router.route` for
+        `packed`."""
         if session.plain and self._node.plain and self._route_run(session, commands, packed):
             return
         turns = self._turns

@@ -1,30 +1,25 @@
-"""Commands that another node must execute: passing them on, and what becomes of them when it is lost.
+"""Forwards commands to a shard's leader, and handles the loss of the leader or the link.
 
-Theory. Any node takes any command. A node that does not lead gathers what a client sends in a row,
-sends it to the leader as one request, and looks at nothing more of that client until the answer is there: so replies
-stay in order whatever the client mixes, and one client's pipeline costs one message each way. The session stays where
-the client is (its protocol, MULTI's queue, its name), and so do its commands that concern it or its node, also those
-of a transaction (see `split`); the leader keeps a *guest* for it (see `guests`).
+Any node accepts any command. A non-leader sends a client's consecutive commands as one request and blocks the session
+until the reply arrives. This keeps replies in order, and a pipeline costs one message each way. Session state
+(protocol, MULTI queue, name) stays on the client's node, which also runs session and node commands, even in a
+transaction (`transaction_plan`). The leader keeps a proxy session (`request_handler`).
 
-A request is sent once. If the link or the leader is lost before the answer, a request with writes is
-answered with an error that says that the outcome is unknown, and is never sent again; a request that only reads is sent
-again. A node that no longer leads refuses a request before it executes anything of it, and then it is sent to the next.
-A command that may wait is a request of its own, under a name that this node draws: what became of it is read in the log
-(see `blocking`).
+Writes execute at most once. If the link or the leader is lost before the reply, a request with writes fails with an
+unknown-outcome error, while a read-only request is retried. A former leader refuses a request before executing any of
+it, so that is retried too. A blocking command is sent alone, with a random token that identifies its outcome in the log
+(`blocking`).
 
-A node that waits for a leader, for its own lease or for its successor holds requests back, for `HOLD_MS` at most: then
-CLUSTERDOWN. But while it leads itself it waits as long as it leads, and for a leader whose pulse excuses it
-(`liveness`) as long as that does. Once a request has waited for a leader in vain, the others are refused at the next
-Raft tick until there is one: libraries send all that a process wants over one connection, and commands for other shards
-would wait behind them. Scripts with the flag `allow-stale` then run here instead (`resolver`).
+Requests are held while the node waits for a leader, its own lease or a leadership transfer. They fail with CLUSTERDOWN
+after `HOLD_MS`, unless this node is the leader or the leader is stalled but sending keepalives (`liveness`). After one
+timeout, held requests fail at the next Raft tick until there is a leader: clients multiplex over one connection, so
+commands for healthy shards would wait behind them. `allow-stale` scripts then run locally (`resolver`).
 
-While a long script blocks the shard's leader, or so many voters that there is no quorum, held requests are answered
-with BUSY. SCRIPT KILL and FUNCTION KILL go to the node that runs the script, even if it leads nothing.
+While a long script blocks the leader, or enough voters to prevent a quorum, held requests get BUSY. SCRIPT KILL and
+FUNCTION KILL go to the node running the script, even if it leads no shard.
 
-Invariants: a session has at most one request, and is blocked while it has one; a request is under way only while there
-are links both ways, so that the end of one tells of its loss.
-
-The file is long because what becomes of a request depends on all that can happen to the node that has it.
+Invariants: a session has at most one request and is blocked meanwhile. A request is in flight only while links exist in
+both directions, so its loss is always signalled by a link closing.
 """
 
 from __future__ import annotations
@@ -74,12 +69,12 @@ from redraft.shard.shard import UNKNOWN_OUTCOME
 HOLD_MS = 5000
 """How long a client waits for a leader."""
 LAST_WORD_MS = 500
-"""How long a node that no longer leads may take to say what has become of a write."""
+"""How long a former leader may take to report a write's outcome."""
 _NO_ARRAY = (encode(NIL_ARRAY, 2), encode(NIL_ARRAY, 3))
 
 
 class Forwarding:
-    """The requests of one node's sessions to the leader of one shard."""
+    """Tracks the requests that this node forwards to one shard's leader."""
 
     def __init__(
         self,
@@ -124,27 +119,27 @@ class Forwarding:
         self._turns = turns
         self._watches = watches
         self._requests: dict[int, ForwardedRequest] = {}
-        """All requests that are not answered, by the session's id."""
+        """Unanswered requests, by session id."""
         self.held: dict[int, ForwardedRequest] = {}
-        """Those of them that were not sent yet, since no leader is known."""
+        """The unsent requests, waiting for a leader."""
         self._next_number = 1
         self._unapplied_indexes: deque[ReadState] = deque()
-        """Read indexes that came back, of entries that are not applied here yet."""
+        """Confirmed read indexes that are not yet applied locally."""
         self._known: dict[Session, NodeId] = {}
-        """The node at which a session has a guest. (It may be a guest itself, whose slots have gone elsewhere.)"""
+        """The node holding each session's proxy. The session may itself be a proxy whose slots have moved."""
 
     @property
     def is_idle(self) -> bool:
-        """Whether nobody waits for an answer."""
+        """Whether no request is outstanding."""
         return not self._requests
 
     def needs_ticks(self) -> bool:
-        """Whether a request is held, or waits for a former leader's answer: it may be only `tick` that ends that."""
+        """Whether a request has a timeout that `tick` must enforce: it is held, or awaits a former leader's reply."""
         return bool(self.held) or any(request.last_word_ns for request in self._requests.values())
 
     def forward(self, request: ForwardedRequest) -> None:
-        """Have the leader execute commands; their session does nothing else until they are answered. They leave with
-        the tick: nothing is answered before whoever passes them on is done with the session."""
+        """Queue a request and block its session until the reply. It is sent later in the tick, so it cannot complete
+        while the caller is still using the session."""
         session = request.session
         request.deadline_ns = self._node.clock.monotonic_ns() + HOLD_MS * 1_000_000
         if request.may_wait and request.writes:
@@ -169,7 +164,7 @@ class Forwarding:
         return True
 
     def _name_wait(self, request: ForwardedRequest) -> None:
-        """Draw the name by which the log tells what becomes of a request's wait."""
+        """Assign the random token that identifies a blocking request in the log."""
         request.token = self._node.random.getrandbits(TOKEN_BITS) | 1
         self._blocking.expect_elsewhere(request.token)
 
@@ -177,11 +172,11 @@ class Forwarding:
         request.to = NO_NODE
         request.round = request.last_word_ns = 0
         self.held[request.session.id] = request
-        if self._state.rests:  # it may have begun to while the request was under way
+        if self._state.rests:  # the shard may have quiesced while the request was in flight
             self._state.stir()
 
     def tick(self) -> None:
-        """A Raft tick: what was held back for too long is given up, and so is what is not answered after all."""
+        """Time out held requests and those awaiting a former leader. Called on each Raft tick."""
         now_ns = self._node.clock.monotonic_ns()
         if self._peers.busy:
             for request in list(self.held.values()):
@@ -196,11 +191,11 @@ class Forwarding:
                 self._state.is_leaderless = not is_led
                 self._refuse(request)
         for request in self.held.values():
-            request.refused_by = NOBODY  # it may have been refused since slots were about to leave, and have not left
+            request.refused_by = NOBODY  # the refusal may have been for a migration that was then aborted
         leads = (self._shard.raft.leader_id, self._shard.raft.term)
         for request in [each for each in self._requests.values() if 0 < each.last_word_ns <= now_ns]:
             if (request.to, request.term) == leads:
-                request.last_word_ns = 0  # this node did not know for a moment who leads, as when it lets the shard go
+                request.last_word_ns = 0  # the leader was only briefly unknown, as when dropping the replica
             else:
                 self._fail(request, UNKNOWN_OUTCOME)
 
@@ -231,8 +226,8 @@ class Forwarding:
             self._fail(request, (error if request.split is None else errors.exec_aborted_by(error)).text)
 
     def _refuse(self, request: ForwardedRequest) -> None:
-        """No leader was found for a request. Where it has a script that runs without one, its commands are looked at
-        anew: the others come back in requests of their own."""
+        """Fail a request for lack of a leader. If it contains an `allow-stale` script, reroute its commands instead;
+        the others return here as new requests."""
         session = request.session
         commands = request.commands if request.split is None and not request.is_internal else []
         if not any(
@@ -245,7 +240,7 @@ class Forwarding:
         self._desk.unblock(session, NO_REPLY)
 
     def step(self) -> None:
-        """Send what is held back to whoever leads now, or execute it here."""
+        """Send held requests to the current leader, or execute them locally."""
         if not self.held:
             return
         leading = self._shard.raft.leader
@@ -279,13 +274,13 @@ class Forwarding:
         return request.split is not None and request.session.watch_dirty
 
     def _may_pass_on(self, request: ForwardedRequest) -> bool:
-        """Whether a request may be forwarded. A guest's may not, since its own node finds the next leader, unless slots
-        have moved while some of its commands were executed."""
+        """Whether a request may be forwarded. A proxy session's may not, since the client's node retries it, unless
+        slots moved partway through its commands."""
         session = request.session
         return not session.is_guest or session.whole is not None or session.side != self._state.place
 
     def begin_again(self) -> None:
-        """Slots have moved: route every request again that is not at another node."""
+        """Reroute all unsent requests after a slot map change."""
         self._bundles.begin_again()
         for request in [each for each in self.held.values() if not each.is_internal]:
             session = request.session
@@ -327,7 +322,7 @@ class Forwarding:
         return True
 
     def _ask_majority(self) -> None:
-        """This node leads and has no lease: what is held is executed once a majority says that it still leads."""
+        """Request a read index for the held requests, because this node is leader without a lease."""
         asking = [request for request in self.held.values() if not request.round]
         if asking:
             context = self._reads.ask_majority()
@@ -335,16 +330,16 @@ class Forwarding:
                 request.round = context
 
     def on_read_indexes(self, reads: Iterable[ReadState]) -> None:
-        """Read indexes have come back, or more was applied: execute what waited for them."""
+        """Execute the held requests whose read index is confirmed and applied."""
         self._unapplied_indexes.extend(reads)
         while self._unapplied_indexes and self._unapplied_indexes[0].index <= self._shard.applied.index:
             read = self._unapplied_indexes.popleft()
             permission = self._reads.maybe_permission(read)
             for request in [each for each in self.held.values() if each.round == read.context]:
                 if self.held.get(request.session.id) is not request:
-                    continue  # one of those before it has ended it
+                    continue  # ended by an earlier request
                 if permission is None or self._shard.raft.leader is None or self._leadership.hands_over():
-                    # One of those before it has this node hand over: the successor gets it.
+                    # An earlier request started a leadership transfer; hold this one for the new leader.
                     request.round = 0
                     continue
                 if self._relies_on_what_is_lost(request, self._node.id):
@@ -353,7 +348,7 @@ class Forwarding:
                 self._execute_here(request, permission)
 
     def on_leadership_lost(self) -> None:
-        """Read indexes that were asked for do not come any more."""
+        """Discard pending read index rounds, which can no longer complete."""
         self._unapplied_indexes.clear()
         for request in self.held.values():
             request.round = 0
@@ -385,13 +380,13 @@ class Forwarding:
         )  # fmt: skip
 
     def _execute_here(self, request: ForwardedRequest, permission: Permission) -> None:
-        """Execute a request here; what the session has sent behind it came later, and needs a permission of its own."""
+        """Execute a request locally. The session's backlog arrived later and needs a newer read permit."""
         session = request.session
         self._end(request)
         self._desk.release(session)
         session.wait_began_ms = request.began_ms
         if session.watches_remotely:
-            # What it watches at another node, this one does not see.
+            # Watches held on another node cannot be checked here.
             session.watch_dirty = True
         if request.is_internal:
             self.add_internal(session, request.commands, request.packed)
@@ -404,36 +399,36 @@ class Forwarding:
                 session.reply(self._exec.execute(session, permission))
                 self._desk.unblock(session, NO_REPLY)
                 return
-            commands = [AGAIN]  # the router puts it off, as it does with single commands
+            commands = [AGAIN]  # the dispatcher applies CLIENT PAUSE as for any command
         later = self._desk.set_backlog_aside(session)
         self._turns.begin()
         self._router.route(session, commands, None, permission)
         self._desk.go_on_with(session, later)
 
     def _end(self, request: ForwardedRequest) -> Any:
-        """End a request. Returns the reply with which the log has ended its wait, or NO_REPLY."""
+        """Stop tracking a request. Returns a blocking command's reply if the log has produced one, else NO_REPLY."""
         self._requests.pop(request.session.id, None)
         self.held.pop(request.session.id, None)
         return self._blocking.expect_no_more(request.token) if request.token else NO_REPLY
 
     def _forget(self, session: Session) -> None:
-        """A client is gone while it waits."""
+        """Drop the request of a disconnected client."""
         request = self._requests.get(session.id)
         if request is not None:
             self._end(request)
 
     def forget_guest(self, session: Session) -> None:
-        """Have the leader drop the guest of a session that is gone, or watches nothing any more."""
+        """Tell the leader to drop the proxy of a session that has closed or no longer watches keys."""
         leader = self._known.pop(session, NO_NODE)
         if leader != NO_NODE:
             self._peers.send_request(leader, Request(session.id, 0, 0, 2, b"", group=self._shard.group))
 
     def is_held(self, session: Session) -> bool:
-        """Whether a session's commands wait here for somebody who leads."""
+        """Whether a session's request is waiting for a leader."""
         return session.id in self.held
 
     def is_waiting_elsewhere(self, session: Session) -> bool:
-        """Whether the leader has a command of this session that waits, and may bring it something."""
+        """Whether the session has a blocking command outstanding on the leader."""
         request = self._requests.get(session.id)
         return request is not None and request.may_wait and request.to != NO_NODE
 
@@ -449,7 +444,7 @@ class Forwarding:
         self._desk.unblock(request.session, request.ends)
 
     def on_answer(self, sender: NodeId, answer: Answer) -> None:
-        """The leader has answered a request. Raises FrameError where that is no answer to it."""
+        """Handle the leader's reply. Raises FrameError if it does not fit the request."""
         request = self._requests.get(answer.session)
         if request is None or request.to != sender or request.number != answer.number:
             return
@@ -465,10 +460,10 @@ class Forwarding:
         try:
             self._on_executed(request, answer.data)
         except ValueError as error:
-            raise FrameError(f"an answer that is none: {error}") from error
+            raise FrameError(f"malformed reply to a forwarded request: {error}") from error
 
     def _on_refused(self, request: ForwardedRequest) -> None:
-        """Nothing of a request was executed."""
+        """Handle a request that was refused without being executed."""
         if request.watches:
             self._abort(request)
             return
@@ -479,7 +474,7 @@ class Forwarding:
             self._end(request)
             self._desk.unblock(request.session, request.ends)
         else:
-            if request.token:  # the log may tell yet that the wait has ended
+            if request.token:  # the log may still report the old token's wait as ended
                 self._blocking.expect_no_more(request.token)
                 self._name_wait(request)
                 now_ns = self._node.clock.monotonic_ns()
@@ -490,16 +485,16 @@ class Forwarding:
         self._look_anew([request])
 
     def _look_anew(self, returned: Iterable[ForwardedRequest]) -> None:
-        """Requests have come back from other nodes: check whether their slots have moved meanwhile."""
+        """Reroute held requests if the slot map changed while any of `returned` was in flight."""
         if not all(map(self._is_here, returned)):
             self.begin_again()
 
     def _is_here(self, request: ForwardedRequest) -> bool:
-        """Whether a request that was sent still belongs to this side's shard."""
+        """Whether the slot map is unchanged since the request was sent."""
         return request.map_version in (0, self._slot_map.version)
 
     def _on_executed(self, request: ForwardedRequest, data: bytes) -> None:
-        """The leader has executed a request. Raises ValueError where it has not answered what was asked."""
+        """Complete a request that the leader executed. Raises ValueError if the replies do not match it."""
         if request.split is not None:
             self._finish_transaction(request, request.split, data)
             return
@@ -511,8 +506,7 @@ class Forwarding:
         self._finish(request, data)
 
     def _finish_transaction(self, request: ForwardedRequest, split: Split, data: bytes) -> None:
-        """The leader has answered a transaction: unless it was refused or aborted there, execute this node's share.
-        Raises ValueError."""
+        """Complete a forwarded transaction, running its local commands if the leader executed it. Raises ValueError."""
         session = request.session
         if not split.is_done(data):
             self._finish(request, encode(NIL_ARRAY, session.protocol) if data in _NO_ARRAY else data)
@@ -535,8 +529,7 @@ class Forwarding:
         self._desk.finish(session, data)
 
     def _abort(self, request: ForwardedRequest) -> None:
-        """A transaction relies on watched keys, and nobody knows any more whether these were changed. From now on its
-        session watches them nowhere."""
+        """Abort a transaction whose watches can no longer be verified, and drop those watches."""
         self.forget_guest(request.session)
         self._finish(request, encode(NIL_ARRAY, request.session.protocol))
 
@@ -545,8 +538,8 @@ class Forwarding:
         self._finish(request, encode(CommandError(text), request.session.protocol) * count)
 
     def give_up(self) -> None:
-        """This node stops, and waits for no answers any more. A share (`spread`, `pools`) is answered even if it has
-        changed nothing, since its client must hear of what other shards have done."""
+        """Fail in-flight writes at shutdown. Sub-requests (`scatter_gather`, `pipeline_batcher`) are failed even if
+        they changed nothing, so that the client still gets the other shards' results."""
         for request in list(self._requests.values()):
             if request.to != NO_NODE and (request.writes or request.token):
                 self._fail(request, UNKNOWN_OUTCOME)
@@ -554,7 +547,7 @@ class Forwarding:
                 self._fail(request, NO_LEADER)
 
     def on_lost(self, peer: NodeId) -> None:
-        """A link with a node is lost: the requests sent to it may or may not have been executed."""
+        """Handle the loss of a link. Requests sent to that peer may or may not have been executed."""
         self._leave(peer, [each for each in self._requests.values() if each.to == peer])
 
     def on_leader_lost(self, peer: NodeId) -> None:
@@ -586,7 +579,7 @@ class Forwarding:
         for session in [session for session, leader in self._known.items() if leader == peer]:
             if session.watches_remotely:
                 session.watch_dirty = True
-            # A guest that may still answer is kept, and stays known: its watches must end with the session's.
+            # Keep tracking a proxy that may still reply: its watches must be dropped with the session's.
             if session.id not in self._requests or self._requests[session.id].to != peer:
                 self.forget_guest(session)
         self._look_anew(lost)
@@ -604,8 +597,8 @@ class Forwarding:
             assert not request.may_wait or len(request.commands) == 1
 
     def add_internal(self, session: Session, commands: list[list[bytes]], packed: bytes | None = None) -> None:
-        """Put internal commands into the open batch; `session` gets their replies. Those that bring keys are refused
-        where memory is all but full. `packed` is all of them in RESP, where that is known already."""
+        """Add internal commands to the open batch; `session` gets the replies. Commands that add keys are rejected near
+        the memory limit. `packed` is their RESP encoding, if available."""
         for argv in commands:
             command, shard = self._node.table.lookup_logged(argv), self._shard
             if command.denies_oom and not self._room.has_reserve():
@@ -621,5 +614,5 @@ class Forwarding:
 
 
 def may_wait(command: Command, argv: list[bytes]) -> bool:
-    """Whether this call may wait for something other than its turn."""
+    """Whether this call may block."""
     return command.blocks(argv) or MAY_WAIT in command.traits

@@ -1,25 +1,18 @@
-"""Reads at a node that does not lead: from its own data, once they are known to be new enough.
+"""Linearizable follower reads using ReadIndex (Ongaro's thesis, section 6.4), on both follower and leader.
 
-Theory (Ongaro's thesis, section 6.4). A read is linearizable if it sees all that was acknowledged before it
-began. What that is, only the leader can tell: so this node asks it, once a tick for all reads that came in meanwhile,
-for a *read index*; the leader answers at once while it has a lease, or else after a round of heartbeats; and when this
-node has applied that far, it executes the reads. The leader is spared the reads themselves.
+A read must see every write acknowledged before it began. Once per tick, the follower requests a read index for all
+reads that have arrived. The leader replies immediately if it holds a lease, otherwise after a heartbeat round. Once the
+follower has applied that index it executes the reads, in batches (`read_batcher`), which offloads the leader.
 
-Time is part of what is read, since a key is gone at its deadline for whoever reads. The log decides whether it is gone
-(`shard`), so all replicas agree. But the leader has such a read wait for an entry, if a key is due by its clock: so its
-time comes with the index, and a read that asks for such a key is passed on to it.
+Expiry is decided by the log (`shard`), so all replicas agree. A read of a key that has expired by the leader's clock
+must wait for a new entry. The leader therefore sends its time with the index, and such reads are forwarded to it.
 
-What many clients have sent alike is executed in one go (`crowd`).
+Reads are also forwarded if the index or the entries do not arrive in time, or if they are pipelined with a write. A
+blocking read (XREAD) blocks locally. A stale read (`stale`, READONLY) uses the local estimate of the time and waits
+only for the session's own writes.
 
-Reads that nobody answers in time, or that wait for entries that do not come, are passed on to the leader like any other
-command, as are those that stand with a write in one pipeline. One that may wait for its keys (XREAD) waits here. A read
-that accepts stale data (`stale`, READONLY) is executed at once, by the time that this node takes it to be; it only
-waits for the session's own writes.
-
-Invariants: a session waits here with at most one run of reads, and is blocked meanwhile; a round is asked for only
-after the reads in it have come in.
-
-The file is long because it has both ends of a read index: the node that asks, and the leader that answers.
+Invariants: a session has at most one group of reads waiting and is blocked meanwhile; a round is requested only after
+its reads have arrived.
 """
 
 from __future__ import annotations
@@ -49,12 +42,12 @@ from redraft.raft.ready import ReadState
 from redraft.resp.reply import NIL_ARRAY
 
 PATIENCE_TICKS = 3
-"""Raft ticks after which waiting reads are passed on."""
+"""Raft ticks after which waiting reads are forwarded to the leader."""
 _STALE = Permission(Right.STALE, ALWAYS)
 
 
 class Round:
-    """Reads that wait for one index."""
+    """Reads waiting for the same read index."""
 
     __slots__ = ("as_of", "index", "number", "reads", "sent_to", "ticks", "time_ms")
 
@@ -62,9 +55,9 @@ class Round:
         self.number = number
         self.reads = reads
         self.as_of = as_of
-        """The moment at which the index was asked for."""
+        """The sequence number at which the index was requested."""
         self.sent_to = NOBODY
-        """The node that was asked, with the term and the shard's epoch of that time."""
+        """(node, term, shard epoch) of the request."""
         self.index: Index | None = None
         """The entry that must be applied first; None until the leader has answered."""
         self.time_ms: int | None = None
@@ -73,7 +66,7 @@ class Round:
 
 
 class Reads:
-    """The reads that wait at one node, and the read indexes that others ask it for."""
+    """Tracks local reads waiting for a read index, and answers other nodes' read index requests."""
 
     def __init__(
         self,
@@ -102,25 +95,24 @@ class Reads:
         self._slot_map = slot_map
         self._turns = turns
         self.gathered: list[Reading] = []
-        """Reads that have come since the leader was last asked."""
+        """Reads received since the last read index request."""
         self._rounds: dict[int, Round] = {}
         self._open_question = 0
-        """The number of the question that is not answered yet; 0 for none."""
+        """Number of the outstanding read index request; 0 for none."""
         self._next_number = 1
         self._remote_questions: dict[int, tuple[NodeId, int]] = {}
-        """Which node has asked this one, which leads, and under what number, by the read index's context."""
+        """On the leader: sender and request number of each remote request, by read index context."""
         self._own_questions: dict[int, int] = {}
-        """The moment at which this node, which leads, has asked a majority for its own sessions, by the context."""
+        """On the leader: sequence number of each request made for local sessions, by context."""
         self.confirmed_as_of = -1
-        """The latest of those moments whose read index has come back and is applied."""
+        """Sequence number of the latest local request whose read index is confirmed and applied."""
         self._next_context = 1
         self._leader_commit = Index(0)
 
-    # Reads of sessions here.
+    # Local reads.
 
     def take(self, session: Session, commands: list[list[bytes]], command: Command | None = None) -> None:
-        """Execute reads as soon as they may be; the session does nothing else until then. `command` is what all of them
-        call, where that is known."""
+        """Queue reads for the next round and block the session. `command` is their common command, if known."""
         if command is None and self._may_wait(commands):
             blocked = Blocked(
                 "leader",
@@ -137,13 +129,13 @@ class Reads:
         return self._node.table.lookup_forwarded(commands[0]).blocks(commands[0])
 
     def _end(self, session: Session, reply: Any) -> None:
-        """End a session's blocking read early, before it has begun."""
+        """Unblock a blocking read that is still waiting for its read index."""
         for reads in (self.gathered, *[found.reads for found in self._rounds.values()]):
             reads[:] = [reading for reading in reads if reading[0] is not session]
         self._desk.unblock(session, reply)
 
     def ask(self) -> None:
-        """Ask the leader about what came in. Called before the tick's frames leave."""
+        """Request a read index for the queued reads. Called before the tick's frames are sent."""
         if not self.gathered or self._open_question:
             return
         gathered, self.gathered = self.gathered, []
@@ -162,7 +154,7 @@ class Reads:
         return found
 
     def on_read_index(self, answer: ReadIndex) -> None:
-        """The leader has answered a question."""
+        """Handle the leader's read index reply."""
         if answer.number == self._open_question:
             self._open_question = 0
         found = self._rounds.get(answer.number)
@@ -176,7 +168,7 @@ class Reads:
         self.step()
 
     def step(self) -> None:
-        """More was applied, or may be read: execute what has waited for it."""
+        """Execute the rounds whose read index has been applied."""
         applied = self._shard.applied.index
         for found in [each for each in self._rounds.values() if each.index is not None and each.index <= applied]:
             del self._rounds[found.number]
@@ -215,7 +207,7 @@ class Reads:
         self.execute_alone(reads, permission)
 
     def execute_alone(self, reads: list[Reading], permission: Permission | None) -> None:
-        """Execute what each session has sent as the router does it."""
+        """Execute each session's reads separately, through the dispatcher."""
         resumed: list[Session] = []
         for session, commands, _ in reads:
             if session.closed:
@@ -223,13 +215,13 @@ class Reads:
             waited = session.blocked is not None
             later = self._desk.set_backlog_aside(session)
             self._turns.begin()
-            if permission is _STALE:  # keys expire by a clock that does not stand still with the state's
+            if permission is _STALE:  # expire keys by the current time, not the last entry's
                 with self._shard.present.as_of(self._state.state_ms):
                     self._router.route(session, commands, None, permission)
             else:
                 self._router.route(session, commands, None, permission)
-            session.backlog.extend(later)  # at once: the next one's script may ask who is owed replies (`busy`)
-            if waited:  # else whoever is looking at what it has sent goes on
+            session.backlog.extend(later)  # now: a later session's script may check for pending replies
+            if waited:  # else the caller is still dispatching this session
                 resumed.append(session)
         for session in resumed:
             self._desk.resume(session)
@@ -241,7 +233,7 @@ class Reads:
         )
 
     def begin_again(self) -> None:
-        """Slots have moved: route every waiting read again."""
+        """Reroute all waiting reads after a slot map change."""
         waiting = [each for found in self._rounds.values() for each in found.reads] + self.gathered
         waiting += self._crowd.give_up()
         self._rounds.clear()
@@ -257,7 +249,7 @@ class Reads:
                 continue
             if self._node.table.lookup_forwarded(commands[0]).needs_leader:
                 self._forward(session, commands, refused_by, waits_here=True)
-            else:  # it tells of this node
+            else:  # it reports on this node (INFO)
                 self.execute_alone([(session, commands, None)], _STALE)
 
     def _forward(
@@ -266,19 +258,19 @@ class Reads:
         request = ForwardedRequest(session, commands)
         request.may_wait = self._may_wait(commands)
         request.waits_here = request.may_wait and waits_here and self._shard.is_held
-        if request.waits_here:  # it needs a read index again; the same node may well execute any other
+        if request.waits_here:  # it needs another read index; other reads may go to the same node
             request.refused_by = refused_by
         self._needs_leader.emit(request)
 
     def tick(self) -> None:
-        """A Raft tick: what has waited for too long is passed on."""
+        """Forward reads that have waited too long. Called on each Raft tick."""
         for found in list(self._rounds.values()):
             found.ticks += 1
             if found.ticks >= PATIENCE_TICKS:
                 self._drop(found)
 
     def needs_ticks(self) -> bool:
-        """Whether reads wait for an answer, which only `tick` gives up, or for the tick that asks about them."""
+        """Whether any reads are waiting; ticks are needed to request their index or time them out."""
         return bool(self._rounds or self.gathered)
 
     def _drop(self, found: Round) -> None:
@@ -288,8 +280,8 @@ class Reads:
         self._pass_on(found.reads)
 
     def on_lost(self, peer: NodeId) -> None:
-        """A node has lost leadership, or its link is lost. It will not answer, and its own questions are dropped, since
-        it may reuse their numbers after a restart."""
+        """Handle a peer's loss of leadership or link. Rounds awaiting its reply are forwarded. Its own requests are
+        dropped, since it may reuse their numbers after a restart."""
         for found in [each for each in self._rounds.values() if each.sent_to[0] == peer and each.index is None]:
             self._drop(found)
         self._remote_questions = {
@@ -299,14 +291,14 @@ class Reads:
     # A leader without a lease.
 
     def ask_majority(self) -> int:
-        """Request a read index for what has come in by now. Returns the context with which it will come back."""
+        """Request a read index covering all input received so far. Returns its context."""
         context = self._new_context()
         self._own_questions[context] = next(self._desk.moments)
         self._shard.raft.read_index([context], self._node.monotonic_ms())
         return context
 
     def maybe_permission(self, read: ReadState) -> Permission | None:
-        """The permission that an applied read index of `ask_majority` gives; None if the lead was lost meanwhile."""
+        """Return the read permit for an applied index from `ask_majority`; None if leadership was lost since."""
         assert read.index <= self._shard.applied.index
         as_of = self._own_questions.pop(read.context, None)
         if as_of is None:
@@ -314,7 +306,7 @@ class Reads:
         self.confirmed_as_of = as_of
         return Permission(Right.INDEX, as_of)
 
-    # What others ask.
+    # Requests from followers.
 
     def _new_context(self) -> int:
         """A context number that no other read index request has used."""
@@ -322,11 +314,11 @@ class Reads:
         return self._next_context
 
     def on_question(self, sender: NodeId, number: int, epoch: int = 0) -> None:
-        """A node asks for a read index, by an epoch of the shard."""
+        """Handle a read index request. `epoch` is the shard epoch known to the sender."""
         node = self._node
         if 0 < epoch < node.config.table.epoch_of(self._shard.group):
             self._peers.send_read_index(sender, ReadIndex(number, refused=True, group=self._shard.group))
-        elif self._leadership.permission() is not None:  # `serves` may be out of date after a rest
+        elif self._leadership.permission() is not None:  # the cached flag may be stale after quiescence
             self._answer(sender, number, self._shard.raft.commit_index)
         elif self._shard.raft.leader is not None:
             context = self._new_context()
@@ -336,8 +328,7 @@ class Reads:
             self._peers.send_read_index(sender, ReadIndex(number, refused=True, group=self._shard.group))
 
     def on_read_states(self, reads: Iterable[ReadState]) -> list[ReadState]:
-        """Read indexes were confirmed at this leader. Answers those that other nodes asked for, and returns the
-        rest."""
+        """Answer the confirmed read indexes that peers requested, and return the local ones."""
         own = []
         for read in reads:
             if read.context in self._remote_questions:
@@ -348,39 +339,39 @@ class Reads:
 
     def _answer(self, sender: NodeId, number: int, index: Index) -> None:
         shard = self._shard
-        shard.raft.tell_commit()  # it can read when it has heard of the commit
+        shard.raft.tell_commit()  # the follower needs the commit index before it can read
         shard.present.set_clock(self._clocks.now_ms())
         answer = ReadIndex(number, index, shard.present.clock_ms, group=shard.group)
         self._peers.send_read_index(sender, answer)
 
     def on_leadership_lost(self) -> None:
-        """This node no longer leads: read indexes that others have asked for will not come back."""
+        """Refuse the pending read index requests of peers, and drop the local ones."""
         for sender, number in self._remote_questions.values():
             refusal = ReadIndex(number, refused=True, group=self._shard.group)
             self._peers.send_read_index(sender, refusal)
         self._remote_questions.clear()
         self._own_questions.clear()
 
-    # How far behind this node is.
+    # Replication lag.
 
     def on_raft_message(self, message: AnyMessage) -> None:
-        """A message of the group has come; those from the leader carry its commit index."""
+        """Record the arrival time and commit index of a message from the leader."""
         if isinstance(message, Append | Heartbeat) and message.sender == self._shard.raft.leader_id:
             self._state.leader_heard_ns = self._node.clock.monotonic_ns()
             commit = message.commit if isinstance(message, Append) else message.whole_commit
             self._leader_commit = max(self._leader_commit, commit)
 
     def on_alive(self, silent_ms: int) -> None:
-        """The leader sends no heartbeats during a rest, but was known to be alive `silent_ms` ago."""
+        """Record that a quiesced leader, which sends no heartbeats, was alive `silent_ms` ago."""
         if self._state.leader_heard_ns:
             self._state.leader_heard_ns = self._node.clock.monotonic_ns() - silent_ms * 1_000_000
 
     def lag_entries(self) -> int:
-        """Committed entries that are not applied here, as far as the leader has told."""
+        """Return the number of entries known to be committed but not applied locally."""
         return max(0, self._leader_commit - self._shard.applied.index)
 
     def lag_ms(self) -> int:
-        """How long ago the leader was heard of; 0 where this node leads, -1 where it never was."""
+        """Return the time since the last contact with the leader; 0 on the leader, -1 if there was none."""
         if self._shard.raft.leader is not None:
             return 0
         return self._state.leader_silent_ms()

@@ -1,13 +1,13 @@
-"""Sessions of other nodes: this node leads, and executes what they pass on (see `forwarding`).
+"""Executes, on the leader, the requests that other nodes forward (see `forwarder`).
 
-Theory. The session stays where its client is; here is a *guest* for it, which has what only the leader can know: its
-watched keys, its blocked command, its place in a batch. A guest is no client: no list of clients shows it and none
-counts it. It lives until its session is gone, its node's link is lost, or this node no longer leads.
+A session stays on its client's node. The leader keeps a proxy session with the leader-only state: watched keys, a
+blocked command, positions in batches. Proxy sessions are not listed or counted as clients. One lasts until its session
+closes, the link is lost, or this node loses leadership.
 
-A command that may wait is executed only in the term that its node knows, since in a later one the waits of the earlier
-have been ended (see `blocking`).
+A blocking command executes only in the term that its sender specifies, because a new term ends the waits of earlier
+ones (see `blocking`).
 
-Invariants: a guest has at most one request; nothing is executed that could not be answered.
+Invariants: a proxy session has at most one request; a request executes only if there is a link for its reply.
 """
 
 from __future__ import annotations
@@ -42,14 +42,14 @@ from redraft.slots import key_slot
 
 
 def _commands_of(request: Request, parser: RequestParser) -> tuple[list[list[bytes]], bytes | None]:
-    """The commands of a request, and their bytes if those may stand in the log as they are. Raises FrameError."""
-    if request.is_internal:  # a node has packed it; the checks of clients' bytes would look at each of a move's
+    """Parse a request. Returns its commands, and their bytes if they can be logged verbatim. Raises FrameError."""
+    if request.is_internal:  # encoded by a node; skip the client checks, which would scan a whole migration chunk
         with suppress(DamagedDataError):
             return unpack(request.commands, 1), request.commands
     commands = parser.feed(request.commands)
     packed, parser.packed = parser.packed, None
     if parser.error is not None or not parser.idle() or not commands:
-        raise FrameError("a request that does not hold commands")
+        raise FrameError("forwarded request is empty or not valid RESP")
     return commands, packed
 
 
@@ -58,7 +58,7 @@ def _is_paused(guest: Session) -> bool:
 
 
 class Guests:
-    """The guests that one node keeps for one shard."""
+    """Handles forwarded requests and owns the proxy sessions of one shard."""
 
     def __init__(
         self,
@@ -94,10 +94,10 @@ class Guests:
         self._turns = turns
         self._watches = watches
         self._unsent: dict[NodeId, list[Answer]] = {}
-        """Refusals that are sent once there is a link to their node, which would otherwise wait for ever."""
+        """Refusals waiting for an outbound link. Without them the sender would wait forever."""
 
     def on_request(self, sender: NodeId, request: Request) -> None:
-        """A node passes commands on. Raises FrameError."""
+        """Handle a forwarded request. Raises FrameError."""
         if not request.commands:
             self._proxies.close(sender, request.session)
             return
@@ -110,10 +110,10 @@ class Guests:
             self._peers.send_answer(sender, refusal(request))
             return
         if request.database < 0 or request.protocol not in (2, 3):
-            raise FrameError("a request of a session that cannot be")
+            raise FrameError("forwarded request has an invalid database or protocol version")
         guest = self._proxies.sessions.get((sender, request.session))
         if guest in self._proxies.unanswered:
-            # Its node gave up on what it asked before (a broken network had held that back): so its answer is nobody's.
+            # The sender abandoned its previous request, which the network had delayed; discard that reply.
             self._proxies.close(sender, request.session)
         guest = self._proxies.open(sender, request.session)
         commands, packed = _commands_of(request, guest.parser)
@@ -132,7 +132,7 @@ class Guests:
             self._forwarding.add_internal(guest, commands, packed)
         elif request.transaction:
             try:
-                # The other node may have heard earlier of the level that allows them.
+                # The sender may have learned of a new feature level before this node.
                 queued = [(_checked_forwarded(self._node.table.lookup_forwarded(argv)), argv) for argv in commands]
                 self._admission.admit_queue([command for command, _ in queued])
             except CommandError as error:
@@ -140,7 +140,7 @@ class Guests:
                 guest.reply(errors.exec_aborted_by(error))
             else:
                 guest.begin_multi(queued)
-                if self._pause.in_force:  # the router puts it off, as it does with single commands
+                if self._pause.in_force:  # the dispatcher applies CLIENT PAUSE as for any command
                     self._turns.begin()
                     self._router.route(guest, [AGAIN], None, self._leadership.permission())
                 else:
@@ -162,11 +162,11 @@ class Guests:
                 command = self._node.table.lookup_forwarded(argv)
                 slots = {key_slot(argv[position]) for position in command.key_positions(argv)}
             except CommandError:
-                continue  # it will be refused
+                continue  # the command will be rejected
             if "pubsub" in command.flags:
                 continue  # any node publishes to any channel
             if WATCHES in command.traits and self._knows_slots(request):
-                continue  # a session whose transaction must fail stays with this shard, whatever else it watches
+                continue  # a session whose transaction must abort stays on this shard, whatever else it watches
             may_name_any = not slots or (command.strays is not None and command.strays(argv))
             if may_name_any and not self._knows_slots(request):
                 return False
@@ -180,11 +180,11 @@ class Guests:
         return not self._shard.closed and (ownership is None or ownership.is_known_by(request.epoch))
 
     def is_outdated(self, guest: Session) -> bool:
-        """Whether a guest has a request whose sender takes the shard's slots for others than they are now."""
+        """Whether a proxy session's outstanding request was routed with an outdated view of the shard's slots."""
         return guest in self._proxies.unanswered and not self._knows_slots(self._proxies.unanswered[guest][1])
 
     def on_interrupt(self, sender: NodeId, interrupt: Interrupt) -> None:
-        """The wait of a guest's command shall end early, if it has not ended."""
+        """Unblock a proxy session's command if it is still blocked."""
         guest = self._proxies.sessions.get((sender, interrupt.session))
         if (
             guest is not None
@@ -192,25 +192,25 @@ class Guests:
             and self._proxies.unanswered[guest][1].number == interrupt.number
         ):
             if _is_paused(guest):
-                self._proxies.refuse(guest)  # its wait has not begun, so its own node ends it
+                self._proxies.refuse(guest)  # not blocked on keys yet, so the client's node ends it
             else:
                 end_early(self._desk, guest, by_error=interrupt.by_error)
 
     def on_link_opened(self, peer: NodeId) -> None:
-        """A node can be answered again: what it has asked meanwhile was not executed."""
+        """Send the refusals for requests that arrived while there was no link to the peer."""
         for answer in self._unsent.pop(peer, ()):
             self._peers.send_answer(peer, answer)
 
     def on_link_lost(self, sender: NodeId) -> None:
-        """No more comes from a node: its sessions are as good as gone."""
+        """Close all proxy sessions of a disconnected peer."""
         self._unsent.pop(sender, None)
         for node, number in [place for place in self._proxies.sessions if place[0] == sender]:
             self._proxies.close(node, number)
 
     def on_leadership_lost(self) -> None:
-        """This node has lost leadership. Finished answers are still sent, and so is the outcome of writes and waits
-        once the log shows it. For other requests, their nodes are told that nothing was begun, or notice that they must
-        stop waiting."""
+        """Close proxy sessions after losing leadership. Completed replies are still sent, as are the outcomes of writes
+        and blocking commands once the log shows them. Unstarted requests are refused; for the rest, the sender notices
+        the leader change."""
         for sender, number in list(self._proxies.sessions):
             guest = self._proxies.sessions[sender, number]
             asked = self._proxies.unanswered.get(guest)
@@ -218,7 +218,7 @@ class Guests:
                 self._proxies.is_done(guest) or guest.segments or self._blocking.follows(asked[1].token)
             ):
                 continue
-            # A guest that still has its queue has not begun its EXEC, whatever it waits for.
+            # A proxy that still has its MULTI queue has not started EXEC.
             is_held = _is_paused(guest) or guest.multi is not None or self._forwarding.is_held(guest)
             if asked is not None and is_held and not guest.out:
                 self._peers.send_answer(sender, refusal(asked[1]))
@@ -226,8 +226,10 @@ class Guests:
 
 
 def _checked_forwarded(command: Command) -> Command:
-    """A command of a forwarded transaction, if it may run here. Older versions also forward session commands. Ignoring
-    these is harmless, but a command that concerns a node was meant for the sender. Raises CommandError."""
+    """Check that a command may run in a forwarded transaction. Older versions also forward session commands; most are
+    harmless, but admin commands were meant for the sender. Raises CommandError."""
     if command.needs_leader or "admin" not in command.flags:
         return command
-    raise CommandError(f"ERR '{command.name}' concerns the node that was asked, which is to run a newer version first")
+    raise CommandError(
+        f"ERR '{command.name}' cannot run in a forwarded transaction; upgrade the node you are connected to"
+    )

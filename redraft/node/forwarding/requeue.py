@@ -1,11 +1,10 @@
-"""Commands that a leader has taken, and that stand in no log when it no longer leads: its successor gets them.
+"""Requeues commands that a leader accepted but that are in no log when it loses leadership.
 
-They were gathered and not proposed yet, or another leader's entry has taken the place of theirs. Nobody has seen
-anything of them. So they are looked at once more, as if their client had sent them just now; and a node that has
-passed some on is told to do so again. That is done for a client of whom nothing else is under way: as long as it is
-not known what becomes of an earlier command, those behind it are refused (`shard.NOT_PROPOSED`).
+They were never proposed, or another leader overwrote their entry, so they had no visible effect. Local commands are
+routed again as if newly received; forwarded ones are refused so that the sender retries. This requires that the client
+has nothing else in flight: commands behind one whose outcome is unknown are rejected (`shard.NOT_PROPOSED`).
 
-What this leaves out: commands that may wait (`blocking`).
+Blocking commands are handled by `blocking` instead.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from redraft.shard.batch import Batch, Repetition, Transaction
 
 
 class _Piece(NamedTuple):
-    """What a session has in one run of a batch."""
+    """One session's commands within a run of a batch."""
 
     command: Command | Transaction | Repetition
     argvs: list[list[bytes]]
@@ -31,8 +30,7 @@ class _Piece(NamedTuple):
 
 
 def begin_again(desk: Desk, proxies: ProxySessions, batches: Sequence[Batch]) -> None:
-    """Take out of some batches the commands that can be routed again, and have them routed. The caller refuses the
-    rest."""
+    """Remove the retryable commands from `batches` and requeue them. The caller rejects the rest."""
     segments = {segment for batch in batches for segment in batch.owners}
     pieces: dict[Session, list[_Piece]] = {
         segment.session: []
@@ -54,15 +52,15 @@ def begin_again(desk: Desk, proxies: ProxySessions, batches: Sequence[Batch]) ->
 
 
 def _waits_only_for(segments: set[Segment], session: Session) -> bool:
-    """Whether a session waits for nothing else than some segments. Of a session that has no client of its own, nothing
-    may have been answered either: all of its answers are of one leader."""
+    """Whether a session waits only for `segments`. An internal session must also have no replies yet, because all its
+    replies must come from one leader."""
     if session.blocked is not None or not session.segments or (session.is_guest and session.out):
         return False
     return segments.issuperset(session.segments)
 
 
 def _look_again(desk: Desk, session: Session, pieces: list[_Piece]) -> bool:
-    """Route a session's commands again, if that is possible. Returns whether it was."""
+    """Requeue a session's commands if possible. Returns whether it did."""
     for command, _, is_answered in pieces:
         if not is_answered or (isinstance(command, Command) and command.internal):
             return False
@@ -73,10 +71,10 @@ def _look_again(desk: Desk, session: Session, pieces: list[_Piece]) -> bool:
             return False
         queued = [(step.command, step.argv) for step in transaction.steps if step.command is not None]
         if len(queued) < len(transaction.steps):
-            return False  # some of it is done already
+            return False  # its session commands have already run
         session.begin_multi(queued)
         argvs = [AGAIN]
-        session.watch_dirty = bool(transaction.watched)  # nobody has watched these keys since
+        session.watch_dirty = bool(transaction.watched)  # the keys have not been watched since EXEC
     session.segments.clear()
     session.backlog.extendleft(reversed(argvs))
     desk.woken[session] = None

@@ -1,15 +1,14 @@
-"""Writes of many clients that go to the leader together.
+"""Forwards the writes of many clients to the leader in one request.
 
-Theory. Fifty clients of a node that does not lead send a SET each. Passed on one by one, they cost both nodes several
-times what executing them costs: a request, a guest and an answer each. So what a tick brings of the same command, for
-the same database and by the same protocol, travels as one request, a *bundle*. It is sent for a *carrier*, a session
-without a client, for which the leader keeps a guest as for any other; and its answer is shared out.
+Forwarding a SET on its own (a request, a proxy session and a reply) costs several times more than executing it. So a
+tick's writes with the same command, database and protocol form one write batch. It is sent by an internal session, for
+which the leader keeps an ordinary proxy session, and the replies are distributed to the clients.
 
-Whoever shares a bundle waits for all of it, so only short runs of commands that take about the same time are put into
-one. Where a bundle cannot be sent at once, or is refused, its clients' writes go on as requests of their own
-(`forwarding`): only that module handles clients that have no leader to ask.
+Each client waits for the whole batch, so only short runs of similar cost are batched. A batch that is refused or cannot
+be sent immediately is split into per-client requests: only `forwarder` handles waiting for a leader.
 
-Invariants (`check`): a session is in one bundle at most, and blocked meanwhile; a carrier has one bundle at a time.
+Invariants (`check`): a client session is in at most one batch and is blocked meanwhile; an internal session has at most
+one batch in flight.
 """
 
 from __future__ import annotations
@@ -32,15 +31,15 @@ from redraft.resp.encoder import ENCODED_OK
 from redraft.resp.parser import Limits, RequestParser
 
 MOST_SHARE_BYTES = 4 << 10
-"""A client that sends more at once has a request of its own."""
+"""Maximum size of one client's part; larger runs are forwarded separately."""
 MOST_BYTES = 256 << 10
-"""A bundle takes no further writes once it has this many bytes."""
+"""A batch accepts no more writes once it reaches this size."""
 _PACKED = itemgetter(2)
-"""The bytes of a share."""
+"""Extracts the encoded commands from a client's part."""
 
 
 class Bundles:
-    """The bundles of one node for one shard."""
+    """Batches the writes forwarded to one shard's leader."""
 
     def __init__(
         self, node: NodeState[ShardState], state: ShardState, desk: Desk, needs_leader: Event[[ForwardedRequest]]
@@ -50,12 +49,12 @@ class Bundles:
         self._desk = desk
         self._needs_leader = needs_leader
         self.gathered: dict[tuple[Command, int, int], list[Share]] = {}
-        """What has come since bundles were last sent: by command, database and protocol."""
+        """Unsent writes, by command, database and protocol."""
         self._free: list[Session] = []
-        """The carriers without a bundle."""
+        """Idle internal sessions, kept for reuse."""
 
     def take(self, session: Session, command: Command, commands: list[list[bytes]], packed: bytes) -> None:
-        """Have the leader execute a run of writes; their session does nothing else until they are answered."""
+        """Queue a run of writes for the leader, and block the session until the replies arrive."""
         Desk.hold(session)
         key = (command, session.database, session.protocol)
         if key in self.gathered:
@@ -64,13 +63,13 @@ class Bundles:
             self.gathered[key] = [(session, commands, packed)]
 
     def begin_again(self) -> None:
-        """Slots have moved: route the gathered writes again, each client's separately (`forwarding`)."""
+        """Split the queued writes into per-client requests, for rerouting after a slot map change."""
         gathered, self.gathered = self.gathered, {}
         for shares in gathered.values():
             self._part(shares, NOBODY)
 
     def send(self, send_now: Callable[[ForwardedRequest], bool]) -> None:
-        """Send what was gathered. Called before the tick's frames leave."""
+        """Send the queued writes. Called before the tick's frames are sent."""
         gathered, self.gathered = self.gathered, {}
         for (command, database, protocol), shares in gathered.items():
             while shares:
@@ -99,7 +98,7 @@ class Bundles:
         return carrier
 
     def part(self, request: ForwardedRequest) -> None:
-        """Nothing of a bundle was executed: its clients' writes are requests of their own from now on."""
+        """Split an unexecuted batch into per-client requests."""
         self._recycle(request.session)
         self._part(request.shares, request.refused_by)
 
@@ -111,7 +110,7 @@ class Bundles:
                 self._needs_leader.emit(alone)
 
     def answer(self, request: ForwardedRequest, data: bytes) -> None:
-        """Share out the replies to a bundle. Raises ValueError where these are not as many as its commands."""
+        """Distribute a batch's replies to its clients. Raises ValueError if the reply count is wrong."""
         carrier, desk, group = request.session, self._desk, self._shard.group
         write_index = carrier.written.get(group, 0)
         count = request.calls

@@ -22,7 +22,7 @@ class BusyInput:
         self._first = first
 
     def receive(self, session: Session, data: bytes) -> None:
-        """Answer what a client has sent while the script runs; `may_read` must hold for it."""
+        """Answer a client's commands while the script runs. Requires `may_read`."""
         parser = session.parser
         commands = parser.feed(data)
         while True:

@@ -1,7 +1,7 @@
-"""What clients send: from their bytes to the router.
+"""Parses client input and passes the commands on for routing.
 
-Bytes get a sequence number (a *moment*) when they come in, and a permission to read is made after that (`permission`).
-What an ordinary read from a socket brings is parsed at once; more than that a piece at a time (`turns`).
+Input gets a sequence number on arrival, and its read permit is issued afterwards (`read_permit`). A normal-sized socket
+read is parsed immediately; larger input is parsed incrementally (`scheduler`).
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ CROWD = 4
 
 
 class Input:
-    """The input of one node's clients."""
+    """The entry point for bytes received from clients."""
 
     def __init__(
         self, node: NodeState[Side], desk: Desk, inbound: InboundLinks, limits: MemoryLimits, turns: Turns, first: Side
@@ -38,11 +38,11 @@ class Input:
         """Takes parsed commands: the shard router, or the dispatcher while there is only one shard."""
 
     def expect(self, connections: int) -> None:
-        """So many connections are about to be read."""
+        """Decide whether to batch reads, given the number of connections about to be read."""
         self._desk.is_crowded = connections >= CROWD * len(self._node.sides)
 
     def receive(self, session: Session, data: bytes) -> None:
-        """Bytes have come from a client."""
+        """Process bytes received from a client."""
         session.last_active_ms = self._node.steady_ms
         if session.link is not None:
             self._inbound.receive(session, session.link, data)
@@ -54,7 +54,7 @@ class Input:
             session.backlog_arrival = next(self._desk.moments)
         if len(data) > scheduler.SMALL_CHUNK_BYTES or session.unread:
             self._turns.feed(session, data)
-        else:  # As `parse` does it, flat, since nearly all input comes this way.
+        else:  # `parse`, inlined because nearly all input takes this path
             permission = self._first.leadership.standing or self._first.leadership.permission()
             parser = session.parser
             commands = parser.feed(data)
@@ -70,7 +70,7 @@ class Input:
             self._desk.outgoing[session] = None
 
     def parse(self, session: Session, data: bytes) -> None:
-        """Take a piece of what a client has sent, which may end anywhere."""
+        """Parse and route a chunk of input, which may end mid-command."""
         permission = self._first.leadership.standing or self._first.leadership.permission()
         parser = session.parser
         commands = parser.feed(data)
@@ -79,7 +79,7 @@ class Input:
         self._go_on_parsing(session, permission)
 
     def _go_on_parsing(self, session: Session, permission: Permission | None) -> None:
-        """Take what stands behind a command that may have let the client in; and tell it if it broke the protocol."""
+        """Route the commands that follow a possible authentication, and report any protocol error."""
         parser = session.parser
         while parser.waiting:
             self.route(session, parser.feed(b""), None, permission)
@@ -87,12 +87,12 @@ class Input:
             session.refuse_protocol()
 
     def resume(self, session: Session) -> None:
-        """Route a session's backlog again, to whichever shards it concerns: its wait is over."""
+        """Route the backlog of a session that is no longer waiting, to any shard."""
         turns = self._turns
         if session.blocked is not None or session.closed or turns.rests(session):
             return
         turns.begin()
-        if session.is_guest and session.out:  # its replies pile up over several ticks, until its request is done
+        if session.is_guest and session.out:  # replies accumulate across ticks until the request completes
             self._limits.replies.unmetered_bytes = 0
         session.arrival = max(session.arrival, session.backlog_arrival)
         if session.backlog:

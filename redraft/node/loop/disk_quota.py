@@ -1,18 +1,16 @@
-"""Writes that need room are refused before the disks are full, since a node that cannot write stops.
+"""Rejects writes that add data before the disks fill up, because a node that cannot write must stop.
 
-Theory. Where disks are alike they are full at about the same time, and a cluster without a majority serves no reads
-either. So each node tells the others when less than `disk-reserve` is free on its disk. A leader takes writes that need
-room only while it reaches a majority with free space: one full disk is no reason to refuse, since the other nodes go on
-without it. What needs no room, as DEL and reads, is always taken; so is what was let in before.
+Identical disks fill at about the same time, and without a quorum the cluster cannot serve reads either. So each node
+reports when its free space falls below `disk-reserve`. A leader accepts such writes only while it can reach a quorum
+with free space; a full minority is tolerated. Reads, commands such as DEL, and already admitted writes always proceed.
 
-What is in the log and not in the image yet is written once more by the next flush, and when files of the log are merged
-they take their room twice for a while. So as much is kept free too; and a node that has less flushes at once, and
-keeps nothing of the log for followers that are late (`node.replica.flusher`). Where something else has filled the disk there
-may be no room for the flush, which would stop the node: then it waits for some.
+Additional space is reserved for the next flush, which writes the unflushed log data again, and for compaction, which
+temporarily doubles the log files. A node short of that space flushes immediately and retains no log for lagging
+followers (`node.replica.flusher`). If the flush itself might not fit, which would stop the node, it waits for space.
 
-`node.replica.memory_quota` refuses, as it does where memory is full.
+The rejection itself is in `node.replica.memory_quota`.
 
-Invariant: a shard's room is recomputed whenever `Room.lacks_disk` changes.
+Invariant: a shard's quota is recomputed whenever `Room.lacks_disk` changes.
 """
 
 from __future__ import annotations
@@ -38,22 +36,22 @@ FAR_FROM_IT = 4
 
 
 class DiskWatch:
-    """What one node knows of full disks."""
+    """Tracks nearly full disks in the cluster and updates the shards' write quotas."""
 
     def __init__(self, node: NodeState[Side], members: Members, memory: Memory) -> None:
         self._node = node
         self._members = members
         self._memory = memory
         self._is_to_flush = False
-        """Whether a flush would make room."""
+        """Whether a flush is needed to free space."""
         self._was_any_full = False
         self._unflushed: dict[Side, int] = {}
-        """What each shard had logged since its last flush when it was last looked at; one that rests logs no more."""
+        """Each shard's unflushed log bytes at its last check; they cannot grow while it is quiesced."""
         self._unflushed_bytes = 0
-        """The sum of those."""
+        """The sum of `_unflushed`."""
 
     def tick(self) -> None:
-        """A Raft tick: see whether the shards that are led here may take writes that need room."""
+        """Update whether locally led shards accept writes that add data. Called on each Raft tick."""
         self._look_at_own()
         full = self._full()
         if full or self._was_any_full:
@@ -80,14 +78,14 @@ class DiskWatch:
         self._is_to_flush = self._node.is_disk_full and (
             self._is_to_flush or not was_full or unflushed > whole // WORTH_A_FLUSH
         )
-        if self._is_to_flush and free > reserve // 2 + unflushed:  # else the flush might take the last of the disk
+        if self._is_to_flush and free > reserve // 2 + unflushed:  # otherwise the flush might fill the disk
             self._is_to_flush = False
             for side in node.sides:
-                if side.shard.raft.first_index <= side.shard.raft.last_index:  # else it keeps no log
+                if side.shard.raft.first_index <= side.shard.raft.last_index:  # skip empty logs
                     side.flusher.request()
 
     def _count_unflushed(self, sides: Sequence[Side]) -> int:
-        """Look at some shards again; at least as much as all have logged since their last flushes."""
+        """Recount the given shards, and return an upper bound on the unflushed bytes of all shards."""
         for side in sides:
             logged_bytes = side.shard.logged_bytes_since_flush
             self._unflushed_bytes += logged_bytes - self._unflushed.get(side, 0)
@@ -95,7 +93,7 @@ class DiskWatch:
         return self._unflushed_bytes
 
     def _full(self) -> frozenset[NodeId]:
-        """The nodes whose disks are nearly full, as far as they have said so."""
+        """Return the nodes that have reported a nearly full disk."""
         own = {self._node.id} if self._node.is_disk_full else set()
         return frozenset(own.union(self._memory.others.with_full_disks()))
 
@@ -106,8 +104,8 @@ class DiskWatch:
             room.lacks_disk = lacks_disk
             room.look()
             log.warning(
-                "%s: writes that need room are %s", group_name(side.shard.group),
-                f"refused, the disks of nodes {sorted(full)} are nearly full" if lacks_disk else "taken again",
+                "%s: writes that add data are %s", group_name(side.shard.group),
+                f"rejected because the disks of nodes {sorted(full)} are nearly full; free disk space or delete keys" if lacks_disk else "accepted again",
             )  # fmt: skip
 
     def _is_short(self, side: Side, full: frozenset[NodeId]) -> bool:

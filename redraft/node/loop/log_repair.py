@@ -1,24 +1,21 @@
-"""What a node does when it finds its log store damaged while it runs.
+"""Online repair of a corrupt log store.
 
-The store finds that out when it reads an entry (for a follower that lags, to apply it, for REDRAFT CHANGES), or when
-RocksDB refuses a write because it has met a damaged block. It goes on with a copy of what can be read, which stands
-beside it (`storage.log_store`), and tells here what the copy lacks. The node says so, and closes each gap:
+The store detects corruption when it reads an entry (for a lagging follower, to apply it, or for REDRAFT CHANGES), or
+when RocksDB rejects a write because of a corrupt block. It continues on a copy of the readable data
+(`storage.log_store`) and reports the gaps. The node logs an error and closes each gap:
 
-* An entry that is applied is not needed: its effect is in memory. So the group's log begins behind it from now on, as
-  if it had been cut there, and a follower that lacks it gets a snapshot. A flush brings its effect into the image, and
-  only then is the log cut on disk.
-* An entry that is not applied yet is dropped, with all behind it. The node may have acknowledged it, and a majority may
-  count on it: so the node has *forgotten* (`raft.amnesia`), and that is durable before the log is cut. It gives no
-  vote and does not count until a leader has brought it what it lacks. A node that is the only voter of the group has
-  nobody to get it from: it stops, and its files stay as they are.
+* An applied entry is no longer needed, since its effect is in memory. The log now starts after it, as if compacted, and
+  followers that need it get a snapshot. The log is truncated on disk only after a flush has covered the entry.
+* An unapplied entry is dropped with all later ones. A quorum may depend on this node's acknowledgement of it, so the
+  node durably marks itself amnesiac (`raft.amnesia`) before truncating. It neither votes nor counts toward a quorum
+  until a leader has caught it up. A sole voter cannot recover the entry: it stops and leaves its files unchanged.
 
-The copy takes the place of the damaged store when no gap is left. Then the node has others lead where they can.
+When no gap is left, the copy replaces the corrupt store and the node transfers leadership where possible.
 
-Invariant: from the moment that the damage is found until then, the node takes nothing for durable. To Raft the repair
-is one slow fsync. So whenever the power fails, a start finds either the damaged store, and the node has promised
-nothing beyond it, or a whole one.
+Invariant: between detection and replacement nothing is reported durable, so to Raft the repair is one slow fsync. After
+a power failure the node finds either an intact store, or the corrupt one with nothing acknowledged beyond it.
 
-What this leaves out: the config group, whose whole log is in memory (`storage.group_log`).
+The metadata group needs no repair here, since its whole log is in memory (`storage.group_log`).
 """
 
 from __future__ import annotations
@@ -42,7 +39,7 @@ log = logging.getLogger("redraft.node")
 
 
 class LogRepair:
-    """The repair of one node's log store."""
+    """Coordinates the repair of a node's log store."""
 
     def __init__(self, node: NodeState[Side], desk: Desk, memory: Memory, integrity: Integrity) -> None:
         self._integrity = integrity
@@ -50,20 +47,20 @@ class LogRepair:
         self._desk = desk
         self._memory = memory
         self.began_ns = 0
-        """When damage was found last."""
+        """When corruption was last detected."""
         self._is_replaced = True
-        """Whether a start would find all that the store has synced."""
+        """Whether a restart would find everything that the store has synced."""
         self._reason = ""
         self._unreadable: dict[GroupId, Index] = {}
-        """The groups that have yet to drop entries, each with the first one that cannot be read."""
+        """The first unreadable index of each group that still has to drop entries."""
         self._have_dropped: set[GroupId] = set()
         self._held: list[Persist] = []
 
     def on_damaged(self, reason: str, gaps: Mapping[GroupId, Gap]) -> dict[GroupId, Position]:
-        """The log store is damaged, and its copy has `gaps`. For each group that lacks applied entries, return the
-        entry behind which its log begins from now on.
+        """Start a repair for the `gaps` in the store's copy. For each group missing applied entries, return the
+        position after which its log now starts.
 
-        The store calls this from within Raft, so nothing here calls Raft: the next tick does.
+        The store calls this from within Raft, so calls into Raft are deferred to the next tick.
         """
         node = self._node
         self._node.is_repairing_log, self._is_replaced, self._reason = True, False, reason
@@ -78,15 +75,15 @@ class LogRepair:
                 side.flusher.cover_gap(starts[group].index)
             if gap.last > applied.index:
                 self._unreadable[group] = Index(max(gap.first, applied.index + 1))
-        cut = "".join(f"; that of shard {group} begins after entry {start.index}" for group, start in starts.items())
-        log.error(
-            "the log of this node is damaged: %s; another node shall lead, and the log is made anew%s", reason, cut
+        cut = "".join(
+            f"; the log of shard {group} now begins after entry {start.index}" for group, start in starts.items()
         )
+        log.error("the Raft log is corrupt: %s; rebuilding it and transferring leadership%s", reason, cut)
         self._desk.timers.at(node.clock.monotonic_ns(), self.close_gaps)
         return starts
 
     def on_replaced(self) -> None:
-        """The copy is whole, and has taken the place of the damaged store."""
+        """Record that the repaired copy has replaced the corrupt store."""
         self._is_replaced = True
         self._integrity.on_replaced(LOG)
 
@@ -94,8 +91,8 @@ class LogRepair:
         return self._node.sides[group - FIRST_SHARD_GROUP]
 
     def close_gaps(self) -> None:
-        """Drop the unapplied entries that cannot be read, and have the flushes begin that cover the applied ones.
-        Raises StorageError, and DamagedDataError where no other node has those entries."""
+        """Drop unreadable unapplied entries, and start the flushes that cover applied ones. Raises StorageError, or
+        `DamagedDataError` if no other node has the entries."""
         for side in self._node.sides:
             side.stir()
         while self._unreadable:
@@ -105,17 +102,17 @@ class LogRepair:
     def _drop_entries(self, side: Side, unreadable: Index) -> None:
         group, raft, applied = side.shard.group, side.shard.raft, side.shard.applied.index
         had, was_alone = Position(raft.term, raft.last_index), raft.is_alone
-        # Raft may have handed out entries just before the damage was found, and these are applied by now.
+        # Entries that Raft returned just before the corruption was detected have been applied since.
         first = Index(max(unreadable, applied + 1))
         first = min(first, raft.drop_entries(first))
         if was_alone or raft.is_alone:
             raise DamagedDataError(
-                f"entry {unreadable} of shard {group} cannot be read, this node has not applied it, and it knows of no"
-                f" other voter that has it: {self._reason}"
+                f"entry {unreadable} of shard {group} cannot be read, is not applied, and no other voter is known to "
+                f"have it: {self._reason}"
             )
         log.error(
-            "this node drops the entries of shard %d from %d on, since it cannot read all of them. It gives no vote,"
-            " and does not count, until it has heard all others and caught up", group, first,
+            "shard %d: dropping log entries from index %d because some are unreadable; this node will not vote or "
+            "count toward a quorum until it has heard from all members and caught up", group, first,
         )  # fmt: skip
         self._memory.on_entries_dropped(group, had)
         self._have_dropped.add(group)
@@ -125,7 +122,7 @@ class LogRepair:
         side.leadership.follow()
 
     def hold(self, persists: list[Persist]) -> None:
-        """Keep back Readies that were written: a start may not find them before the repair has ended."""
+        """Hold written Readies, which may not survive a restart until the repair ends."""
         self._held += persists
 
     def has_gaps(self) -> bool:
@@ -133,13 +130,13 @@ class LogRepair:
         return bool(self._unreadable) or any(side.flusher.gap_end for side in self._node.sides)
 
     def may_end(self) -> bool:
-        """Whether the store is replaced, and no flush of the repair uses an image that a snapshot is to replace."""
+        """Whether the store has been replaced and no flush is using an image that a snapshot will replace."""
         if not self._is_replaced or self._unreadable:
             return False
         return not any(side.shard.raft.installs and side.flusher.uses_image() for side in self._node.sides)
 
     def end(self) -> list[Persist]:
-        """End the repair, and have other nodes lead. Return the Readies that were kept back."""
+        """End the repair and schedule leadership transfers. Returns the held Readies."""
         held = [_without_acknowledgements(each) if each.group in self._have_dropped else each for each in self._held]
         self._node.is_repairing_log, self._held, self._have_dropped = False, [], set()
         self._desk.timers.at(self._node.clock.monotonic_ns(), self._give_up)
@@ -152,13 +149,13 @@ class LogRepair:
 
 
 def _start_behind(gap: Gap, applied: AppliedPoint) -> Position:
-    """The first entry behind the applied part of a gap, or the last applied one: its term is known."""
+    """Return the first position after the gap, capped at the last applied entry. Both have a known term."""
     if gap.last >= applied.index:
         return Position(applied.term, applied.index)
     return Position(gap.next_term, Index(gap.last + 1))
 
 
 def _without_acknowledgements(persist: Persist) -> Persist:
-    """A Ready of a group that has dropped entries since: what it would tell the leader is true no more."""
+    """Remove the append acknowledgements from a Ready whose group has since dropped entries."""
     messages = [each for each in persist.ready.messages if not isinstance(each, AppendReply)]
     return persist._replace(ready=persist.ready._replace(messages=messages))

@@ -1,11 +1,10 @@
-"""What other nodes say: their links to here, and what becomes of each frame that comes over them.
+"""Processes the frames that arrive on inbound peer links.
 
-A frame is taken apart in an order that matters: Raft's messages first, so that what is passed on in the same frame
-finds whoever leads now. A node that sends something other than frames is not obeyed but cut off; it may dial again.
+Order matters within a frame: Raft messages are processed first, so that forwarded requests see the current leader. A
+peer that sends a malformed frame is disconnected and may reconnect. See `handshake` for authentication and `outbox` for
+outgoing frames.
 
-Invariant: a node has one link to here that counts, its newest.
-
-What this leaves out: how a link comes to be trusted (`peer_greeting`), and what this node says itself (`peers`).
+Invariant: only the newest inbound link from each peer is active.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ log = logging.getLogger("redraft.node")
 
 
 class Incoming:
-    """The links from other nodes to one node."""
+    """Handles input from other nodes."""
 
     def __init__(
         self,
@@ -71,18 +70,19 @@ class Incoming:
         self._resting = resting
         self._wall_clocks = wall_clocks
         self._early: dict[NodeId, Standing] = {}
-        """What nodes have told about themselves before this one took part in its cluster."""
+        """Durability watermarks received before this node finished bootstrapping."""
         self._leads: dict[int, tuple[NodeId, Term]] = {}
-        """The last announced leader and term of each shard that this node does not hold. Its side may not exist yet."""
+        """The last announced leader and term of each shard without a local replica, including shards not yet
+        created."""
 
     def tell_leader(self, side: Side) -> None:
-        """A side was made: tell its member who leads the shard, if this node has none of its data."""
+        """Pass the last announced leader to a newly created shard that has no local replica."""
         raft, known = side.shard.raft, self._leads.get(side.shard.group)
         if known is not None and raft.conf.is_unknown:
             raft.hear_of_leader(*known)
 
     def on_peer_lost(self, peer: NodeId) -> None:
-        """The link from a node is lost: what it has sent, including answers, may never arrive."""
+        """Handle the loss of a peer's inbound link: its messages and replies may never arrive."""
         self._peers.unheard.add(peer)
         self._resting.on_link_lost(peer)
         self._liveness.on_drained(peer)
@@ -93,7 +93,7 @@ class Incoming:
             side.reads.on_lost(peer)
 
     def receive_frame(self, sender: NodeId, frame: Frame) -> None:
-        """A frame has come over a link on which `sender` has proved who it is. Raises FrameError, DivergedError."""
+        """Process a frame from an authenticated peer. Raises FrameError, DivergedError."""
         node, is_late = self._node, False
         self._peers.unheard.discard(sender)
         if frame.busy:
@@ -110,7 +110,7 @@ class Incoming:
             is_late = link is not None and bool(link.run_id) and not link.is_fresh(node.clock.monotonic_ns())
             for side in node.awake:
                 side.clocks.on_word(words[side.shard.group], is_late=is_late)
-        if not frame.busy:  # BUSY replies must not keep a blocked leader in office
+        if not frame.busy:  # BUSY replies must not prevent replacing a blocked leader
             self._liveness.on_frame(sender)
         self._resting.on_frame(sender)
         if self._founding.under_way and frame.standings:
@@ -118,14 +118,14 @@ class Incoming:
         if self._founding.under_way:
             self._early.update((sender, standing) for standing in frame.standings)
         else:
-            # Standings go before their senders' Raft messages, which do not say from which life of a node they come.
+            # Watermarks must be processed before Raft messages, which do not carry the sender's boot epoch.
             while self._early:
                 self._memory.on_standing(*self._early.popitem())
             for standing in frame.standings:
                 self._memory.on_standing(sender, standing)
         for group, message in frame.raft:
             if message.sender != sender or message.to != node.id:
-                raise FrameError("a message that is not from here, or not for this node")
+                raise FrameError("Raft message has the wrong sender or recipient")
             if not self._founding.under_way:
                 self._step_group(group, message, frame.table_version)
         if words is not None:
@@ -140,7 +140,7 @@ class Incoming:
         if frame.raft or frame.leads:
             for side in node.visited:
                 side.leadership.follow()
-        # Before requests and answers: what these cause to be published follows the frame's messages.
+        # Deliver these before requests and replies, which may publish later messages.
         for published in frame.published:
             self._channels.order.on_published(sender, published)
         for word in frame.slow:
@@ -150,8 +150,8 @@ class Incoming:
             self._observer.elsewhere.finish()
 
     def _on_lead(self, leader: NodeId, group: int, term: Term) -> None:
-        """Another node says that it leads a shard which this one should not hold. That may be no news (an older version
-        says so in every tick), and then the shard goes on resting here."""
+        """Handle a leader announcement for a shard of which this node is not a member. A repeated one (older versions
+        send it on every tick) does not wake the shard."""
         if term >= self._leads.get(group, (leader, term))[1]:
             self._leads[group] = (leader, term)
         side = self._find(group)
@@ -161,7 +161,7 @@ class Incoming:
             side.shard.raft.hear_of_leader(leader, term, is_replica=record is not None and leader in record.replicas)
 
     def _side_of(self, group: int) -> Side | None:
-        """This node's side of a shard, which ticks visit from now on; None if it has no such shard."""
+        """Activate and return a group's shard context; None if the shard is unknown."""
         side = self._find(group)
         if side is not None:
             side.stir()
@@ -172,7 +172,7 @@ class Incoming:
         return sides[place] if 0 <= place < len(sides) else None
 
     def _take_shards_part(self, sender: NodeId, frame: Frame) -> None:
-        """Hand a frame's requests and answers to their shards' sides. A request for an unknown shard is refused."""
+        """Pass a frame's requests and replies to their shards. Requests for unknown shards are refused."""
         peers, side_of = self._peers, self._side_of
         for request in frame.requests:
             if (side := side_of(request.group)) is not None:
@@ -203,7 +203,7 @@ class Incoming:
         if (side := self._find(group)) is not None:
             raft = side.shard.raft
             is_beat = isinstance(message, Heartbeat | HeartbeatReply) and (not side.rests or raft.has_heard(message))
-            if is_beat and not (raft.rests and tells_of_waking(message)):  # the group rests a tick before its side does
+            if is_beat and not (raft.rests and tells_of_waking(message)):  # Raft quiesces one tick earlier
                 side.visit()
             else:
                 side.stir()
@@ -212,13 +212,13 @@ class Incoming:
             _step(raft, group, message)
             side.reads.on_raft_message(message)
         elif group != node.config.group:
-            # A shard of a later table comes here with that table, and Raft says everything again.
+            # A shard from newer metadata is created when that metadata arrives; Raft then retransmits.
             table = node.config.table
             if table_version <= table.version and group not in table.shards:
-                text = "node %d takes this one for a member of shard %d, which is not here"
+                text = "ignoring a Raft message from node %d for unknown shard %d"
                 node.often.warning(log, message.sender, text, message.sender, group)
         elif isinstance(message, InstallSnapshot):
-            raise FrameError("a snapshot of the config group, which has none")
+            raise FrameError("unexpected snapshot for the metadata group")
         else:
             if node.config.raft.rests and not node.config.raft.has_heard(message):
                 self._resting.config.stir()
@@ -226,8 +226,8 @@ class Incoming:
 
 
 def _can_install(side: Side, message: InstallSnapshot) -> bool:
-    """Whether a snapshot has arrived, and nobody uses the image that it will replace. The leader repeats its message
-    until it is acknowledged. If only the acknowledgement was lost, Raft sends it again and installs nothing."""
+    """Whether a snapshot has arrived and the image that it replaces is not in use. The leader retries until
+    acknowledged. If only the acknowledgement was lost, Raft resends it without installing anything."""
     raft, index = side.shard.raft, message.meta.index
     if index <= raft.commit_index:
         return True
@@ -238,7 +238,7 @@ def _can_install(side: Side, message: InstallSnapshot) -> bool:
 
 
 def _step(raft: RaftNode, group: int, message: AnyMessage) -> None:
-    """Hand a message to a group's member. Raises DivergedError, with the group's name."""
+    """Pass a message to Raft. Raises DivergedError, prefixed with the group's name."""
     try:
         raft.step(message)
     except DivergedError as error:

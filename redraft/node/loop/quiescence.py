@@ -1,32 +1,23 @@
-"""Which shards rest, and when all of an idle node does: a thousand idle shards cost what a few do, and those little.
+"""Quiesces idle shards and lets an idle node sleep, so that idle cost barely depends on the shard count.
 
-Theory. A shard in which nothing has happened for a while needs no heartbeats: what they tell is whether nodes live, and
-that is the same for all shards. So its leader has the group rest (`raft.member`), and Raft's ticks pass its side by at
-every member. It wakes when there is something to do there (`Node.stir`). A follower also wakes when its leader's node
-falls silent, or a link to it is opened. That costs nothing while all nodes are there, and no shard is left
-without a leader behind a cut: a member that does not hear the leader's node wakes as a follower that has heard nothing.
+An idle shard needs no heartbeats, since node liveness is the same for all shards and nodes ping each other twice a
+second anyway (`fencing`). So its leader quiesces the group (`raft.member`), and all members stop ticking it. It wakes
+when it gets work (`stir`). A follower also wakes when its leader's node falls silent or reconnects, so a partition
+leaves no shard leaderless. A node without a replica only tracks the leader, and quiesces the shard too.
 
-A node is *absent* from when it falls silent or loses a link, until its next frame. A leader rests without absent
-members as long as the others are a majority, so a dead node keeps no shard awake. It wakes when they are no majority
-any more, and when an absent member is back: that one may lack entries.
+A node is absent from when it falls silent or loses a link until its next frame. A leader may quiesce as long as the
+present members form a quorum, so a dead node keeps no shard awake. It wakes when that quorum is lost, or when an absent
+member returns and may need entries.
 
-Nodes hear of each other twice a second anyway (`door`), also where they have nothing to say.
+Quiescence has a cost: there is no lease, so the first read waits for a heartbeat round, and leader failure is detected
+half a second later. Most clusters have one shard, so the first shard quiesces much later than the others, and any
+client input counts as its activity. The metadata group quiesces only after it. Both keep counting the node's ticks, and
+only the pings remain. When the first shard is idle and no other is awake, the node sleeps through Raft ticks with no
+work (`ticker`).
 
-A node that has nothing of a shard only wants to know who leads it, and that is seldom news. So its side rests as well.
-
-What rests has no lease, so the first read after a rest waits for a round of heartbeats.
-
-When no further shard is awake, and nothing happens in the first one, the node sleeps through the Raft ticks in which
-nothing is due (`raft_clock`). Most clusters have only that shard, and a rest costs something: the first read waits, and
-a leader that falls silent is missed half a second later. So the first shard rests much later than the others, and
-whatever a client says counts as its work; the config group rests only after it. Their members still get the node's
-ticks, and only count them. Then the beats of the nodes are all that is left.
-
-Invariants: a further side is in `Node.awake` or rests, and the first one is always there; no member of a group rests
-whose leader's node was found silent; nothing waits for a tick at a side that rests (`_needs_ticks`), and no such side
-hands its lead over.
-
-The file is long because when a group may rest and when it must wake both depend on which nodes are heard.
+Invariants: the first shard is always in `awake`, and any other shard is unless quiesced; no follower stays quiesced
+once its leader's node is found silent; a quiesced shard has nothing waiting for a tick (`_needs_ticks`) and no
+leadership transfer in progress.
 """
 
 from __future__ import annotations
@@ -50,24 +41,24 @@ from redraft.node.transport.liveness import Liveness
 from redraft.raft.member import RaftNode
 
 IDLE_TICKS = 40
-"""Raft ticks without work after which a shard may rest, and the node sleep."""
+"""Idle Raft ticks after which a shard may quiesce and the node may sleep."""
 FIRST_IDLE_TICKS = 200
-"""Raft ticks without work after which the first shard may rest."""
+"""Idle Raft ticks after which the first shard may quiesce."""
 MANY_AWAKE = 64
-"""Where more shards than this are awake, they rest sooner in proportion. Heartbeats for a thousand take more than a
-node has: its ticks would grow long, and so would the wait for the rest that ends it."""
+"""Above this many awake shards, they quiesce proportionally sooner. Heartbeats for a thousand shards would overload the
+node and slow its ticks, further delaying quiescence."""
 LEAST_IDLE_TICKS = 3
-"""However many are awake, a shard rests after no fewer ticks without work."""
+"""Minimum idle ticks before quiescing, however many shards are awake."""
 TURN_TICKS = LEAST_IDLE_TICKS + 1
-"""Where many shards are awake, each has its turn once in so many ticks, and so between its last work and its rest."""
+"""With many awake shards, each gets periodic work once in this many ticks: at least once before it quiesces."""
 SOON_MS = 10_000
-"""A shard does not rest if one of its keys is over by then."""
+"""A shard does not quiesce if a key expires within this time."""
 ALONE_MS = 1000
 """How long the only node of a cluster sleeps, once it has been idle for `IDLE_TICKS`."""
 
 
 class Sleeper(Protocol):
-    """What rests and wakes with a group's member: a side, or `ConfigRest`."""
+    """A Raft group that can quiesce and wake: a shard context or `ConfigRest`."""
 
     @property
     def rests(self) -> bool: ...
@@ -78,7 +69,7 @@ class Sleeper(Protocol):
 
 
 class ConfigRest:
-    """The rest of the config group, which has no side."""
+    """Quiescence state of the metadata group, which has no shard context."""
 
     def __init__(self, node: NodeState[Side], door: Door) -> None:
         self._node = node
@@ -88,22 +79,22 @@ class ConfigRest:
 
     @property
     def rests(self) -> bool:
-        """Whether its member here rests."""
+        """Whether the local member is quiesced."""
         return self._node.config.raft.rests
 
     def stir(self) -> None:
-        """There is something to do in the group."""
+        """Wake the group because it has work."""
         self.rise(0)
 
     def rise(self, silent_ticks: int) -> None:
-        """Rest no more; from the leader's node nothing has come for `silent_ticks`."""
-        self._node.group_waking.emit()  # the ticks that the node has slept through belong to the rest
+        """Wake the group. Its leader's node has been silent for `silent_ticks`."""
+        self._node.group_waking.emit()  # count the skipped ticks while still quiesced
         self.woke_at = self._door.now
         self._node.config.raft.wake(self._node.monotonic_ms(), 0, silent_ticks)
 
 
 class Resting:
-    """The shards of one node that rest, and those that do not."""
+    """Decides when a node's Raft groups quiesce and wake."""
 
     def __init__(
         self,
@@ -127,17 +118,17 @@ class Resting:
         self.config = ConfigRest(node, door)
         self._ticks = 0
         self._rest_began_at: dict[int, int] = {}
-        """When each further shard that rests began to, in ticks."""
+        """The tick in which each shard, other than the first, quiesced."""
         self._expiry_timers: dict[int, Timer] = {}
-        """For each resting shard with expiring keys, the timer that wakes it."""
+        """Wake-up timers of quiesced shards with expiring keys."""
         self._heard_at: dict[NodeId, int] = {}
-        """The tick in which something came last from each node; an earlier one if it is expected soon."""
+        """The tick of the last input from each peer; backdated to shorten its timeout."""
         self._silent: set[NodeId] = set()
         self._present: set[NodeId] = set()
-        """The nodes from which something has come since they last fell silent or lost a link."""
+        """Peers that have sent a frame since they last fell silent or lost a link."""
 
     def tick(self) -> bool:
-        """A Raft tick: check which shards may rest. Returns whether a side in `Node.awake` has begun to rest."""
+        """Quiesce idle groups on a Raft tick. Returns whether a shard must be removed from `awake`."""
         self.skip_ticks(1)
         node, begun = self._node, 0
         is_full, patience_ticks = self._is_full(), self.patience_ticks
@@ -150,25 +141,25 @@ class Resting:
         return begun > 0
 
     def whose_turn(self, awake: Sequence[Side]) -> Sequence[Side]:
-        """The sides whose clocks, standings and timeouts this Raft tick looks after: all that are awake, unless these
-        are many. A tick that did so for a thousand would leave no time for their messages, just when all of them have
-        lost their leader. Raft's own ticks never wait for a turn."""
+        """Select the shards whose clocks, watermarks and timeouts this Raft tick processes: all awake ones, or a
+        rotating subset if there are many. Processing a thousand would starve their messages during a mass election.
+        Raft's own ticks are never deferred."""
         if len(awake) <= self.many_awake:
             return awake
         return [side for side in awake if not side.place or (side.place + self._ticks) % TURN_TICKS == 0]
 
     def _look_at(self, side: Side, patience_ticks: int, is_full: bool) -> bool:
-        """Take the next step towards the rest of a side that is awake; return whether that has begun."""
+        """Take the next step toward quiescing an awake shard. Returns whether it is now quiesced."""
         raft = side.shard.raft
-        # A follower rests with its leader whatever level it knows of: its own table may be behind.
+        # A follower quiesces with its leader regardless of feature level, since its metadata may be stale.
         may_begin = self._node.config.table.level >= (RESTING if side.place else ALL_RESTING)
         if raft.rests and (side.idle_ticks == 1 or _needs_ticks(side)):
-            # It got work after the rest was announced, or it has a timeout, which would not run during the rest.
+            # Work arrived after quiescence was announced, or a pending timeout needs ticks.
             raft.wake(self._node.monotonic_ms(), 0)
-        elif raft.rests and raft.leader_id in self._silent:  # it fell silent while this member waited for its disk
+        elif raft.rests and raft.leader_id in self._silent:  # the leader fell silent during our disk write
             raft.wake(self._node.monotonic_ms(), 0, self._election_ticks())
         elif (raft.rests or (may_begin and self._is_outside(side, patience_ticks))) and not raft.has_ready():
-            # The announcement was sent, and what came with it is durable.
+            # The announcement has been sent and its Ready is durable.
             self._begin(side)
         elif (
             may_begin
@@ -188,7 +179,7 @@ class Resting:
         if side.rests:
             silent_ticks = self._ticks - self._heard_at.get(raft.leader_id, self._ticks)
             side.reads.on_alive(silent_ticks * self._node.settings.heartbeat_interval)
-        elif raft.rests or not raft.is_alone:  # one that has announced a rest may be alone since
+        elif raft.rests or not raft.is_alone:  # it may have become the only member after announcing quiescence
             self._look_at(side, self.first_patience_ticks, is_full)
 
     def _look_at_config(self) -> None:
@@ -205,20 +196,20 @@ class Resting:
             raft.rest()
 
     def _sleepers(self) -> Iterator[tuple[RaftNode, Sleeper]]:
-        """This node's member of each group, with what wakes it."""
+        """Yield each local Raft member with the object that wakes it."""
         yield self._node.config.raft, self.config
         for side in self._node.sides:
             yield side.shard.raft, side
 
     def wake_needed(self) -> None:
-        """Behind `tick`, when no side that rests is in `Node.awake` any more: wake those that must not rest."""
+        """Wake the shards that must not stay quiesced. Call after `tick`, once `awake` has been pruned."""
         node = self._node
         for side in node.sides if self._is_full() else ():
             if side.rests and side.shard.raft.leader is not None and side.room.evictable_bytes():
                 side.stir()
         for side in node.sides[1:] if self._wall_clocks.is_wrong else ():
             if side.shard.raft.leader is not None and not side.shard.raft.is_alone:
-                side.stir()  # it is to hand over, which it finds out only while it is awake (`clocks`)
+                side.stir()  # only an awake shard notices the skew and transfers leadership (`shard_clock`)
         self._listen()
 
     def check(self) -> None:
@@ -226,12 +217,12 @@ class Resting:
         awake = [side.shard.group for side in self._node.awake]
         assert sorted(awake) == [side.shard.group for side in self._node.sides if not (side.rests and side.place)]
         for raft, sleeper in self._sleepers():
-            assert not (sleeper.rests and _follows(raft, self._silent)), "it rests with a leader that is silent"
+            assert not (sleeper.rests and _follows(raft, self._silent)), "quiesced with a silent leader"
         for side in self._node.sides:
-            assert not (side.rests and (_needs_ticks(side) or side.leadership.hands_over())), "it rests and needs ticks"
+            assert not (side.rests and (_needs_ticks(side) or side.leadership.hands_over())), "quiesced but needs ticks"
 
     def _is_outside(self, side: Side, patience_ticks: int) -> bool:
-        """Whether this node has nothing of a shard, knows who leads it, and has nothing to ask there."""
+        """Whether a shard is idle, with no local replica, a known leader and no outstanding requests."""
         raft = side.shard.raft
         is_outside = side.idle_ticks > patience_ticks and raft.conf.is_unknown and raft.leader_id != NO_NODE
         return is_outside and side.forwarding.is_idle and not _needs_ticks(side)
@@ -243,8 +234,8 @@ class Resting:
             side.idle_ticks += ticks
 
     def ticks_to_due(self) -> int:
-        """In how many Raft ticks the node must tick again if nothing happens before: 1 unless it is idle. (A node that
-        is alone counts as idle after one tick without work.)"""
+        """Return the number of Raft ticks until the next required one: 1 unless the node is idle. A standalone node is
+        idle after one tick without work."""
         node = self._node
         side = node.sides[0]
         if not side.idle_ticks or len(node.awake) > 1:
@@ -259,28 +250,28 @@ class Resting:
         if raft.leader is not None and self._has_work(side, BEAT_MS):
             return 1
         if any(self._liveness.excuses(each.leader_id) for each in (raft, node.config.raft)):
-            return 1  # for how long that goes on is counted in ticks (`liveness`)
+            return 1  # a stalled leader's grace period is counted in ticks (`liveness`)
         due = min(part.ticks_to_due() for part in (raft, node.config.raft, self._door))
         is_lonely = raft.is_alone and len(table.nodes) == 1 and side.idle_ticks > self.patience_ticks
         if is_lonely and due > 1 and not self._has_work(side, ALONE_MS):
             return max(due, ALONE_MS // node.settings.heartbeat_interval)
         if heard := [heard for peer, heard in self._heard_at.items() if peer not in self._silent]:
-            due = min(due, min(heard) + self._patience_ticks() + 1 - self._ticks)  # those that rest are to wake in time
+            due = min(due, min(heard) + self._patience_ticks() + 1 - self._ticks)  # detect silent peers on time
         return max(1, due)
 
     def has_heartbeats(self) -> bool:
-        """Whether the first shard or the config group is awake, so that heartbeats wake the node."""
+        """Whether the first shard or the metadata group is awake, so that heartbeats wake the node."""
         return not (self._node.sides[0].rests and self.config.rests)
 
     def _is_full(self) -> bool:
-        """Whether keys may soon have to go to make room. They go from all shards alike, so a shard with keys stays
+        """Whether eviction may be needed soon. All shards evict evenly, so those with evictable keys must stay
         awake."""
         limit = self._node.settings.maxmemory
         return limit > 0 and self._node.sides[0].room.used_bytes()[0] > limit - limit // RESERVE
 
     def _begin(self, side: Side) -> None:
         side.rests = True
-        if side.place:  # else ticks go on
+        if side.place:  # the first shard keeps receiving ticks
             self._liveness.on_rest(side.shard.group)
             self._rest_began_at[side.shard.group] = self._ticks
         due_ms = [database.due[0][0] for database in self._reaped(side) if database.due]
@@ -290,7 +281,7 @@ class Resting:
             self._expiry_timers[side.shard.group] = self._desk.timers.at(deadline_ns, side.stir)
 
     def wake(self, side: Side, silent_ticks: int = 0) -> None:
-        """A side rests no more."""
+        """Wake a quiesced shard."""
         side.rests, side.idle_ticks = False, 0
         self._liveness.on_wake(side.shard.group)
         if (timer := self._expiry_timers.pop(side.shard.group, None)) is not None:
@@ -298,20 +289,20 @@ class Resting:
         ticks = self._ticks - self._rest_began_at.pop(side.shard.group, self._ticks)
         raft = side.shard.raft
         if raft.rests and raft.leader_id in self._heard_at:
-            self._expect_soon(raft.leader_id)  # a follower tells its leader that it wakes, and that one answers
+            self._expect_soon(raft.leader_id)  # a waking follower notifies its leader, which replies
         raft.wake(self._node.monotonic_ms(), ticks, silent_ticks)
         side.reads.on_alive(silent_ticks * self._node.settings.heartbeat_interval)
 
     def follow_active_expire(self) -> None:
-        """`active-expire` has changed: wake the leaders that have keys to remove, for which they may have no timer."""
+        """After `active-expire` changes, wake the leaders with expiring keys, which may have no timer."""
         for side in self._node.sides:
             if side.rests and side.shard.raft.leader is not None and any(each.due for each in self._reaped(side)):
                 side.stir()
 
-    # Other nodes.
+    # Peers.
 
     def on_frame(self, peer: NodeId) -> None:
-        """Something has come from a node."""
+        """Record a frame from a peer. If it was absent, wake the locally led groups that include it."""
         self._heard_at[peer] = self._ticks
         if peer not in self._present:
             self._present.add(peer)
@@ -319,29 +310,29 @@ class Resting:
             self._wake_leaders_of(peer)
 
     def on_bytes(self, peer: NodeId) -> None:
-        """A part of a large frame has come from a node. Its beats wait behind that."""
+        """Count a partial frame as contact, since the peer's pings are queued behind it."""
         self._heard_at[peer] = self._ticks
 
     def on_link_opened(self, peer: NodeId) -> None:
-        """A link to a node, or from it, is new: it may have been started anew."""
+        """Wake the groups shared with a peer after a link opens in either direction; it may have restarted."""
         self._heard_at[peer] = self._ticks
         self._wake_followers_of(peer, 1)
         self._wake_leaders_of(peer)
 
     def on_link_lost(self, peer: NodeId) -> None:
-        """A link to a node, or from it, is gone. The shards that it leads rest for an election's time more, unless
-        it is heard again: they could not elect another leader before."""
+        """Mark a peer absent after a link closes in either direction. Its followers wake only if it stays silent for an
+        election timeout, since they could not elect a new leader sooner."""
         self._expect_soon(peer)
         self._on_absent(peer)
 
     def _expect_soon(self, peer: NodeId) -> None:
-        """Take a node for silent unless it is heard within an election's time, and do not wait for two beats."""
+        """Shorten a peer's silence timeout from two ping intervals to one election timeout."""
         as_if_heard_at = self._ticks + self._election_ticks() - self._patience_ticks() - 1
         self._heard_at[peer] = min(as_if_heard_at, self._heard_at.get(peer, as_if_heard_at))
 
     def _listen(self) -> None:
-        """Wake the shards of a node that is silent, and not excused. Each member then waits for a random time, as if it
-        had heard its leader until an election's time ago."""
+        """Wake the followers of peers that are silent and not known to be stalled. Each then waits a random time, as if
+        its election timeout had just elapsed."""
         for peer, heard in self._heard_at.items():
             if self._ticks - heard <= self._patience_ticks() or peer in self._silent:
                 continue
@@ -357,44 +348,44 @@ class Resting:
         return self._node.settings.election_timeout // self._node.settings.heartbeat_interval
 
     def _patience_ticks(self) -> int:
-        """For how many ticks nothing may come from a node."""
+        """Return the number of ticks without input after which a peer counts as silent."""
         beat_ticks = BEAT_MS // self._node.settings.heartbeat_interval
         return max(self._election_ticks(), 2 * beat_ticks + 1)
 
     def is_absent(self, peer: NodeId) -> bool:
-        """Whether nothing has come from another node since it fell silent or lost a link."""
+        """Whether a peer has sent no frame since it fell silent or lost a link."""
         return peer not in self._present
 
     def _absent_from(self, raft: RaftNode) -> Collection[NodeId]:
-        """The followers of a leader here whose nodes are absent."""
+        """Return the absent followers of a locally led group."""
         return () if raft.leader is None else raft.leader.followers.keys() - self._present
 
     def _on_absent(self, peer: NodeId) -> None:
-        """Wake the groups that are led here, and lack a majority without a node."""
+        """Mark a peer absent, and wake the locally led groups that lack a quorum without it."""
         self._present.discard(peer)
         for raft, sleeper in self._sleepers():
             if raft.rests and raft.leader is not None and not raft.leader.can_do_without(self._absent_from(raft)):
                 sleeper.stir()
 
     def _wake_followers_of(self, peer: NodeId, silent_ticks: int) -> None:
-        """Wake the groups that a node leads; it was silent for `silent_ticks`."""
+        """Wake the groups led by a peer that has been silent for `silent_ticks`."""
         for raft, sleeper in self._sleepers():
             if sleeper.rests and _follows(raft, (peer,)):
                 sleeper.rise(silent_ticks)
 
     def _wake_leaders_of(self, peer: NodeId) -> None:
-        """Wake the groups that are led here and of which a node is a member: it may lack entries, or know no leader."""
+        """Wake the locally led groups that include a peer, which may lack entries or not know the leader."""
         for raft, sleeper in self._sleepers():
             if raft.rests and raft.leader is not None and peer in raft.leader.followers:
                 sleeper.stir()
 
     def _reaped(self, side: Side) -> list[Database]:
-        """The parts of a shard's keyspace from which its leader removes what has expired of its own accord (`reaper`)."""
+        """Return the parts of a shard's keyspace that are subject to active expiry (`expiry`)."""
         keyspace = side.shard.keyspace
         return keyspace.parts() if self._node.settings.active_expire else [keyspace.receipts]
 
     def _has_work(self, side: Side, soon_ms: int) -> bool:
-        """Whether something is under way in a shard that is led here, or a key's time is over that soon."""
+        """Whether a locally led shard has pending work, or a key that expires within `soon_ms`."""
         by_ms = side.clocks.now_ms() + soon_ms
         return (
             side.shard.has_writes()
@@ -405,11 +396,11 @@ class Resting:
 
 
 def _follows(raft: RaftNode, peers: Collection[NodeId]) -> bool:
-    """Whether a member's leader is one of some nodes. (One that is outside of its group follows nobody.)"""
+    """Whether a member's leader is one of `peers`. False for a non-member."""
     return raft.leader_id in peers and raft.leader_id in raft.conf.members()
 
 
 def _needs_ticks(side: Side) -> bool:
-    """Whether a client waits at a side for something that only a tick may bring. Such a side does not begin to rest,
-    and whoever makes this true at one that rests must stir it."""
+    """Whether a client is waiting for something that needs ticks. Such a shard must not quiesce, and code that makes
+    this true for a quiesced shard must activate it."""
     return side.forwarding.needs_ticks() or side.reads.needs_ticks()

@@ -1,8 +1,8 @@
-"""The times that Raft goes by: how they follow from the settings, also while these change, and where nodes differ.
+"""Derives Raft timing from the settings, applies changes at runtime, and reports mismatches between nodes.
 
-Leases are safe whatever each node's settings are, since every answer to a leader tells how long it promises (see
-`raft.leader`). But they are as short as the shortest promises of a majority. So a leader logs a warning, once, when
-another node's settings differ from its own.
+Leases are safe with any mix of settings, because each reply to a leader states the length of its promise (see
+`raft.leader`). But a lease is only as long as the shortest promise in a quorum, so the leader warns once about a node
+whose settings differ.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ LEAST_ELECTION_TICKS = 2
 
 
 def raft_config(settings: Settings, node: NodeId, shards: int = 1) -> RaftConfig:
-    """The Raft configuration that follows from the settings. The limit on uncommitted bytes is per node, and is divided
-    among its shards."""
+    """Build the Raft configuration from the settings. The node's limit on uncommitted bytes is divided among its
+    shards."""
     return RaftConfig(
         id=node,
         election_ticks=max(LEAST_ELECTION_TICKS, settings.election_timeout // settings.heartbeat_interval),
@@ -36,23 +36,23 @@ def raft_config(settings: Settings, node: NodeId, shards: int = 1) -> RaftConfig
 
 
 class Pace:
-    """The times of one node's groups."""
+    """Keeps the timing of a node's Raft groups in sync with its settings."""
 
     def __init__(self, settings: Settings, config: RaftNode) -> None:
         self._settings = settings
         self._config = config
         self._shards: list[RaftNode] = []
         self._logged_differences: dict[NodeId, tuple[int, int, int, int]] = {}
-        """The difference of settings that was logged last for each node: both promises and both drifts."""
+        """The last mismatch logged for each peer: both promise lengths and both drift limits."""
         for option in ("election-timeout", "heartbeat-interval", "max-clock-drift", "max-uncommitted-bytes"):
             settings.on_change(option, self.refresh)
 
     def add(self, shard: RaftNode) -> None:
-        """There is another shard: each has a smaller part of what may be uncommitted."""
+        """Register a shard and redistribute the limit on uncommitted bytes."""
         self._shards.append(shard)
 
     def refresh(self) -> None:
-        """The settings have changed."""
+        """Apply the current settings to all groups."""
         new = raft_config(self._settings, self._config.id, len(self._shards))
         for raft in (self._config, *self._shards):
             raft.reconfigure(
@@ -63,11 +63,11 @@ class Pace:
             )  # fmt: skip
 
     def tick(self) -> None:
-        """A Raft tick: log the nodes whose settings differ from this node's, once for each difference."""
+        """Warn once about each timing mismatch with a follower. Called on each Raft tick."""
         for raft in self._shards:
             if raft.leader is not None:
                 self._compare(raft, raft.leader)
-                return  # the followers of another shard are the same nodes
+                return  # other shards have the same followers
 
     def _compare(self, raft: RaftNode, leader: Leader) -> None:
         own_ms, own_drift_ms = raft.config.promise_ms, raft.config.drift_ms
@@ -78,7 +78,7 @@ class Pace:
             elif self._logged_differences.get(peer) != difference:
                 self._logged_differences[peer] = difference
                 log.warning(
-                    "node %d keeps to its leader for %d ms, this node for %d, by a clock drift of %d and %d ms: give"
-                    " all nodes the same election-timeout, heartbeat-interval and max-clock-drift",
+                    "node %d has different Raft timing (lease promise %d ms, here %d ms; clock drift %d ms, here %d "
+                    "ms): give all nodes the same election-timeout, heartbeat-interval and max-clock-drift",
                     peer, *difference,
                 )  # fmt: skip

@@ -1,13 +1,13 @@
-"""What a node does before it stops, so that nobody but its own clients notices.
+"""Graceful shutdown, which only the node's own clients should notice.
 
-It hands over what it leads, and goes on for a moment: commands that other nodes have sent it meanwhile are refused, not
-lost, and go to its successor. Where nobody can take over, it just stops.
+The node transfers its leaderships where possible, then lingers briefly, so that requests forwarded meanwhile are
+refused and retried on the new leader instead of being lost.
 
-Then it hears its own clients no more, and waits for the answers to what they have sent before, since other nodes may
-have executed that. So a client whose connection ends without an answer may send its command to another node: it was not
-executed. (Libraries do that by themselves.) A blocked client gets any element that was popped for it. A client whose
-answer does not come in time is told that the outcome is unknown. The node waits as long for the outcome of the writes
-that it has logged for other nodes' clients, since nobody else can answer those.
+It then stops reading from clients and waits for the replies to their outstanding commands, which other nodes may have
+executed. So if a connection closes without a reply, the command was not executed and can safely be retried elsewhere,
+as client libraries do. A blocked client receives any element popped for it. If a reply is late, the client gets an
+unknown-outcome error. The node waits equally long for the writes that it logged for other nodes' clients, since only it
+can answer those.
 """
 
 from __future__ import annotations
@@ -23,19 +23,19 @@ from redraft.raft.errors import RaftError
 from redraft.raft.member import RaftNode
 
 PATIENCE_MS = 2000
-"""How long a hand-over may take in all."""
+"""Total timeout for the leadership transfers."""
 LINGER_MS = 200
-"""How long the node goes on after that, so that the others hear who leads now."""
+"""How long the node keeps running after the transfers, so that peers learn the new leaders."""
 ANSWER_MS = 1000
-"""How long it waits after that for what other nodes owe its clients, and for what it owes theirs."""
+"""How long the node then waits for pending replies to local and forwarded commands."""
 
 
 class Stopping:
-    """The orderly shutdown of one node."""
+    """Runs the phases of a graceful shutdown."""
 
     def __init__(self, node: NodeState[Side], desk: Desk) -> None:
         self.on_last_input: Callable[[], None] = lambda: None
-        """Called when nothing more shall be read from clients."""
+        """Called when the server must stop reading from clients."""
         self._desk = desk
         self._node = node
         self._clock = node.clock
@@ -46,9 +46,9 @@ class Stopping:
         self._answer_until_ns = 0
 
     def may_stop(self) -> bool:
-        """Whether the node can stop now; to be asked at every tick once it shall."""
+        """Advance the shutdown and return whether the node can stop. Call on every tick once shutdown is requested."""
         if all(side.shard.raft.is_alone for side in self._sides):
-            return not self._node.is_repairing_log  # its clients are answered when the repair has ended
+            return not self._node.is_repairing_log  # replies are held until the repair ends
         now_ns = self._clock.monotonic_ns()
         if not self._give_up_ns:
             self._give_up_ns = now_ns + PATIENCE_MS * 1_000_000
@@ -58,7 +58,7 @@ class Stopping:
             handing_over = [self._hand_over(leadership, raft) for leadership, raft in groups]
             if any(handing_over) and now_ns < self._give_up_ns:
                 return False
-            # Leadership that returns from now on comes from a node that stops too: it is not handed back.
+            # Leadership received from now on comes from a node that is also stopping, so it is not transferred back.
             self._linger_until_ns = now_ns + LINGER_MS * 1_000_000
         if now_ns < self._linger_until_ns:
             return False
@@ -72,7 +72,7 @@ class Stopping:
         if (owed or owes_guests) and now_ns < self._answer_until_ns:
             return False
         for session in owed:
-            session.close_when_answered()  # what it has sent behind that is not begun any more
+            session.close_when_answered()  # its later commands are not started
         for side in self._sides if owed else ():
             for part in (side.replica, side.blocking, side.forwarding):
                 part.give_up()
@@ -80,7 +80,7 @@ class Stopping:
 
     @staticmethod
     def _hand_over(leadership: Leadership, raft: RaftNode) -> bool:
-        """Begin to hand over a group that this node leads. Returns whether a hand-over is under way."""
+        """Start a leadership transfer if this node leads the group. Returns whether one is in progress."""
         leader = raft.leader
         if leader is None:
             return False

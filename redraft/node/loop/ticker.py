@@ -1,14 +1,13 @@
-"""When Raft's clock ticks at one node, and which ticks need not wake the node.
+"""Schedules Raft ticks, and lets an idle node sleep through them.
 
-Theory. A tick lasts `heartbeat-interval` at least, counted from when the last one was begun: a promise to a leader is
-so many whole ticks, and two that come at once would shorten it. What a paused process has missed is not made up for.
+Ticks start at least `heartbeat-interval` apart. A follower's lease promise is counted in ticks, so back-to-back ticks
+would shorten it. Ticks missed by a paused process are not made up.
 
-In an idle node most ticks do nothing. So it sleeps until one in which something is due (`Resting.ticks_to_due`). Those
-before it are *skipped*: Raft counts them, and that is all. They are counted as soon as the node wakes, before it reads
-anything: a node that hears its leader in the middle of a sleep begins a promise then, and what had passed by then is no
-part of it. Heartbeats leave with the ticks that are taken, so an idle leader sends fewer.
+An idle node sleeps until the next tick with work (`Resting.ticks_to_due`); Raft only counts the skipped ones. They are
+counted on waking, before any input is read, so that they are not charged to a promise that starts with that input.
+Heartbeats are sent only on executed ticks, so an idle leader sends fewer.
 
-Invariant: the ticks counted since a message was read exceed the time that has passed by one tick at most.
+Invariant: the ticks counted since a message was read exceed the elapsed time by at most one tick.
 """
 
 from __future__ import annotations
@@ -23,8 +22,8 @@ from redraft.node.transport.liveness import Liveness
 
 
 class RaftClock:
-    """Raft's clock at one node. Whoever runs the node calls `tick` when `next_ns` has come and all was read that other
-    nodes have sent, and `sleep` when nothing is left to do."""
+    """A node's Raft tick scheduler. The event loop calls `tick` once `next_ns` has passed and all peer input is read,
+    and `sleep` when it runs out of work."""
 
     def __init__(
         self,
@@ -40,11 +39,11 @@ class RaftClock:
         self._resting = resting
         self._skip_raft_ticks = skip_raft_ticks
         self._ticked_ns = node.clock.monotonic_ns()
-        """When the last tick was."""
+        """Time of the last tick."""
         self._ahead = 1
-        """Which tick after the last one is taken next; those before it are skipped."""
+        """Number of intervals until the next executed tick; the ticks before it are skipped."""
         self.next_ns = self._ticked_ns + self._tick_ns
-        """The monotonic time of the next tick that is taken."""
+        """Monotonic time of the next tick to execute."""
         self._sleeps = False
 
     @property
@@ -52,7 +51,7 @@ class RaftClock:
         return self._node.settings.heartbeat_interval * 1_000_000
 
     def tick(self) -> None:
-        """Take a tick. However long it lasts, half an interval is left for other work before the next."""
+        """Execute a tick. However long it takes, at least half an interval is left before the next."""
         began_ns = self._node.clock.monotonic_ns()
         self._raft_tick()
         self._ticked_ns = max(began_ns, self._node.clock.monotonic_ns() - self._tick_ns // 2)
@@ -60,21 +59,21 @@ class RaftClock:
         self.next_ns = self._ticked_ns + self._tick_ns
 
     def sleep(self) -> None:
-        """Nothing is left to do for now: see which tick is the next that must be taken."""
+        """Schedule the next required tick before the node goes idle."""
         node = self._node
         tick_ns = node.settings.heartbeat_interval * 1_000_000
         self._ahead = ahead = self._resting.ticks_to_due()
         if ahead > 1:
             self._sleeps = True
-            # What was read just now may be later than the tick that is due by now: that is not made up for.
+            # Do not make up overdue ticks: input that was just read may be newer than they are.
             self._ticked_ns = max(self._ticked_ns, node.clock.monotonic_ns() - tick_ns)
-            # Its pulse reports it as held up if it has not woken by then. Heartbeats, if there are any, wake it sooner.
+            # The keepalive reports a stall if the node has not woken by then. Heartbeats, if any, wake it sooner.
             asleep = min(ahead - 1, ASLEEP_INTERVALS) if self._resting.has_heartbeats() else ahead - 1
             self._liveness.expect_progress(self._ticked_ns + asleep * tick_ns)
         self.next_ns = self._ticked_ns + ahead * tick_ns
 
     def wake(self) -> None:
-        """The node is about to do something: count the ticks that it has slept through."""
+        """Count the ticks skipped while sleeping. Must be called before any other work."""
         if not self._sleeps:
             return
         self._sleeps = False
@@ -82,7 +81,7 @@ class RaftClock:
         self._liveness.expect_progress(now_ns)
         passed = min((now_ns - self._ticked_ns) // tick_ns, self._ahead - 1)
         if passed == self._ahead - 1 and now_ns < self.next_ns:
-            # It would be woken again within a tick: so the last one is taken, and what that says leaves with the rest.
+            # Avoid another wake-up within one interval: execute the last tick now, so its messages are sent too.
             passed -= 1
             self.next_ns -= tick_ns
         if passed > 0:

@@ -1,8 +1,8 @@
-"""What a move brings: keys with their records, so many at a time that each end works for a millisecond or a few.
+"""Splits migrating keys into chunks that take each end a few milliseconds at most.
 
-First all keys go, in the order of their places (`Copy`); then those that have changed behind the copy (`parts`). A
-large value goes in portions, each of them a record of its own; a receipt goes whole. If a value changes between two
-portions, the rest of it does not go: whoever watches the keys (`node.migration.task`) brings it anew.
+All keys are first sent in scan order (`Copy`), then those that changed behind the cursor (`parts`). A large value is
+sent in portions of one record each; idempotency records are never split. If a value changes between portions, the rest
+is skipped and the migration task (`task`) resends it.
 """
 
 from __future__ import annotations
@@ -20,38 +20,38 @@ from redraft.values import codec
 
 PART_KEYS = 250
 PART_BYTES = 128 * 1024
-"""The approximate size of one part. With four times as much, a client of both shards waits four times as long."""
+"""Approximate chunk size. Client latency on both shards grows in proportion."""
 QUIET_FACTOR = 4
-"""Parts are this many times larger at a nearly idle node, since each entry costs each replica an fsync."""
+"""Chunk size multiplier on a lightly loaded node, since each entry costs every replica an fsync."""
 NEVER_LARGE = 1 << 62
 
 NamedKey = tuple[bytes, bytes]
-"""The number of a database, and the name of a key in it."""
+"""A database number and a key."""
 
 
 class Copy:
-    """All keys of some slots, as they are when each part is asked for."""
+    """Iterates over all keys in the given slots, reading each chunk on demand."""
 
     def __init__(
         self, keyspace: Keyspace, slots: SlotRanges, changed: Collection[NamedKey], *, divides: bool,
         is_quiet: Callable[[], bool],
     ) -> None:  # fmt: skip
-        """`slots` must be in ascending order, since one cursor goes through all of them. `changed` are the keys that
-        are to be brought anew. `divides`: the other shard knows portions."""
+        """`slots` must be ascending, since one cursor covers them all. `changed` holds the keys to be resent. `divides`
+        says whether the destination accepts values in portions."""
         self._ranges = [(first << CRC_BITS, last + 1 << CRC_BITS) for first, last in slots]
         self._changed, self._divides, self._is_quiet = changed, divides, is_quiet
         numbered = keyspace.by_word().items()
         self._sized = [(number, database, database.size) for number, database in numbered if database.size]
         self._next_places = {number: 0 for number, *_ in self._sized}
-        """Where the copy of each database goes on."""
+        """The copy cursor of each database."""
 
     def is_ahead(self, number: bytes, key: bytes) -> bool:
-        """Whether the copy will still come to a key, so that nobody need take note of its changes."""
+        """Whether a key is ahead of the cursor, so that its changes need no tracking."""
         next_place = self._next_places.get(number, PLACES)
         return next_place < PLACES and place_of(key) >= next_place
 
     def percent(self) -> int:
-        """How much was copied, if keys are spread evenly over the slots."""
+        """Estimate the percentage copied, assuming that keys are evenly distributed over the slots."""
         places = sum(end - first for first, end in self._ranges)
         done = sum(
             size * sum(max(0, min(end, self._next_places[number]) - first) for first, end in self._ranges)
@@ -83,8 +83,7 @@ def parts(
     keyspace: Keyspace, keys: Iterable[NamedKey], changed: Collection[NamedKey], now_ms: int, *, divides: bool,
     is_quiet: Callable[[], bool],
 ) -> Iterator[list[bytes]]:  # fmt: skip
-    """Keys with their records, as they are when each part is asked for: a number, a name and a record for each. The
-    other arguments are those of `Copy`."""
+    """Yield chunks of flattened (database, key, record) triples, read on demand. See `Copy` for the other arguments."""
     part: list[bytes] = []
     size, factor = 0, 1
     for named in keys:
@@ -115,7 +114,7 @@ def _records(
 
 
 def _portions(database: Database, named: NamedKey, changed: Collection[NamedKey]) -> Iterator[tuple[Portion, Bulk]]:
-    """A large value in portions, until it changes."""
+    """Yield a large value in portions, stopping if it changes."""
     value = database.peek(named[1])
     for portion in () if value is None else bulk.portions(*named, value, PART_KEYS, PART_BYTES):
         found = None if portion.start and named in changed else bulk.maybe_portion(database, portion)

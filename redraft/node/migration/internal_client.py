@@ -1,9 +1,8 @@
-"""Sequences of internal commands (*words*) that a node puts into the logs of shards, and their answers.
+"""Runs multi-step operations that submit internal commands to shard logs.
 
-Theory. Some things that concern two shards (a move of slots, and what is left of one) are a conversation: a word is put
-into the log of one shard, wherever that is led, and what it was answered there decides on the next. So each is written
-as *steps*, a generator that yields words and is sent answers; a `Talk` goes through them. The commands of a talk are
-those of a session that has no connection.
+Cross-shard operations, such as slot migration and its cleanup, send a command to a shard's leader and choose the next
+one from the reply. Each is written as a generator that yields commands and receives replies; `Talk` drives it. The
+commands are issued by internal sessions, which have no connection.
 """
 
 from __future__ import annotations
@@ -27,11 +26,11 @@ from redraft.resp.parser import RequestParser, pack_large
 log = logging.getLogger("redraft.cluster")
 
 MOST_UNANSWERED = 6
-"""The most internal commands that may be unanswered while the next one is sent."""
+"""Maximum number of pipelined internal commands awaiting a reply."""
 
 
 class FailedError(Exception):
-    """A talk was broken off; the logs show how far it got."""
+    """An operation was aborted; the shard logs record how far it got."""
 
 
 class Said(NamedTuple):
@@ -40,10 +39,10 @@ class Said(NamedTuple):
     group: GroupId
     argv: list[bytes]
     term: Term = Term(0)
-    """The term in which this node must lead that shard, if nobody else may say it; else 0."""
+    """If nonzero, the command must not be forwarded, and this node must lead the shard in this term."""
     hears: Callable[[bytes], None] | None = None
-    """Called with the answer, if the next command need not wait for it; may raise FailedError. The steps are then sent
-    nothing."""
+    """Reply callback of a pipelined command; may raise FailedError. If set, the generator continues without the
+    reply."""
 
 
 Steps = Generator[Said | None, bytes, None]
@@ -51,7 +50,7 @@ Steps = Generator[Said | None, bytes, None]
 
 
 class Line:
-    """Sends internal commands to a shard's leader, one after the other."""
+    """Sends internal commands to a shard's leader, one at a time."""
 
     def __init__(self, node: NodeState[Side], desk: Desk, side: Side) -> None:
         self._desk = desk
@@ -61,23 +60,23 @@ class Line:
         desk.parts[self._session.id] = self._session
 
     def say_here(self, argv: list[bytes], term: Term) -> None:
-        """Put a word into the log of a shard that this node leads in a term. Raises FailedError if it does not."""
+        """Submit a command locally. Raises FailedError unless this node leads the shard in `term`."""
         if not leads(self._side, term):
             raise FailedError
         self._side.forwarding.add_internal(self._session, [argv])
         self._side.stir()
 
     def say(self, argv: list[bytes]) -> None:
-        """Have a word put into the shard's log."""
+        """Submit a command to the shard's leader, forwarding it if necessary."""
         request = ForwardedRequest(self._session, [argv])
         request.is_internal = request.writes = True
         request.packed = pack_large(argv)
         self._side.forwarding.forward(request)
         self._side.stir()
-        self._side.forwarding.step()  # at once: nothing else may wake this node before the next Raft tick
+        self._side.forwarding.step()  # send now: the node might otherwise sleep until the next Raft tick
 
     def maybe_answer(self) -> bytes | None:
-        """The answer to the last command, once it has come."""
+        """Return the reply to the last command, or None if it is pending."""
         session = self._session
         if not session.out or session.blocked is not None or session.segments:
             return None
@@ -86,36 +85,36 @@ class Line:
         return answer
 
     def close(self) -> None:
-        """Say nothing more."""
+        """Close the internal sessions."""
         self._desk.close(self._session)
         del self._desk.parts[self._session.id]
 
 
 class Talk:
-    """Goes through steps, as answers come."""
+    """Drives a multi-step operation as replies arrive."""
 
     def __init__(self, node: NodeState[Side], desk: Desk, steps: Steps, term: Term) -> None:
-        """`term` is the term in which this node leads the shard that the talk is for."""
+        """`term` is the term in which this node leads the operation's shard."""
         self._node = node
         self._desk = desk
         self._steps, self.term = steps, term
         self._free: dict[GroupId, list[Line]] = {}
-        """Lines on which nothing waits for an answer."""
+        """Idle internal clients, by shard."""
         self._unanswered: deque[tuple[Said, Line]] = deque()
-        """The words that are not answered yet, in order."""
+        """Commands awaiting a reply, in send order."""
         self._most_unanswered = MOST_UNANSWERED
         self._has_begun = False
         self.is_over = False
 
     def step(self) -> None:
-        """Go on, as far as words were answered."""
+        """Advance the operation if the replies that it needs have arrived."""
         if self.is_over:
             return
         try:
             try:
                 answer = self._maybe_answer()
             except FailedError as error:
-                # What was said behind that word has failed as well.
+                # The commands pipelined after the failed one fail too; ignore their replies.
                 self._unanswered = deque((said._replace(hears=lambda _: None), line) for said, line in self._unanswered)
                 self._say(self._steps.throw(error))
                 return
@@ -123,14 +122,14 @@ class Talk:
                 said = self._steps.send(answer) if self._has_begun else next(self._steps)
                 self._has_begun = True
                 self._say(said)
-                if not self._unanswered:  # it waits for all answers, and has them
+                if not self._unanswered:  # it asked to wait for all replies, and none is pending
                     self.step()
         except (StopIteration, FailedError) as end:
-            log.debug("a talk with other shards is over: %r", end)
+            log.debug("multi-step operation ended: %r", end)
             self.close()
 
     def _maybe_answer(self) -> bytes | None:
-        """The value to send to the steps now; None while they have to wait. Raises FailedError."""
+        """Return the next value to send to the generator, or None if it must wait. Raises FailedError."""
         unanswered = self._unanswered
         while unanswered and (answer := unanswered[0][1].maybe_answer()) is not None:
             said, line = unanswered.popleft()
@@ -157,7 +156,7 @@ class Talk:
             line.say(said.argv)
 
     def close(self) -> None:
-        """Say nothing more."""
+        """Close the internal sessions."""
         self.is_over = True
         self._steps.close()
         for line in [*(line for free in self._free.values() for line in free), *(line for _, line in self._unanswered)]:
@@ -167,8 +166,8 @@ class Talk:
 
 
 def leads(side: Side, term: Term) -> bool:
-    """Whether this node leads a shard in `term`. It need not have a lease: what it has put
-    into the log may still be committed, so nothing is over before that is answered."""
+    """Whether this node leads the shard in `term`. No lease is required: its proposals may still commit, so the
+    operation must keep waiting for them."""
     return side.shard.raft.leader is not None and side.shard.raft.term == term
 
 

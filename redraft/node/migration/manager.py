@@ -1,9 +1,9 @@
-"""The moves of slots that one node carries out: those whose source it leads, one after the other for each shard.
+"""Schedules the slot migrations whose source this node leads, one at a time per shard.
 
-`move_carrier` has the steps of a move. This module begins moves, gives them up when another node leads, and begins them
-anew. It also deletes what a finished move has left behind, some keys at a time.
+`task` implements the steps. This module starts and retries migrations, abandons them on a leader change, and
+incrementally deletes the keys that finished ones leave behind.
 
-Invariant: at most one carrier for each move, and only where the source is led.
+Invariant: each migration has at most one task, and only on the source's leader.
 """
 
 from __future__ import annotations
@@ -34,17 +34,17 @@ if TYPE_CHECKING:
 log = logging.getLogger("redraft.cluster")
 
 PAUSE_TICKS = 5
-"""Raft ticks between an attempt that has failed and the next."""
+"""Raft ticks before a failed attempt is retried."""
 STUCK_TICKS = 100
-"""Raft ticks until the next attempt, if that is likely to fail as well."""
+"""Raft ticks before a retry after a persistent error."""
 QUIET_KEYS = 2048
-"""How many keys a node with few commands indexes by slot at a time: it does so in every tick."""
+"""Keys indexed by slot per step on a lightly loaded node, which runs a step in every tick."""
 TURN_MS = 4
-"""How long a tick works on moves."""
+"""Time budget per tick for migrations."""
 
 
 class Moving:
-    """One node's part in moves: it carries out those whose source it leads."""
+    """Runs the migrations whose source this node leads."""
 
     def __init__(
         self,
@@ -62,10 +62,10 @@ class Moving:
         self._peers = peers
         self._slot_map = slot_map
         self._talks: dict[int, Talk] = {}
-        """The talks of the running moves, by move number."""
+        """The running migrations, by move number."""
         self.progress: dict[int, Progress] = {}
         self.unprepared: set[GroupId] = set()
-        """The shards whose keys this node is still finding by slot, so that their moves cannot begin."""
+        """Shards whose slot index is still being built; their migrations cannot start yet."""
         self._rest: dict[int, int] = {}
         """Raft ticks until the next attempt of a move."""
         self._clearing: dict[GroupId, Talk] = {}
@@ -75,7 +75,7 @@ class Moving:
         self._stepped_ms = -1
         """The start of the last tick that worked on moves."""
         self.is_held_up = False
-        """Whether moves could go on, and this tick has no time for them."""
+        """Whether migration work is ready but did not fit in this tick."""
 
     def step(self) -> None:
         """Continue the moves whose commands were answered. Where this node leads both shards, answers come at once; so
@@ -89,7 +89,7 @@ class Moving:
         self.is_held_up = self._stepped_ms == node.steady_ms and passed_ms >= TURN_MS
         if not self.is_held_up:
             self._stepped_ms = node.steady_ms
-            if prepares:  # a busy node does so once a Raft tick
+            if prepares:  # a busy node does this once per Raft tick
                 self.unprepared = self._prepare(node.config.table.moves)
                 self.is_held_up = bool(self.unprepared)
             hastes = [self.progress[number].haste for number in self._talks]
@@ -101,12 +101,12 @@ class Moving:
                 talk.step()
 
     def tick(self) -> None:
-        """A Raft tick: begin what can be begun, and leave what others lead now."""
+        """Start ready migrations, and abandon those whose source has a new leader. Called on each Raft tick."""
         node = self._node
         table = node.config.table
         self._peers.abridge_by(self._abridging.abridge if table.moves else None)
         if table.recovery:
-            return  # it is decided anew who owns which slots
+            return  # slot ownership is being recovered
         for number, talk in list(self._talks.items()):
             move = table.moves.get(number)
             if talk.is_over or move is None or not leads(node.sides[place_of(move.source)], talk.term):
@@ -125,12 +125,12 @@ class Moving:
         for number in active(table.moves) if table.moves else ():
             move = table.moves[number]
             if max(place_of(move.source), place_of(move.to)) >= len(node.sides):
-                continue  # the shard will be made here in a moment
+                continue  # the shard is about to be created locally
             side = node.sides[place_of(move.source)]
             if unprepared & {move.source, move.to} and not (move.is_cancelled or is_sealed(side, number)):
-                continue  # its keys are still to be found by slot, which a cancelled or sealed move does not need
+                continue  # wait for the slot index, which a cancelled or sealed move does not need
             if side.shard.raft.leader is not None:
-                side.stir()  # a shard does not rest while its slots move
+                side.stir()  # a shard must not quiesce during a migration
             pause_us = self._pauses.look(number, node.clock.monotonic_ns(), is_sealed=self._is_shut(side, number))
             most = PAUSE_TICKS if move.is_cancelled else STUCK_TICKS
             self._rest[number] = max(0, min(self._rest.get(number, 0), most) - 1)
@@ -148,14 +148,13 @@ class Moving:
         self.step()
 
     def _is_shut(self, side: Side, number: int) -> bool:
-        """Whether commands for the slots of a move wait, as far as a replica of its source knows."""
+        """Whether a migration's slots are frozen, according to the local replica of its source."""
         ownership = side.shard.keyspace.ownership
         leaving = None if ownership is None else ownership.leaving.get(number)
         return leaving is not None and not leaving.is_given and number not in self._slot_map.done
 
     def _prepare(self, moves: Moves) -> set[GroupId]:
-        """Index or count by slot some keys of the local shards whose slots move, in the order of the moves. Returns the
-        shards that are not finished yet."""
+        """Advance the slot index and key counts of migrating shards, in move order. Returns the unfinished shards."""
         groups = dict.fromkeys(group for move in moves.values() for group in (move.source, move.to))
         sides = [side for group in groups for side in self._node.sides[place_of(group) : place_of(group) + 1]]
         keys, unprepared = QUIET_KEYS if self._pace.is_quiet() else PREPARED_KEYS, set[GroupId]()
@@ -166,7 +165,7 @@ class Moving:
         return unprepared
 
     def _clear(self) -> None:
-        """Begin to delete the keys that finished moves have left behind, where this node leads."""
+        """Start deleting the leftovers of finished migrations on the shards that this node leads."""
         for group in [group for group, talk in self._clearing.items() if talk.is_over]:
             del self._clearing[group]
         table = self._node.config.table

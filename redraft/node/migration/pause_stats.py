@@ -1,11 +1,10 @@
-"""How long slots have stayed sealed where a move did not go straight through.
+"""Measures how long slots stay frozen when a migration attempt is interrupted.
 
-Theory. The source's leader measures the pause of a move exactly (`move_carrier`), but only of an attempt that it brings
-to its end. The long pauses are the others: the leader dies with the slots sealed, or the destination does not answer.
-So every replica of the source looks at each Raft tick whether they are sealed, and whoever ends the move reports the
-longest pause that it has seen.
+The source's leader measures the pause exactly (`task`), but only for attempts that it completes. Long pauses occur in
+the others: the leader dies after the seal, or the destination does not reply. So every source replica samples the seal
+on each Raft tick, and the node that finishes the migration reports the longest pause it saw.
 
-What this leaves out: up to a Raft tick at either end, and the time before a replica has heard of the seal.
+The result omits up to one Raft tick at each end, and the time until the replica learned of the seal.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from collections.abc import Collection
 
 
 class LongPauses:
-    """The pauses that one node has seen of the moves under way."""
+    """The pauses that this node has observed in active migrations."""
 
     def __init__(self) -> None:
         self._since_ns: dict[int, int] = {}

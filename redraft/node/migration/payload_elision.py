@@ -1,19 +1,18 @@
-"""Keys that a node has already are not sent to it, when slots move between two shards that it holds.
+"""Omits migration payloads from frames sent to nodes that already host the source shard.
 
-Theory. A split, or a merge, brings keys from one shard to another on the same nodes. The command that carries them
-(REDRAFT BULK) names its *origin* before them: the source shard, the recipe (`keyspace.bulk`) and a SHA-256 of the
-bytes. Whoever sends the command to a node that holds the source leaves the keys out. That node reads them from its own
-replica, and if the digest is right it has the very bytes that were left out. Only then do Raft, or the guests, see the
-command. So every log has all of it, as if it had been sent: a restart, a backup or a replica that comes later needs
-nothing of the source.
+Splits and merges move keys between shards on the same nodes. REDRAFT BULK therefore carries an origin before its
+payload: the source shard, a recipe (`keyspace.bulk`) and the payload's SHA-256. The sender omits the payload if the
+receiver hosts the source. The receiver rebuilds it from its own replica and verifies the digest before Raft or the
+request handler sees the command. Every log thus holds the full command, and restarts, backups and new replicas do not
+depend on the source.
 
-The digest is wrong where one of the keys has changed meanwhile. That is a *miss*, and costs a round trip:
+If a key changed in the meantime, the digest differs. Such a miss costs a round trip:
 
-* A follower takes the entries before that one, and refuses the rest as if they had been lost. An entry is abridged only
-  the first time that it is sent to a node, so now it comes whole.
-* A leader logs the command without keys. It is answered MISSED, and the move brings them with what has changed.
+* A follower accepts the preceding entries and rejects the rest as if they were lost. Only the first transmission to a
+  node is elided, so the retry is complete.
+* A leader logs the command without keys. The reply is MISSED, and the migration resends them as changed keys.
 
-Invariant: no abridged command leaves this module but in a frame that says so.
+Invariant: an elided command leaves this module only in a frame flagged as such.
 """
 
 from __future__ import annotations
@@ -39,16 +38,16 @@ from redraft.raft.messages import AnyMessage, Append, Entry, EntryKind
 from redraft.shard.entry import HEADER_BYTES
 
 _HEAD = re.compile(rb"\*8\r\n\$7\r\nREDRAFT\r\n\$4\r\nBULK\r\n(?:\$\d+\r\n-?\d+\r\n){4}\$([1-9]\d{0,9})\r\n")
-"""What stands before the origin in a command that has one."""
+"""Matches a BULK command up to the start of a non-empty origin."""
 _ALONE = (1).to_bytes(4, "big")
-"""How the header of an entry ends that has one command."""
+"""The header suffix of an entry with exactly one command."""
 _NO_KEYS = b"$0\r\n\r\n"
 PREPARED_KEYS = 8192
-"""How many keys of a shard are indexed by slot at a time (4 ms), before slots move."""
+"""Keys indexed by slot per step (about 4 ms) before a migration."""
 
 
 class Origin(msgspec.Struct, frozen=True, array_like=True):
-    """Where the keys of a command come from."""
+    """Describes how to rebuild and verify a BULK payload from the source shard."""
 
     source: GroupId
     to: GroupId
@@ -60,28 +59,28 @@ _decode_origin = msgspec.msgpack.Decoder(Origin).decode
 
 
 class _Named(NamedTuple):
-    """An origin where it stands in a command."""
+    """A parsed origin, with its encoding and position in the command."""
 
     origin: Origin
     word: bytes
     end: int
-    """Where the next argument begins."""
+    """Offset of the next argument."""
 
 
 class Abridging:
-    """Leaves keys out of one node's frames, and puts them back into those of others."""
+    """Elides payloads from outgoing frames and restores them in incoming ones."""
 
     def __init__(self, node: NodeState[Side]) -> None:
         self._node = node
         self._sent: dict[tuple[NodeId, int], tuple[Term, Index]] = {}
-        """The last abridged entry that was sent, by receiver and shard."""
+        """The last elided entry, by receiver and shard."""
         self.spared_bytes = 0
-        """What was left out of frames."""
+        """Total bytes elided from outgoing frames."""
         self.misses = 0
-        """How often this node could not make what was left out."""
+        """Number of payloads that this node could not rebuild."""
 
     def name(self, move: SlotMove, recipe: bulk.Recipe, made: bulk.Bulk, data: bytes) -> bytes:
-        """The origin of a bulk that a move has made here, as an argument; `data` is the bulk, encoded."""
+        """Return the origin argument for a locally built bulk, and cache the bulk. `data` is its encoding."""
         word = msgspec.msgpack.encode(Origin(move.source, move.to, recipe, sha256(data).digest()))
         to = self._node.sides[place_of(move.to)].shard
         if to.is_held:
@@ -89,7 +88,7 @@ class Abridging:
         return word
 
     def abridge(self, peer: NodeId, frame: Frame) -> Frame:
-        """A frame without the keys that its receiver should have."""
+        """Return the frame without the payloads that `peer` should be able to rebuild."""
         destinations, before = {move.to for move in self._node.config.table.moves.values()}, self.spared_bytes
         raft = [
             (group, self._abridge_append(group, each) if group in destinations and type(each) is Append else each)
@@ -115,7 +114,7 @@ class Abridging:
         return structs.replace(append, entries=entries)
 
     def _abridge(self, peer: NodeId, data: bytes, start: int) -> bytes:
-        """Some bytes that end with a command, which begins at `start`: without its keys, if the peer has them."""
+        """Strip the payload of the final command in `data`, which begins at `start`, if the peer hosts its source."""
         found = _maybe_origin(data, start)
         if found is None or data.startswith(_NO_KEYS, found.end):
             return data
@@ -127,7 +126,7 @@ class Abridging:
         return data[:end]
 
     def restore(self, frame: Frame) -> Frame:
-        """A frame with what was left out of it, as far as this node has that. Raises FrameError."""
+        """Return the frame with its elided payloads rebuilt where possible. Raises FrameError."""
         raft = [(group, each) for group, message in frame.raft for each in self._restore_message(message)]
         requests = [self._restore_request(each) if each.is_internal else each for each in frame.requests]
         return structs.replace(frame, raft=raft, requests=requests, is_abridged=False)
@@ -144,8 +143,8 @@ class Abridging:
             entries.append(structs.replace(entry, data=data))
         yield structs.replace(message, entries=entries)
         if len(entries) < len(message.entries):
-            # Raft refuses an empty Append that follows entries which it lacks. So the leader sends those again at once,
-            # and not only after its next heartbeat.
+            # Raft rejects an empty Append that follows missing entries. This makes the leader resend them immediately
+            # instead of after its next heartbeat.
             last = message.entries[-1]
             yield structs.replace(message, prev_index=last.index, prev_term=last.term, entries=[])
 
@@ -154,7 +153,7 @@ class Abridging:
         return structs.replace(request, commands=request.commands + _NO_KEYS if whole is None else whole)
 
     def _maybe_whole(self, data: bytes, start: int) -> bytes | None:
-        """Some bytes as they were before `_abridge`; None at a miss."""
+        """Reverse `_abridge`. Returns None on a miss."""
         found = _maybe_origin(data, start)
         if found is None or found.end < len(data):
             return data
@@ -165,7 +164,7 @@ class Abridging:
         return b"".join((data, b"$%d\r\n" % len(keys), keys, b"\r\n"))
 
     def _maybe_keys(self, origin: Origin, word: bytes) -> bytes | None:
-        """The encoded bulk that an origin names, if this node has just that."""
+        """Rebuild the payload described by an origin; None unless it matches exactly."""
         sides = self._node.sides
         if not all(0 <= place_of(group) < len(sides) for group in (origin.source, origin.to)):
             return None
@@ -180,8 +179,8 @@ class Abridging:
 
 
 def _maybe_made(source: Keyspace, recipe: bulk.Recipe) -> bulk.Bulk | None:
-    """What a recipe gives in a keyspace. None during a trial, which will put keys back, and while it would hold the
-    node up to find them by slot."""
+    """Build the bulk for a recipe. Returns None during speculative execution, whose changes will be undone, and while
+    the slot index is incomplete, since finishing it would stall the node."""
     if source.trial is not None or source.prepare_slots(PREPARED_KEYS):
         return None
     database = source.by_word().get(recipe.database)
@@ -189,7 +188,7 @@ def _maybe_made(source: Keyspace, recipe: bulk.Recipe) -> bulk.Bulk | None:
 
 
 def _is_one_command(entry: Entry) -> bool:
-    """Whether an entry holds nothing behind its first command, so that no client has had a part in its bytes."""
+    """Whether an entry holds exactly one command, so that no client data follows that command."""
     return entry.kind is EntryKind.NORMAL and entry.data.endswith(_ALONE, 0, HEADER_BYTES)
 
 
@@ -203,4 +202,4 @@ def _maybe_origin(data: bytes, start: int) -> _Named | None:
     try:
         return _Named(_decode_origin(word), word, end + len(b"\r\n"))
     except msgspec.MsgspecError as error:
-        raise FrameError(f"keys whose origin cannot be read: {error}") from error
+        raise FrameError(f"cannot decode the origin of a migration chunk: {error}") from error

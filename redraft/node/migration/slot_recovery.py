@@ -1,19 +1,17 @@
-"""Who owns which slots, after all other nodes of the cluster were lost (`redraft recover`).
+"""Recovers slot ownership after all other nodes were lost (`redraft recover`).
 
-Theory. A move of slots is decided in two logs, and the config table hears of it in a third (`keyspace.ownership`). A
-survivor's three logs may end at different moments of a move. So a slot may have two owners in them, where the source's
-log ends before the seal, or none, where the destination's ends before it became the owner. Until it is settled who has
-what, all slots are shut, moves rest and nothing is deleted:
+A migration is decided in two shard logs and recorded in the metadata log (`keyspace.ownership`). A survivor's three
+logs may end at different stages of it. A slot may then have two owners (the source's log ends before the seal) or none
+(the destination's ends before it took ownership). Until this is resolved, all slots are frozen, migrations are
+suspended and nothing is deleted:
 
-1. Once this node leads all shards and has applied all that their logs hold, it decides (`owners`), and has the config
-   table say so (`Settle`).
-2. Each shard's log is told what the shard owns (SETTLE); all else that it has is deleted later, as what a move leaves.
-   Libraries of functions that one shard has are loaded in all.
-3. The table says that it is done (`Settled`).
+1. Once this node leads all shards and has applied their logs, it chooses the owners (`owners`) and records them in the
+   cluster metadata (`Settle`).
+2. Each shard logs the slots that it owns (SETTLE); its other keys are deleted later, like migration leftovers. Function
+   libraries found in any shard are loaded in all.
+3. The metadata records completion (`Settled`).
 
-Each step may be repeated after a crash: what was decided stands in the table.
-
-Only the ownership of slots is settled; no keys are copied between shards.
+The decision is stored in the metadata, so every step can be repeated after a crash. No keys are copied between shards.
 """
 
 from __future__ import annotations
@@ -36,11 +34,11 @@ from redraft.node.shards.context import Side
 from redraft.slots import SlotRanges, in_ranges, ranges_of
 
 Claim = tuple[()] | tuple[int, int]
-"""How good a shard's claim to slots is: the higher one wins."""
+"""The priority of a shard's claim to slots; the highest wins."""
 
 
 class Settling:
-    """One node's part in putting its shards in order."""
+    """Drives slot ownership recovery on the surviving node."""
 
     def __init__(self, node: NodeState[Side], changes: ConfigChanges, desk: Desk) -> None:
         self._node = node
@@ -49,7 +47,7 @@ class Settling:
         self._talk: Talk | None = None
 
     def tick(self) -> None:
-        """A Raft tick: do the next step, where there was a recovery."""
+        """Run the next step of a recovery in progress. Called on each Raft tick."""
         node = self._node
         table = node.config.table
         if not table.recovery or self._changes.pending() or table.level < SETTLING:
@@ -69,7 +67,7 @@ class Settling:
             self._ask(Settled())
 
     def _differs(self) -> bool:
-        """Whether a shard has taken part in a move, or has other functions than the first."""
+        """Whether any shard has taken part in a migration, or the shards' function libraries differ."""
         keyspaces = [side.shard.keyspace for side in self._node.sides]
         functions = keyspaces[0].library.functions
         return any(each.ownership or each.library.functions != functions for each in keyspaces)
@@ -86,7 +84,7 @@ class Settling:
         return Settle(owners(held, told, self._count), max(epochs) + 1, max(table.last_move, *moves) + 1)
 
     def _count(self, group: GroupId, slots: SlotRanges) -> int:
-        """How many keys a shard has in some slots."""
+        """Count a shard's keys in `slots`."""
         (keyspace,) = (side.shard.keyspace for side in self._node.sides if side.shard.group == group)
         wanted, counts = in_ranges(slots), [each.count_by_slot() for each in keyspace.databases.values()]
         return sum(count for each in counts for slot, count in each.items() if slot in wanted)
@@ -111,7 +109,7 @@ class Settling:
 
     def _ask(self, change: Change) -> None:
         def on_decided(error: CommandError | None) -> None:
-            """If it was not made, the next tick asks again."""
+            """Ignore failure: the next tick retries."""
 
         self._changes.ask(change, on_decided)
 
@@ -121,12 +119,13 @@ def owners(
     told: Mapping[GroupId, SlotRanges],
     count: Callable[[GroupId, SlotRanges], int],
 ) -> dict[GroupId, SlotRanges]:
-    """The slots that each shard shall own, by what all of them hold at the end of their logs.
+    """Assign each slot to a shard, based on the ownership at the end of each shard's log.
 
-    A slot stays with its owner. Of several owners it goes to the one whose log has heard of the latest move, since each
-    shard takes part in its moves in order. A slot without an owner goes back to the shard that lost it last, whose keys
-    are whole, unless that one has begun to delete them: then it goes to the shard that has more of them. `told` is what
-    the config table says, and `count` how many keys a shard has in some slots."""
+    A sole owner keeps its slot. Among several, the one whose log has the latest migration wins, since each shard
+    processes migrations in order. An unowned slot returns to the shard that lost it last, which has all its keys; if
+    that shard has started deleting them, the shard with more keys wins. `told` is the assignment in the cluster
+    metadata, and `count` counts a shard's keys in given slots.
+    """
     nobody: tuple[Claim, GroupId] = (), min(held)
     best = [nobody] * SLOT_COUNT
     for group, ownership in held.items():

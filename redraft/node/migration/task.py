@@ -1,36 +1,30 @@
-"""How one move of slots is carried out while clients use them.
+"""Executes one live slot migration.
 
-Theory. The leader of the *source* carries a move out, which the config table names. It brings the keys to the other
-shard, in parts that stand in that shard's log, while its own clients go on; what they change meanwhile it brings again,
-until little is left. Then it takes no more commands for those slots, *seals* them by an entry of its own log, and sends
-the last changes with the internal command (a *word*, see `talks`) that makes the other shard their owner. So nobody
-ever has a key in two places or in none, and clients notice a pause of two commits: those of the seal and of the last
-part.
+The source's leader drives a migration recorded in the cluster metadata. It copies the keys in chunks through the
+destination's log while still serving clients, then resends changed keys until few remain. It then freezes the slots,
+seals them in its own log, and sends the last changes with the internal command (`internal_client`) that transfers
+ownership. Clients never see a key in two places or in none, and pause for two commits: the seal and the last chunk.
 
-| step | log | word |
+| step | log | command |
 |---|---|---|
-| begin an attempt | destination | RECEIVE |
-| the keys | destination | BULK |
-| what has changed since | destination | BRING |
-| their LRU or LFU history (`usage_transfer`) | destination | USAGE |
-| from here on commands for the slots wait | source | SEAL |
-| the last changes: the slots are the destination's | destination | OWN |
-| the keys can be deleted | source | GIVE |
-| the move is over | config group | `EndMove` |
-| what is left is deleted, some keys at a time | both | CLEAR |
+| start an attempt | destination | RECEIVE |
+| copy the keys | destination | BULK |
+| copy changed keys | destination | BRING |
+| copy LRU or LFU history (`usage_transfer`) | destination | USAGE |
+| freeze the slots | source | SEAL |
+| copy the last changes and transfer ownership | destination | OWN |
+| release the source's keys for deletion | source | GIVE |
+| finish the migration | metadata group | `EndMove` |
+| delete leftovers incrementally | both | CLEAR |
 
-What goes wrong before OWN costs an attempt, and no key: whoever leads the source then finds the slots sealed, has the
-destination decline, and takes them back (UNSEAL); if the destination answers that it owns them, the move is completed
-instead. A cancelled move ends the same way. Which of the two it is, the destination's log decides alone.
+A failure before OWN loses the attempt but no data. A source leader that finds the slots sealed asks the destination to
+decline them, then takes them back (UNSEAL). If the destination already owns them, the migration is completed instead.
+Cancellation works the same way. The destination's log alone decides the outcome.
 
-Only the leader that has watched the keys since an attempt began can tell what is left to be brought. So it must propose
-its commands for the source's log itself, in its own term, or the attempt is over: they are never forwarded to a later
-leader.
+Only the leader that has tracked changes since the attempt began knows what remains to be copied. So it must propose the
+source's commands itself, in its own term, or abandon the attempt; they are never forwarded to a later leader.
 
-What this leaves out: which moves are carried out when (`moving`), what the parts hold (`move_parts`), and how nodes
-that hold both shards are spared the keys (`abridging`).
-
-The file is long because each step of a move must know how to go on after a failure of any earlier one.
+See `manager` for scheduling, `chunks` for chunk contents, and `payload_elision` for nodes that host both shards.
 """
 
 from __future__ import annotations
@@ -70,23 +64,23 @@ FEWEST_CHANGES = 10
 MOST_ROUNDS = 20
 """After this many rounds of sending changes, the slots are sealed however many remain."""
 PACED_CHANGES = 1000
-"""A round of fewer changes than this is not held back for the sake of clients."""
+"""Catch-up rounds with fewer changed keys than this are not throttled."""
 MOST_MISSES = 4
 WHOLE_BULKS = 32
-"""After `MOST_MISSES` bulks in a row that the destination's leader could not make itself, so many are sent whole."""
+"""Number of chunks sent in full after `MOST_MISSES` consecutive elision misses on the destination's leader."""
 COPIES = "copies"
-"""The phase in which all keys are brought for the first time."""
+"""The initial copy phase."""
 FOR_GOOD = 1 << 62
 """An attempt number that is higher than any real one."""
 CLOSE_MS = 1000
-"""Two shards' state times count as equal if they differ by no more than this."""
+"""Two shards' replicated clocks count as equal if they differ by at most this much."""
 REFUSALS = (b"-" + errors.OUT_OF_MEMORY.encode(), b"-" + errors.NO_DISK.encode(), b"-ERR ")
-"""Errors, except `STALE`, by which the destination refuses keys until an operator acts. Other errors come from a
-node that does not lead, or not yet."""
+"""Destination errors (other than `STALE`) that persist until an operator acts. Other errors are transient: the node is
+not the leader, or not yet."""
 
 
 class Progress:
-    """How far a move is."""
+    """The progress of one migration."""
 
     __slots__ = (
         "attempts", "began_ms", "changed", "haste", "is_stuck", "keys", "pause_us", "percent", "phase", "problem",
@@ -96,30 +90,30 @@ class Progress:
     def __init__(self, started_ns: int, began_ms: int) -> None:
         self.started_ns = started_ns
         self.began_ms = began_ms
-        """When the move began, by the state's time of the source shard."""
+        """Start time, by the source shard's replicated clock."""
         self.attempts = 0
         self.waits = 0
-        """How often the destination had to delete what an earlier move or attempt had left. That is no attempt."""
+        """Retries spent on the destination deleting earlier leftovers; these are not counted as attempts."""
         self.phase = "waits"
         self.haste = FULL_HASTE
-        """How little its work waits for that of clients (`move_pace`)."""
+        """Priority relative to client traffic; higher means less throttling (`throttle`)."""
         self.percent = 0
         """The percentage that was copied, not counting keys that have changed since."""
         self.keys = 0
         """How many keys were copied; a key that changed and was copied again counts twice."""
         self.size_bytes = 0
         self.pause_us = 0
-        """How long commands for the slots have waited; the longest time, if there were several."""
+        """The longest time that the slots were frozen."""
         self.changed: Sized = ()
         """The keys that have changed since they were copied."""
         self.is_stuck = False
-        """Whether the last attempt has failed for a reason that lasts."""
+        """Whether the last attempt failed with a persistent error."""
         self.problem = ""
-        """The last lasting reason for a failed attempt, in a sentence."""
+        """Description of the last persistent error."""
 
 
 class Carrier:
-    """Carries one move out, from the source's leader."""
+    """Runs one migration attempt on the source's leader."""
 
     def __init__(
         self,
@@ -142,24 +136,24 @@ class Carrier:
         self._keyspace = self._side.shard.keyspace
         self._slots = in_ranges(move.slots)
         self._changed: dict[tuple[bytes, bytes], None] = {}
-        """Keys that were changed since they were brought: database and name, in order."""
+        """Ordered set of (database, key) pairs changed since they were copied."""
         progress.changed = self._changed
         self._usage = UsageTransfer(self._keyspace, self._slots, self._uses_to_send)
         self._copy: Copy | None = None
         self._misses = 0
-        """How many bulks in a row have come without their keys (`abridging`)."""
+        """Number of consecutive elision misses (`payload_elision`)."""
         self._whole_until = 0
-        """Parts with a lower number are not abridged."""
+        """Chunks numbered below this are sent in full."""
         self._next_part = 0
-        """The number of the next part."""
+        """The number of the next chunk."""
         self._is_spoiled = False
-        """Whether a database was emptied meanwhile."""
+        """Whether a database was flushed during this attempt."""
         self._ahead_ms = -FOR_GOOD, FOR_GOOD
-        """How much the time of the destination's state is ahead of this one's, at least and at most."""
+        """Lower and upper bound on how far the destination's replicated clock is ahead of the source's."""
         self._said_ms = 0
-        """When the last command for the destination was made, by the source's state time."""
+        """When the last command for the destination was built, by the source's replicated clock."""
         self._last_key = b""
-        """The last key of the part that was answered last. A key that fills a part is always its last."""
+        """Last key of the most recently answered chunk. An oversized key is always last in its chunk."""
         self.term = self._side.shard.raft.term
         self._attempt = 0
         self._begin_attempt()
@@ -170,19 +164,19 @@ class Carrier:
         self.progress.haste = FULL_HASTE
 
     def _count_as_wait(self) -> None:
-        """This attempt brings no keys: it uses up its number, and people are not told of it."""
+        """Exclude this attempt, which copies no keys, from the reported count. Its number stays used."""
         self.progress.attempts -= 1
         self.progress.waits += 1
 
-    # The observer of the keyspace (see `Keyspace.observe`).
+    # Keyspace observer (see `Keyspace.observe`).
 
     def on_write(self, database: Database, key: bytes, told: bool) -> None:
-        """A key is about to change."""
+        """Record that a key is about to change."""
         if key_slot(key) in self._slots:
             self._note(b"%d" % self._keyspace.number_of(database), key)
 
     def on_replace(self, number: int) -> None:
-        """A database is about to lose all its keys."""
+        """Invalidate the attempt, because a database is about to be emptied."""
         self._is_spoiled = True
 
     def _on_receipt(self, database: Database, key: bytes, told: bool) -> None:
@@ -204,11 +198,11 @@ class Carrier:
         return Said(self._move.source, [b"REDRAFT", words[0], b"%d" % self._number, *words[1:]], self.term)
 
     def _began_with(self, group: GroupId) -> bytes:
-        """The slots that a shard has if it has never taken part in a move."""
+        """Return a shard's initial slots, encoded; they apply until its first migration."""
         return pack_slots(self._node.config.table.began_with(group))
 
     def steps(self) -> Steps:
-        """Carry the move out, or find out how far it is, and go on from there."""
+        """Run the migration, resuming from the state recorded in the logs."""
         try:
             yield from self._go_on()
             return
@@ -220,14 +214,16 @@ class Carrier:
         raise failed
 
     def _give_up(self, answer: bytes) -> Steps:
-        """The destination cannot have the keys: say so, and have it delete at once those that it was brought."""
+        """Report a persistent rejection, and have the destination delete the keys copied so far."""
         text = answer[1:].decode("latin-1").strip()
         self._begin_attempt()
         self._count_as_wait()
         self.progress.is_stuck, self.progress.phase = True, "is stuck"
-        self.progress.problem = f"shard {self._move.to} refuses keys up to {self._last_key[:80]!r}: {text}"
-        log.warning("move %d is tried again later: %s", self._number, self.progress.problem)
-        if not is_sealed(self._side, self._number):  # else clients wait for that to be undone
+        self.progress.problem = (
+            f"shard {self._move.to} rejected the chunk ending at key {self._last_key[:80]!r}: {text}"
+        )
+        log.warning("move %d failed and will be retried: %s", self._number, self.progress.problem)
+        if not is_sealed(self._side, self._number):  # if sealed, unsealing comes first: clients are waiting
             yield from self._receive()
 
     def _go_on(self) -> Steps:
@@ -248,7 +244,7 @@ class Carrier:
             self._end(is_done=True)
 
     def _undo(self) -> Steps:
-        """The slots are sealed: find out whether the destination owns them."""
+        """Resolve sealed slots: complete the transfer if the destination owns them, otherwise unseal."""
         self.progress.phase = "finds out"
         answer = yield self._decline(self._attempt)
         if answer == encode(OWNED, 2):
@@ -259,12 +255,12 @@ class Carrier:
         expect(answer)
 
     def _catch_up(self) -> Steps:
-        """The destination owns the slots, and this shard's log has lost that it had sealed them (`redraft recover`)."""
+        """Redo a seal lost from the source's log (`redraft recover`); the destination already owns the slots."""
         yield from self._seal()
         yield from self._give()
 
     def _seal(self) -> Steps:
-        """Take no more commands for the slots, and have the log say so. From then on the seal keeps them shut."""
+        """Freeze the slots in memory and log the seal, which keeps them frozen from then on."""
         self._side.shard.closed |= self._slots
         self._node.slots_changed.emit()
         self._side.blocking.end_parted(self._slots)
@@ -279,8 +275,7 @@ class Carrier:
         return self._to(b"DECLINE", b"%d" % attempt, pack_slots(self._move.slots), self._began_with(self._move.to))
 
     def _receive(self) -> Generator[Said, bytes, bytes]:
-        """Have the destination delete what it has of earlier attempts, and take parts of this one. Returns its
-        answer."""
+        """Have the destination delete leftovers of earlier attempts and accept this one. Returns its reply."""
         receive = b"%d" % self._attempt, pack_slots(self._move.slots), self._began_with(self._move.to)
         answer = encode(MORE, 2)
         while answer == encode(MORE, 2):
@@ -311,7 +306,7 @@ class Carrier:
             keyspace.receipts.on_change = None
 
     def _share_generations(self) -> Steps:
-        """Have a destination without slots take the generations of the source, unless those are any new shard's."""
+        """In a split, copy the source's database generations to the destination, unless they are the defaults."""
         table, generations = self._node.config.table, self._keyspace.generations
         is_split = not table.shards[self._move.to].slots
         if is_split and table.level >= CHECKPOINTS and generations != [*range(len(generations))]:
@@ -329,10 +324,10 @@ class Carrier:
             yield self._bulk(recipe, found) if self._node.config.table.level >= BULKS else self._bring(found.words())
             yield from self._send_usage(self._usage.of_keys(found.database, found.all_keys()))
         self._copy = None
-        yield None  # what was missed counts as changed
+        yield None  # wait for all replies: elision misses count as changed keys
 
     def _follow(self) -> Steps:
-        """Bring what has changed, until little is left."""
+        """Copy changed keys in rounds until few remain."""
         self.progress.phase, self.progress.percent = "follows", 100
         yield from self._send_usage(self._usage.outdated())
         before = FOR_GOOD
@@ -352,7 +347,7 @@ class Carrier:
         yield None
 
     def _hand_over(self) -> Steps:
-        """Seal the slots, and bring what is left."""
+        """Seal the slots, copy the remaining changes and transfer ownership."""
         self.progress.phase = "seals"
         closed_ns = self._node.clock.monotonic_ns()
         self._check_goes_on()
@@ -363,7 +358,7 @@ class Carrier:
                 yield self._bring(last)
             last = part
         for part in self._parts(self._take_changes()):
-            last += part  # keys that had to go meanwhile, though no client could ask for them: little more than names
+            last += part  # keys removed while the slots were frozen: little more than names
         sources = library.encode(self._keyspace.library.snapshot())
         answer = yield self._said_with(b"OWN", *_counts_of(last), sources, *last)
         self._last_key = last[-2] if last else b""
@@ -381,17 +376,17 @@ class Carrier:
     def _end(self, *, is_done: bool) -> None:
         def tell(error: CommandError | None) -> None:
             if error is not None:
-                log.debug("move %d is over, and the config table does not say so yet: %s", self._number, error)
+                log.debug("move %d finished, but recording it in the cluster metadata failed: %s", self._number, error)
 
         self.progress.phase = "is over"
         progress = self.progress
         figures = progress.keys, progress.size_bytes, progress.pause_us, progress.attempts
         self._changes.ask(EndMove(self._number, is_done, *figures, progress.began_ms, self._side.clocks.now_ms()), tell)
 
-    # What is brought.
+    # Chunks.
 
     def _bulk(self, recipe: Recipe, found: Bulk) -> Said:
-        """A command that carries the keys of a recipe. The next ones are sent without waiting for its answer."""
+        """Build the BULK command for a recipe's keys. It is pipelined: later commands do not wait for its reply."""
         said_ms, keys, data = self._side.clocks.now_ms(), found.all_keys(), bulk.encode(found)
         origin = self._abridging.name(self._move, recipe, found, data) if self._may_be_abridged() else b""
 
@@ -420,12 +415,12 @@ class Carrier:
             yield self._to(b"USAGE", history)._replace(hears=lambda _: None)
 
     def _may_be_abridged(self) -> bool:
-        """Whether some node holds both shards, and it is of use to say where keys come from."""
+        """Whether payload elision applies: some node hosts both shards, and misses have not suspended it."""
         source, to = (self._node.config.table.shards[group].replicas for group in (self._move.source, self._move.to))
         return self._next_part >= self._whole_until and not {*source}.isdisjoint(to)
 
     def _bring(self, part: list[bytes]) -> Said:
-        """As `_bulk`, for some keys with their records."""
+        """Build a pipelined BRING command for a chunk of keys and records."""
         said_ms, last_key = self._side.clocks.now_ms(), part[-2]
 
         def hear(answer: bytes) -> None:
@@ -435,7 +430,7 @@ class Carrier:
         return self._said_with(b"BRING", *_counts_of(part), *part)._replace(hears=hear)
 
     def _said_with(self, word: bytes, keys: int, size_bytes: int, *words: bytes) -> Said:
-        """The command for the next part, which has so many keys."""
+        """Build the command for the next chunk, and add it to the progress counters."""
         self._check_goes_on()
         self.progress.keys += keys
         self.progress.size_bytes += size_bytes
@@ -443,23 +438,23 @@ class Carrier:
         return self._to(word, b"%d" % self._attempt, b"%d" % number, b"%d" % self._later_ms(), *words)
 
     def _on_time_answer(self, said_ms: int, answer: bytes) -> None:
-        """The destination has answered with its state's time, of some moment since it was asked. Raises FailedError."""
+        """Narrow the clock offset bounds using the timestamp in the destination's reply. Raises FailedError."""
         if not answer.startswith(b":"):
             raise FailedError(answer)
         time_ms = int(answer[1:])
         least, most = time_ms - self._side.clocks.now_ms(), time_ms - said_ms
         low, high = max(least, self._ahead_ms[0]), min(most, self._ahead_ms[1])
-        self._ahead_ms = (low, high) if low <= high else (least, most)  # one of the two times has leapt
+        self._ahead_ms = (low, high) if low <= high else (least, most)  # reset if a clock jumped
 
     def _later_ms(self) -> int:
-        """How much later deadlines are by the destination's time. A point in time stays the same, unless the two are
-        known to differ: an answer that takes long says nothing."""
+        """Return the offset to add to expiry times on the destination. It is 0 unless the clocks provably differ; a
+        slow reply is no evidence of that."""
         low, high = self._ahead_ms
         later_ms = min(max(0, low), high)
         return later_ms if abs(later_ms) > CLOSE_MS else 0
 
     def _check_goes_on(self) -> None:
-        """Raises FailedError where the attempt must begin anew, or is not wanted any more."""
+        """Raise FailedError if the attempt was invalidated or the migration cancelled."""
         move = self._node.config.table.moves.get(self._number)
         is_cancelled = move is None or (move.is_cancelled and not is_sealed(self._side, self._number))
         if self._is_spoiled or is_cancelled or self._side.shard.keyspace is not self._keyspace:
@@ -476,7 +471,7 @@ class Carrier:
         return changed
 
     def _take_due(self) -> Iterator[tuple[bytes, bytes]]:
-        """Keys whose time is over at the seal, and that are still there: by the destination's clock it may not be."""
+        """Yield keys that are expired but not yet deleted at the seal; the destination may consider them live."""
         now_ms = self._side.shard.applied.time_ms
         for number, database in self._keyspace.databases.items():
             for _, key in database.due.irange(None, (now_ms + 1, b"")):
@@ -485,11 +480,11 @@ class Carrier:
 
 
 def _counts_of(part: list[bytes]) -> tuple[int, int]:
-    """How many keys a part begins, and how many bytes it has."""
+    """Return a chunk's key count, excluding continuations of large values, and its size in bytes."""
     return sum(not number.endswith(MORE_OF_IT) for number in part[::3]), sum(map(len, part))
 
 
 def is_sealed(side: Side, number: int) -> bool:
-    """Whether the source's log has taken the slots of a move from it."""
+    """Whether the source's log has sealed a migration's slots."""
     ownership = side.shard.keyspace.ownership
     return ownership is not None and number in ownership.leaving

@@ -1,7 +1,7 @@
 """Sends the LRU or LFU history of migrating keys to the destination shard.
 
-Replicas differ in their history, so it cannot be part of the bulks that each of them rebuilds (`abridging`). It follows
-the keys in commands of its own (REDRAFT USAGE), and is sent again for keys that are used after they were copied.
+The history differs between replicas, so it cannot be part of the chunks that each replica rebuilds (`payload_elision`).
+It follows the keys in separate commands (REDRAFT USAGE), and is resent for keys accessed after they were copied.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class UsageTransfer:
     def of_keys(self, name: bytes, keys: list[bytes]) -> Iterator[bytes]:
         """The encoded history of some keys of a database, in chunks."""
         self.collect()
-        if name not in self._outdated:  # receipts and later portions of a value have no history
+        if name not in self._outdated:  # idempotency records and continuations of a value have no history
             return
         for chunk in _chunks(keys):
             for key in chunk:

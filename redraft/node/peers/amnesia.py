@@ -1,42 +1,34 @@
-"""What this node has promised in its groups, and what becomes of it when it comes back with less.
+"""Detects that this node has lost acknowledged Raft state (is *amnesiac*), and manages its recovery.
 
-Theory (the argument for safety stands in `raft.amnesia`). A promise is no good if only the one that made it knows of
-it: its disk may be put back to an older copy, or lose what `appendfsync everysec` had not synced. So each node tells
-all others, in the first frame of each link and then as things change, how far it is, and which starts it has had; and
-each remembers the most that it has heard of every other. A leader also remembers the acknowledgements that it got, and
-a candidate the votes. What is remembered is told back. So a node that comes back with less hears of it from the first
-node that knows, and that one trusts it no more until it has caught up. What this node remembers of others, and tells
-them, is in `others`; what it concludes from their answers, in `hearing`.
+See `raft.amnesia` for the safety argument. A disk can be rolled back, or lose writes that `appendfsync everysec` had
+not synced, and the node cannot always detect that alone. So every node reports its watermarks and boot history to all
+peers, in the first frame of each link and on every change. Peers record the highest watermark, including
+acknowledgements and votes they received, and report it back (`peer_watermarks`). A node that returns with less learns
+so from the first peer that knows, and that peer distrusts it until it has caught up. `amnesia_quorum` decides which
+peers it must hear from, and which log it must match.
 
-What the node knows of its own starts, and that it has forgotten something, is durable before anything is said.
+Invariant: the boot history and any detected loss are durable before they are reported.
 
-No witness is needed if the files themselves show that they are a copy: a node keeps when its data
-directory was born, by the file system, and a copy was born later. How old it is, and what was promised since, it
-cannot tell; so the node takes itself for forgetful until it has heard the others.
+Special cases:
 
-A process may also be overtaken while it runs: its machine is suspended, a copy of its directory takes its place for a
-while, and then it goes on. What it has heard from others by then is out of date, and the copy may come back in turn.
-So a process that is told of a later life of its node begins a new life itself, with a higher number: it has to hear
-everybody again, and the copy is known by a start that it lacks.
+* A copied directory is detected without peers, because its file system birth time differs from the recorded one. The
+  age of the copy is unknown, so the node is amnesiac until it has heard from its peers.
+* A running process can be superseded: its machine is suspended, a copy runs in its place, and then it resumes. Its
+  information is then stale, and the copy may return too. So a process that learns of a later boot epoch starts a new
+  one with a higher number. It must hear from all peers again, and the copy is detected by the boot that it lacks.
+* A shard's sole voter needs no votes, but its disk may predate the shard's move to other nodes. It can therefore be
+  amnesiac like any member, and at startup it briefly waits for peers before it leads. Only a single-node cluster
+  continues with whatever it has.
+* If a majority of voters have lost state, the reachable ones eventually proceed. After a power failure they wait only
+  briefly, because at most the one second that `everysec` allows is lost. After a disk rollback, absent nodes may hold
+  days of data, so the wait is `node-gone-after`. With `appendfsync always`, every loss counts as a rollback. A shard
+  then proceeds only if the metadata group has a leader, the metadata assigns the shard to this node, and the absent
+  nodes cannot form a majority; otherwise they may be serving it across a partition.
 
-The only voter of a shard needs nobody's vote, but its disk may be from before the shard went to other nodes. So in a
-cluster it is forgetful like any other member, and at a start it gives the other nodes a moment to say so before it
-leads. Only a node that is a cluster by itself goes on with what it has.
-
-Where most voters have forgotten something, those who are there go on in the end. A power cut has taken no more than the
-last second from them, which is what `everysec` allows, so they wait but a moment. But where a whole disk was put back,
-the others may have days that are missing here, and be on their way: they are waited for until they count as gone
-(`node-gone-after`). With `appendfsync always` any loss counts as such a disk, since no power cut can have caused it.
-A shard goes on then only if the config group has a leader, its table names this node for the shard, and the absent
-nodes are too few to be a majority of its nodes: else others may serve it, from whom this node is cut off.
-
-What cannot be recognised: a node whose whole disk went back (a snapshot of a volume or of a virtual machine), when
-nobody is there who knows that it had more. Of three nodes, one was cut off, the second acknowledged what the third
-wrote, and is put back to a snapshot that was taken while it ran; then the third stops: the first knows of nothing.
-(Had the second been started since, and the first heard of that, it would be recognised by its starts.) Nor is
-a directory known by a start that it lacks once it has had `MOST_STARTS` others that the witness has not heard of.
-
-The file is long because there are many ways to find out that something was forgotten, and one way back from all.
+Limitations: the rollback of a whole volume or virtual machine goes undetected if no reachable peer knows better. For
+example, node 1 is partitioned, node 2 acknowledges node 3's writes and is restored from a snapshot of the same boot
+epoch, and node 3 stops. (Node 1 would detect it if it had seen a later boot of node 2.) A missing boot also goes
+undetected after `MOST_STARTS` further boots that the peer has not seen.
 """
 
 from __future__ import annotations
@@ -73,35 +65,34 @@ if TYPE_CHECKING:
 log = logging.getLogger("redraft.cluster")
 
 MOST_STARTS = 16
-"""How many of its last starts a node remembers, and tells others."""
+"""The number of recent boots that a node persists and reports."""
 PATIENCE_ELECTIONS = 4
-"""Where most voters have lost what was not synced, they wait for the others for so many election timeouts. So does a
-node that has begun the log of a group, where most voters are there and nobody knows of an earlier one; and the only
-voter of a shard when it starts."""
+"""The wait for absent peers, in election timeouts. It applies if a majority has lost unsynced writes; if a log is new,
+a majority is reachable and no peer knows of an earlier log; and when a shard's sole voter starts."""
 
 
 class Lives(msgspec.Struct):
-    """What a node keeps on its disk about its starts."""
+    """A node's persistent boot history and state-loss records. The field names are part of the disk format."""
 
     number: int = 0
-    """The number of the last start. They are counted from 1 on."""
+    """The latest boot number, counted from 1."""
     starts: list[Start] = []
     forgotten: dict[int, Remembered] = {}
-    """What the node had promised at least in each group in which it has forgotten something and has not caught up."""
+    """For each group with unrecovered state loss, a lower bound on what the node had acknowledged."""
     born_ns: int = 0
-    """When the data directory was made, as its file system says; 0 where that is not known."""
+    """The data directory's birth time according to the file system; 0 if unknown."""
     left: dict[int, Had] = {}
-    """What the node had in each group that it was taken out of."""
+    """The node's final state in each group from which it was removed."""
     put_back: set[int] = set()
-    """The groups in `forgotten` for which the whole disk was put back to an older state, or damage cost entries."""
+    """The groups in `forgotten` whose loss is due to a disk rollback or corruption."""
     caught_up_to: int = 0
-    """The last index of the config group's log when the node last caught up there after it had forgotten something; 0
-    if it never did, or an older version ran then."""
+    """The metadata group's last log index when the node last recovered from state loss in that group; 0 if it never
+    did, or did so under an older version."""
 
 
 def without_left(lives: bytes) -> bytes:
-    """Remove from encoded `Lives` the groups that the node has left. It belongs to another cluster from now on, where
-    nobody relies on those. Raises DamagedDataError."""
+    """Remove the records of former groups from encoded `Lives`. They are irrelevant once the node belongs to a new
+    cluster. Raises DamagedDataError."""
     return msgspec.json.encode(structs.replace(_decode_lives(lives), left={}))
 
 
@@ -109,51 +100,51 @@ def _decode_lives(lives: bytes) -> Lives:
     try:
         return msgspec.json.decode(lives, type=Lives)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise DamagedDataError(f"what this node kept of its starts is damaged: {error}") from error
+        raise DamagedDataError(f"this node's boot history is corrupt: {error}") from error
 
 
 def _names(told: GroupStanding, node: NodeId) -> bool:
-    """Whether a member of a group takes a node for one of its voters."""
+    """Whether a current member's watermark lists `node` as a voter."""
     return node in told.voters and not told.has_left
 
 
 class Memory:
-    """What one node has promised, and what it has forgotten of that."""
+    """Tracks a node's boot history, and detects and recovers from lost Raft state."""
 
     def __init__(self, node: NodeState[ShardState], members: Members, peers: Peers) -> None:
         self._node = node
         self._members = members
         self._peers = peers
         self.token = ""
-        """The token of this life of the node (see `standing`)."""
+        """The token of the current boot epoch (see `watermarks`)."""
         self.born_ns = 0
-        """When the data directory was made, as its file system says; 0 where it says nothing."""
+        """The data directory's birth time according to the file system; 0 if unknown."""
         self.keep_lives: Callable[[bytes], None] = lambda data: None
-        """Makes what the node knows about its starts durable; the server sets it."""
+        """Persists the boot history durably; set by the server."""
         self.lost: dict[GroupId, str] = {}
-        """For each group in which this process has found that something was forgotten: what may be lost, in words."""
+        """A description of the possible data loss that this process has detected in each group."""
         self.others = Others(node, members, peers)
-        """What this node remembers of the others, and what it has told them."""
+        """The watermarks received from and sent to peers."""
         self._lives = Lives()
         self._forgetful_ticks = 0
-        """How many ticks ago this node was last told that it has forgotten something."""
+        """Raft ticks since this node last learned of a state loss."""
         self._awaited: dict[GroupId, list[NodeId]] = {}
-        """Whom this node has yet to hear in each group in which it has forgotten something."""
+        """The peers that have yet to report, for each group with lost state."""
         self.held_back: set[GroupId] = set()
-        """The shards of which this node was the only voter at its start, until it has heard all other nodes."""
+        """The shards in which this node was the sole voter at startup; cleared once all peers have reported."""
 
-    # Starting and keeping.
+    # Startup and persistence.
 
     def read(self, lives: bytes | None, others: bytes | None) -> None:
-        """Read what an earlier process has kept. What it knew about others may be damaged, and counts as unknown then.
-        Raises DamagedDataError."""
+        """Load the boot history and the peer watermarks. Corrupt peer watermarks are ignored; a corrupt history raises
+        DamagedDataError."""
         if lives is not None:
             self._lives = _decode_lives(lives)
         if others is not None:
             self.others.read(others)
 
     def begin(self) -> None:
-        """The groups' logs were read: a life begins. Raises StorageError."""
+        """Start a boot epoch once all logs are loaded. Raises StorageError."""
         lives = self._lives
         self._doubt_a_copy(self._ends())
         self._add_life(self._node.run_id, lives.number + 1)
@@ -171,7 +162,7 @@ class Memory:
         self._keep_lives()
 
     def _is_by_itself(self, raft: RaftNode) -> bool:
-        """Whether no other node can have gone on in a group without this one."""
+        """Whether no other node can have made progress in a group without this one."""
         return raft.is_alone and self._node.config.raft.is_alone
 
     def _ends(self) -> dict[int, Position]:
@@ -183,13 +174,13 @@ class Memory:
         lives.starts = [*lives.starts, Start(token, self._ends(), {}, number)][-MOST_STARTS:]
 
     def begin_group(self, group: GroupId, raft: RaftNode) -> None:
-        """The log of a group is new here. If this node had one that was lost, only the others know: so it counts as
-        forgetful, until it has heard them. (Where the group is new to all, that takes a moment.)"""
+        """Register a newly created log. Only peers know whether this node lost an earlier one, so it is amnesiac until
+        they have reported. That is quick if the group is new to all of them."""
         may_have_had = not self._is_by_itself(raft) and self._may_have_had(group)
         if (may_have_had or not raft.is_alone) and not raft.conf.is_unknown:
             lives = self._lives
             lives.forgotten[group] = NEW
-            if may_have_had:  # only with a whole disk is an entry of the config group lost
+            if may_have_had:  # only a disk rollback can lose a metadata entry
                 lives.forgotten[group] = Remembered(number=lives.number)
                 lives.put_back.add(int(group))
             self._forgetful_ticks = 0
@@ -201,8 +192,8 @@ class Memory:
             self._tell_all()
 
     def _may_have_had(self, group: GroupId) -> bool:
-        """Whether this node may have lost a log of a group. Then it has also lost the entry of the config group that
-        added the group, and has got that again by the time at which it had caught up there."""
+        """Whether this node may have lost an earlier log of a group. If so, it also lost the metadata entry that
+        created the group, and received that entry again while catching up."""
         lives = self._lives
         if CONFIG_GROUP in lives.forgotten:
             return True
@@ -210,31 +201,31 @@ class Memory:
         return not is_newer and any(CONFIG_GROUP in start.whole for start in lives.starts)
 
     def let_go(self, group: GroupId, raft: RaftNode) -> None:
-        """This node was taken out of a group, and is about to let go of its log. Raises StorageError."""
+        """Record the log end and voters of a group before its local replica is dropped. Raises StorageError."""
         if raft.log_end() > raft.had:
             raft.had = raft.log_end()
             self._lives.left[group] = Had(raft.had, tuple(sorted(voters_of(raft))))
             self._keep_lives()
 
     def _doubt_a_copy(self, ends: dict[int, Position]) -> None:
-        """If the data directory is a copy, count as forgetful: the original may have promised more since."""
+        """Become amnesiac if the data directory is a copy: the original may have acknowledged more since."""
         lives = self._lives
         if lives.born_ns and self.born_ns and lives.born_ns != self.born_ns:
             self._doubt_all(ends)
             if lives.forgotten:
                 log.warning(
-                    "the data directory is a copy of this node's, and lacks what the node acknowledged after that was"
-                    " made. It gives no vote, and does not count, until it has heard all others and caught up"
+                    "the data directory is a copy and may lack writes that this node acknowledged later. The node "
+                    "is excluded from elections and quorums until it has heard from all peers and caught up"
                 )
         lives.born_ns = self.born_ns
 
     def _doubt_all(self, ends: dict[int, Position]) -> None:
-        """The whole disk is an older one, so more may have been promised in any group."""
+        """Mark all groups as rolled back, since this node may have acknowledged more in any of them."""
         lives = self._lives
         for group, raft in self._rafts():
             if not self._is_by_itself(raft):
                 lives.put_back.add(int(group))
-                if lives.forgotten.get(group, NEW) == NEW:  # a log that was new when the copy was made is so no more
+                if lives.forgotten.get(group, NEW) == NEW:  # a log that was new in the copy may have grown since
                     lives.forgotten[group] = Remembered(number=lives.number, position=ends[group])
 
     def _rafts(self) -> Sequence[Group]:
@@ -243,14 +234,14 @@ class Memory:
     def _keep_lives(self) -> None:
         self.keep_lives(msgspec.json.encode(self._lives))
 
-    # Telling.
+    # Sending watermarks.
 
     def on_link_opened(self, peer: NodeId) -> None:
-        """There is a link to a node: what it hears first is how far this one is."""
+        """Send this node's watermarks as the first message on a new link."""
         self.others.tell(peer, self._lives)
 
     def tick(self) -> None:
-        """A Raft tick has passed: tell those whom it concerns what has changed."""
+        """Advance recovery and send changed watermarks; called every Raft tick."""
         self._forgetful_ticks += 1
         changing = self.others.find_changes()
         self._follow()
@@ -260,10 +251,10 @@ class Memory:
         for peer in self._peers.linked_to():
             self.others.tell(peer, self._lives)
 
-    # Hearing.
+    # Receiving watermarks.
 
     def on_standing(self, sender: NodeId, standing: Standing) -> None:
-        """A node has told how far it is, and how far this one had been. Raises StorageError."""
+        """Check a peer's watermarks for state loss on either side. Raises StorageError."""
         if not standing.starts:
             return
         self.others.on_standing(sender, standing)
@@ -277,7 +268,7 @@ class Memory:
             self._stand_where_alone()
 
     def _stand_where_alone(self) -> None:
-        """All nodes were heard, so this one knows whether it has forgotten something."""
+        """Campaign in shards where this node is the sole voter. All peers have reported, so any loss is known."""
         for side in self._node.sides:
             if side.shard.group in self.held_back and side.shard.raft.is_alone:
                 side.shard.raft.campaign()
@@ -285,8 +276,8 @@ class Memory:
         self.held_back = set()
 
     def _hear_of_itself(self, sender: NodeId, told: GroupStanding, raft: RaftNode) -> None:
-        """Check whether another node remembers more of this node's promises than this node has."""
-        # One that has nothing of the group may have let go of it, unless it has been made a voter again since.
+        """Check whether a peer has recorded acknowledgements that this node has lost."""
+        # Having no state is normal after dropping a replica, unless this node has since become a voter again.
         is_member = not raft.conf.is_unknown or (_names(told, raft.id) and told.of_you.position > raft.had)
         if is_member and has_forgotten(self._lives.starts, told.group, told.of_you):
             if not self._is_by_itself(raft) and is_overtaken(self._lives.starts, told.of_you):
@@ -294,18 +285,19 @@ class Memory:
             self._forget(GroupId(told.group), raft, told.of_you.as_of_newest(), f"node {sender} remembers")
 
     def _follow_later_life(self, number: int) -> None:
-        """Begin a life after that of another process, which may have promised anything in any group."""
+        """Start a boot epoch after that of another process, which may have acknowledged anything in any group."""
         self._doubt_all(self._ends())
         self._begin_life_after(number)
         log.error(
-            "others know of a start of this node that its directory lacks: that was put back, or a copy of it has run"
-            " meanwhile. It gives no vote, and does not count, until it has heard all others and caught up"
+            "peers know of a boot that is missing from this node's data directory: the directory was rolled back, "
+            "or a copy of it has run. The node is excluded from elections and quorums until it has heard from all "
+            "peers and caught up"
         )
 
     def on_entries_dropped(self, group: GroupId, had: Position) -> None:
-        """This node has dropped entries of a group that it could not read; `had` is the term and the last index that it
-        had. It is as if its disk had been put back, and it had been started again: what others have told so far may be
-        older than what it has acknowledged. This is durable when it returns. Raises StorageError."""
+        """Durably record that corrupt entries of a group were dropped; `had` is the previous term and last index. This
+        counts as a disk rollback and a restart, because earlier peer reports may predate this node's last
+        acknowledgements. Raises StorageError."""
         lives = self._lives
         before = lives.forgotten.get(group, NEW)
         number, position = max(before.number, lives.number), max(before.position, had)
@@ -314,7 +306,7 @@ class Memory:
         self._begin_life_after(lives.number)
 
     def _begin_life_after(self, number: int) -> None:
-        """Begin a new life, in which this node has to hear everybody again wherever it has forgotten something."""
+        """Start a new boot epoch. In groups with lost state, all peers must report again."""
         number = max(number, self._lives.number) + 1
         self._add_life(f"{self._node.run_id}.{number}", number)
         self._forgetful_ticks = 0
@@ -326,24 +318,25 @@ class Memory:
         self._keep_lives()
         self._tell_all()
 
-    # What this node has forgotten itself.
+    # Recovery from local state loss.
 
     def _forget(self, group: GroupId, raft: RaftNode, known: Remembered, who: str) -> None:
         if self._is_by_itself(raft):
-            # It goes on with what it has. Others must hear that, or they would distrust it when they join the group.
+            # Continue with the local state. Record the recovery, or nodes that join later would distrust this one.
             self._lives.forgotten[group] = known
             self._say_what_is_lost(group, raft.log_end(), is_remembered=True)
             self._become_whole(group)
             return
         before, end = self._lives.forgotten.get(group), raft.log_end()
-        if before is not None and (before.position > end or known.position <= end):  # else it was only a doubt
+        # otherwise a suspected loss is now confirmed
+        if before is not None and (before.position > end or known.position <= end):
             if known.number > before.number:
                 self._lives.forgotten[group] = structs.replace(before, number=known.number)
                 self._keep_lives()
             return
         self._lives.forgotten[group] = structs.replace(known, number=max(known.number, before.number if before else 0))
         self._forgetful_ticks = 0
-        if group == CONFIG_GROUP:  # it is always synced, whatever `appendfsync` says
+        if group == CONFIG_GROUP:  # always synced regardless of `appendfsync`, so this is a disk rollback
             self._doubt_all({int(each): member.log_end() for each, member in self._rafts()})
         for each, member in self._rafts():
             if each in self._lives.forgotten:
@@ -352,25 +345,24 @@ class Memory:
             side.stir()
         self._keep_lives()
         log.error(
-            "this node has forgotten what it had acknowledged in %s: %s that it had been at entry %d of term %d; its"
-            " disk was put back to an older copy, or lost what was not synced. It gives no vote, and does not count,"
-            " until it has caught up",
+            "this node has lost acknowledged state in %s: %s that it had reached entry %d of term %d. Its disk was "
+            "rolled back or lost unsynced writes. It is excluded from elections and quorums until it catches up",
             group_name(group), who, known.position.index, known.position.term,
         )  # fmt: skip
         self._tell_all()
 
     def _follow(self) -> None:
-        """Check each group in which this node has forgotten something: it may have heard enough, or caught up."""
+        """Advance recovery in each group with lost state: enough peers may have reported, or the log has caught up."""
         for group, raft in awake_groups(self._node):
             forgotten = self._lives.forgotten
             if raft.forgetful and group not in forgotten:
-                # The leader has told of an entry that it had acknowledged.
+                # The leader reported a missing entry that this node had acknowledged.
                 known = Remembered(position=raft.told_by_leader)
-                self._forget(group, raft, known, "its leader says")
+                self._forget(group, raft, known, "the leader reports")
             if group not in forgotten:
                 continue
             if raft.conf.is_unknown and not self._is_needed(group, raft):
-                # It was taken out of the group, and has let go of what it had: that matters when it is let in again.
+                # The replica was dropped. The loss matters only if this node rejoins the group.
                 continue
             raft.look_whether_has_led()
             if raft.forgetful:
@@ -379,8 +371,8 @@ class Memory:
                 self._become_whole(group)
 
     def _is_needed(self, group: GroupId, raft: RaftNode) -> bool:
-        """Whether a group of which this node has nothing counts on its vote: the disk is from before it was given the
-        shard. A leader would send it the shard, but there may be none without that vote."""
+        """Whether a group with no local state needs this node's vote, because the disk predates the replica. A leader
+        would send a snapshot, but it may be impossible to elect one without that vote."""
         is_named = any(_names(told, raft.id) for told in self._answers(group).values())
         return is_named and not raft.has_live_leader()
 
@@ -395,20 +387,20 @@ class Memory:
         lives.starts[-1] = structs.replace(last, whole={**last.whole, int(group): lives.number})
         self._keep_lives()
         if forgotten != NEW:
-            log.warning("this node has caught up in %s, and counts again", group_name(group))
+            log.warning("this node has caught up in %s and counts towards quorums again", group_name(group))
         self._tell_all()
 
     def _recollect(self, group: GroupId, raft: RaftNode) -> None:
-        """Tell Raft how far this node must catch up, once it has heard all voters or may stop waiting for them."""
+        """Give Raft the minimum log to catch up to, once all voters have reported or the wait has timed out."""
         hearing = self._hearing(group, raft)
         self._awaited[group] = hearing.awaited
         if hearing.awaited and not (hearing.may_give_up and self._has_waited(group, raft, hearing)):
             return
         floor, term, may_stand, is_remembered = hearing.conclude()
         if raft.is_alone and not hearing.awaited:
-            # Nodes never catch up in a shard that they do not hold, so only the config group tells who remembers.
+            # Nodes never catch up in shards that they do not hold, so only the metadata group shows who is intact.
             is_remembered = any(not told.forgetful for told in self._answers(CONFIG_GROUP).values())
-        # With one replica, it may have become the only voter without any other node's log saying so.
+        # With one replica per shard, this node may have become the sole voter without any other log recording it.
         may_be_lost = hearing.most_forgot or (group != CONFIG_GROUP and self._node.config.table.copies == 1)
         had_entries = floor != Position() or self._lives.forgotten[group].position.index > 0
         if not raft.has_recollected and may_be_lost and had_entries:
@@ -419,10 +411,10 @@ class Memory:
         raft.recollect(floor, term, may_stand=may_stand, skips_term=skips_term)
 
     def _hearing(self, group: GroupId, raft: RaftNode) -> Hearing:
-        """What other nodes have told of a group since they heard of this life."""
+        """Build a group's recovery quorum from the reports of peers that know this boot epoch."""
         node, standings = self._node, self.others.standings
         answers = self._answers(group)
-        # This node may have forgotten who has come and gone.
+        # The lost state may include membership changes.
         gone = set(self._members.gone(MOST_GONE)).union(*(standings[peer].gone for peer in answers))
         of_config = [told.voters for peer, told in self._answers(CONFIG_GROUP).items() if peer in answers]
         nodes = voters_of(node.config.raft).union(node.config.table.nodes, *of_config)
@@ -438,7 +430,8 @@ class Memory:
         return is_over and (group == CONFIG_GROUP or self._is_served_by_nobody(group, hearing))
 
     def _is_served_by_nobody(self, group: GroupId, hearing: Hearing) -> bool:
-        """Whether a shard is still this node's by the current table, and its unheard nodes are too few to serve it."""
+        """Whether the current metadata assigns a shard to this node, and the absent replicas are too few to serve
+        it."""
         node, table = self._node, self._node.config.table
         if not self._has_current_table():
             return False
@@ -448,11 +441,11 @@ class Memory:
         if shard is None or node.id not in (holders := {*shard.replicas, *shard.leaving}):
             return False
         unheard = holders - self._answers(group).keys() - {node.id}
-        # Where a shard has had a single voter, any of its nodes may be that now.
+        # If the shard had a single voter, any of its replicas may be the sole voter now.
         return not unheard if hearing.was_alone else 2 * len(unheard) < len(shard.replicas)
 
     def _has_current_table(self) -> bool:
-        """Whether the config group has a leader, and this node has applied all that was committed before this life."""
+        """Whether the metadata group has a leader, and all entries committed before this boot epoch are applied."""
         config = self._node.config
         raft = config.raft
         told = self._answers(CONFIG_GROUP).get(raft.leader_id)
@@ -462,18 +455,18 @@ class Memory:
         return applied.term == raft.term and applied >= told.log_end
 
     def _answers(self, group: GroupId) -> dict[NodeId, GroupStanding]:
-        """The last standings in a group of the nodes that have heard of this life."""
+        """The latest watermark for a group from each peer that knows this boot epoch."""
         standings, of_groups = self.others.standings, self.others.group_standings
         peers = [peer for peer in sorted(standings) if standings[peer].heard == self.token]
         return {peer: of_groups[peer][group] for peer in peers if group in of_groups[peer]}
 
     def _say_what_is_lost(self, group: GroupId, floor: Position, *, is_remembered: bool) -> None:
-        """Log what may be lost. `is_remembered`: all voters were heard, and one of them has forgotten nothing. Then
-        most likely nothing is lost, and people need not go on hearing of it."""
+        """Log a possible data loss. `is_remembered` means that all voters have reported and one is intact. Loss is then
+        unlikely, and appears in the status only if acknowledged entries are known to be missing."""
         promised = self._lives.forgotten[group].position
         text = (
-            f"most voters of {group_name(group)} may have forgotten what they had acknowledged; the best log that is"
-            f" left ends at entry {floor.index} of term {floor.term}, and what was acknowledged beyond it is lost"
+            f"a majority of the voters of {group_name(group)} may have lost acknowledged state; the best remaining "
+            f"log ends at entry {floor.index} of term {floor.term}, and any later acknowledged writes are lost"
         )
         if promised.index > floor.index:
             text += f": up to entry {promised.index} of term {promised.term}"
@@ -481,15 +474,15 @@ class Memory:
         if promised > floor or not is_remembered:
             self.lost[group] = text
 
-    # Looking in.
+    # Introspection.
 
     def forgotten(self) -> dict[GroupId, Remembered]:
-        """The groups of this node in which it is forgetful: what it had promised at least."""
+        """A lower bound on what this node had acknowledged, for each local group in which it is amnesiac."""
         of = {group for group, raft in self._rafts() if not raft.conf.is_unknown}
         return {GroupId(group): known for group, known in self._lives.forgotten.items() if group in of}
 
     def is_forgetful(self, node: NodeId) -> bool:
-        """Whether a node has forgotten something in any group, as far as this one knows."""
+        """Whether a node is known to have lost state in any group."""
         return any(
             raft.forgetful and not raft.conf.is_unknown
             if node == raft.id
@@ -498,19 +491,22 @@ class Memory:
         )
 
     def status(self) -> str:
-        """For people: what this node has forgotten, and what may be lost; empty when nothing."""
+        """Describe lost state and possible data loss for operators; empty if there is none."""
         parts = [
-            f"{group_name(group)}: had been at entry {promised.index} of term {promised.term}, {self._doing(group)}"
+            f"{group_name(group)}: had reached entry {promised.index} of term {promised.term}, {self._doing(group)}"
             for group, promised in sorted((group, known.position) for group, known in self.forgotten().items())
         ]
         return "; ".join([*parts, *(self.lost[group] for group in sorted(self.lost))])
 
     def _doing(self, group: GroupId) -> str:
-        """What this node is doing in a group in which it has forgotten something, in words for `status`."""
+        """Describe a group's recovery progress, for `status`."""
         awaited = self._awaited.get(group)
         if not awaited or self._members.is_heard(awaited[0]):
             return "is catching up"
-        return f"waits for node{'s' if len(awaited) > 1 else ''} {' '.join(map(str, awaited))}, which may know more"
+        return (
+            f"is waiting for node{'s' if len(awaited) > 1 else ''} {' '.join(map(str, awaited))}, which may have "
+            "newer data"
+        )
 
     def check(self) -> None:
         """Assert the invariants."""

@@ -1,21 +1,19 @@
-"""Founding a cluster by a list: a founder takes part only once every other node of the list has recorded its
-incarnation.
+"""Bootstrap from a static member list: a node participates only once all others have recorded its incarnation.
 
-A node whose directory is new has promised nothing, and one whose directory was emptied has forgotten what it promised;
-by themselves they look alike. The others can tell: each keeps the incarnation of every node that it has met, durably,
-and refuses another one (`members`). So a founder stands still, with no vote and no acknowledgement, until all others
-of the list know it by its incarnation: they have let it in once, or have dialled it and finished the handshake, which
-records it too. Were two of three founders emptied and started by their old command, they would else elect one of them,
-and acknowledge; now they wait for the third, which refuses them.
+A node cannot distinguish a new directory from a wiped one, which has lost votes and acknowledgements. Its peers can:
+each persists the incarnation of every node it has seen, and rejects a different one (`members`). So an initial member
+neither votes nor acknowledges until it has completed a handshake, in either direction, with every other initial member.
+Otherwise two of three nodes, wiped and restarted with their original command line, would elect a leader and accept
+writes. Instead they wait for the third, which rejects them.
 
-So it is enough that one of each two reaches the other. And a node that takes part has been met by all: should it be
-gone for good, nobody waits for it.
+One working direction per pair is enough. And a participating node has been seen by all others, so its permanent failure
+cannot block their bootstrap.
 
-Once all have let it in, the founder records that durably, and never waits for them again. If it has lost that
-record, it does not wait for those who were removed since: the node that tells of their removal has the config table,
-and would have refused another incarnation.
+Completion is persisted, and the node never waits again. If it loses that record, it does not wait for nodes removed
+since then: the peer that reports their removal has the cluster metadata, and would have rejected a new incarnation.
 
-What is left out: a list all of whose nodes were emptied founds anew, unless a later member is heard (`server.startup.member_probe`).
+Limitation: if all initial members are wiped, they bootstrap a new cluster, unless a later member contacts them
+(`server.startup.member_probe`).
 """
 
 from __future__ import annotations
@@ -29,32 +27,32 @@ log = logging.getLogger("redraft.cluster")
 
 
 class Founding:
-    """What one node still waits for before it takes part in its cluster."""
+    """Tracks the handshakes that a node must complete before it participates in a new cluster."""
 
     def __init__(self) -> None:
         self.awaited: set[NodeId] = set()
-        """The nodes that have not let this one in yet, nor made a link to it."""
+        """The initial members with which no handshake has completed yet."""
         self._on_founded: Callable[[], None] = lambda: None
 
     @property
     def under_way(self) -> bool:
-        """Whether this node has no part in the cluster yet."""
+        """Whether the bootstrap is still in progress."""
         return bool(self.awaited)
 
     def begin(self, others: Iterable[NodeId], on_founded: Callable[[], None]) -> None:
-        """Wait for others; when all have let this node in, `on_founded` makes that durable. Raises StorageError."""
+        """Start waiting for `others`. `on_founded` persists the completion. Raises StorageError."""
         self.awaited, self._on_founded = set(others), on_founded
         if self.awaited:
-            log.info("the cluster is founded when all of its nodes have met; to be met yet: %s", self._shown())
+            log.info("bootstrap requires all initial members; waiting for nodes: %s", self._shown())
         else:
             on_founded()
 
     def on_let_in(self, peer: NodeId) -> None:
-        """A node knows this one from now on by its incarnation, and by no other. Raises StorageError."""
-        self._stop_waiting(peer, "has been met")
+        """Stop waiting for a peer that has recorded this node's incarnation. Raises StorageError."""
+        self._stop_waiting(peer, "has connected")
 
     def on_gone(self, nodes: Iterable[NodeId]) -> None:
-        """A node that has accepted this one says that some were removed from the cluster. Raises StorageError."""
+        """Stop waiting for nodes reported as removed by a peer that has accepted this node. Raises StorageError."""
         for node in nodes:
             self._stop_waiting(node, "was removed from the cluster")
 
@@ -65,9 +63,9 @@ class Founding:
             self._on_founded()
         self.awaited.discard(peer)
         if self.awaited:
-            log.info("node %d %s; to be met yet: %s", peer, why, self._shown())
+            log.info("bootstrap: node %d %s; waiting for nodes: %s", peer, why, self._shown())
         else:
-            log.info("all nodes of the new cluster have met: it is founded")
+            log.info("bootstrap complete: all initial members have connected")
 
     def _shown(self) -> str:
         return ", ".join(map(str, sorted(self.awaited)))

@@ -1,17 +1,15 @@
-"""The wall clocks of the cluster's nodes, as one node knows them.
+"""Estimates the wall clocks of peers, and detects clock skew.
 
-Each node tells every other a few times a second what its clocks show (`ClockWord`): the wall clock, the monotonic one,
-and what it takes the state's time to be. A node estimates another's monotonic clock from the least delayed of its
-recent reports (`FollowedClock`). It adds the distance between the two clocks in the newest report to get the wall
-clock, so a jump is known at once. The clocks of a node that was not heard for a while do not count.
+A few times per second, each node reports its wall clock, monotonic clock and replicated clocks (`ClockWord`). A peer's
+monotonic clock is estimated from the least delayed recent report (`FollowedClock`). Adding the wall clock offset from
+the latest report gives its wall clock, so jumps are seen immediately. Peers without a recent report are ignored.
 
-The majority's time is a span: a majority of voters show its beginning or later, and a majority its end or earlier.
-Where all are known and their number is odd, both ends are the median. With fewer clocks known than a majority has,
-there is no span; with two that differ, nobody can tell which is right, and any time between them is accepted.
+The majority time is an interval: a majority of voters are at or after its start, and a majority at or before its end.
+With an odd number of voters, all known, both ends are the median. It is undefined if fewer than a majority are known.
+If only two are known and they differ, any time between them is accepted.
 
-A node whose wall clock is outside that span by more than a second, for two seconds, is *wrong*, and says so.
-
-What this leaves out: what follows from all that for each shard (`clocks`).
+A node reports its wall clock as *skewed* once it has been more than a second outside the interval for two seconds. See
+`shard_clock` for the effect on shards.
 """
 
 from __future__ import annotations
@@ -28,21 +26,20 @@ from redraft.shard.state_clock import MS, FollowedClock
 log = logging.getLogger("redraft.node")
 
 WRONG_MS = 1000
-"""A wall clock that is further off than this is wrong."""
+"""The offset above which a wall clock counts as skewed."""
 RIGHT_MS = 500
-"""A clock that was wrong is right again when it is no further off than this."""
+"""The offset at or below which a skewed clock counts as synchronized again."""
 STAYS_NS = 2_000_000_000
-"""How long a clock must be wrong, or right again, before anything follows from it."""
+"""How long a clock must stay skewed, or synchronized, before its status changes."""
 KEPT_NS = 10_000_000_000
-"""How long a node's last word about its clocks counts, beyond four heartbeats."""
+"""How long a clock report stays valid, in addition to four heartbeat intervals."""
 STOOD_MS = 1000
 STOOD_WORDS = 64
-"""If another node's monotonic clock is far behind in so many words in a row, it has stood still: a virtual machine was
-paused."""
+"""After this many consecutive lagging reports, a peer's monotonic clock is assumed to have stopped (a paused VM)."""
 
 
 class Span(NamedTuple):
-    """What a majority's wall clocks say: the time is from `low_ns` to `high_ns`."""
+    """The interval in which the current time lies, according to a majority of wall clocks."""
 
     low_ns: int
     high_ns: int
@@ -52,7 +49,7 @@ class Span(NamedTuple):
         return self.high_ns - self.low_ns <= WRONG_MS * MS
 
     def beyond_ns(self, time_ns: int) -> int:
-        """How far a time lies after the span's end; negative if it lies before its beginning."""
+        """The distance of a time from the interval: positive after it, negative before it, 0 within it."""
         return time_ns - min(max(time_ns, self.low_ns), self.high_ns)
 
 
@@ -64,14 +61,14 @@ class PeerClock:
     def __init__(self) -> None:
         self._steady = FollowedClock()
         self._behind = 0
-        """How many words in a row were far behind."""
+        """The number of consecutive reports that lagged by more than `STOOD_MS`."""
         self._wall_ahead_ns = 0
         self.heard_ns = 0
         self.is_wrong = False
-        """Whether the node itself says that its wall clock is wrong."""
+        """Whether the peer reports its own wall clock as skewed."""
 
     def on_word(self, word: ClockWord, now_ns: int) -> None:
-        """The node has told what its clocks show."""
+        """Update the estimates from a clock report."""
         steady = self._steady
         steady_ns = word.steady_ms * MS
         self._behind = self._behind + 1 if steady_ns < steady.read_ns(now_ns) - STOOD_MS * MS else 0
@@ -84,7 +81,7 @@ class PeerClock:
         self.is_wrong = word.is_wrong
 
     def wall_ns(self, now_ns: int) -> int:
-        """What its wall clock shows now."""
+        """Estimate the peer's current wall clock time."""
         return self._steady.read_ns(now_ns) + self._wall_ahead_ns
 
 
@@ -96,28 +93,28 @@ class WallClocks:
         self._members = members
         self._peers: dict[NodeId, PeerClock] = {}
         self.offset_ms: int = 0
-        """How much this node's wall clock is ahead of what a majority's say; 0 where that is not known."""
+        """How far this node's wall clock is ahead of the majority time; 0 if unknown."""
         self.is_wrong = False
-        """Whether this node's wall clock has been off for a while by more than a second."""
+        """Whether this node's wall clock is persistently off by more than a second."""
         self._confirmed_ns = 0
         """When a measurement last agreed with `is_wrong`."""
         self.span: Span | None = None
-        """What a majority's clocks said at the last Raft tick, if that is known."""
+        """The majority time at the last Raft tick, if known."""
         self.ticked_ns = 0
-        """When that was."""
+        """The monotonic time of the last Raft tick."""
 
     def on_word(self, sender: NodeId, word: ClockWord) -> None:
-        """Another node has reported its clocks."""
+        """Record a peer's clock report."""
         self._peers.setdefault(sender, PeerClock()).on_word(word, self._node.clock.monotonic_ns())
 
     def forget(self, peer: NodeId) -> None:
-        """A node has a new link to here. It may have started anew, so what it said about its clocks counts no more."""
+        """Discard the estimates for a peer that has reconnected, because it may have restarted."""
         self._peers.pop(peer, None)
 
     def maybe_span(self, now_ns: int) -> Span | None:
-        """What a majority's clocks say now; None where too few are known."""
+        """The current majority time; None if too few clocks are known."""
         node = self._node
-        # (Of all nodes, also where a few of them hold the shard: more clocks know better.)
+        # Use all nodes, not only one shard's replicas: more clocks give a better estimate.
         raft = node.sides[0].shard.raft if node.loading else self._members.of_all()[1]
         voters = {*raft.conf.voters, *raft.conf.outgoing}
         since_ns = now_ns - KEPT_NS - 4 * node.settings.heartbeat_interval * MS
@@ -135,19 +132,19 @@ class WallClocks:
         return Span(walls[-majority], walls[majority - 1])
 
     def is_off(self, peer: NodeId) -> bool:
-        """Whether a node says that its wall clock is wrong."""
+        """Whether a peer reports its wall clock as skewed."""
         known = self._peers.get(peer)
         return known is not None and known.is_wrong
 
     def is_right(self, peer: NodeId) -> bool:
-        """Whether another node's wall clock was known to agree with a majority's at the last Raft tick."""
+        """Whether a peer's wall clock agreed with the majority time at the last Raft tick."""
         known = self._peers.get(peer)
         if self.span is None or known is None or known.is_wrong:
             return False
         return abs(self.span.beyond_ns(known.wall_ns(self.ticked_ns))) <= RIGHT_MS * MS
 
     def tick(self) -> None:
-        """A Raft tick: compare this node's wall clock with the others."""
+        """Compare this node's wall clock with the majority time; called every Raft tick."""
         clock = self._node.clock
         now_ns = self.ticked_ns = clock.monotonic_ns()
         span = self.span = self.maybe_span(now_ns)
@@ -159,8 +156,8 @@ class WallClocks:
             self.is_wrong = seems_wrong
             if seems_wrong:
                 log.warning(
-                    "the wall clock of this node is %d ms %s a majority's: it does not lead while another can",
+                    "this node's wall clock is %d ms %s the majority; it avoids leading until the clock is fixed",
                     abs(self.offset_ms), "ahead of" if self.offset_ms > 0 else "behind",
                 )  # fmt: skip
             else:
-                log.warning("the wall clock of this node agrees with a majority's again")
+                log.warning("this node's wall clock agrees with the majority again")

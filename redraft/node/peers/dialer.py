@@ -1,8 +1,8 @@
-"""The dialling side of the handshake between nodes (see `peer_greeting`). The caller does the IO.
+"""The dialing side of the peer handshake (see `handshake`). The caller performs the I/O.
 
-The order: `greeting`; then `on_refused` or `on_answered`, which return the next command; then `on_refused`, or
-`on_accepted` when the other node has said OK. An error from a node that has not proved its identity ends nothing but
-the attempt.
+Send `greeting` first. Pass the reply to `on_refused` or `on_answered`, which return the next command. Then call
+`on_refused`, or `on_accepted` if the peer replied OK. An error from an unauthenticated peer only fails the attempt; it
+never stops this node.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ from redraft.node.transport.handshake import (
 from redraft.node.transport.link_state import Hello
 
 NOT_SO_LONG = "wrong number of arguments"
-"""The answer of a version that knows no introductions."""
+"""The error returned by versions that do not support introductions."""
 
 
 class OutcastError(RedraftError):
-    """A node of the cluster says that this one must not run."""
+    """An authenticated peer has rejected this node, which must stop."""
 
 
 class RemovedError(OutcastError):
@@ -43,7 +43,7 @@ class RemovedError(OutcastError):
 
 
 class Caller(Protocol):
-    """The node that dials, as the handshake needs it. Its pulse process dials in its name, too."""
+    """The dialing node's identity and callbacks. Implemented by the main process and the keepalive sidecar."""
 
     @property
     def id(self) -> NodeId: ...
@@ -62,13 +62,13 @@ class Caller(Protocol):
 
     @property
     def meets_older(self) -> bool:
-        """Whether the cluster may have nodes of versions that know no introductions."""
+        """Whether the cluster may contain versions that do not support introductions."""
 
     def refusal(self, peer: NodeId, incarnation: str, run_id: str) -> str:
-        """Why the process that has answered is not accepted as the node `peer`; empty if it is."""
+        """The reason for rejecting the responding process as node `peer`; empty if it is accepted."""
 
     def on_accepted(self, peer: NodeId) -> None:
-        """The other node has let this one in. Raises StorageError."""
+        """Record that the peer has accepted this node. Raises StorageError."""
 
 
 class NodeCaller:
@@ -112,7 +112,7 @@ class NodeCaller:
 
 
 class Call:
-    """One greeting between two nodes, as the node that dials sees it."""
+    """The state of one outbound handshake."""
 
     def __init__(self, caller: Caller, peer: NodeId, purpose: bytes, nonce: bytes) -> None:
         """`purpose` is FRAMES, SNAPSHOT or PULSE."""
@@ -124,42 +124,44 @@ class Call:
         self._proven = False
 
     def greeting(self) -> list[bytes]:
-        """The first command."""
+        """Build the REDRAFT PEER command that opens the handshake."""
         caller = self._caller
         numbers = (b"%d" % caller.id, b"%d" % self._peer)
         words = [b"REDRAFT", b"PEER", VERSION, caller.cluster.id.encode(), *numbers, self._nonce.hex().encode()]
         return words if self._introduction is None else [*words, self._introduction]
 
     def on_refused(self, text: str) -> list[bytes]:
-        """The other node has answered with an error. Returns the command to send instead. Raises GreetingError,
-        OutcastError."""
+        """Handle an error reply. Returns the command to retry with, or raises GreetingError or OutcastError."""
         if OUTCAST in text and self._proven:
             kind = RemovedError if text.endswith(REMOVED) else OutcastError
             raise kind(f"node {self._peer} says: {text.partition(OUTCAST)[2]}")
         if NOT_SO_LONG in text and self._caller.meets_older and self._introduction is not None and not self._proven:
             self._introduction = None
             return self.greeting()
-        raise GreetingError(f"it says: {text}")
+        raise GreetingError(f"the peer replied: {text}")
 
     def on_accepted(self) -> None:
-        """OK was answered to the second command. Raises StorageError."""
+        """Complete the handshake after the peer has accepted the proof. Raises StorageError."""
         self._caller.on_accepted(self._peer)
 
     def on_answered(self, reply: object) -> list[bytes]:
-        """The greeting was answered: check the other node's proof, and return the second command. Raises
-        GreetingError."""
+        """Verify the peer's proof, and return the REDRAFT PROOF command. Raises GreetingError."""
         caller = self._caller
         parts = 3 if self._introduction is None else 4
         if not isinstance(reply, list) or len(reply) != parts or not all(isinstance(word, bytes) for word in reply):
-            raise GreetingError("it answers something else than a node does")
+            raise GreetingError("unexpected handshake reply; check that the address belongs to a redraft node")
         try:
             nonces = self._nonce + bytes.fromhex(reply[0].decode("latin-1"))
         except ValueError as error:
-            raise GreetingError("it answers something else than a node does") from error
+            raise GreetingError(
+                "unexpected handshake reply; check that the address belongs to a redraft node"
+            ) from error
         hello = Hello(caller.id, self._peer, nonces, self._introduction)
         incarnation, its_told = reply[1].decode("latin-1"), reply[3] if parts == 4 else None
         if not is_proof(caller.cluster, b"answers", incarnation, hello, its_told, reply[2]):
-            raise GreetingError("it does not know the cluster's secret (without cluster-secret: the password)")
+            raise GreetingError(
+                "it does not know the cluster's secret; check cluster-secret (or requirepass, if no secret is set)"
+            )
         if refusal := caller.refusal(self._peer, incarnation, decode_introduction(its_told).run_id):
             raise GreetingError(refusal)
         self._proven = True

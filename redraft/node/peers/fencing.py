@@ -1,27 +1,27 @@
-"""Whether another node is let in, once it has proved that it knows the secret (`peer_greeting`).
+"""Admission and fencing of peers that have authenticated (see `handshake`).
 
-That node may have been removed, or have lost its data: it is told so, and stops. It may be one that nobody has
-admitted. And it may be there already: a directory that was copied and started beside the first is the same node twice,
-with one vote that is given twice and one log that is acknowledged twice. Each process draws a name, its *run id*, when
-it starts; of two processes of one node the one that has a link to here keeps it while it is heard, and the other is
-told to stop.
+A peer that was removed or has lost its data is told to stop, and an unknown peer is rejected. A peer may also be a
+duplicate: two processes on copies of one directory would vote and acknowledge twice. Each process picks a random *run
+id* at startup. The connected process keeps its link while it is alive, and the other is told to stop.
 
-Whether a node is alive cannot be told from its connection, which may outlast its machine, nor from what arrives, which
-may have been on its way for long. So nodes send each other *beats*, twice a second, and echo them at once: an echo
-proves that its sender was there after the beat had left. A process that arrives while another one has a link waits
-until that one has echoed a beat sent long enough after the arrival: then both are there at once, and it is refused. Or
-it waits until no new echo has come for long enough: then the other one is gone. The latter is counted in this node's
-own ticks: after a pause, what was sent meanwhile has not been read yet. A node that was started again has broken its
-connections, and does not wait.
+Neither an open connection nor incoming data proves liveness: the first can outlive its machine, and the second may be
+delayed. So nodes ping each other twice a second; a pong proves that its sender was alive after the ping was sent. A
+process that connects while another holds the node's link waits for one of two outcomes:
 
-Nodes also tell each other which processes they hear, so that two copies which are heard by different nodes (the network
-is cut between some, or it was when the second started) are found out as soon as those hear each other. Then the process
-that more nodes hear stays; a tie is decided by the run ids, the same way at all nodes.
+* The existing process answers a ping sent long enough after the newcomer arrived. Both are running, so the newcomer is
+  rejected.
+* No new pong arrives in time, so the newcomer is accepted. The timeout counts local ticks, because after a local pause
+  the pongs have not been read yet.
 
-What is left out: a copy that sees nobody who sees the first one. It cannot be told from a node that was started again,
-and a node alone cannot know of its copies at all.
+A node that simply restarted has closed its old connections, and does not wait.
 
-Invariant: a session that waits here is blocked, and has no link yet.
+Nodes also exchange the run ids of their live peers. This detects copies on different sides of a partition as soon as
+their peers can communicate. The process that more nodes see wins, and the run id breaks ties deterministically.
+
+Limitation: a copy that cannot reach any peer of the original looks like a restarted node. A single-node cluster cannot
+detect copies at all.
+
+Invariant: a waiting session is blocked and has no link yet.
 """
 
 from __future__ import annotations
@@ -47,22 +47,22 @@ from redraft.resp.reply import OK
 log = logging.getLogger("redraft.peers")
 
 HEARD_MS = 1000
-"""A process that is still there so long after another one has come in the name of the same node is there to stay. (One
-that another node has told to stop is gone by then.)"""
+"""A process still alive this long after its duplicate arrived is not shutting down: one that another peer told to stop
+would have exited."""
 SILENCE_MS = 2000
-"""A node that has echoed nothing for so long is taken to be gone."""
+"""A peer that sends no pong for this long is considered down."""
 ELSEWHERE_MS = FRESH_NS // 1_000_000 + HEARD_MS
-"""What other nodes say about a process counts only if they say it so long after its rival has come."""
+"""Peer reports about a process count only if made at least this long after its duplicate arrived."""
 BEAT_MS = 450
-"""The interval between two beats."""
+"""The ping interval."""
 IN_STEP_TICKS = 1
-"""A node that hears the beat of one with a lower id beats too, unless it has within so many ticks. So all beat at about
-the same time, and an idle node wakes once for all of them."""
+"""A node pings when it is pinged by a lower id, unless it has done so within this many ticks. This aligns the pings, so
+that an idle node wakes once for all of them."""
 BEATS_KEPT = 32
 
 
 class _Contender(NamedTuple):
-    """A process that has come while another one has the link of the same node."""
+    """A connecting process, which must wait if another process holds the link of the same node."""
 
     session: Session
     link: IncomingLink
@@ -70,7 +70,7 @@ class _Contender(NamedTuple):
 
 
 class _Report(NamedTuple):
-    """What a node has said about which others it hears."""
+    """A peer's report of the run ids that it sees."""
 
     run_ids: dict[NodeId, str]
     at: int
@@ -78,7 +78,7 @@ class _Report(NamedTuple):
 
 
 class Door:
-    """Lets other nodes in."""
+    """Admits peer connections and fences duplicate processes."""
 
     def __init__(
         self,
@@ -98,28 +98,28 @@ class Door:
         self._members = members
         self._peers = peers
         self.introduction = Introduction(node.run_id)
-        """What this node tells others about itself when they meet."""
+        """The introduction that this node sends in handshakes."""
         self.now = 0
-        """The number of the present Raft tick."""
+        """The current Raft tick number."""
         self._contenders: dict[_Contender, None] = {}
         self._reports: dict[NodeId, _Report] = {}
-        """What each node with a link to here has said, by its id."""
+        """The latest report from each peer with an inbound link."""
         self._first_beat = int(node.run_id[:10], 16) + 1
-        """The beat of tick 0. It is random, so that an echo of an earlier process's beat is recognised."""
+        """The ping value of tick 0. It is random, so that pongs meant for an earlier process are ignored."""
         self._beats_ns: dict[int, int] = {}
-        """When beats have left, by their ticks."""
+        """The send times of recent pings, by tick."""
         self._beaten_at = self._beat_due = 0
         self._told_of_foreign = False
         self.receive_snapshot: Callable[[Session, NodeId], Link] | None = None
         """Creates the receiver of an incoming snapshot; set by the server."""
 
     def on_foreign_node(self, session: Session, cluster_id: bytes) -> None:
-        """Log, once, that a node of another cluster takes this one for a member."""
+        """Warn once that a node of another cluster considers this node a member."""
         if not self._told_of_foreign:
             self._told_of_foreign = True
             log.warning(
-                "the node at %s, of cluster %s, takes this one for one of its own, and this is of cluster %s: if the "
-                "directory was emptied, have the node join again (--join)",
+                "the node at %s of cluster %s considers this node a member, but this node belongs to cluster %s; if "
+                "its data directory was wiped, rejoin with --join",
                 session.address, ascii(cluster_id[:64].decode("latin-1")), self._node.cluster.id,
             )  # fmt: skip
 
@@ -128,7 +128,7 @@ class Door:
         peer = hello.sender
         self._members.check_age(peer)
         if self._members.is_stranger(peer):
-            raise CommandError(f"{REFUSED}node {peer} is no member, as far as this node has heard")
+            raise CommandError(f"{REFUSED}node {peer} is not a known member")
         refusal = self._members.refusal(peer, incarnation)
         if refusal:
             raise self._outcast(session, refusal)
@@ -144,7 +144,7 @@ class Door:
             self._inbound.accept_pulse(session, PulseLink(self._inbound, self._liveness, peer))
             return OK
         if purpose != b"FRAMES":
-            raise CommandError(f"{REFUSED}it wants to send something unknown")
+            raise CommandError(f"{REFUSED}unknown connection type")
         contender = _Contender(
             session, IncomingLink(self._inbound, self._liveness, self.now, peer, run_id, hello.at, hello.at_ns), address
         )
@@ -156,26 +156,26 @@ class Door:
         return OK
 
     def another_is_here(self, peer: NodeId, run_id: str) -> str:
-        """The refusal for a process while another one has the link of its node; empty if there is none."""
+        """The rejection reason if another process is connected as the same node; otherwise empty."""
         if self._rival(peer, run_id) is not None:
-            return f"node {peer} runs twice: another process that is node {peer} has a link to here"
+            return f"duplicate node {peer}: another process with id {peer} is connected to this node"
         if others := self._elsewhere(peer, run_id):
-            return f"node {peer} runs twice: another process that is node {peer} has a link to node {min(others)}"
+            return f"duplicate node {peer}: another process with id {peer} is connected to node {min(others)}"
         return ""
 
     def _rival(self, peer: NodeId, run_id: str) -> IncomingLink | None:
-        """The link of another process that runs as the same node, if that is there."""
+        """The link of another live process with the same node id, if any."""
         link = self._inbound.link_of(peer)
         if link is None or not link.run_id or not run_id or link.run_id == run_id:
             return None
         return link if self._is_there(link) else None
 
     def _is_there(self, link: IncomingLink) -> bool:
-        """Whether the other end of a link may be there: it has shown it, or has had no time to."""
+        """Whether a link's peer may be alive: it responded recently, or has not had time to."""
         return self.now - link.silent_from < self._ticks(SILENCE_MS)
 
     def _elsewhere(self, peer: NodeId, run_id: str) -> dict[NodeId, _Report]:
-        """Which nodes that are heard here say that they hear another process of that node, and what they say."""
+        """The reports of live peers that see a different process for this node id."""
         found: dict[NodeId, _Report] = {}
         for each, said in self._reports.items():
             link = self._inbound.link_of(each)
@@ -184,14 +184,14 @@ class Door:
         return found
 
     def _rank(self, peer: NodeId, run_id: str) -> tuple[int, list[int]]:
-        """The rank of a process among those of one node: how many nodes hear it, and, where that is equal, its name."""
+        """Rank a process among its duplicates: by the number of nodes that see it, then by run id."""
         link = self._inbound.link_of(peer)
         here = link is not None and link.run_id == run_id
         count = here + sum(said.run_ids.get(peer) == run_id for said in self._reports.values())
         return count, [-code for code in run_id.encode()]
 
     def _is_outranked(self, peer: NodeId, run_id: str, others: Iterable[str]) -> bool:
-        """Whether another process of the same node is to stay, and this one is not."""
+        """Whether a duplicate ranks higher than this process."""
         return any(self._rank(peer, other) > self._rank(peer, run_id) for other in others)
 
     def _let_in(self, contender: _Contender) -> None:
@@ -205,16 +205,16 @@ class Door:
         self._contenders.pop(contender, None)
 
     def _outcast(self, session: Session, reason: str) -> CommandError:
-        self._node.often.warning(log, session.host, "the node at %s is refused: %s", session.address, reason)
+        self._node.often.warning(log, session.host, "rejected the node at %s: %s", session.address, reason)
         return CommandError(OUTCAST + reason)
 
     def _ticks(self, milliseconds: int) -> int:
-        """How many Raft ticks so many milliseconds are, rounded up; at least two, since what comes in one may have been
-        sent before it."""
+        """Convert milliseconds to Raft ticks, rounding up. The minimum is two, because a message received in one tick
+        may have been sent before it."""
         return max(2, -(-milliseconds // self._node.settings.heartbeat_interval))
 
     def _beat(self) -> None:
-        """Say to all others that this node is there, and whom it hears."""
+        """Ping all peers, and report the run ids of the live ones."""
         now_ns = self._node.clock.monotonic_ns()
         run_ids: dict[NodeId, str] = {}
         for peer in self._inbound.linked_from():
@@ -231,19 +231,19 @@ class Door:
         self._beaten_at, self._beat_due = self.now, self.now + max(1, BEAT_MS // self._node.settings.heartbeat_interval)
         self._peers.keep_alive(run_ids, self._first_beat + self.now)
 
-    # As things happen.
+    # Event handlers.
 
     def skip_ticks(self, ticks: int) -> None:
         """Count Raft ticks that were skipped because nothing was due (`ticks_to_due`)."""
         self.now += ticks
 
     def ticks_to_due(self) -> int:
-        """In how many Raft ticks the door must tick again: 1 while a process waits, else one tick after the next beat
-        is due, since the beat mostly leaves earlier with other messages."""
+        """Raft ticks until `tick` must run: 1 while a process is waiting, otherwise one tick after the next ping is
+        due, because pings usually go out earlier with other messages."""
         return 1 if self._contenders else max(1, self._beat_due + 1 - self.now)
 
     def tick(self) -> None:
-        """A Raft tick."""
+        """Send due pings, detect silent peers and fence duplicates; called every Raft tick."""
         self.now += 1
         if self.now >= self._beat_due:
             self._beat()
@@ -257,28 +257,28 @@ class Door:
                 link.silent_from = self.now
             run_ids = [said.run_ids[peer] for said in self._proven(peer, link.run_id, link.since)]
             if self._is_outranked(peer, link.run_id, run_ids):
-                self._node.often.warning(log, peer, "node %d runs twice: the link of one of its processes is cut", peer)
+                self._node.often.warning(log, peer, "duplicate node %d: disconnecting one of its processes", peer)
                 inbound.cut([peer])
         self.step()
 
     def _listen(self, peer: NodeId, link: IncomingLink) -> None:
-        """Update which nodes are silent. This is shown to operators, so a pulse is no excuse. (Older versions echo
-        nothing.)"""
+        """Update whether a peer is silent. Operators see this status, so keepalives do not mask it. Older versions send
+        no pongs and are exempt."""
         silent = bool(link.run_id) and self.now - max(link.alive_at, link.since) >= self._ticks(SILENCE_MS)
         if silent == (peer in self._inbound.silent):
             return
         address = self._members.address(peer)
         if silent:
             self._inbound.silent.add(peer)
-            held_up = ", though its process is there: it is held up, or was stopped"
+            held_up = "; its process is alive, but stalled or suspended"
             excuse = held_up if self._liveness.excuses(peer) else ""
             log.warning("node %d at %s has been silent for %d s%s", peer, address, SILENCE_MS // 1000, excuse)
         else:
             self._inbound.silent.discard(peer)
-            log.warning("node %d at %s is heard again", peer, address)
+            log.warning("node %d at %s is responding again", peer, address)
 
     def on_frame(self, sender: NodeId, frame: Frame) -> None:
-        """A frame has come."""
+        """Process the ping, pong and run ids in a frame."""
         link = self._inbound.link_of(sender)
         if link is None:
             return
@@ -290,7 +290,7 @@ class Door:
         at = frame.echo - self._first_beat
         if link.alive_at < at <= self.now:
             link.alive_at, link.alive_ns = at, self._beats_ns.get(at, link.alive_ns)
-            link.silent_from = self.now  # however late it is, later echoes may follow it
+            link.silent_from = self.now  # even a late pong counts: newer ones may follow
         if frame.run_ids is not None:
             # A node's report about itself proves nothing.
             run_ids = {peer: run_id for peer, run_id in frame.run_ids.items() if peer != sender}
@@ -299,21 +299,21 @@ class Door:
             self.step()
 
     def on_lost(self, peer: NodeId) -> None:
-        """The link of a node has ended; what it said of others counts no more, and it is not heard here."""
+        """Discard the state of a peer whose link has closed, and notify the other peers."""
         self._reports.pop(peer, None)
         self._inbound.silent.discard(peer)
         self._beat()
         self.step()
 
     def _proven(self, peer: NodeId, run_id: str, since: int) -> list[_Report]:
-        """The reports of nodes that heard another process of a node after a tick in which this one was running too."""
+        """The reports proving that a duplicate was alive after tick `since`, when this process was also running."""
         return [said for said in self._elsewhere(peer, run_id).values() if said.at - since >= self._ticks(ELSEWHERE_MS)]
 
     def step(self) -> None:
-        """Let in or refuse those that wait, if what was heard or the time that has passed decides it."""
+        """Accept or reject the waiting processes whose outcome is now decided."""
         for contender in list(self._contenders):
             if contender not in self._contenders:
-                continue  # what was done for another has let it in
+                continue  # already handled by a nested call
             peer, link = contender.link.peer, contender.link
             rival = self._rival(peer, link.run_id)
             if rival is None and not self._elsewhere(peer, link.run_id):
@@ -336,6 +336,6 @@ class Door:
     def _twice(self, session: Session, peer: NodeId) -> CommandError:
         return self._outcast(
             session,
-            f"node {peer} runs already, at {self._members.address(peer)}: of two copies of a directory only one "
-            "may run. Delete the one that was started later, and have it join as a node of its own",
+            f"node {peer} is already running at {self._node.members.address(peer)}; only one copy of a data "
+            "directory may run. Delete the copy that was started later, and join as a new node",
         )

@@ -1,4 +1,4 @@
-"""What other nodes say, once they have proved who they are (`peer_greeting`): their frames, and their pulses."""
+"""Inbound links, which receive frames and keepalives from authenticated peers (see `handshake`)."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ FRESH_NS = 1_500_000_000
 
 
 class IncomingLink:
-    """What another node says, once it has proved who it is."""
+    """Receives frames from an authenticated peer."""
 
     def __init__(
         self,
@@ -43,19 +43,19 @@ class IncomingLink:
         at: int = 0,
         at_ns: int = 0,
     ) -> None:
-        """`at`, `at_ns`: when the other node is known to have been there."""
+        """`at` and `at_ns` are the tick and monotonic time at which the peer was last known to be alive."""
         self._inbound = inbound
         self._liveness = liveness
         self.peer = peer
         self.run_id = run_id
-        """The name of the other node's process; empty for an older version."""
+        """The id of the peer's process; empty for older versions."""
         self.since = self.silent_from = now
-        """The tick (see `door`) in which the link began, and the tick from which silence counts: when it was admitted,
-        brought a new echo, or was excused by a pulse."""
+        """The tick (see `fencing`) in which the link opened, and the tick from which silence is measured: that of its
+        admission, latest pong or latest keepalive grace period."""
         self.alive_at, self.alive_ns = at, at_ns
-        """When the other node is known to have been there, as far as it has proved that (`door`)."""
+        """The latest tick and monotonic time at which the peer has proved to be alive (`fencing`)."""
         self.beat = 0
-        """The last beat that came."""
+        """The last ping received."""
         self._closed = False
         self._frames = Frames(MOST_FRAME_BYTES, decode_frame)
         self._deferred: deque[bytes] = deque()
@@ -66,13 +66,13 @@ class IncomingLink:
         """Why the link must be cut once the script has ended."""
 
     def is_fresh(self, now_ns: int) -> bool:
-        """Whether the other node was there a moment ago: what comes now is no older than that."""
+        """Whether the peer recently proved to be alive, which bounds the age of the data arriving now."""
         return now_ns - self.alive_ns < FRESH_NS
 
     def receive(self, data: bytes) -> None:
-        """Bytes have come. Raises FrameError."""
+        """Process received bytes. Raises FrameError."""
         if self._closed:
-            return  # another link has taken its place
+            return  # replaced by a newer link
         if self._deferred_bytes or self._error:
             self._receive_deferred(data)
             data = b""
@@ -113,7 +113,7 @@ class IncomingLink:
             raise self._error
 
     def close(self) -> None:
-        """The connection has ended, and with it the sessions that the other node has here."""
+        """Handle the end of the connection, which also closes the peer's proxy sessions."""
         self._closed = True
         self._inbound.on_lost(self)
 
@@ -126,7 +126,7 @@ def _pulse(data: memoryview) -> Pulse:
 
 
 class PulseLink:
-    """Another node's pulse, once that has proved whose it is."""
+    """Receives keepalives from an authenticated peer."""
 
     def __init__(self, inbound: InboundLinks, liveness: Liveness, peer: NodeId) -> None:
         self._inbound = inbound
@@ -135,15 +135,15 @@ class PulseLink:
         self._frames = Frames(MOST_PULSE_BYTES, _pulse)
 
     def receive(self, data: bytes) -> None:
-        """Bytes have come. Raises FrameError."""
+        """Process received bytes. Raises FrameError."""
         pulses = self._frames.feed(data)
-        # Of pulses that are read at once only the newest beliefs count: a thousand of them take 2 ms.
+        # Process only the newest leader views of a read, because a thousand of them take 2 ms.
         newest = next((pulse for pulse in reversed(pulses) if pulse.beliefs), None)
         for pulse in pulses:
             self._liveness.on_pulse(self.peer, pulse if pulse is newest else structs.replace(pulse, beliefs=[]))
 
     def close(self) -> None:
-        """The connection has ended."""
+        """Handle the end of the connection."""
         self._inbound.on_pulse_lost(self)
 
 
@@ -158,7 +158,7 @@ class InboundLinks:
         self._links: dict[NodeId, IncomingLink] = {}
         """Each node's newest link."""
         self._pulses: dict[NodeId, Session] = {}
-        """The session of each node's pulse."""
+        """The session of each peer's keepalive connection."""
         self.silent: set[NodeId] = set()
         """Peers that are connected but have stopped answering pings."""
         self.opened: Event[[NodeId]] = Event()
@@ -171,7 +171,7 @@ class InboundLinks:
         """Part of a frame arrived."""
 
     def accept(self, session: Session, link: IncomingLink) -> None:
-        """Another node has proved who it is: frames come from now on. An earlier link of it is of no use any more."""
+        """Register an authenticated peer link, closing any earlier one from that peer."""
         self.cut([link.peer])
         self.opened.emit(link.peer)
         session.link = self._links[link.peer] = link
@@ -179,7 +179,7 @@ class InboundLinks:
         log.debug("node %d has a link to here", link.peer)
 
     def accept_pulse(self, session: Session, link: PulseLink) -> None:
-        """Another node's pulse comes from now on, and from no earlier connection."""
+        """Register a peer's keepalive connection, closing any earlier one."""
         earlier = self._pulses.get(link.peer)
         if earlier is not None:
             earlier.killed = True
@@ -188,27 +188,27 @@ class InboundLinks:
         self._pulses[link.peer] = session
 
     def pulses_from(self) -> list[NodeId]:
-        """The nodes whose pulse has a connection to here."""
+        """Return the peers with an inbound keepalive connection."""
         return list(self._pulses)
 
     def linked_sessions(self) -> list[Session]:
-        """The sessions of all links and pulses."""
+        """Return the sessions of all inbound links and keepalive connections."""
         return [*self._sessions.values(), *self._pulses.values()]
 
     def linked_from(self) -> list[NodeId]:
-        """The nodes that have a link to here."""
+        """Return the peers with an inbound link."""
         return list(self._sessions)
 
     def linked_since_ms(self) -> dict[NodeId, int]:
-        """When each node's link to here was opened, on the monotonic clock."""
+        """Return the monotonic time at which each inbound link was opened."""
         return {peer: session.connected_ms for peer, session in self._sessions.items()}
 
     def link_of(self, peer: NodeId) -> IncomingLink | None:
-        """The link of a node to here, if it has one."""
+        """Return a peer's inbound link, if any."""
         return self._links.get(peer)
 
     def cut(self, peers: list[NodeId]) -> None:
-        """End the links from some nodes."""
+        """Close the inbound links from `peers`."""
         for peer in peers:
             session = self._sessions.get(peer)
             if session is not None and session.link is not None:
@@ -217,13 +217,13 @@ class InboundLinks:
                 self._desk.outgoing[session] = None
 
     def on_pulse_lost(self, link: PulseLink) -> None:
-        """A node's pulse has stopped: its silence counts from now on."""
+        """Remove a closed keepalive connection; the peer's silence is no longer tolerated."""
         session = self._pulses.get(link.peer)
         if session is not None and session.link is link:
             del self._pulses[link.peer]
 
     def on_lost(self, link: IncomingLink) -> None:
-        """No more comes over a link."""
+        """Handle the closing of an inbound link."""
         session = self._sessions.get(link.peer)
         if session is not None and session.link is link:
             del self._sessions[link.peer]
@@ -231,10 +231,10 @@ class InboundLinks:
             self.lost.emit(link.peer)
 
     def receive(self, session: Session, link: Link, data: bytes) -> None:
-        """Take bytes from a link. A link that sends a malformed frame is cut, and that is logged."""
+        """Process bytes from a link. A malformed frame is logged and closes the link."""
         try:
             link.receive(data)
         except FrameError as error:
-            self._node.often.warning(log, link.peer, "the link of node %d is cut: %s", link.peer, error)
+            self._node.often.warning(log, link.peer, "closing the link from node %d: %s", link.peer, error)
             session.killed = True
             self._desk.outgoing[session] = None

@@ -1,7 +1,6 @@
-"""The cluster's members and their addresses, as one node knows them from the config table, from its groups, and from
-the members themselves.
+"""This node's view of the cluster's members and addresses, from the metadata, the Raft groups and handshakes.
 
-What this leaves out: changing it (`node.placement.membership`).
+See `node.placement.membership` for membership changes.
 """
 
 from __future__ import annotations
@@ -23,53 +22,52 @@ log = logging.getLogger("redraft.cluster")
 
 
 class Members:
-    """The nodes of the cluster, this one among them."""
+    """The cluster's members, including this node."""
 
     def __init__(self, node: NodeState[ShardState], inbound: InboundLinks, peers: Peers) -> None:
         self._node = node
         self._inbound = inbound
         self._peers = peers
         self.configured: dict[NodeId, str] = {}
-        """Addresses from the command line. They take precedence over the table's."""
+        """Addresses from the command line. They take precedence over the cluster metadata."""
         self.first_known: dict[NodeId, str] = {}
-        """The addresses of the nodes when this one was made. They count until the table has some."""
+        """The member addresses when this node was created, used until the metadata provides them."""
         self.first_copies = 0
-        """How many nodes hold each shard of the cluster, if this one founds it; 0: all."""
+        """The replicas per shard if this node bootstraps the cluster; 0 means all nodes."""
         self.announced_addresses: dict[NodeId, str] = {}
-        """The addresses that nodes have told when they made a link to this one."""
+        """The addresses that peers announced in their handshakes."""
         self.address_here = ""
         """The address at which others reach this node; the wildcard address if none was configured."""
         self.incarnation = ""
-        """The random name that this node's directory got when it was made."""
+        """The random id assigned to this node's data directory at creation."""
         self._without: tuple[int, dict[GroupId, Collection[NodeId]]] = (0, {})
-        """A cache: the table version, and the nodes that hold no replica of each shard by that version."""
+        """A cache: the metadata version, and the nodes without a replica of each shard in that version."""
         self._gone: tuple[int, tuple[NodeId, ...]] = (0, ())
-        """A cache: the table version, and the nodes that were removed by that version."""
+        """A cache: the metadata version, and the nodes removed as of that version."""
         self.met: dict[NodeId, str] = {}
-        """The incarnation of each node that this one has ever met."""
+        """The incarnation of every peer that this node has ever seen."""
         self.remember: Callable[[NodeId, str], None] = lambda node, incarnation: None
         """Makes the incarnation of a node durable; the server sets it."""
         self.keep_outdated: Callable[[], None] = lambda: None
-        """Makes it durable that this directory is an old copy; the server sets it."""
+        """Durably marks this directory as an outdated copy; set by the server."""
 
     def address(self, node: NodeId) -> str:
-        """Where a node is; empty when that is not known."""
+        """A node's address; empty if unknown."""
         if node == self._node.id and self.address_here and not is_anywhere(self.address_here):
             return self.address_here
         heard = self.announced_addresses.get(node, "")
         record = self._node.config.table.nodes.get(node)
         known = record.address if record is not None else heard or self.first_known.get(node, "")
         if node in self._inbound.linked_from():
-            known = heard or known  # newer than the table of a node that is behind
+            known = heard or known  # the local metadata may be stale
         return self.configured.get(node) or known or (self.address_here if node == self._node.id else "")
 
     def others(self) -> dict[NodeId, str]:
-        """The nodes that this one should have links to, and where they are.
+        """The peers to dial, with their addresses.
 
-        Until a new node has a table, it can answer the sender of one only if it knows that node from when it joined:
-        its log begins with the voters of the beginning, and those may all be gone. And a node that has a link to here
-        wants answers, though this node may not have heard yet that it is of the cluster; or though it was removed,
-        since its clients wait for them.
+        Until a new node receives the metadata, it relies on the members known when it joined: its log starts with the
+        initial voters, which may all have been removed. Peers with an inbound link are included because they need
+        responses: they may be members that this node does not know yet, or removed nodes whose clients still wait.
         """
         node = self._node
         members = self.in_groups()
@@ -78,14 +76,13 @@ class Members:
         return {each: address for each in sorted(members) if each != node.id and (address := self.address(each))}
 
     def in_groups(self) -> set[NodeId]:
-        """The members of the groups that this node is of, as it knows them. (Those of a shard that rests are in the
-        config group: a node leaves all shards first, which wakes them.)"""
+        """The members of this node's Raft groups. Quiescent shards are skipped, because their members are also in the
+        metadata group: a departing node first leaves all shards, which wakes them."""
         node = self._node
         return {*node.config.raft.conf.members()}.union(*[side.shard.raft.conf.members() for side in node.awake])
 
     def of_all(self) -> tuple[GroupId, RaftNode]:
-        """The group by which the nodes are judged: the first shard's, or, if not all nodes hold that, the config
-        group."""
+        """The group that determines node status: the first shard if every node holds it, else the metadata group."""
         node = self._node
         copies = node.config.table.copies if node.config.table.nodes else self.first_copies
         return (
@@ -93,11 +90,11 @@ class Members:
         )
 
     def is_heard(self, node: NodeId) -> bool:
-        """Whether there is a link to a node, and its link to here, if any, is not silent. True for this node itself."""
+        """Whether a peer has an outbound link and is not silent on its inbound link. True for this node itself."""
         return node == self._node.id or (self._peers.linked(node) and node not in self._inbound.silent)
 
     def unheard_voters(self) -> list[NodeId]:
-        """The voters that this node has no link to, or that have fallen silent."""
+        """The voters that are disconnected or silent."""
         return [node for node in self.of_all()[1].conf.voters if not self.is_heard(node)]
 
     def role(self, node: NodeId) -> str:
@@ -112,17 +109,17 @@ class Members:
         return "learner" if node in conf.members() else "joining"
 
     def incarnation_of(self, node: NodeId) -> str:
-        """The incarnation by which a node is known here; empty if it is not."""
+        """A node's recorded incarnation; empty if unknown."""
         if node == self._node.id:
             return self.incarnation
         record = self._node.config.table.nodes.get(node)
         return (record.incarnation if record is not None else "") or self.met.get(node, "")
 
     def refusal(self, peer: NodeId, incarnation: str) -> str:
-        """Why a node that says who it is, and has proved to know the secret, is not listened to; empty if it is.
+        """The reason for rejecting an authenticated peer; empty if it is accepted.
 
-        The first time that a node is met its incarnation is kept: one that comes back with another has lost its data,
-        and its votes and acknowledgements with it.
+        A peer's incarnation is recorded on first contact. If it returns with a different one, it has lost its data,
+        including its votes and acknowledgements.
         """
         if self.is_gone(peer):
             return f"node {peer} {REMOVED}"
@@ -131,28 +128,30 @@ class Members:
             self.remember(peer, incarnation)
             self.met[peer] = incarnation
         elif known != incarnation:
-            return f"node {peer} has other data than it had; remove it, and have it join anew, on an empty directory"
+            return (
+                f"node {peer} has a different data directory than before; remove the node, then rejoin with an empty "
+                "directory"
+            )
         return ""
 
     def is_stranger(self, peer: NodeId) -> bool:
-        """Whether a node is known never to have been a member. This node can know that only while it hears the config
-        group's leader. Otherwise it may be behind, and must listen to unknown nodes, since the leader may be one of
-        them."""
+        """Whether a node is known never to have been a member. That requires contact with the metadata leader. Without
+        it, this node may be behind and must accept unknown peers, one of which may be the leader."""
         config = self._node.config
         leader = config.raft.leader_id
         known = {*config.table.nodes, *self.in_groups(), leader}
         return peer not in known and not self.is_gone(peer) and config.raft.has_live_leader() and self.is_heard(leader)
 
     def check_age(self, newcomer: NodeId) -> None:
-        """Raise OldCopyError if a node of this cluster shows that this one's directory is an old copy.
+        """Raise OldCopyError if a peer's id shows that this node's directory is an outdated copy.
 
-        No node joins without the config group's only voter, and that voter made the admission durable before the
-        newcomer heard of it, whatever `appendfsync` says. So if it does not know a later node, its directory was copied
-        before that node joined, and no other node has what it has acknowledged since it was started.
+        No node can join without the metadata group's sole voter, which persists the admission before the newcomer
+        learns of it, regardless of `appendfsync`. So if that voter does not know a newer node, its directory was copied
+        before the join, and no other node has the writes that it has acknowledged since it started.
         """
         config = self._node.config
         if config.raft.is_alone and config.raft.leader is not None and 0 < config.table.last_node < newcomer:
-            log.error("node %d belongs to the cluster, and this one knows nothing of it", newcomer)
+            log.error("node %d belongs to the cluster but is missing from this node's metadata", newcomer)
             self.keep_outdated()
             raise OldCopyError(OLD_COPY)
 
@@ -162,7 +161,7 @@ class Members:
         return shard.raft.conf.members() or (() if record is None else record.replicas)
 
     def without(self, group: GroupId) -> Collection[NodeId]:
-        """The nodes that do not hold a shard, by this node's table; none if every node holds every shard."""
+        """The nodes without a replica of a shard, according to the metadata; empty if every node holds every shard."""
         table = self._node.config.table
         shard = table.shards.get(group)
         if shard is None or not table.copies:
@@ -175,11 +174,11 @@ class Members:
         return found
 
     def was_removed(self) -> bool:
-        """Whether this node is no longer in the cluster, as far as it has heard."""
+        """Whether the local metadata shows that this node was removed."""
         return self.is_gone(self._node.id)
 
     def is_gone(self, node: NodeId) -> bool:
-        """Whether a node was removed from the cluster, as far as this one has heard."""
+        """Whether the local metadata shows that a node was removed."""
         table = self._node.config.table
         return 0 < node <= table.last_node and node not in table.nodes
 

@@ -1,11 +1,11 @@
-"""Changes of the config table that this node has proposed, until its own copy of the table shows their outcome.
+"""Tracks this node's proposed metadata changes until their outcome is applied locally.
 
-Any node may ask. It sends the proposal to the config group's leader, again and again until the entry is applied here: a
-leader logs each proposal once only, so asking twice does no harm, and no answer needs to find its way back. Where
-it does not reach that leader it asks all nodes that it reaches, and they pass the proposal on: when two nodes came back
-under other addresses, each may know only where the third is, which knows both.
+Any node may propose a change. It resends the proposal to the metadata leader until the entry is applied locally. The
+leader deduplicates proposals, so retries are safe and no response is needed. If the leader is unreachable, the proposal
+goes to all connected peers, which forward it: two nodes that restarted with new addresses may only be able to
+communicate through a third.
 
-Invariant: the outcome of a change is reported once.
+Invariant: the outcome of a change is reported exactly once.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from redraft.node.transport.outbox import Peers
 from redraft.raft.ready import Ready
 
 PATIENCE_MS = 5000
-"""How long the node goes on asking for a change."""
+"""How long a proposal is retried."""
 AGAIN_TICKS = 10
-"""How many Raft ticks lie between two such requests."""
+"""The retry interval in Raft ticks."""
 
 Done = Callable[[CommandError | None], None]
 
@@ -38,10 +38,10 @@ class _Undecided(NamedTuple):
 
 
 class ConfigChanges:
-    """The changes under way of one node."""
+    """A node's pending metadata proposals."""
 
     def __init__(self, config: ConfigGroup, peers: Peers, clock: Clock, random: Random) -> None:
-        """`on_change` is called when the table may have changed."""
+        """`on_change` is called when the metadata may have changed."""
         self._config = config
         self._peers = peers
         self._clock = clock
@@ -54,18 +54,18 @@ class ConfigChanges:
         """A proposal was applied, so the cluster metadata may have changed."""
 
     def ask(self, change: Change, done: Done) -> None:
-        """Have a change made; `done` is called with None once it is made, or with the error."""
+        """Propose a change. `done` is called with None once it is applied, or with the error."""
         proposal = Proposal(self._config.raft.id, self._random.getrandbits(63), change)
         deadline_ns = self._clock.monotonic_ns() + PATIENCE_MS * 1_000_000
         self._undecided[proposal.number] = _Undecided(proposal, deadline_ns, done)
         self._send(proposal)
 
     def pending(self) -> bool:
-        """Whether a change is under way."""
+        """Whether any proposal is pending."""
         return bool(self._undecided)
 
     def on_proposal(self, sender: NodeId, proposal: Proposal) -> None:
-        """Another node proposes a change. A follower forwards it to the leader once; the proposer retries."""
+        """Handle a peer's proposal. A follower forwards it to the leader once; the proposer retries."""
         leader = self._config.raft.leader_id
         if leader == self._config.raft.id:
             self._config.propose(proposal)
@@ -73,7 +73,7 @@ class ConfigChanges:
             self._peers.send_proposal(leader, proposal)
 
     def drive_raft(self) -> Ready | None:
-        """Drive the config group until something must be persisted. Returns that Ready, or None."""
+        """Drive the metadata group until something must be persisted. Returns that Ready, or None."""
         config, raft = self._config, self._config.raft
         while raft.has_ready():
             ready = raft.ready()
@@ -89,13 +89,13 @@ class ConfigChanges:
         return None
 
     def _on_decided(self, decided: Decided) -> None:
-        """A proposal was applied here."""
+        """Report the outcome of an applied proposal, if this node made it."""
         undecided = self._undecided.pop(decided.proposal.number, None)
         if undecided is not None:
             undecided.done(CommandError(f"ERR {decided.refusal}") if decided.refusal else None)
 
     def tick(self) -> None:
-        """A Raft tick: ask again, and give up what took too long."""
+        """Retry pending proposals and fail those that have timed out; called every Raft tick."""
         self._ticks += 1
         leader = self._config.raft.leader_id
         if not self._undecided or (self._ticks % AGAIN_TICKS and leader == self._leader):
@@ -106,7 +106,7 @@ class ConfigChanges:
             if now_ns >= undecided.deadline_ns:
                 del self._undecided[number]
                 undecided.done(
-                    CommandError("UNKNOWN the config group did not answer in time: the change may or may not be made")
+                    CommandError("UNKNOWN the metadata group timed out: the change may or may not be applied")
                 )
             else:
                 self._send(undecided.proposal)

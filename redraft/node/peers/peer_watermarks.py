@@ -1,16 +1,14 @@
-"""What this node remembers of the other nodes' promises, and what it tells them of its own and of theirs.
+"""Records the durability watermarks of peers, and sends them this node's own.
 
-Theory (`memory` has the whole of it). Each node tells all others its *standing*: in the first frame of each link, and
-then as things change. This node remembers the most that it has heard of every other, and tells that back. A node that
-comes back with less is distrusted here until it has caught up.
+Each node sends its watermarks in the first frame of a link and on every change. This node records each peer's highest
+watermark and reports it back. A peer that returns with less is distrusted until it has caught up. See `amnesia` for the
+full protocol and for this node's own recovery.
 
-What is remembered is kept on disk, without an fsync, now and then and with each new start: losing some of it loses
-only a chance to recognise somebody.
+The records are saved without fsync, periodically and whenever a peer reports a new boot. Losing them only forfeits a
+chance to detect state loss.
 
-Invariants: nobody is remembered to have promised less than before while it is an ordinary member; what is remembered
-of one that has forgotten stays until it is whole.
-
-What this leaves out: what a node does that learns that it has forgotten something itself (`memory`).
+Invariants: the recorded watermark of an ordinary member never decreases; that of an amnesiac member is kept until it
+has recovered.
 """
 
 from __future__ import annotations
@@ -34,16 +32,16 @@ from redraft.raft.messages import Position
 log = logging.getLogger("redraft.cluster")
 
 TELL_TICKS = 10
-"""After so many Raft ticks a node tells how far it is even if nothing has changed, together with other messages."""
+"""The interval in Raft ticks at which unchanged watermarks are piggybacked on other messages."""
 MOST_GONE = 64
-"""How many of the nodes that were removed last a node tells others."""
+"""The maximum number of removed nodes listed in a watermark."""
 
 Group = tuple[GroupId, RaftNode]
-"""A group, and this node's member of it."""
+"""A group id and its local Raft member."""
 
 
 class Past(Protocol):
-    """What a node tells others of its own past (`memory.Lives`)."""
+    """The parts of the boot history (`amnesia.Lives`) that are reported to peers."""
 
     starts: list[Start]
     forgotten: dict[int, Remembered]
@@ -54,66 +52,66 @@ _Promises = dict[NodeId, dict[int, Remembered]]
 
 
 class _SentStanding:
-    """What another node was told last."""
+    """The watermark last sent to a peer."""
 
     __slots__ = ("groups", "head", "ticks")
 
     def __init__(self, head: Standing, groups: list[GroupStanding]) -> None:
         self.head = head
-        """The standing without its groups."""
+        """The watermark without its groups."""
         self.groups = {each.group: each for each in groups}
         self.ticks = 0
-        """How many ticks ago that was."""
+        """Raft ticks since the watermark was sent."""
 
 
 class Others:
-    """What one node knows that the others have promised."""
+    """The watermarks that one node has recorded for its peers."""
 
     def __init__(self, node: NodeState[ShardState], members: Members, peers: Peers) -> None:
         self._node = node
         self._members = members
         self._peers = peers
         self.keep: Callable[[bytes], None] = lambda data: None
-        """Writes what the node knows about others to a file, which need not outlast a power cut; the server sets it."""
+        """Saves the peer watermarks, not necessarily durably; set by the server."""
         self._promises: _Promises = {}
         self.standings: dict[NodeId, Standing] = {}
-        """The last standing that each node has told since this one started."""
+        """The latest watermark from each peer since this node started."""
         self.group_standings: dict[NodeId, dict[int, GroupStanding]] = {}
-        """What each has told of its groups."""
+        """The latest per-group watermarks from each peer."""
         self._last_sent: dict[NodeId, _SentStanding] = {}
         self._made_of: dict[GroupId, tuple[object, ...]] = {}
-        """For each group, the inputs from which its standings were computed at the last tick."""
+        """The inputs of each group's watermarks at the last tick."""
         self._unsaved = False
         self._has_new_start = False
-        """Whether the standing that is being read has told of a start that is not saved yet."""
+        """Whether the watermark being processed reports a boot that is not saved yet."""
 
-    # Keeping.
+    # Persistence.
 
     def read(self, kept: bytes) -> None:
-        """Read what an earlier process has kept. It may be damaged, and counts as unknown then."""
+        """Load the saved peer watermarks, ignoring them if they are corrupt."""
         try:
             self._promises = msgspec.json.decode(kept, type=_Promises)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-            log.warning("what this node remembered of others cannot be read: %s", error)
+            log.warning("ignoring corrupt peer watermarks: %s", error)
 
     def take_unsaved(self) -> bytes | None:
-        """The knowledge about other nodes that should be saved; None if nothing has changed since the last call."""
+        """The encoded peer watermarks to save; None if unchanged since the last call."""
         if not self._unsaved:
             return None
         self._unsaved = False
         return msgspec.json.encode(self._promises)
 
-    # Telling.
+    # Sending watermarks.
 
     def find_changes(self) -> list[Group]:
-        """The groups of which there is news since their last turn. Where there is any, nodes may have left, too."""
+        """Return the polled groups whose watermarks have changed. If there are any, also prune removed nodes."""
         changing = [each for each in groups_in_turn(self._node) if self._has_changed(*each)]
         if changing:
             self._forget_the_gone()
         return changing
 
     def tell_changes(self, changing: list[Group], past: Past) -> None:
-        """A Raft tick has passed: tell each node what is new to it."""
+        """Send each peer the watermarks that are new to it; called every Raft tick."""
         changed = [(self._of_group(group, raft, past), raft) for group, raft in changing]
         for peer in self._peers.linked_to():
             told = self._last_sent.get(peer)
@@ -136,7 +134,7 @@ class Others:
                 self._peers.offer_standing(peer, structs.replace(head, groups=groups))
 
     def _has_changed(self, group: GroupId, raft: RaftNode) -> bool:
-        """Whether anything that nodes are told about a group has changed since the last tick."""
+        """Whether any input of a group's watermarks has changed since the last tick."""
         known = [self._promises.get(peer, {}).get(group) for peer in self._peers.linked_to()]
         made_of = (
             raft.term, raft.promised(), raft.log_end(), raft.conf, raft.applied_conf, raft.forgetful,
@@ -148,24 +146,24 @@ class Others:
         return True
 
     def _forget_the_gone(self) -> None:
-        """Forget the nodes that were removed from the cluster: nobody relies on their promises."""
+        """Drop the watermarks of removed nodes, whose acknowledgements no longer matter."""
         for node in [node for node in self._promises if self._members.is_gone(node)]:
             del self._promises[node]
             self._unsaved = True
             for _, raft in all_groups(self._node):
                 raft.trust(node)
         for group, raft in awake_groups(self._node):
-            # (A member has what it acknowledged, whatever an old table says.)
+            # Current members must retain what they acknowledged, even if stale metadata omits them.
             for node in {*self._members.without(group)}.difference(raft.conf.members()):
                 raft.release(node)
                 known = self._promises.get(node, {}).get(group)
                 if known is not None and known.position != Position():
-                    # (The token is kept: later acknowledgements belong to the same life.)
+                    # Keep the token: later acknowledgements belong to the same boot epoch.
                     self._promises[node][group] = structs.replace(known, position=Position())
                     self._unsaved = True
 
     def tell(self, peer: NodeId, past: Past) -> None:
-        """Tell a node this one's standing in all groups."""
+        """Send a peer this node's watermarks for all groups."""
         head, groups = self._head(peer, past), self._of_groups(peer, all_groups(self._node), past)
         self._last_sent[peer] = _SentStanding(head, groups)
         self._peers.send_standing(peer, structs.replace(head, groups=tuple(groups)))
@@ -180,7 +178,7 @@ class Others:
         return [self._for(peer, self._of_group(group, raft, past), raft) for group, raft in rafts]
 
     def _of_group(self, group: GroupId, raft: RaftNode, past: Past) -> GroupStanding:
-        """What all nodes are told of a group."""
+        """Build the part of a group's watermark that is the same for all peers."""
         voters, log_end = tuple(sorted(voters_of(raft))), raft.log_end()
         if has_left := log_end < raft.had:
             log_end, voters = raft.had, past.left[group].voters
@@ -190,14 +188,14 @@ class Others:
         )
 
     def _for(self, peer: NodeId, told: GroupStanding, raft: RaftNode) -> GroupStanding:
-        """A group's standing, together with what this node remembers about the receiver."""
+        """Add the receiver's recorded watermark to a group's watermark."""
         known, heard = self._known(peer, GroupId(told.group), raft), self.standings.get(peer)
         if known.later_token and heard is not None and has_forgotten(heard.starts, told.group, known.newest()):
-            known = known.as_of_newest()  # an older version reads nothing of a later life
+            known = known.as_of_newest()  # older versions ignore the later boot epoch
         return structs.replace(told, of_you=known)
 
     def _known(self, peer: NodeId, group: GroupId, raft: RaftNode) -> Remembered:
-        """What a node is known to have promised in a group. Nothing is kept about removed nodes."""
+        """A peer's recorded watermark in a group; empty for removed nodes."""
         if self._members.is_gone(peer) or peer in self._members.without(group):
             return Remembered()
         known = self._promises.get(peer, {}).get(group, Remembered())
@@ -205,10 +203,10 @@ class Others:
             known = structs.replace(known, position=max(known.position, raft.promises().get(peer, Position())))
         return known
 
-    # Hearing.
+    # Receiving watermarks.
 
     def on_standing(self, sender: NodeId, standing: Standing) -> None:
-        """A node has told its standing. `on_group_standing` follows for each of its groups, then `keep_new_start`."""
+        """Record a peer's watermark. Call `on_group_standing` for each of its groups next, then `keep_new_start`."""
         before = self.standings.get(sender)
         if before is None or (before.starts, before.heard) != (standing.starts, standing.heard):
             self.group_standings[sender] = {}
@@ -218,7 +216,7 @@ class Others:
         self.standings[sender] = standing
 
     def on_group_standing(self, sender: NodeId, standing: Standing, told: GroupStanding) -> RaftNode | None:
-        """A node has told how far it is in a group. Returns this node's member of that group, if it has one."""
+        """Record a peer's watermark for one group. Returns the group's local Raft member, if any."""
         self.group_standings[sender][told.group] = told
         raft = self._raft(told.group)
         if raft is not None:
@@ -226,38 +224,39 @@ class Others:
         return raft
 
     def _raft(self, group: int) -> RaftNode | None:
-        """This node's member of a group, if it has one."""
+        """A group's local Raft member, if any."""
         node, place = self._node, group - FIRST_SHARD_GROUP
         if group == CONFIG_GROUP:
             return node.config.raft
         return node.sides[place].shard.raft if 0 <= place < len(node.sides) else None
 
     def _judge(self, sender: NodeId, standing: Standing, told: GroupStanding, raft: RaftNode) -> None:
-        """Distrust a node that has forgotten what it promised, or trust it again; remember its promises."""
+        """Distrust a peer that has lost state, or trust it again once it has recovered, and record its watermark."""
         group = GroupId(told.group)
         known = self._known(sender, group, raft)
-        is_news = known.position != Position()  # in a group that is new to all, nobody has acknowledged anything
+        is_news = known.position != Position()  # in a brand-new group nothing has been acknowledged
         if told.forgetful or has_forgotten(standing.starts, group, known):
             if is_news and sender not in raft.distrusted:
                 log.warning(
-                    "node %d has forgotten what it had acknowledged in %s (up to entry %d of term %d as known here):"
-                    " it does not count until it has caught up",
+                    "node %d has lost acknowledged state in %s (it had reached entry %d of term %d); it is excluded "
+                    "from quorums until it catches up",
                     sender, group_name(group), known.position.index, known.position.term,
                 )  # fmt: skip
             life = standing.starts[-1]
             if life.number > known.newest().number:
                 if has_forgotten(standing.starts, group, known.newest()):
-                    known = known.as_of_newest()  # the sender may not have been told yet that it lacks this life
+                    known = known.as_of_newest()  # the sender may not know yet that it has lost this epoch
                 known = structs.replace(known, later_token=life.token, later_number=life.number)
             self._remember(sender, group, known)
-            if raft.rests and raft.leader_id == sender and group != CONFIG_GROUP:  # that one notices (`must_wake`)
-                self._node.sides[group - FIRST_SHARD_GROUP].stir()  # it leads no more, and nothing else would say so
+            # the metadata group wakes itself (`must_wake`)
+            if raft.rests and raft.leader_id == sender and group != CONFIG_GROUP:
+                self._node.sides[group - FIRST_SHARD_GROUP].stir()  # nothing else would reveal the lost leader
             raft.distrust(sender, knows_it=told.forgetful)
             return
         position = Position() if sender in self._members.without(group) else max(known.position, told.promised)
         if sender in raft.distrusted:
             if is_news:
-                log.warning("node %d has caught up in %s, and counts again", sender, group_name(group))
+                log.warning("node %d has caught up in %s and counts towards quorums again", sender, group_name(group))
             raft.trust(sender)
             position = told.promised
         self._remember(sender, group, Remembered(standing.starts[-1].token, standing.starts[-1].number, position))
@@ -273,16 +272,16 @@ class Others:
             self._has_new_start = True
 
     def keep_new_start(self) -> None:
-        """A standing was read: save at once if it told of a new start, by which a copy of the directory is recognised.
-        One write does for all groups."""
+        """Save immediately if the last watermark reported a new boot, which is needed to detect copied directories. One
+        write covers all groups."""
         if self._has_new_start:
             self._has_new_start = False
             self.keep(self.take_unsaved() or b"")
 
-    # Looking in.
+    # Introspection.
 
     def known(self, node: NodeId, group: GroupId) -> Remembered:
-        """What another node is known to have promised in a group."""
+        """A peer's recorded watermark in a group."""
         return self._known(node, group, dict(all_groups(self._node))[group])
 
     def with_full_disks(self) -> list[NodeId]:
@@ -291,17 +290,17 @@ class Others:
 
 
 def awake_groups(node: NodeState[ShardState]) -> list[Group]:
-    """The groups of which something may have changed: those that do not rest."""
+    """The metadata group and the non-quiescent shards, whose state may have changed."""
     return _groups_of(node, node.awake)
 
 
 def groups_in_turn(node: NodeState[ShardState]) -> list[Group]:
-    """The groups that this Raft tick looks after."""
+    """The groups polled in this Raft tick."""
     return _groups_of(node, node.in_turn)
 
 
 def all_groups(node: NodeState[ShardState]) -> list[Group]:
-    """The config group and all shards."""
+    """The metadata group and all shards."""
     return _groups_of(node, node.sides)
 
 
@@ -310,5 +309,5 @@ def _groups_of(node: NodeState[ShardState], sides: Sequence[ShardState]) -> list
 
 
 def voters_of(raft: RaftNode) -> set[NodeId]:
-    """The voters of a group, with those that a change takes out which is not known to be committed."""
+    """A group's voters, including those whose removal is not known to be committed."""
     return {node for conf in (raft.conf, raft.applied_conf) for half in (conf.voters, conf.outgoing) for node in half}

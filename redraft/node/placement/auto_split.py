@@ -1,12 +1,11 @@
-"""Dividing shards that have grown too large (`auto-split`), or have too much to do (`auto-split-load`).
+"""Splits shards that exceed a size limit (`auto-split`) or a load limit (`auto-split-load`).
 
-Whoever leads a shard sees what its keys take and what is asked of it, and has some of its slots go to another shard,
-as `redraft split` does. The whole cluster splits one shard at a time, and only while no slots move: each part is well
-below the limit then, so nothing goes to and fro.
+A shard's leader monitors its memory and command rate, and requests a split as `redraft split` does. The cluster splits
+one shard at a time, and only while no migration is running. Both halves end up well below the limit, which prevents
+oscillation.
 
-Load comes and goes, so it must last. Towards the end of that time the leader measures the work by slot, and divides the
-shard so that each part gets half of it. A single slot cannot be divided: if most of the work is for one, nothing would
-be won.
+High load must be sustained. Near the end of the observation period, the leader samples load by slot and picks the
+boundary that halves it. A shard dominated by one hot slot is not split, since that would not help.
 """
 
 from __future__ import annotations
@@ -30,19 +29,19 @@ log = logging.getLogger("redraft.cluster")
 LOOK_TICKS = 100
 """Raft ticks between two checks of the shards."""
 BUSY_LOOKS = 6
-"""A shard is split after this many checks in a row have found too much load: a minute."""
+"""Consecutive overloaded checks before a shard is split (one minute)."""
 MOST_OF_IT = 0.8
-"""A shard is not divided if one part would have more of the load than this."""
+"""A shard is not split if one half would get more than this fraction of the load."""
 
 
 class Load:
-    """The load on a shard since it was first checked."""
+    """Load tracking state for one shard."""
 
     def __init__(self) -> None:
         self.commands = 0
-        """How many commands it had executed at the last check."""
+        """The shard's command count at the last check."""
         self.busy_looks = 0
-        """How many checks in a row have found too much load."""
+        """Number of consecutive overloaded checks."""
         self.sample: SlotFigures | None = None
         """The load by slot, sampled during the last of those checks."""
 
@@ -58,7 +57,7 @@ class Splitting:
         self._loads: dict[GroupId, Load] = {}
 
     def tick(self) -> None:
-        """A Raft tick: see now and then whether a shard that is led here is to be divided."""
+        """Periodically check whether a locally led shard should be split. Called on each Raft tick."""
         node, table = self._node, self._node.config.table
         self._ticks = (self._ticks + 1) % LOOK_TICKS
         if self._ticks:
@@ -80,20 +79,22 @@ class Splitting:
                 may_ask = False
 
     def _parts_of_large(self, side: Side, slots: list[int]) -> Sequence[list[int]] | None:
-        """How a shard is to be divided whose keys take too much. Keys that have left take memory until they are
-        deleted, so nothing is decided before that."""
+        """Return the slot halves of an oversized shard, or None. Waits until migrated keys are deleted, since they
+        still count as memory."""
         limit, keyspace = self._node.settings.auto_split, side.shard.keyspace
         if not limit or not side.is_in_charge() or keyspace.hidden() or keyspace.memory_bytes() <= limit:
             return None
-        log.info("shard %d has more than %d bytes: half of its slots go to another", side.shard.group, limit)
+        log.info(
+            "shard %d exceeds auto-split (%d bytes); moving half of its slots to another shard", side.shard.group, limit
+        )
         return into_parts(slots, 2)
 
     def _parts_of_busy(self, side: Side, slots: list[int], passed_ms: int) -> Sequence[list[int]] | None:
-        """How a shard is to be divided that has too much to do."""
+        """Return the slot halves of an overloaded shard, or None."""
         limit, executor = self._node.settings.auto_split_load, side.shard.executor
         load = self._loads.setdefault(side.shard.group, Load())
         if not limit:
-            del self._loads[side.shard.group]  # this check still ends its sample
+            del self._loads[side.shard.group]  # sampling is still stopped below
         done, load.commands = executor.commands - load.commands, executor.commands
         is_busy = bool(limit) and side.is_in_charge() and done * 1000 > limit * passed_ms > 0
         load.busy_looks = load.busy_looks + 1 if is_busy else 0
@@ -107,21 +108,21 @@ class Splitting:
         load.busy_looks = 0
         figures = sample or executor.slots
         parts = None if figures is None else halves(slots, figures.by_slot)
-        text = "shard %d executes more than %d commands a second"
+        text = "shard %d exceeds auto-split-load (%d commands per second)"
         if parts is None:
-            log.warning(text + ", most of them for one slot: it cannot be divided", side.shard.group, limit)
+            log.warning(text + "; not splitting it, because one slot has most of the load", side.shard.group, limit)
         else:
-            log.info(text + ": half of them go to another", side.shard.group, limit)
+            log.info(text + "; moving half of the load to another shard", side.shard.group, limit)
         return parts
 
     @staticmethod
     def _on_decided(error: CommandError | None) -> None:
         if error is not None:
-            log.info("the shard is not divided: %s", error)
+            log.info("automatic shard split failed: %s", error)
 
 
 def halves(slots: list[int], figures: Mapping[int, SlotFigure]) -> tuple[list[int], list[int]] | None:
-    """Slots in two parts for which about as much time was spent; None if one would have most of it."""
+    """Divide slots into two halves of similar execution time; None if one half would dominate."""
     spent = list(accumulate(figures[slot].nanoseconds if slot in figures else 0 for slot in slots))
     if not spent or not spent[-1]:
         return None

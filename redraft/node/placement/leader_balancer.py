@@ -1,18 +1,18 @@
-"""Leaders are spread: each of a cluster's shards has a node that should lead it.
+"""Balances shard leadership across nodes.
 
-Theory. A leader has most of a shard's work, and elections know nothing of each other: after a start, or a node's death,
-one node may lead everything. So each shard has a *home*, which follows from the config table (`cluster.replica_placement`). A
-leader elsewhere hands over to the home, once it has led for a while and the home has what is committed. The nodes need
-not agree on anything or store anything: each leader computes the home itself.
+Leaders do most of a shard's work, and elections are independent, so after a start or a failure one node may lead
+everything. Each shard therefore has a preferred leader, derived from the cluster metadata
+(`cluster.replica_placement`). Any other leader transfers leadership to it once it has led for a while and the preferred
+leader has caught up. Each node computes this itself, so no coordination or stored state is needed.
 
-When a leader is lost, the home that the shard would have without it stands for election first. With many shards chance
-alone would have some wait for a second election.
+When a leader fails, the preferred leader among the remaining nodes campaigns first. With many shards, random timeouts
+alone would leave some needing a second election.
 
-In a cluster with only one shard, leadership stays where it is. So it does while slots are to leave a shard or to come
-to it: with another leader at either end, their keys would be copied anew.
+Leadership is not balanced in a single-shard cluster, nor for a shard with a pending migration, where a leader change at
+either end would restart the copy.
 
-Invariant: a node that hands over has led for `SETTLED_NS`, so an unstable home causes at most one hand-over in that
-time.
+Invariant: a node leads for `SETTLED_NS` before transferring, so an unstable preferred leader causes at most one
+transfer in that time.
 """
 
 from __future__ import annotations
@@ -31,14 +31,14 @@ from redraft.raft.errors import RaftError
 log = logging.getLogger("redraft.cluster")
 
 SETTLED_NS = 10_000_000_000
-"""How long a node leads a shard before it hands that over, and how long it waits until it tries again."""
+"""Minimum time as leader before a transfer, and the interval between attempts."""
 
 LOOK_TICKS = 5
-"""Raft ticks between two checks of the shards; those that rest are checked in turns."""
+"""Raft ticks between checks; quiesced shards are checked round-robin."""
 
 
 class Balance:
-    """What one node does so that leaders are spread."""
+    """Transfers the shards that this node leads to their preferred leaders."""
 
     def __init__(self, node: NodeState[Side], wall_clocks: WallClocks) -> None:
         self._node = node
@@ -46,13 +46,12 @@ class Balance:
         self._ticks = 0
         self._rota = Rota()
         self._since_ns: dict[GroupId, int] = {}
-        """Since when this node leads each shard, or has tried to hand it over last."""
+        """When this node became each shard's leader or last attempted a transfer."""
         self._homes: tuple[int, dict[NodeId, dict[GroupId, NodeId]]] = (0, {})
-        """The cached homes: the table version that they were computed for, and the homes by the node that is left
-        out."""
+        """Cache: the metadata version, and the preferred leaders for each excluded node."""
 
     def homes(self, without: NodeId = NO_NODE) -> dict[GroupId, NodeId]:
-        """The node that should lead each shard, leaving out the node `without`."""
+        """Return each shard's preferred leader, excluding the node `without`."""
         table = self._node.config.table
         if self._homes[0] != table.version:
             self._homes = table.version, {}
@@ -62,7 +61,7 @@ class Balance:
         return self._homes[1][without]
 
     def tick(self) -> None:
-        """A Raft tick: hand over the shards whose home is another node."""
+        """Transfer the shards whose preferred leader is another node. Called on each Raft tick."""
         self._ticks = (self._ticks + 1) % LOOK_TICKS
         if self._ticks or len(self._node.sides) == 1:
             return
@@ -79,13 +78,13 @@ class Balance:
                 self.hand_over(side)
 
     def hand_over(self, side: Side) -> None:
-        """Hand a shard that this node leads over to its home, if the home is up to date and its clock is right."""
+        """Transfer a shard to its preferred leader, if that node has caught up and its clock is not skewed."""
         raft = side.shard.raft
         home = self.homes().get(side.shard.group, raft.id)
         if home == raft.id or self._wall_clocks.is_off(home):
             return
         if not any(heir == home and match >= raft.commit_index for match, heir in side.leadership.heirs(raft)):
             return
-        log.info("shard %d: node %d is to lead, so that leaders are spread", side.shard.group, home)
+        log.info("shard %d: transferring leadership to node %d to balance leaders", side.shard.group, home)
         with suppress(RaftError):
             side.leadership.hand_over(raft, home)

@@ -1,11 +1,10 @@
-"""Changing who is in the cluster: joining, leaving, promotion, hand-over.
+"""Implements the membership commands: join, remove, promote and leadership transfer.
 
-The config table says who belongs to the cluster (`cluster.table`). A command changes the table, from any node, and
-waits until that is carried out.
+The cluster metadata defines the members (`cluster.table`). A command, sent to any node, changes the metadata and waits
+for the change to take effect. See `node.peers.members` for the member list and `reconciler` for the resulting Raft
+changes.
 
-What this leaves out: who is in the cluster (`node.peers.members`), and how the groups follow the table (`node.placement.reconciler`).
-
-Invariant: a session waits here for at most one change, and is blocked meanwhile.
+Invariant: a session waits for at most one change and is blocked meanwhile.
 """
 
 from __future__ import annotations
@@ -36,11 +35,10 @@ from redraft.resp.reply import OK
 log = logging.getLogger("redraft.cluster")
 
 SPREAD = (
-    "ERR the leaders of several shards are spread over the nodes by themselves, and a node that is stopped in order"
-    " hands over what it leads"
+    "ERR with several shards, leaders are balanced automatically; a graceful shutdown transfers a node's leaderships"
 )
 PATIENCE_MS = 10_000
-"""How long a command waits until its change is carried out."""
+"""How long a command waits for its change to take effect."""
 
 
 class _PendingChange(NamedTuple):
@@ -50,7 +48,7 @@ class _PendingChange(NamedTuple):
     deadline_ns: int
     doing: str
     hindrance: Callable[[], str]
-    """Says what is holding the change up, for the timeout error; empty if nothing is known."""
+    """Describes what is blocking the change, for the timeout error; empty if unknown."""
 
 
 def _nothing() -> str:
@@ -58,7 +56,7 @@ def _nothing() -> str:
 
 
 class Membership:
-    """One node's part in changes of the cluster's members."""
+    """Executes membership commands and tracks the sessions waiting for them."""
 
     def __init__(
         self, node: NodeState[Side], changes: ConfigChanges, desk: Desk, members: Members, placing: Placing
@@ -71,49 +69,49 @@ class Membership:
         self._pending_changes: list[_PendingChange] = []
 
     def join(self, session: Session, address: str, incarnation: str, level: int) -> Reply:
-        """Admit a new node, and answer with what it needs to know."""
+        """Admit a new node and reply with its id and the cluster's configuration."""
         node = self._node
         if is_anywhere(self._members.address(node.id)):
             raise CommandError(
-                f"ERR node {node.id}, which was asked, has no address that others reach it at: start it with"
-                " --announce-address HOST:PORT"
+                f"ERR node {node.id} has no address that other nodes can reach: restart it with --announce-address "
+                "HOST:PORT"
             )
 
         def reply() -> Reply:
             table = node.config.table
             number = table.find(incarnation)
-            if number is None:  # this node was held up, and hears of both at once
-                return CommandError("ERR this node was taken out of the cluster again before it had joined")
-            # Both groups' logs began with who founded the cluster. Of the shard's this node may have only what is
-            # behind a snapshot, and the new one may be sent all of it.
+            if number is None:  # this node stalled, then applied the admission and the removal together
+                return CommandError("ERR the new node was removed from the cluster before it finished joining")
+            # Both groups' logs start from the initial members. Read them from the metadata group: the local shard log
+            # may be compacted, while the new node may be sent all of it.
             founders = node.config.raft.first_conf.voters
             addresses = [word for each in table.nodes for word in (each, self._members.address(each).encode())]
             told = [number, node.cluster.id.encode(), [*founders], addresses]
-            first_shards = table.first_shards or len(node.sides)  # it hears by the table of those that were added since
-            if level < INCARNATIONS:  # an older version takes no more than it knows of
+            first_shards = table.first_shards or len(node.sides)  # later shards come from the metadata
+            if level < INCARNATIONS:  # older versions reject extra fields
                 return told + [first_shards, table.copies][: 2 if table.copies else first_shards > 1]
-            # It has no table yet, and must not take a founder that runs on an empty directory for the real one.
+            # The new node has no metadata yet, and must not trust an initial member restarted on an empty directory.
             known = [word for each in table.nodes for word in (each, self._members.incarnation_of(each).encode())]
             return [*told, first_shards, table.copies, known]
 
         return self._change(session, Admit(address, incarnation, level), lambda: True, reply, "joining")
 
     def remove(self, session: Session, number: NodeId, successor: NodeId = NO_NODE) -> Reply:
-        """Take a node out of the cluster; it need not be there. With a successor, that one takes its place."""
+        """Remove a node, which need not be running. `successor`, if given, replaces it."""
         node = self._node
         self._check_majority()
         record = node.config.table.nodes.get(number)
         if record is not None and successor == NO_NODE:
             self._check_takes_no_place(number)
             self._check_majority_without(number)
-        # One that has joined a moment ago may not be in the table of this node yet; whether it is a member is decided
-        # when the change is applied.
+        # A node that just joined may be missing from the local metadata; membership is checked when the change is
+        # applied.
         done = lambda: number not in node.config.table.nodes  # noqa: E731
         doing = f"node {number}{f' at {record.address}' if record is not None else ''} is leaving"
         return self._change(session, Retire(number, successor), done, lambda: OK, doing, lambda: self._stuck(number))
 
     def _stuck(self, leaving: NodeId) -> str:
-        """Words for the timeout error: which shards a node cannot leave, since nobody leads them."""
+        """Describe, for the timeout error, the leaderless shards that a node cannot leave."""
         node = self._node
         stuck = [
             group
@@ -124,59 +122,59 @@ class Membership:
         return f", but nobody leads shard {', '.join(map(str, stuck))}: see redraft status" if stuck else ""
 
     def place(self, session: Session, group: GroupId, nodes: tuple[NodeId, ...]) -> Reply:
-        """Have a shard held by some nodes, and by no others."""
+        """Set a shard's replicas to exactly `nodes`."""
 
         def is_done() -> bool:
             record = self._node.config.table.shards[group]
             return record.replicas != nodes or not record.leaving
 
-        doing = f"{group_name(group)} is on its way to node {_listed([*nodes])}"
+        doing = f"{group_name(group)} is moving to node {_listed([*nodes])}"
         return self._change(session, Place(group, nodes), is_done, lambda: OK, doing)
 
     def change_moves(self, session: Session, change: Change, reply: Callable[[], Reply] | None) -> Reply:
-        """Change which slots are to move; it is done when the table says so."""
+        """Change the planned slot migrations, and reply once the metadata records that."""
         return self._change(session, change, lambda: True, reply or (lambda: OK), change_in_words(change))
 
     def catch_up(self, session: Session, reply: Callable[[], Reply]) -> Reply:
-        """Answer once this node's table has all changes that were made before now. The node proposes the feature level
-        that is in use, which changes nothing, and waits until it has applied that."""
+        """Reply once the local metadata includes all earlier changes. Proposes the current feature level as a no-op and
+        waits until it is applied."""
         change = Rise(self._node.config.table.level)
-        return self._change(session, change, lambda: True, reply, "this node catches up with the config table")
+        return self._change(session, change, lambda: True, reply, "this node is catching up with the cluster metadata")
 
     def rebalance(self, session: Session) -> Reply:
-        """Move replicas until all nodes hold equally many. After a timeout, the same command continues the work."""
+        """Move replicas until they are evenly distributed. After a timeout, repeating the command resumes the work."""
         placing = self._placing
         return self._block_until(session, placing.spread, lambda: OK, "replicas are being moved")
 
     def _check_takes_no_place(self, successor: NodeId) -> None:
-        """Refuse to remove a node that is still to take another's place. Raises CommandError."""
+        """Raise CommandError if the node is the pending replacement of another."""
         for leaving, expected in self._node.config.table.leaving().items():
             if expected == successor:
                 raise CommandError(
-                    f"ERR node {successor} is to take the place of node {leaving}: if it never will, say redraft"
-                    f" replace {leaving} with another node, or redraft remove {leaving}, and then remove {successor}"
+                    f"ERR node {successor} is replacing node {leaving}: if it cannot finish, run redraft replace "
+                    f"{leaving} with another node, or redraft remove {leaving}, and then remove {successor}"
                 )
 
     def _check_majority_without(self, leaving: NodeId) -> None:
-        """Refuse to remove a node if the other voters that answer are no majority. Raises CommandError."""
+        """Raise CommandError if the reachable voters would not form a quorum without this node."""
         voters = [each for each in self._members.of_all()[1].conf.voters if each != leaving]
         missing = [each for each in self._members.unheard_voters() if each != leaving]
         if voters and 2 * len(missing) >= len(voters):
             raise CommandError(
-                f"ERR without node {leaving} there would be no majority, since these do not answer: {_listed(missing)}"
+                f"ERR without node {leaving} there would be no majority; unreachable nodes: {_listed(missing)}"
             )
 
     def _check_majority(self) -> None:
-        """Refuse a change that would wait for a majority in vain, and say what there is to do. Raises CommandError."""
+        """Raise CommandError, with recovery advice, if there is no quorum to commit a change."""
         raft, missing = self._members.of_all()[1], self._members.unheard_voters()
         if raft.leader_id == NO_NODE and 2 * len(missing) >= len(raft.conf.voters):
             raise CommandError(
-                f"CLUSTERDOWN there is no majority, since these do not answer: {_listed(missing)}. Start them again; if"
-                " they are gone for good, see redraft recover"
+                f"CLUSTERDOWN there is no majority; unreachable nodes: {_listed(missing)}. Restart them; if they are "
+                "permanently lost, see redraft recover"
             )
 
     def promote(self, session: Session, number: NodeId) -> Reply:
-        """Make a learner of the shard a voter, now."""
+        """Promote a learner of the shard to voter immediately."""
         raft = self._leading()
         if number not in raft.conf.members():
             raise CommandError(f"ERR node {number} is not a member")
@@ -194,11 +192,11 @@ class Membership:
             session,
             lambda: shard.applied.index >= index and not shard.applied.conf.outgoing,
             lambda: OK,
-            "it is being promoted",
+            "the node is being promoted",
         )
 
     def transfer(self, number: NodeId) -> Reply:
-        """Begin to hand the shard's leadership over; the reply does not wait for the end. Raises CommandError."""
+        """Start a leadership transfer without waiting for it to finish. Raises CommandError."""
         if len(self._node.sides) > 1:
             raise CommandError(SPREAD)
         raft = self._leading()
@@ -213,7 +211,7 @@ class Membership:
     def _leading(self) -> RaftNode:
         raft = self._node.sides[0].shard.raft
         if raft.leader is None:
-            raise CommandError("CLUSTERDOWN this node does not lead")
+            raise CommandError("CLUSTERDOWN this node is not the leader")
         return raft
 
     def _change(
@@ -225,7 +223,7 @@ class Membership:
         doing: str,
         hindrance: Callable[[], str] = _nothing,
     ) -> Reply:
-        """Have a change made and carried out; the session waits."""
+        """Propose a metadata change and block the session until it has taken effect."""
         made: list[bool] = []
         answer = self._block_until(session, lambda: bool(made) and is_done(), reply, doing, hindrance)
 
@@ -256,10 +254,10 @@ class Membership:
     def _forget(self, session: Session) -> None:
         self._pending_changes = [each for each in self._pending_changes if each.session is not session]
 
-    # As things happen.
+    # Events.
 
     def step(self) -> None:
-        """Something was applied or time has passed: answer those who need not wait any more."""
+        """Reply to the sessions whose change has completed or timed out."""
         if not self._pending_changes:
             return
         now_ns = self._node.clock.monotonic_ns()
@@ -273,7 +271,7 @@ class Membership:
                 self._desk.unblock(each.session, CommandError(text))
 
     def on_table_changed(self) -> None:
-        """There may be a new version of the table."""
+        """Update the feature level, routing and reconciliation after a possible metadata change."""
         level = self._node.config.table.level
         if level != self._node.table.level:
             self._node.table.allow(level)
@@ -284,7 +282,7 @@ class Membership:
         self.step()
 
     def tick(self) -> None:
-        """A Raft tick."""
+        """Check pending changes and run the reconciler. Called on each Raft tick."""
         self.step()
         self._placing.tick()
 

@@ -1,26 +1,23 @@
-"""The groups' members follow the config table (`cluster.table`).
+"""Reconciles Raft group membership with the cluster metadata (`cluster.table`).
 
-The leader of each group brings its members in line, one step after the other (`cluster.placement`): a new node joins as
-a learner, is sent what it lacks, and becomes a voter by itself once it lacks little. The config group's leader sees to
-the table itself: it strikes out the nodes that have left, and has replicas moved where they are not spread
-(`cluster.replica_placement`), a few shards at a time.
+Each group's leader changes its members one step at a time (`cluster.placement`): a new node joins as a learner and is
+promoted once it has nearly caught up. The metadata group's leader also maintains the metadata: it removes nodes that
+have left and rebalances replicas (`cluster.replica_placement`), a few shards at a time.
 
-A node that was taken out of a shard lets go of what it has, and says so. Its own copy of the table may be old, and it
-may have been given the shard again since. So before it deletes anything it has the config group decide something, and
-goes by the table as of then. After that nobody can give it the shard before it has said that it has let go.
+A node removed from a shard drops its replica and reports that. Its metadata may be stale, and the shard may have been
+assigned to it again. So before deleting anything it commits a no-op in the metadata group and checks again. From then
+on, the shard cannot be assigned to it until it reports the replica dropped.
 
-A node whose directory was put back may have a shard again that it has let go of before. The table says nothing of that,
-so it may be given the shard at any moment. It lets go of it, too, once the shard's leader says as well that it is no
-member. Meanwhile it is deaf to the shard's group: what it acknowledged would be forgotten in the next moment. Once it
-has decided, it stays deaf until all is gone, also if it is given the shard while it waits for a flush.
+A node whose disk was rolled back may have a replica that it dropped earlier. The metadata does not record this, so the
+shard may be assigned to it at any time. It drops that replica once the shard's leader also confirms that it is not a
+member. Meanwhile it ignores the group's messages, since anything it acknowledged would be lost. Once decided, it
+ignores them until the data is gone, even if it is assigned the shard while waiting for a flush.
 
-A node that leaves the cluster serves its clients until it has heard that it is out of the table, and has stopped. So
-while it has a link to them, for `LAST_MS` at most, the config group keeps it as a learner, and the shards' leaders tell
-it that they lead: their groups send it nothing any more, not even the entry that took it out.
+A departing node serves its clients until it learns of its removal and stops. While it is connected, for at most
+`LAST_MS`, the metadata group keeps it as a learner and shard leaders announce themselves to it: their groups no longer
+send it anything, not even the entry that removed it.
 
-What this leaves out: commands that change the table (`node.placement.membership`).
-
-The file is long because taking a member out, telling it so and its letting go depend on each other's order.
+The commands that change the metadata are in `membership`.
 """
 
 from __future__ import annotations
@@ -56,18 +53,17 @@ from redraft.raft.progress import ProgressState
 log = logging.getLogger("redraft.cluster")
 
 LOOK_TICKS = 10
-"""Raft ticks between two checks that the groups' members are those that the table wants."""
+"""Raft ticks between reconciliation passes."""
 TELL_AGAIN_TICKS = 50
-"""Raft ticks after which nodes are told again who leads the shards that they do not hold."""
+"""Raft ticks between repeated leader announcements to non-members."""
 LAST_MS = 3000
-"""After so long, the link from a removed node is cut if that node has not stopped. It is counted in Raft ticks, so
-that the time does not count for which this node is held up."""
+"""Grace period before a removed node's link is closed. Counted in Raft ticks, so local stalls do not use it up."""
 MOST_MOVED = 2
-"""The most shards whose replicas move at the same time."""
+"""Maximum number of shards with concurrent replica moves."""
 
 
 class Placing:
-    """One node's part in bringing the groups' members in line with the config table."""
+    """Reconciles this node's Raft groups and replicas with the cluster metadata."""
 
     def __init__(
         self,
@@ -85,48 +81,47 @@ class Placing:
         self._members = members
         self._peers = peers
         self._look_at = 0
-        """The tick in which all is looked at next."""
+        """The tick of the next reconciliation pass."""
         self._version = 0
-        """The last version of the config table that this node has seen."""
+        """The last metadata version seen."""
         self._placed_version = 0
-        """The table version against which all shards were last checked, if that left nothing to do."""
+        """The metadata version at which all shards were last found reconciled; 0 if work remained."""
         self._gone: dict[NodeId, int] = {}
-        """Nodes with a link to here that are no longer in the cluster, and the tick in which that was found."""
+        """Connected nodes that are not cluster members, and the tick in which that was detected."""
         self._departing: list[NodeId] = []
-        """Nodes that leave the cluster or have left it, and may be out of shards for which `_leavers` lacks them."""
+        """Leaving or removed nodes, which may be out of shards that `_leavers` does not list for them."""
         self._leaving_since: dict[NodeId, int] = {}
-        """For each node that leaves the cluster, the version of the table in which this one first found that."""
+        """The metadata version in which each node was first seen leaving."""
         self._is_announcing = False
-        """Whether an update of this node's record in the table is proposed and not decided yet."""
+        """Whether an update of this node's metadata record is pending."""
         self._letting_go: set[GroupId] = set()
-        """Shards that this node was taken out of, while the config group is asked for the newest table, or told that
-        nothing is left here."""
+        """Shards with a pending metadata proposal for dropping their replica: the no-op before, or the report after."""
         self._told_leads: dict[NodeId, dict[GroupId, Term]] = {}
-        """What each node that has a link to here was told of the shards that this one leads: in which term."""
+        """The leadership terms already announced to each connected peer, by shard."""
         self._tell_again_at = 0
-        """The tick in which all nodes are told again which shards this one leads."""
+        """The tick in which leader announcements are next repeated."""
         self._leavers: dict[NodeId, list[Side]] = {}
-        """The shards that each node is taken out of, or has not let go of yet."""
+        """For each node, the shards that it is being removed from or has not dropped yet."""
         self._leavers_of = 0
-        """The version of the config table from which `_leavers` was computed."""
+        """The metadata version from which `_leavers` was computed."""
         self._tell_rota, self._let_go_rota = Rota(), Rota()
         self._let_go_version = 0
-        """The table version against which all shards were last checked for those to let go of."""
+        """The metadata version at which all shards were last checked for replicas to drop."""
         self._plan: tuple[object, Place | None] = None, None
-        """What the next change of a shard's nodes was last computed from, and that change."""
+        """Cache of the next replica move: its inputs and the result."""
         self._silent_since_ns: dict[NodeId, int] = {}
-        """Since when this node, which leads the config group, has not heard others."""
+        """On the metadata leader: since when each node has been unreachable."""
 
     def look_soon(self) -> None:
-        """The table may have changed."""
+        """Schedule a reconciliation pass for the next Raft tick."""
         self._look_at = 0
 
     def on_link_opened(self, peer: NodeId) -> None:
-        """A node may have been started anew, and know nothing."""
+        """Announce leaders to the peer again, since it may have restarted."""
         self._told_leads.pop(peer, None)
 
     def tick(self) -> None:
-        """A Raft tick: have the table say where this node is, and the groups' members be those of the table."""
+        """Update this node's metadata record and reconcile group membership. Called on each Raft tick."""
         self._tell_leads()
         for peer in self._departing:
             self._tell_departing(peer)
@@ -134,7 +129,7 @@ class Placing:
         if leads and not self._node.config.table.version:
             self._found()
         if self._version != self._node.config.table.version:
-            # A new cluster knows at once what all of its nodes know.
+            # React immediately, so that a new cluster reaches its common feature level quickly.
             self._version = self._node.config.table.version
             self._announce()
             if leads:
@@ -156,22 +151,21 @@ class Placing:
             self._let_go()
 
     def silent(self) -> list[NodeId]:
-        """The nodes that are not heard."""
+        """Return the unreachable nodes."""
         return [node for node in self._node.config.table.nodes if not self._members.is_heard(node)]
 
     def spread(self, gone: Collection[NodeId] = ()) -> bool:
-        """Have the next replica moved that is not where it should be, if few are on their way. Returns whether nothing
-        needs to move."""
+        """Start the next replica move, subject to the concurrency limit. Returns whether placement is balanced."""
         place = self._next_place(gone)
         moving = self._moving()
-        # (A shard that is on its way to a node which is gone by now must be sent elsewhere, however many move.)
+        # A shard moving to a node that has since failed must be retargeted even at the limit.
         if place is not None and len(moving - {place.group}) < MOST_MOVED and not self._changes.pending():
             log.info("%s", change_in_words(place))
             self._changes.ask(place, self._log_refusal)
         return place is None and not moving
 
     def _next_place(self, gone: Collection[NodeId]) -> Place | None:
-        """The next change of a shard's nodes. To find it takes a look at all shards, so it is remembered."""
+        """Return the next replica move. It is cached, because computing it scans all shards."""
         table, silent = self._node.config.table, self.silent()
         made_of = table.version, frozenset(gone), silent
         if self._plan[0] != made_of:
@@ -179,8 +173,8 @@ class Placing:
         return self._plan[1]
 
     def _moving(self) -> set[GroupId]:
-        """The shards that are on their way to other nodes. Where nobody leads nothing moves, and others need not wait
-        for it."""
+        """Return the shards with a replica move in progress. Leaderless shards are excluded, so that they do not block
+        other moves."""
         node = self._node
         return {
             side.shard.group
@@ -191,7 +185,7 @@ class Placing:
         }
 
     def _spread(self) -> None:
-        """The config group's leader has replicas moved that are not spread, and made anew where nodes are gone."""
+        """On the metadata leader, rebalance replicas and replace those of failed nodes."""
         node = self._node
         now_ns = node.clock.monotonic_ns()
         self._silent_since_ns = {each: self._silent_since_ns.get(each, now_ns) for each in self.silent()}
@@ -216,7 +210,7 @@ class Placing:
         record = node.config.table.nodes.get(node.id)
         if record is None or self._is_announcing:
             return
-        # (A node alone that listens at no port has no address.)
+        # A standalone node without a port has no address.
         address = self._members.address(node.id)
         zone = node.settings.zone if node.config.table.level >= REPLICAS else ""
         said = Announce(node.id, address, self._members.incarnation, node.config.knows, zone)
@@ -228,7 +222,7 @@ class Placing:
     def _on_announced(self, error: CommandError | None) -> None:
         self._is_announcing = False
         if error is not None:
-            self._node.often.warning(log, "", "the cluster does not take what this node says of itself: %s", error)
+            self._node.often.warning(log, "", "failed to update this node's record in the cluster metadata: %s", error)
 
     def _found(self) -> None:
         if not self._changes.pending():
@@ -236,11 +230,10 @@ class Placing:
             self._changes.ask(Found(records, len(self._node.sides), self._members.first_copies), self._log_refusal)
 
     def _strike_out(self) -> None:
-        """The config group's leader takes those out of the table who have left all shards.
+        """On the metadata leader, remove the nodes that have left all shards.
 
-        A node that is out of the table stops as soon as it hears of that, so before that its vote is taken from it:
-        else the config group might need it yet, and for ever, to commit its own removal, or what stands in the log
-        before it.
+        A node stops as soon as it learns of its removal, so it is demoted to learner first. Otherwise the metadata
+        group could wait forever for its vote to commit the removal or earlier entries.
         """
         table, raft = self._node.config.table, self._node.config.raft
         for leaving in table.leaving():
@@ -255,8 +248,8 @@ class Placing:
                 self._changes.ask(Drop(leaving), self._log_refusal)
 
     def _rise(self) -> None:
-        """The config group's leader raises the feature level to the highest that all nodes support. It waits while a
-        node that has left is still sent the group's log: that one would stop at a level that it does not know."""
+        """On the metadata leader, raise the feature level to the highest that all nodes support. Waits while a removed
+        node still receives the metadata log, because an unknown level would stop it."""
         table = self._node.config.table
         if self._has_gone_member():
             return
@@ -266,12 +259,12 @@ class Placing:
     @staticmethod
     def _log_refusal(error: CommandError | None) -> None:
         if error is not None:
-            log.debug("the config table stays as it is: %s", error)
+            log.debug("cluster metadata change failed: %s", error)
 
     def _tell_leads(self) -> None:
-        """Announce the shards that this node leads to the nodes outside their groups. Such a node believes it until it
-        hears otherwise, so it is repeated only now and then: an older version forgets it if it did not know the shard
-        yet. A node that was taken out and may not know it would stand for election, so it is told in every tick."""
+        """Announce the shards that this node leads to non-members. Receivers remember this, but it is repeated
+        occasionally because older versions discard announcements for unknown shards. A removed member that may not know
+        of its removal is told on every tick, to keep it from campaigning."""
         node, table = self._node, self._node.config.table
         if not table.copies:
             return
@@ -299,15 +292,15 @@ class Placing:
                 self._peers.tell_lead(peer, group, raft.term)
 
     def _tell_departing(self, peer: NodeId) -> None:
-        """Tell a node that leaves the cluster which shards this one leads without it. Else it would stand for election,
-        and give up its clients' writes with the leader."""
+        """Announce leadership to a departing node that is no longer a member. Otherwise it would campaign and fail the
+        writes that it has forwarded."""
         for side in self._node.sides:
             raft = side.shard.raft
             if raft.leader is not None and peer != raft.id and peer not in raft.leader.followers:
                 self._peers.tell_lead(peer, side.shard.group, raft.term)
 
     def _let_go(self) -> None:
-        """Let go of the shards that this node was taken out of, and say so."""
+        """Drop the replicas that this node was removed from, and report them as dropped."""
         node, version = self._node, self._node.config.table.version
         sides = self._let_go_rota.take(node.sides, node.awake) if self._let_go_version == version else node.sides
         self._let_go_version = version
@@ -317,7 +310,7 @@ class Placing:
             if record is None or group in self._letting_go:
                 continue
             if side.replica.lets_go:
-                side.stir()  # what it waits for may be over
+                side.stir()  # the flush or snapshot that delayed the drop may be done
             elif self._has_too_much(side, record):
                 self._ask_for_newest(side)
             elif node.id in record.left:
@@ -325,9 +318,8 @@ class Placing:
                 self._changes.ask(Cleared(group, node.id, record.placed), partial(self._on_cleared, group))
 
     def _has_too_much(self, side: Side, record: ShardRecord) -> bool:
-        """Whether this node has data of a shard that it should not have, as far as its table says. Unless the table
-        says that it was taken out, the shard's leader must say so: a leader with an older table may just have made it a
-        member."""
+        """Whether this node has a replica that its metadata does not assign to it. Unless the metadata records the
+        removal, the shard's leader must confirm it: a leader with older metadata may just have added this node."""
         raft = side.shard.raft
         if raft.conf.is_unknown or not self._node.config.table.copies:
             return False
@@ -339,13 +331,12 @@ class Placing:
         self._letting_go.discard(group)
 
     def _ask_for_newest(self, side: Side) -> None:
-        """Propose a change without effect. Once it is applied here, the local table is at least as new as the
-        proposal."""
+        """Propose a no-op. Once it is applied, the local metadata includes all earlier changes."""
         self._letting_go.add(side.shard.group)
         self._changes.ask(Rise(FIRST), partial(self._on_newest, side))
 
     def _on_newest(self, side: Side, error: CommandError | None) -> None:
-        """The table is the newest, unless there is an error: let go of a shard if it still says so."""
+        """Continue dropping a replica if the refreshed metadata still requires it."""
         node, group = self._node, side.shard.group
         self._letting_go.discard(group)
         record = node.config.table.shards.get(group)
@@ -358,7 +349,7 @@ class Placing:
             self._ask_for_newest(side)
 
     def _place(self) -> None:
-        """Where this node leads, take the next step towards what the table wants."""
+        """Take the next membership step in each group that this node leads."""
         node = self._node
         table = node.config.table
         sides = node.awake if self._placed_version == table.version else node.sides
@@ -367,7 +358,7 @@ class Placing:
         for side in sides:
             record = table.shards.get(side.shard.group)
             if record is not None and not self._is_in_line(side.shard.raft, record):
-                # The shard may rest before the next step is due, and it may be this node that leads it by then.
+                # Force a full pass: the shard may quiesce before the next step, possibly with this node as leader.
                 self._placed_version = 0
             if record is not None and self._knows_all_changes(side):
                 if table.copies:
@@ -375,35 +366,35 @@ class Placing:
                 else:
                     self._place_group(side, side.shard.raft, record.replicas, table.leaving())
                 self._tell_who_left(side, record)
-        # A leaving node stays in the config group until it is out of the table, so that it hears of that: as a
-        # learner in the end. It does not lead it, since it does not hear when it has left a shard.
+        # A leaving node stays in the metadata group, finally as a learner, so that it learns of its removal. It must
+        # not lead that group, because it is not told when it has left a shard.
         leaving = {node.id: NO_NODE} if node.id in table.leaving() else {}
         self._place_group(node.sides[0], node.config.raft, tuple(table.nodes), leaving)
 
     def _is_in_line(self, raft: RaftNode, record: ShardRecord) -> bool:
-        """Whether this node has nothing to do for a shard: its members match the table, which knows who has left, or
-        another node is responsible. One that is yet to vote may lead the shard, and rest, before the next look."""
+        """Whether this node has nothing to reconcile for a shard: members and metadata agree, or another node is
+        responsible. False for a future voter, which may become leader and quiesce before the next pass."""
         if not raft.conf.is_voter(raft.id):
             return raft.id not in record.replicas and raft.id not in record.leaving
         leaving = {*record.leaving}.union(self._node.config.table.leaving().keys() & record.replicas)
         return not leaving and raft.conf == ConfState(voters=record.replicas)
 
     def _knows_all_changes(self, side: Side) -> bool:
-        """Whether this node's table is as new as that by which any leader of a shard has changed its members. An older
-        table would undo those changes."""
+        """Whether the local metadata is at least as new as any version that a leader used to change the shard's
+        members. Acting on older metadata would undo those changes."""
         applied, leader = side.shard.applied, side.shard.raft.leader
         return self._node.config.table.version >= applied.table_version and (
             leader is None or applied.index >= leader.first_index
         )
 
     def _tell_who_left(self, side: Side, record: ShardRecord) -> None:
-        """The shard's leader reports which nodes have left its group. Another replica may be behind, and an empty one
-        would report the nodes that hold all the data.
+        """On the shard's leader, report the nodes that have left its group. Only the leader may: a follower can lag,
+        and an empty one would report the nodes that hold all the data.
 
-        Before that, the shard's log must have the version of the table that takes them out. A node may be given a shard
-        and lose it again before any member has changed. A later leader that knows only of the first would make it a
-        voter, which then lets go of what it has acknowledged. Where each node holds every shard, the same goes for a
-        node that joins and leaves at once, and stops.
+        The shard's log must first record the metadata version that removes them. A node can be assigned a shard and
+        lose it again before any membership change. A later leader that knew only of the assignment would make it a
+        voter, and it would then drop entries that it has acknowledged. If every node holds every shard, the same
+        applies to a node that joins, immediately leaves, and stops.
         """
         applied, newest = side.shard.applied.conf, side.shard.raft.conf
         if side.shard.raft.leader is None or applied.outgoing or newest.outgoing:
@@ -414,7 +405,7 @@ class Placing:
                 continue
             taken_out_at = record.placed if record.leaving else self._leaving_since[leaving]
             if not (side.serves or self._is_answered(side.shard.raft)):
-                side.stir()  # a shard that rests does not know whether it serves
+                side.stir()  # a quiesced leader must wake to confirm its leadership
                 self.look_soon()
             elif side.shard.applied.table_version < taken_out_at:
                 self._record_table_version(side)
@@ -422,20 +413,20 @@ class Placing:
                 self._changes.ask(Left(side.shard.group, leaving, record.placed), self._log_refusal)
 
     def _record_table_version(self, side: Side) -> None:
-        """Put the table's version into the log of a shard that is led here, by a change that changes no member."""
+        """Record the metadata version in a locally led shard's log, using a no-op membership change."""
         raft = side.shard.raft
         stays = MemberChange(ChangeKind.ADD_VOTER, raft.conf.voters[0])
         try:
             self.change_members(side, raft, ConfChange((stays,)))
         except RaftError as error:
-            log.debug("the table's version is not recorded for now: %s", error)
+            log.debug("could not log the metadata version, will retry: %s", error)
 
     def _place_group(
         self, side: Side, raft: RaftNode, wanted: tuple[NodeId, ...], leaving: dict[NodeId, NodeId]
     ) -> None:
-        """Take the next step of a group that is led here: of a side's shard, or of the config group by way of one."""
+        """Take the next membership step in a shard's group or the metadata group, if this node leads it."""
         if raft.leader is not None:
-            # A forgetful node votes once it has heard from all voters.
+            # An amnesiac node cannot vote until it has heard from all voters.
             is_heard = self._members.is_heard
             helpless = () if all(map(is_heard, raft.conf.voters)) else raft.distrusted
             step = next_step(raft.conf, wanted, leaving, self._caught_up(raft), raft.id, helpless)
@@ -443,8 +434,8 @@ class Placing:
                 self._change_group(side, raft, step)
 
     def _removes_too_soon(self, raft: RaftNode, step: ConfChange | HandOver | None) -> bool:
-        """Whether a step takes a learner out of the config group that may not have heard yet of its removal from the
-        table: it still has a link to here."""
+        """Whether a step removes a metadata group learner that is still connected, and so may not know yet that it was
+        removed from the cluster."""
         return raft is self._node.config.raft and any(
             step == ConfChange((MemberChange(ChangeKind.REMOVE, peer),))
             for peer in self._gone
@@ -456,13 +447,13 @@ class Placing:
         raft = side.shard.raft
         if raft.leader is not None:
             leaving, members = self._node.config.table.leaving(), self._members
-            # A forgetful node waits for all voters, even for one that will never be back.
+            # An amnesiac node waits for all voters, including one that will never return.
             lost = [each for each in leaving if not members.is_heard(each)] if raft.distrusted else []
             step = next_step_of_shard(raft.conf, record.replicas, self._caught_up(raft), raft.id, lost)
             self._change_group(side, raft, step)
 
     def _caught_up(self, raft: RaftNode) -> list[NodeId]:
-        """The members of a group, which is led here, that have nearly all of its log and answer."""
+        """Return the reachable followers that have nearly caught up with this leader's log."""
         assert raft.leader is not None
         return [
             node
@@ -475,35 +466,35 @@ class Placing:
         ]
 
     def change_members(self, side: Side, raft: RaftNode, change: ConfChange) -> Index:
-        """Propose a change of a group that is led here, with the version of the table that it goes by. Returns the
-        index of its entry. Raises RaftError."""
+        """Propose a membership change tagged with the metadata version. Returns its log index. Raises RaftError."""
         table = self._node.config.table
         if table.level >= WITNESSES:
             change = with_witnesses(raft.conf, change)
         elif self._waits_for_witnesses() and with_witnesses(raft.conf, change) != change:
-            raise ChangeInProgressError("a voter is added once all nodes have announced their versions")
+            raise ChangeInProgressError("cannot add a voter until all nodes have announced their versions")
         version = max(table.version, side.shard.applied.table_version)
         return raft.change_members(structs.replace(change, context=b"%d" % version))
 
     def _waits_for_witnesses(self) -> bool:
-        """Whether the cluster lacks the feature level `WITNESSES` only until its founders have announced their
-        versions. Nothing waits for that while a node leaves: the level may not rise before it is gone."""
+        """Whether feature level `WITNESSES` only awaits the initial members' version announcements. False while a node
+        is leaving, since the level may not rise until it is gone."""
         table = self._node.config.table
         return table.may_rise_to(WITNESSES) and not table.leaving() and not self._has_gone_member()
 
     def _has_gone_member(self) -> bool:
-        """Whether the config group still has a node that is out of the table."""
+        """Whether the metadata group still contains a node that was removed from the cluster."""
         return any(map(self._members.is_gone, self._node.config.raft.conf.members()))
 
     def _is_answered(self, raft: RaftNode) -> bool:
-        """Whether this node leads a group, and a majority has answered it lately. To wait for a lease instead would be
-        to wait for ever where `max-clock-drift` leaves none."""
+        """Whether this node leads the group and had recent quorum contact. A lease is not required, because a large
+        `max-clock-drift` makes leases impossible."""
         now_ms = self._node.clock.monotonic_ns() // 1_000_000
         return raft.leader is not None and raft.leader.was_answered_lately(now_ms)
 
     def _goes_alone_unheard(self, raft: RaftNode, step: ConfChange) -> bool:
-        """Whether a step makes this node the only voter while the other one does not answer. It would commit that step
-        by itself, though a copy of its directory may have taken its place and elected another leader (`node.peers.fencing`)."""
+        """Whether a step would make this node the sole voter while the other is unreachable. It would commit the step
+        alone, although a clone of its directory may have replaced it and elected another leader
+        (`node.peers.fencing`)."""
         after = changed(raft.conf, step)
         goes_alone = len(raft.conf.voters) > 1 and after.voters == (raft.id,) and not after.outgoing
         return goes_alone and not self._is_answered(raft)
@@ -513,11 +504,11 @@ class Placing:
             if isinstance(step, HandOver):
                 side.leadership.hand_over(raft, step.to)
             elif step is not None and self._goes_alone_unheard(raft, step):
-                raft.on_asked()  # nobody answers a leader that rests
+                raft.on_asked()  # a quiesced leader receives no replies
                 self.look_soon()
             elif step is not None:
                 self.change_members(side, raft, step)
                 group = self._node.config.group if raft is self._node.config.raft else side.shard.group
                 log.info("%s: %s", group_name(group), members_in_words(step))
         except RaftError as error:
-            log.debug("the members stay as they are for now: %s", error)
+            log.debug("membership change deferred: %s", error)

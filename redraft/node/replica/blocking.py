@@ -1,27 +1,24 @@
-"""Clients whose commands wait: BLPOP and its kin, XREAD BLOCK.
+"""Sessions blocked on keys: BLPOP and similar commands, and XREAD BLOCK.
 
-Theory. The wait itself is replicated state (`keyspace.waiters`); this module knows which session it belongs to, and
-what ends it early: its time is over, CLIENT UNBLOCK, or the client is gone. These are writes too (REDRAFT UNBLOCK),
-because the element that is pushed at the same moment goes to this client or to another according to the log. A session
-that was closed has its UNBLOCK in the log before any later push, so no element is popped for it.
+The wait itself is replicated state (`keyspace.waiters`). This module maps it to its session, and ends it on timeout,
+CLIENT UNBLOCK or disconnect. Ending a wait is a write (REDRAFT UNBLOCK), because log order decides who gets a
+concurrently pushed element. A closed session's UNBLOCK precedes any later push, so no element is popped for it.
 
-A wait is named by a token that is drawn before the command is proposed, so that it can be ended at any time. A blocked
-XREAD is in no log, and is ended at once.
+A wait is identified by a random token, chosen before the command is proposed so that it can be cancelled at any time. A
+blocked XREAD is not logged, and ends immediately.
 
-When leadership is lost, what becomes of a wait is still decided by the log: a push that is under way may be committed
-by the next leader, and give its element to a client of the last one. So the session goes on waiting and *follows the
-log*: until its wait is served, or until the next leader has ended all waits of earlier terms, which it does before
-anything else. Then nothing can be lost any more, and nothing was taken: the session's command is looked at again, as if
-the client had sent it again with what is left of its time, and waits at the next leader in its old place. A session
-whose leader is another node follows the log of its own node in the same way; if that node does not hold the shard, the
-former leader follows the log for the session's guest, and either answers or refuses the request, which then goes to the
-next leader. The client is told that the outcome is unknown if the log does not tell it in time, or if a snapshot
-replaces the part of the log that may have told it.
+The log still decides the outcome after a leader change, because the next leader may commit an in-flight push that
+serves the wait. So the session stays blocked and *follows the log* until it is served, or the new leader ends all waits
+of earlier terms, which is its first action. In that case nothing was popped, so the command is retried with its
+remaining timeout and keeps its queue position.
 
-Invariant: a session is in `_sessions` exactly while it is blocked by this module; those that follow the log are in
-`_following` too.
+A session whose command was forwarded follows its own node's log in the same way. If that node has no replica, the
+former leader follows the log for the proxy session, and either answers the request or rejects it for a retry on the
+next leader. The client gets an unknown-outcome error if the log gives no result in time, or a snapshot skips the
+entries that may contain it.
 
-The file is long because a wait can be ended by its client, by the log, by a lost leader and by slots that move.
+Invariant: a session is in `_sessions` exactly while this module blocks it; those that follow the log are also in
+`_following`.
 """
 
 from __future__ import annotations
@@ -52,7 +49,7 @@ from redraft.slots import key_slot
 
 TOKEN_BITS = 62
 FOLLOW_MS = 5000
-"""How long a session follows the log after its leader is lost: it may still tell what has become of the command."""
+"""How long a session waits for the log to reveal its command's outcome after the leader is lost."""
 
 
 class Taker(NamedTuple):
@@ -66,12 +63,12 @@ class BlockedCall(NamedTuple):
     """A command that blocks its session."""
 
     command: Command | None
-    """None where the command was sent to the leader."""
+    """None if the command was forwarded to the leader."""
     argv: list[bytes]
     since_ns: int
     """When the timeout in `argv` began, on the monotonic clock."""
     began_ms: int
-    """When the wait began under an earlier leader, by the state's time; 0 if it began under this one."""
+    """When the wait began under an earlier leader, on the replicated clock; 0 if it began under this one."""
     ends: Any = NO_REPLY
     """The reply that ends the wait, if the client was unblocked while no leader could end it."""
 
@@ -99,16 +96,14 @@ class Blocking:
         self._calls: dict[int, BlockedCall] = {}
         """The command of each wait, as the client sent it: SLOWLOG shows it when the wait is over."""
         self._keeps_places = False
-        """Whether every node has understood since the beginning of this term that a wait may keep its place (feature
-        level 5)."""
+        """Whether all nodes have supported keeping a wait's queue position (feature level 5) since this term began."""
         self._timers: dict[int, Timer] = {}
         self._term = Term(0)
         """The last term in which this node has led."""
         self._following: dict[int, Term] = {}
-        """Waits that began under a leader that is lost, by their tokens, and the term of that leader."""
+        """The term of each wait that began under a lost leader, by token."""
         self._elsewhere: dict[int, Any] = {}
-        """Waits at another node that leads, by their tokens: the reply that the log has brought before that node's
-        answer."""
+        """Forwarded waits by token, each with its reply if the local log produced it before the leader responded."""
         self._waiter_command = _declared(node.table, b"redraft|waiter")
         self._unblock_command = _declared(node.table, b"redraft|unblock")
 
@@ -116,7 +111,7 @@ class Blocking:
         return len(self._sessions)
 
     def start(self, session: Session, command: Command, argv: list[bytes]) -> None:
-        """Execute a command that may wait. The session does nothing else until it is answered."""
+        """Execute a blocking command. The session stays blocked until it gets the reply."""
         node = self._node
         token = session.wait_token or node.random.getrandbits(TOKEN_BITS) | 1
         began_ms, session.wait_began_ms = session.wait_began_ms, 0
@@ -144,7 +139,7 @@ class Blocking:
             self.on_reply(taker, self._shard.read_blocking(token, taker, command, argv, session.database))
 
     def on_reply(self, taker: Taker, reply: Any) -> None:
-        """A command was executed: `reply` is its reply, or the Waiter if it blocks."""
+        """Handle the result of a blocking command: its reply, or the Waiter if it blocked."""
         token = taker.token
         if isinstance(reply, CommandError) and reply.text == UNKNOWN_OUTCOME:
             if token not in self._following:
@@ -152,15 +147,14 @@ class Blocking:
         elif isinstance(reply, CommandError) and reply.text == NOT_PROPOSED:
             self._begin_again(token)
         elif not isinstance(reply, Waiter):
-            self._calls.pop(token, None)  # it has not waited, and SLOWLOG has it by now
+            self._calls.pop(token, None)  # it did not block, so SLOWLOG has already seen it
             self._finish(token, reply)
         elif token in self._sessions and token not in self._following and reply.timeout_ms:
             deadline_ns = self._node.clock.monotonic_ns() + reply.timeout_ms * 1_000_000
             self._timers[token] = self._desk.timers.at(deadline_ns, lambda: self._end(token, b"TIMEOUT"))
 
     def on_served(self, ended: list[tuple[int, Any]]) -> None:
-        """Waits have ended: (token, reply) of each. A Waiter in place of a reply means that a new leader has ended the
-        wait."""
+        """Handle completed waits, given as (token, reply). A Waiter as the reply means that a new leader ended it."""
         for token, reply in ended:
             if token == ALL_WAITS:
                 self._end_following(before=reply)
@@ -174,8 +168,8 @@ class Blocking:
                 self._finish(token, reply)
 
     def end_parted(self, slots: AbstractSet[int]) -> None:
-        """Slots are about to be sealed: end the waits of writes that name keys both in them and in others, and route
-        these again. The seal itself goes by the keys that are waited for, and BLMOVE's destination is none of those."""
+        """Before sealing slots, end and reroute blocked writes with keys both inside and outside them. The seal itself
+        considers only the awaited keys, which exclude BLMOVE's destination."""
         for token, call in self._calls.items():
             if call.command is None or call.command.kind is not Kind.DATA_WRITE or token in self._following:
                 continue
@@ -183,14 +177,14 @@ class Blocking:
                 self._log_end(token, b"CHANGE")
 
     def _was_parted(self, token: int, reply: Any) -> bool:
-        """Whether `end_parted` has ended a wait that began here. The same entry ends those of clients that are gone."""
+        """Whether `end_parted` ended a local wait. The same log command is used for disconnected clients."""
         if not isinstance(reply, CommandError) or reply.text != errors.UNBLOCKED_BY_CHANGE:
             return False
         return token in self._calls and self._calls[token].command is not None
 
     def clear(self) -> None:
-        """This node leads from now on: end the waits that earlier leaders, or an earlier life of this node, have left
-        behind, also those whose beginning is in the log and not applied yet."""
+        """On becoming leader, end all waits left by earlier leaders or an earlier run of this node, including those
+        that are logged but not yet applied."""
         shard = self._shard
         self._term = shard.raft.term
         self._keeps_places = self._node.table.level >= OLD_PLACES
@@ -199,15 +193,15 @@ class Blocking:
             shard.add_write(None, self._unblock_command, argv, 0)
 
     def on_leadership_lost(self) -> None:
-        """This node has lost leadership, and can no longer serve blocked clients."""
+        """Retry blocked reads, and make blocked writes follow the log."""
         self.begin_reads_again()
         for token in list(self._sessions):
             if token not in self._following:
                 self._lose(token)
 
     def begin_reads_again(self, have_moved: Callable[[list[bytes]], bool] | None = None) -> None:
-        """Have reads that block here look again: those whose keys `have_moved`, or else all, since this node no longer
-        leads or gets other data. No log knows of their waits."""
+        """Retry blocked reads, which are not logged: those whose keys `have_moved`, or all of them after a loss of
+        leadership or a replacement of the keyspace."""
         keyspace = self._shard.keyspace
         for token in list(self._sessions):
             waiter = keyspace.waiters.by_token.get(token)
@@ -216,7 +210,7 @@ class Blocking:
                 self._begin_again(token, waiter, has_moved=have_moved is not None)
 
     def _lose(self, token: int) -> None:
-        """This node no longer leads, so it cannot end a wait that it has begun: follow the log."""
+        """Make a wait follow the log, because this node is no longer the leader and cannot end it."""
         call = self._calls.get(token)
         session = self._forget(token)
         if session is not None:
@@ -224,12 +218,12 @@ class Blocking:
             self.follow_log(session, token, self._term, call)
 
     def follows(self, token: int) -> bool:
-        """Whether a wait follows the log here."""
+        """Whether a wait lost its leader and is waiting for the log to decide its outcome."""
         return token in self._following
 
     def _begin_again(self, token: int, waiter: Waiter | None = None, *, has_moved: bool = False) -> None:
-        """A wait has ended without a reply: route its command again, to whichever node leads now. `waiter`:
-        what the wait was, if it had begun. `has_moved`: it is a read whose slots have moved."""
+        """Retry a command on the current leader after its wait ended without a reply. `waiter` is the wait, if it had
+        started. `has_moved` marks a read whose slots have migrated."""
         call = self._calls.get(token)
         session = self._forget(token)
         if session is None or ((waiter is None or not waiter.local) and self._proxies.refuse(session)):
@@ -237,8 +231,8 @@ class Blocking:
         if call is not None and call.ends is not NO_REPLY:
             self._desk.unblock(session, call.ends)
             return
-        # A guest's own node cannot repeat a read, since it does not know what `$` stood for. So the guest follows its
-        # keys when they move, but its wait ends with this node's leadership.
+        # The origin node cannot retry a forwarded read, because it does not know what `$` resolved to. So a proxy
+        # session follows migrating keys, but its wait ends when this node loses leadership.
         if call is None or (session.is_guest and not has_moved):
             self._desk.unblock(session, CommandError(errors.UNBLOCKED_BY_CHANGE))
             return
@@ -248,16 +242,16 @@ class Blocking:
         self._desk.unblock(session, NO_REPLY)
 
     def expect_elsewhere(self, token: int) -> None:
-        """Note that a wait with this token may begin at the leader."""
+        """Start tracking the token of a forwarded blocking command."""
         self._elsewhere[token] = NO_REPLY
 
     def expect_no_more(self, token: int) -> Any:
-        """The leader has answered, or never will. Returns the reply that the log has brought already, or NO_REPLY."""
+        """Stop tracking a forwarded wait. Returns the reply that the log has already produced, or NO_REPLY."""
         return self._elsewhere.pop(token, NO_REPLY)
 
     def follow_log(self, session: Session, token: int, term: Term, call: BlockedCall, ended: Any = NO_REPLY) -> None:
-        """A session's blocking command was given to a leader in a term, and that leader is lost: follow the log.
-        `ended` is the reply that the log has brought already, if any."""
+        """Wait for the log to decide a blocking command whose leader in `term` was lost. `ended` is the reply that the
+        log has already produced, if any."""
         self._sessions[token] = session
         self._calls[token] = call
         if ended is not NO_REPLY:
@@ -279,17 +273,17 @@ class Blocking:
         )
 
     def _end_later(self, token: int, reply: Any) -> None:
-        """A wait that follows the log ends with this reply, if the log does not bring another."""
+        """Set the reply to use if the log ends the wait without serving it."""
         self._calls[token] = self._calls[token]._replace(ends=reply)
 
     def _end_following(self, before: Term) -> None:
-        """A new leader has ended all waits that began before its term."""
+        """Retry the waits of earlier terms, which a new leader has ended."""
         for token in [token for token, term in self._following.items() if term < before]:
             self._begin_again(token)
 
     def on_log_skipped(self) -> None:
-        """A snapshot was installed: waits that do not stand in it have ended in the part of the log that this node does
-        not see, or are still to begin."""
+        """After a snapshot install, mark the outcome of waits missing from it as unknown. They either ended in the
+        skipped entries or have not started yet."""
         waiting = self._shard.keyspace.waiters.by_token
         for token in [token for token in self._following if token not in waiting]:
             self._finish(token, CommandError(UNKNOWN_OUTCOME))
@@ -341,23 +335,23 @@ class Blocking:
         if token == 0 or not is_told or token in self._following or (waiter is not None and waiter.local):
             return False
         if shard.closed and not shard.closed.isdisjoint(_slots(self._calls.get(token))):
-            return False  # a seal is on its way, which ends the wait before the entry could
+            return False  # a pending seal will end the wait first
         argv = [b"REDRAFT", b"UNBLOCK", b"%d" % token, b"ERROR" if by_error else b"TIMEOUT"]
         shard.add_write(asker.taker_of(shard.batch), self._unblock_command, argv, 0)
         self._state.stir()
         return True
 
     def give_up(self) -> None:
-        """The node stops, and does not learn any more what has become of these waits."""
+        """Fail all waits with an unknown outcome, because the node is shutting down."""
         for token in list(self._sessions):
             self._finish(token, CommandError(UNKNOWN_OUTCOME))
 
     def _give_up(self, token: int) -> None:
-        """The client is gone, and its wait can only be ended by the next leader."""
+        """Stop tracking the wait of a disconnected client; only the next leader can end it."""
         self._forget(token)
 
     def _cancel(self, token: int) -> None:
-        """The client is gone, or the link to its node."""
+        """End a wait because its client, or the client's node, has disconnected."""
         self._forget(token)
         self._end(token, b"CHANGE")
 
@@ -370,7 +364,7 @@ class Blocking:
             assert session.blocked is not None
             command = self._calls[token].command if token in self._calls else None
             if session.is_guest and session.whole is None and command is not None and command.kind is Kind.DATA_WRITE:
-                assert session.side == self._state.place, "a guest's pop waits in a shard that its node has not asked"
+                assert session.side == self._state.place, "a forwarded pop is blocked in the wrong shard"
 
 
 def end_early(desk: Desk, session: Session, *, by_error: bool) -> bool:
@@ -394,7 +388,7 @@ def _slots(call: BlockedCall | None) -> set[int]:
     try:
         return {key_slot(call.argv[each]) for each in call.command.key_positions(call.argv)}
     except CommandError:
-        return set()  # it will be refused
+        return set()  # the command will be rejected
 
 
 def _declared(table: CommandTable, name: bytes) -> Command:

@@ -25,7 +25,7 @@ class DuplicateKeys:
     """Tracks the surplus of all migrations at one node."""
 
     def __init__(self, tables: Sequence[Table], find_shard: Callable[[GroupId], Shard | None]) -> None:
-        """`tables` is the growing list of all versions of the config table, oldest first."""
+        """`tables` is the growing list of all versions of the cluster metadata, oldest first."""
         self._tables = tables
         self._find_shard = find_shard
         self._tables_read = 0
@@ -35,7 +35,7 @@ class DuplicateKeys:
         """The surplus, charged to the shard that does not serve those keys. Both shards of a move have an entry."""
 
     def refresh(self) -> Sequence[GroupId]:
-        """Recompute the surplus; O(1) without migrations. Returns the shards whose figure may have changed."""
+        """Recompute the surplus; O(1) without migrations. Returns the shards whose surplus may have changed."""
         if len(self._tables) == self._tables_read and not self._moves and not self.bytes_by_shard:
             return ()
         before, self.bytes_by_shard = self.bytes_by_shard, self._measure()
@@ -75,7 +75,7 @@ def _surplus(number: int, source: Shard, destination: Shard) -> dict[GroupId, in
 
 
 def _has_finished(shard: Shard, number: int, table: Table) -> bool:
-    """Whether a replica has deleted the leftovers of a move that is over according to the table."""
+    """Whether a replica has deleted the leftovers of a migration that the metadata shows as finished."""
     ownership = shard.keyspace.ownership or _NO_MOVES
     if number in ownership.coming or number in ownership.leaving:
         return False

@@ -1,10 +1,10 @@
 """WAIT and WAITAOF: how many nodes have a client's last write on disk.
 
-Theory. What a client was answered is on a majority's disks already; these commands tell of more than that. The leader
-knows what each other node has durable, since followers acknowledge entries after their fsync, and it knows where the
-client's last write stands in the log. For a client that has written nothing, all nodes count.
+An acknowledged write is already on a majority of disks; these commands can wait for more. Followers acknowledge entries
+after their fsync, so the leader compares their match indexes with the index of the client's last write. All nodes count
+for a client that has not written.
 
-Invariant: a session waits here at most once, and is blocked meanwhile.
+Invariant: a session has at most one wait, and is blocked while it lasts.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class Durable(NamedTuple):
 
 
 class Wanted(NamedTuple):
-    """What a session waits for."""
+    """The durability that a session is waiting for."""
 
     write_index: int
     here: int
@@ -46,10 +46,10 @@ class DurabilityWaits:
         self._clock = clock
         self._raft = raft
         self.wanted: dict[Session, Wanted] = {}
-        """What each waiting session waits for."""
+        """The durability target of each waiting session."""
 
     def wait(self, session: Session, wanted: Wanted, timeout_ms: int) -> Reply:
-        """Answer a session once so many nodes have what it wants, or the time is over (0: never)."""
+        """Reply once the durability target is met or the timeout expires (0: no timeout)."""
         durable = self.durable(wanted.write_index)
         if _is_enough(durable, wanted):
             return wanted.reply(durable)
@@ -64,12 +64,12 @@ class DurabilityWaits:
         """How many nodes have an entry on disk. Raises CommandError if this node does not lead."""
         raft = self._raft
         if raft.leader is None:
-            raise CommandError("CLUSTERDOWN this node does not lead")
+            raise CommandError("CLUSTERDOWN this node is not the leader")
         others = sum(progress.match >= index for progress in raft.leader.followers.values())
         return Durable(int(raft.status().stable_index >= index), others)
 
     def _answer(self, session: Session) -> None:
-        if self._raft.leader is None:  # the node is about to notice that
+        if self._raft.leader is None:  # leadership was lost, but the callbacks have not run yet
             self._refuse(session, errors.UNBLOCKED_BY_CHANGE)
             return
         wanted = self.wanted.pop(session)
@@ -83,13 +83,13 @@ class DurabilityWaits:
         self.wanted.pop(session, None)
 
     def step(self) -> None:
-        """Nodes may have written more: answer those that have waited for it."""
+        """Reply to the sessions whose durability target is now met."""
         for session, wanted in list(self.wanted.items()):
             if _is_enough(self.durable(wanted.write_index), wanted):
                 self._answer(session)
 
     def on_leadership_lost(self) -> None:
-        """This node no longer leads, and does not know any more which nodes have what."""
+        """Fail all waits, because only the leader knows the followers' progress."""
         for session in list(self.wanted):
             self._refuse(session, errors.UNBLOCKED_BY_CHANGE)
 

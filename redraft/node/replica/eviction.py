@@ -1,25 +1,21 @@
-"""Eviction: which keys go when `maxmemory` is reached (Redis: evict.c).
+"""Key eviction at `maxmemory` (Redis: evict.c).
 
-Theory. The node that governs chooses, by its own `maxmemory-policy`, and writes into the log what removes the keys: so
-every replica removes the same ones, and needs no knowledge of its own. As in Redis some keys are drawn,
-`maxmemory-samples` for each that has to go, and a pool keeps the best of those that were not needed, which comes close
-to the true order. Only what expires next is known without drawing (`volatile-ttl`), since deadlines are kept in order.
+The ready leader chooses keys by its own `maxmemory-policy` and logs their deletion, so all replicas delete the same
+keys. As in Redis, it samples `maxmemory-samples` keys per eviction and keeps the best unused candidates in a pool,
+which approximates the exact order. `volatile-ttl` needs no sampling, because deadlines are sorted.
 
-A tick evicts as much as the keys have grown since the last one, which keeps pace with any load (room for a large value
-is made over several ticks), and beyond that for as long as `maxmemory-eviction-tenacity` allows. Proposed writes count
-as done, and keys whose removal is proposed (they are *leaving*) as gone. While clients are paused nothing goes, so that
-what they see stays as it is.
+Each tick evicts as much as the data has grown since the last one, which keeps pace with any load, and then continues
+for as long as `maxmemory-eviction-tenacity` allows. Space for a large value is freed over several ticks. Proposed
+writes and evictions count as already applied. CLIENT PAUSE suspends eviction, so that the data stays unchanged.
 
-What removes keys stands in the log like any client's command: between two commands, and never inside a transaction. A
-write that is under way may stand before it, and have taken the time to live from a key that was chosen for having one.
-So under a `volatile` policy the command leaves such a key alone. (Until all nodes know it, it is `PEXPIREAT key 0 XX`,
-and UNLINK under other policies.)
+Evictions are logged like client commands, never inside a transaction. An earlier in-flight write may remove the TTL of
+a chosen key, so under a `volatile` policy REDRAFT EVICT skips keys without one. Until all nodes support that command,
+`PEXPIREAT key 0 XX` is used instead, or UNLINK for other policies.
 
-Duplicates made by a migration do not count against `maxmemory` (`duplicate_keys`), and are not evicted.
+Duplicates made by a migration do not count against `maxmemory` (`duplicate_keys`), and are not evicted. Writes are
+rejected only if nothing can be evicted (`memory_quota`).
 
-Writes are refused only where nothing can be evicted (`node.replica.memory_quota`).
-
-Invariant: a key that is leaving is not chosen again.
+Invariant: a key with a pending eviction is not chosen again.
 """
 
 from __future__ import annotations
@@ -49,10 +45,10 @@ from redraft.slots import key_slot
 POOL_KEYS = 16
 """How many candidates the pool keeps for the next eviction (EVPOOL_SIZE)."""
 CHOSEN_AT_ONCE = 64
-"""How many keys are chosen each time that some were drawn."""
+"""The maximum number of keys chosen per sampling round."""
 GROWN_NS = 100_000_000
-"""The longest that a tick evicts to make up for recent growth, such as a large value; the next tick goes on. It is a
-few times as long as clients may write in a tick, so eviction mostly keeps pace with them."""
+"""The time budget per tick for offsetting recent growth, such as a large value; the next tick continues. It is several
+times the clients' write budget, so eviction usually keeps pace."""
 MOST_OVER = 16
 """`GROWN_NS` does not apply while the keys exceed `maxmemory` by more than `maxmemory` divided by this."""
 MAX_SKIPPED_KEYS = 4096
@@ -60,17 +56,17 @@ MAX_SKIPPED_KEYS = 4096
 NEVER_NS = 1 << 62
 
 Place = tuple[int, bytes]
-"""The number of a database, and a key of it."""
+"""A database number and a key."""
 
 
 class Leaving(NamedTuple):
-    """Keys that a batch in the log removes."""
+    """Keys whose eviction is proposed but not yet applied."""
 
     batch: Batch
     places: list[Place]
     size_bytes: int
     logged_bytes: int
-    """The size of the removal in the log; it does not count as a write that needs room."""
+    """The size of the eviction commands in the log, which does not count as data growth."""
 
 
 def slice_ns(tenacity: int) -> int:
@@ -81,7 +77,7 @@ def slice_ns(tenacity: int) -> int:
 
 
 class Evictor:
-    """Evicts keys while this node governs (`leadership`)."""
+    """Evicts keys while this node is the ready leader (`leadership`)."""
 
     def __init__(
         self,
@@ -102,9 +98,9 @@ class Evictor:
         self._room = room
         self._watches = watches
         self._uses: KeyspaceUses | None = None
-        """When keys were used; None while the policy evicts nothing."""
+        """Key access statistics; None under `noeviction`."""
         self._pool: dict[Place, int] = {}
-        """Candidates with their ranks, lowest first: those go next."""
+        """Candidates and their ranks. The lowest rank is evicted first."""
         self._leaving: list[Leaving] = []
         self._over_bytes: int | None = 0
         """How many bytes the last check left to evict, not counting recent growth; None if nothing could be evicted."""
@@ -120,7 +116,7 @@ class Evictor:
         self._commands = {name: _own_command(node.table, name) for name in (b"redraft|evict", b"unlink", b"pexpireat")}
 
     def follow_policy(self) -> None:
-        """The settings of the policy may have changed."""
+        """Apply the current eviction policy and LFU settings."""
         node, settings = self._node, self._node.settings
         policy = settings.maxmemory_policy
         counts = policy.endswith("-lfu")
@@ -136,7 +132,7 @@ class Evictor:
         self._shard.executor.note_uses(self._uses)
 
     def is_behind(self) -> bool:
-        """Whether there is more to evict than is leaving, and something was found when it was looked for last."""
+        """Whether the excess is larger than the pending evictions, and the last search found candidates."""
         if not self._room.over_bytes or self._finds_none or self._pause.in_force:
             return False
         return self._room.over_bytes > self._leaving_bytes() and self._room.evictable_bytes() > 0
@@ -145,7 +141,7 @@ class Evictor:
         return sum(each.size_bytes for each in self._leaving)
 
     def step(self, *, begins_tick: bool = False) -> None:
-        """Evict a tick's share when the tick begins, and after writes as many bytes as they have added."""
+        """Evict for one time slice at the start of a tick and, after writes, as many bytes as they added."""
         node = self._node
         if self._uses is not None:
             self._uses.now_ms = node.steady_ms
@@ -159,7 +155,7 @@ class Evictor:
             written = sum(batch.logged_bytes for batch in self._shard.unapplied())
             written -= sum(each.logged_bytes for each in self._leaving)
             if self._duplicate_slots():
-                written = 0  # migrating keys need no room; client writes count once they are applied
+                written = 0  # migrating keys need no quota; client writes count once they are applied
             self._evict(over + written - self._leaving_bytes(), begins_tick=begins_tick)
         elif over or not self._state.governs:
             self._over_bytes = None
@@ -176,12 +172,12 @@ class Evictor:
             self.evicted_keys += sum(len(each.places) for each in gone if each.batch.index is not None)
 
     def on_leadership_lost(self) -> None:
-        """This node no longer leads, and does not learn whether the last keys it evicted are gone."""
+        """Discard candidates and pending evictions, whose outcome this node will not learn."""
         self._leaving.clear()
         self._pool.clear()
 
     def _evict(self, wanted_bytes: int, *, begins_tick: bool) -> None:
-        """Evict keys that take so many bytes, or some of them."""
+        """Evict up to `wanted_bytes`, as far as the time budget allows."""
         node = self._node
         limit_bytes, self._limit_bytes = self._limit_bytes, node.settings.maxmemory
         is_old = self._over_bytes is None or limit_bytes != self._limit_bytes
@@ -208,7 +204,7 @@ class Evictor:
         self._over_bytes = max(0, wanted_bytes - max(freed, grown))
 
     def _remove(self, chosen: dict[Place, int]) -> int:
-        """Propose that keys are removed. Returns how many bytes they take."""
+        """Propose the deletion of the chosen keys. Returns their total size."""
         node = self._node
         is_volatile = node.settings.maxmemory_policy.startswith("volatile")
         for number in sorted({number for number, _ in chosen}):
@@ -232,8 +228,8 @@ class Evictor:
         return sum(chosen.values())
 
     def _choose(self, wanted_bytes: int, mean_bytes: int, gone: set[Place]) -> dict[Place, int]:
-        """Choose the keys that go next, and say how many bytes each takes, up to what is wanted; none if there is no
-        candidate. They are added to `gone`. A key takes `mean_bytes` on average."""
+        """Choose keys worth up to `wanted_bytes`, add them to `gone`, and return their sizes. The result is empty
+        without candidates. `mean_bytes` is the mean size of a key."""
         keyspace = self._shard.keyspace
         count = min(CHOSEN_AT_ONCE, 1 + wanted_bytes // mean_bytes)
         chosen: dict[Place, int] = {}
@@ -249,7 +245,7 @@ class Evictor:
         return chosen
 
     def _in_order(self, count: int, gone: set[Place]) -> Iterator[Place]:
-        """The candidates in the order in which they go. Those that are taken leave the pool."""
+        """Yield candidates in eviction order, removing them from the pool."""
         policy = self._node.settings.maxmemory_policy
         if policy == "volatile-ttl":
             yield from self._by_deadline(gone)
@@ -280,7 +276,7 @@ class Evictor:
                 yield number, key
 
     def _draw(self, count: int, gone: set[Place]) -> None:
-        """Draw `maxmemory-samples` keys of each database into the pool, for each key that has to go."""
+        """Sample `maxmemory-samples` keys per database into the pool, for each key to evict."""
         node = self._node
         random, wanted = node.random, count * node.settings.maxmemory_samples
         is_volatile = node.settings.maxmemory_policy.startswith("volatile")
@@ -294,7 +290,7 @@ class Evictor:
                 assert self._uses is not None
                 keys = self._uses.of(database).draw(random, min(wanted, 2 * database.size))
             if not keys and (key := database.random_key(random)) is not None:
-                keys = [key]  # none of them is marked yet
+                keys = [key]  # no key has access statistics yet
             orders = [0] * len(keys)
             if self._uses is not None and not node.settings.maxmemory_policy.endswith("random"):
                 orders = self._uses.of(database).orders(keys, self._uses.now_ms)
@@ -310,7 +306,7 @@ class Evictor:
     # Reads at other nodes.
 
     def tell(self) -> None:
-        """Tell the leader which keys were read here since the last time."""
+        """Report the keys read on this node since the last call to the leader."""
         uses = self._uses
         if uses is None:
             return
@@ -321,7 +317,7 @@ class Evictor:
                 self._peers.send_uses(leader, KeyUses(number, list(counter), list(counter.values()), self._shard.group))
 
     def on_uses(self, told: KeyUses) -> None:
-        """Another node has read keys."""
+        """Record the key accesses reported by a follower."""
         database = self._shard.keyspace.maybe_database(told.database)
         if self._uses is None or database is None:
             return
@@ -340,13 +336,13 @@ class Evictor:
             self._exceeded_since_ms = None
 
     def reset_statistics(self) -> None:
-        """Count anew what was evicted, and how long memory was exceeded."""
+        """Reset the count of evicted keys and the time spent over `maxmemory`."""
         self.evicted_keys = self._exceeded_ms = 0
         if self._exceeded_since_ms is not None:
             self._exceeded_since_ms = self._node.steady_ms
 
     def exceeded_ms(self) -> tuple[int, int]:
-        """How long the keys have taken more than they may: in all, and at a stretch until now."""
+        """The time spent over `maxmemory`: in total, and in the current period."""
         now = 0 if self._exceeded_since_ms is None else self._node.steady_ms - self._exceeded_since_ms
         return self._exceeded_ms + now, now
 

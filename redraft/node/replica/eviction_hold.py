@@ -1,9 +1,9 @@
 """Suspends eviction in a cluster upgraded from a version that accepted `maxmemory-policy` but never evicted.
 
 Such a cluster may be at `maxmemory` with a policy that had no effect, so enforcing the policy would delete keys. The
-hold is part of the config table (`Table.eviction_hold`): it survives restarts and restores, and applies to nodes that
-join later. Setting an evicting policy with CONFIG SET lifts it at that node at once, and for the whole cluster as soon
-as every node supports `ConfirmEviction`.
+hold is part of the cluster metadata (`Table.eviction_hold`): it survives restarts and restores, and applies to nodes
+that join later. Setting an evicting policy with CONFIG SET lifts it on that node immediately, and for the whole cluster
+as soon as every node supports `ConfirmEviction`.
 """
 
 from __future__ import annotations
@@ -42,9 +42,9 @@ class EvictionHold:
         settings.on_change("maxmemory", self.refresh)
 
     def refresh(self) -> None:
-        """Follow a change of the config table or of the settings."""
+        """Update the hold after a change to the cluster metadata or the settings."""
         table, settings = self._config.table, self._settings
-        # Until a version is announced, this replica of the table may be too far behind to show the hold.
+        # Until a version is announced, the local metadata may be too far behind to show the hold.
         is_unknown = all(record.level < EVICTIONS for record in table.nodes.values())
         was_active, self.is_active = self.is_active, (table.eviction_hold or is_unknown) and not self._is_confirmed
         if self.is_active != was_active and settings.maxmemory:

@@ -1,16 +1,15 @@
-"""Removing expired keys, as fast as they expire.
+"""Active expiry: deletes keys as fast as they expire.
 
-Theory. A key is gone for every reader at its deadline (`shard.read_clock`); what is left to do is to let go of its memory.
-The leader proposes that, an entry for a slice of the keys that are due, earliest deadline first, so that every replica
-removes the same ones. A slice is large enough for what is due, up to `MOST_KEYS`, and fewer where the last one took
-longer than `SLICE_NS`; the next one is proposed when it is applied, at once while more is due, and otherwise after
-`INTERVAL_MS`. Where clients bring more keys with a deadline than that between two slices, a slice holds a quarter more
-than they brought: it takes less time than their writes did, and what is due cannot pile up.
+A key becomes invisible to readers at its deadline (`shard.read_clock`), so deletion only frees its memory. The leader
+proposes one entry per *cycle*, which deletes expired keys in deadline order, identically on every replica. A cycle
+covers up to `MOST_KEYS` keys, or fewer if the last one exceeded `SLICE_NS`. Once it is applied, the next follows
+immediately if expired keys remain, and otherwise after `INTERVAL_MS`. If clients add more keys with a TTL than that
+between cycles, a cycle covers 25% more than they added. That costs less than their writes did, and prevents a backlog.
 
-Where `active-expire` is off, only receipts that are due make the leader propose a slice of its own accord: no client
-can delete them, and they count against `once-limit`. That slice also removes expired keys of database 0.
+With `active-expire` off, only expired idempotency records trigger a cycle, because clients cannot delete them and they
+count against `once-limit`. That cycle also deletes the expired keys of database 0.
 
-Invariant: a database has one slice under way.
+Invariant: each database has at most one cycle in flight.
 """
 
 from __future__ import annotations
@@ -20,16 +19,16 @@ from redraft.node.clients.pause import Pause
 from redraft.shard.batch import Batch
 
 INTERVAL_MS = 10
-"""The time between two checks for expired keys, if one slice was enough last time."""
+"""The interval between checks for expired keys while there is no backlog."""
 FEW_KEYS = 200
-"""The least size of a slice: more keys will be due by the time that it is executed."""
+"""The minimum size of a cycle, since more keys will have expired by the time it is applied."""
 MOST_KEYS = 1000
 SLICE_NS = 4_000_000
-"""How long a slice should take: nobody is served meanwhile."""
+"""The target duration of a cycle, during which no client is served."""
 
 
 class Reaper:
-    """Removes keys whose time is over, while this node governs (`leadership`)."""
+    """Deletes expired keys while this node is the ready leader (`leadership`)."""
 
     def __init__(self, node: NodeState[ShardState], state: ShardState, pause: Pause) -> None:
         self._node = node
@@ -38,27 +37,27 @@ class Reaper:
         self._pause = pause
         self._looked_ms = node.steady_ms
         self._behind: set[int] = set()
-        """The databases in which more was due than their last slice holds."""
+        """The databases with more expired keys than their last cycle covers."""
         self._held: dict[int, int] = {}
-        """How many keys with a deadline each database had at the last look, less those that the slice removes."""
+        """Each database's count of keys with a TTL at the last check, minus those that its cycle deletes."""
         self._under_way: dict[int, Batch] = {}
-        """The batch that has the last slice of each database, by its number."""
+        """The batch that contains each database's last cycle."""
         command = node.table.find(b"redraft|reap")
         assert command is not None
         self._command = command
         self._most_keys = MOST_KEYS
-        """The most keys in a slice, unless more have come since the last one."""
+        """The key limit per cycle, unless clients have added more since the last one."""
         self._slice_keys = 0
-        """How many keys the last slice had."""
+        """The size of the last cycle."""
         self._measured_ns = command.nanoseconds
-        """The total time of all slices when `_most_keys` was last computed."""
+        """The total duration of all cycles when `_most_keys` was last computed."""
 
     def is_behind(self) -> bool:
-        """Whether more was due than the last slice holds, so that the next one follows as soon as it is applied."""
+        """Whether a database has a backlog of expired keys and no cycle in flight."""
         return bool(self._behind) and any(not self._is_under_way(number) for number in self._behind)
 
     def step(self) -> None:
-        """A tick's share: propose a slice of each database that has one."""
+        """Propose a cycle for each database with expired keys; called every tick."""
         node = self._node
         if node.steady_ms - self._looked_ms < INTERVAL_MS and not self.is_behind():
             return
@@ -69,11 +68,11 @@ class Reaper:
         self._looked_ms = node.steady_ms
         clock_ms = self._shard.present.clock_ms
         databases = self._shard.keyspace.databases
-        self._behind.intersection_update(databases)  # a keyspace that was read anew has not made the empty ones
+        self._behind.intersection_update(databases)  # a reloaded keyspace omits empty databases
         for number, database in databases.items():
             if self._is_under_way(number):
                 continue
-            # Receipts go with any database's keys.
+            # A cycle in any database also deletes expired idempotency records.
             has_keys_to_remove = node.settings.active_expire and database.is_due(clock_ms)
             if has_keys_to_remove or (not number and self._shard.keyspace.receipts.is_due(clock_ms)):
                 self.reap(number)
@@ -108,7 +107,7 @@ class Reaper:
         return batch
 
     def _measure(self) -> None:
-        """Size the next slice by the time that reaping has taken since the last one was proposed."""
+        """Adapt the cycle size to the time spent on expiry since the last proposal."""
         took_ns = self._command.nanoseconds - self._measured_ns
         self._measured_ns = self._command.nanoseconds
         if took_ns > SLICE_NS:

@@ -1,31 +1,27 @@
-"""When the memtable is written to the image, and in what slices.
+"""Schedules and performs incremental flushes of the memtable to the image.
 
-Theory. A flush is started when enough keys are dirty or enough log has been written since the last
-one, so that both the dirty set and the log that a restart replays stay bounded; or because somebody asked (SAVE,
-SHUTDOWN, DEBUG RELOAD). It goes through three phases:
+A flush starts on request (SAVE, SHUTDOWN, DEBUG RELOAD), or when enough keys are dirty or enough has been logged. This
+bounds both the dirty set and the log replayed at restart. The phases are:
 
-    idle → writing   (a slice a tick: about `SLICE_NS`, more when keys become dirty faster than they are written)
-         → finishing (the file is fsynced and ingested, which takes a disk's time: a background job)
-         → idle      (the log up to the image's index, less what `log_retention` keeps, is let go)
+    idle → writing   (about `SLICE_NS` per tick, more if keys become dirty faster than they are written)
+         → finishing (a background job fsyncs and ingests the file)
+         → idle      (the log is compacted up to the image's index, except what `log_retention` keeps)
 
-The image may turn out to be damaged while the node runs: when a flush enters it, when it is copied for another node, or
-read (the scrub, a backup). What is in memory is not touched by that, nor is the log. So the node says so, has
-another node lead if one can, and its next flush writes all keys to a new image, which is read once before it takes the
-place of the damaged one. If that is damaged as well, the disk is of no use: the node stops.
+A flush, snapshot, scrub or backup may find the image corrupt. The memtable and the log are unaffected, so the node logs
+an error, transfers leadership if possible, and rebuilds the image from memory in the next flush. The new image is
+verified before it replaces the old one. If it is corrupt too, the disk is unusable and the node stops.
 
-The keys that a move brings make no flush due before that move is over: the log has them, and a start reads them from
-there. After a split, the new shard's first flush writes few of them, unless the part is small. It begins with a
-checkpoint of the source's image on this node, drops the ranges of other slots, and writes only what differs
-(`storage.checkpoint_writer`); that takes the image's place as a new one does. Each replica decides this by itself. If
-an image turns out to be damaged, then or later, so may be all that share files with it: they are made anew as well.
+Migrated keys do not trigger a flush until the migration ends, because a restart can replay them from the log. After a
+split, unless the new shard is small, its first flush starts from a checkpoint of the source's local image, drops the
+other slots, and writes only the differences (`storage.checkpoint_writer`). The result is installed like a rebuilt
+image. Each replica decides this independently. If an image is found corrupt, all images that share files with it are
+rebuilt too.
 
-A flush holds its image's files open, and takes a slice of each tick. So only `MOST_FLUSHES` shards of a node flush at a
-time, and the others wait in a queue.
+A flush keeps its image's files open and uses part of every tick, so at most `MOST_FLUSHES` shards flush concurrently
+and the others queue.
 
-Invariants: one flush of a shard at a time; the log is compacted only up to an index whose image is durable; a snapshot
-takes the image's place only while no other thread works on it.
-
-The file is long because damage, a snapshot or a stop may break a flush off in any phase, and each must know them all.
+Invariants: a shard has at most one flush in progress; the log is compacted only up to a durable image; a snapshot
+replaces the image only while no other thread uses it.
 """
 
 from __future__ import annotations
@@ -51,23 +47,23 @@ from redraft.shard.shard import AppliedPoint, FlushPoint
 log = logging.getLogger("redraft.flush")
 
 SLICE_NS = 1_000_000
-"""The time that a tick gives to a flush."""
+"""A flush's time budget per tick."""
 LOOK_BYTES = 16 * 1024
 """Dirty keys are counted again only after this many more bytes were logged, since that visits every database."""
 SLICE_UNITS = 64
-"""Units of work between two looks at the clock."""
+"""Units of work between clock checks."""
 MOST_FLUSHES = 4
-"""How many shards of a node flush at a time."""
+"""The maximum number of concurrent flushes per node."""
 
 
 class FlushQueue:
-    """The shards of one node that flush or want to, in the order in which they asked."""
+    """A FIFO queue of the shards that are flushing or waiting to flush."""
 
     def __init__(self) -> None:
         self._queued: dict[object, Callable[[], None]] = {}
 
     def join(self, flusher: object, on_turn: Callable[[], None]) -> None:
-        """A shard wants to flush; it keeps its place if it has one. `on_turn` is called when its wait is over."""
+        """Enqueue a shard, keeping its position if already queued. `on_turn` is called when it may flush."""
         self._queued[flusher] = on_turn
 
     def holds_back(self, flusher: object) -> bool:
@@ -75,43 +71,43 @@ class FlushQueue:
         return flusher in self._queued and flusher not in islice(self._queued, MOST_FLUSHES)
 
     def leave(self, flusher: object) -> None:
-        """A shard's flush is over, or no longer needed."""
+        """Dequeue a shard whose flush has finished or is no longer needed."""
         self._queued.pop(flusher, None)
         for on_turn in islice(self._queued.values(), MOST_FLUSHES - 1, MOST_FLUSHES):
             on_turn()
 
 
 class ImageWriter(RecordWriter, Protocol):
-    """A flush's file in the making; implemented by the storage floor."""
+    """Writes the file of one flush; implemented by the storage layer."""
 
     def finish(self, point: FlushPoint) -> None:
-        """Make all that was written, and `point`, part of the image: durable and atomic. Slow; in any thread."""
+        """Add the written records and `point` to the image, atomically and durably. Slow; may run in any thread."""
 
     def abort(self) -> None:
-        """Forget what was written."""
+        """Discard the written records."""
 
 
 class ImageDigest(NamedTuple):
-    """What an image holds, in a few bytes."""
+    """A digest of an image's contents."""
 
     point: FlushPoint
     keys: int
     sha256: str
-    """Of all keys and records in the order of the keys, with their lengths, and of what is recorded beside them."""
+    """The hash of all keys and records in key order, with their lengths, and of the image's metadata."""
 
 
 class ShardStorage(Protocol):
-    """What a node needs of the disk beside Raft's log; implemented by the storage floor."""
+    """A shard's disk operations other than Raft's own log access; implemented by the storage layer."""
 
     def load(self) -> tuple[Keyspace, AppliedPoint]:
         """The keyspace in the image, and the point in the log that it reflects. Raises DamagedDataError."""
 
     def writer(self) -> ImageWriter:
-        """Begin to write a flush."""
+        """Return a writer for the next flush."""
 
     def new_image(self, source: ShardStorage | None = None) -> ImageWriter:
-        """Begin to write an image of its own, of all keys; when it is finished it takes the place of the image. It
-        shares files with the image of `source`, where that has the same records. Raises DamagedDataError."""
+        """Start writing a complete image, which replaces the current one when finished. It shares files with the image
+        of `source` where the records are identical. Raises DamagedDataError."""
 
     def shared_files(self) -> set[tuple[int, int]]:
         """The device and inode of each of the image's files that has another hard link."""
@@ -120,24 +116,24 @@ class ShardStorage(Protocol):
         """The payload bytes of the stored log entries in (`after`, `last`]."""
 
     def compact_log(self, index: Index) -> None:
-        """Let go of the log up to and including `index`."""
+        """Compact the log up to and including `index`."""
 
     def drop_log(self, first: Index) -> None:
-        """Let go of the log from `first` on, since damage has cost some of those entries."""
+        """Truncate the log from `first` on, because some of those entries are corrupt."""
 
     def digest(self) -> Callable[[], ImageDigest]:
-        """A digest of the image as it is now; what is returned computes it. Slow; in any thread."""
+        """Return a function that computes the digest of the current image. It is slow and may run in any thread."""
 
     def install(self, meta: SnapshotMeta) -> tuple[Keyspace, AppliedPoint]:
-        """Make the snapshot of `meta`, which was prepared, the image, and begin the log anew after it: durable, and
-        whole or not at all, whenever the power fails. Returns its contents."""
+        """Install the prepared snapshot as the image and restart the log after it. Durable, and atomic across power
+        failures. Returns the snapshot's contents."""
 
     def clear(self) -> None:
         """Delete the image and the log, durably and atomically."""
 
 
 class Phase(enum.Enum):
-    """Where a flush is."""
+    """The phase of a flush."""
 
     IDLE = "idle"
     WRITING = "writing"
@@ -145,7 +141,7 @@ class Phase(enum.Enum):
 
 
 class Flusher:
-    """Flushes of one shard."""
+    """Runs the flushes of one shard."""
 
     def __init__(
         self,
@@ -173,11 +169,11 @@ class Flusher:
         self._point: FlushPoint | None = None
         self._wanted = False
         self._is_queued = False
-        """Whether the shard has a place in the node's queue: a flush waits there, or is under way."""
+        """Whether the shard is in the node's flush queue, either waiting or flushing."""
         self._after_flush: list[Callable[[], None]] = []
         self._after_next_flush: list[Callable[[], None]] = []
         self.needed_behind: dict[NodeId, Index] = {}
-        """Nodes that are being sent a snapshot of an index, and will need the log after it."""
+        """The index of the snapshot in transit to each node, which will need the log after it."""
         self._integrity = integrity
         self._retention = retention
         self._log = ShardLog(shard, self.needed_behind, storage.log_bytes, storage.compact_log, self._flush_early)
@@ -188,28 +184,28 @@ class Flusher:
         self.flushes: int = 0
         self._seen_logged_bytes = 0
         self._digests = 0
-        """Digests that are being computed."""
+        """The number of digest jobs in progress."""
         self._damage: DamagedDataError | None = None
-        """The damage that was found while the flush was being finished."""
+        """The corruption found while finishing the flush, if any."""
         self.makes_anew = False
-        """Whether the image is damaged, and the next flush makes a new one."""
+        """Whether the image is corrupt and the next flush must rebuild it."""
         self.gap_end = Index(0)
-        """The entry up to which the log must be let go, since damage has left a gap in it (`log_damage`); else 0."""
+        """The index up to which the log must be compacted to remove a corrupt gap (`log_repair`); otherwise 0."""
         self._is_new = False
-        """Whether the flush under way makes a new image for a damaged one."""
+        """Whether the current flush is rebuilding a corrupt image."""
         self._next_source: Flusher | None = None
         """The shard that this one was split off, if the next flush is to begin with a checkpoint of its image."""
         self._source: Flusher | None = None
-        """The same for the flush under way."""
+        """The shard whose checkpoint the current flush started from, if any."""
 
     def on_split_off(self, source: Flusher) -> None:
-        """The shard has got all its keys from another shard of this node. If they are so many that a flush is due, that
-        begins with the other's image."""
+        """Record that this shard was split from a local one. If it is large enough to need a flush, that flush starts
+        from the source's image."""
         if self._shard.logged_bytes_since_flush >= self._node.settings.flush_log_bytes:
             self._next_source = source
 
     def request(self, on_done: Callable[[], None] | None = None) -> None:
-        """Flush all that is applied by now; `on_done` is called when it is durable."""
+        """Request a flush of everything applied so far; `on_done` is called when it is durable."""
         if on_done is not None:
             (self._after_flush if self.phase is Phase.IDLE else self._after_next_flush).append(on_done)
         self._wanted = True
@@ -223,11 +219,11 @@ class Flusher:
         return self._shard.flushed > 0 and not self.makes_anew and not self._shard.raft.installs
 
     def lasts_s(self) -> int:
-        """For how many seconds the flush under way has lasted; -1 where there is none."""
+        """The duration of the current flush in seconds; -1 if there is none."""
         return -1 if self.phase is Phase.IDLE else (self._node.clock.monotonic_ns() - self._started_ns) // 1_000_000_000
 
     def digest(self, on_done: Callable[[ImageDigest], None]) -> None:
-        """Flush all that is applied by now, and compute a digest of the image."""
+        """Flush everything applied so far, then compute a digest of the image."""
         self.request(lambda: self._digest(on_done))
 
     def _digest(self, on_done: Callable[[ImageDigest], None]) -> None:
@@ -239,11 +235,11 @@ class Flusher:
             try:
                 found.append(compute())
             except DamagedDataError as error:
-                # Its text alone: its traceback would keep the image's iterators, and so the image, open.
+                # Keep only the text: the traceback would keep the image's iterators, and thus the image, open.
                 found.append(DamagedDataError(str(error)))
 
         def on_computed() -> None:
-            self._state.visit()  # the shard may have begun to rest
+            self._state.visit()  # the shard may have quiesced
             self._digests -= 1
             if isinstance(found[0], DamagedDataError):
                 self.on_image_damaged(found[0])
@@ -254,13 +250,13 @@ class Flusher:
         self._jobs.add(run, on_computed)
 
     def on_image_damaged(self, error: DamagedDataError) -> None:
-        """Reading or changing the image has found that it is damaged: make a new one of what is in memory."""
+        """Schedule a rebuild of the corrupt image from memory, and transfer leadership."""
         if self.makes_anew:
             return
-        # Its text alone: with the error, whoever keeps the record would keep the image's iterators, and so its files.
+        # Log only the text: a retained log record would keep the image's iterators, and thus its files, open.
         log.error(
-            "the image of this node is damaged: %s; another node shall lead, and the image is made anew of what is in"
-            " memory", str(error),
+            "this node's image is corrupt: %s; transferring leadership and rebuilding the image from memory",
+            str(error),
         )  # fmt: skip
         self._integrity.on_corrupt(image_name(self._shard.group))
         self.makes_anew = True
@@ -274,22 +270,23 @@ class Flusher:
                     other._on_shared_files_damaged(error)
 
     def cover_gap(self, end: Index) -> None:
-        """Flush, and let go of the log up to `end`, which is applied: no start could read it."""
+        """Flush, then compact the log up to the applied index `end`, because a restart could not read those entries."""
         self.gap_end = end
         self._wanted = True
 
     def drop_log(self, first: Index) -> None:
-        """Let go of the log from `first` on, which is not applied, and which Raft has dropped. Raises StorageError."""
+        """Truncate the unapplied entries from `first` on, which Raft has already dropped. Raises StorageError."""
         self._storage.drop_log(first)
 
     def uses_image(self) -> bool:
-        """Whether something in another thread works on the image."""
+        """Whether a background job is using the image."""
         return self.phase is Phase.FINISHING or self._digests > 0
 
     def step(self) -> None:
-        """A tick's share of the work."""
+        """Do one tick's flush and lazy-free work."""
         if self._shard.raft.installs and not self.gap_end:
-            # The image is about to be replaced: nothing may begin to use it. (That waits for the repair of a log.)
+            # A snapshot is about to replace the image, so start nothing. A log repair is exempt: the install waits for
+            # it.
             return
         if self.phase is Phase.IDLE and (self._wanted or self._is_queued or self._due()):
             self._is_queued = True
@@ -301,12 +298,13 @@ class Flusher:
         self._shard.keyspace.bury(500)
 
     def active(self) -> bool:
-        """Whether the next tick has work to do even if nobody calls."""
+        """Whether there is work for the next tick even without client activity."""
         wanted = (self._wanted or self._is_queued) and self.phase is Phase.IDLE and self._may_begin()
         return wanted or self.phase is Phase.WRITING or bool(self._shard.keyspace.graveyard)
 
     def _may_begin(self) -> bool:
-        """The repair of a log does not wait in the queue: shards ahead of it may be waiting for that repair."""
+        """Whether a flush may start. A log repair bypasses the queue, because shards ahead of it may be waiting for
+        it."""
         return self.gap_end > 0 or not self._flush_queue.holds_back(self)
 
     def run_to_end(self) -> None:
@@ -317,7 +315,7 @@ class Flusher:
             self._finish_writing()
 
     def install(self, meta: SnapshotMeta) -> None:
-        """A snapshot takes the place of the image and of the keyspace; a flush of the old one is broken off."""
+        """Replace the image and the keyspace with a snapshot, aborting any flush in progress."""
         assert not self.uses_image()
         self._break_off()
         self._on_image_replaced()
@@ -326,7 +324,7 @@ class Flusher:
         self._shard.install(keyspace, applied)
 
     def clear(self) -> None:
-        """This node has no part in the shard any more: all that it has of it goes, from memory and from disk."""
+        """Delete the local replica from memory and disk."""
         assert not self.uses_image()
         self._break_off()
         self._on_image_replaced()
@@ -346,7 +344,7 @@ class Flusher:
             self.writer.abort()
             self.phase = Phase.IDLE
             self.writer = self._point = None
-            self._after_flush += self._after_next_flush  # the next flush holds all that they wait for
+            self._after_flush += self._after_next_flush  # the next flush covers both sets of callbacks
             self._after_next_flush = []
             self._wanted = bool(self._after_flush)
         if self.phase is Phase.IDLE:
@@ -391,7 +389,7 @@ class Flusher:
         self.phase = Phase.WRITING
 
     def _maybe_checkpoint(self) -> ImageWriter | None:
-        """The writer of an image that begins as a checkpoint, if the shard was split off one that has a whole image."""
+        """Return a checkpoint-based writer if this shard was split from one with an intact image."""
         source, self._source, self._next_source = self._next_source, None, None
         if source is None or not source._shard.flushed or source.makes_anew:
             return None
@@ -405,8 +403,8 @@ class Flusher:
         return writer
 
     def _on_shared_files_damaged(self, error: DamagedDataError) -> None:
-        """Another shard has found damage, and shares files with this one."""
-        if self._shard.flushed:  # else this node has let go of the shard meanwhile
+        """Rebuild this image because it shares files with another shard's corrupt image."""
+        if self._shard.flushed:  # otherwise the replica has been dropped meanwhile
             self.on_image_damaged(error)
             self._state.visit()
 
@@ -420,7 +418,7 @@ class Flusher:
             if monotonic_ns() >= end_ns:
                 return
         if (self._is_new or self._source) and self._digests and spares_digests:
-            # Files that another thread reads are not replaced.
+            # Do not replace files while a digest job is reading them.
             return
         self.phase = Phase.FINISHING
         writer, point = self.writer, self._point
@@ -436,7 +434,7 @@ class Flusher:
         self._jobs.add(finish, self._on_finished)
 
     def _on_finished(self) -> None:
-        self._state.visit()  # another flush may be wanted, and the shard may have begun to rest
+        self._state.visit()  # another flush may be pending, and the shard may have quiesced
         self._leave_queue()
         point = self._point
         assert point is not None
@@ -449,19 +447,19 @@ class Flusher:
             if self._source is not None:
                 self._source._on_shared_files_damaged(damage)
         if self.makes_anew and not self._is_new:
-            # What was finished is in the damaged image, or is not: it counts for nothing.
+            # This flush went to the corrupt image, so disregard it.
             self.phase = Phase.IDLE
             self.writer = self._point = None
             return
         if self._is_new:
-            log.warning("the image of this node was made anew, as of entry %d", point.applied.index)
+            log.warning("this node's image was rebuilt at entry %d", point.applied.index)
             self._on_image_replaced()
         self._shard.end_flush(point)
         self._compact_log(point.applied.index)
         self.flushes += 1
         self.last_flush_ms = self._node.now_ms
         self.last_duration_ms = (self._node.clock.monotonic_ns() - self._started_ns) // 1_000_000
-        log.debug("the image is of index %d now, after %d ms", point.applied.index, self.last_duration_ms)
+        log.debug("flushed the image up to index %d in %d ms", point.applied.index, self.last_duration_ms)
         self.phase = Phase.IDLE
         self.writer = self._point = None
         done = self._after_flush
@@ -474,7 +472,7 @@ class Flusher:
         self._state.flushed.emit()
 
     def _compact_log(self, flushed: Index) -> None:
-        """Let go of the log that the image has and no follower is likely to need."""
+        """Compact the flushed entries that no follower is likely to need."""
         end = self._retention.compaction_index(self._log, is_disk_full=self._node.is_disk_full)
         if self.gap_end <= flushed:
             end, self.gap_end = max(end, self.gap_end), Index(0)

@@ -1,7 +1,7 @@
-"""A shard's recent leaders and why they changed, for the log and for later inspection.
+"""A shard's recent leader changes and their reasons, for logging and inspection.
 
-A reason is only what this node could see. If another node led and was heard until the end, only that node's own log
-says whether it handed over or lost its majority.
+Reasons reflect only this node's observations. If the previous leader stayed reachable, only its own log shows whether
+it transferred leadership or lost its quorum.
 """
 
 from __future__ import annotations
@@ -12,15 +12,15 @@ from typing import NamedTuple
 from redraft.ids import NodeId, Term
 
 MOST_KEPT = 10
-"""Changes that a node remembers of each shard."""
-FIRST = "no other was known"
+"""The number of leader changes kept per shard."""
+FIRST = "no previous leader known"
 
 
 class LeadChange(NamedTuple):
-    """A node began to lead."""
+    """One leader change."""
 
     time_ms: int
-    """When this node heard of it, by the state's time."""
+    """When this node observed the change, on the replicated clock."""
     leader: NodeId
     term: Term
     reason: str
@@ -28,30 +28,30 @@ class LeadChange(NamedTuple):
 
 
 class LeadChanges:
-    """The last changes of one shard's leader."""
+    """One shard's recent leader changes."""
 
     def __init__(self) -> None:
         self.kept: deque[LeadChange] = deque(maxlen=MOST_KEPT)
         self.count = 0
-        """How often a node has begun to lead, as far as this one has heard."""
+        """The total number of leader changes that this node has observed."""
         self.another_ms = -1
         """The monotonic time at which a different node, or the first, last became leader; -1 if never."""
         self.lost_ms = -1
-        """When this node itself has last ceased to lead, on the monotonic clock; -1 if never."""
+        """The monotonic time at which this node last lost leadership; -1 if never."""
         self._reason = FIRST
 
     def on_ended(
         self, steady_ms: int, leader: NodeId, *, here: bool, handed_over: bool, silent_ms: int, patience_ms: int
     ) -> None:
-        """A node no longer leads. `silent_ms` is how long nothing had come from it; after `patience_ms` members look
-        for another leader."""
+        """Record why a leader was lost. `silent_ms` is the time since its last message, and `patience_ms` the election
+        timeout."""
         if here:
             self.lost_ms = steady_ms
-            self._reason = f"node {leader} handed it over" if handed_over else f"a majority did not hear node {leader}"
+            self._reason = f"node {leader} transferred leadership" if handed_over else f"node {leader} lost its quorum"
         elif silent_ms >= patience_ms:
             self._reason = f"node {leader} was silent for {silent_ms} ms"
         else:
-            self._reason = f"node {leader} gave it up, or others did not hear it"
+            self._reason = f"node {leader} stepped down or lost its quorum"
 
     def on_begun(self, time_ms: int, steady_ms: int, leader: NodeId, term: Term) -> str:
         """Record that a node has become leader. Returns the reason."""

@@ -1,28 +1,27 @@
-"""Who leads this node's shard, whether data may be served here, and what follows when that changes.
+"""Tracks a shard's leader and lease, and notifies other components of changes.
 
-A node *governs* when it leads, has applied all that earlier leaders committed, and is not handing over. It *serves*
-when it governs and holds a lease (or is alone). The settings may allow no lease at all (`max-clock-drift`), so nothing
-may wait for one.
+A node is the *ready leader* if it leads, has applied everything that earlier leaders committed, and is not transferring
+leadership. It can serve reads directly if it also holds a lease or is the sole voter. `max-clock-drift` can disable
+leases entirely, so nothing may wait for one.
 
-Work that reads for a client needs a lease or a read index. The lease is looked at after a request was read, never
-before: what came in while the process was paused may be newer than another leader (`permission`).
+Client reads need a lease or a read index. The lease is checked after the request is received, never before: a request
+that arrived during a process pause may postdate another leader's election (`read_permit`).
 
-Work that only proposes entries needs a node that governs, and no lease. Such a node may have been replaced without
-knowing it; but then its log commits nothing that it proposes from then on. And if an entry is committed, the node has
-chosen it from a state that lacked nothing of other leaders. So:
+Work that only proposes entries needs a ready leader, but no lease. If the leader has been deposed without knowing it,
+its proposals never commit. If an entry does commit, it was based on a state that included all entries of other leaders.
+In particular:
 
-* `reaper` and `evictor` remove keys by entries of this log alone.
-* `room` lets writes into this log, or refuses them. A refusal changes nothing and tells of no key; a leader that was
-  replaced refuses by old figures until it steps down.
-* `moving` also writes to the destination's log. But the destination owns the slots only after this log has committed
-  their seal in this term, and it refuses attempts of earlier terms. What a finished move has left is deleted by what
-  the log holds when the entry is applied.
-* `settling` decides by who owns which slots, and nothing else changes that during a recovery.
-* `balance` hands over by Raft, whose members ignore an earlier term.
-* `splitting` asks the config group, which checks the request against its own table.
+* `expiry` and `eviction` delete keys only through this log.
+* `memory_quota` admits or rejects writes. A rejection changes nothing and reveals no data; a deposed leader rejects on
+  stale statistics until it steps down.
+* `node.migration` also writes to the destination's log. But the destination owns the slots only after this log has
+  committed their seal in this term, and it rejects attempts from earlier terms. Cleanup after a migration depends on
+  the state when its entry is applied.
+* `slot_recovery` depends only on slot ownership, which nothing else changes during a recovery.
+* `leader_balancer` transfers leadership through Raft, which ignores stale terms.
+* `auto_split` proposes to the metadata group, which validates the request against its own state.
 
-Invariant: when this node no longer leads, all parts that rely on its leadership are told at once (`on_lost`), before
-anything else is executed.
+Invariant: on loss of leadership, all dependent components are notified (`on_lost`) before anything else executes.
 """
 
 from __future__ import annotations
@@ -50,25 +49,25 @@ from redraft.values.thresholds import FIRST_FIELDS, Thresholds
 
 log = logging.getLogger("redraft.node")
 
-_LEADER = Right.LEADER  # to look a member up takes as long as a call
+_LEADER = Right.LEADER  # an enum lookup costs as much as a call
 _ALONE = Permission(_LEADER, ALWAYS)
 
 FOREVER_NS = 1 << 62
 CLOCK_NS = 1_000_000
-"""How old the time may be that reads go by: deadlines are in whole milliseconds."""
+"""The maximum staleness of the clock used by reads; deadlines have millisecond resolution."""
 SCRIPTS_NS = 1_000_000_000
-"""How long a hand-over waits for gathered scripts, which can be tried only when no entry is in flight."""
+"""How long a leadership transfer waits for batched scripts, which can run only while no entry is in flight."""
 HOLD_NS = 3_000_000
-"""The longest that followers do not hear of a commit because more entries are expected."""
+"""The maximum delay in sending the commit index to followers while more entries are expected."""
 
 
 AGAIN_NS = 5_000_000_000
-"""The pause after a first attempt to hand over. It doubles each time, since an attempt that fails costs writes."""
+"""The initial backoff between leadership transfers. It doubles each time, because a failed attempt disrupts writes."""
 MOST_AGAIN_NS = 32 * AGAIN_NS
 
 
 class Leadership:
-    """What one node knows of who leads its shard. It sets `Node.governs` and `Node.serves`."""
+    """A node's view of one shard's leadership. Maintains `governs` and `serves`."""
 
     def __init__(
         self,
@@ -87,42 +86,42 @@ class Leadership:
         self._peers = peers
         self._wall_clocks = wall_clocks
         self.lease_until_ns = 0
-        """Monotonic; FOREVER_NS for a node that is alone."""
+        """The monotonic time at which the lease expires; FOREVER_NS for a sole voter."""
         self._clock_due_ns = CLOCK_NS
-        """When the time by which reads hide keys must be set again."""
+        """When to refresh the clock that reads use to hide expired keys."""
         self.standing: Permission | None = None
-        """The permission of a node that is alone: it always has one, since nobody else can lead."""
+        """The permanent read permit of a sole voter, which no other node can depose."""
         self._leader_and_term = (NO_NODE, Term(0))
-        """The leader and the term when this was last looked at."""
+        """The leader and term at the last check."""
         self._commit_timer = Timer(lambda: None)
         self.lost: Event[[]] = Event()
-        """Called in order when this node no longer leads, before anything else is executed."""
+        """Called in order when this node loses leadership, before anything else executes."""
         self.peer_deposed: Event[[NodeId]] = Event()
-        """Called when another node no longer leads."""
+        """Called when another node loses leadership."""
         self.won: Event[[]] = Event()
-        """Called when this node has begun to lead."""
+        """Called when this node becomes the leader."""
         self.became_ready: Event[[]] = Event()
-        """Called when this node begins to govern or to serve, also after a rest, and before it executes what was
-        held."""
+        """Called when this node becomes the ready leader or gains a lease, including after quiescence, before held
+        commands execute."""
         self.refreshed: Event[[]] = Event()
-        """Called after each check of who leads, whether or not the leader has changed."""
+        """Called after every leadership check, whether or not the leader has changed."""
         self.changes = LeadChanges()
         self._gives_up = False
-        """Whether this node has begun to hand the shard over since it leads."""
+        """Whether this node has started a leadership transfer since it became the leader."""
         self._lacks_earlier = False
-        """Whether this leader has compared its settings before it had applied what earlier leaders have logged."""
+        """Whether the settings were compared before earlier terms were applied, and must be compared again."""
         self._heir = NO_NODE
-        """The node that shall lead the shard as soon as the scripts that wait here are proposed."""
+        """The target of a leadership transfer that is waiting for scripts to be proposed."""
         self._heir_waits_until_ns = 0
         self._hands_over_ns = 0
-        """The earliest time at which this node may try to hand over again."""
+        """The earliest time for the next leadership transfer attempt."""
         self._again_ns = AGAIN_NS
-        """The pause after the next attempt to hand over."""
+        """The backoff after the next transfer attempt."""
         self.transferring: Event[[]] = Event()
         """Leadership is about to be transferred, so all batched writes must be proposed now."""
 
     def follow(self) -> None:
-        """Look at who leads, and whether this node governs and serves."""
+        """Refresh the leader, readiness and lease from Raft, and run the callbacks for any change."""
         node = self._node
         if node.loading:
             return
@@ -151,7 +150,7 @@ class Leadership:
         self.refreshed.emit()
 
     def permission(self) -> Permission | None:
-        """The leader's permission to execute the commands that were read before now; None if it does not serve."""
+        """Issue a read permit for the commands received so far; None unless this node holds the lease."""
         if not self._state.serves:
             return None
         moment = next(self._desk.moments)
@@ -168,7 +167,7 @@ class Leadership:
         return self._leader_and_term[0] == self._node.id and self._shard.raft.leader is None
 
     def hold_commit(self) -> None:
-        """More writes follow: send followers the commit index with the next entry, or after `HOLD_NS` at the latest."""
+        """Delay the commit index until the next entry, for at most `HOLD_NS`, because more writes are expected."""
         raft = self._shard.raft
         raft.hold_commit()
         self._commit_timer.cancel()
@@ -179,10 +178,10 @@ class Leadership:
         self._state.visit()
 
     def hand_over(self, raft: RaftNode, to: NodeId) -> None:
-        """Have another member lead a group. Raises RaftError.
+        """Transfer leadership of a group to another member. Raises RaftError.
 
-        What came in before is proposed before, since Raft takes nothing more; what comes in from now on is held for the
-        successor.
+        Batched commands are proposed first, because Raft accepts none during a transfer. Later commands are held for
+        the new leader.
         """
         self._gives_up = self._gives_up or raft is self._shard.raft
         self.transferring.emit()
@@ -195,12 +194,12 @@ class Leadership:
         self.follow()
 
     def hands_over(self) -> bool:
-        """Whether the shard's lead is being handed over: what comes in is the successor's to execute."""
+        """Whether a leadership transfer is in progress, so that new commands are left to the next leader."""
         leader = self._shard.raft.leader
         return leader is not None and (leader.transferee != NO_NODE or self._heir != NO_NODE)
 
     def tick(self) -> None:
-        """A Raft tick: carry out a hand-over that has waited for scripts, once they are proposed or time is up."""
+        """Start a deferred leadership transfer once the scripts are proposed or time out; called every Raft tick."""
         heir = self._heir
         if heir == NO_NODE:
             return
@@ -214,15 +213,15 @@ class Leadership:
                     raft.transfer_leader(heir)
 
     def give_up(self) -> None:
-        """Transfer this shard and the config group, where this node leads them, to the most up-to-date of `heirs`."""
+        """Transfer this shard and the metadata group, if this node leads them, to the most up-to-date candidate."""
         for raft in (self._shard.raft, self._node.config.raft):
             if heirs := self.heirs(raft):
                 with suppress(RaftError):
                     self.hand_over(raft, max(heirs)[1])
 
     def heirs(self, raft: RaftNode) -> list[tuple[int, NodeId]]:
-        """The members that can take over a group that this node leads, each as (match index, id). Members that are
-        leaving the group or the cluster are left out: they would hand it back."""
+        """The candidates for a leadership transfer, as (match index, id). Members that are leaving the group or the
+        cluster are excluded, because they would transfer it back."""
         leader = raft.leader
         if leader is None:
             return []
@@ -247,7 +246,7 @@ class Leadership:
         if before != NO_NODE:
             self.changes.on_ended(
                 node.steady_ms, before, here=before == node.id, handed_over=self._gives_up,
-                silent_ms=self._state.leader_silent_ms() if self._shard.is_held else 0,  # it has nothing to say to others
+                silent_ms=self._state.leader_silent_ms() if self._shard.is_held else 0,  # non-members get no heartbeats
                 patience_ms=node.settings.election_timeout,
             )  # fmt: skip
             self._gives_up = False
@@ -255,7 +254,7 @@ class Leadership:
             reason = self.changes.on_begun(self._state.state_ms, node.steady_ms, leader_id, new_term)
             log.info("shard %d: node %d leads (term %d): %s", self._shard.group, leader_id, new_term, reason)
         elif before != NO_NODE:
-            log.info("shard %d: node %d leads no more (term %d)", self._shard.group, before, new_term)
+            log.info("shard %d: node %d is no longer the leader (term %d)", self._shard.group, before, new_term)
         if before == node.id:
             self._state.serves = self._state.governs = False
             self.standing = None
@@ -269,17 +268,17 @@ class Leadership:
             self._follow_settings()
 
     def _follow_settings(self) -> None:
-        """Log those of this leader's settings that the keyspace goes by, where they differ."""
+        """Replicate this leader's keyspace settings if they differ from the logged ones."""
         self._follow_databases()
         self.refresh_thresholds()
 
     def refresh_thresholds(self) -> None:
-        """The leader or the feature level may have changed: log this node's thresholds if they differ."""
+        """Replicate this node's encoding thresholds if they differ; called on a leader or feature level change."""
         if self._thresholds() != self._shard.keyspace.thresholds:
             self.follow_thresholds()
 
     def follow_thresholds(self) -> None:
-        """If this node leads, log its thresholds: the sizes at which collections change their encoding."""
+        """If this node leads, replicate the sizes at which collections change their encoding."""
         node = self._node
         if self._leader_and_term[0] == node.id:
             command = node.table.find(b"redraft|thresholds")
@@ -296,7 +295,7 @@ class Leadership:
         return found if self._node.config.table.level >= STREAM_NODES else found.without_stream_nodes()
 
     def _follow_databases(self) -> None:
-        """Log this leader's number of databases, if the keyspace has another."""
+        """Replicate this leader's `databases` setting if it differs from the keyspace's."""
         node = self._node
         if node.settings.databases != self._shard.keyspace.limit:
             command = node.table.find(b"redraft|databases")
@@ -310,7 +309,7 @@ class Leadership:
             self._transfer_to_correct_clock(walls.ticked_ns)
 
     def _transfer_to_correct_clock(self, now_ns: int) -> None:
-        """Transfer leadership to a node whose clock is right, if there is one."""
+        """Transfer leadership to a node with a synchronized clock, if there is one."""
         raft = self._shard.raft
         right = [(match, heir) for match, heir in self.heirs(raft) if self._wall_clocks.is_right(heir)]
         if not right or raft.leader is None or self.hands_over():
@@ -318,8 +317,8 @@ class Leadership:
         self._hands_over_ns = now_ns + self._again_ns
         self._again_ns = min(2 * self._again_ns, MOST_AGAIN_NS)
         heir = max(right)[1]
-        log.warning("this node's wall clock is wrong: node %d is to lead", heir)
+        log.warning("this node's wall clock is skewed; transferring leadership to node %d", heir)
         try:
             self.hand_over(raft, heir)
         except RaftError as error:
-            log.info("node %d cannot lead in its place: %s", heir, error)
+            log.info("cannot transfer leadership to node %d: %s", heir, error)

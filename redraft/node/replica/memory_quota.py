@@ -1,22 +1,19 @@
-"""How much more clients may write before `maxmemory` is reached.
+"""The memory quota: how much clients may write before `maxmemory` is reached.
 
-Theory. What counts is what the keys take (`keyspace.sizes`), not what the process has: so memory is full the moment a
-write is executed, and is free again the moment a key is gone. But a write is let in before it is executed. So while all
-that is under way surely fits, whatever becomes of it, writes are let in without a further look: that is what
-`left_bytes` says, and without a limit nothing else is checked. When it may not fit, a client's next command waits
-until its earlier writes are executed, and what the keys take then decides, as in Redis. What can be evicted is room,
-too: as long as there is any, `node.replica.eviction` makes it, and nobody is refused.
+The quota counts the size of keys (`keyspace.sizes`), not process memory, so writes and deletions affect it immediately.
+But writes are admitted before they execute. While all in-flight writes fit even in the worst case (`left_bytes`), new
+ones need no further check. Otherwise a client's next command waits for its earlier writes, and the actual usage
+decides, as in Redis. Evictable keys count as free space, so no write is rejected while `eviction` can free memory. The
+quota is also exhausted if a majority of disks are nearly full (`node.loop.disk_quota`).
 
-Where the disks of most nodes are nearly full there is no room either (`node.loop.disk_quota`).
+Only the ready leader (`leadership`) decides, using its own `maxmemory`; every replica applies what it admits.
 
-Only the node that governs (`leadership`) decides, by its own `maxmemory`; what it has let in every replica executes.
+The limit is per node. Each shard evicts a share of the excess in proportion to its evictable bytes, even if only other
+shards are written to. A share below half an average key is ignored; otherwise a shard with few keys would lose one on
+every write.
 
-The limit is the node's. Where it has several shards, each evicts a part of the excess in proportion to its evictable
-bytes, also where only the others are written to. A part of less than half an average key is dropped: else each write to
-a shard that has few keys would cost it one of them.
-
-Invariant: `left_bytes` is looked at anew in each tick, after each batch that was executed, after each change of the
-limit or of the policy, and when the node begins to govern or to serve.
+Invariant: `left_bytes` is recomputed every tick, after each applied batch, after a change of the limit or policy, and
+when the node becomes the ready leader or gains a lease.
 """
 
 from __future__ import annotations
@@ -32,15 +29,15 @@ from redraft.node.replica.eviction_hold import EvictionHold
 
 ANY_BYTES = 1 << 62
 RESERVE = 16
-"""Keys from another shard must leave free the memory divided by this, so that clients can go on writing."""
+"""Incoming migrations must leave `maxmemory` divided by this free, so that clients can keep writing."""
 MOST_GROWTH = 16
-"""A write takes at most so many times the bytes in memory that it has in the log, but for the smallest collections: a
-key and a value of a byte each are logged as 30 bytes and take 150."""
+"""The maximum ratio of a write's size in memory to its size in the log, except for tiny collections. A one-byte key and
+value take 30 bytes in the log and 150 in memory."""
 
 
 class Seen(NamedTuple):
-    """A shard's cached memory figures. They are refreshed when the shard changes, so that other shards need not
-    recompute them: with 64 shards that would take 2 ms a write."""
+    """A shard's cached memory usage, refreshed when the shard changes. Without the cache, each write would cost 2 ms
+    with 64 shards."""
 
     held_bytes: int
     evictable_bytes: int
@@ -49,7 +46,7 @@ class Seen(NamedTuple):
 
 
 class Room:
-    """How much more the clients of one node may write."""
+    """Enforces the node's `maxmemory` for the writes of one shard."""
 
     def __init__(
         self,
@@ -66,18 +63,18 @@ class Room:
         self._eviction_hold = eviction_hold
         self._rooms = rooms
         self.left_bytes = ANY_BYTES
-        """A write is let in without a look while the open batch has logged less than this."""
+        """Writes are admitted unchecked while the open batch is smaller than this."""
         self.over_bytes = 0
-        """How many bytes of this shard's keys are to go, or would be if they could."""
+        """The bytes that this shard should evict, whether or not it can."""
         self.is_over = False
-        """Whether all keys of the node take more than they may."""
+        """Whether the node's keys exceed `maxmemory`."""
         self.lacks_disk = False
-        """Whether the disks have no room for more."""
+        """Whether writes are rejected for lack of disk space."""
         self._peak_bytes = 0
         self._seen: Seen | None = None
 
     def look(self) -> None:
-        """Recompute how much room is left."""
+        """Recompute the remaining quota."""
         self._look_at_memory()
         if self.lacks_disk:
             self.left_bytes = 0
@@ -118,7 +115,7 @@ class Room:
                 side.visit()
 
     def seen(self) -> Seen:
-        """This shard's memory figures, from the cache if it has them."""
+        """This shard's memory usage, cached."""
         if self._seen is None:
             keyspace = self._shard.keyspace
             keys = sum(map(len, keyspace.databases.values()))
@@ -130,7 +127,7 @@ class Room:
         return self._seen
 
     def used_bytes(self) -> tuple[int, int]:
-        """What the keys take, and the most that they were ever seen to take."""
+        """The current and peak memory usage of the node's keys."""
         used = sum([side.shard.keyspace.memory_bytes() for side in self._node.sides])
         self._peak_bytes = max(self._peak_bytes, used)
         return used, self._peak_bytes
@@ -141,7 +138,7 @@ class Room:
         return self._peak_bytes
 
     def has_reserve(self) -> bool:
-        """Whether keys of another shard may be brought here."""
+        """Whether there is enough space to accept keys migrating from another shard."""
         limit = self._node.settings.maxmemory
         if self.lacks_disk:
             return False
@@ -153,19 +150,19 @@ class Room:
 
     @property
     def refusal(self) -> str:
-        """What a client is answered whose command needs room."""
+        """The error for a command that exceeds the quota."""
         return errors.NO_DISK if self.lacks_disk else errors.OUT_OF_MEMORY
 
     def may_be_full(self) -> bool:
-        """Whether what is under way may not fit."""
+        """Whether the in-flight writes may exceed the quota."""
         return self._shard.batch.logged_bytes >= self.left_bytes
 
     def is_full(self) -> bool:
-        """Whether what needs room is refused."""
+        """Whether commands that need memory or disk space are rejected."""
         return self.lacks_disk or self.is_memory_full()
 
     def is_memory_full(self) -> bool:
-        """Whether the keys take more than they may, and none can go, of any shard that this node leads."""
+        """Whether the keys exceed `maxmemory` and no locally led shard can evict any."""
         if not self.may_be_full():
             return False
         self.look()
@@ -183,7 +180,7 @@ class Room:
         return self.mean_key_bytes() * sum(len(each.deadlines) for each in self._shard.keyspace.databases.values())
 
     def _held_bytes(self) -> int:
-        """What the keys take, receipts left out: those stay until their time is over."""
+        """The memory used by keys, excluding idempotency records, which stay until they expire."""
         return sum(each.memory_bytes() for each in self._shard.keyspace.databases.values() if each.size)
 
     def mean_key_bytes(self) -> int:

@@ -1,8 +1,8 @@
-"""Keyspace notifications: events of keys are published to the clients of this node (Redis: notify.c).
+"""Keyspace notifications (Redis: notify.c).
 
-Each replica makes them when it executes what is committed, and tells its own clients only: a client that listens at any
-node hears of every event once. Like all messages they are kept for nobody; what a node executes while it starts, or
-gets as a snapshot, is told to nobody.
+Each replica generates events as it applies committed entries, and publishes them only to its own clients, so a
+subscriber on any node receives each event once. Events are not stored. Log replay at startup and snapshot installs
+produce none.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from redraft.node.clients.subscriptions import NAMED
 
 
 class Notifications:
-    """The notifications that one node makes for one shard."""
+    """Publishes one shard's keyspace events to local subscribers."""
 
     def __init__(self, node: NodeState[ShardState], state: ShardState, channels: Channels) -> None:
         self._node = node
@@ -24,7 +24,7 @@ class Notifications:
         node.settings.on_change("notify-keyspace-events", self.follow)
 
     def follow(self) -> None:
-        """Turn notifications on or off, as the setting says."""
+        """Apply the `notify-keyspace-events` setting."""
         chosen = self._node.settings.notify_keyspace_events
         self._classes = chosen.replace("A", "g$lshztxed") if "K" in chosen or "E" in chosen else ""
         executor = self._shard.executor

@@ -35,7 +35,7 @@ class ProxySessions:
         self._peers = peers
         self.sessions: dict[tuple[NodeId, int], Session] = {}
         self.unanswered: dict[Session, tuple[NodeId, Request]] = {}
-        """The guests whose requests are not answered yet."""
+        """Proxy sessions with an outstanding request."""
 
     def __len__(self) -> int:
         return len(self.sessions)
@@ -43,7 +43,7 @@ class ProxySessions:
     def open(self, sender: NodeId, number: int) -> Session:
         guest = self.sessions.get((sender, number))
         if guest is None:
-            # No client has a negative id. It is unique in the node, since a guest may follow its keys to another side.
+            # Negative ids cannot clash with clients. They are unique per node, since a proxy may change shards.
             own_id = -self._desk.new_id()
             guest = Session(own_id, f"node-{sender}:{number}", "", RequestParser(NO_LIMITS), self._node.steady_ms)
             guest.is_guest, guest.side = True, self._state.place
@@ -53,8 +53,8 @@ class ProxySessions:
         return guest
 
     def refuse(self, guest: Session) -> bool:
-        """Refuse a guest's request, of which nothing has taken effect, so that its node sends it again. Returns False
-        if the session is no guest with an unanswered request."""
+        """Refuse a request that has had no effect, so that its sender retries. Returns False unless the session is a
+        proxy with an outstanding request."""
         if guest not in self.unanswered:
             return False
         sender, request = self.unanswered[guest]
@@ -62,12 +62,12 @@ class ProxySessions:
         self._desk.release(guest)
         has_watches = bool(guest.watched) or guest.watch_dirty
         self.close(sender, request.session)
-        if has_watches and self._shard.raft.leader is not None:  # its node takes the keys for watched still
+        if has_watches and self._shard.raft.leader is not None:  # the sender still relies on the watches
             self.open(sender, request.session).watch_dirty = True
         return True
 
     def close(self, sender: NodeId, number: int) -> None:
-        """A session of another node is gone."""
+        """Close the proxy for a remote session."""
         guest = self.sessions.pop((sender, number), None)
         if guest is not None:
             del self._desk.guests[guest]
@@ -79,7 +79,7 @@ class ProxySessions:
         return guest.blocked is None and not guest.segments and not guest.backlog
 
     def _send_answer(self, guest: Session) -> None:
-        """Send what a guest was answered, if its request is done."""
+        """Send a proxy session's replies if its request is complete."""
         if guest in self.unanswered and self.is_done(guest):
             sender, request = self.unanswered.pop(guest)
             size = sum(map(len, guest.out))
@@ -87,12 +87,12 @@ class ProxySessions:
             guest.out.clear()
             self._peers.send_answer(sender, self._answer(guest, request, data))
             if self._shard.raft.leader is None:
-                # Else what it watches would still be watched when this node leads again.
+                # Otherwise its watches would appear valid when this node becomes leader again.
                 self.close(sender, request.session)
 
     def _answer(self, guest: Session, request: Request, data: bytes) -> Answer:
-        """The answer to a request that was executed. A write that has followed its key also counts as written behind
-        the seal in this shard's log: a node that has not applied the seal would read the key's old copy."""
+        """Build the reply to an executed request. A write that followed its key to another shard also advances this
+        shard's write index past the seal: a node that has not applied the seal would read the old copy."""
         written, group = guest.written, request.group
         elsewhere: tuple[tuple[GroupId, int], ...] = ()
         if len(written) > 1:

@@ -1,30 +1,25 @@
-"""The time of one shard's state, which follows the span in which a majority's wall clocks lie (`wall_clocks`).
+"""Keeps a shard's replicated clock close to the majority wall clock time (`clock_offsets`).
 
-The state's time (`shard.state_clock`) goes on from leader to leader. The leader slews it towards that span.
-It is *set*, a leap forward, in these cases only:
+The replicated clock (`shard.state_clock`) is continuous across leaders, and the leader slews it towards the majority
+interval. It is *stepped* forward in only two cases:
 
-* nobody knows it: its leader and all that it has heard have started since anybody led, so the cluster was down as a
-  whole, and the time meanwhile is to count. It begins at the span's beginning. Where that is not known, the others are
-  of a version that tells no clocks, and like them this node goes by its own. For a minute more it may follow the span
-  forward, while the clocks that are known do not agree;
-* a node is alone, and its wall clock has been ahead for ten seconds without a break. It is the only clock there is; it
-  was wrong when the node started, and has been set since. A shorter jump has no effect but a slew of milliseconds.
+* No node knows its value, because the leader and all peers it has heard from have restarted since there was a leader.
+  The whole cluster was down, and the downtime must count, so the clock starts at the beginning of the majority
+  interval. If that is unknown, the peers run a version without clock reports, and like them this node uses its own wall
+  clock. Further steps are allowed for one minute while the known clocks disagree.
+* A sole voter's wall clock has been ahead for ten seconds continuously. It is the only reference, and was presumably
+  corrected after startup. A shorter jump causes only milliseconds of slew.
 
-With each leap an *epoch* begins, named by the term of the leader that has made it. A node that was away meanwhile has
-expected another time, and keys would live shorter or longer by the whole leap if it led by that. So the epoch is told
-with the time, and a follower goes by its leader's. (If all who have heard of an epoch have stopped, an earlier one goes
-on.)
+Each step starts an *epoch*, identified by the leader's term. If a node that missed the step led with its old clock, all
+TTLs would shift by the whole step. So reports include the epoch, and followers adopt their leader's. If every node that
+knows an epoch has stopped, an earlier one continues.
 
-Else a difference that a majority wants stays for as long as it takes to slew it away: an hour for a thousand hours.
-That is rare (the clocks of most nodes were wrong and set at once); it is told in the log and by INFO,
-`state_clock_offset_ms`, and stopping all nodes and starting them again ends it if the state's time is behind. A leap
-while the cluster runs would falsify every time to live, which is worse.
+Any other offset is slewed away at 0.1%, because a step in a running cluster would distort every TTL. Large offsets are
+rare: a majority of clocks must be corrected together. They are logged and shown in INFO as `state_clock_offset_ms`. If
+the replicated clock is behind, stopping all nodes and restarting them removes the offset.
 
-A node whose wall clock is wrong does not lead while another can: it hands over to a voter that is up to date and whose
-clock is right, and stands for election later than others do. That its clock is wrong harms nobody while it leads; but
-it may be the last one whose clock is known.
-
-What this leaves out: reading the state's time (`Node.state_ms` is this tick's).
+A node with a skewed wall clock avoids leading: it transfers leadership to an up-to-date voter with a good clock, and
+campaigns later than others. The skew does no harm while it leads, but its clock could become the only known one.
 """
 
 from __future__ import annotations
@@ -40,13 +35,13 @@ from redraft.shard.state_clock import MS, StateClock
 log = logging.getLogger("redraft.node")
 
 DISAGREE_NS = 60_000_000_000
-"""How long after a start of the whole cluster its time may follow the clocks forward."""
+"""How long after a full cluster restart the replicated clock may still be stepped forward."""
 ALONE_NS = 10_000_000_000
-"""How long the clock of a node that is alone must have been ahead for its time to leap."""
+"""How long a sole voter's wall clock must be ahead before the replicated clock is stepped."""
 
 
 class Clocks:
-    """One node's view of the time of one shard's state."""
+    """A node's view of one shard's replicated clock."""
 
     def __init__(self, node: NodeState[ShardState], state: ShardState, peers: Peers, wall_clocks: WallClocks) -> None:
         self._node = node
@@ -55,21 +50,21 @@ class Clocks:
         self._wall_clocks = wall_clocks
         self.state = StateClock()
         self.epoch = 0
-        """The term in which the state's time was set, as this node knows it; 0 where it does not know."""
+        """The term in which the clock was last stepped; 0 if unknown."""
         self._by_hearsay = False
-        """Whether no leader has told this node of the state's time yet, or only in words that may have been old."""
+        """Whether the clock is based only on non-leader reports or on possibly delayed ones."""
         self.state_offset_ms = 0
-        """How far the state's time is ahead of the majority's wall clocks."""
+        """How far the replicated clock is ahead of the majority time."""
         self._follows_until_ns = 0
-        """Until when the state's time may still follow the clocks forward, since it was set."""
+        """The monotonic time until which further forward steps are allowed."""
         self._not_ahead_ns = 0
-        """When the clock of this node, if it is alone, was seen last not to be ahead of the state's time."""
+        """For a sole voter, when its wall clock was last seen not to be ahead of the replicated clock."""
         self._state_is_off = False
 
-    # The state's time.
+    # The replicated clock.
 
     def now_ns(self, now_ns: int) -> int:
-        """The state's time now, as far as this node knows it: never before the last entry's."""
+        """Estimate the replicated clock at monotonic time `now_ns`; never earlier than the last applied entry."""
         state = self.state
         applied_ns = self._shard.applied.time_ms * MS
         if not state.is_set:
@@ -81,25 +76,25 @@ class Clocks:
         return time_ns
 
     def now_ms(self) -> int:
-        """As `now_ns`, in milliseconds; this looks at the clock itself."""
+        """The current replicated clock in milliseconds."""
         return self.now_ns(self._node.clock.monotonic_ns()) // MS
 
     def lead(self) -> None:
-        """This node leads from now on."""
+        """Take over the clock on becoming leader, and initialize it if its value is unknown."""
         self._by_hearsay = False
         now_ns = self._not_ahead_ns = self._node.clock.monotonic_ns()
         self._follows_until_ns = 0
         if self.state.is_set:
             return
         time_ns = self.now_ns(now_ns)
-        log.debug("the state's time begins at %d ms: nobody is known to have kept it", time_ns // MS)
+        log.debug("replicated clock initialized to %d ms: no known peer has its value", time_ns // MS)
         span = self._wall_clocks.maybe_span(now_ns)
         self._leap(time_ns, now_ns, agreed=span is not None and span.is_narrow())
 
     def _leap(self, time_ns: int, now_ns: int, *, agreed: bool) -> None:
         self.state.set(time_ns, now_ns)
         self.epoch = self._shard.raft.term
-        self._peers.tell_clocks()  # with the first entries that go by it
+        self._peers.tell_clocks()  # report the step together with the first entries that use it
         self._not_ahead_ns = now_ns
         if not agreed and not self._follows_until_ns:
             self._follows_until_ns = now_ns + DISAGREE_NS
@@ -111,7 +106,7 @@ class Clocks:
     # The clocks of other nodes.
 
     def word(self, further: list[StateWord]) -> ClockWord:
-        """What this node tells of its clocks, where this is its first shard; `further` are the words of the others."""
+        """Build this node's clock report. Called on the first shard; `further` holds the other shards' reports."""
         node = self._node
         now_ns = node.clock.monotonic_ns()
         own = self.state_word(now_ns)
@@ -120,20 +115,20 @@ class Clocks:
         )
 
     def state_word(self, now_ns: int) -> StateWord:
-        """What this node tells of the state's time."""
+        """Build the report of this shard's replicated clock."""
         return StateWord(self._shard.group, self.now_ns(now_ns) // MS if self.state.is_set else 0, self.epoch)
 
     def on_word(self, word: ShardWord, *, is_late: bool = False) -> None:
-        """Another node has reported its clocks. Call this before handling the rest of its frame, which may make this
-        node the leader. `is_late`: the report may be old, like the first one after a partition heals, so the state's
-        time must not start from it."""
+        """Handle a peer's clock report. Call this before the rest of the frame, which may make this node the leader.
+        `is_late` marks a possibly delayed report, such as the first after a partition, which must not initialize the
+        clock."""
         if not is_late and (not self.state.is_set or (self._by_hearsay and word.epoch >= self.epoch)):
             self._by_hearsay = True
             self._follow(word, self._node.clock.monotonic_ns())
 
     def on_leader_word(self, word: ShardWord, *, is_late: bool = False) -> None:
-        """The leader has told of its clocks. `is_late`: the report may be old. Then the state's time does not start
-        from it; and if it begins another epoch, other nodes may still correct it."""
+        """Handle the leader's clock report. A possibly delayed report (`is_late`) never initializes the clock, and if
+        it starts a new epoch, other peers may still correct it."""
         if is_late and not self.state.is_set:
             return
         self._by_hearsay = is_late and (self._by_hearsay or word.epoch != self.epoch)
@@ -142,16 +137,16 @@ class Clocks:
     def _follow(self, word: ShardWord, now_ns: int) -> None:
         if not word.state_ms or self._shard.raft.leader is not None:
             return
-        if word.epoch and word.epoch != self.epoch:  # an older version tells none
+        if word.epoch and word.epoch != self.epoch:  # older versions report no epoch
             self.epoch = word.epoch
             self.state.set(word.state_ms * MS, now_ns)
         else:
             self.state.on_word(word.state_ms * MS, now_ns)
 
-    # Acting on the clocks.
+    # Clock adjustment.
 
     def tick(self) -> None:
-        """A Raft tick: act on what the wall clocks have just shown, and tell the others of the clocks here."""
+        """React to the latest clock offsets and schedule a clock report; called every Raft tick."""
         walls = self._wall_clocks
         span, now_ns = walls.span, walls.ticked_ns
         self._shard.raft.hesitates = walls.is_wrong
@@ -160,14 +155,14 @@ class Clocks:
         self._peers.tell_clocks()
 
     def _look_at_state(self, span: Span, now_ns: int) -> None:
-        """Slew the state's time if this node leads, or step it forward if that is allowed."""
+        """Measure the replicated clock's offset. On the leader, also slew it, or step it forward if allowed."""
         if self._shard.raft.leader is not None and self.state.is_set:
             behind_ns = span.low_ns - self.now_ns(now_ns)
             is_ahead = behind_ns > WRONG_MS * MS
             if not is_ahead or not self._shard.raft.is_alone:
                 self._not_ahead_ns = now_ns
             if is_ahead and (now_ns < self._follows_until_ns or now_ns - self._not_ahead_ns >= ALONE_NS):
-                log.warning("the state's time follows the wall clocks, %d ms forward", behind_ns // MS)
+                log.warning("replicated clock stepped forward by %d ms to match the wall clocks", behind_ns // MS)
                 self._leap(span.low_ns, now_ns, agreed=span.is_narrow())
             self.state.draw(*span, now_ns)
             if span.is_narrow():
@@ -179,8 +174,7 @@ class Clocks:
         )
         if self._state_is_off and not told and self._shard.raft.leader is not None:
             log.warning(
-                "the state's time is %d ms off what a majority's wall clocks say: it is drawn there, a second in a"
-                " thousand",
+                "replicated clock differs from the majority's wall clocks by %d ms; slewing at 1 ms per second",
                 self.state_offset_ms,
             )
 

@@ -1,21 +1,20 @@
-"""WATCH: which sessions watch which keys, and what makes their EXEC fail.
+"""WATCH: tracks watched keys and decides when EXEC must abort.
 
-Theory. EXEC must fail if a watched key was changed between WATCH and EXEC's own place in the log. What was applied
-before EXEC is proposed is known exactly: the keyspace calls `on_write` just before each change. What was proposed
-earlier and is not applied yet is not known, so a write *aimed* at a watched key makes its watchers suspicious of that
-batch, and EXEC is refused while the batch is unapplied. Refusing without need is allowed (the client tries again); it
-happens only to truly concurrent writes. No versions are stored, and a node without watchers pays nothing.
+EXEC must abort if a watched key changes between WATCH and EXEC's position in the log. Applied changes are known
+exactly, because the keyspace calls `on_write` before each one. The effect of unapplied writes is unknown, so a write
+that targets a watched key marks its batch as suspect, and EXEC aborts while that batch is unapplied. Such a spurious
+abort is safe, since the client retries, and requires a truly concurrent write. No key versions are stored, and there is
+no cost without watchers.
 
-To a watcher a key that is due does not exist. So the removal of a key that was due from the start changes nothing,
-and neither do FLUSHDB and SWAPDB where there was no key; that there *is* one at EXEC is a change. So a key that came
-with another database and is over by then has changed nothing.
-A key that is over only when the entry gets its time is over for EXEC, too (`until_ms`).
+An expired key counts as absent. Deleting a key that had expired before WATCH is no change, and neither is FLUSHDB or
+SWAPDB for an absent key, unless the key exists at EXEC. So a key that SWAPDB brought in and that has expired by then is
+no change either. A key that expires before the entry gets its timestamp does abort EXEC (`until_ms`).
 
-What a script will write is known when it was tried, and exactly (`on_tried`). An EXEC that comes before that, and
-stands behind the script in one batch, is decided in the trial (`shard.batch.Transaction.watched`).
+A script's writes are known exactly after speculative execution (`on_tried`). An EXEC that arrives earlier and follows
+the script in the same batch is decided during that execution (`shard.batch.Transaction.watched`).
 
-Invariants: `watchers` and each session's `watched` mirror each other; the keyspace calls back exactly while anyone
-watches.
+Invariants: `watchers` and each session's `watched` mirror each other; the keyspace is observed exactly while any key is
+watched.
 """
 
 from __future__ import annotations
@@ -43,9 +42,9 @@ class Key(enum.Enum):
 
     PLAIN = "plain"
     DUE = "due"
-    """Its time was over when it began to be watched."""
+    """The key had expired before WATCH."""
     GONE = "gone"
-    """It was due, and has been touched since: removed, or set anew."""
+    """The key had expired, and has since been deleted or set again."""
 
 
 @dataclass(slots=True)
@@ -67,13 +66,13 @@ class Watches:
         """(database, key) → its watchers."""
 
     def follow(self, keyspace: Keyspace) -> None:
-        """The keyspace was read anew: go on with the new object."""
+        """Switch to a reloaded keyspace."""
         self._keyspace = keyspace
         if self.watchers:
             keyspace.observe(self)
 
     def watch(self, session: Session, database: int, key: bytes, now_ms: int, unapplied: Iterable[Batch]) -> None:
-        """Begin to watch a key; `unapplied` are the shard's batches whose effect is still to come."""
+        """Start watching a key; `unapplied` are the shard's in-flight batches."""
         place = (database, key)
         if place in session.watched:
             return
@@ -91,7 +90,7 @@ class Watches:
                 session.watch_suspect = batch
 
     def unwatch(self, session: Session) -> None:
-        """Watch nothing any more, and forget what happened."""
+        """Remove all watches of a session and reset its conflict state."""
         for place in session.watched:
             sessions = self.watchers[place]
             del sessions[session]
@@ -105,15 +104,15 @@ class Watches:
         session.watch_suspect = None
 
     def on_leadership_lost(self) -> None:
-        """What is written from now on is not seen here: every transaction that relies on it fails."""
+        """Invalidate all watches, because this node no longer sees new writes as they are proposed."""
         for sessions in self.watchers.values():
             for session in sessions:
                 session.watch_dirty = True
 
     def on_batched(self, command: Command, argv: list[bytes], database: int, batch: Batch) -> None:
-        """A write was put into a batch. Called only while somebody watches."""
+        """Mark a batch as suspect for the watchers of a write's keys. Called only while there are watchers."""
         if command.tried:
-            return  # nobody knows yet at what it aims
+            return  # its keys are known only after speculative execution
         aims = _aims(command, argv, database)
         if aims is None:
             for sessions in self.watchers.values():
@@ -125,7 +124,7 @@ class Watches:
                 session.watch_suspect = batch
 
     def on_tried(self, batch: Batch) -> None:
-        """The scripts of a batch were tried: it is known which keys it will change."""
+        """Mark a batch as suspect for the watchers of the keys that its speculative execution changed."""
         assert batch.touched is not None
         for place, sessions in self.watchers.items():
             if batch.touched.has_touched(place):
@@ -135,7 +134,7 @@ class Watches:
     def _may_change(self, batch: Batch, place: Place) -> bool:
         """Whether a batch that is still to be applied may change a key."""
         if batch.touched is not None and batch.touched.has_touched(place):
-            return True  # the rest is what stands behind the last script, which was not tried
+            return True  # commands after the last script were not executed speculatively; see below
         for command, argvs, database, _ in batch.items:
             if isinstance(command, Transaction):
                 steps = [(s.command, s.argv, s.database) for s in command.steps if s.command is not None]
@@ -169,7 +168,7 @@ class Watches:
         return list(reached)
 
     def spoiled(self, session: Session, now_ms: int) -> bool:
-        """Whether the session's EXEC must be refused."""
+        """Whether the session's EXEC must abort."""
         if session.watch_dirty:
             return True
         if session.watch_suspect is not None and not session.watch_suspect.applied:
@@ -183,7 +182,7 @@ class Watches:
                 if watch.key is not Key.PLAIN or watch.generation != db.generation:
                     return True
             elif watch.key is Key.PLAIN and watch.generation == db.generation:
-                return True  # else SWAPDB has brought a key that was over already
+                return True  # otherwise SWAPDB brought in an already expired key
         return False
 
     def until_ms(self, session: Session, now_ms: int) -> int:
@@ -196,12 +195,12 @@ class Watches:
         return found
 
     def on_write(self, database: Database, key: bytes, told: bool) -> None:
-        """A key is about to change."""
+        """Invalidate the watches on a key that is about to change."""
         if told:
             self._spoil(self._keyspace.number_of(database), key)
 
     def on_replace(self, number: int) -> None:
-        """All keys of a database are about to change."""
+        """Invalidate the watches on existing keys of a database that is about to be replaced."""
         database = self._keyspace.database(number)
         for place in self.watchers:
             if place[0] == number and database.peek(place[1]) is not None:
@@ -225,11 +224,11 @@ class Watches:
 
 
 def _aims(command: Command, argv: list[bytes], database: int) -> list[Place] | None:
-    """The keys that a write may change; None if these are all.
+    """The keys that a write may change; None means any key.
 
-    Internal commands that name no keys change none that somebody watches: REAP removes what is over, and whether a
-    watched key is over, `Watches.spoiled` asks the clock; the others concern waits, scripts, and slots of other shards.
-    There is nearly always a REAP under way where many keys expire.
+    Internal commands without keys never conflict with a watch. REAP deletes only expired keys, which `Watches.spoiled`
+    detects by the clock, and the others concern waits, scripts and slots of other shards. This matters because a REAP
+    is almost always in flight when many keys expire.
     """
     try:
         positions = command.key_positions(argv)

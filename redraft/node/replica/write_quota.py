@@ -37,7 +37,7 @@ Call = tuple[Command, list[bytes], int]
 
 
 class Verdict(enum.Enum):
-    """What the router does with some writes."""
+    """How the dispatcher must handle a group of writes."""
 
     LOG = enum.auto()
     WAIT = enum.auto()

@@ -1,20 +1,20 @@
-"""For which shards one node answers a command that concerns all of them (DBSIZE, SCAN, FLUSHALL).
+"""Selects the shards that a node covers for an all-shard command (DBSIZE, SCAN, FLUSHALL).
 
-A node answers for all shards, whoever leads each, except to clients that ask each leader for its part (`redirect
-moved`). Such clients go by a map of who leads what (CLUSTER SLOTS), which nobody tells them to look at again. Where it
-is old, they may leave out a node that leads by now, and nobody would answer for its shards, as long as the client asks
-for none of their keys. So a node answers also for the shards that a client may *believe* it to lead:
+A node normally covers all shards. With `redirect moved`, clients instead query each leader, using a cached topology
+(CLUSTER SLOTS). A stale topology can omit a new leader, whose shards are then missed until the client requests one of
+their keys. So a node also covers the shards that a client may believe it leads:
 
-* all of them, for some seconds after another node led any: the client may have looked before that, and connected since;
-* later those that the node led when the client connected, and no longer leads, until it has sent the client elsewhere
-  once (MOVED): libraries look at the map then.
+* all shards, for some seconds after any leader change, since the client may have fetched the topology before the change
+  and connected after it;
+* after that, the shards that the node led when the client connected, until it has sent the client a MOVED, which
+  triggers a topology refresh.
 
-A client may thus be told a key twice, as in any SCAN. That is not possible for what must not be done or counted twice
-(DBSIZE): there the connection is closed, and libraries look at the map when they have lost one. No other command is a
-reason to close: libraries send all that a process wants over one connection, and the rest of it would fail with that.
+A key may thus be returned twice, as in any SCAN. For commands that must not execute or count twice (DBSIZE), the node
+closes the connection instead, which also triggers a refresh. It does so for no other command, because clients multiplex
+over one connection and unrelated requests would fail.
 
-Example. Node 1 starts again. A client looks at the map while nodes 2 and 3 lead all, and then node 1 leads again.
-Without this a SCAN that the client makes at nodes 2 and 3 would lack a third of the keys.
+For example, node 1 restarts, a client fetches the topology while nodes 2 and 3 lead everything, and node 1 then regains
+its shards. Without this rule, a SCAN on nodes 2 and 3 would miss a third of the keys.
 """
 
 from __future__ import annotations
@@ -33,19 +33,19 @@ BLOCK_SLOTS = 256
 
 
 class OwnPart:
-    """The part of one node. Times are of the monotonic clock; -1 stands for never."""
+    """Decides which shards this node covers for each client. Times are monotonic; -1 means never."""
 
     def __init__(self, node: NodeState[Side], slot_map: SlotMap) -> None:
         self._node = node
         self._slot_map = slot_map
         self._owners = slot_map.owners
         self._moved_ms = -1
-        """When slots were last found to be another shard's."""
+        """When slot ownership last changed."""
         self._given_ms: dict[int, int] = {}
-        """When the shard at a place has last got slots of one that this node leads, or has led."""
+        """By shard index: when the shard last received slots from one that this node leads or has led."""
 
     def on_slots_moved(self) -> None:
-        """Slots have moved to other shards."""
+        """Record a change of slot ownership."""
         now_ms, before, self._owners = self._node.steady_ms, self._owners, self._slot_map.owners
         self._moved_ms = now_ms
         for source, to in _changes(before, self._owners):
@@ -53,8 +53,8 @@ class OwnPart:
                 self._given_ms[to] = now_ms
 
     def places(self, command: Command, session: Session) -> list[int]:
-        """The places of the shards that the node answers for. Shards without a leader are included, and waited for,
-        so that no shard is left out while it is handed over."""
+        """Return the indexes of the shards to cover. Leaderless shards are included and waited for, so that none is
+        missed during a leadership transfer."""
         sides = self._node.sides
         is_operators = "admin" in command.flags  # an operator asks one node about the cluster (REDRAFT MOVES)
         if self._node.sides[0].redirect.applies_to(session) and not is_operators:
@@ -65,7 +65,7 @@ class OwnPart:
         return list(range(len(sides)))
 
     def is_asked_by_old_map(self, session: Session, command: Command) -> bool:
-        """Whether a client may go by an old map, and must be disconnected so that it fetches a new one."""
+        """Whether a client may have a stale topology and must be disconnected to force a refresh."""
         if command.has_keys or command.kind is Kind.SESSION or session.is_guest or _may_be_twice(command):
             return False
         return len(self.places(command, session)) < len(self._node.sides) and bool(self._believed(session))
@@ -77,8 +77,7 @@ class OwnPart:
         return self._node.sides[place].leadership.changes.lost_ms if place < len(self._node.sides) else -1
 
     def _believed(self, session: Session) -> list[int]:
-        """The places of shards that others lead, while a client may take them, or slots that they have, for this
-        node's."""
+        """Return the indexes of remotely led shards with slots that the client may still attribute to this node."""
         return [
             place
             for place, side in enumerate(self._node.sides)
@@ -88,7 +87,7 @@ class OwnPart:
         ]
 
     def _may_believe(self, session: Session, until_ms: int) -> bool:
-        """Whether a client may still believe something that stopped being true at the given time."""
+        """Whether a client may still use a topology that became stale at `until_ms`."""
         if until_ms < 0 or session.sent_away_ms >= until_ms:
             return False
         is_old_news = self._node.steady_ms > until_ms + NEWS_MS
@@ -99,8 +98,8 @@ class OwnPart:
 
 
 def _changes(before: list[int], after: list[int]) -> set[tuple[int, int]]:
-    """From which places to which others slots have gone. Commands wait meanwhile, so blocks that are equal are passed
-    over: to look at each slot would take a millisecond."""
+    """Return the (source, destination) shard index pairs of moved slots. Equal blocks are skipped, because comparing
+    each slot would delay commands by a millisecond."""
     pairs: set[tuple[int, int]] = set()
     for start in range(0, len(before), BLOCK_SLOTS):
         old, new = before[start : start + BLOCK_SLOTS], after[start : start + BLOCK_SLOTS]
@@ -110,5 +109,5 @@ def _changes(before: list[int], after: list[int]) -> set[tuple[int, int]]:
 
 
 def _may_be_twice(command: Command) -> bool:
-    """Whether it does no harm that two nodes answer for a shard."""
+    """Whether it is harmless for two nodes to execute the command for the same shard."""
     return NOT_TWICE not in command.traits and "response_policy:agg_sum" not in command.tips

@@ -1,25 +1,23 @@
-"""Pipelines whose keys lie in several shards: each shard executes its share at once, for many clients together.
+"""Batches multi-shard pipelines from many clients into one run per shard.
 
-Theory. A shard executes a run of one command for little more than a single call (`router`, `batch`), and a run goes to
-another node as one request. But a pipeline of sixteen calls with keys in sixteen shards has no runs for any of them.
-So what a tick brings of the same command, for the same database and by the same protocol, is put into one *pool*,
-whoever has sent it, and the pool is divided by shards. Each share is done for a *part*, as in `spread`, so it goes the
-way of any command, to whoever leads its shard; only reads that this node may answer at once need none. A client is
-answered, in its own order, as soon as the shards of its own keys are done: it does not wait for a shard that only
-others have asked for.
+A run of one command costs little more than a single call (`dispatcher`, `shard.batch`) and is forwarded as one request.
+But a pipeline of 16 calls over 16 shards contains no runs. So a tick's calls with the same command, database and
+protocol are collected across clients into a pipeline batch, which is partitioned by shard. As in `scatter_gather`, each
+sub-request runs in a sub-session and takes the normal path to the leader; reads that can be served immediately need no
+sub-session. A client is answered, in order, as soon as the shards of its own keys are done.
 
-For a client nothing differs from shards that look at one command after the other. Its calls for one key stay in their
-order, and what it sends at once has no order between keys.
+Clients see the same behavior as without batching: calls on one key keep their order, and pipelined calls on different
+keys have no ordering guarantee.
 
-Example. One client sends `GET a`, `GET b`, another `GET c`, `GET d`; a and d lie in one shard, b and c in another.
-The first shard executes `GET a`, `GET d` as one run, and the second `GET b`, `GET c`.
+For example, one client sends `GET a`, `GET b` and another `GET c`, `GET d`. If a and d are in one shard and b and c in
+another, the two runs are `GET a`, `GET d` and `GET b`, `GET c`.
 
-A client has a pool of its own where its commands differ or may take long, and where what becomes of them depends on who
-has sent them: it may read stale data, there is a limit to what it is owed, or SLOWLOG is to show nearly everything.
+A client gets a private batch if its commands are mixed or slow, or if the sender matters: stale reads, an output buffer
+limit, or a very low SLOWLOG threshold. A disconnected client's calls still execute if they share a sub-request with
+another client's.
 
-What this leaves out: the calls of a client that has gone are still executed if they are in one share with another's.
-
-Invariants (`check`): a session is in one pool at most, and blocked meanwhile; a part is free or has one share.
+Invariants (`check`): a session is in at most one batch and is blocked meanwhile; a sub-session is idle or has one
+sub-request.
 """
 
 from __future__ import annotations
@@ -49,13 +47,13 @@ from redraft.shard.executor import RUN_NS, too_large
 from redraft.shard.shard import Shard
 
 MOST_CALLS = 2000
-"""A pool with so many calls takes no further clients: about a turn's worth (`turns`)."""
+"""A batch accepts no more clients at this many calls, about one time slice of work (`scheduler`)."""
 MOST_BYTES = 1 << 20
-"""The writes of several clients are not pooled beyond this size, since a share becomes one request and one entry."""
+"""Size limit of a shared batch of writes, since each sub-request becomes one request and one log entry."""
 MOST_FREE = 2
-"""How many parts are kept for each shard, so that a busy node need not make and end one for every share."""
+"""Idle sub-sessions kept per shard, to avoid creating one for each sub-request."""
 APART_MS = 1000
-"""How long reads are not shared after the replies to a share were too large for one answer of another node."""
+"""How long clients' reads are batched separately after a shared batch exceeded a reply size limit."""
 _TOO_LARGE = b"-" + TOO_LARGE.encode()
 _OVER_BUDGET = b"-%b\r\n" % budget.TOO_LARGE.encode()
 
@@ -64,43 +62,43 @@ class _Share(NamedTuple):
     place: int
     part: Session
     positions: list[int]
-    """Where its calls stand in the pool."""
+    """The positions of its calls in the batch."""
 
 
 class _Pool:
-    """Calls of some clients that are divided together."""
+    """Calls from one or more clients that are partitioned by shard together."""
 
     def __init__(self, command: Command | None, map_version: int, *, is_shared: bool) -> None:
         self.command = command
-        """What all of its calls name; None where they differ."""
+        """The command common to all calls; None if they differ."""
         self.map_version = map_version
-        """The version of the map of slots that `places` goes by."""
+        """The slot map version used to compute the shard indexes."""
         self.reads = command is not None and command.kind is Kind.DATA_READ
         """Whether it is known to hold reads only."""
         self.is_shared = is_shared
         self.commands: list[list[bytes]] = []
         self.size = 0
-        """About how many bytes its writes have, if it is shared."""
+        """Approximate size of the writes in bytes, for a shared batch."""
         self.places: list[int] = []
-        """The place of each call's shard."""
+        """The shard index of each call."""
         self.senders: list[Session] = []
-        """Who has sent each call."""
+        """The session that sent each call."""
         self.clients: list[tuple[Session, int, int]] = []
-        """Who is not answered yet, each with the beginning and the end of its calls."""
+        """Unanswered clients, each with the start and end position of its calls."""
         self.shares: list[_Share] = []
-        """The shares that are not done."""
+        """The outstanding sub-requests."""
         self.replies: list[bytes] = []
         self.reply_bytes = 0
-        """The size of the replies that parts have delivered."""
+        """Total size of the replies collected from sub-sessions."""
         self.may_fail = False
         """Whether a reply may be an error."""
 
     def put(self, positions: list[int], replies: list[bytes]) -> None:
-        """Put the replies to some calls in their places."""
+        """Store replies at their calls' positions."""
         deque(map(self.replies.__setitem__, positions, replies), maxlen=0)
 
     def has_room(self, size: int) -> bool:
-        """Whether it takes another client, whose writes have so many bytes."""
+        """Whether the batch can accept another client with `size` bytes of writes."""
         return len(self.commands) < MOST_CALLS and self.size + size <= MOST_BYTES
 
     def calls_at(self, positions: list[int]) -> list[tuple[Session, list[bytes]]]:
@@ -109,7 +107,7 @@ class _Pool:
 
 
 class Pools:
-    """The pools of one node."""
+    """Collects, partitions and completes a node's pipeline batches."""
 
     def __init__(
         self,
@@ -127,17 +125,17 @@ class Pools:
         self._slot_map = slot_map
         self._turns = turns
         self.gathered: list[_Pool] = []
-        """The pools that are not divided yet."""
+        """Batches that have not been dispatched yet."""
         self.has_writes = False
-        """Whether one of those may hold writes."""
+        """Whether an undispatched batch may contain writes."""
         self.under_way: list[_Pool] = []
         self._open: dict[tuple[Command, int, int], _Pool] = {}
-        """Those of `gathered` that further clients may join: by command, database and protocol."""
+        """Undispatched batches that more clients may join, by command, database and protocol."""
         self._free: defaultdict[int, list[Session]] = defaultdict(list)
         self._apart_until_ms = 0
 
     def may_share(self, session: Session, command: Command | None, argv: list[bytes]) -> bool:
-        """Whether a client's run, which begins with `argv`, may be in one pool with those of others."""
+        """Whether a client's run, starting with `argv`, may share a batch with other clients."""
         node = self._node
         if command is None or self._observer.slow_ns < RUN_NS or node.settings.output_limit_normal.hard_bytes:
             return False
@@ -149,8 +147,8 @@ class Pools:
     def take(
         self, session: Session, command: Command | None, commands: list[list[bytes]], places: list[int], size: int = 0
     ) -> None:
-        """Have the shards in `places` execute a plain client's calls; it does nothing else until they are answered.
-        `command` is what all of them call, or None where they differ; `size` is their bytes, where that is known."""
+        """Queue a fast-path client's calls for the shards in `places`, and block it until they are answered. `command`
+        is their common command or None; `size` is their size in bytes, if known."""
         Desk.hold(session)
         if command is not None and self.may_share(session, command, commands[0]):
             kind = (command, session.database, session.protocol)
@@ -175,7 +173,7 @@ class Pools:
         return pool
 
     def begin(self) -> None:
-        """Divide what was gathered, and answer what is done at once."""
+        """Dispatch the queued batches, and answer the clients that complete immediately."""
         gathered, self.gathered, self.has_writes = self.gathered, [], False
         self._open.clear()
         self._desk.is_crowded = False
@@ -187,7 +185,7 @@ class Pools:
         self.answer_finished()
 
     def _give_back(self, pool: _Pool) -> None:
-        """Route anew what the clients of a pool wait for; nothing of it has changed anything."""
+        """Return a batch's calls to their clients' backlogs for rerouting. None of them may have had an effect."""
         for session, start, end in pool.clients:
             if not session.closed:
                 session.backlog.extendleft(reversed(pool.commands[start:end]))
@@ -248,7 +246,7 @@ class Pools:
                 self.under_way.remove(pool)
 
     def _collect(self, pool: _Pool, share: _Share) -> None:
-        """Put the replies to a share in their places."""
+        """Store a sub-request's replies in its batch."""
         data = b"".join(share.part.out)
         share.part.out.clear()
         if not pool.clients:
@@ -263,7 +261,7 @@ class Pools:
             pool.replies = []
             self._apart_until_ms = self._node.steady_ms + APART_MS
             self._give_back(pool)
-        elif share.part.killed:  # it was owed too much
+        elif share.part.killed:  # output buffer limit exceeded
             for session, _, _ in pool.clients:
                 if not session.closed:
                     self._desk.hang_up(session)
@@ -277,7 +275,8 @@ class Pools:
                 _note_written(pool, share)
 
     def _drop_excess(self, pool: _Pool, share: _Share) -> None:
-        """Replace the last replies of a share by errors until the pool's fit. Each leader has limited only its own."""
+        """Replace a sub-request's last replies with errors until the batch fits the reply limit. Each leader has
+        limited only its own replies."""
         for position in reversed(share.positions):
             size = len(pool.replies[position])
             if size > budget.SMALL_REPLY_BYTES and self._limits.replies.exceeds_limit(pool.reply_bytes):
@@ -296,7 +295,7 @@ class Pools:
         desk.outgoing.pop(part, None)
         desk.woken.pop(part, None)
         part.out.clear()
-        part.whole = part  # a free part must not keep its last client in memory
+        part.whole = part  # an idle sub-session must not keep its last client alive
         free.append(part)
 
     def _answer(self, pool: _Pool) -> None:
@@ -315,7 +314,7 @@ class Pools:
         pool.clients = waiting
 
     def forget(self, session: Session) -> None:
-        """A session is gone: drop the shares that nobody waits for any more, as far as they are not begun."""
+        """After a session closes, cancel the unstarted work of sub-requests that no client is waiting for."""
         if session.blocked is not HELD or session.is_guest:
             return
         desk = self._desk
@@ -340,7 +339,7 @@ class Pools:
 
 
 def _read(pool: _Pool, shard: Shard, commands: list[list[bytes]], positions: list[int]) -> bool:
-    """Execute a share of reads without a part, as `crowd` does, unless a key is due. Returns whether it did."""
+    """Execute reads directly, as `read_batcher` does, unless a key has expired. Returns whether it did."""
     command, first = pool.command, pool.clients[0][0]
     if command is None or shard.present.finds_due(command, commands, first.database):
         return False
@@ -350,7 +349,7 @@ def _read(pool: _Pool, shard: Shard, commands: list[list[bytes]], positions: lis
 
 
 def _note_written(pool: _Pool, share: _Share) -> None:
-    """The clients that have calls in a share have written what its part has."""
+    """Copy a sub-session's last write indexes to the clients with calls in its sub-request."""
     for group, index in share.part.written.items():
         for session in map(pool.senders.__getitem__, share.positions):
             if index > session.written.get(group, 0):

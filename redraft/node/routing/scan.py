@@ -1,16 +1,15 @@
-"""SCAN at a node with several shards: it goes from one to the next, as the slots do.
+"""SCAN across several shards, in slot order.
 
-Theory. A cursor is a place among the keys (`keyspace.scan_index`), which begins with a slot. So it tells which shard is
-to be asked next, at whatever node. One call asks one shard, up to the end of its slots in a row.
+A cursor is a scan position (`keyspace.scan_index`) that starts with a slot, so any node can tell which shard is next.
+Each call queries one shard, up to the end of a contiguous slot range.
 
-Where clients ask each leader for its part (`redirect moved`), the cursor begins with a *view*, which stands for the
-slots that the node has answered for. Once the node's slots change, it answers for all slots from there on. So it
-answers for its first slots to the end, even if they have gone to a node whose scan is past them. A scan may tell a key
-twice then, as in Redis, and leaves none out.
+With `redirect moved`, clients scan each leader separately. The cursor is then prefixed with a view: a fingerprint of
+the slots that the node covers. If these change, the node covers all slots for the rest of the scan. It thus finishes
+its original slots even if they moved to a node whose scan has passed them. As in Redis, keys may be returned twice but
+are never missed.
 
-Example. Node 1 leads shard 1 and node 2 shard 2. Both are scanned: node 2 to its end, node 1 half-way, when shard 1
-goes to node 2. Node 1 finds another view in its cursor than it has now, and tells the other half of shard 1 all the
-same, and all of shard 2 once more.
+For example, node 1 leads shard 1 and node 2 leads shard 2. Node 2's scan is complete and node 1's half done when node 2
+takes over shard 1. Node 1 sees that the view has changed, and returns the rest of shard 1 and all of shard 2.
 """
 
 from __future__ import annotations
@@ -34,16 +33,16 @@ if TYPE_CHECKING:
 LAST = encode(b"0", 2)
 """The cursor at the end of a scan."""
 ALL = 1
-"""The view of a node that answers for all slots because its own have changed during the scan. A node that has answered
-for all slots from the beginning has the view 0."""
+"""The view of a node that covers all slots because its own changed during the scan. A node that covered all slots from
+the start uses view 0."""
 VIEWS = 1 << 16
 KEY_ORDER = KEY_CURSORS.start // PLACES
 """Not a view: it marks the cursors of key-ordered scans, which may date from before the first split."""
 
 
 def scan(slot_map: SlotMap, shards: int, shown: AbstractSet[int], argv: list[bytes]) -> tuple[list[Share], PutTogether]:
-    """What is to be asked for a call of SCAN, and how that makes its answer. `shown` has the places of the shards that
-    the node answers for, out of `shards` in all. Raises CommandError."""
+    """Return the sub-request and reply merger for a SCAN call. `shown` holds the indexes of the covered shards;
+    `shards` is the total count. Raises CommandError."""
     view, cursor = divmod(parse.cursor(argv[1]), PLACES)
     if view >= VIEWS or view == KEY_ORDER:
         view = cursor = 0  # not a position in slot order: the scan restarts
@@ -73,7 +72,7 @@ def scan(slot_map: SlotMap, shards: int, shown: AbstractSet[int], argv: list[byt
 
 
 def _bytes_of(encoded: bytes) -> bytes:
-    """A string as it was before it was encoded."""
+    """Decode a RESP bulk string."""
     return encoded[encoded.index(b"\r\n") + 2 : -2]
 
 

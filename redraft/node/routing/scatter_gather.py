@@ -1,34 +1,30 @@
-"""Commands that concern several shards: each shard does its share, and one reply is made of theirs.
+"""Scatter-gather for commands that span several shards.
 
-Theory. Redis declares with each command how it can be divided, and how its reply is put together (the command tips
-`request_policy` and `response_policy`). A share is done for a *part*: a session of this node's own, in the place of the
-client's, which waits meanwhile. So a share goes the way of any command, to whoever leads its shard. The shares are done
-side by side, and each is atomic by itself, but not all together: another client may see one done and another not yet.
+Redis's command tips (`request_policy`, `response_policy`) declare how to split a command and merge its replies. Each
+sub-request runs in an internal sub-session and takes the normal path to its shard's leader, while the client waits.
+Sub-requests run concurrently. Each is atomic, but the command as a whole is not: other clients may see it partly
+applied.
 
-Example. `MGET a b c`, with a and c in one shard and b in another: `MGET a c` and `MGET b` are answered, and of the two
-arrays one is made.
+For example, with a and c in one shard and b in another, `MGET a b c` becomes `MGET a c` and `MGET b`.
 
-| policy | divided | the reply |
+| policy | split | reply |
 |---|---|---|
-| `multi_shard` | by its keys | in the order of the keys |
-| `all_shards`, `all_nodes` | the same for all shards | all together |
-| `agg_sum`, `agg_min`, `agg_logical_and` | | the sum, the least, whether all say 1 |
-| `all_succeeded` | | that of any, since all are the same |
-| `one_succeeded` | | that of one which has not failed; else an error other than NOTBUSY, if there is one |
+| `multi_shard` | by key | in key order |
+| `all_shards`, `all_nodes` | same command on every shard | concatenated |
+| `agg_sum`, `agg_min`, `agg_logical_and` | | sum, minimum, logical AND |
+| `all_succeeded` | | any one, since all are equal |
+| `one_succeeded` | | any success; otherwise an error, preferably not NOTBUSY |
 
-A pipeline of commands with one key each is divided by `pools`.
+An all-shard command is repeated if slots moved meanwhile, since the destination may have received keys or function
+libraries that no sub-request covered. If the repeat would be rejected (FUNCTION LOAD), the client gets the first reply.
 
-What concerns all shards is done once more if slots went to another shard meanwhile: that one has keys by then which
-no share was about, or libraries of functions that were not loaded or deleted there. Where it would be refused the
-second time (FUNCTION LOAD), the client is answered as for the first.
+The first error becomes the reply. However, a write that may have been applied to some shards returns UNKNOWN if another
+shard has no leader or is blocked by a script.
 
-The first error counts, where there is one; but a write that some shards have done, or may have done, is answered
-UNKNOWN where another shard has no leader or is blocked by a script.
+Transactions and commands that depend on all their keys at once (MSETNX) cannot be split. See `scan` for SCAN, and
+`pipeline_batcher` for pipelines of single-key commands.
 
-A command whose outcome depends on all its keys at once cannot be divided (MSETNX), nor can what belongs to a
-transaction; SCAN goes from shard to shard by its cursor, which begins with a slot.
-
-Invariant: a session has at most one command here, and is blocked meanwhile.
+Invariant: a session has at most one command here and is blocked meanwhile.
 """
 
 from __future__ import annotations
@@ -56,29 +52,29 @@ from redraft.shard.entry import pack_all
 from redraft.shard.shard import UNKNOWN_OUTCOME
 
 PutTogether = Callable[[list[bytes]], bytes]
-"""Makes one encoded reply of the encoded replies of all shares."""
+"""Merges the encoded replies of all sub-requests into one."""
 ERRORS = (b"-", b"!")
 BUSY = b"-BUSY "
 NOT_EXECUTED = (b"-CLUSTERDOWN ", BUSY)
-"""Begins the answer to a share that was not done for want of a leader, or because a script blocks it."""
+"""Error prefixes of a sub-request that did not execute, for lack of a leader or because of a busy script."""
 NOT_BUSY = b"-NOTBUSY "
 PARTLY_BUSY = b"-UNKNOWN a shard is busy running a script: the write may have been applied to other shards\r\n"
 
 
 class Share(NamedTuple):
-    """What one shard does of a command."""
+    """The part of a command that one shard executes."""
 
     place: int
-    """The position of that shard's side."""
+    """The shard index."""
     argv: list[bytes]
 
 
 class Again(NamedTuple):
-    """How a command that concerns all shards is done once more."""
+    """Describes how to repeat an all-shard command."""
 
     argv: list[bytes]
     places: Callable[[Session], Sequence[int]] | None
-    """Returns the shards that repeat it, if the client gets the first answer; None if it is routed anew."""
+    """Returns the shards to repeat it on, keeping the first reply. None to reroute the command from scratch."""
 
 
 class _Spread(NamedTuple):
@@ -86,12 +82,12 @@ class _Spread(NamedTuple):
     parts: list[Session]
     put_together: PutTogether
     again: Again | None
-    """What is done if slots went to another shard meanwhile."""
+    """How to repeat the command if slots move while it runs."""
     map_version: int
 
 
 class Spreads:
-    """The commands of one node's clients that several shards are at work on."""
+    """Tracks a node's in-flight multi-shard commands."""
 
     def __init__(self, node: NodeState[Side], desk: Desk, limits: MemoryLimits, slot_map: SlotMap) -> None:
         self._node = node
@@ -109,12 +105,12 @@ class Spreads:
         *,
         again: Again | None,
     ) -> None:
-        """Have shards do their shares of a session's command; it does nothing else until they are done. `again` is for
-        a command that concerns all shards."""
+        """Dispatch a command's sub-requests and block the session until they finish. `again` is set for all-shard
+        commands."""
 
         def reply(replies: list[bytes]) -> bytes:
             done = [each for each in replies if not each.startswith(ERRORS)]
-            command.passed_calls -= max(0, len(done) - 1)  # for the client it was one call
+            command.passed_calls -= max(0, len(done) - 1)  # count the sub-requests as one call
             if _policy(command, "response_policy") == "one_succeeded":
                 return (done or [each for each in replies if not each.startswith(NOT_BUSY)] or replies)[0]
             error = next((each for each in replies if each.startswith(ERRORS)), None)
@@ -144,7 +140,7 @@ class Spreads:
             side = self._node.sides[part.side]
             side.stir()
             permission = side.leadership.standing or side.leadership.permission()
-            packed = pack_all(share)  # so writes go with those of other clients
+            packed = pack_all(share)  # lets writes be batched with other clients'
             side.router.route(part, share, packed, permission)
 
     def _part(self, session: Session, place: int) -> Session:
@@ -155,10 +151,10 @@ class Spreads:
         return part
 
     def answer_finished(self) -> None:
-        """Answer those whose shares are all done."""
+        """Reply to the sessions whose sub-requests have all finished."""
         desk = self._desk
-        for spread in self.under_way[::-1]:  # a share that was divided again comes before what it is a share of
-            if any(part.killed for part in spread.parts):  # it was owed too much
+        for spread in self.under_way[::-1]:  # complete nested requests before their parents
+            if any(part.killed for part in spread.parts):  # output buffer limit exceeded
                 desk.hang_up(spread.session)
             elif self._is_too_large(spread):
                 self._end(spread)
@@ -174,7 +170,7 @@ class Spreads:
                 desk.finish(spread.session, spread.put_together(replies))
 
     def _is_too_large(self, spread: _Spread) -> bool:
-        """Whether the replies of several shards together exceed the reply limit. Only those of reads can."""
+        """Whether the combined replies exceed the reply limit, which only reads can do."""
         size = sum([len(reply) for part in spread.parts for reply in part.out])
         return len(spread.parts) > 1 and self._limits.replies.exceeds_limit(size)
 
@@ -186,7 +182,7 @@ class Spreads:
             self._desk.unblock(spread.session, NO_REPLY)
             return
         done = [each for each in replies if not each.startswith(ERRORS)]
-        # A shard that was brought what another one had loaded refuses to load it.
+        # A shard that received the library through a migration refuses to load it again.
         answer = spread.put_together(done or replies)
         self._begin(
             spread.session, {place: [again.argv] for place in again.places(spread.session)}, lambda _: answer, again
@@ -207,18 +203,18 @@ class Spreads:
 
 
 def new_part(desk: Desk, steady_ms: int) -> Session:
-    """A session without a client, which is to stand in for one (`Session.stand_in_for`)."""
+    """Create a sub-session, which acts on behalf of a client (`Session.stand_in_for`)."""
     return Session(desk.new_id(), "", "", RequestParser(NO_LIMITS), steady_ms)
 
 
 def is_done(part: Session) -> bool:
-    """Whether a part has the replies to all of its share."""
+    """Whether a sub-session has all its replies."""
     return bool(part.out) and part.blocked is None and not part.segments and not part.backlog
 
 
 def join_replies(desk: Desk, session: Session, replies: list[bytes]) -> bytes:
-    """The replies to a pipeline. For a client that is to be cut off when a leader is lost, they end with the first that
-    tells of that."""
+    """Concatenate a pipeline's replies. For a client that is disconnected on leader loss, stop after the first reply
+    that reports one."""
     data = b"".join(replies)
     if not desk.hangs_up_on(session) or not mentions_lost_leader(data):
         return data
@@ -226,7 +222,7 @@ def join_replies(desk: Desk, session: Session, replies: list[bytes]) -> bytes:
     return b"".join(replies[:lost])
 
 
-# How replies are put together.
+# Reply mergers.
 
 
 def any_of(replies: list[bytes]) -> bytes:
@@ -235,12 +231,12 @@ def any_of(replies: list[bytes]) -> bytes:
 
 
 def total(replies: list[bytes]) -> bytes:
-    """The sum of whole numbers."""
+    """Sum integer replies."""
     return b":%d\r\n" % sum(int(reply[1:]) for reply in replies)
 
 
 def least(replies: list[bytes]) -> bytes:
-    """The least of whole numbers, or of those that stand at each place of arrays."""
+    """Return the minimum of integer replies, element-wise for arrays."""
     if elements.is_array(replies[0]):
         columns = zip(*map(elements.elements, replies), strict=True)
         return elements.array([least(list(column)) for column in columns])
@@ -248,7 +244,7 @@ def least(replies: list[bytes]) -> bytes:
 
 
 def joined(replies: list[bytes]) -> bytes:
-    """The elements of all arrays."""
+    """Concatenate array replies."""
     return elements.array([each for reply in replies for each in elements.elements(reply)])
 
 
@@ -262,7 +258,7 @@ def _policy(command: Command, kind: str) -> str:
 
 
 def for_all(command: Command) -> PutTogether | None:
-    """How the replies of all shards make one, for a command without keys that each of them must execute."""
+    """Return the reply merger for a keyless command that every shard must execute; otherwise None."""
     if command.kind is Kind.SESSION and command.traits.isdisjoint((MAY_WAIT, FOR_LEADER)):
         return None
     if _policy(command, "request_policy") not in ("all_shards", "all_nodes"):
@@ -271,15 +267,15 @@ def for_all(command: Command) -> PutTogether | None:
 
 
 def is_for_all(command: Command) -> bool:
-    """Whether a command concerns all shards, whether or not it can be divided among them."""
+    """Whether a command spans all shards, whether or not it can be split."""
     return not command.has_keys and (bool(command.traits & {IN_ONE_SHARD, SCANS}) or for_all(command) is not None)
 
 
 def by_keys(
     command: Command, argv: list[bytes], place_of: Callable[[bytes], int]
 ) -> tuple[list[Share], PutTogether] | None:
-    """The shares of a command whose keys lie in several shards, and how one reply is made of theirs; None where it
-    cannot be divided. Raises CommandError where a word is lacking, before any shard does its share."""
+    """Split a multi-key command by shard. Returns the sub-requests and reply merger, or None if it cannot be split.
+    Raises CommandError for a missing argument, before any shard executes."""
     policy = _policy(command, "response_policy")
     if _policy(command, "request_policy") != "multi_shard" or policy not in ("", "agg_sum", "all_succeeded"):
         return None

@@ -1,21 +1,17 @@
-"""What stands before the routers of a node with several shards: each command goes to the side of its keys' shard.
+"""Routes each command to the dispatcher of the shard that owns its keys.
 
-Theory. Nothing else knows that a client's commands may be of several shards. Those that follow each other and are of
-one shard are handed over together; the replies wait in the session's own order, whatever shard each comes from
-(`session`). A command without keys is the first side's, and so is what concerns no shard at all.
+Dispatchers know only their own shard. Consecutive commands for one shard are dispatched together, and the session keeps
+replies in order across shards (`session`). Keyless commands that do not span all shards go to the first dispatcher.
 
-* The keys of one command lie in one shard, or each shard does its share (`spread`). What cannot be divided is refused
-  (CROSSSLOT, as Redis Cluster says), and so is all of it with `redirect moved`, where clients go by slots.
-* The keys of a transaction lie in one shard. Where they lie is known at its EXEC, so what stands before that is done
-  first.
-* So do all keys that a session watches at a time, and those of the transaction that relies on them.
-* A guest's commands go to the guest's side: its own node has looked at their keys. If slots move while they wait, they
-  follow their keys; but one that concerns all shards is turned away, since only its node can begin that anew. So
-  is a write that may wait: its node reads in this shard's log what becomes of it (`blocking`).
+* A command with keys in several shards is split into sub-requests (`scatter_gather`). It fails with CROSSSLOT if it
+  cannot be split, and always with `redirect moved`, where clients route by slot.
+* A transaction's keys must be in one shard. That shard is determined at EXEC, so earlier commands are dispatched first.
+* A session's watched keys must all be in the same shard as its transaction.
+* A proxy session's commands go to its own shard, since the client's node has already routed them. If slots move while
+  they wait, they follow their keys, with two exceptions that are refused: an all-shard command, which only the client's
+  node can restart, and a blocking write, whose outcome that node reads from this shard's log (`blocking`).
 
-What this leaves out: who leads a shard, and whether this node may serve it (`resolver`).
-
-The file is long because where a command goes depends on its keys, on what stands before it, and on slots that move.
+Leadership and read permits are handled by `resolver`.
 """
 
 from __future__ import annotations
@@ -56,26 +52,26 @@ from redraft.resp.reply import NIL_ARRAY
 from redraft.slots import key_slot, slots_of
 
 NOT_LOCAL = "ERR Script attempted to access a non local key in a cluster node"
-NOT_AT_ONCE = "ERR '{name}' concerns all shards, which cannot do it at once, nor in a transaction"
+NOT_AT_ONCE = "ERR '{name}' affects all shards and cannot be executed atomically across them"
 NULLS = (encode(None, 2), encode(None, 3))
 MOST_AT_ONCE = 1000
-"""The most commands of a pipeline that are divided at a time."""
+"""Maximum number of pipelined commands partitioned by shard at a time."""
 HOLD_MS = 5000
-"""How long a client waits for slots that are on their way to another shard."""
+"""How long a client waits for a slot that a migration has frozen."""
 LEADERS_MS = 500
-"""How long CLUSTER SLOTS and CLUSTER SHARDS wait for shards without a leader. ioredis gives up after a second, and
-without an answer a library cannot connect at all, not even for the shards that have leaders."""
+"""How long CLUSTER SLOTS and CLUSTER SHARDS wait for leaderless shards. ioredis times out after a second, and without a
+reply a client cannot connect even to the healthy shards."""
 SEVERAL = -1
-"""The place of what lies in several shards."""
+"""Sentinel shard index for a command that spans several shards."""
 OUTDATED = -3
-"""The place of a guest's command for all slots of its shard, if these are not the slots that its node has meant."""
+"""Sentinel shard index for a forwarded whole-shard command whose sender has an outdated slot map."""
 BY_STATE = frozenset({EXECUTES_QUEUE, UNWATCHES, WATCHES})
-"""Traits of commands whose shard depends on what stands before them."""
+"""Traits of commands whose shard depends on the session's earlier commands."""
 _SERVES = attrgetter("serves")
 
 
 class Switch:
-    """The entrance of one node with several sides."""
+    """Routes commands to shards by their keys."""
 
     def __init__(
         self,
@@ -96,16 +92,14 @@ class Switch:
         self._turns = turns
         self._own_part = OwnPart(node, slot_map)
         self._held_until_ms: dict[Session, int] = {}
-        """Sessions whose next command is for a slot that is shut, or asks for the leaders of all shards, and when each
-        is told at last that this takes too long, on the monotonic clock (ms)."""
+        """Sessions waiting for a frozen slot or for all shards to have leaders, with their monotonic deadlines."""
         self._by_one_key: dict[bytes, int] = {}
-        """The position of a command's only key, by the command's name, for those that were seen before."""
+        """Cache of the key position of single-key commands, by command name."""
 
     def route(
         self, session: Session, commands: list[list[bytes]], packed: bytes | None, permission: Permission | None
     ) -> None:
-        """Look at commands that the session sent, in order. `permission` is the first side's, the others have their
-        own."""
+        """Route a session's commands in order. `permission` is for the first shard; the others issue their own."""
         if session.backlog or session.blocked is not None:
             session.backlog.extend(commands)
             return
@@ -140,7 +134,7 @@ class Switch:
                 found = places[key_slot(argv[at])]
             else:
                 command = self._node.table.maybe_called(argv)
-                if command is None and session.is_guest:  # names and levels are looked at where the client is
+                if command is None and session.is_guest:  # renames and levels were checked by the sender
                     command = self._node.table.find(argv[0])
                 if command is not None and not BY_STATE.isdisjoint(command.traits) and position > begin:
                     self._hand(place, session, commands[begin:position], None, permission)
@@ -178,8 +172,8 @@ class Switch:
             self._hand(place, session, commands[begin:], None if begin else packed, permission)
 
     def _turn_away(self, guest: Session, argv: list[bytes]) -> bool:
-        """Refuse a guest's whole request, so that its node sends it again, and return True. If some of it was executed
-        already, only this command fails."""
+        """Refuse a proxy session's whole request so that its sender retries, and return True. If part of it has already
+        executed, fail only this command."""
         side = self._node.sides[guest.side]
         if not guest.out and not guest.segments:
             return side.proxies.refuse(guest)
@@ -187,8 +181,8 @@ class Switch:
         return False
 
     def _known_places(self, commands: list[list[bytes]]) -> tuple[Command | None, list[int]]:
-        """The command that all these calls name, if there is one; and their places, up to the first call that does not
-        name one key, or whose slot is shut."""
+        """Return the calls' common command, if any, and their shard indexes up to the first call that is not single-key
+        or whose slot is frozen."""
         at = self._by_one_key.get(commands[0][0])
         run = None if at is None else self._node.table.lookup_run(commands)
         keys = self._first_keys(commands) if at is None or run is None else [argv[at] for argv in commands]
@@ -196,14 +190,14 @@ class Switch:
         return run, places[: places.index(SHUT)] if SHUT in places else places
 
     def _first_keys(self, commands: list[list[bytes]]) -> list[bytes]:
-        """The keys of commands, up to the first that does not name one."""
+        """Return the keys of the leading single-key commands."""
         keys: list[bytes] = []
         for argv in commands:
             at = self._by_one_key.get(argv[0], len(argv))
             if at < len(argv):
                 keys.append(argv[at])
             elif keys and (argv[0] in self._by_one_key or self._node.sides[0].resolver.is_unknown(argv[0])):
-                keys.append(keys[-1])  # any side refuses a mistake, so it goes with the command before it
+                keys.append(keys[-1])  # any shard can reject an invalid command; use the previous one's
             else:
                 break
         return keys
@@ -211,9 +205,8 @@ class Switch:
     def _batch_pipeline(
         self, session: Session, run: Command | None, commands: list[list[bytes]], places: list[int], size: int
     ) -> bool:
-        """Divide a pipeline among its shards, as far as `places` are known, if it is a `run` of one command or other
-        nodes lead some of them. Returns whether it did. Later commands wait for their turn. For `size` see
-        `Pools.take`."""
+        """Pass the commands whose shards are known to the pipeline batcher, if they form a `run` or some shard is led
+        remotely. Returns whether it did; the remaining commands go to the backlog. See `Pools.take` for `size`."""
         node, wanted = self._node, {*places}
         if len(wanted) < 2 or session.is_guest or not (session.plain and node.plain):
             return False
@@ -224,7 +217,7 @@ class Switch:
             return False
         count = len(places) if run is None else min(len(places), self._turns.most(run))
         if session.segments:
-            count = 0  # the shards must see what it has written before
+            count = 0  # the shards must see the session's pending writes first
         else:
             self._pools.take(session, run, commands[:count], places[:count], size)
         if count < len(commands):
@@ -232,7 +225,7 @@ class Switch:
         return True
 
     def _pools_reads(self, session: Session, commands: list[list[bytes]], place: int) -> bool:
-        """Have a run of reads go with those of other clients, if other nodes hold its shard. Returns whether it did."""
+        """Batch a run of reads with other clients' if the shard has no local replica. Returns whether it did."""
         node = self._node
         if node.sides[place].shard.is_held or session.is_guest or session.segments or self._goes_by_slots(session):
             return False
@@ -243,8 +236,8 @@ class Switch:
         return True
 
     def _await_owner(self, session: Session, argv: list[bytes]) -> None:
-        """Look at nothing more of a session until the slot that its next command wants is somebody's, or each shard has
-        a leader. If that command may block, CLIENT UNBLOCK ends it meanwhile: a seal brings blocked clients here."""
+        """Block a session until its next command's slot has an owner, or all shards have leaders. CLIENT UNBLOCK still
+        applies to a blocking command, because sealing a slot sends its blocked clients here."""
         self._held_until_ms[session] = self._node.steady_ms + (LEADERS_MS if self._asks_for_leaders(argv) else HOLD_MS)
         blocked = Blocked("leader", on_cancel=lambda: self._forget(session))
         command = self._maybe_command(session, argv)
@@ -255,12 +248,12 @@ class Switch:
 
     def _maybe_command(self, session: Session, argv: list[bytes]) -> Command | None:
         command = self._node.table.maybe_called(argv)
-        if command is None and session.is_guest:  # names and levels are looked at where the client is
+        if command is None and session.is_guest:  # renames and levels were checked by the sender
             return self._node.table.find(argv[0])
         return command
 
     def _end_wait(self, session: Session, reply: object) -> None:
-        """Answer a blocking command that waits for its slot, in place of executing it."""
+        """Reply to a blocking command that is waiting for its slot, without executing it."""
         if session.killed:
             return  # it is about to be closed, and its backlog may be gone
         self._forget(session)
@@ -272,26 +265,26 @@ class Switch:
         self._held_until_ms.pop(session, None)
 
     def look_again(self) -> None:
-        """Slots have moved: route the sessions again that wait for a slot or for its former shard."""
+        """Reroute the sessions waiting for a slot or for its former shard, after a slot map change."""
         self._own_part.on_slots_moved()
         waiting, self._held_until_ms = self._held_until_ms, {}
         for session in waiting:
             self._desk.unblock(session, NO_REPLY)
         for place, side in enumerate(self._node.sides):
-            if not side.rests:  # else each move would wake all shards; what waits at one wakes it as it goes on
+            if not side.rests:  # avoid waking every shard; a rerouted command wakes its own
                 side.stir()
             side.reads.begin_again()
             side.forwarding.begin_again()
             side.blocking.begin_reads_again(partial(self._is_elsewhere, place))
 
     def _is_elsewhere(self, place: int, keys: Sequence[bytes]) -> bool:
-        """Whether some keys are not all of a side's shard."""
+        """Whether any of the keys does not belong to the given shard."""
         places = self._slot_map.places
         return any(places[key_slot(key)] != place for key in keys)
 
     def tick(self) -> None:
-        """A Raft tick: answer the clients that ask for the leaders once each shard has one or their time is up, and
-        refuse those that have waited too long for slots."""
+        """Answer waiting topology queries once all shards have leaders or on timeout, and fail commands that have
+        waited too long for a slot. Called on each Raft tick."""
         router, desk = self._node.sides[0].router, self._desk
         for session, until_ms in list(self._held_until_ms.items()):
             if session.killed:
@@ -314,12 +307,12 @@ class Switch:
                     desk.unblock(session, router.refuse(session, argv, CommandError(text)))
 
     def _asks_for_leaders(self, argv: list[bytes]) -> Command | None:
-        """The command, if it asks who leads the shards."""
+        """Return the command if it is a topology query, such as CLUSTER SLOTS."""
         command = self._node.table.maybe_called(argv)
         return command if command is not None and AWAITS_LEADER in command.traits else None
 
     def _are_all_led(self) -> bool:
-        """Whether this node knows who leads each shard, and reaches them."""
+        """Whether every shard has a known, reachable leader."""
         return all(side.redirect.leader() != NO_NODE for side in self._node.sides)
 
     def _hand(
@@ -330,7 +323,7 @@ class Switch:
         packed: bytes | None,
         permission: Permission | None,
     ) -> None:
-        """Have a side look at commands."""
+        """Pass commands to a shard's dispatcher."""
         side = self._node.sides[place]
         if not side.is_visited:
             side.look_at_clock()
@@ -339,7 +332,7 @@ class Switch:
         side.router.route(session, commands, packed, permission)
 
     def _place(self, session: Session, command: Command, argv: list[bytes]) -> int:
-        """The place of a command's shard, or SEVERAL, SHUT or OUTDATED."""
+        """Return a command's shard index, or `SEVERAL`, `SHUT` or `OUTDATED`."""
         if session.is_guest and not command.has_keys and EXECUTES_QUEUE not in command.traits:
             is_outdated = is_for_all(command) and self._node.sides[session.side].guests.is_outdated(session)
             return OUTDATED if is_outdated else session.side
@@ -358,10 +351,10 @@ class Switch:
         else:
             return SEVERAL if self._is_for_several(command) else 0
         if EXECUTES_QUEUE in command.traits or WATCHES in command.traits:
-            is_bound = session.is_guest and WATCHES in command.traits  # a guest watches at its own side only
+            is_bound = session.is_guest and WATCHES in command.traits  # a proxy watches only in its own shard
             if is_bound or session.watched or session.watches_remotely or session.watch_dirty:
                 if session.map_version != self._slot_map.version:
-                    session.watch_dirty = True  # what it watches may be another shard's by now
+                    session.watch_dirty = True  # its watched keys may have moved to another shard
                     return session.side
                 if not self._goes_by_slots(session) or all(self._is_led_here(place) for place in places):
                     places.add(session.side)  # else the client is sent to the other shard's leader
@@ -373,31 +366,32 @@ class Switch:
         return places.pop() if len(places) == 1 else SEVERAL if places else 0
 
     def _is_for_several(self, command: Command) -> bool:
-        """Whether a command concerns all shards, and there is more than one. A recovery may have left only one."""
+        """Whether a command spans all shards and there is more than one. A recovery may have left only one."""
         return is_for_all(command) and (len(self._node.sides) > 1 or self._slot_map.is_any_shut())
 
     @staticmethod
     def _names_one_key(command: Command) -> bool:
-        """Whether each call of a command names one key, at the same place, and that is all there is to know."""
+        """Whether a command can always be routed by a single key at a fixed position."""
         is_one = command.find_keys is None and command.first_key == command.last_key < abs(command.arity)
         return is_one and WATCHES not in command.traits and "|" not in command.name
 
     def _goes_by_slots(self, session: Session) -> bool:
-        """Whether a session is a cluster-aware client. Guests are not: their own nodes have checked their commands."""
+        """Whether a session is a cluster-aware client. Proxy sessions are not: the sender has checked their
+        commands."""
         return self._node.sides[0].redirect.applies_to(session) and not session.is_guest
 
     def _is_led_here(self, place: int) -> bool:
         return place >= 0 and self._node.sides[place].shard.raft.leader is not None
 
     def places(self, command: Command, argv: list[bytes], session: Session | None = None) -> set[int]:
-        """The places of the shards that a command's keys lie in; SHUT among them where that is not decided, and SEVERAL
-        where nobody can say, or this session may not name keys of several slots."""
+        """Return the shard indexes of a command's keys. Includes `SHUT` for a frozen slot, and `SEVERAL` if the keys
+        are unpredictable or the session may not span slots."""
         try:
             positions = command.key_positions(argv) if command.accepts(len(argv)) else ()
             if positions and command.strays is not None and command.strays(argv):
                 return {0, SEVERAL}
         except CommandError:
-            return set()  # whoever looks at it closely refuses it
+            return set()  # the dispatcher reports the error
         if (
             len(positions) > 1
             and session is not None
@@ -409,9 +403,9 @@ class Switch:
         return {places[key_slot(argv[position])] for position in positions}
 
     def check_keys(self, place: int, command: Command, argv: list[bytes]) -> None:
-        """Refuse a script's call that names another shard's keys or concerns all shards, since a script is tried and
-        logged in its own shard only. Where the map says otherwise, the shard's log decides: the script may come before
-        the seal of slots that are shut, and a leader's config table may not know yet of slots that have come."""
+        """Reject a script's call that accesses another shard or all shards, since a script executes and is logged in
+        one shard. The shard's log overrides the slot map: the script may precede the seal of a frozen slot, and the
+        leader's metadata may not yet show newly received slots."""
         if self._is_for_several(command) and PICKS not in command.traits:
             raise CommandError(NOT_AT_ONCE.format(name=command.name))
         places = self.places(command, argv)
@@ -422,13 +416,13 @@ class Switch:
             raise CommandError(NOT_LOCAL)
 
     def _spread(self, session: Session, argv: list[bytes]) -> bool:
-        """Have several shards execute a command, or refuse it, if it may run at all; False when it must wait."""
+        """Scatter a multi-shard command, or reject it. Returns False if it must wait."""
         side = self._node.sides[0]
-        found = side.resolver.resolve(session, argv, may_serve=True)  # each shard asks for its own permission
+        found = side.resolver.resolve(session, argv, may_serve=True)  # each shard gets its own read permit
         if found.where is Where.HERE:
             assert found.command is not None
             if session.multi is None and not found.command.has_keys and self._slot_map.is_any_shut():
-                self._await_owner(session, argv)  # all shards together would not have all keys
+                self._await_owner(session, argv)  # keys in frozen slots would be missed
                 return False
             try:
                 divided = None if session.multi is not None else self._divided(session, found.command, argv)
@@ -436,7 +430,7 @@ class Switch:
                 return side.router.act(session, Resolved(Where.REFUSED, found.command, error), argv, None)
             if divided is not None:
                 if session.segments:
-                    return False  # the shares must see what it has written before
+                    return False  # the sub-requests must see the session's pending writes
                 if self._own_part.is_asked_by_old_map(session, found.command):
                     self._desk.hang_up(session)
                     return True
@@ -452,8 +446,7 @@ class Switch:
         return side.router.act(session, found, argv, None)
 
     def _divided(self, session: Session, command: Command, argv: list[bytes]) -> tuple[list[Share], PutTogether] | None:
-        """The shares of a command, and how one reply is made of theirs; None where it cannot be divided. Raises
-        CommandError."""
+        """Return a command's sub-requests and reply merger, or None if it cannot be split. Raises CommandError."""
         if command.has_keys:
             if self._goes_by_slots(session):
                 return None
@@ -467,6 +460,6 @@ class Switch:
         return [Share(place, argv) for place in self._own_part.places(command, session)], put_together
 
     def _pick(self, replies: list[bytes]) -> bytes:
-        """One of several replies, for a command that any shard may answer."""
+        """Pick a random reply, preferring non-null ones, for a command that any shard may answer."""
         there = [reply for reply in replies if reply not in NULLS]
         return self._node.random.choice(there) if there else replies[0]

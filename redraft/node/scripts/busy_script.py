@@ -1,16 +1,15 @@
-"""What clients are told while a script runs that takes too long (Redis: busy-reply-threshold).
+"""Serves clients while a script exceeds `busy-reply-threshold`.
 
-Theory. A script runs within a tick, and nothing else does. But it says now and then that it is at work (`step`), and
-when it has taken too long the server looks at its sockets from there: clients are answered BUSY, and may end the
-script, or the node. Only their sessions are touched, nothing else of the node. A client that is owed something, or has
-sent what is still to be looked at, waits: replies stay in order.
+A script blocks the tick, but calls `step` periodically. Past the threshold, that hook polls the sockets: clients get
+BUSY and may kill the script or shut the node down. No node state other than their sessions is touched. Clients with
+pending replies or unprocessed input are skipped, to keep replies in order.
 
-Raft messages wait meanwhile, and the node's pulse excuses it as it does for any long command (`liveness`). That ends
-when a node has made no progress for `node-stall-timeout`; a running script counts as progress. Commands that other
-nodes forward are answered like those of local clients (`busy_responder`).
+Raft messages wait, and the keepalive prevents elections as it does for any slow command (`liveness`), until the node
+has made no progress for `node-stall-timeout`. A running script counts as progress. Forwarded commands are answered like
+local ones (`busy_responder`).
 
-A node that is to stop lets scripts come to their end, but not those that have taken long, nor any where SHUTDOWN NOSAVE
-was said. Such a script has no effect, though it may have written (`gives_up`).
+Shutdown lets short scripts finish and aborts long ones; SHUTDOWN NOSAVE aborts any script. The writes of an aborted
+script are discarded (`gives_up`).
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ from redraft.resp.reply import Map
 
 BUSY = "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE."
 KILLED = "ERR Script killed by user with SCRIPT KILL..."
-GIVEN_UP = "CLUSTERDOWN the script was ended, since its node stops"
+GIVEN_UP = "CLUSTERDOWN script aborted because the node is shutting down"
 NOT_BUSY = "NOTBUSY No scripts in execution right now."
 FUNCTION_BUSY = "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE."
 UNKILLABLE = (
@@ -33,9 +32,9 @@ UNKILLABLE = (
     " termination or kill the server in a hard way using the SHUTDOWN NOSAVE command."
 )
 PATIENCE_NS = 1_000_000_000
-"""A node that is to stop ends a script that has taken so long."""
+"""During shutdown, a script is aborted once it has run this long."""
 LOOK_NS = 10_000_000
-"""How often the sockets are polled while a script takes long."""
+"""Socket polling interval while a script is busy."""
 
 
 def is_kill(argv: list[bytes]) -> bool:
@@ -53,7 +52,7 @@ def _no() -> bool:
 
 
 class Busy:
-    """The script that runs at one node, if one does."""
+    """Tracks the script that is currently running on this node."""
 
     def __init__(self, node: NodeState[ShardState], liveness: Liveness) -> None:
         self._node = node
@@ -61,8 +60,8 @@ class Busy:
         self.look: Callable[[], None] = lambda: None
         """Polls the clients' sockets and hands their input to `receive`; the server sets it."""
         self.caller = 0
-        """The id of the client whose command was looked at last. If that command is a script which only reads, it runs
-        at once, and commands that the client has sent behind it are still to be looked at."""
+        """Id of the client whose command was dispatched last. A read-only script runs inline, so the commands that this
+        client pipelined after it are still undispatched."""
         self._has_written: Callable[[], bool] | None = None
         self._call: list[bytes] = []
         self.is_read_only = False
@@ -70,11 +69,11 @@ class Busy:
         self._stops = False
         """Whether the node is about to stop."""
         self.gives_up = False
-        """Whether the node has stopped waiting for scripts. A script that ends after that must have no effect."""
+        """Whether shutdown is aborting scripts. A script that finishes after this is set must have no effect."""
         self._began_ns = self._next_look_ns = self._progressed_ns = 0
 
     def begin(self, call: list[bytes], has_written: Callable[[], bool] | None = None) -> None:
-        """A script begins with a client's `call`. `has_written` is None for a read-only script."""
+        """Record the start of the script invoked by `call`. `has_written` is None for a read-only script."""
         self._call = call
         self.is_read_only = has_written is None
         self._has_written = has_written or _no
@@ -82,15 +81,15 @@ class Busy:
         self._began_ns = 0
 
     def end(self) -> None:
-        """The script has ended."""
+        """Record the end of the script."""
         self._has_written = None
 
     def step(self) -> None:
-        """The script is at work. Raises CommandError when it is to end."""
+        """Periodic hook of the running script. Raises CommandError to abort it."""
         if self._has_written is None:
-            return  # a library is loaded, which may not take long anyway
+            return  # loading a library, which has its own time limit
         now_ns = self._node.clock.monotonic_ns()
-        if not self._began_ns:  # about a millisecond ago; most scripts have ended by then
+        if not self._began_ns:  # first hook call, about 1 ms in; most scripts finish earlier
             self._began_ns = self._progressed_ns = now_ns
             threshold_ms = self._node.settings.busy_reply_threshold
             self._next_look_ns = now_ns + threshold_ms * 1_000_000 if threshold_ms else 1 << 63
@@ -108,7 +107,7 @@ class Busy:
             raise CommandError(KILLED)
 
     def stop(self) -> None:
-        """The node is to stop; called by a signal's handler, also while a script runs."""
+        """Note a shutdown request. Called from a signal handler, possibly during a script."""
         self._stops = True
 
     @property
@@ -143,6 +142,6 @@ class Busy:
         self._killed = True
 
     def may_read(self, session: Session) -> bool:
-        """Whether a client's socket may be read now: it is owed no earlier reply, so an answer would be in order."""
+        """Whether a client can be read and answered now without overtaking an earlier reply."""
         has_pending = session.is_owed() or session.blocked is not None or session.out
         return session.link is None and not has_pending and not (self.is_read_only and session.id == self.caller)

@@ -1,7 +1,7 @@
-"""What a script calls: commands that read, those that write, and those of its session or its node (Redis: scriptCall).
+"""Implements `redis.call` for read, write, session and node commands (Redis: scriptCall).
 
-The same calls are allowed everywhere, and different things become of them: a script that may write runs on trial
-(`shard.speculation`), one that only reads runs as any read does, and one that runs without a leader sees no data.
+All modes share the same checks. A script that may write executes speculatively (`shard.speculation`), a read-only
+script runs like any read, and a script running without a leader has no access to data.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("redraft.scripts")
 LEVELS = (logging.DEBUG, logging.DEBUG, logging.INFO, logging.WARNING)
-"""Python's levels for those of `redis.log`."""
+"""Python log levels, indexed by `redis.log` level."""
 
-READ, WRITE = Kind.DATA_READ, Kind.DATA_WRITE  # to look a member up takes as long as a call
+READ, WRITE = Kind.DATA_READ, Kind.DATA_WRITE  # an enum member lookup costs as much as a call
 
 NOT_ALLOWED = "ERR This Redis command is not allowed from script"
 READ_ONLY = "ERR Write commands are not allowed from read-only scripts."
@@ -34,43 +34,43 @@ STALE = "ERR Can not execute the command on a stale replica"
 
 
 class Rules(Protocol):
-    """What all scripts of a node go by."""
+    """The checks and services that the script runner provides to each invocation."""
 
     blind: Command | None
     busy: Busy
     lookups: Lookups
 
     def find(self, argv: list[bytes]) -> Command:
-        """The command that a script calls. Raises CommandError."""
+        """Look up a command and check that a script may call it. Raises CommandError."""
 
     def look_up(self, argv: list[bytes]) -> Command:
-        """The command that a script names, whether or not it may call it so. Raises CommandError."""
+        """Look up a command without checking whether a script may call it. Raises CommandError."""
 
     def answer(self, command: Command, argv: list[bytes]) -> Any:
         """Execute a command of the session or the node. Returns its reply."""
 
     def foretell(self, command: Command, argv: list[bytes]) -> int:
-        """How many clients will hear what a script publishes."""
+        """Predict the receiver count of a script's PUBLISH."""
 
     def surely_has_room(self) -> bool:
-        """Whether nobody need ask `is_full` during this trial."""
+        """Whether `is_full` checks can be skipped during this speculative execution."""
 
     def is_full(self) -> bool:
-        """Whether there is no room for more data."""
+        """Whether the memory or disk quota is exceeded."""
 
     @property
     def refusal(self) -> str:
-        """The error for a command that needs room when there is none."""
+        """The error for a write rejected by the quota."""
 
     def next_us(self, state_ms: int) -> int:
-        """The time for a script, not before the state's: no two see the same."""
+        """Return a unique timestamp for a script, no earlier than the replicated clock."""
 
     def show(self, database: int, argv: list[bytes]) -> None:
-        """Show a command that a script has called to those who monitor."""
+        """Feed a command called by a script to MONITOR clients."""
 
 
 class Call:
-    """One run of a script: the `Host` of the interpreter."""
+    """One script invocation; implements the interpreter's `Host`."""
 
     __slots__ = ("_scripts", "_time_us")
 
@@ -85,26 +85,26 @@ class Call:
         """Do nothing: only a series of scripts that may write has blind writes."""
 
     def call(self, argv: list[bytes]) -> Any:
-        """Nothing can be called while a library of functions is loaded."""
+        """Reject the call: commands are not allowed while a library is loading."""
         raise CommandError(NOT_ALLOWED)
 
     def database(self) -> int:
-        """The database that is selected."""
+        """Return the selected database."""
         return 0
 
     def state_ms(self) -> int:
-        """The time of the state."""
+        """Return the replicated clock's time."""
         return 0
 
     def _own(self, command: Command, argv: list[bytes]) -> Any:
-        """A command of the session or the node."""
+        """Execute a session or node command."""
         if TELLS_TIME in command.traits:
             self._time_us = self._time_us or self._scripts.next_us(self.state_ms())
             return [b"%d" % (self._time_us // 1_000_000), b"%d" % (self._time_us % 1_000_000)]
         return self._scripts.answer(command, argv)
 
     def may_call(self, argv: list[bytes]) -> bool:
-        """There is one user, who may call everything."""
+        """Implement `redis.acl_check_cmd`: the only user may call every command."""
         try:
             self._scripts.look_up(argv)
         except CommandError as error:
@@ -119,18 +119,18 @@ class Call:
         log.log(LEVELS[level], "%s", text.decode("utf-8", "backslashreplace"))
 
     def step(self) -> None:
-        """The script is at work."""
+        """Periodic hook of the running script."""
         self._scripts.busy.step()
 
 
 class WritingCall(Call):
-    """A run of EVAL, or a series of them."""
+    """An invocation, or a series of invocations, of a script that may write."""
 
     __slots__ = ("_argvs", "_flags", "_has_room", "_position", "_stepped", "_trial")
 
     def __init__(self, scripts: Rules, trial: Trial, flags: frozenset[str], argvs: list[list[bytes]]) -> None:
-        """The first of the calls in `argvs` begins."""
-        self._scripts = scripts  # without `super`, which would take as long as all the rest
+        """Start the first invocation in `argvs`."""
+        self._scripts = scripts  # calling `super` would double the constructor's cost
         self._time_us = 0
         self._trial = trial
         self._flags = flags
@@ -141,12 +141,12 @@ class WritingCall(Call):
         scripts.busy.begin(argvs[0], trial.has_written)
 
     def begin(self, position: int) -> None:
-        """A later call of the series begins."""
+        """Start the next invocation of the series."""
         self._time_us, self._position = 0, position
         self._trial.begin_call(position)
 
     def write_blindly(self, position: int, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """Later calls of the series have each begun with a plain SET, a *blind write* (`blind.lua`): do those."""
+        """Execute the plain SETs with which later invocations of the series began (blind writes, `blind.lua`)."""
         command = self._scripts.blind
         assert command is not None
         name = command.name.upper().encode()
@@ -154,7 +154,7 @@ class WritingCall(Call):
         self._trial.write_each_blindly(command, [[name, key, value] for key, value in zip(keys, values, strict=True)])
 
     def step(self) -> None:
-        """The script is at work."""
+        """Periodic hook of the running script."""
         if self._stepped != self._position:
             self._stepped = self._position
             self._scripts.busy.begin(self._argvs[self._position], self._trial.has_written)
@@ -187,20 +187,20 @@ class WritingCall(Call):
         return self._own(command, argv)
 
     def database(self) -> int:
-        """The database that is selected."""
+        """Return the selected database."""
         return self._trial.database
 
     def state_ms(self) -> int:
-        """The time of the state."""
+        """Return the replicated clock's time."""
         return self._trial.time_ms
 
     def _may_not_grow(self) -> bool:
-        """Whether a script is refused where there is no room: it lacks `allow-oom`, and has not written yet."""
+        """Whether the quota applies: the script lacks `allow-oom` and has not written yet."""
         return "allow-oom" not in self._flags and not self._trial.has_written()
 
 
 class ReadingCall(Call):
-    """A run of EVAL_RO."""
+    """An invocation of a read-only script."""
 
     __slots__ = ("_context",)
 
@@ -224,16 +224,16 @@ class ReadingCall(Call):
         return self._own(command, argv)
 
     def database(self) -> int:
-        """The database that is selected."""
+        """Return the selected database."""
         return self._context.database
 
     def state_ms(self) -> int:
-        """The time of the state."""
+        """Return the replicated clock's time."""
         return self._context.now_ms
 
 
 class StaleCall(Call):
-    """A run at a node without a leader, of a script with the flag `allow-stale`."""
+    """An invocation of an `allow-stale` script on a node without a leader."""
 
     __slots__ = ("_database", "_databases")
 
@@ -242,7 +242,7 @@ class StaleCall(Call):
         self._database, self._databases = database, databases
 
     def call(self, argv: list[bytes]) -> Any:
-        """`redis.call`, of commands with the flag `stale` that show no keys."""
+        """`redis.call`, limited to commands flagged `stale` that expose no keys."""
         command = self._scripts.find(argv)
         shows_keys = command.needs_leader or (command.group == "cluster" and TELLS_OF_DATA in command.traits)
         if "stale" not in command.flags or shows_keys:
@@ -255,12 +255,12 @@ class StaleCall(Call):
         return self._own(command, argv)
 
     def database(self) -> int:
-        """The database that is selected."""
+        """Return the selected database."""
         return self._database
 
 
 class ShownCall(Call):
-    """A run while a client monitors: each command that is not refused is shown after the script, as in Redis."""
+    """Mixin that feeds each accepted command to MONITOR clients, after the script itself as in Redis."""
 
     __slots__ = ()
 
@@ -274,18 +274,18 @@ class ShownCall(Call):
 
 
 class ShownWritingCall(ShownCall, WritingCall):
-    """A run of EVAL that is shown."""
+    """A writing invocation under MONITOR."""
 
     __slots__ = ()
 
 
 class ShownReadingCall(ShownCall, ReadingCall):
-    """A run of EVAL_RO that is shown."""
+    """A read-only invocation under MONITOR."""
 
     __slots__ = ()
 
 
 class ShownStaleCall(ShownCall, StaleCall):
-    """A run without a leader that is shown."""
+    """A leaderless invocation under MONITOR."""
 
     __slots__ = ()

@@ -1,7 +1,7 @@
-"""The libraries of functions that one shard has, as a node has loaded them (Redis: functions.c).
+"""Node-local cache of a shard's loaded function libraries (Redis: functions.c).
 
-Their sources are replicated (`keyspace.library`). Which functions a source registers is known only when Lua has run it,
-so each node finds that out when it first needs to, and keeps it for as long as the source stays the same.
+Only the sources are replicated (`keyspace.library`). Finding the functions that a source registers requires running it,
+so each node loads it on first use and caches the result until the source changes.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ class FunctionLibraries:
     """Finds functions by name, and checks libraries before they are logged."""
 
     def __init__(self, run_source: Callable[[bytes], Functions]) -> None:
-        """`run_source` has Lua load the source of a library; it raises CommandError."""
+        """`run_source` loads a library's source in Lua; it raises CommandError."""
         self._run_source = run_source
         self._libraries: dict[str, Functions] = {}
         """The loaded libraries by name; `_functions_of` has the sources that they were loaded from."""
@@ -27,7 +27,7 @@ class FunctionLibraries:
         self._functions_of: dict[str, bytes] | None = None
 
     def libraries(self, library: Library) -> list[Functions]:
-        """The libraries of functions, in order of their names."""
+        """Return the function libraries, sorted by name."""
         if self._functions_of is not library.functions:
             known = {each.source: each for each in self._libraries.values()}
             self._libraries = {
@@ -36,13 +36,13 @@ class FunctionLibraries:
             exact = {
                 function.name: (each, function) for each in self._libraries.values() for function in each.functions
             }
-            # Older versions have loaded functions whose names differ by case alone: each is found as it is written.
+            # Older versions accepted names that differ only in case, so an exact match takes precedence.
             self._functions = {name.lower(): found for name, found in exact.items()} | exact
             self._functions_of = library.functions
         return list(self._libraries.values())
 
     def find(self, library: Library, name: bytes) -> tuple[Functions, Function]:
-        """A function and its library. Raises CommandError."""
+        """Return the library and the function for a function name. Raises CommandError."""
         self.libraries(library)
         found = self._functions.get(name.decode("latin-1")) or self._functions.get(name.lower().decode("latin-1"))
         if found is None:
@@ -60,7 +60,7 @@ class FunctionLibraries:
         return loaded.name
 
     def restore(self, trial: Trial, codes: list[bytes], *, flushes: bool, replaces: bool) -> None:
-        """Load several libraries of functions: all of them, or none. Raises CommandError."""
+        """Load several function libraries atomically. Raises CommandError."""
         held = {} if flushes else {each.name: each for each in self.libraries(trial.keyspace.library)}
         loaded = [self._run_source(code) for code in codes]
         for library in loaded:
@@ -77,7 +77,7 @@ class FunctionLibraries:
 
 
 def _check_names(library: Functions, held: dict[str, Functions]) -> None:
-    """Refuse a library if another has one of its functions' names, in whatever case. Raises CommandError."""
+    """Raise CommandError if another library defines one of this library's function names (case-insensitive)."""
     taken = {each.name.lower() for name, other in held.items() if name != library.name for each in other.functions}
     for function in library.functions:
         if function.name.lower() in taken:

@@ -1,18 +1,15 @@
-"""The scripts of one node: who runs them, and what they may call.
+"""Runs Lua scripts and functions, and decides which commands they may call.
 
-Theory. At the leader a script runs on trial (`shard.speculation`); one that only reads runs as any read does, at any node
-that may answer reads. Both see the same rules here, which are Redis's (script.c, scriptCall), and the same Lua. A
-node that finds no leader runs those with the flags `no-writes` and `allow-stale`, and shows them no data.
+The leader executes a script speculatively (`shard.speculation`). A read-only script runs like any read, on any node
+that may serve reads. Both use the same interpreter and Redis's rules (script.c, scriptCall). A node without a leader
+runs scripts flagged `no-writes` and `allow-stale`, without access to data.
 
-A script that was run once can be called by its SHA-1 at every node, also after the loss of a leader: its source is put
-into the log with what it does first (`keyspace.library`). What the log of the shard does not know, the node may have
-seen (`seen_scripts`). A shard that has many scripts logs a further one only at its second call, so that generated
-one-off scripts neither fill its memory nor evict the scripts that clients have loaded.
+A script's source is logged with its first effects (`keyspace.library`), so EVALSHA works on every node and survives
+failover. Sources missing from the log may be in the node's cache (`script_cache`). A shard with many scripts logs a new
+one only on its second call, so that generated one-off scripts neither fill memory nor evict loaded scripts.
 
-TIME stands still while a script runs, as in Redis, and no two scripts that write see the same microsecond: many scripts
-use it as a unique name.
-
-The file is long because the three ways to run a script share what was compiled, and the rules of what it may call.
+As in Redis, TIME is constant within a script. No two writing scripts see the same microsecond, because many use it as a
+unique id.
 """
 
 from __future__ import annotations
@@ -65,11 +62,11 @@ from redraft.shard.shard import Shard
 from redraft.shard.speculation import Trial
 
 SHA_BYTES = 40
-"""The length of a SHA-1 in hex: a word of another length names no script."""
+"""Length of a hex SHA-1; an argument of any other length cannot identify a script."""
 NO_COUNT = "ERR Bad number of keys provided"
 NO_SCRIPT = "NOSCRIPT No matching script. Please use EVAL."
 ADMIN = frozenset({"admin", "loading"})
-"""What marks commands that are answered at once, and by the node alone."""
+"""Flags of the admin commands that the node answers locally and immediately."""
 UNKNOWN_COMMAND = "ERR Unknown Redis command called from script"
 WRONG_ARITY = "ERR Wrong number of args calling Redis command from script"
 NO_CLUSTER = "ERR Can not run script on cluster, 'no-cluster' flag is set."
@@ -84,7 +81,7 @@ MANY_SCRIPTS = 5000
 
 
 class Scripts:
-    """Runs the scripts of one node."""
+    """Runs a shard's scripts on this node."""
 
     def __init__(
         self,
@@ -117,30 +114,30 @@ class Scripts:
         self._interpreter = self._new_interpreter()
         node.settings.on_change("lua-memory-limit", self._follow_limit)
         self._compiled: dict[bytes, Script] = {}
-        """Scripts that were compiled, by their sources."""
+        """Compiled scripts, by source."""
         self._compiled_bytes = 0
         self._known: tuple[dict[bytes, Script], dict[bytes, Script]] = {}, {}
-        """The scripts that the shard has and that were called: by their sources, and by the SHA-1 that was sent."""
+        """Cache of called scripts that the shard has logged: by source, and by SHA-1 as sent."""
         self._known_in: object = None
         """The `Library.scripts_version` for which `_known` is valid."""
         self.functions = FunctionLibraries(self._run_source)
         self.blind = next((each for each in node.table.by_name.values() if each.blind_argc == 3), None)
-        """The blind write of a key and a value, unless clients call it by another name."""
+        """The command for blind key-value writes (SET); None if it was renamed."""
         self._last_us = 0
         self.check_keys: Callable[[Command, list[bytes]], None] | None = None
-        """Refuses keys that are not of this shard, where there are others."""
+        """Rejects keys of other shards. None with a single shard."""
         self.calls_admin = False
-        """Whether scripts may call commands for administrators (DEBUG SET-DISABLE-DENY-SCRIPTS)."""
+        """Whether scripts may call admin commands (DEBUG SET-DISABLE-DENY-SCRIPTS)."""
         self._callable: dict[tuple[bytes, int], Command] = {}
-        """The commands that scripts have called, by the names that they used and the number of words."""
+        """Cache of validated calls, by command name as sent and argument count."""
 
     @property
     def gives_up(self) -> bool:
-        """Whether the node stops, and waits for no script any more."""
+        """Whether shutdown is aborting scripts."""
         return self.busy.gives_up
 
     def call_admin(self, *, yes: bool) -> None:
-        """Let scripts call commands for administrators, or not."""
+        """Allow or deny admin commands in scripts."""
         self.calls_admin = yes
         self._callable.clear()
 
@@ -151,12 +148,12 @@ class Scripts:
         self.lookups = shard.executor.lookups
 
     def memory_bytes(self) -> int:
-        """Bytes that Lua holds."""
+        """Return the bytes allocated by Lua."""
         return self._interpreter.memory_bytes()
 
     def _new_interpreter(self) -> Interpreter:
-        """A new interpreter. All scripts draw from one sequence, which each entry's seed begins anew. Before the
-        first entry a seed of this node's counts, since random numbers are used as names."""
+        """Create an interpreter. Scripts share one random sequence, reseeded by each entry. The initial seed is
+        node-specific, because scripts use random numbers as ids."""
         node = self._node
         return Interpreter(
             memory_limit=node.settings.lua_memory_limit, seed=node.clock.monotonic_ns(), take_seed=self._take_seed
@@ -199,7 +196,7 @@ class Scripts:
             raise CommandError(NO_SCRIPT)
         return source
 
-    # Runs.
+    # Execution.
 
     def write(self, trial: Trial, argv: list[bytes], *, by_sha: bool) -> Any:
         """EVAL and EVALSHA."""
@@ -220,7 +217,7 @@ class Scripts:
             self.busy.end()
 
     def _look_up_script(self, trial: Trial, word: bytes, *, by_sha: bool) -> Script:
-        """The script that a call names by its source or its SHA-1; its source is logged if the shard lacks it."""
+        """Look up a script by source or SHA-1, and log its source if the shard lacks it."""
         library = trial.keyspace.library
         source = self._source(library, word) if by_sha else word
         is_reused = by_sha or source in self._compiled
@@ -236,7 +233,7 @@ class Scripts:
         return script
 
     def call(self, trial: Trial, argv: list[bytes]) -> Any:
-        """Run the function that an FCALL names, on trial."""
+        """Execute an FCALL speculatively."""
         library, function = self.functions.find(trial.keyspace.library, argv[1])
         count = _count_keys(argv, NO_COUNT)
         self._admit(function.flags)
@@ -247,8 +244,8 @@ class Scripts:
             self.busy.end()
 
     def _admit(self, flags: frozenset[str]) -> None:
-        """Refuse a script that has flags before it begins, if it is not for a cluster or may write more than there is
-        room for. Raises CommandError."""
+        """Check a script's flags before it starts. Raises CommandError for `no-cluster` in cluster mode, or for a
+        script that may write while the quota is exceeded."""
         if "no-cluster" in flags and self._redirect.mode == "cluster":
             raise CommandError(NO_CLUSTER)
         if flags.isdisjoint(NEEDS_NO_ROOM) and self.is_full():
@@ -260,7 +257,7 @@ class Scripts:
         return call if self.check_keys is None else self._confined(call, flags, [argv])
 
     def _confined(self, call: Call, flags: frozenset[str] | None, argvs: list[list[bytes]]) -> Call:
-        """A run, kept to one slot if it must be (`script_slot`)."""
+        """Wrap a call in the single-slot check if that applies (`slot_check`)."""
         if self.check_keys is None or flags is None or "allow-cross-slot-keys" in flags:
             return call
         return OneSlotCall(self, call, argvs) if self.settings.redirect == "moved" else call
@@ -285,7 +282,7 @@ class Scripts:
         if flags:
             self._admit(flags)
         elif self.blind is not None and self.check_keys is None and not trial.keyspace.waiters:
-            blind = self.blind.name.encode()  # nothing can refuse it, or come between two
+            blind = self.blind.name.encode()  # nothing can reject these SETs or run between them
         key_count, monotonic_ns = _FEW[argvs[0][2]], self._node.clock.monotonic_ns
         series = Series(len(alike), key_count, words, monotonic_ns, RUN_NS, trial.on_last_call, blind)
         try:
@@ -342,7 +339,7 @@ class Scripts:
         try:
             return self._look_up_here(command, argv)[0] >= NEEDS_NO_LEADER
         except CommandError:
-            return False  # only a leader can say that there is no such script
+            return False  # only the leader can tell that a script does not exist
 
     def run_without_data(self, command: Command, context: CallContext, argv: list[bytes]) -> Any:
         """Run a script for which `allows_stale` holds, at a node without a leader. Raises CommandError."""
@@ -357,7 +354,7 @@ class Scripts:
             self.busy.end()
 
     def _look_up_here(self, command: Command, argv: list[bytes]) -> tuple[frozenset[str], Callable[[Call], Any]]:
-        """The flags of what a command calls, as this node knows it, and how to run that. Raises CommandError."""
+        """Look up a script or function locally; return its flags and a callable that runs it. Raises CommandError."""
         library, first = self._shard.keyspace.library, 3 + _count_keys(argv)
         keys, arguments = argv[3:first], argv[first:]
         if command.traits.isdisjoint((CARRIES_SCRIPT, NAMES_SCRIPT)):
@@ -366,10 +363,10 @@ class Scripts:
         script = self.compile(self._source(library, argv[1]) if NAMES_SCRIPT in command.traits else argv[1])
         return script.flags or NO_FLAGS, partial(self._interpreter.run, script, keys, arguments)
 
-    # What scripts call.
+    # Commands called by scripts.
 
     def find(self, argv: list[bytes]) -> Command:
-        """The command that a script calls. Raises CommandError."""
+        """Look up a command and check that a script may call it. Raises CommandError."""
         if self.check_keys is not None:
             self.check_keys(self.look_up(argv), argv)
         call = argv[0], len(argv)
@@ -392,7 +389,7 @@ class Scripts:
         return command
 
     def look_up(self, argv: list[bytes]) -> Command:
-        """The command that a script names, whether or not it may call it so. Raises CommandError."""
+        """Look up a command without checking whether a script may call it. Raises CommandError."""
         command = self._node.table.maybe_get(argv[0])
         if command is not None and command.subcommands and len(argv) > 1:
             command = command.subcommands.get(argv[1].lower())
@@ -401,25 +398,25 @@ class Scripts:
         return command
 
     def next_us(self, state_ms: int) -> int:
-        """The time for a script, not before the state's: no two see the same."""
+        """Return a unique timestamp for a script, no earlier than the replicated clock."""
         self._last_us = max(self._last_us + 1, self._clocks.now_us(), state_ms * 1000)
         return self._last_us
 
     def show(self, database: int, argv: list[bytes]) -> None:
-        """Show a command that a script has called to those who monitor."""
+        """Feed a command called by a script to MONITOR clients."""
         self._observer.feed_monitors_of_script(database, argv)
 
     def surely_has_room(self) -> bool:
-        """Whether nobody need ask `is_full` during this trial."""
+        """Whether `is_full` checks can be skipped during this speculative execution."""
         return not self._room.may_be_full()
 
     def is_full(self) -> bool:
-        """Whether there is no room for more."""
+        """Whether the memory or disk quota is exceeded."""
         return self._room.is_full()
 
     @property
     def refusal(self) -> str:
-        """The error for a command that needs room when there is none."""
+        """The error for a write rejected by the quota."""
         return self._room.refusal
 
     def answer(self, command: Command, argv: list[bytes]) -> Any:
@@ -428,12 +425,12 @@ class Scripts:
         return self._session_commands.execute(client, command, argv, None, in_transaction=True)
 
     def on_tried(self, batch: Batch) -> None:
-        """The scripts of a batch were tried: it is known which keys it will change."""
+        """Update watches after speculative execution has revealed which keys a batch changes."""
         self._watches.on_tried(batch)
 
     def end_turn(self, owner: object, spent_ns: int, take_out: Callable[[], list[list[bytes]]]) -> bool:
-        """Whether a client's scripts have had their turn of a trial. Its later calls wait for the next one, unless
-        monitors were shown them already."""
+        """Return whether a client's scripts have used up their time slice. If so, its remaining calls are deferred,
+        unless MONITOR has already reported them."""
         if spent_ns < TURN_NS:
             return False
         if type(owner) is Segment and not self._observer.monitors:
@@ -441,7 +438,7 @@ class Scripts:
         return True
 
     def foretell(self, command: Command, argv: list[bytes]) -> int:
-        """How many clients will hear what a script publishes, which it does when what it wrote can be seen."""
+        """Predict the receiver count of a script's PUBLISH, which is deferred until its writes are visible."""
         return self._channels.audience(kind_of(command), argv[1])
 
 
@@ -452,7 +449,7 @@ _WORDS = itemgetter(slice(3, None))
 
 
 def _alike(argvs: list[list[bytes]]) -> list[list[bytes]]:
-    """The first calls that name the same script with as many keys and arguments, as far as they fit into a series."""
+    """Return the leading calls with the same script, key count and argument count that fit in one series."""
     size = len(argvs[0])
     if 3 + _FEW.get(argvs[0][2], MANY) > size or size - 3 > AT_ONCE:
         return []
@@ -472,7 +469,7 @@ def _would_wait(argv: list[bytes]) -> bool:
 
 
 def _count_keys(argv: list[bytes], otherwise: str = errors.NOT_AN_INTEGER) -> int:
-    """How many keys a call names; `otherwise` is the error where that is no number."""
+    """Parse and validate numkeys; `otherwise` is the error for a non-integer."""
     count = parse.integer(argv[2], otherwise)
     if count > len(argv) - 3:
         raise CommandError("ERR Number of keys can't be greater than number of args")

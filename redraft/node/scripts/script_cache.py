@@ -1,17 +1,16 @@
-"""The scripts that one node has seen, whatever shard they were called for.
+"""Node-wide cache of script sources, shared by all shards.
 
-To a client a node is a Redis: once a node has been sent a script, libraries count on calling it there by its SHA-1.
-But a logged script (`keyspace.library`) is known only to its own shard, and a read-only script is in no log. So each
-node also keeps every source from the moment it receives it: the next command of the same pipeline may call it, for
-another shard.
+Clients expect EVALSHA to work on any node that they have sent the script to. But a logged script (`keyspace.library`)
+belongs to one shard, and read-only scripts are never logged. So the node caches each source on receipt: the next
+command of the pipeline may already call it on another shard.
 
-* If a shard that this node leads does not know a script, the node's own copy is used.
-* The first call by SHA-1 that it passes on to each leader of a shard takes the source along.
+* A shard led by this node falls back to the cache for unknown scripts.
+* The first EVALSHA forwarded to each shard leader includes the source.
 
-SCRIPT FLUSH of any shard forgets all.
+SCRIPT FLUSH on any shard clears the cache.
 
-What this leaves out: what clients have sent to other nodes, and calls in transactions that are passed on. These are
-answered NOSCRIPT, and libraries send the source then, as to another node of a Redis Cluster.
+Scripts sent to other nodes and calls in forwarded transactions are not covered. They get NOSCRIPT and the client
+resends the source, as in Redis Cluster.
 """
 
 from __future__ import annotations
@@ -27,23 +26,23 @@ MAX_SEEN_SCRIPTS = 10_000
 
 
 class SeenScripts:
-    """The sources by SHA-1; the oldest are forgotten when they are too many."""
+    """Script sources by SHA-1; the oldest are evicted when the cache is full."""
 
     def __init__(self, node: NodeState[ShardState]) -> None:
         self._node = node
         self._cache = ScriptCache({}, MAX_SEEN_SCRIPTS)
         self._flushes: dict[GroupId, int] = {}
-        """How often each shard has forgotten its scripts, when this was last looked at."""
+        """Each shard's last observed SCRIPT FLUSH count."""
         self._sent_in_term: dict[tuple[GroupId, str], Term] = {}
-        """Which shards' leaders were sent which scripts, and in which term: the next one may not know them."""
+        """The term in which each script was sent to a shard's leader; a later leader may lack it."""
 
     def look_at(self, command: Command, argv: list[bytes]) -> None:
-        """A client has sent a command about scripts, which may have the source of one."""
+        """Cache the script source in a client's command, if there is one."""
         if CARRIES_SCRIPT in command.traits and len(argv) > 1:
             self.put(sha1(argv[1]), argv[1])
 
     def put(self, sha: str, source: bytes) -> None:
-        """A script was run here, or loaded."""
+        """Cache a script that was run or loaded on this node."""
         self._follow_flushes()
         if self._cache.add(sha, source):
             self._sent_in_term.clear()

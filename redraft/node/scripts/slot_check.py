@@ -1,10 +1,10 @@
-"""The one slot that a script keeps to (Redis: scriptVerifyClusterState).
+"""Restricts a script to one hash slot (Redis: scriptVerifyClusterState).
 
-Two slots of one shard may be parted at any time, and a script that touches both fails from then on. So where clients go
-by slots, a function or a script with a shebang is refused the second slot from the start, unless it has the flag
-`allow-cross-slot-keys`. Its slot is that of the first key that it was given, or else of the first that it touches.
+A migration can separate two slots of a shard at any time, breaking scripts that access both. So with `redirect moved`,
+functions and shebang scripts are always denied a second slot unless flagged `allow-cross-slot-keys`. The allowed slot
+is that of the first declared key, or else of the first key accessed.
 
-The check wraps a run, so that other runs pay nothing for it.
+The check is a wrapper, so it costs other scripts nothing.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ ANOTHER_SLOT = "ERR Script attempted to access keys that do not hash to the same
 
 
 class OneSlotCall(Call):
-    """A run of a script, or a series of them, each of which keeps to one slot."""
+    """Wraps a script invocation or series, restricting each invocation to one slot."""
 
     __slots__ = ("_argvs", "_inner", "_slot")
 
@@ -30,12 +30,12 @@ class OneSlotCall(Call):
         self._slot = _maybe_given_slot(argvs[0])
 
     def begin(self, position: int) -> None:
-        """A later call of the series begins."""
+        """Start the next invocation of the series."""
         self._slot = _maybe_given_slot(self._argvs[position])
         self._inner.begin(position)
 
     def step(self) -> None:
-        """The script is at work."""
+        """Periodic hook of the running script."""
         self._inner.step()
 
     def call(self, argv: list[bytes]) -> Any:
@@ -44,7 +44,7 @@ class OneSlotCall(Call):
         try:
             slots = [key_slot(argv[position]) for position in command.key_positions(argv)]
         except CommandError:
-            slots = []  # the command will refuse it, in its own words
+            slots = []  # the command reports its own error
         for slot in slots:
             if self._slot is None:
                 self._slot = slot

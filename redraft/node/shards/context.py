@@ -304,14 +304,14 @@ class Side(ShardState):
             self.shard.present.set_clock(self.state_ms)
 
     def tick_group(self, now_ms: int) -> None:
-        """A Raft clock interval has passed: give this side's member its tick."""
+        """Advance the shard's Raft clock by one tick."""
         raft = self.shard.raft
         raft.tick(now_ms)
         if not self.is_stirred and raft.has_ready():
             self.visit()
 
     def on_raft_tick(self) -> None:
-        """The group has had its tick, and it is this side's turn."""
+        """Run the shard's periodic work after a Raft tick."""
         self.leadership.tick()
         self.leadership.follow()
         self.reads.tick()
@@ -319,7 +319,7 @@ class Side(ShardState):
         self.evictor.tell()
 
     def check_parts(self) -> None:
-        """Assert the invariants of what concerns this shard."""
+        """Assert the invariants of this shard's components."""
         for part in (
             self.shard, self.watches, self.blocking, self.bundles, self.crowd, self.forwarding, self.proxies, self.reads,
             self.durability_waits, self.evictor,
@@ -327,15 +327,15 @@ class Side(ShardState):
             part.check()
 
     def lose_link(self, peer: NodeId) -> None:
-        """The link to a node is gone, and with it what was under way for this shard."""
+        """Handle the loss of a peer link and of this shard's messages in flight on it."""
         self.shard.raft.on_lost(peer)
         self.forwarding.on_lost(peer)
         self.reads.on_lost(peer)
 
     def on_snapshot_brought(self, peer: NodeId, meta: SnapshotMeta) -> None:
-        """A snapshot of this side's shard is with a node that wants it, whole and durable: have it installed."""
+        """Tell a peer to install a snapshot that it has fully received and persisted."""
         self.shard.raft.send_snapshot(peer, meta)
 
     def on_snapshot_failed(self, peer: NodeId) -> None:
-        """A snapshot of this side's shard did not arrive: begin anew with that node."""
+        """Restart replication to a peer after a failed snapshot transfer."""
         self.shard.raft.on_lost(peer)

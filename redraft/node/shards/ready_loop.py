@@ -1,7 +1,6 @@
-"""A node's replica of a shard: what was gathered is proposed, what is committed is executed and answered.
+"""The Raft Ready loop of one shard: proposes batches, applies committed entries and delivers replies.
 
-`drive_raft` goes on as long as there is something to do before anything must be durable. Then it returns that Ready,
-and is called again once the Ready is durable.
+`drive_raft` runs until a Ready must be persisted and returns it. It is called again once that Ready is durable.
 """
 
 from __future__ import annotations
@@ -45,12 +44,12 @@ log = logging.getLogger("redraft.node")
 
 
 QUIET_NS = 20_000_000
-"""New keys are sorted into the key order when no input has come for so long, if nobody has asked for them before."""
+"""Idle time after which new keys are merged into the sorted key index, unless a command needs them sooner."""
 SETTLE_NS = 1_000_000
-"""How much of a tick goes into sorting new keys."""
+"""Time budget per tick for sorting new keys."""
 SETTLE_KEYS = 32
 APPLY_MS = 20
-"""How long a tick applies entries that other leaders have committed; the next tick follows at once."""
+"""Time budget per tick for applying entries committed by other leaders; the next tick follows immediately."""
 
 
 class Persist(NamedTuple):
@@ -61,15 +60,15 @@ class Persist(NamedTuple):
     ready: Ready
 
     def needs_fsync(self, appendfsync: str) -> bool:
-        """Whether an fsync must come before `on_persisted`. By `everysec` and `no` a power cut may lose what was
-        acknowledged, but never a term or a vote, nor who belongs to the cluster."""
+        """Whether an fsync must precede `on_persisted`. With `everysec` and `no`, a power failure may lose acknowledged
+        writes, but never a term, a vote or a membership change."""
         if appendfsync == "always" or self.ready.changes_vote or self.group == CONFIG_GROUP:
             return True
         return any(entry.kind is EntryKind.CHANGE for entry in self.ready.entries)
 
 
 class Replica:
-    """One shard at one node."""
+    """Drives the Raft group of one local shard replica."""
 
     def __init__(
         self,
@@ -118,20 +117,20 @@ class Replica:
         self._storage = storage
         self._last_input_ns = 0
         self._ownership, self._conf = shard.keyspace.ownership, shard.applied.conf
-        """The shard's slots and members when the map of slots followed them last."""
+        """The shard's slots and members at the last slot map refresh."""
         self.lets_go = False
-        """Whether it lets go of all that it has as soon as it can. That is not taken back."""
+        """Whether the replica is to be dropped as soon as possible. Cannot be cancelled."""
         self.is_deaf = False
-        """Whether it takes nothing from other members, since it may be about to let go of all that it has."""
+        """Whether incoming Raft messages are ignored because the replica may be about to be dropped."""
         self._applied_ms = -1
         """The start of the last tick that applied entries."""
         self.has_moved = False
-        """Whether the group has advanced since the last check of who leads it."""
+        """Whether Raft has made progress since the last leadership check."""
         self._is_behind = False
-        """Whether Raft has more to apply or to send, and this tick has not come to it."""
+        """Whether this tick left entries unapplied or messages unsent."""
 
     def begin_tick(self) -> None:
-        """Do what has come due."""
+        """Advance the read clock, then run active expiry and eviction."""
         if self._shard.raft.leader is not None:
             self._shard.present.set_clock(self._state.state_ms)
         self._reaper.step()
@@ -140,7 +139,7 @@ class Replica:
         self._evictor.step(begins_tick=True)
 
     def end_tick(self, *, idle: bool) -> None:
-        """Do the tick's share of background work. `idle`: there was no input."""
+        """Run this tick's background work. `idle` means that there was no input."""
         self._shard.tries_no_more = False
         monotonic_ns = self._node.clock.monotonic_ns
         self._flusher.step()
@@ -153,7 +152,7 @@ class Replica:
                 keyspace.settle(SETTLE_KEYS)
 
     def _may_settle(self) -> bool:
-        """Whether there are new keys to put in order, and time for it: not between two commands of a busy client."""
+        """Whether there are unsorted keys and input has been idle long enough not to delay a busy client."""
         is_quiet = self._node.clock.monotonic_ns() - self._last_input_ns >= QUIET_NS
         return is_quiet and self._shard.keyspace.has_unsettled()
 
@@ -213,18 +212,18 @@ class Replica:
             if not (self._state.serves and raft.is_alone):
                 self._leadership.follow()
                 if not self._state.serves and self._forwarding.held and raft.has_ready():
-                    self._is_behind = True  # it has asked a majority for what is held, and the question must leave
+                    self._is_behind = True  # a read index request for held commands must still be sent
         if self._durability_waits.wanted:
             self._durability_waits.step()
         return None
 
     def _follow_slots(self) -> None:
-        """Have the map of slots follow this replica: it goes by the replica's slots only while that is a member."""
+        """Refresh the slot map, which trusts this replica's slots only while it is a group member."""
         self._ownership, self._conf = self._shard.keyspace.ownership, self._shard.applied.conf
         self._node.slots_changed.emit()
 
     def _look_whether_split_off(self) -> None:
-        """The shard had no slots. If a move has given it some, tell the flusher where they come from."""
+        """If a migration gave this empty shard its first slots, tell the flusher which shard they came from."""
         node, ownership = self._node, self._shard.keyspace.ownership
         table = node.config.table
         for move in (*table.moves.values(), *(each.move for each in reversed(table.ended))):
@@ -234,27 +233,27 @@ class Replica:
                 return
 
     def _is_late(self) -> bool:
-        """Whether the tick has lasted long, and what earlier leaders have committed is still to be applied: a node that
-        was away may lack a million writes, also when it is the one that leads next."""
+        """Whether the tick's budget for applying other leaders' entries is used up. A node that was down may be a
+        million writes behind, even if it is the new leader."""
         node, leader = self._node, self._shard.raft.leader
         if node.loading or (leader is not None and self._shard.applied.index >= leader.first_index):
             return False
         return node.clock.monotonic_ns() // 1_000_000 - node.steady_ms >= APPLY_MS
 
     def propose(self, *, everything: bool = False) -> None:
-        """Propose what was gathered so far, if not too much is under way, or `everything`."""
+        """Propose the batched commands. `everything` overrides the limit on in-flight entries."""
         shard = self._shard
         if everything or shard.may_propose() or shard.congested:
             if self._leadership.is_lost():
-                self.has_moved = True  # check who leads, so that the gathered writes go there
+                self.has_moved = True  # recheck leadership, so that the batched writes are forwarded
                 return
             outcomes = shard.propose(self._clocks.now_ms(), everything=everything)
             if outcomes:
                 self.deliver(outcomes)
 
     def on_leadership_lost(self) -> None:
-        """Leave the gathered writes to the next leader. Its log shows the outcome of the writes in flight, if it
-        arrives in time."""
+        """Requeue unproposed writes for the next leader. In-flight writes fail unless its log shows their outcome in
+        time."""
         shard, term = self._shard, self._shard.raft.term
         self.deliver(shard.refuse_gathered())
         if shard.has_in_flight():
@@ -262,33 +261,33 @@ class Replica:
             self._desk.timers.at(deadline_ns, lambda: self.deliver(shard.fail_in_flight(term)))
 
     def give_up(self) -> None:
-        """The node stops, and does not learn any more what becomes of the writes under way."""
+        """Fail all batched and in-flight writes at shutdown."""
         self.deliver(self._shard.refuse_gathered() + self._shard.fail_in_flight(self._shard.raft.term))
 
     def _want_snapshot(self, peers: Sequence[NodeId]) -> None:
-        """Members need a copy of the image, which is made if there is none yet."""
+        """Schedule a snapshot for `peers`, flushing first if there is no image yet."""
         if self._shard.flushed:
             self._state.wanting_snapshot += peers
         else:
             self._flusher.request(lambda: self._state.wanting_snapshot.extend(peers))
 
     def let_go(self) -> None:
-        """Others hold the shard: let go of what is here, once nothing is being made durable or read in a thread."""
+        """Schedule this replica to be dropped once no flush or snapshot is using it."""
         self.lets_go = True
         self._state.stir()
 
     def _let_go(self) -> None:
-        log.info("shard %d: this node was taken out, and lets go of what it had", self._shard.group)
+        log.info("shard %d: replica removed from this node; deleting local data", self._shard.group)
         self._memory.let_go(self._shard.group, self._shard.raft)
         self._replace(self._flusher.clear)
         self.lets_go = self.is_deaf = False
 
     def _install(self, meta: SnapshotMeta) -> None:
-        log.info("shard %d: the snapshot of entry %d is installed", self._shard.group, meta.index)
+        log.info("shard %d: installing the snapshot of entry %d", self._shard.group, meta.index)
         self._replace(lambda: self._flusher.install(meta))
 
     def _replace(self, replace: Callable[[], None]) -> None:
-        """Have other data, or none, take the place of those that are here."""
+        """Replace or clear the replica's data, and reset the state that depends on it."""
         self.deliver(self._shard.fail_in_flight(self._shard.raft.term))
         self._blocking.begin_reads_again()
         replace()
@@ -299,7 +298,7 @@ class Replica:
         self._watches.follow(self._shard.keyspace)
 
     def deliver(self, outcomes: list[Outcome]) -> None:
-        """Give the replies of executed batches to their sessions."""
+        """Deliver the replies of executed batches to their sessions."""
         if free := [outcome.batch for outcome in outcomes if outcome.is_free]:
             begin_again(self._desk, self._proxies, free)
         if outcomes and self._node.settings.maxmemory:
@@ -339,7 +338,7 @@ class Replica:
                 outgoing[session] = None
                 if session.backlog and not session.segments and not self._turns.rests(session):
                     resumed.append(session)
-        if resumed:  # answer the waits that these batches have served, before other sessions go on
+        if resumed:  # reply to the clients that these batches unblocked before resuming others
             self._blocking.on_served(self._shard.executor.take_served())
             for session in resumed:
                 self._desk.resume(session)
@@ -351,8 +350,8 @@ class Replica:
                 desk.hang_up(segment.session)
 
     def reload_keyspace(self) -> bool:
-        """Write what changed to the image, read the image back, and go on with what it says (DEBUG RELOAD). False: the
-        image is damaged, and the next flush makes it anew."""
+        """Flush, then reload the keyspace from the image (DEBUG RELOAD). Returns False if the image is corrupt; the
+        next flush rebuilds it."""
         self._flusher.run_to_end()
         try:
             keyspace = self._storage.load()[0]

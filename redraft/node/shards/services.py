@@ -93,7 +93,7 @@ class NodeServices(NodeState[S_co]):
         self.unpaused: Event[[]] = Event()
         """CLIENT PAUSE ended."""
 
-        # Other nodes.
+        # Peers.
         self.founding = Founding()
         self.inbound = InboundLinks(self, self.desk)
         self.members = Members(self, self.inbound, self.peers)

@@ -1,6 +1,6 @@
-"""ACL LOG: who was refused, and how often, as Redis keeps it (acl.c).
+"""ACL LOG: denied access attempts (Redis: acl.c).
 
-There is one user, so what is refused is a password. Refusals that are alike within `GROUP_MS` are one entry.
+There is only one user, so all entries are authentication failures. Similar failures within `GROUP_MS` share an entry.
 """
 
 from __future__ import annotations
@@ -14,28 +14,28 @@ MOST_ENTRIES = 128
 
 @dataclass
 class Refusal:
-    """Refusals that are alike."""
+    """An ACL LOG entry: one or more similar denials."""
 
     reason: str
     context: str
     name: str
-    """What the client tried to use; for a refused password, the command."""
+    """The object that was denied; for a failed authentication, the command."""
     user: bytes
     client: str
-    """The last client that was refused, as CLIENT LIST shows it."""
+    """The most recently denied client, in CLIENT LIST format."""
     time_ms: int
-    """The monotonic time of the last refusal."""
+    """The monotonic time of the last denial."""
     count: int = 1
 
 
 class AccessLog:
-    """The refusals of one node, the newest first."""
+    """A node's ACL LOG, newest entry first."""
 
     def __init__(self) -> None:
         self.entries: deque[Refusal] = deque(maxlen=MOST_ENTRIES)
 
     def add(self, refusal: Refusal) -> None:
-        """Record a refusal."""
+        """Record a denial, merging it with a recent similar one."""
         for entry in self.entries:
             alike = (entry.reason, entry.context, entry.name, entry.user) == (
                 refusal.reason, refusal.context, refusal.name, refusal.user

@@ -1,7 +1,7 @@
-"""What is known of the calls of each command: INFO's commandstats and latencystats, and LATENCY HISTOGRAM.
+"""Per-command statistics for INFO commandstats, INFO latencystats and LATENCY HISTOGRAM.
 
-A command keeps how many of its calls took less than each power of two nanoseconds. Redis tells its histogram in
-the same steps. A percentile lies between two of them, and is told as if the calls there were spread evenly.
+Each command has a latency histogram with power-of-two nanosecond buckets, the same steps that Redis reports.
+Percentiles are interpolated linearly within a bucket.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ FIRST_BITS = 10
 
 
 def public(commands: Iterable[Command]) -> Iterator[Command]:
-    """All commands and sub-commands that clients may know of."""
+    """All commands and sub-commands that are visible to clients."""
     for declared in commands:
         if not declared.internal:
             yield declared
@@ -29,7 +29,7 @@ def called(commands: Iterable[Command]) -> Iterator[Command]:
 
 
 def commandstats(commands: Iterable[Command]) -> dict[str, Any]:
-    """How often each command was called, and how long that took."""
+    """The fields of INFO commandstats: call counts and durations."""
     lines: dict[str, Any] = {}
     for each in public(commands):
         calls = each.calls + each.passed_calls
@@ -44,7 +44,7 @@ def commandstats(commands: Iterable[Command]) -> dict[str, Any]:
 
 
 def latencystats(commands: Iterable[Command], percentiles: Iterable[str]) -> dict[str, Any]:
-    """Within how many microseconds most calls of each command were over."""
+    """The fields of INFO latencystats: latency percentiles in microseconds."""
     wanted = [(text, float(text)) for text in percentiles]
     return {
         f"latency_percentiles_usec_{each.name}": ",".join(
@@ -55,7 +55,7 @@ def latencystats(commands: Iterable[Command], percentiles: Iterable[str]) -> dic
 
 
 def percentile_ns(took: list[int], percent: float) -> float:
-    """The time within which `percent` of the calls were over."""
+    """Estimate a latency percentile from a histogram."""
     rank = sum(took) * percent / 100
     longest = 0.0
     for bits, calls in enumerate(took):
@@ -70,12 +70,12 @@ def percentile_ns(took: list[int], percent: float) -> float:
 
 
 def histogram(command: Command) -> list[tuple[int, int]]:
-    """(microseconds, calls that took no longer), where there are more of them than in the step before."""
+    """The cumulative histogram as (microseconds, calls), omitting empty buckets."""
     steps: list[tuple[int, int]] = []
     calls = 0
     for bits in range(LONGEST_BITS):
         calls += command.took[bits]
         if bits >= FIRST_BITS and calls and (not steps or calls > steps[-1][1]):
-            # A step of Redis's histogram reaches a 128th further than the power of two.
+            # Redis's bucket bounds lie 1/128 above the power of two.
             steps.append((((1 << bits) + (1 << bits >> 7) - 1) // 1000, calls))
     return steps

@@ -1,4 +1,4 @@
-"""Counts that a node keeps about itself, for INFO and MONITOR."""
+"""Node counters for INFO, and the formatting of MONITOR lines."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ if TYPE_CHECKING:
     from redraft.node.clients.session import Session
 
 TICK_BUCKETS = 24
-"""Bucket b counts ticks shorter than 2**b microseconds (and not shorter than half of that)."""
+"""Bucket b counts ticks that took [2**(b-1), 2**b) microseconds."""
 
 
 class Rate:
-    """How fast a count grows."""
+    """The per-second rate of a counter."""
 
     def __init__(self) -> None:
         self.a_second = 0
@@ -35,11 +35,11 @@ class NodeStatistics:
 
     def __init__(self) -> None:
         self.keys_loaded = 0
-        """Keys that the node had when it had started."""
+        """The number of keys loaded at startup."""
         self.reset()
 
     def reset(self) -> None:
-        """Start counting anew."""
+        """Reset the counters."""
         self.operations, self.input, self.output = Rate(), Rate(), Rate()
         """The rates of commands, of bytes read and of bytes written."""
         self.connections_received = 0
@@ -48,16 +48,16 @@ class NodeStatistics:
         self.output_bytes = 0
         self.ticks = 0
         self.tick_us = 0
-        """How long all ticks took."""
+        """The total duration of all ticks."""
         self.tick_max_us = 0
         self.tick_histogram = [0] * TICK_BUCKETS
         self.errors = ErrorCounts()
-        """Error replies made on this floor, by their first word."""
+        """Error replies produced by the node layer, by error prefix."""
         self.reads = self.writes = 0
-        """Connections that were read from or written to, each tick."""
+        """Read and write events, counted once per connection per tick."""
 
     def tick_took(self, microseconds: int) -> None:
-        """A tick has ended."""
+        """Record the duration of a tick."""
         self.ticks += 1
         self.tick_us += microseconds
         if microseconds > self.tick_max_us:
@@ -72,7 +72,7 @@ class NodeStatistics:
 
     @staticmethod
     def monitor_line(now_us: int, database: int, session: Session | None, argv: list[bytes]) -> Status:
-        """A command as MONITOR shows it (replication.c, replicationFeedMonitors); without a session, a script's."""
+        """Format a MONITOR line (replication.c, replicationFeedMonitors). `session` is None for a script's call."""
         words = " ".join(quoted(arg) for arg in argv)
         if session is None:
             where = "lua"

@@ -1,7 +1,7 @@
-"""LATENCY: events that took long, by name, as Redis keeps them (latency.c).
+"""LATENCY: latency spikes by event name (Redis: latency.c).
 
-Nothing is recorded while `latency-monitor-threshold` is 0. Events: `command` and `fast-command` (execution of one),
-`fsync` (one fsync of the log) and `tick` (a whole tick).
+Nothing is recorded while `latency-monitor-threshold` is 0. The events are `command` and `fast-command` (one command's
+execution), `fsync` (one fsync of the log) and `tick` (a whole tick).
 """
 
 from __future__ import annotations
@@ -11,11 +11,11 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 SAMPLES = 160
-"""Samples kept of each event."""
+"""The number of samples kept per event."""
 
 
 class Sample(NamedTuple):
-    """The worst of an event in one second."""
+    """An event's maximum latency within one second."""
 
     time_s: int
     latency_ms: int
@@ -30,7 +30,7 @@ class Event:
 
 
 class LatencyMonitor:
-    """The events of one node."""
+    """A node's latency samples, by event."""
 
     def __init__(self) -> None:
         self.events: dict[str, Event] = {}
@@ -47,7 +47,7 @@ class LatencyMonitor:
             samples.append(Sample(time_s, latency_ms))
 
     def reset(self, names: list[str]) -> int:
-        """Forget the named events, or all. Returns how many there were."""
+        """Delete the named events, or all if none is named. Returns the number deleted."""
         found = [name for name in names if name in self.events] if names else list(self.events)
         for name in found:
             del self.events[name]

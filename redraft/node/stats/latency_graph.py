@@ -1,8 +1,7 @@
-"""LATENCY GRAPH: an event's samples as a picture of letters (Redis: latency.c, sparkline.c).
+"""LATENCY GRAPH: an ASCII chart of an event's samples (Redis: latency.c, sparkline.c).
 
-A column is a sample, the oldest on the left, as high as its share of what lies between the least and the worst. A row
-has three heights of its own, `_`, `o` and `#`, and what is higher than a row stands on its `|`. Below a column, read
-downwards, is how long ago that was.
+Each column is a sample, oldest first, scaled between the minimum and the maximum. The top of a column is `_`, `o` or
+`#`, which gives three levels per row, and `|` fills the rows below. The sample's age is written vertically underneath.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ def graph(name: str, event: Event, now_s: int) -> str:
 
 
 def _column(above: int, span: int) -> str:
-    """One sample, from the top down."""
+    """Render one sample's column, top to bottom."""
     steps = ROWS * len(HEIGHTS)
     full, rest = divmod(min(above * steps // (span or 1), steps - 1), len(HEIGHTS))
     return " " * (ROWS - 1 - full) + HEIGHTS[rest] + "|" * full

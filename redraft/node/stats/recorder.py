@@ -1,4 +1,4 @@
-"""What people see of a node that works: MONITOR, SLOWLOG, LATENCY, and the counts of commands and errors."""
+"""Records a node's activity for MONITOR, SLOWLOG, LATENCY and the command and error counters."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ NEVER_NS = 1 << 62
 
 
 class Observer:
-    """The observations of one node."""
+    """Feeds a node's monitors, slow log and statistics."""
 
     def __init__(
         self,
@@ -46,18 +46,18 @@ class Observer:
         self.monitors: dict[int, Session] = {}
         """The sessions that called MONITOR, by id."""
         self.slow_ns = NEVER_NS
-        """Commands that take at least so long are shown to SLOWLOG and LATENCY."""
+        """Commands that take at least this long are reported to SLOWLOG and LATENCY."""
         self.was_reset: Event[[]] = Event()
         """CONFIG RESETSTAT was called."""
 
     def add_monitor(self, session: Session) -> None:
-        """Show every command to a session from now on."""
+        """Put a session into MONITOR mode."""
         session.set_monitor(True)
         self.monitors[session.id] = session
         self._on_monitors_changed()
 
     def remove_monitor(self, session: Session) -> None:
-        """Stop showing commands to a session, if it is a monitor."""
+        """Take a session out of MONITOR mode, if it is in it."""
         if self.monitors.pop(session.id, None) is not None:
             session.set_monitor(False)
             self._on_monitors_changed()
@@ -92,17 +92,17 @@ class Observer:
             side.shard.executor.slow_ns = self.slow_ns
 
     def follow_slots(self) -> None:
-        """Count what is asked of each slot from now on, or no more, as the setting says."""
+        """Reset per-slot statistics, and enable or disable them according to `cluster-slot-stats-enabled`."""
         for side in self._node.sides:
             self.adopt(side)
 
     def adopt(self, side: ShardState) -> None:
-        """Observe a shard like the others; what was counted of its slots is forgotten."""
+        """Apply the current statistics settings to a shard, and reset its per-slot statistics."""
         side.shard.executor.slow_ns = self.slow_ns
         side.shard.executor.slots = SlotFigures() if self._node.settings.cluster_slot_stats_enabled else None
 
     def on_slow(self, owner: object, command: Command, argv: list[bytes], took_ns: int) -> None:
-        """A command took at least `slow_ns`."""
+        """Record a command that took at least `slow_ns`."""
         settings = self._node.settings
         if settings.latency_monitor_threshold and took_ns >= settings.latency_monitor_threshold * 1_000_000:
             name = "fast-command" if "fast" in command.flags else "command"
@@ -120,21 +120,21 @@ class Observer:
             self.elsewhere.on_executed(session, words, took_us, number)
 
     def took(self, event: str, took_ns: int) -> None:
-        """An event of LATENCY's (`fsync`, `tick`) took so long."""
+        """Record the duration of a LATENCY event (`fsync`, `tick`) if it reaches the threshold."""
         threshold_ms = self._node.settings.latency_monitor_threshold
         if threshold_ms and took_ns >= threshold_ms * 1_000_000:
             self.latency.add(event, self._node.now_ms, took_ns // 1_000_000)
 
     def on_answered_elsewhere(self, commands: Sequence[Command | None], answer: bytes, at: int = 0) -> None:
-        """Another node has executed commands of a client of this one; None stands for a command that was not sent
-        there. Their replies stand in the answer from `at` on. Raises ValueError where these are no replies."""
+        """Count forwarded commands and their errors; None marks a command that was not forwarded. The replies start at
+        offset `at` of `answer`. Raises ValueError for malformed replies."""
         for command in commands:
             if command is not None:
                 command.passed_calls += 1
         self._count_errors(commands, answer, at)
 
     def on_run_answered_elsewhere(self, command: Command, calls: int, answer: bytes) -> None:
-        """Another node has executed so many calls of one command. Raises ValueError for malformed replies."""
+        """Count a forwarded run of one command and its errors. Raises ValueError for malformed replies."""
         command.passed_calls += calls
         self._count_errors([command] * calls, answer, 0)
 
@@ -151,7 +151,7 @@ class Observer:
         return sum(each.calls + each.passed_calls for each in public(self._node.table))
 
     def errors(self) -> dict[str, int]:
-        """Error replies by their first word."""
+        """Error reply counts by error prefix."""
         found = dict(self._statistics.errors)
         for side in self._node.sides:
             for code, count in side.shard.executor.errors.items():

@@ -1,11 +1,11 @@
-"""Slow commands that were passed on: what nodes tell each other of them.
+"""SLOWLOG entries for forwarded commands.
 
-Theory. Only the node that executes a command knows how long it took, and only the node that has the client knows who
-sent it. So a leader tells the client's node of each slow command, and that node enters it in its own SLOWLOG and
-answers who the client is, whose address and name the leader's SLOWLOG then shows. A node's own setting says what is
-slow for its clients, so each node tells the others its threshold. Commands that are not slow cause no messages.
+Only the executing node knows a command's duration, and only the origin node knows its client. So the leader reports
+each slow command to the origin, which adds it to its own SLOWLOG and responds with the client's address and name for
+the leader's entry. A node's own threshold applies to its clients, so nodes exchange their thresholds. Fast commands
+cause no messages.
 
-What this leaves out: the entries that followers apply, since no client has sent those to them.
+Entries that followers apply are not recorded, because they have no client there.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ from redraft.node.transport.slowlog_messages import NOT_SHOWN, SlowClient, SlowC
 
 
 class SlowElsewhere:
-    """What one node says and hears of slow commands."""
+    """Exchanges SLOWLOG thresholds and entries with peers."""
 
     def __init__(
         self, node: NodeState[ShardState], desk: Desk, peers: Peers, slowlog: SlowLog, refresh: Callable[[], None]
     ) -> None:
-        """`refresh` looks at `thresholds_ns` anew."""
+        """`refresh` is called when `thresholds_ns` changes."""
         self._node = node
         self._desk = desk
         self._peers = peers
@@ -38,10 +38,10 @@ class SlowElsewhere:
         self._slow_from: dict[NodeId, int] = {}
         """The SLOWLOG threshold of each other node, in microseconds."""
         self._slow_commands: list[tuple[Session | None, SlowCommand]] = []
-        """Commands of this node's clients that the frame at hand tells of, and that SLOWLOG does not have yet."""
+        """Slow commands reported in the current frame and not yet added to SLOWLOG."""
 
         self._sharers: dict[int, defaultdict[tuple[bytes, ...], deque[Session]]] = {}
-        """For each bundle in that frame, by its carrier: which sessions sent which command."""
+        """The senders of each command in the current frame's write batches, keyed by the batch's session id."""
 
     def thresholds_ns(self) -> list[int]:
         """The SLOWLOG thresholds of the other nodes."""
@@ -53,12 +53,12 @@ class SlowElsewhere:
             self._peers.tell_slow(peer, SlowFrom(self._node.settings.slowlog_log_slower_than))
 
     def on_lost(self, peer: NodeId) -> None:
-        """No more comes from a node."""
+        """Drop the threshold of a disconnected peer."""
         if self._slow_from.pop(peer, None) is not None:
             self._refresh()
 
     def on_executed(self, guest: Session, words: list[bytes], took_us: int, number: int) -> None:
-        """A guest's command was slow: tell its node. `number` is its entry in this node's SLOWLOG, or NOT_SHOWN."""
+        """Report a slow forwarded command to its origin. `number` is the local SLOWLOG id, or NOT_SHOWN."""
         asker = None if guest.closed else guest.asker
         if asker is None:
             return
@@ -67,7 +67,7 @@ class SlowElsewhere:
             self._peers.tell_slow(peer, SlowCommand(session, words, took_us, number))
 
     def on_word(self, sender: NodeId, word: SlowWord) -> None:
-        """Another node has sent its threshold, a slow command, or the client of one."""
+        """Handle a peer's threshold, slow command report or client details."""
         if isinstance(word, SlowFrom):
             self._slow_from[sender] = word.slower_than_us
             self._refresh()
@@ -82,7 +82,7 @@ class SlowElsewhere:
                 self._peers.tell_slow(sender, SlowClient(word.number, *client_of(session)))
 
     def _sharer(self, word: SlowCommand) -> Session | None:
-        """The session that sent a command in a bundle. If several sent the same command, each is returned in turn."""
+        """The session that sent a command in a write batch. Senders of identical commands are returned in order."""
         carrier = word.session
         if carrier not in self._sharers:
             sharers = self._sharers[carrier] = defaultdict(deque)
@@ -92,14 +92,14 @@ class SlowElsewhere:
         return senders.popleft() if senders else None
 
     def on_turn(self, session: Session, command: Command, argv: list[bytes]) -> None:
-        """Enter a transaction's forwarded command in SLOWLOG, if it was slow, in order with those executed here."""
+        """Add a transaction's forwarded command to SLOWLOG if it was slow, in order with the local commands."""
         for position, (client, word) in enumerate(self._slow_commands):
             if client is session and word.words == shortened(command.shown(argv)):
                 self._enter(*self._slow_commands.pop(position))
                 return
 
     def finish(self) -> None:
-        """Enter what is left of a frame's words, once all answers in it are taken."""
+        """Add the remaining reported commands to SLOWLOG, once all responses in the frame are processed."""
         for told in self._slow_commands:
             self._enter(*told)
         self._slow_commands.clear()

@@ -1,8 +1,7 @@
-"""SLOWLOG: the commands that took longest, newest first, as Redis keeps them (slowlog.c).
+"""SLOWLOG: recent slow commands, newest first (Redis: slowlog.c).
 
-An entry is kept as one string of bytes, not as its arguments. Python gives memory of small objects back a megabyte at a
-time, when nothing is in that any more; an argument that is kept of a large command would hold the megabyte in which all
-the others were, long after the key is gone.
+Each entry is stored as one byte string. CPython allocates small objects in 1 MB arenas and releases only empty arenas,
+so retaining one argument of a large command would pin an arena long after its key was deleted.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ if TYPE_CHECKING:
 MAX_ARGUMENTS = 32
 MAX_ARGUMENT_BYTES = 128
 LEAST_BYTES = 513
-"""The least size of an entry: Python would allocate shorter ones as small objects."""
+"""The minimum stored size of an entry, which keeps it out of CPython's small-object allocator."""
 LENGTH_BYTES = 4
 
 
@@ -43,7 +42,7 @@ class SlowLog:
 
     def __init__(self) -> None:
         self._kept: deque[bytes] = deque()
-        """The length of an entry, the entry, and what fills it up to `LEAST_BYTES`."""
+        """Encoded entries, length-prefixed and padded to `LEAST_BYTES`."""
         self._next_id = 0
 
     def __len__(self) -> int:
@@ -54,7 +53,7 @@ class SlowLog:
         return [_unpacked(kept) for kept in islice(self._kept, count)]
 
     def add(self, now_ms: int, duration_us: int, words: list[bytes], session: Session | None, limit: int) -> int:
-        """Record a command, whose words are `shortened`. Returns the number of its entry."""
+        """Record a command whose arguments were truncated by `shortened`. Returns the entry's id."""
         number = self._next_id
         self._next_id += 1
         self._kept.appendleft(_packed(SlowEntry(number, now_ms // 1000, duration_us, words, *client_of(session))))
@@ -74,7 +73,7 @@ class SlowLog:
             self._kept.pop()
 
     def clear(self) -> None:
-        """Forget the entries; their numbers go on."""
+        """Delete all entries without resetting the id counter."""
         self._kept.clear()
 
 
@@ -87,7 +86,7 @@ def client_of(session: Session | None) -> tuple[bytes, bytes]:
 
 
 def shortened(argv: list[bytes]) -> list[bytes]:
-    """The words of a command, with long ones and long lists of them cut as in Redis."""
+    """Truncate long arguments and long argument lists as Redis does."""
     shown = [_shortened(arg) for arg in argv[:MAX_ARGUMENTS]]
     if len(argv) > MAX_ARGUMENTS:
         shown[-1] = b"... (%d more arguments)" % (len(argv) - MAX_ARGUMENTS + 1)

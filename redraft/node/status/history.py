@@ -1,4 +1,4 @@
-"""The last hour of a node, for the page of its HTTP port: a few figures every ten seconds."""
+"""One hour of node statistics, sampled every ten seconds, for the charts on the web page."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ KEPT = 360
 
 
 class History:
-    """Samples of one node's figures."""
+    """Ring buffers of recent statistics samples."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -22,10 +22,10 @@ class History:
         self._samples = [
             (title, unit, deque[float](maxlen=KEPT))
             for title, unit in (
-                ("Commands a second", ""),
-                ("Ticks, 99 of 100 within", "s"),
-                ("Memory of the process", "B"),
-                ("Entries behind", ""),
+                ("Commands per second", ""),
+                ("Tick duration, p99", "s"),
+                ("Resident memory", "B"),
+                ("Replication lag in entries", ""),
                 ("Connections", ""),
             )
         ]
@@ -50,5 +50,5 @@ class History:
             values.append(figure)
 
     def series(self) -> list[Series]:
-        """What there is to plot."""
+        """Return the time series to plot."""
         return [Series(title, unit, list(values), INTERVAL_SECONDS) for title, unit, values in self._samples]

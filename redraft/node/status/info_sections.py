@@ -1,4 +1,4 @@
-"""The sections of INFO that Redis does not have: `raft`, `shards`, `storage`."""
+"""The INFO sections specific to redraft: `raft`, `shards` and `storage`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from redraft.node.node import Node
 
 
 def raft(node: Node) -> dict[str, Any]:
-    """This node's part in the group of the first shard, and its clocks."""
+    """Return the `raft` section: the first shard's Raft state, and clock offsets."""
     status = node.sides[0].shard.raft.status()
     return {
         "raft_role": status.role.value,
@@ -30,7 +30,7 @@ def raft(node: Node) -> dict[str, Any]:
 
 
 def shards(node: Node) -> dict[str, Any]:
-    """The shards that this node has."""
+    """Return the `shards` section: migration statistics and one line per shard."""
     lines: dict[str, Any] = {"shards": len(node.sides), "shards_at_rest": sum([side.rests for side in node.sides])}
     table = node.config.table
     lines["slot_moves"] = len(table.moves)
@@ -46,7 +46,7 @@ def shards(node: Node) -> dict[str, Any]:
 
 
 def storage(node: Node) -> dict[str, Any]:
-    """The log and the image on disk."""
+    """Return the `storage` section: log and image statistics."""
     return {
         "appendfsync": node.settings.appendfsync,
         **node.process.storage_statistics(),

@@ -9,25 +9,24 @@ from redraft.node.node import Node
 
 
 class MemberStatus(NamedTuple):
-    """One node, as the one that is asked knows it."""
+    """The status of a member as seen by this node."""
 
     id: NodeId
     address: str
     role: str
-    """leader, voter or learner; joining or leaving while that is under way."""
+    """leader, voter or learner; joining or leaving during a membership change."""
     match_index: int | None
-    """The last entry that it has durable, as the leader knows; at any other node, one that it had at least."""
+    """The member's last durable index as known to the leader; a lower bound on other nodes."""
     lag: int | None
-    """How many entries it lacks; only the leader knows."""
+    """How many entries the member is behind; known only to the leader."""
     state: str
-    """probe, replicate or snapshot; empty where that is not known."""
+    """The replication state: probe, replicate or snapshot; empty if unknown."""
     reachable: bool
-    """Whether the node that is asked hears it."""
+    """Whether the member is reachable from this node."""
     snapshot: str
-    """How many bytes of a snapshot were sent to it, of how many, as SENT/ALL; empty while it is sent none. Only the
-    leader knows."""
+    """Snapshot progress in bytes, as SENT/TOTAL; empty without a transfer. Known only to the leader."""
     forgetful: bool
-    """Whether it has forgotten what it had acknowledged. Then it does not count until it has caught up."""
+    """Whether the member has lost acknowledged state, which excludes it from quorums until it catches up."""
 
 
 def member_statuses(local: Node) -> list[MemberStatus]:
@@ -37,7 +36,7 @@ def member_statuses(local: Node) -> list[MemberStatus]:
     found = []
     for node in sorted({*raft.conf.members(), *local.config.table.nodes}):
         if node in raft.conf.learners and local.members.is_gone(node):
-            continue  # it is a learner only to hear of its removal
+            continue  # it remains a learner only to learn of its removal
         progress = leader.followers.get(node) if leader is not None else None
         match: int | None
         if node == raft.id:

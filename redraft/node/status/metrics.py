@@ -1,10 +1,8 @@
-"""What a node tells Prometheus: the figures of INFO, REDRAFT SHARDS and their kin, named by Prometheus's conventions.
+"""Prometheus metrics: the statistics of INFO and REDRAFT under Prometheus naming conventions.
 
-A metric is declared once, with how it is read; docs/metrics.md has the same table, and a test compares the two. No
-metric is labelled by key or by client, so that there are never many. Those of shards are read together, shard by shard
-(`shard_metrics`). There may be a thousand shards, so clients have their turn in between: `scrape` yields None there.
-
-Each bucket of a histogram reaches four times as far as the one before it.
+Each metric is declared once, with its reader; a test checks docs/metrics.md against the declarations. No metric is
+labelled by key or client, which bounds cardinality. Per-shard metrics (`shard_metrics`) are read in chunks, so that
+scraping a thousand shards does not block clients. Histogram bucket bounds grow by a factor of four.
 """
 
 from __future__ import annotations
@@ -24,14 +22,14 @@ from redraft.node.status.shard_metrics import FOLLOWER_LAG, SHARD_METRICS, figur
 from redraft.shard.lookups import Lookups
 
 SIDES_AT_ONCE = 25
-"""Shards that are read without a pause: some hundred microseconds."""
+"""Shards read between yields; a chunk takes a few hundred microseconds."""
 COMMAND_BITS = range(10, 36, 2)
-"""Buckets of commands: from a microsecond to 17 seconds, in nanoseconds."""
+"""Command latency buckets, as powers of two in nanoseconds: 1 µs to 17 s."""
 TICK_BITS = range(6, 23, 2)
-"""Buckets of ticks and fsyncs: from 64 µs to 4 seconds, in microseconds."""
+"""Tick and fsync latency buckets, as powers of two in microseconds: 64 µs to 4 s."""
 
 _ONE = ()
-"""The labels of a metric that has none."""
+"""The label values of an unlabelled metric."""
 
 
 def _of(name: str, kind: str, text: str, read: Callable[[Node], float]) -> tuple[Metric, Callable[[Node], Samples]]:
@@ -63,53 +61,54 @@ def _last_pause_seconds(node: Node) -> float:
 
 NODE_METRICS: tuple[tuple[Metric, Callable[[Node], Samples]], ...] = (
     (
-        Metric("redraft_build_info", GAUGE, "Always 1; the labels say what runs.", ("version", "python")),
+        Metric("redraft_build_info", GAUGE, "Always 1; the labels give the versions.", ("version", "python")),
         lambda node: [((__version__, platform.python_version()), 1)],
     ),
-    _of("redraft_ready", GAUGE, "Whether clients should come to this node, as /readyz says.",
+    _of("redraft_ready", GAUGE, "1 if the node is ready for clients, as reported by /readyz.",
         lambda node: not why_not_ready(node)),
     _of("process_start_time_seconds", GAUGE, "Unix time at which the node was started.",
         lambda node: node.started_us / 1e6),
     _of("process_cpu_seconds_total", COUNTER, "CPU time of the process.",
         lambda node: sum(node.process.cpu_seconds().get(each, 0.0) for each in ("sys", "user"))),
-    _of("process_resident_memory_bytes", GAUGE, "Memory that the process has.", lambda node: node.process.rss_bytes()),
+    _of("process_resident_memory_bytes", GAUGE, "Resident set size (RSS).", lambda node: node.process.rss_bytes()),
 
-    _of("redraft_clients", GAUGE, "Connections of clients and of other nodes.", lambda node: len(node.desk.clients)),
-    _of("redraft_clients_limit", GAUGE, "The option maxclients.", lambda node: node.settings.maxclients),
-    _of("redraft_clients_blocked", GAUGE, "Clients that wait, as in BLPOP.",
+    _of("redraft_clients", GAUGE, "Open client and peer connections.", lambda node: len(node.desk.clients)),
+    _of("redraft_clients_limit", GAUGE, "The maxclients setting.", lambda node: node.settings.maxclients),
+    _of("redraft_clients_blocked", GAUGE, "Clients blocked in commands such as BLPOP.",
         lambda node: sum(each.is_waiting() for each in node.desk.clients.values())),
-    _of("redraft_connections_total", COUNTER, "Connections that were accepted.",
+    _of("redraft_connections_total", COUNTER, "Connections accepted.",
         lambda node: node.statistics.connections_received),
-    _of("redraft_connections_rejected_total", COUNTER, "Connections that were refused, most for maxclients.",
+    _of("redraft_connections_rejected_total", COUNTER, "Connections rejected, usually because of maxclients.",
         lambda node: node.statistics.connections_rejected),
-    _of("redraft_received_bytes_total", COUNTER, "Bytes that clients have sent.",
+    _of("redraft_received_bytes_total", COUNTER, "Bytes received from clients.",
         lambda node: node.statistics.input_bytes),
-    _of("redraft_sent_bytes_total", COUNTER, "Bytes that were sent to clients.",
+    _of("redraft_sent_bytes_total", COUNTER, "Bytes sent to clients.",
         lambda node: node.statistics.output_bytes),
-    _of("redraft_channels", GAUGE, "Channels and patterns that somebody listens to here.",
+    _of("redraft_channels", GAUGE, "Channels and patterns with subscribers on this node.",
         lambda node: sum(map(node.channels.count, (NAMED, PATTERN, SHARD)))),
 
-    (Metric("redraft_commands_total", COUNTER, "Calls of each command, also those that were passed on.", ("command",)),
+    (Metric("redraft_commands_total", COUNTER, "Calls per command, including forwarded calls.", ("command",)),
      _commands),
-    (Metric("redraft_commands_failed_total", COUNTER, "Calls that were answered with an error.", ("command",)),
+    (Metric("redraft_commands_failed_total", COUNTER, "Calls that returned an error.", ("command",)),
      lambda node: [((each.name,), each.failed_calls) for each in public(node.table) if each.failed_calls]),
-    (Metric("redraft_commands_rejected_total", COUNTER, "Calls that were refused before they began.", ("command",)),
+    (Metric("redraft_commands_rejected_total", COUNTER, "Calls rejected before execution.", ("command",)),
      lambda node: [((each.name,), each.rejected_calls) for each in public(node.table) if each.rejected_calls]),
-    (Metric("redraft_command_duration_seconds", HISTOGRAM, "How long the calls executed here took.", ("command",)),
+    (Metric("redraft_command_duration_seconds", HISTOGRAM, "Execution time of calls on this node.", ("command",)),
      _command_durations),
-    (Metric("redraft_errors_total", COUNTER, "Error replies by their first word.", ("error",)),
+    (Metric("redraft_errors_total", COUNTER, "Error replies by error prefix.", ("error",)),
      lambda node: [((code,), count) for code, count in sorted(node.observer.errors().items())]),
-    _of("redraft_hits_total", COUNTER, "Keys that reads have found.", lambda node: _lookups(node)[0]),
-    _of("redraft_misses_total", COUNTER, "Keys that reads have not found.", lambda node: _lookups(node)[1]),
-    _of("redraft_slow_commands", GAUGE, "Entries of the slow log.", lambda node: len(node.observer.slowlog)),
+    _of("redraft_hits_total", COUNTER, "Key lookups that found a key.", lambda node: _lookups(node)[0]),
+    _of("redraft_misses_total", COUNTER, "Key lookups that found no key.", lambda node: _lookups(node)[1]),
+    _of("redraft_slow_commands", GAUGE, "Entries in the slow log.", lambda node: len(node.observer.slowlog)),
 
-    (Metric("redraft_tick_duration_seconds", HISTOGRAM, "How long ticks took: so long a client may wait for its turn."),
+    (Metric("redraft_tick_duration_seconds", HISTOGRAM,
+        "Duration of event loop iterations (ticks), which delay clients."),
      lambda node: [(_ONE, histogram(node.statistics.tick_histogram, TICK_BITS, 1e-6, node.statistics.tick_us / 1e6))]),
-    _of("redraft_tick_longest_seconds", GAUGE, "The longest tick since the start.",
+    _of("redraft_tick_longest_seconds", GAUGE, "Longest tick since startup.",
         lambda node: node.statistics.tick_max_us / 1e6),
-    (Metric("redraft_fsync_duration_seconds", HISTOGRAM, "How long the disk took to make the log durable."),
+    (Metric("redraft_fsync_duration_seconds", HISTOGRAM, "Latency of Raft log fsyncs."),
      _fsync_durations),
-    _of("redraft_flushes_total", COUNTER, "Flushes of shards into their images.",
+    _of("redraft_flushes_total", COUNTER, "Memtable flushes to disk, over all shards.",
         lambda node: sum(side.flusher.flushes for side in node.sides)),
     _of("redraft_log_retained_bytes", GAUGE, "Size of the flushed log entries that are kept for lagging readers.",
         lambda node: node.log_retention.retained_bytes()),
@@ -122,36 +121,36 @@ NODE_METRICS: tuple[tuple[Metric, Callable[[Node], Samples]], ...] = (
         lambda node: node.integrity.found),
     _of("redraft_corrupt_stores", GAUGE, "Images and logs that are corrupt and not yet repaired.",
         lambda node: len(node.integrity.unrepaired)),
-    _of("redraft_disk_free_ratio", GAUGE, "How much of the data's disk is free.",
+    _of("redraft_disk_free_ratio", GAUGE, "Free fraction of the data disk.",
         lambda node: node.process.disk_free_percent() / 100),
-    _of("redraft_archive_failing", GAUGE, "Whether this node should archive the log (archive-log), and cannot.",
+    _of("redraft_archive_failing", GAUGE, "1 if log archiving (archive-log) is failing on this node.",
         lambda node: bool(node.process.archive_trouble())),
     _of("redraft_archive_restorable_until_seconds", GAUGE,
         "Unix time up to which all shards can be restored; 0 if this node is not archiving.",
         lambda node: node.process.archive_until_ms() / 1000),
 
-    _of("redraft_memory_limit_bytes", GAUGE, "The option maxmemory; 0 is no limit.",
+    _of("redraft_memory_limit_bytes", GAUGE, "The maxmemory setting; 0 means no limit.",
         lambda node: node.settings.maxmemory),
-    _of("redraft_log_memory_bytes", GAUGE, "Memory that the log takes.", lambda node: node.process.buffer_bytes()),
+    _of("redraft_log_memory_bytes", GAUGE, "Memory used by the Raft log.", lambda node: node.process.buffer_bytes()),
 
-    (Metric("redraft_node_up", GAUGE, "Whether this node hears each node of its cluster.", ("node",)),
+    (Metric("redraft_node_up", GAUGE, "1 if the member is reachable from this node.", ("node",)),
      lambda node: [((str(each),), node.members.is_heard(each)) for each in sorted({node.id, *node.members.others()})]),
-    _of("redraft_clock_offset_seconds", GAUGE, "How far this node's clock is ahead of what a majority's show.",
+    _of("redraft_clock_offset_seconds", GAUGE, "How far this node's clock is ahead of the majority's.",
         lambda node: node.wall_clocks.offset_ms / 1000),
-    _of("redraft_feature_level", GAUGE, "The cluster's feature level: it rises when all nodes were upgraded.",
+    _of("redraft_feature_level", GAUGE, "Cluster feature level; rises once all nodes are upgraded.",
         lambda node: node.config.table.level),
-    _of("redraft_slot_moves", GAUGE, "Moves of slots that are under way.", lambda node: len(node.config.table.moves)),
-    _of("redraft_slot_move_pause_seconds", GAUGE, "How long clients of the slots waited in the last move.",
+    _of("redraft_slot_moves", GAUGE, "Slot migrations in progress.", lambda node: len(node.config.table.moves)),
+    _of("redraft_slot_move_pause_seconds", GAUGE, "How long the last migration paused access to its slots.",
         _last_pause_seconds),
 )  # fmt: skip
-"""The metrics of a node, and how each is read."""
+"""The node-level metrics, each with its reader."""
 
 METRICS = (*(metric for metric, _ in NODE_METRICS), FOLLOWER_LAG, *SHARD_METRICS)
-"""All, in the order in which they are told."""
+"""All metrics, in output order."""
 
 
 def scrape(node: Node) -> Iterator[Family | None]:
-    """All metrics as they are now; None where the node's clients should have their turn."""
+    """Yield the current metric families. A yielded None asks the caller to let the event loop run."""
     for metric, read in NODE_METRICS:
         yield Family(metric, read(node))
     rows: list[tuple[float, ...]] = []

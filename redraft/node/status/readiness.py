@@ -1,8 +1,7 @@
-"""Whether clients should come to this node, or to another one for now (`/readyz`), and what is wrong with the cluster
-as far as one node can see.
+"""Readiness (`/readyz`) and the cluster problems visible from one node.
 
-A node that does not lead is as good as the leader: it passes commands on, or reads what it has. It is not ready while
-it cannot: it loads, stops, knows of no leader, or is far behind.
+Followers count as ready, since they forward commands or serve reads locally. A node is not ready while it is loading,
+shutting down, without a leader or lagging far behind.
 """
 
 from __future__ import annotations
@@ -13,43 +12,43 @@ from redraft.node.shards.context import Side
 from redraft.node.status.members import member_statuses
 
 BEHIND_ENTRIES = 1000
-"""A follower that lacks more is behind: under load an entry is made about every millisecond, so it is a second late."""
+"""Lag above which a follower is not ready. Under load, at about one entry per millisecond, this is one second."""
 FREE_PERCENT = 10
-"""A disk of which less is free is nearly full."""
+"""A disk with less free space than this is reported as nearly full."""
 
 
 def why_not_ready(node: Node) -> str:
-    """A sentence that says why clients should not come; empty if they should."""
+    """Return the reason why the node is not ready, or an empty string if it is."""
     if node.shutdown_requested is not None:
-        return "the node is about to stop"
+        return "the node is shutting down"
     if node.loading:
         return "the node is loading its data"
     if node.founding.under_way:
-        return "the node waits for the others of its new cluster"
+        return "the node is waiting for the other initial members"
     if node.memory.is_forgetful(node.id):
-        return "the node has lost something that it had acknowledged, and is catching up"
+        return "the node lost acknowledged Raft state and is catching up"
     return next((f"{group_name(side.shard.group)} {why}" for side in node.sides if (why := _why_not(side))), "")
 
 
 def troubles(node: Node) -> list[str]:
-    """What an operator should look at, in sentences. (`redraft health` asks all nodes, and knows more.)"""
+    """List the problems that need an operator's attention. `redraft health` queries all nodes and finds more."""
     found = [] if (reason := why_not_ready(node)) == "" else [reason]
     for member in member_statuses(node):
         name = f"node {member.id} at {member.address}"
         if not member.reachable:
-            found.append(f"{name} does not answer")
+            found.append(f"{name} is unreachable")
         elif member.forgetful:
-            found.append(f"{name} has forgotten something, and is catching up")
+            found.append(f"{name} lost Raft state and is catching up")
         elif member.snapshot:
-            found.append(f"{name} is being sent a snapshot ({member.snapshot} bytes)")
+            found.append(f"{name} is receiving a snapshot ({member.snapshot} bytes)")
         elif (member.lag or 0) > BEHIND_ENTRIES:
             found.append(f"{name} is behind by {member.lag} entries")
     if node.wall_clocks.is_wrong:
-        found.append("the clock of this node is wrong")
+        found.append("this node's clock is out of sync")
     if (free := node.process.disk_free_percent()) < FREE_PERCENT:
-        found.append(f"the disk of this node is nearly full: {free:.0f} % are free")
+        found.append(f"this node's disk is nearly full: {free:.0f}% free")
     if trouble := node.process.archive_trouble():
-        found.append(f"the archive does not go on: {trouble}")
+        found.append(f"archiving is failing: {trouble}")
     return found
 
 
@@ -57,6 +56,6 @@ def _why_not(side: Side) -> str:
     if side.redirect.reached_leader() == NO_NODE:
         return "has no leader that this node can reach"
     if side.prepared_snapshot is not None:
-        return "is being made anew of a snapshot"
+        return "is installing a snapshot"
     lag = side.reads.lag_entries()
     return f"is behind by {lag} entries" if lag > BEHIND_ENTRIES and side.shard.is_held else ""

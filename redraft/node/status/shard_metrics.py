@@ -1,4 +1,4 @@
-"""The metrics of each shard that a node has a side of (see `metrics`)."""
+"""Per-shard Prometheus metrics (see `metrics`)."""
 
 from __future__ import annotations
 
@@ -14,33 +14,33 @@ def _metric(name: str, text: str, kind: str = GAUGE) -> Metric:
 
 
 SHARD_METRICS = (
-    _metric("is_held", "Whether this node has the shard's data; else it only passes commands on."),
-    _metric("is_leader", "Whether this node leads the shard."),
-    _metric("has_leader", "Whether this node reaches a leader of the shard."),
-    _metric("term", "Raft's term. It grows with each election."),
-    _metric("leader_changes_total", "How often a node has begun to lead, as far as this one has heard.", COUNTER),
-    _metric("commit_index", "The last entry of the log that is known to be committed."),
-    _metric("applied_index", "The last entry that is applied."),
-    _metric("lag_entries", "Committed entries that are not applied here, as far as the leader has told."),
-    _metric("uncommitted_bytes", "Bytes that this node has proposed as leader and that are not committed."),
-    _metric("unflushed_bytes", "Bytes of the log since the last flush: a start replays them."),
-    _metric("snapshots_sending", "Nodes to which a snapshot is on its way."),
-    _metric("slots", "Slots of the shard."),
+    _metric("is_held", "1 if this node has a replica of the shard, 0 if it only forwards."),
+    _metric("is_leader", "1 if this node leads the shard."),
+    _metric("has_leader", "1 if this node can reach the shard's leader."),
+    _metric("term", "Current Raft term; increases with each election."),
+    _metric("leader_changes_total", "Leader changes seen by this node.", COUNTER),
+    _metric("commit_index", "Index of the last log entry known to be committed."),
+    _metric("applied_index", "Index of the last applied log entry."),
+    _metric("lag_entries", "Entries that the leader reported as committed and this node has not applied."),
+    _metric("uncommitted_bytes", "Bytes proposed by this node as leader and not yet committed."),
+    _metric("unflushed_bytes", "Log bytes since the last flush, which a restart replays."),
+    _metric("snapshots_sending", "Snapshots being sent to other nodes."),
+    _metric("slots", "Slots owned by the shard."),
     _metric("keys", "Keys in all databases."),
-    _metric("volatile_keys", "Those of them that expire."),
-    _metric("memory_bytes", "Bytes that the keys take."),
-    _metric("expired_keys_total", "Keys that were removed since their time was over.", COUNTER),
-    _metric("evicted_keys_total", "Keys that had to go to make room (maxmemory).", COUNTER),
+    _metric("volatile_keys", "Keys with a TTL."),
+    _metric("memory_bytes", "Memory used by keys and values."),
+    _metric("expired_keys_total", "Keys deleted by expiry.", COUNTER),
+    _metric("evicted_keys_total", "Keys evicted because of maxmemory.", COUNTER),
 )
-"""In the order of the figures of `figures_of`."""
+"""The per-shard metrics, in the order of the values that `figures_of` returns."""
 FOLLOWER_LAG = Metric(
-    "redraft_follower_lag_entries", GAUGE, "Entries that a follower lacks of a shard that this node leads.",
+    "redraft_follower_lag_entries", GAUGE, "Replication lag per follower, for shards that this node leads.",
     ("shard", "node"),
 )  # fmt: skip
 
 
 def figures_of(side: Side, slots: int) -> tuple[float, ...]:
-    """The figures of one shard, which has so many slots."""
+    """Return one shard's values for `SHARD_METRICS`. `slots` is its slot count."""
     shard = side.shard
     raft, keyspace = shard.raft, shard.keyspace
     keys = volatile = size_bytes = expired = 0
@@ -72,7 +72,7 @@ def figures_of(side: Side, slots: int) -> tuple[float, ...]:
 
 
 def follower_lags(side: Side) -> Sequence[tuple[tuple[str, ...], float]]:
-    """How far each follower is behind; none where this node does not lead."""
+    """Return each follower's lag in entries; empty unless this node is the leader."""
     raft = side.shard.raft
     if raft.leader is None:
         return ()

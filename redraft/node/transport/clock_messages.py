@@ -1,4 +1,4 @@
-"""What nodes tell each other of their clocks (see `clocks`)."""
+"""Clock reports exchanged between nodes (see `shard_clock`)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ Milliseconds = Annotated[int, msgspec.Meta(ge=-(1 << 53), le=1 << 53)]
 
 
 class StateWord(msgspec.Struct, frozen=True, array_like=True):
-    """What the sender knows of the time of a further shard's state, as `ClockWord` says it of the first one's."""
+    """The sender's replicated clock for one shard. The first shard's clock is part of `ClockWord` instead."""
 
     group: GroupId
     state_ms: Milliseconds
@@ -20,32 +20,32 @@ class StateWord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ClockWord(msgspec.Struct, frozen=True, array_like=True):
-    """What the sender's clocks show as the frame leaves; see `node.replica.shard_clock`."""
+    """The sender's clock readings when the frame is sent; see `node.replica.shard_clock`."""
 
     wall_ms: Milliseconds
     steady_ms: Milliseconds
     """The sender's monotonic clock; only differences mean anything."""
     state_ms: Milliseconds = 0
-    """The sender's estimate of the state's time; 0 if it has none."""
+    """The sender's estimate of the first shard's replicated clock; 0 if it has none."""
     is_wrong: bool = False
-    """Whether the sender takes its own wall clock to be wrong."""
+    """Whether the sender considers its own wall clock skewed."""
     epoch: int = 0
-    """The term in which the state's time was set, as the sender knows it."""
+    """The term in which the replicated clock was last stepped, according to the sender."""
     states: list[StateWord] = []
-    """The state's time and epoch of each further shard."""
+    """The replicated clock and epoch of each remaining shard."""
 
 
 ShardWord = ClockWord | StateWord
-"""What tells the time and the epoch of one shard's state."""
+"""A report that carries one shard's replicated clock and epoch."""
 
 
 class ShardWords(dict[GroupId, ShardWord]):
-    """A word taken apart by shards."""
+    """A clock report indexed by shard."""
 
     def __init__(self, word: ClockWord) -> None:
         super().__init__({state.group: state for state in word.states})
         self[FIRST_SHARD_GROUP] = word
 
     def __missing__(self, group: GroupId) -> ShardWord:
-        """The sender has told nothing of a shard that rests there."""
+        """Return an empty report: senders omit their quiescent shards."""
         return StateWord(group, 0, 0)

@@ -1,5 +1,4 @@
-"""The frames that nodes send each other: a length (4 bytes, little endian) and so many bytes. What they hold is in
-`peers` and in `pulse`."""
+"""Framing of peer traffic: a 4-byte little-endian length, then the payload (see `outbox` and `keepalive`)."""
 
 from __future__ import annotations
 
@@ -15,16 +14,16 @@ T = TypeVar("T")
 
 
 class FrameError(RedraftError):
-    """A peer sent what is no frame."""
+    """A peer sent an invalid frame."""
 
 
 def frame_head(size: int) -> bytes:
-    """The length that is sent before a frame of so many bytes."""
+    """The length prefix for a frame of `size` bytes."""
     return _LENGTH.pack(size)
 
 
 def framed(frame: bytes) -> bytes:
-    """A frame with its length before it, as it is sent."""
+    """Prepend the length prefix to a frame."""
     return frame_head(len(frame)) + frame
 
 
@@ -32,7 +31,7 @@ class Frames(Generic[T]):
     """Splits a byte stream into frames."""
 
     def __init__(self, most_bytes: int, decode: Callable[[memoryview], T]) -> None:
-        """`decode` keeps nothing of what it is handed. It raises FrameError."""
+        """`decode` must not retain its argument, and raises FrameError for invalid input."""
         self._most_bytes = most_bytes
         self._decode = decode
         self._buffer = bytearray()
@@ -42,14 +41,14 @@ class Frames(Generic[T]):
         buffer = self._buffer
         size = len(data) - _LENGTH.size
         if not buffer and 0 <= size <= self._most_bytes and data.startswith(_LENGTH.pack(size)):
-            return [self._decode(memoryview(data)[_LENGTH.size :])]  # nearly always: one frame, whole
+            return [self._decode(memoryview(data)[_LENGTH.size :])]  # common case: exactly one frame
         buffer += data
         frames: list[T] = []
         start = 0
         while len(buffer) - start >= _LENGTH.size:
             (size,) = _LENGTH.unpack_from(buffer, start)
             if size > self._most_bytes:
-                raise FrameError(f"a frame of {size} bytes")
+                raise FrameError(f"frame of {size} bytes exceeds the size limit")
             end = start + _LENGTH.size + size
             if len(buffer) < end:
                 break
@@ -62,5 +61,5 @@ class Frames(Generic[T]):
 
     @property
     def has_part(self) -> bool:
-        """Whether there are bytes of a frame that is not whole."""
+        """Whether an incomplete frame is buffered."""
         return bool(self._buffer)

@@ -1,31 +1,32 @@
-"""How nodes come to trust each other.
+"""The handshake by which nodes authenticate each other.
 
-A link begins as a client connection, on the port of clients, and carries frames one way: a node dials every other to
-say what it has to say. The one that dials tells its name and a nonce; the one that answers proves with another nonce
-that it knows the cluster's secret, and asks the same. The secret itself is never sent (HMAC-SHA256 over both nonces and
-both names), and an answer cannot be used a second time or in the other direction.
+A link starts as an ordinary connection to the client port and carries frames in one direction, so every node dials
+every other. The dialer sends its identity and a nonce. The responder replies with its own nonce and proves that it
+knows the cluster secret; then the dialer does the same. A proof is an HMAC-SHA256 over both nonces and both identities,
+so the secret is never sent, and a proof cannot be replayed or reflected.
 
 ```
 → REDRAFT PEER version cluster-id node-id to-node-id nonce introduction
-                                                  ← [nonce, incarnation, proof of the one that answers, introduction]
-→ REDRAFT PROOF incarnation proof FRAMES address                 ← OK, and frames from then on:
-→ length (4 bytes, little endian), frame (see `frames`)
+← [nonce, incarnation, responder's proof, introduction]
+→ REDRAFT PROOF incarnation proof FRAMES address
+← OK
+→ frames (see `framing`)
 ```
 
-Versions before feature level 2 know no introductions (`Introduction`). Such a node answers one with "wrong number of
-arguments", and is greeted again without it. A greeting without an introduction is answered without one, until the table
-says that all nodes know them.
+Versions before feature level 2 do not support the `Introduction`. They reply "wrong number of arguments", and the
+dialer retries without it. A hello without an introduction gets a reply without one, until the cluster metadata shows
+that all nodes support it.
 
-Without a `cluster-secret` the password (`requirepass`) is the secret, if there is one: else anyone who is kept out as a
-client would come in as a node. A password is weaker than a secret should be, and anyone who names the cluster is shown
-a proof made with it: so it is stretched first, which makes guessing slow.
+If `cluster-secret` is unset, `requirepass` serves as the secret; otherwise anyone could bypass the password by
+connecting as a node. Passwords are weak keys, and anyone who knows the cluster id can obtain a proof, so the password
+is stretched to slow down guessing.
 
-The version changes only where nodes of two versions could not understand each other; they refuse each other then. What
-they can pass over, or ask the feature level for (`levels`), does not change it.
+The protocol version changes only for incompatible changes, and nodes with different versions reject each other.
+Additions that can be ignored or gated by a feature level (`levels`) do not change it.
 
-The address is where the one that dials is to be reached: a node that was admitted a moment ago may know nobody else of
-the cluster as it is now, and could not answer its leader. With SNAPSHOT in place of FRAMES the bytes of a snapshot
-follow (see `server.transfer.snapshots`), which shall not hold up heartbeats; with PULSE the node's pulse (see `pulse`).
+The dialer sends its address because a newly admitted node may not know any current member, and could not otherwise
+reply to its leader. With SNAPSHOT instead of FRAMES, the connection carries a snapshot, which must not delay heartbeats
+(see `server.transfer.snapshots`). With PULSE, it carries keepalives (see `keepalive`).
 """
 
 from __future__ import annotations
@@ -44,22 +45,23 @@ from redraft.node.transport.link_state import Hello
 VERSION = b"7"
 NONCE_BYTES = 16
 
-REFUSED = "ERR this node does not take that peer: "
+REFUSED = "ERR peer connection rejected: "
 OUTCAST = "OUTCAST this node does not take that peer any more: "
-"""How the refusal begins for a node that has proved who it is and must stop, since the cluster has it no more."""
+"""The error prefix for an authenticated peer that is no longer a valid member and must stop. Peers match on this
+text."""
 REMOVED = "was removed from the cluster"
-"""How that refusal ends if the node was removed for good; there are other reasons."""
+"""The suffix of an `OUTCAST` error if the reason is permanent removal. Peers match on this text."""
 
 
 class GreetingError(RedraftError):
-    """A node could not be greeted."""
+    """The handshake with a peer failed."""
 
 
 class Introduction(msgspec.Struct, frozen=True, array_like=True):
-    """What a node tells of itself beside its name. Its proof covers the introduction, too."""
+    """Additional handshake data about a node, covered by its proof."""
 
     run_id: str = ""
-    """Drawn at each start: two processes that are one node, by their directories, are told apart by it."""
+    """Random at each start; distinguishes two processes that run on copies of one data directory."""
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -78,7 +80,7 @@ def decode_introduction(told: bytes | None) -> Introduction:
     try:
         return _decode(told)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise GreetingError("its introduction cannot be read") from error
+        raise GreetingError("malformed introduction in the handshake") from error
 
 
 def proof(cluster: Cluster, role: bytes, incarnation: str, hello: Hello, told: bytes | None) -> bytes:
@@ -90,7 +92,7 @@ def proof(cluster: Cluster, role: bytes, incarnation: str, hello: Hello, told: b
 
 
 class Answerer(NamedTuple):
-    """The node that is greeted, as far as the greeting needs it."""
+    """The identity and credentials of the node that answers a handshake."""
 
     cluster: Cluster
     node: NodeId
@@ -101,28 +103,29 @@ class Answerer(NamedTuple):
 
 
 def answer_hello(own: Answerer, argv: list[bytes], nonce: bytes) -> tuple[Hello, list[bytes]]:
-    """Check the greeting of a node that dials. Returns the Hello that its proof must match, and the reply. Raises
-    CommandError."""
+    """Validate a dialer's hello. Returns the Hello that its proof must match, and the reply. Raises CommandError."""
     version, cluster_id, sender, to, their_nonce, *introduced = argv
     if version != VERSION:
-        raise CommandError(f"{REFUSED}it speaks version {version.decode('latin-1')}, this node {VERSION.decode()}")
+        raise CommandError(
+            f"{REFUSED}it uses protocol version {version.decode('latin-1')}, this node uses {VERSION.decode()}"
+        )
     if cluster_id.decode("latin-1") != own.cluster.id:
-        raise CommandError(f"{REFUSED}it is of another cluster")
+        raise CommandError(f"{REFUSED}it belongs to another cluster")
     told = introduced[0] if introduced else None
     try:
         nonces = bytes.fromhex(their_nonce.decode("latin-1")) + nonce
         hello = Hello(NodeId(int(sender)), NodeId(int(to)), nonces, told)
         decode_introduction(told)
     except (ValueError, GreetingError) as error:
-        raise CommandError(f"{REFUSED}its greeting cannot be read") from error
+        raise CommandError(f"{REFUSED}malformed handshake") from error
     if hello.sender < 1:
-        raise CommandError(f"{REFUSED}its greeting cannot be read")
+        raise CommandError(f"{REFUSED}malformed handshake")
     if hello.to != own.node or len(hello.nonces) != 2 * NONCE_BYTES:
-        raise CommandError(f"{REFUSED}it looks for node {hello.to}, and this is node {own.node}")
+        raise CommandError(f"{REFUSED}it expects node {hello.to}, but this is node {own.node}")
     if hello.sender == own.node:
         raise CommandError(f"{REFUSED}it has this node's id")
     if told is None and not own.takes_older:
-        raise CommandError(f"{REFUSED}it does not introduce itself: its version is older than the cluster's")
+        raise CommandError(f"{REFUSED}its version is older than the cluster's feature level; upgrade it")
     said = None if told is None else encode_introduction(own.introduction)
     proved = proof(own.cluster, b"answers", own.incarnation, hello, said)
     reply = [nonce.hex().encode(), own.incarnation.encode(), proved]
@@ -130,11 +133,11 @@ def answer_hello(own: Answerer, argv: list[bytes], nonce: bytes) -> tuple[Hello,
 
 
 def is_proof(cluster: Cluster, role: bytes, incarnation: str, hello: Hello, told: bytes | None, given: object) -> bool:
-    """Whether a proof is right."""
+    """Verify a proof in constant time."""
     right = proof(cluster, role, incarnation, hello, told)
     return isinstance(given, bytes) and hmac.compare_digest(right, given)
 
 
 def join_proof(secret: bytes, address: str, incarnation: str) -> bytes:
-    """Shows that a node that wants to join knows the secret."""
+    """Compute the proof that a joining node knows the secret."""
     return hmac.new(secret, f"join {address} {incarnation}".encode(), hashlib.sha256).hexdigest().encode()

@@ -1,12 +1,11 @@
-"""A node's pulse: what it says to each other node, again and again, whatever its main thread does.
+"""Out-of-band keepalives, which a node sends even while its main thread is stalled.
 
-A command of ten seconds, a value of 512 MB or a slow fsync holds up the thread that everything else of a node happens
-in, Raft's heartbeats among it. So the pulse leaves from elsewhere (`server.sidecars.keepalive_main`; an event in the simulator),
-and goes by what the main thread has left on its *board*: a few words of memory that both of them see. A node that is
-neither held up nor in the middle of a large frame has nothing to excuse, and its pulse says nothing. How others read it
-is in `liveness`.
+A ten-second command, a 512 MB value or a slow fsync stalls the main thread, and with it Raft's heartbeats. Keepalives
+therefore come from a sidecar (`server.sidecars.keepalive_main`; an event in the simulator), which reads the main
+thread's status from shared memory (`Board`). None are needed unless the node is stalled or is receiving a large frame.
+See `liveness` for the receiving side.
 
-Invariants: a word of the board is written whole; each means something without the others.
+Invariants: each word of the shared status is written atomically, and is meaningful without the others.
 """
 
 from __future__ import annotations
@@ -19,35 +18,35 @@ from redraft.errors import RedraftError
 from redraft.ids import MOST_SHARDS, NO_NODE, GroupId, NodeId, Term
 
 MOST_GROUPS = MOST_SHARDS + 1
-"""The most groups whose leaders fit on the board, counting the config group and the shards."""
+"""The maximum number of groups in the shared status: all shards and the metadata group."""
 MOST_PULSE_BYTES = 32 * 1024
 STALL_INTERVALS = 2
-"""After so many heartbeats without a finished tick the main thread counts as held up."""
+"""The main thread counts as stalled after this many heartbeat intervals without a completed tick."""
 ASLEEP_INTERVALS = 3
-"""While the main thread sleeps, the pulse's interval is this many times longer; and it sleeps for so many heartbeats at
-most unless all groups rest. What holds it up then is excused a little later, and still before anybody misses it."""
+"""Multiplies the keepalive interval while the main thread sleeps. It is also the longest sleep, in heartbeat intervals,
+unless all groups are quiescent. A stall is then reported slightly later, but before any peer times out."""
 MOST_SENDERS = 64
-"""The most nodes for which the board records incoming bytes."""
+"""The maximum number of peers for which partial frames are tracked."""
 
 _PROGRESS = 0
 _INTERVAL = 1
 _GROUPS = 2
-"""The word of the board that says how many beliefs follow. Each group's is at its number."""
+"""The index of the word that holds the number of leader views. The views follow, indexed by group id."""
 _BELIEFS = 3
 _SENDERS = _BELIEFS + MOST_GROUPS
 WORDS = _SENDERS + 2 * MOST_SENDERS
-"""The board's size, in words of eight bytes."""
+"""The size of the shared status, in 8-byte words."""
 
 _LEADER_BITS = 20
 _MOST_TERM = 1 << (63 - _LEADER_BITS)
 
 
 class PulseError(RedraftError):
-    """What has come is no pulse."""
+    """A keepalive could not be decoded."""
 
 
 class Belief(msgspec.Struct, frozen=True, array_like=True):
-    """Whom a node takes for a group's leader."""
+    """A node's view of a group's term and leader."""
 
     group: GroupId
     term: Term
@@ -55,20 +54,20 @@ class Belief(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Pulse(msgspec.Struct, frozen=True, array_like=True):
-    """What a pulse says at each beat."""
+    """A keepalive message."""
 
     progress: int
     """When the main thread last finished a tick, by the sender's clock. Only a change of it means anything."""
     stalled_ms: int
-    """For how long it has been held up; 0 if it is not."""
+    """How long the main thread has been stalled; 0 if it is not."""
     receiving: bool
-    """Whether bytes of an unfinished frame from the receiver have just arrived there."""
+    """Whether the sender recently received part of an incomplete frame from the recipient."""
     beliefs: list[Belief]
-    """Told only where something is to be excused."""
+    """The sender's view of each group's leader; included only if it is stalled or receiving."""
 
     @property
     def excuses(self) -> bool:
-        """Whether it says anything that could not be heard from Raft itself."""
+        """Whether the keepalive gives a reason for missing Raft messages."""
         return self.stalled_ms > 0 or self.receiving
 
 
@@ -77,20 +76,20 @@ _decode = msgspec.msgpack.Decoder(Pulse).decode
 
 
 def encode_pulse(pulse: Pulse) -> bytes:
-    """The bytes of a pulse, to be put into a frame."""
+    """Encode a keepalive as a frame payload."""
     return _encode(pulse)
 
 
 def decode_pulse(data: bytes | memoryview) -> Pulse:
-    """The pulse that some bytes hold. Raises PulseError."""
+    """Decode a keepalive. Raises PulseError."""
     try:
         return _decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise PulseError(f"a pulse that cannot be read: {error}") from error
+        raise PulseError(f"malformed keepalive: {error}") from error
 
 
 class Words(Protocol):
-    """Whole numbers of 64 bits: a list, or memory that two processes see."""
+    """An array of 64-bit integers: a list, or shared memory."""
 
     def __getitem__(self, place: int, /) -> int: ...
 
@@ -98,8 +97,8 @@ class Words(Protocol):
 
 
 class Board:
-    """What the main thread leaves, and the pulse reads. A belief is one word, so that no reader finds the term of one
-    and the leader of another."""
+    """Status written by the main thread and read by the keepalive sender. A group's term and leader share one word,
+    which prevents torn reads."""
 
     def __init__(self, words: Words) -> None:
         self._words = words
@@ -112,11 +111,11 @@ class Board:
         self._words[_PROGRESS] = now_ns
 
     def beats_every(self, interval_ms: int) -> None:
-        """Set the heartbeat interval, which is also the pulse's."""
+        """Set the heartbeat interval, which is also the keepalive interval."""
         self._words[_INTERVAL] = interval_ms
 
     def believes(self, group: GroupId, term: Term, leader: NodeId) -> None:
-        """Record which node the main thread takes for a group's leader."""
+        """Record a group's current term and leader."""
         if group < MOST_GROUPS:
             fits = term < _MOST_TERM and leader < 1 << _LEADER_BITS
             self._words[_BELIEFS + group] = term << _LEADER_BITS | leader if fits else 0
@@ -124,7 +123,7 @@ class Board:
                 self._words[_GROUPS] = group + 1
 
     def receives(self, sender: NodeId, now_ns: int) -> None:
-        """Bytes of an unfinished frame have come from a node."""
+        """Record that part of an incomplete frame has arrived from a peer."""
         place = self._senders.get(sender)
         if place is None:
             if len(self._senders) == MOST_SENDERS:
@@ -134,14 +133,14 @@ class Board:
             self._words[place] = sender
         self._words[place + 1] = now_ns
 
-    # Called by the pulse.
+    # Called by the keepalive sender.
 
     def pause_ms(self, now_ns: int) -> int:
-        """How long it waits for its next beat; 0 before the main thread has said how often that is to be."""
+        """The delay until the next keepalive; 0 until the main thread has set the interval."""
         return self._words[_INTERVAL] * (ASLEEP_INTERVALS if self._words[_PROGRESS] > now_ns else 1)
 
     def pulse_for(self, receiver: NodeId, now_ns: int) -> Pulse:
-        """What to tell a node."""
+        """Build the keepalive for a peer."""
         words = self._words
         patience_ns = STALL_INTERVALS * words[_INTERVAL] * 1_000_000
         progress = words[_PROGRESS]

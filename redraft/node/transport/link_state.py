@@ -1,5 +1,4 @@
-"""The state of a session whose client is another node: its greeting, and the link that takes its bytes afterwards (see
-`peer_greeting`)."""
+"""The state of a session opened by a peer: its hello, then the link that consumes its input (see `handshake`)."""
 
 from __future__ import annotations
 
@@ -9,27 +8,27 @@ from redraft.ids import NodeId
 
 
 class Hello(NamedTuple):
-    """The greeting of a node that has dialled this one."""
+    """The first handshake message of a dialing node."""
 
     sender: NodeId
     to: NodeId
     nonces: bytes
     """The nonces of both sides."""
     introduction: bytes | None = None
-    """The introduction, encoded; None from a version that knows none."""
+    """The encoded introduction; None if the peer's version does not support it."""
     at: int = 0
     at_ns: int = 0
-    """When the greeting was answered, in ticks (see `door`) and in monotonic time. A proof shows that its sender was
+    """When the hello was answered, in ticks (see `fencing`) and in monotonic time. A proof shows that its sender was
     alive after that."""
 
 
 class Link(Protocol):
-    """What takes the bytes that another node sends."""
+    """Consumes the input of an authenticated peer connection."""
 
     peer: NodeId
 
     def receive(self, data: bytes) -> None:
-        """Bytes have come. Raises FrameError."""
+        """Process received bytes. Raises FrameError."""
 
     def close(self) -> None:
-        """The connection has ended."""
+        """Handle the end of the connection."""

@@ -1,21 +1,18 @@
-"""Which silent nodes are excused: how this node judges the pulses of the others, and what it records for its own.
+"""Interprets the keepalives of peers, and publishes this node's status for its own keepalives.
 
-Theory. Raft takes silence for death, and a node that is only held up (see `pulse`) is silent for as long. Its pulse
-excuses it: a follower that hears its leader's does not stand for election, a leader that hears its followers' does not
-step down. A pulse excuses, and does no more; leases, read indexes and commits rest on Raft's own messages
-(`raft.member`). Nor does it excuse everything:
+Raft treats silence as failure, but a stalled node is silent too (see `keepalive`). Keepalives give it a grace period:
+its followers do not campaign, and its leader does not step down. They have no other effect: leases, read indexes and
+commits depend only on Raft messages (`raft.member`). A peer gets no grace period if:
 
-* a node whose main thread finishes its ticks is expected to be heard through Raft itself, unless bytes of a large frame
-  are just arriving here from it (which needs no pulse), or there from here. So a network that lets pulses through and
-  nothing else keeps no leader;
-* nor is one excused that has made progress in as many ticks as an election timeout has without being heard: it is held
-  up now and then, but what it says does not arrive;
-* nor one that has been held up for `node-stall-timeout`;
-* a node that believes in another leader, or in none, is not waited for.
+* its main thread is completing ticks, unless a large frame is in transit to it or from it (the latter needs no
+  keepalive). So a network that delivers only keepalives cannot keep a leader in place;
+* it has made progress during an election timeout's worth of ticks, but none of its frames have arrived;
+* it has been stalled for `node-stall-timeout`;
+* it reports a different leader, or none.
 
-A process that is gone has no pulse, and is missed as soon as it would be without.
+A dead process sends no keepalives, so they do not delay its detection.
 
-Invariant: what is on the board (`pulse.Board`) was true when the main thread last finished a tick.
+Invariant: the shared status (`keepalive.Board`) was accurate when the main thread last completed a tick.
 """
 
 from __future__ import annotations
@@ -31,45 +28,45 @@ from redraft.raft.member import RaftNode
 
 
 class LifeSigns:
-    """What this node knows about whether another one lives."""
+    """The liveness state of one peer."""
 
     __slots__ = ("counted", "excused_ns", "frame_began_ns", "progress", "rounds")
 
     def __init__(self) -> None:
         self.progress = 0
-        """The newest progress mark in the node's pulses."""
+        """The latest progress mark in the peer's keepalives."""
         self.counted = 0
         """The last progress mark that was counted in `rounds`."""
         self.rounds = 0
-        """In how many local ticks the node has shown progress since it last sent anything but pulses."""
+        """The number of local ticks in which the peer showed progress since it last sent anything but keepalives."""
         self.excused_ns = 0
-        """When it was last excused."""
+        """When the peer's grace period was last renewed."""
         self.frame_began_ns = 0
-        """Since when every read from it has ended in the middle of a frame; 0 if the last one did not."""
+        """Since when every read from the peer has ended mid-frame; 0 if the last one did not."""
 
 
 class Liveness:
-    """The pulses at one node."""
+    """Tracks the keepalives of peers and maintains this node's shared status."""
 
     def __init__(self, settings: Settings, clock: Clock, peers: Peers, rafts: Mapping[GroupId, RaftNode]) -> None:
-        """`rafts` are the node's members of all its groups."""
+        """`rafts` maps each group to its local Raft member."""
         self._settings = settings
         self._clock = clock
         self._peers = peers
         self._rafts = dict(rafts)
         self._awake = dict(rafts)
-        """Those whose beliefs may change: their shards do not rest."""
+        """The non-quiescent groups, whose term or leader may change."""
         self._signs: dict[NodeId, LifeSigns] = {}
         self._beliefs: dict[GroupId, tuple[Term, NodeId]] = {}
         self._board = Board([0] * WORDS)
         settings.on_change("heartbeat-interval", self._follow_interval)
         self._follow_interval()
 
-    # This node's pulse.
+    # Outgoing keepalives.
 
     @property
     def board(self) -> Board:
-        """The shared memory in which this node's pulse sees what the main thread does."""
+        """The status that the main thread shares with the keepalive sender."""
         return self._board
 
     @board.setter
@@ -80,24 +77,24 @@ class Liveness:
         self.on_progress()
 
     def add(self, group: GroupId, raft: RaftNode) -> None:
-        """Add this node's member of a further group."""
+        """Register the local Raft member of a new group."""
         self._rafts[group] = self._awake[group] = raft
 
     def on_rest(self, group: GroupId) -> None:
-        """A shard begins to rest: what the board says of it holds until it wakes."""
+        """Publish the leader of a shard that is quiescing; it stays valid until the shard wakes."""
         raft = self._awake.pop(group)
         self._beliefs[group] = raft.term, raft.leader_id
         self._board.believes(group, raft.term, raft.leader_id)
 
     def on_wake(self, group: GroupId) -> None:
-        """A shard rests no more."""
+        """Resume tracking a shard that has woken."""
         self._awake[group] = self._rafts[group]
 
     def _follow_interval(self) -> None:
         self._board.beats_every(self._settings.heartbeat_interval)
 
     def on_progress(self) -> None:
-        """The main thread has finished a tick and sent its messages. Without a link nobody hears the pulse either."""
+        """Publish that a tick has completed and its messages were sent. Skipped while no peer is connected."""
         if not self._peers.has_links():
             return
         self._board.on_progress(self._clock.monotonic_ns())
@@ -112,7 +109,7 @@ class Liveness:
         if self._peers.has_links():
             self._board.on_progress(by_ns)
 
-    # The pulses of other nodes.
+    # Incoming keepalives.
 
     def _of(self, peer: NodeId) -> LifeSigns:
         signs = self._signs.get(peer)
@@ -121,15 +118,15 @@ class Liveness:
         return signs
 
     def on_frame(self, peer: NodeId) -> None:
-        """A frame has come from a node: what it says arrives."""
+        """Record that a frame has arrived from a peer."""
         self._of(peer).rounds = 0
 
     def on_bytes(self, peer: NodeId) -> None:
-        """Bytes have come from a node, and the frame is not whole yet.
+        """Record that part of a frame has arrived from a peer.
 
-        A leader's heartbeats wait behind the frame, and so do a follower's answers to them. But the bytes do not say
-        whether their sender still leads, or whom it follows. So they excuse it only when the link has been in the
-        middle of frames for longer than a heartbeat, and never where it has forgotten what it was.
+        Heartbeats and their responses are queued behind that frame. But the bytes do not show whether the sender still
+        leads, or whom it follows. So they count as a keepalive only once the link has been mid-frame for a heartbeat
+        interval, and never in groups where the sender has lost state.
         """
         known, now_ns = self._of(peer), self._clock.monotonic_ns()
         known.rounds, known.frame_began_ns = 0, known.frame_began_ns or now_ns
@@ -141,22 +138,22 @@ class Liveness:
                 raft.hear_pulse(peer, raft.term, raft.leader_id)
 
     def on_drained(self, peer: NodeId) -> None:
-        """No frame of a node is unfinished: all bytes that have come were whole frames, or its link has ended."""
+        """Record that no partial frame from a peer is pending: all frames are complete, or the link has closed."""
         self._of(peer).frame_began_ns = 0
 
     def tick(self) -> None:
-        """A Raft tick: count which nodes have shown progress. Pulses that were read at once count as one."""
+        """Count which peers have shown progress in this Raft tick. Keepalives read together count once."""
         for known in self._signs.values():
             if known.progress != known.counted:
                 known.counted = known.progress
                 known.rounds += 1
 
     def on_pulse(self, peer: NodeId, pulse: Pulse) -> None:
-        """A node's pulse has come."""
+        """Handle a peer's keepalive, and renew its grace period if it qualifies."""
         known = self._of(peer)
         known.progress = pulse.progress
         if pulse.receiving:
-            # Raft's messages to it are behind a large frame, and it has none to answer.
+            # Raft messages to the peer are queued behind a large frame, so it has nothing to respond to.
             known.rounds = 0
         settings = self._settings
         if pulse.stalled_ms >= settings.node_stall_timeout:
@@ -169,7 +166,7 @@ class Liveness:
                     self._rafts[belief.group].hear_pulse(peer, belief.term, belief.leader)
 
     def excuses(self, peer: NodeId) -> bool:
-        """Whether a node is silent and excused."""
+        """Whether a peer's keepalives currently give it a grace period."""
         known = self._signs.get(peer)
         if peer == NO_NODE or known is None or not known.excused_ns:
             return False

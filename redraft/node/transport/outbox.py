@@ -1,10 +1,10 @@
-"""What this node says to the others: one frame a peer a tick, with the messages of all groups and what is passed on.
+"""Peer message types and outgoing queues: one frame per peer per tick, with Raft messages and forwarded requests.
 
-A frame is msgpack. It is decoded strictly: whatever is not a frame is a broken peer, and its link is cut. Nothing waits
-for a peer that is not there: Raft sends again what matters, and what clients are owed is answered by `forwarding`.
+Frames are msgpack and are decoded strictly; invalid input closes the link. Messages to a disconnected peer are dropped:
+Raft retransmits what it needs, and the `forwarder` answers waiting clients.
 
-Invariant: a peer without a link has nothing queued. What a queue holds leaves with the tick; what the link then does
-not take is bounded there (`server.loop.peer_dialer`).
+Invariant: nothing is queued for a peer without a link. Queues are drained every tick; the link's send buffer is bounded
+in `server.loop.peer_dialer`.
 """
 
 from __future__ import annotations
@@ -24,29 +24,29 @@ from redraft.raft.messages import AnyMessage
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True):
-    """Commands that a node passes on to the leader for one of its sessions; it sends the next when it has the reply.
-    Without commands: the session is gone, and so is whatever the leader keeps for it."""
+    """Commands forwarded to the leader for one session, which sends its next request only after the response. An empty
+    request means that the session has closed, and releases its state on the leader."""
 
     session: int
     number: int
-    """Rises with each request, so that a late reply is recognised."""
+    """Increases with each request, so that late responses can be detected."""
     database: int
     protocol: int
     commands: bytes
-    """RESP arrays, as `entry.pack` makes them: often what the client has sent, and what will stand in the log."""
+    """RESP arrays as produced by `entry.pack`; often identical to both the client's input and the log entry."""
     transaction: bool = False
-    """The commands are those of an EXEC, whose reply alone is wanted."""
+    """Whether the commands form a transaction, in which case only EXEC's reply is returned."""
     write_index: int = 0
-    """Where the session's last write stands in the log."""
+    """The log index of the session's last write."""
     token: int = 0
-    """The name of the wait, if this is one command that may wait; it may then be executed only in `term`."""
+    """The wait token, if this is a single blocking command. It may then be executed only in `term`."""
     term: int = 0
     group: GroupId = FIRST_SHARD_GROUP
-    """The shard whose leader is asked."""
+    """The target shard."""
     began_ms: int = 0
     """When the client began to wait, if that was under an earlier leader."""
     epoch: int = 0
-    """The shard's epoch in the sender's config table; 0 if the sender has none, or runs an older version."""
+    """The shard's epoch in the sender's metadata; 0 if the sender has none, or runs an older version."""
     is_internal: bool = False
     """Whether the command is an internal one, sent by the node itself and not by a client."""
 
@@ -58,21 +58,21 @@ class Answer(msgspec.Struct, frozen=True, array_like=True):
     number: int
     data: bytes
     refused: bool = False
-    """Nothing was executed: the node that was asked does not lead that shard, or the slots are not the shard's."""
+    """Whether the request was rejected unexecuted: the node does not lead the shard, or the shard lacks the slots."""
     write_index: int = 0
-    """Where the session's last write stands in the log."""
+    """The log index of the session's last write."""
     group: GroupId = FIRST_SHARD_GROUP
     written_elsewhere: tuple[tuple[GroupId, int], ...] = ()
-    """The same for each other shard to which a write of the request has followed its key."""
+    """The last write index in each other shard that executed a write of the request because its key had migrated."""
 
 
 def refusal(request: Request) -> Answer:
-    """The answer to a request of which nothing was executed."""
+    """Build the response that rejects a request without executing it."""
     return Answer(request.session, request.number, b"", refused=True, group=request.group)
 
 
 class Interrupt(msgspec.Struct, frozen=True, array_like=True):
-    """End the wait of a request's command early (CLIENT UNBLOCK); the request is answered all the same."""
+    """Unblocks a forwarded command (CLIENT UNBLOCK). The request still gets a response."""
 
     session: int
     number: int
@@ -81,20 +81,20 @@ class Interrupt(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ReadIndex(msgspec.Struct, frozen=True, array_like=True):
-    """The leader's answer to a node that asks what its reads must wait for."""
+    """The leader's response to a read index request."""
 
     number: int
-    """The number under which the node has asked."""
+    """The number of the request."""
     index: Index = Index(0)
     time_ms: int = 0
     """The leader's clock. A read of a key that has expired by this time must go to the leader."""
     refused: bool = False
-    """The node that was asked does not lead that shard, or knows a later epoch of it."""
+    """Whether the request was rejected: the node does not lead the shard, or knows a later epoch of it."""
     group: GroupId = FIRST_SHARD_GROUP
 
 
 class KeyUses(msgspec.Struct, frozen=True, array_like=True):
-    """Keys that were read at the sender, for the node that evicts."""
+    """Keys read on the sender, reported to the leader for LRU and LFU eviction."""
 
     database: int
     keys: list[bytes]
@@ -104,63 +104,62 @@ class KeyUses(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Published(msgspec.Struct, frozen=True, array_like=True):
-    """A message for those who listen to a channel at the receiver."""
+    """A Pub/Sub message for the receiver's subscribers."""
 
     sharded: bool
     """Whether it is a shard channel."""
     channel: bytes
     message: bytes
     number: int = 0
-    """Rises with each message of the sender (see `message_order`); an older version has none."""
+    """The sender's sequence number (see `pubsub_order`); 0 from older versions."""
     by_proxy: bool = False
-    """Whether the client that published it may be connected to another node than the sender."""
+    """Whether the publishing client may be connected to a node other than the sender."""
     follows: tuple[tuple[NodeId, int], ...] = ()
-    """The messages that are to be heard before it, by node and number."""
+    """The messages that must be delivered first, as (node, sequence number)."""
 
 
 class Frame(msgspec.Struct, frozen=True, array_like=True):
-    """What one node says to another in a tick."""
+    """All messages from one node to another in one tick."""
 
     raft: list[tuple[int, AnyMessage]] = []
     requests: list[Request] = []
     answers: list[Answer] = []
     interrupts: list[Interrupt] = []
     asks: list[int] = []
-    """Numbers of read indexes that the sender asks for."""
+    """The numbers of the sender's read index requests."""
     read_indexes: list[ReadIndex] = []
     proposals: list[Proposal] = []
-    """Changes of the config table that the sender asks for."""
+    """Proposed changes to the cluster metadata."""
     clocks: ClockWord | None = None
-    """The sender's clocks, added a few times a second to a frame that leaves anyway."""
+    """The sender's clocks, piggybacked a few times per second."""
     run_ids: dict[NodeId, str] | None = None
-    """Which nodes the sender hears, and the run id of each (see `door`); None where nothing is said of that."""
+    """The run id of each live peer of the sender (see `fencing`); None if not reported in this frame."""
     beat: int = 0
-    """To be sent back as an echo."""
+    """A ping, which the receiver returns as a pong."""
     echo: int = 0
-    """The receiver's last beat."""
+    """A pong: the last ping received from this frame's recipient."""
     standings: list[Standing] = []
-    """What the sender has promised (see `standing`); it is read before the Raft messages."""
+    """The sender's durability watermarks (see `watermarks`), processed before the Raft messages."""
     uses: list[KeyUses] = []
     published: list[Published] = []
-    """In the order in which clients have published them."""
+    """Pub/Sub messages, in publication order."""
     asked_groups: list[GroupId] = []
     """The shard of each of `asks`. An older version names none, and means the first one."""
     asked_epochs: list[int] = []
     """The epoch of each of those shards, as in `Request`."""
     leads: list[tuple[GroupId, Term]] = []
-    """Shards that the sender leads, and in which term, if the receiver is not of their groups and hears it from nobody
-    else."""
+    """The shards that the sender leads, with their terms. Sent to non-members, which get no Raft messages."""
     slow: list[SlowWord] = []
     table_version: int = 0
-    """The version of the config table by which the sender has made this frame; 0 if it runs an older version."""
+    """The sender's metadata version when it built the frame; 0 if it runs an older version."""
     is_abridged: bool = False
-    """Whether keys were left out of its entries or requests (see `abridging`)."""
+    """Whether keys were elided from the frame's entries or requests (see `payload_elision`)."""
     busy: str = ""
     """The BUSY error, if the sender made this frame from within a long script (see `busy_responder`)."""
 
 
 FULL_BYTES = 64 << 20
-"""A frame takes no more of what is passed on, and of answers, than this, unless a single one is larger."""
+"""The limit for requests and responses in one frame. A single larger message may exceed it."""
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -168,16 +167,16 @@ _decode = msgspec.msgpack.Decoder(Frame).decode
 
 
 def encode_frame(frame: Frame) -> bytes:
-    """The bytes of a frame."""
+    """Encode a frame, without the length prefix."""
     return _encode(frame)
 
 
 def decode_frame(data: bytes | memoryview) -> Frame:
-    """The frame that some bytes hold. Raises FrameError."""
+    """Decode a frame. Raises FrameError."""
     try:
         return _decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise FrameError(f"a frame that cannot be read: {error}") from error
+        raise FrameError(f"malformed frame: {error}") from error
 
 
 def _empty(table_version: int) -> Frame:
@@ -201,29 +200,29 @@ def _empty(table_version: int) -> Frame:
 
 
 class Peers:
-    """The queues to the other nodes, as far as there are links."""
+    """The outgoing message queues of all connected peers."""
 
     def __init__(self) -> None:
         self.table_version = 0
-        """The version of this node's config table, which each frame names."""
+        """This node's metadata version, included in every frame."""
         self._abridge: Callable[[NodeId, Frame], Frame] | None = None
         self._links: dict[NodeId, int] = {}
         """When the link to each node was opened, by the wall clock."""
         self.unheard: set[NodeId] = set()
-        """The nodes whose link to here was lost, and from which no frame has come since."""
+        """Peers whose inbound link was lost and that have sent no frame since."""
         self.busy: dict[NodeId, str] = {}
         """The BUSY error of each node whose last frame was sent from within a long script."""
         self._is_busy_announced = False
         self._frames: dict[NodeId, Frame] = {}
-        """What each node is told with this tick, if anything."""
+        """The frame being built for each peer in this tick."""
         self._offered: dict[NodeId, Standing] = {}
-        """The standing that each node is told with the next frame which leaves to it anyway."""
+        """The watermark to piggyback on each peer's next frame."""
         self._sizes: dict[NodeId, int] = {}
         """How many bytes of requests and answers each node's next frame has."""
         self._full: list[tuple[NodeId, Frame]] = []
-        """The frames that are full, in order; they leave before the current one."""
+        """Full frames, in order. They are sent before the current frame."""
         self._untold: set[NodeId] = set()
-        """Nodes whose next frame tells what this node's clocks show."""
+        """Peers whose next frame includes a clock report."""
         self._run_ids: dict[NodeId, str] | None = None
         self._beat = 0
         self._echoes: dict[NodeId, int] = {}
@@ -237,12 +236,12 @@ class Peers:
         return peer in self._links
 
     def can_answer(self, peer: NodeId) -> bool:
-        """Whether a request gets to a node, and this one would notice if the answer were lost. A node may write into a
-        broken link for a while, and only the end of a link tells this one of such a loss."""
+        """Whether a request can reach a peer and a lost response would be detected. A peer may write to a broken link
+        for a while, and this node detects the loss only when an inbound link closes."""
         return peer in self._links and peer not in self.unheard
 
     def linked_to(self) -> list[NodeId]:
-        """The nodes that there are links to."""
+        """The peers to which this node has an outbound link."""
         return list(self._links)
 
     def linked_since_ms(self, peer: NodeId) -> int:
@@ -250,14 +249,14 @@ class Peers:
         return self._links[peer]
 
     def open(self, peer: NodeId, now_ms: int = 0) -> None:
-        """There is a link to a node, and what was queued for an earlier one is gone."""
+        """Register a new outbound link, and discard anything queued for the previous one."""
         self._links[peer] = now_ms
         self._frames.pop(peer, None)
         self._untold.add(peer)
         self._forget_full(peer)
 
     def close(self, peer: NodeId) -> None:
-        """The link has ended."""
+        """Remove an outbound link and its queued messages."""
         self._links.pop(peer, None)
         self._frames.pop(peer, None)
         self._untold.discard(peer)
@@ -269,29 +268,29 @@ class Peers:
         self._full = [each for each in self._full if each[0] != peer]
 
     def abridge_by(self, abridge: Callable[[NodeId, Frame], Frame] | None) -> None:
-        """Have frames shortened before they leave, from now on; None: no longer."""
+        """Set the function that elides payloads from outgoing frames; None disables elision."""
         self._abridge = abridge
 
     def tell_clocks(self) -> None:
-        """Have the next frame to each node tell of the clocks here."""
+        """Include a clock report in the next frame to each peer."""
         self._untold.update(self._links)
 
     def send_raft(self, group: GroupId, messages: Iterable[AnyMessage]) -> None:
-        """Send messages of a group, each to where it belongs; those without a link are lost."""
+        """Queue a group's Raft messages. Messages to disconnected peers are dropped."""
         for message in messages:
             queue = self._frame(message.to)
             if queue is not None:
                 queue.raft.append((group, message))
 
     def _frame(self, peer: NodeId) -> Frame | None:
-        """What a node is told with this tick; None without a link."""
+        """The frame being built for a peer; None without a link."""
         frame = self._frames.get(peer)
         if frame is None and peer in self._links:
             frame = self._frames[peer] = _empty(self.table_version)
         return frame
 
     def _queue(self, peer: NodeId, size: int) -> Frame | None:
-        """The frame that so many bytes are to be put into."""
+        """Return the frame for a message of `size` bytes, starting a new one if the current frame is full."""
         queue = self._frame(peer)
         if queue is not None:
             held = self._sizes.get(peer, 0)
@@ -303,25 +302,25 @@ class Peers:
         return queue
 
     def send_request(self, peer: NodeId, request: Request) -> None:
-        """Pass commands on; without a link they are lost, and `forwarding` is told of that."""
+        """Queue a forwarded request. It is dropped without a link; the `forwarder` is notified of link loss."""
         queue = self._queue(peer, len(request.commands))
         if queue is not None:
             queue.requests.append(request)
 
     def send_answer(self, peer: NodeId, answer: Answer) -> None:
-        """Send replies back; they are lost without a link, and then the other end knows it."""
+        """Queue a response. It is dropped without a link, which the requester detects."""
         queue = self._queue(peer, len(answer.data))
         if queue is not None:
             queue.answers.append(answer)
 
     def send_uses(self, peer: NodeId, uses: KeyUses) -> None:
-        """Tell the leader what was read here; it is lost without a link."""
+        """Queue a report of locally read keys for the leader. It is dropped without a link."""
         queue = self._queue(peer, sum(map(len, uses.keys)))
         if queue is not None:
             queue.uses.append(uses)
 
     def publish(self, published: Published) -> None:
-        """Bring a message to every node; one without a link does not hear it."""
+        """Queue a Pub/Sub message for every connected peer."""
         size = len(published.channel) + len(published.message)
         for peer in self._links:
             queue = self._queue(peer, size)
@@ -329,7 +328,7 @@ class Peers:
             queue.published.append(published)
 
     def send_interrupt(self, peer: NodeId, interrupt: Interrupt) -> None:
-        """Have a wait ended that was passed on."""
+        """Ask the leader to unblock a forwarded command."""
         queue = self._frame(peer)
         if queue is not None:
             queue.interrupts.append(interrupt)
@@ -349,40 +348,40 @@ class Peers:
             queue.read_indexes.append(answer)
 
     def tell_lead(self, peer: NodeId, group: GroupId, term: Term) -> None:
-        """Tell a node that is not of a shard's group that this one leads it."""
+        """Announce this node's leadership of a shard to a non-member."""
         queue = self._frame(peer)
         if queue is not None:
             queue.leads.append((group, term))
 
     def tell_slow(self, peer: NodeId, word: SlowWord) -> None:
-        """Tell a node of slow commands; it does not hear it without a link."""
+        """Queue a SLOWLOG message. It is dropped without a link."""
         queue = self._frame(peer)
         if queue is not None:
             queue.slow.append(word)
 
     def send_proposal(self, peer: NodeId, proposal: Proposal) -> None:
-        """Ask the config group's leader for a change; it is lost without a link, and asked for again."""
+        """Queue a metadata proposal. It is dropped without a link; the proposer retries."""
         queue = self._frame(peer)
         if queue is not None:
             queue.proposals.append(proposal)
 
     def keep_alive(self, run_ids: dict[NodeId, str], beat: int) -> None:
-        """Send every node a frame with the next tick, if only to report which nodes this one hears."""
+        """Send every peer a ping and the run ids of live peers in the next tick, even if nothing else is queued."""
         self._run_ids, self._beat = run_ids, beat
 
     def echo(self, peer: NodeId, beat: int) -> None:
-        """Send a node's beat back to it."""
+        """Queue the pong for a peer's ping."""
         if peer in self._links:
             self._echoes[peer] = beat
 
     def send_standing(self, peer: NodeId, standing: Standing) -> None:
-        """Tell a node how far this one is."""
+        """Queue this node's watermark for a peer."""
         queue = self._frame(peer)
         if queue is not None:
             queue.standings.append(standing)
 
     def offer_standing(self, peer: NodeId, standing: Standing) -> None:
-        """Tell a node how far this one is with the next frame that leaves anyway."""
+        """Piggyback this node's watermark on the next frame to a peer, without causing one."""
         self._offered[peer] = standing
 
     def take_busy_frames(self, word: Callable[[], ClockWord], error: str) -> list[tuple[NodeId, bytes]]:
@@ -396,7 +395,7 @@ class Peers:
         return frames
 
     def take_frames(self, word: Callable[[], ClockWord]) -> list[tuple[NodeId, bytes]]:
-        """The frames of this tick, encoded; `word` is what the clocks here show."""
+        """Drain and encode this tick's frames. `word` produces the clock report."""
         if self._is_busy_announced:
             self._is_busy_announced = False
             for peer in self._links:

@@ -1,4 +1,4 @@
-"""What nodes tell each other of slow commands (see `slow_elsewhere`)."""
+"""Peer messages about slow forwarded commands (see `remote_slowlog`)."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ NOT_SHOWN = -1
 
 
 class SlowFrom(msgspec.Struct, frozen=True, array_like=True, tag=0):
-    """Commands of the sender's clients are slow from so many microseconds on; negative: never."""
+    """The sender's SLOWLOG threshold in microseconds; negative if disabled."""
 
     slower_than_us: int
 
 
 class SlowCommand(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """A command that the receiver has passed on was slow at the sender."""
+    """Reports that a command forwarded by the receiver was slow on the sender."""
 
     session: int
     """The session for which the receiver forwarded the command."""
     words: list[bytes]
-    """As SLOWLOG shows them."""
+    """The command's arguments, truncated as in SLOWLOG."""
     duration_us: int
     number: int
     """The entry in the sender's SLOWLOG, or `NOT_SHOWN`."""

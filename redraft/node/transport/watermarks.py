@@ -1,15 +1,17 @@
-"""What nodes tell each other of promises: how far the teller is, and how far the receiver had been.
+"""Durability watermarks, exchanged by peers to detect a node that restarted with lost Raft state.
 
-A *life* is one run of a node's process, known by a token that is drawn at its start. (A process that is overtaken by a
-copy of its directory, or drops entries of a damaged log, begins another life, as if it had been started again: see
-`memory`.) A node keeps the tokens of its last starts, each with how far its groups' logs went then (`Start`), and tells
-them. So a copy of a directory is known by a start that the node has had and the copy has not, and a disk that was put
-back or has lost writes by what the log had at the first start after a life, when more had been promised in it.
+A *boot epoch* is one run of a node's process, identified by a random token. A running process also starts a new epoch
+if a copy of its directory has superseded it, or if it drops corrupt log entries (see `amnesia`). A node persists and
+reports its recent boots, each with the log positions found at that time (`Start`).
 
-Example. Node 3 promised entry 300 in the life a, and others remember that. It comes back as the life c with the
-starts a, c; at c its log went to entry 100: it has forgotten. It comes back with the starts x, c: it has forgotten
-the life a. It comes back with the starts a, b, c, and at b its log went to entry 310: it has forgotten nothing that
-they know of.
+A copied directory is detected because it lacks a boot that peers know about. A rollback or lost write is detected
+because the log at the next boot ends before what the previous epoch acknowledged.
+
+For example, peers know that node 3 acknowledged entry 300 in epoch a. It returns in epoch c and reports:
+
+* boots a, c, with the log ending at 100 at c: it has lost entries;
+* boots x, c: it has lost all of epoch a;
+* boots a, b, c, with the log ending at 310 at b: it has lost nothing that its peers know about.
 """
 
 from __future__ import annotations
@@ -23,90 +25,90 @@ from redraft.raft.messages import Position
 
 
 class Start(msgspec.Struct, frozen=True, array_like=True):
-    """The beginning of one life of a node."""
+    """The record of one boot epoch."""
 
     token: str
     ends: dict[int, Position] = {}
-    """For each group, the term and the last index of its log, as the start found them."""
+    """Each group's term and last log index at boot."""
     whole: dict[int, int] = {}
-    """The groups in which the node had forgotten something and has caught up in this life. Each has the highest number
-    of the starts that the node was told it had forgotten, or this start's own."""
+    """The groups in which the node recovered from state loss during this epoch. Each maps to the highest boot number
+    that the node was told it had lost, or to this boot's number."""
     number: int = 0
-    """Which of its starts it is. Those that come after it has caught up have higher numbers than those it forgot."""
+    """The boot number. Boots after a recovery are numbered above all lost ones."""
 
 
 class Remembered(msgspec.Struct, frozen=True, array_like=True):
-    """The most that a member of a group is known to have promised."""
+    """The highest position that a group member is known to have acknowledged."""
 
     token: str = ""
-    """The process that had promised it; empty if only messages of the member are known."""
+    """The boot epoch that acknowledged it; empty if it is known only from Raft messages."""
     number: int = 0
-    """The number of the start with which that process began."""
+    """The boot number of that epoch."""
     position: Position = Position()
     later_token: str = ""
-    """A later life that was not trusted when it was last heard. It may have caught up since, and promised anything."""
+    """A later epoch that was distrusted when last seen. It may since have caught up and acknowledged anything."""
     later_number: int = 0
 
     def newest(self) -> Remembered:
-        """The last life that is known, without its promises."""
+        """The latest known boot epoch, without a position."""
         if self.later_token:
             return Remembered(self.later_token, self.later_number)
         return Remembered(self.token, self.number)
 
     def as_of_newest(self) -> Remembered:
-        """The last life that is known, with the promises of the earlier one: a node that lacks it lacks those too."""
+        """The latest known boot epoch with the earlier one's position: a node that lost the epoch lost that too."""
         return msgspec.structs.replace(self.newest(), position=self.position)
 
 
 NEW = Remembered()
-"""What a node notes as forgotten in a group whose log is new to it, if nothing suggests an earlier log."""
+"""The state-loss marker for a newly created log, if nothing suggests that the node had an earlier one."""
 
 
 class Had(msgspec.Struct, frozen=True, array_like=True):
-    """What a node had in a group that it was taken out of."""
+    """A node's last log position and voters in a group from which it was removed."""
 
     log_end: Position = Position()
     voters: tuple[NodeId, ...] = ()
 
 
 class GroupStanding(msgspec.Struct, frozen=True, array_like=True):
-    """One group's part of what a node tells."""
+    """The part of a watermark that concerns one group."""
 
     group: int
     term: Term
     promised: Position
-    """What others may hold the sender to."""
+    """The position that peers may rely on the sender to retain."""
     log_end: Position
     """The term and index of its last durable entry."""
     voters: tuple[NodeId, ...]
     """The voters of the group that the sender knows of."""
     forgetful: bool = False
-    """Whether the sender knows that it has forgotten something, and has not caught up yet."""
+    """Whether the sender knows that it has lost state and has not caught up yet."""
     of_you: Remembered = Remembered()
-    """What it remembers of the receiver."""
+    """The receiver's watermark as recorded by the sender."""
     has_left: bool = False
-    """Whether the sender was taken out of the group, and has let go of its log: where that ended and who voted then is
-    what it tells."""
+    """Whether the sender was removed from the group and has deleted its log. It then reports the log end and the voters
+    at the time of removal."""
     is_new: bool = False
-    """Whether the sender is forgetful only because its log is new. An older version neither says nor reads it."""
+    """Whether the sender is amnesiac only because its log is new. Older versions neither send nor read this."""
 
 
 class Standing(msgspec.Struct, frozen=True, array_like=True):
-    """What a node tells another of itself, and of the other."""
+    """A node's durability watermarks, together with those that it has recorded for the receiver."""
 
     starts: tuple[Start, ...]
-    """The sender's last starts."""
+    """The sender's recent boots."""
     heard: str
-    """The token of the receiver's last life that the sender has heard of."""
+    """The token of the receiver's latest boot epoch known to the sender."""
     groups: tuple[GroupStanding, ...]
     gone: tuple[NodeId, ...] = ()
-    """The nodes that were last removed from the cluster, and so from all groups: nobody waits for them."""
+    """The nodes most recently removed from the cluster, and thus from all groups. No peer waits for them."""
     disk_is_full: bool = False
     """Whether less than `disk-reserve` is free on the sender's disk."""
 
 
 def has_forgotten(starts: Sequence[Start], group: int, known: Remembered) -> bool:
-    """Whether a node that tells of these last starts has less in a group than is known of it."""
+    """Whether a node with this boot history has lost state that it is known to have had in a group."""
     if known.later_token and has_forgotten(starts, group, known.newest()):
         return True
     tokens = [start.token for start in starts]
@@ -114,7 +116,7 @@ def has_forgotten(starts: Sequence[Start], group: int, known: Remembered) -> boo
     if known.token in tokens:
         later = starts[tokens.index(known.token) + 1 :]
     elif known.token and starts and known.number >= starts[0].number:
-        # That start should be among them: this is a copy from before it.
+        # The known boot is missing from the history, so the directory was copied before it.
         return not any(start.whole.get(group, 0) >= known.number for start in starts)
     if not later or any(group in start.whole for start in later):
         return False
@@ -122,6 +124,6 @@ def has_forgotten(starts: Sequence[Start], group: int, known: Remembered) -> boo
 
 
 def is_overtaken(starts: Sequence[Start], known: Remembered) -> bool:
-    """Whether others know a life of the node that is not among `starts`, and no earlier than the last of them."""
+    """Whether peers know a boot epoch that is missing from `starts` and is no older than the last one there."""
     life = known.newest()
     return bool(life.token) and life.number >= starts[-1].number and all(each.token != life.token for each in starts)

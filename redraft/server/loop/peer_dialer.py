@@ -1,10 +1,8 @@
-"""Links to the other nodes: this node dials one to each of them, and sends its frames on it.
+"""Dials and maintains one outbound link to each peer.
 
-Each has a trio task that connects, greets (`node.transport.handshake`), hands the socket to the reactor, and begins anew with
-a growing pause when it breaks. Names are looked up at each attempt, since a node may come back under another address.
-
-With `tls-cluster` all of it goes through TLS (`tls`), greeting included; the context is asked for at each attempt,
-since certificates may have been read anew.
+Each link has a trio task that connects, performs the handshake (`node.transport.handshake`), passes the socket to the
+reactor, and reconnects with exponential backoff. With `tls-cluster`, the handshake runs over TLS too. Every attempt
+resolves the host name and fetches the TLS context again, since addresses and certificates can change.
 """
 
 from __future__ import annotations
@@ -36,16 +34,16 @@ FIRST_PAUSE_SECONDS = 0.05
 LAST_PAUSE_SECONDS = 1.0
 GREETING_SECONDS = 5.0
 UNREACHED_SECONDS = 2.0
-"""How long a node may be out of reach before the log says so: it may just be starting."""
+"""Grace period before an unreachable peer is logged; it may still be starting."""
 LOOK_SECONDS = 0.1
-"""How long it waits between two looks at who the members are."""
+"""Poll interval for membership changes."""
 
 
 async def keep_links(node: Node, reactor: Reactor) -> None:
-    """Keep a link to every other member, as members come and go and move, for ever. Raises OutcastError."""
+    """Maintain a link to every other member until cancelled, following membership changes. Raises OutcastError."""
     kept: dict[NodeId, tuple[str, trio.CancelScope]] = {}
     outcast: list[OutcastError] = []
-    """The refusals by other nodes. The first is raised outside the nursery, which would wrap it in a group."""
+    """Rejections by peers. The first is raised outside the nursery, to avoid an ExceptionGroup."""
     async with trio.open_nursery() as nursery:
         while True:
             wanted = node.members.others()
@@ -74,7 +72,7 @@ async def _keep_until(
 
 
 async def keep_link(reactor: Reactor, node: Node, peer: NodeId, address: str) -> None:
-    """Keep a link to a node, for ever. Raises OutcastError."""
+    """Maintain the link to one peer until cancelled. Raises OutcastError."""
     pause = FIRST_PAUSE_SECONDS
     lost_at = trio.current_time()
     told: set[str] = set()
@@ -84,25 +82,25 @@ async def keep_link(reactor: Reactor, node: Node, peer: NodeId, address: str) ->
             with trio.fail_after(GREETING_SECONDS):
                 stream = await dial(node, peer, address, b"FRAMES", reactor.peer_context())
         except (OSError, GreetingError, trio.TooSlowError) as error:
-            reason = reason_of(error) or "it does not answer"
+            reason = reason_of(error) or "timed out"
             if reason not in told and trio.current_time() - lost_at >= UNREACHED_SECONDS:
-                log.warning("node %d at %s is not reached: %s", peer, address, reason)
+                log.warning("node %d at %s is unreachable: %s", peer, address, reason)
                 told.add(reason)
             await trio.sleep(pause * random.uniform(0.5, 1.0))
             pause = min(2 * pause, LAST_PAUSE_SECONDS)
             continue
         link = OutgoingLink(peer, stream.socket)
-        log.info("node %d at %s is reached", peer, address)
+        log.info("connected to node %d at %s", peer, address)
         reactor.links.add(link)
         pause = FIRST_PAUSE_SECONDS
         told.clear()
         await link.lost.wait()
         lost_at = trio.current_time()
-        log.info("the connection to node %d is lost", peer)
+        log.info("lost connection to node %d", peer)
 
 
 async def dial(node: Node, peer: NodeId, address: str, purpose: bytes, context: ssl.SSLContext | None = None) -> Stream:
-    """Connect and greet. Raises OSError, GreetingError, OutcastError."""
+    """Connect to a peer and perform the handshake. Raises OSError, GreetingError, OutcastError."""
     stream = await connect(address, context)
     try:
         call = Call(node.caller, peer, purpose, os.urandom(NONCE_BYTES))
@@ -132,22 +130,22 @@ async def ask_or_error(stream: Stream, *words: bytes) -> object:
 
 
 async def read_reply(stream: Stream) -> object:
-    """The next reply; the other end must send nothing after it unasked. Raises OSError, GreetingError."""
+    """Read one reply and raise if it is an error. Bytes after it are discarded. Raises OSError, GreetingError."""
     reply = await read_reply_or_error(stream)
     if isinstance(reply, ErrorReply):
-        raise GreetingError(f"it says: {reply}")
+        raise GreetingError(f"the peer replied: {reply}")
     return reply
 
 
 async def read_reply_or_error(stream: Stream) -> object:
-    """The next reply, as `read_reply`, or the error that was answered. Raises OSError, GreetingError."""
+    """Like `read_reply`, but return an error reply instead of raising it. Raises OSError, GreetingError."""
     reader = ReplyReader()
     try:
         while (reply := reader.next()) is NOTHING:
             data = await stream.receive_some()
             if not data:
-                raise GreetingError("it closes the connection")
+                raise GreetingError("the peer closed the connection")
             reader.feed(data)
     except BadReplyError as error:
-        raise GreetingError("it does not speak the protocol") from error
+        raise GreetingError("the peer's reply is not valid RESP") from error
     return reply

@@ -1,22 +1,17 @@
-"""The reactor: all client sockets on one epoll, drained by one trio task, a tick at each wake-up.
+"""The event loop: one trio task drains one epoll of all sockets, and runs a tick per wake-up.
 
-Theory. A trio task for each connection costs 30 µs a request; one task that drains every ready
-socket costs a third of it, and gathers the writes of all clients into one log entry and one fsync. So sockets are
-registered with an epoll of our own, and trio waits for the epoll's descriptor. A wake-up runs ticks as long as sockets
-stay ready, or are again within a moment: the way through trio's scheduler takes longer than a client that was answered
-needs to send its next command. At least every `SCHEDULE_NS` that way is taken, so that other tasks get their turn;
-more often while one of them has work under way (`share_with`).
+A trio task per connection costs 30 µs per request. A single task costs a third of that, and batches the writes of all
+clients into one log entry and one fsync. The sockets are therefore on a private epoll, whose descriptor trio waits for.
+Ticks continue while sockets are ready or become ready shortly, because a trip through trio's scheduler takes longer
+than a client needs to send its next command. The loop yields to other tasks at least every `SCHEDULE_NS`, and more
+often while one is busy (`share_with`).
 
-Persistence. An fsync of a fast disk (some hundred µs) is awaited inline, because a thread that comes back from its
-fsync must wait for the GIL; on a slow disk it runs in the persister thread, ticks go on, and writes gather
-meanwhile. Which of the two is measured all the time (`Persistence`).
+On a fast disk (a few hundred µs) the fsync runs inline, since a thread would have to reacquire the GIL. On a slow disk
+it runs in the persister thread while ticks continue and writes accumulate. `Persistence` chooses by measured latency.
 
-Invariants: nothing here blocks but an inline fsync that was measured to be short; a session is closed exactly once.
+Invariants: nothing blocks except an inline fsync that is expected to be short; each session is closed exactly once.
 
-What this leaves out: who is let in (`acceptor`), how replies are written (`writer`) and frames to other nodes
-(`link_sockets`), what bytes mean (the node).
-
-The file is long because all steps of a tick share its time, and the same sockets.
+See `server/net/` for accepting (`acceptor`), writing replies (`writer`) and sending frames (`peer_sockets`).
 """
 
 from __future__ import annotations
@@ -47,37 +42,35 @@ from redraft.server.store.log_writer import Persistence
 log = logging.getLogger("redraft.server")
 
 RECEIVE_LARGE_BYTES = 1024 * 1024
-"""The size of a read after one that filled the smaller buffer: a large value is on its way."""
+"""Read size after a read fills the small buffer, which suggests a large value."""
 EVENTS_A_TICK = 1024
 SCHEDULE_NS = 20_000_000
-"""The longest that ticks go on without a turn for trio's other tasks. A turn of theirs costs about as much as a tick,
-even when they have nothing to do."""
+"""Maximum time between yields to trio. A yield costs about one tick, even if the other tasks are idle."""
 SHARED_NS = 5_000_000
-"""As `SCHEDULE_NS`, while another task has work under way, such as a snapshot that gets on by a chunk a turn."""
+"""Replaces `SCHEDULE_NS` while another task is busy, such as a snapshot that sends one chunk per yield."""
 LINK_READS = 16
-"""Reads of each link, of `RECEIVE_LARGE_BYTES`, before Raft's clock ticks."""
+"""Maximum reads of `RECEIVE_LARGE_BYTES` per peer link before a Raft clock tick."""
 MOST_BACKLOG = 1000
-"""A client with more commands waiting than this is not read until some are done."""
+"""Reading from a client pauses while it has more queued commands than this."""
 LAST_POLL_SECONDS = 0.001
-"""How often a server that stops looks whether its last fsync has ended, and whether sockets take more."""
+"""Poll interval during shutdown, for the final fsync and for writable sockets."""
 LAST_WORD_SECONDS = 1
-"""How long a server that stops goes on sending replies that sockets have not taken yet."""
+"""How long shutdown keeps trying to send buffered replies."""
 GATHER_NS = 2_500_000
-"""How long a tick with writes goes on looking for ready sockets before its fsync, as long as there are any. Fifty
-pipelines take more than a millisecond to read, and those that are left out cost an fsync of their own."""
+"""Group commit window: how long a tick with writes keeps reading ready sockets before its fsync. Reading fifty
+pipelines takes over a millisecond, and any that miss the window need another fsync."""
 EXPECT_NS = 3_000_000
-"""As `GATHER_NS`, where the writes go to other nodes, and the clients that were just answered may send more.
-(PostgreSQL's commit_delay is the same bet.)"""
+"""Replaces `GATHER_NS` when writes are replicated and recently answered clients are likely to send more (compare
+PostgreSQL's commit_delay)."""
 NEXT_SECONDS = 0.001
-"""How long to wait here for the next socket that is ready, before trio does. (The least that an epoll can wait.)"""
+"""How long to block in epoll before yielding to trio. This is epoll's minimum timeout."""
 EXCHANGE_SECONDS = 0.003
-"""As `NEXT_SECONDS`, while entries go to and from other nodes in close succession. A node of a busy cluster is idle
-for that long within each exchange, and all nodes would wait while it goes through trio."""
+"""Replaces `NEXT_SECONDS` during steady replication. A node in a busy cluster idles about this long per round trip, and
+yielding to trio would delay all nodes."""
 LARGE_CHUNK_BYTES = 2048
-"""After a read of this much the time is looked at: there may be thousands of commands in it."""
+"""A read of this size triggers a deadline check, since it may hold many commands."""
 INPUT_NS = 20_000_000
-"""A tick that has run for so long reads no more from clients once one of them has sent much; it still reads what other
-nodes send."""
+"""After this long, a large read ends client input for the tick. Peer links are still read."""
 LONG_TICK_NS = 1_000_000
 """A longer tick is reported to LATENCY, whose threshold is in whole milliseconds."""
 
@@ -87,7 +80,7 @@ _READABLE = select.EPOLLIN | select.EPOLLHUP | select.EPOLLERR | select.EPOLLRDH
 
 
 class Reactor:
-    """Sockets of one node."""
+    """The event loop and sockets of one node."""
 
     def __init__(
         self,
@@ -96,7 +89,7 @@ class Reactor:
         listeners: list[Listener],
         certificates: Certificates | None = None,
     ) -> None:
-        """`certificates` are needed where one of the listeners is for TLS."""
+        """`certificates` is required if any listener uses TLS."""
         self._node = node
         self.certificates = certificates
         self._persistence = persistence
@@ -114,37 +107,37 @@ class Reactor:
         self._epoll.register(self._wake_fd, select.EPOLLIN)
         self._persisting = False
         self._has_started = False
-        """Whether the last tick has given another task something to do that a client may wait for."""
+        """Whether the last tick started a background job, which a client may be waiting for."""
         self._sharing = 0
-        """How many other tasks have work under way."""
+        """Number of busy background tasks; see `share_with`."""
         self._persisted_ns = 0
         """When entries were last made durable."""
         self._exchanges_until_ns = 0
-        """Until when the next entries, or their acknowledgements, are expected."""
+        """More entries or acknowledgements are expected until this time."""
         self._input_ends_ns = 0
-        """When the present tick reads no more from clients."""
+        """The current tick's deadline for reading client input."""
         self.stopping = False
         node.stopping.on_last_input = self._hear_no_more
         self.on_job: Callable[[Job], None] = lambda job: None
         """Starts a background job of the node."""
         self.on_wanting_snapshot: Callable[[Side, NodeId], None] = lambda side, peer: None
-        """Begins to send a snapshot of a side's shard to a node."""
+        """Starts sending a shard's snapshot to a peer."""
         self._pauses: list[tuple[int, trio.Event]] = []
-        """Until when each of the other tasks pauses, and what ends that."""
+        """Deadline and wake-up event of each task waiting in `pause`."""
 
     def wake(self) -> None:
-        """Have a tick run soon; from any thread."""
+        """Schedule a tick. Thread-safe."""
         os.eventfd_write(self._wake_fd, 1)
 
     async def pause(self, seconds: float) -> None:
-        """Wait for `seconds`, and then until Raft's clock wakes the node. Tasks that poll use this so as not to wake an
-        idle node."""
+        """Sleep until the first Raft clock tick after `seconds`. Polling tasks use this to avoid waking an idle
+        node."""
         over = trio.Event()
         self._pauses.append((time.monotonic_ns() + int(seconds * 1e9), over))
         await over.wait()
 
     def share_with(self, task: Callable[[], Awaitable[None]]) -> Callable[[], Awaitable[None]]:
-        """Keep turns short from now until a task has ended. Returns what to start in its place."""
+        """Yield to trio more often from now until `task` ends. The caller must start the returned wrapper."""
         self._sharing += 1
 
         async def run() -> None:
@@ -156,7 +149,7 @@ class Reactor:
         return run
 
     async def run(self) -> None:
-        """Run ticks until `stopping`. Raises StorageError when the disk refuses."""
+        """Run ticks until `stopping` is set. Raises StorageError on a disk failure."""
         try:
             while not self.stopping:
                 is_exchanging = not self._has_started and time.monotonic_ns() < self._exchanges_until_ns
@@ -173,7 +166,7 @@ class Reactor:
             self._close_all()
 
     def _next_events(self) -> list[tuple[int, int]] | None:
-        """What another tick should look at now, maybe nothing; None when it is other tasks' turn."""
+        """Return the events for the next tick (possibly none), or None to yield to trio."""
         if self._has_work():
             return self._epoll.poll(0, EVENTS_A_TICK)
         seconds = EXCHANGE_SECONDS if time.monotonic_ns() < self._exchanges_until_ns else NEXT_SECONDS
@@ -184,13 +177,13 @@ class Reactor:
         return self._node.has_rest() if self._persisting else self._node.wants_tick()
 
     async def _answer_all(self) -> None:
-        """Apply and answer what came in before the end, and see that the answers leave."""
+        """At shutdown, apply the pending writes and flush all replies."""
         while self._persisting or self._node.has_writes():
             while self._persisting and not self._persistence.finished():
                 await trio.sleep(LAST_POLL_SECONDS)
             self._persist()
             for side in self._node.sides:
-                side.shard.tries_no_more = False  # no other client waits for a turn any more
+                side.shard.tries_no_more = False  # fairness to other clients no longer matters
         self._send()
         with trio.move_on_after(LAST_WORD_SECONDS):
             while unsent := [each for each in self._connections.values() if each.unsent]:
@@ -221,7 +214,7 @@ class Reactor:
             self._read_links()
             node.raft_clock.tick()
             self._end_pauses(started_ns)
-        # What came in meanwhile may share the entry and the fsync of what came in first.
+        # Group commit: input that arrived meanwhile can share the log entry and the fsync.
         while node.has_writes() and not self._persisting:
             if node.switch is not None and True in [side.shard.batch.is_urgent for side in node.visited]:
                 break
@@ -263,12 +256,12 @@ class Reactor:
                 self._pauses.append((until_ns, over))
 
     def _send(self) -> None:
-        """Send what is ready: to other nodes, for whose clients some of it is, and to clients."""
+        """Send pending frames, which may carry replies to forwarded commands, and then client replies."""
         self.links.send_frames()
         self.writer.send_all()
 
     def _serve(self, events: list[tuple[int, int]]) -> None:
-        """Accept, read and write what is ready."""
+        """Handle epoll events: accept, read and write."""
         statistics = self._node.statistics
         statistics.reads += len(events)
         self._node.input.expect(len(events))
@@ -308,7 +301,7 @@ class Reactor:
         statistics.input_bytes += received
 
     def _serve_while_busy(self) -> None:
-        """Within a tick: a script takes long. Send what is ready, and answer the clients that can be answered now."""
+        """Called during a long-running script: flush output and serve the clients that can be answered now."""
         busy, desk = self._node.busy, self._node.desk
         for fd, _ in self._epoll.poll(0, EVENTS_A_TICK):
             connection = self._connections.get(fd) or self.acceptor.look_at(fd)
@@ -352,14 +345,14 @@ class Reactor:
             self._serve([(connection.fd, select.EPOLLIN)])
 
     def _adapt(self, connection: Connection, size: int) -> None:
-        """Choose how much to ask for next: more after a read that filled its buffer."""
+        """Adapt the next read size: grow after a full read, shrink after a small one."""
         if size == connection.receive_bytes:
             connection.receive_bytes = RECEIVE_LARGE_BYTES
         elif size < RECEIVE_BYTES:
             connection.receive_bytes = RECEIVE_BYTES
 
     def _end_of_input(self, connection: Connection) -> None:
-        """A client sends no more. One that is owed replies gets them first (`printf 'INCR n\\r\\n' | nc` does so)."""
+        """Handle EOF from a client. Pending replies are sent before closing, which clients such as `nc` rely on."""
         if not connection.ended:
             self._node.desk.end_wait(connection.session)
             connection.ended = True
@@ -369,7 +362,7 @@ class Reactor:
         self.close(connection)
 
     def _hear_no_more(self) -> None:
-        """The node stops: its clients get what they are owed, and what they send from now on is not read."""
+        """At shutdown, stop accepting and reading clients. Their pending replies are still sent."""
         self.acceptor.listen([])
         for connection in list(self._connections.values()):
             if connection.session.link is None and not connection.ended:
@@ -385,9 +378,9 @@ class Reactor:
                 return
             self._persisting = False
             node.on_persisted(self._persistence.take())
-        # In the thread an fsync takes long: what is committed is not kept waiting for it.
+        # A threaded fsync is slow, so do not make committed entries wait for it.
         while persists := node.drive_raft(entries_first=not self._persistence.threaded):
-            # Entries leave while this node's own fsync runs, and so do answers to those who have only read.
+            # Send entries and read replies now, so that they overlap with the local fsync.
             self._send()
             if not self._persistence.write(persists, self.wake, patient=not node.sides[0].serves):
                 self._persisting = True
@@ -400,10 +393,10 @@ class Reactor:
                 # The leader waits for the acknowledgement.
                 self.links.send_frames()
 
-    # Other nodes.
+    # Peers.
 
     def _read_links(self) -> None:
-        """Read what other nodes have sent: whoever was held up must not take them for silent."""
+        """Drain the peer links, so that a node that was stalled does not mistake its peers for dead."""
         for session in self._node.inbound.linked_sessions():
             connection = session.transport
             for _ in range(LINK_READS):
@@ -411,7 +404,7 @@ class Reactor:
                     break
 
     def _read_link(self, connection: Connection) -> bool:
-        """Read a link once; whether there may be more. Its end is left to the event that tells of it."""
+        """Read a link once and return whether more may follow. EOF is left to the normal event handling."""
         try:
             data = connection.recv(RECEIVE_LARGE_BYTES)
         except OSError:
@@ -421,15 +414,17 @@ class Reactor:
         return bool(data)
 
     def peer_context(self) -> ssl.SSLContext | None:
-        """What other nodes are dialled with; None without TLS."""
+        """Return the TLS context for dialing peers, or None without TLS."""
         return None if self.certificates is None else self.certificates.peer
 
     # Back-pressure, idle clients, closing.
 
     def _apply_back_pressure(self) -> None:
-        """Do not read clients while too much is proposed and not committed, nor one that has sent too much that must
-        wait (it is blocked, has had its turn, or CLIENT PAUSE is in force). Other nodes are always read: what they send
-        is what ends the congestion."""
+        """Stop reading all clients while too much is uncommitted, and resume paused clients that have caught up.
+
+        A client falls behind when it is blocked, has used its time slice, or CLIENT PAUSE is active. Peers are always
+        read, because their acknowledgements clear the congestion.
+        """
         if self._node.congested():
             for connection in self._connections.values():
                 if connection.session.link is None:
@@ -440,13 +435,13 @@ class Reactor:
                 if not is_behind:
                     self._paused.remove(connection)
                 if not connection.ended:
-                    # Notice if a client that is behind hangs up: blocked, it would take an element that others need.
+                    # Still watch for a disconnect, or a dead blocked client could pop an element.
                     events = select.EPOLLRDHUP if is_behind else select.EPOLLIN
                     self.writer.watch(connection, connection.watching & ~_INPUT | events)
 
     @staticmethod
     def _is_behind(session: Session) -> bool:
-        """Whether a client has sent so much that is not looked at yet that no more is read."""
+        """Whether a client has too much unprocessed input to read more."""
         return bool(session.unread) or len(session.backlog) > MOST_BACKLOG
 
     def _stop_reading(self, connection: Connection) -> None:
@@ -455,8 +450,10 @@ class Reactor:
             self._paused.add(connection)
 
     def close_idle(self) -> None:
-        """Close the clients that have left their replies unread for too long, those that are not done with a handshake,
-        and those that sent nothing for `timeout` seconds; blocked, monitoring and listening ones may be silent."""
+        """Close clients that exceed the soft output limit, the handshake timeout or the idle `timeout`.
+
+        Blocked, monitoring and subscribed clients are exempt from the idle timeout.
+        """
         limits = self._node.settings.client_output_buffer_limit
         if limits.normal.soft_bytes or limits.pubsub.soft_bytes:
             for connection in [each for each in self._connections.values() if each.unsent]:
@@ -481,7 +478,7 @@ class Reactor:
         self._paused.discard(connection)
         connection.socket.close()
         self._node.desk.close(connection.session)
-        # Each holds the other, and old garbage is not collected (`garbage`): what is left here would stay for ever.
+        # Break the reference cycle: the old generation is never collected (`gc_control`).
         connection.session.transport = None
 
     def _close_all(self) -> None:
@@ -492,5 +489,5 @@ class Reactor:
         self._epoll.close()
 
     def dispose(self) -> None:
-        """Let go of what `wake` needs: when neither the persister nor a job is left that may call it."""
+        """Close the wake-up descriptor. Call only when no thread or job can call `wake` any more."""
         os.close(self._wake_fd)

@@ -1,9 +1,7 @@
-"""Letting clients in: the sockets that they connect to, TLS handshakes, and who is refused.
+"""Accepts connections, runs their TLS handshakes, and enforces `maxclients` and protected mode.
 
-A client has a session, and a connection among those of the reactor, from when it is let in: at a TLS port after its
-handshake. Connections beyond `maxclients` may be other nodes' (`surplus`).
-
-What this leaves out: reading and writing (the reactor, `writer`), opening listeners (`listeners`).
+A client gets its session when it is admitted, which on a TLS port is after the handshake. A few connections beyond
+`maxclients` are accepted in case they are peers (`reserved_connections`).
 """
 
 from __future__ import annotations
@@ -35,8 +33,7 @@ ACCEPTS_A_TICK = 256
 
 
 class Acceptor:
-    """Accepts the clients of one node. `connections` are the reactor's, by descriptor: clients that are let in are
-    added to them."""
+    """Accepts a node's clients and adds them to `connections`, the reactor's table by descriptor."""
 
     def __init__(
         self,
@@ -55,14 +52,16 @@ class Acceptor:
         for fd in self._listeners:
             epoll.register(fd, select.EPOLLIN)
         self._left_alone: list[int] = []
-        """Listening sockets at which no connection could be accepted. Housekeeping tries them again."""
+        """Listeners suspended after a failed accept. Housekeeping resumes them."""
         for listener in listeners:
             for sock, peer in listener.early:
                 self._admit(sock, listener, peer)
 
     def look_at(self, fd: int) -> Connection | None:
-        """Something has happened at a socket that is no client's yet. A client that is let in is returned where it may
-        have sent commands already, of which no event will tell."""
+        """Handle an event on a listener or a pending handshake.
+
+        Return the connection if a handshake completed: it may have buffered commands that epoll will not report.
+        """
         if fd in self._listeners:
             self._accept(self._listeners[fd])
         elif fd in self.handshakes and (handshake := self.handshakes.maybe_finish(fd)) is not None:
@@ -71,11 +70,11 @@ class Acceptor:
 
     @property
     def listeners(self) -> list[Listener]:
-        """The sockets that clients connect to."""
+        """The listening sockets."""
         return list(self._listeners.values())
 
     def listen(self, listeners: list[Listener]) -> None:
-        """Accept at these sockets from now on, and close the others."""
+        """Replace the set of listeners, closing those no longer in it."""
         wanted = {listener.socket.fileno(): listener for listener in listeners}
         for fd in self._listeners.keys() - wanted.keys():
             if fd in self._left_alone:
@@ -88,7 +87,7 @@ class Acceptor:
         self._listeners = wanted
 
     def adopt(self, sock: socket.socket, name: str) -> None:
-        """Serve one end of a pair of sockets: a client within this process, which is never redirected elsewhere."""
+        """Serve one end of a socket pair as an in-process client, which is authenticated and never redirected."""
         session = self._node.open_session(name, name, unix=True)
         session.set_authenticated(True)
         session.redirect = "proxy"
@@ -108,11 +107,11 @@ class Acceptor:
             self._admit(sock, listener, peer)
 
     def _admit(self, sock: socket.socket | TlsSocket, listener: Listener, peer: object) -> None:
-        """Let in a client that was accepted, begin its handshake, or refuse it."""
+        """Admit an accepted connection, start its TLS handshake, or reject it."""
         raw = sock.socket if isinstance(sock, TlsSocket) else sock
         is_full = self._clients() >= self._node.settings.maxclients
         if listener.tls and is_full and not self._surplus.has_room():
-            # Nothing can be said to it before a handshake.
+            # An error reply cannot be sent before the TLS handshake.
             self._note_refused(TOO_MANY_CLIENTS, peer)
             sock.close()
         elif listener.tls:
@@ -124,7 +123,7 @@ class Acceptor:
             self.open(sock, addresses, unix=listener.unix)
 
     def _clients(self) -> int:
-        """The connections that `maxclients` bounds: other nodes' links are none of them."""
+        """Count the connections that `maxclients` limits, which excludes peer links."""
         return len(self._connections) + len(self.handshakes) - len(self._node.inbound.linked_from())
 
     def _leave_alone(self, listener: Listener, error: OSError) -> None:
@@ -133,11 +132,11 @@ class Acceptor:
         fd = listener.socket.fileno()
         self._left_alone.append(fd)
         self._epoll.unregister(fd)
-        text = "connections wait, since none can be accepted now: %s"
+        text = "cannot accept connections for now: %s"
         self._node.often.warning(log, "", text, error.strerror)
 
     def _is_refused(self, sock: ByteSocket, listener: Listener, peer: object) -> bool:
-        """Whether a client may not come in; it was told so, and is gone."""
+        """If the client must be rejected, send the error, close the socket and return True."""
         refusal = refusal_of(self._node.settings, self._clients(), listener, peer)
         if refusal is None or (refusal is TOO_MANY_CLIENTS and self._surplus.has_room()):
             return False
@@ -146,18 +145,18 @@ class Acceptor:
         return True
 
     def _note_refused(self, refusal: bytes, peer: object) -> None:
-        """Count a client that is refused, and tell the operator."""
+        """Count and log a rejected connection."""
         node = self._node
         node.statistics.connections_rejected += 1
         if refusal is TOO_MANY_CLIENTS:
-            text = "clients are refused: there are as many as maxclients lets in, %d"
+            text = "rejecting new clients: maxclients (%d) reached"
             node.often.warning(log, "", text, node.settings.maxclients)
         elif isinstance(peer, tuple):
-            text = "a client at %s is refused: there is no password, and protected-mode is on"
+            text = "rejected client %s: protected-mode is on and no password is set"
             node.often.warning(log, peer[0], text, peer[0])
 
     def open(self, sock: ByteSocket, addresses: tuple[str, str], *, unix: bool) -> Connection:
-        """Give a client a session. Its socket is registered for input."""
+        """Create a session for a socket that is already registered for input."""
         session = self._node.open_session(*addresses, unix=unix)
         connection = Connection(sock, session)
         session.transport = connection
@@ -167,7 +166,7 @@ class Acceptor:
         return connection
 
     def _welcome(self, handshake: Handshake) -> Connection | None:
-        """A TLS handshake is done: from here on its client is like any other."""
+        """Admit or reject a client whose TLS handshake has completed."""
         if self._is_refused(handshake.socket, handshake.listener, handshake.peer):
             return None
         connection = self.open(handshake.socket, handshake.addresses, unix=False)
@@ -175,8 +174,11 @@ class Acceptor:
         return connection
 
     def look_after(self) -> list[Connection]:
-        """Housekeeping: cut handshakes that take too long, and accept again. Return the connections beyond `maxclients`
-        that have not proved in time to be nodes; they were sent the refusal, and the caller closes them."""
+        """Expire slow handshakes and resume suspended listeners.
+
+        Return the connections beyond `maxclients` that did not identify as peers in time. They have been sent the
+        error; the caller closes them.
+        """
         self.handshakes.cut_overdue(time.monotonic_ns())
         overdue = self._surplus.overdue()
         for connection in overdue:
@@ -184,7 +186,7 @@ class Acceptor:
             try:
                 connection.send(TOO_MANY_CLIENTS)
             except OSError as error:
-                log.debug("a client too many could not be told so: %s", error)
+                log.debug("could not send the maxclients error: %s", error)
         while self._left_alone:
             self._epoll.register(self._left_alone.pop(), select.EPOLLIN)
         return overdue

@@ -1,13 +1,11 @@
-"""The certificates that a node shows and the ones that it believes: `tls-` options made into contexts of Python's ssl.
+"""Builds the node's `ssl` contexts from the `tls-` options.
 
-As in Redis 7.0: chains are verified against the CAs that the options name, and against no others; names of hosts are
-not looked at, between nodes either, since a node proves who it is by the cluster's secret on top of TLS. Without CAs
-TLS serves only clients of which no certificate is asked (`tls-auth-clients no`).
+As in Redis 7.0, chains are verified only against the configured CAs, and host names are not checked. That includes
+peers, which authenticate with the cluster secret on top of TLS. Without CAs, only `tls-auth-clients no` works.
 
-Invariants: contexts come from one reading of all files; a reading that fails changes nothing. Connections that are open
-keep the context that they began with.
+A reload is atomic: if any file fails to load, nothing changes. Open connections keep their original context.
 
-Left out: `tls-ciphersuites` (see options.py), and revocation lists, which Redis does not read either.
+Not supported: `tls-ciphersuites` (see `config/options.py`) and revocation lists, which Redis does not read either.
 """
 
 from __future__ import annotations
@@ -29,7 +27,7 @@ WATCHED = (
     "tls-ca-cert-file", "tls-ca-cert-dir", "tls-auth-clients",
     "tls-protocols", "tls-ciphers", "tls-prefer-server-ciphers", "tls-dh-params-file",
 )  # fmt: skip
-"""Options after whose change the contexts are made anew."""
+"""Options that trigger a reload of the contexts."""
 
 _VERSIONS = {
     "tlsv1": ssl.TLSVersion.TLSv1,
@@ -43,18 +41,18 @@ _REFUSED = "Unable to update TLS configuration. Check server logs."
 
 
 class Contexts(NamedTuple):
-    """What connections are made with."""
+    """The TLS contexts for inbound and outbound connections."""
 
     server: ssl.SSLContext
     peer: ssl.SSLContext | None
-    """For nodes that this one dials; None where links are not encrypted."""
+    """For dialing peers; None without `tls-cluster`."""
 
 
 class Certificates:
-    """The contexts of a node, made anew when the options or the files change."""
+    """A node's TLS contexts, reloaded on CONFIG SET of a TLS option."""
 
     def __init__(self, settings: Settings) -> None:
-        """Raises UserError when the options or their files are of no use."""
+        """Raises UserError if the options or their files are invalid."""
         self._settings = settings
         self._contexts = _read(settings)
         for name in WATCHED:
@@ -68,27 +66,28 @@ class Certificates:
 
     @property
     def peer(self) -> ssl.SSLContext | None:
-        """The TLS context for nodes that this one dials; None where links are not encrypted."""
+        """The TLS context for dialing peers; None without `tls-cluster`."""
         return self._contexts and self._contexts.peer
 
     def _reload(self) -> None:
-        """CONFIG SET has changed an option, or names a file again. Raises OptionError, and all is as it was."""
+        """Reload after CONFIG SET, even if the value is unchanged. On failure, keep the old contexts and raise
+        OptionError."""
         try:
             self._contexts = _read(self._settings)
         except UserError as error:
-            log.warning("certificates are not read again: %s", error)
+            log.warning("could not reload certificates: %s", error)
             raise OptionError(_REFUSED) from error
 
 
 def _read(settings: Settings) -> Contexts | None:
-    """Contexts as the options say; None where they ask for no TLS. Raises UserError."""
+    """Build the contexts, or return None if TLS is off. Raises UserError."""
     if settings.tls_cluster and not settings.tls_port:
-        raise UserError("redraft: tls-cluster needs a tls-port: other nodes come to this one by TLS too")
+        raise UserError("redraft: tls-cluster needs a tls-port to accept connections from peers")
     if not settings.tls_port and not (settings.http_tls and settings.http_port >= 0):
         return None
     has_others = bool(settings.initial_cluster or settings.join or settings.rejoin)
     if settings.tls_port and not settings.port and not settings.tls_cluster and has_others:
-        raise UserError("redraft: with port 0 other nodes can come by TLS only: set tls-cluster to yes, on all nodes")
+        raise UserError("redraft: with port 0, peers can only connect over TLS: set tls-cluster to yes on all nodes")
     return Contexts(_server(settings), peer_context(settings) if settings.tls_cluster else None)
 
 
@@ -113,7 +112,7 @@ def _server(settings: Settings) -> ssl.SSLContext:
 
 
 def peer_context(settings: Settings) -> ssl.SSLContext:
-    """What other nodes are dialled with. Raises UserError."""
+    """Build the TLS context for dialing peers. Raises UserError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     _choose_protocols(context, settings)
@@ -126,12 +125,12 @@ def peer_context(settings: Settings) -> ssl.SSLContext:
 
 
 def peer_options(settings: Settings) -> dict[str, Any]:
-    """What another process of this node must know to dial other nodes."""
+    """Export the TLS options that a sidecar process needs to dial peers."""
     return {name: getattr(settings, name) for name in (each.replace("-", "_") for each in WATCHED)}
 
 
 def peer_context_of(options: dict[str, Any]) -> ssl.SSLContext:
-    """`peer_context` in such a process. Raises UserError."""
+    """Build a `peer_context` in a sidecar from the result of `peer_options`. Raises UserError."""
     settings = Settings()
     for name, value in options.items():
         setattr(settings, name, value)
@@ -145,7 +144,7 @@ def _choose_protocols(context: ssl.SSLContext, settings: Settings) -> None:
     order = list(_VERSIONS)
     chosen = sorted(map(order.index, set(words)))
     if chosen[-1] - chosen[0] >= len(chosen):
-        raise UserError(f"redraft: tls-protocols: '{settings.tls_protocols}' leaves out a version between others")
+        raise UserError(f"redraft: tls-protocols: '{settings.tls_protocols}' is not a contiguous range of versions")
     context.minimum_version = _VERSIONS[order[chosen[0]]]
     context.maximum_version = _VERSIONS[order[chosen[-1]]]
     context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_COMPRESSION
@@ -157,7 +156,7 @@ def _choose_protocols(context: ssl.SSLContext, settings: Settings) -> None:
 
 
 def _load_pair(context: ssl.SSLContext, settings: Settings, certificate: str, key: str) -> None:
-    """Load a certificate and its key, by the names of their options. Raises UserError."""
+    """Load a certificate and its key; `certificate` and `key` are option names. Raises UserError."""
     certificate_path, key_path = _text(settings, certificate), _text(settings, key)
     for name, path in ((certificate, certificate_path), (key, key_path)):
         if not path:
@@ -165,7 +164,7 @@ def _load_pair(context: ssl.SSLContext, settings: Settings, certificate: str, ke
         _check_readable(name, path)
     password = getattr(settings, f"{key}-pass".replace("-", "_"))
     try:
-        # A password is always given: without one OpenSSL would ask the terminal.
+        # Always pass a password, or OpenSSL would prompt on the terminal.
         context.load_cert_chain(certificate_path, key_path, lambda: password)
     except ssl.SSLError as error:
         if error.reason == "KEY_VALUES_MISMATCH":
@@ -195,7 +194,7 @@ def _load_cas(context: ssl.SSLContext, settings: Settings, when: str) -> None:
 
 
 def _check_readable(name: str, path: str) -> None:
-    """OpenSSL does not say which of its files it could not read. Raises UserError."""
+    """Raise UserError if a file is unreadable. OpenSSL's own error does not name the file."""
     try:
         Path(path).read_bytes()
     except (OSError, ValueError) as error:
@@ -207,7 +206,7 @@ def _text(settings: Settings, name: str) -> str:
 
 
 def _useless(name: str, path: str, wanted: str, error: Exception) -> UserError:
-    return UserError(f"redraft: {name}: '{path}' has no {wanted} ({_reason(error)})")
+    return UserError(f"redraft: {name}: cannot load {wanted} from '{path}' ({_reason(error)})")
 
 
 def _reason(error: Exception) -> str:

@@ -1,6 +1,6 @@
-"""One client's socket: whether it may come in, and how it is set up.
+"""Client connection state, socket options and admission checks.
 
-A connection is the same over TLS; its socket is then a `tls.TlsSocket`.
+A TLS connection differs only in that its socket is a `tls.TlsSocket`.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from redraft.server.net.tls import TlsSocket
 log = logging.getLogger("redraft.server")
 
 AGAIN = (errno.EAGAIN, errno.EWOULDBLOCK, errno.EINTR)
-"""What a socket that does not block says when there is nothing to be done."""
+"""Error codes that mean "try again" on a non-blocking socket."""
 RECEIVE_BYTES = 16 * 1024
-"""The size of a read; larger after one that filled it."""
+"""Initial read size; it grows after a read that fills the buffer."""
 
 PROTECTED_MODE_REFUSAL = (
     b"-DENIED Redis is running in protected mode because protected mode is enabled and no password is set for the "
@@ -50,34 +50,34 @@ class Listener(NamedTuple):
     unix: bool
     tls: bool = False
     host: str = ""
-    """The address of the option `bind` that it belongs to."""
+    """The `bind` address that this listener serves."""
     shared: bool = False
-    """Whether other processes listen there, too."""
+    """Whether other processes share the port (SO_REUSEPORT)."""
     early: tuple[tuple[socket.socket | TlsSocket, object], ...] = ()
-    """The clients that were accepted before there was a node (`callers`), each with its address."""
+    """Connections, with their addresses, that `member_probe` accepted before the node existed."""
 
 
 class ByteSocket(Protocol):
-    """What a connection and a link need of a socket that does not block: a plain one, or one with TLS on top."""
+    """The non-blocking socket interface common to plain and TLS sockets."""
 
     def fileno(self) -> int:
-        """Its descriptor."""
+        """Return the file descriptor."""
 
     def recv(self, size: int, /) -> bytes:
-        """What has come; nothing at the end. Raises BlockingIOError, OSError."""
+        """Return the available bytes, or empty bytes at EOF. Raises BlockingIOError, OSError."""
 
     def send(self, data: bytes | memoryview, /) -> int:
-        """Send some of it. Raises BlockingIOError, after which the next call begins with the same bytes; OSError."""
+        """Return the number of bytes sent. After BlockingIOError, retry with the same bytes. Raises OSError."""
 
     def sendmsg(self, pieces: Iterable[memoryview], /) -> int:
-        """Send some of them, as `send` does."""
+        """Vectored form of `send`."""
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the socket."""
 
 
 class Connection:
-    """One client's socket."""
+    """A client's socket and output buffer."""
 
     __slots__ = (
         "ended",
@@ -101,7 +101,7 @@ class Connection:
         self.session = session
         self.receive_bytes = RECEIVE_BYTES
         self.ended = False
-        """Whether the client sends no more; it still gets what it is owed."""
+        """Whether input has ended; pending replies are still sent."""
         self.unsent: deque[memoryview] = deque()
         self.unsent_bytes = 0
         self.watching = select.EPOLLIN
@@ -109,7 +109,7 @@ class Connection:
 
 
 def refusal_of(settings: Settings, connections: int, listener: Listener, peer: object) -> bytes | None:
-    """What a client hears that may not come in, where `connections` are open; None when it may."""
+    """Return the error that rejects a new client, or None to admit it. `connections` is the current count."""
     if connections >= settings.maxclients:
         return TOO_MANY_CLIENTS
     if not listener.unix and is_protected_from(settings, peer[0] if isinstance(peer, tuple) else ""):
@@ -118,21 +118,21 @@ def refusal_of(settings: Settings, connections: int, listener: Listener, peer: o
 
 
 def is_protected_from(settings: Settings, host: str) -> bool:
-    """Whether protected mode keeps those out who come from an address: as long as there is no password."""
+    """Whether protected mode rejects clients from `host`. It applies only while no password is set."""
     return settings.protected_mode and not settings.requirepass and not is_loopback(host)
 
 
 def send_and_close(sock: ByteSocket, data: bytes) -> None:
-    """Refuse a client."""
+    """Send an error to a rejected client, best effort, and close its socket."""
     try:
         sock.send(data)
     except OSError as error:
-        log.debug("a refused client could not be told why: %s", error)
+        log.debug("could not send the error to a rejected client: %s", error)
     sock.close()
 
 
 def prepare(sock: socket.socket, listener: Listener, peer: object, keepalive_seconds: int) -> tuple[str, str]:
-    """Set the options of an accepted socket; the addresses of both its ends, as CLIENT LIST shows them."""
+    """Configure an accepted socket. Return its remote and local addresses in CLIENT LIST format."""
     if listener.unix:
         path = f"{listener.socket.getsockname()}:0"
         return path, path
@@ -143,7 +143,7 @@ def prepare(sock: socket.socket, listener: Listener, peer: object, keepalive_sec
 
 
 def keep_alive(sock: socket.socket, seconds: int) -> None:
-    """Have the kernel ask after so many idle seconds whether the other end is there still, and again a few times."""
+    """Enable TCP keepalive: up to three probes, starting after `seconds` of idle time."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, seconds)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, max(1, seconds // 3))

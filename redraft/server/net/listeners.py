@@ -1,7 +1,7 @@
-"""The sockets that clients connect to: TCP on each address of `bind`, plain and for TLS, and a Unix socket.
+"""Listening sockets: plain and TLS ports on each `bind` address, and a Unix socket.
 
-CONFIG SET may change the addresses and ports. What stays is not touched, so that nobody who is about to connect is
-turned away; what is new is bound before what is old is closed, so that a port which is taken changes nothing.
+CONFIG SET can change addresses and ports. Unchanged listeners are kept, so pending connections survive. New listeners
+are bound before old ones close, so a port conflict changes nothing.
 """
 
 from __future__ import annotations
@@ -30,8 +30,10 @@ EVERY_ADDRESS = {"*": "0.0.0.0", "::*": "::"}
 
 
 def bind_listeners(settings: Settings, present: Sequence[Listener] = ()) -> list[Listener]:
-    """All listeners that the settings ask for: those of the present ones that fit, and new ones. An address with a
-    leading `-` may be missing, as in Redis. Raises UserError, and then no new one is left."""
+    """Return the configured listeners, reusing matching ones from `present`.
+
+    As in Redis, an address with a leading `-` is optional. On failure, closes the new sockets and raises UserError.
+    """
     listeners: list[Listener] = []
     try:
         if settings.port or not settings.tls_port:
@@ -69,7 +71,7 @@ def guard_bind(settings: Settings) -> None:
 
 
 def bind_http(settings: Settings) -> list[Listener]:
-    """The port for HTTP, on each address. Raises UserError."""
+    """Bind the HTTP port on each address. Raises UserError."""
     listeners: list[Listener] = []
     try:
         _bind_addresses(listeners, settings, settings.http_port, (), tls=settings.http_tls)
@@ -108,13 +110,13 @@ def _bind_addresses(
 
 
 def _hosts(settings: Settings) -> list[tuple[str, bool]]:
-    """The addresses to listen on, and whether each may be missing."""
+    """Return the `bind` addresses, each with whether it is optional."""
     words = [(word.removeprefix("-"), word.startswith("-")) for word in settings.bind or ("127.0.0.1",)]
     return [(EVERY_ADDRESS.get(host, host), optional) for host, optional in words]
 
 
 def check_ports(settings: Settings, ports: Sequence[int]) -> None:
-    """Raise UserError if one of these ports is taken. (Binding a shared port would not notice others that share it.)"""
+    """Raise UserError if any of the ports is in use. Binding with SO_REUSEPORT would not detect that."""
     for port in ports:
         for listener in _bind_port(settings, port, shared=False):
             listener.socket.close()
@@ -122,7 +124,7 @@ def check_ports(settings: Settings, ports: Sequence[int]) -> None:
 
 @contextmanager
 def borrowed_ports(settings: Settings, ports: Sequence[int]) -> Iterator[list[Listener]]:
-    """Listen for a while on ports that other processes are to have. Raises UserError."""
+    """Temporarily listen on ports that child processes will bind later. Raises UserError."""
     with ExitStack() as stack:
         listeners = []
         for port in ports:
@@ -133,7 +135,7 @@ def borrowed_ports(settings: Settings, ports: Sequence[int]) -> Iterator[list[Li
 
 
 def _bind_shared(settings: Settings) -> list[Listener]:
-    """The port that several processes have, on each address. Raises UserError."""
+    """Bind the port shared by all processes, on each address. Raises UserError."""
     return _bind_port(settings, settings.shared_port, shared=True)
 
 
@@ -154,8 +156,10 @@ def _bind_port(settings: Settings, port: int, *, shared: bool) -> list[Listener]
 
 
 def _bind_tcp(host: str, port: int, backlog: int, beside: Sequence[Listener], *, shared: bool = False) -> socket.socket:
-    """Bind a port, which listeners of this process may have on other addresses; or, `shared`, those of others on the
-    same. Raises OSError."""
+    """Bind a TCP listener. Raises OSError.
+
+    `beside` holds this process's listeners on the same port. With `shared`, other processes may bind the same address.
+    """
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     sock = socket.socket(family, socket.SOCK_STREAM)
     try:
@@ -199,7 +203,7 @@ def _bind_unix(settings: Settings) -> socket.socket:
 
 
 def own_address(listeners: list[Listener], *, tls: bool) -> str:
-    """HOST:PORT of the first TCP listener, of those for TLS where other nodes come to these; empty without one."""
+    """Return HOST:PORT of the first TCP listener whose TLS mode matches `tls`, or an empty string."""
     for listener in listeners:
         if not listener.unix and listener.tls == tls:
             return address_of(listener)
@@ -216,7 +220,7 @@ def address_of(listener: Listener) -> str:
 
 
 def announce(listeners: list[Listener]) -> None:
-    """Say in the log where clients can connect."""
+    """Log the addresses that accept clients."""
     level = max(logging.INFO, log.getEffectiveLevel())  # start scripts wait for this line at every loglevel
     for tls, kind in ((False, "connections"), (True, "TLS connections")):
         if where := [address_of(listener) for listener in listeners if listener.tls == tls]:

@@ -1,8 +1,7 @@
-"""The links on which this node speaks to others, as sockets of the reactor's epoll: one frame each a tick.
+"""Outbound peer sockets on the reactor's epoll. Each carries one frame per tick.
 
-What they say is read from connections that the other nodes have opened, as clients do.
-
-What this leaves out: dialling (`dialing`), what frames hold (`node.transport.outbox`).
+Inbound frames arrive on connections that the peers opened. See `peer_dialer` for dialing and `node.transport.outbox`
+for frame contents.
 """
 
 from __future__ import annotations
@@ -26,14 +25,14 @@ _ENDED = select.EPOLLIN | select.EPOLLHUP | select.EPOLLERR | select.EPOLLRDHUP
 
 MOST_UNSENT_BYTES = 256 << 20
 STUCK_SECONDS = 60.0
-"""A link that holds more than `MOST_UNSENT_BYTES`, of which nothing has left for so long, is cut: its node does not
-read. One value may be more than that, and a node may be held up for a while."""
+"""A link is closed if it buffers over `MOST_UNSENT_BYTES` and makes no progress for this long. Size alone is not
+enough: one value can exceed the limit, and a peer can stall temporarily."""
 COPIED_BYTES = 64 << 10
-"""A frame of no more than this is put behind its length in one piece; a larger one is not copied."""
+"""Frames up to this size are joined with their length prefix; larger ones are sent without copying."""
 
 
 class OutgoingLink:
-    """The socket of a link that this node has dialled."""
+    """The socket and send buffer of an outbound peer link."""
 
     def __init__(self, peer: NodeId, sock: ByteSocket) -> None:
         self.peer = peer
@@ -43,22 +42,22 @@ class OutgoingLink:
         self._unsent: deque[memoryview] = deque()
         self._unsent_bytes = 0
         self._moved_at = time.monotonic()
-        """When bytes last left, or nothing was left to send."""
+        """When the link last made progress or had an empty buffer."""
         self.watched = 0
-        """The epoll events that the reactor waits for at present."""
+        """The epoll events currently registered."""
 
     @property
     def events(self) -> int:
-        """What the reactor should wait for."""
+        """The epoll events that the link needs now."""
         return select.EPOLLIN | (select.EPOLLOUT if self._unsent else 0)
 
     def send(self, frame: bytes) -> None:
-        """Send a frame, as far as the socket takes it. Raises OSError."""
+        """Send a frame, buffering whatever the socket does not accept. Raises OSError."""
         idle = not self._unsent
         if idle:
             self._moved_at = time.monotonic()
         elif self._unsent_bytes > MOST_UNSENT_BYTES and time.monotonic() - self._moved_at > STUCK_SECONDS:
-            raise OSError("it does not read what is sent")
+            raise OSError("the peer has stopped reading")
         if len(frame) <= COPIED_BYTES:
             self._unsent.append(memoryview(framed(frame)))
         else:
@@ -68,7 +67,7 @@ class OutgoingLink:
             self.flush()
 
     def flush(self) -> None:
-        """Go on sending. Raises OSError."""
+        """Send as many buffered bytes as possible. Raises OSError."""
         while self._unsent:
             first = self._unsent[0]
             try:
@@ -83,7 +82,7 @@ class OutgoingLink:
             self._unsent.popleft()
 
     def is_closed(self) -> bool:
-        """Read from the socket: the other end sends nothing, so all that can come is its end."""
+        """Check for EOF by reading; the peer never sends data on this link."""
         try:
             return not self.socket.recv(4096)
         except BlockingIOError:
@@ -93,24 +92,23 @@ class OutgoingLink:
 
 
 class LinkSockets:
-    """The links that one node has dialled."""
+    """A node's outbound peer links."""
 
     def __init__(self, node: Node, epoll: select.epoll, wake: Callable[[], None]) -> None:
-        """`wake` has a tick run soon."""
+        """`wake` schedules a tick."""
         self._node = node
         self._epoll = epoll
         self._wake = wake
         self._links: dict[int, OutgoingLink] = {}
         self._by_peer: dict[NodeId, OutgoingLink] = {}
         self._broken: set[OutgoingLink] = set()
-        """Links that failed during a script. The node is told after it."""
+        """Links that failed during a script. The node is notified when the script ends."""
 
     def __contains__(self, fd: int) -> bool:
         return fd in self._links
 
     def add(self, link: OutgoingLink) -> None:
-        """A node was dialled and has answered: send it what there is from now on. If this node has just stopped, the
-        link is lost at once."""
+        """Start using a link that has completed its handshake. If the reactor has stopped, close it instead."""
         if self._epoll.closed:
             link.socket.close()
             link.lost.set()
@@ -122,13 +120,13 @@ class LinkSockets:
         self._wake()
 
     def drop(self, peer: NodeId) -> None:
-        """End the link to a node that is no member any more, or has another address."""
+        """Close the link to a peer that was removed or changed its address."""
         link = self._by_peer.get(peer)
         if link is not None:
             self._lose(link)
 
     def look_at(self, fd: int, event: int) -> None:
-        """Something has happened at a link."""
+        """Handle an epoll event on a link."""
         link = self._links[fd]
         try:
             if event & select.EPOLLOUT:
@@ -152,7 +150,7 @@ class LinkSockets:
         self._node.on_link_lost(link.peer)
 
     def send_frames(self) -> None:
-        """Send what the node has to say to others: one frame each."""
+        """Send each peer its pending frame."""
         while self._broken:
             if not (link := self._broken.pop()).lost.is_set():
                 self._lose(link)
@@ -162,7 +160,7 @@ class LinkSockets:
                 link.send(frame)
                 self._watch(link)
             except OSError as error:
-                log.debug("the link to node %d has broken: %s", peer, error)
+                log.debug("link to node %d failed: %s", peer, error)
                 self._lose(link)
 
     def send_while_busy(self, frames: list[tuple[NodeId, bytes]]) -> None:
@@ -175,7 +173,7 @@ class LinkSockets:
                         link.send(frame)
                 self._watch(link)
             except OSError as error:
-                log.debug("the link to node %d has broken: %s", link.peer, error)
+                log.debug("link to node %d failed: %s", link.peer, error)
                 self._broken.add(link)
 
     def close(self) -> None:

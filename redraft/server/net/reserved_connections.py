@@ -1,9 +1,8 @@
-"""Connections beyond `maxclients` that may be another node's.
+"""Connections reserved for peers beyond `maxclients`.
 
-Other nodes come in by the port that clients use, and say who they are with their first command. They are no clients,
-and a node that is full of clients must still let them in. So at a node that has others a few connections more are
-accepted: whoever greets as a node and proves it (`REDRAFT PEER`, `PROOF`) is in; anybody else is told that there are
-too many clients, with the first command or a second after it came.
+Peers use the client port and identify themselves with their first command, so a cluster member at `maxclients` accepts
+a few extra connections. Those that complete the peer handshake (`REDRAFT PEER`, `PROOF`) stay. Any other gets the
+maxclients error on its first command, or after one second.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from redraft.node.node import Node
 from redraft.server.net.connection import Connection
 
 MOST_A_NODE = 2
-"""How many connections may come at once from each of the other nodes: its link, and a snapshot."""
+"""Reserved connections per peer: one for its link and one for a snapshot."""
 PATIENCE_NS = 1_000_000_000
 
 
@@ -24,13 +23,13 @@ class Surplus:
         self._until_ns: dict[Connection, int] = {}
 
     def has_room(self) -> bool:
-        """Whether one more may come in."""
+        """Whether a reserved connection is available."""
         node = self._node
         self._forget_known()
         return not node.loading and len(self._until_ns) < MOST_A_NODE * len(node.members.others())
 
     def add(self, connection: Connection) -> None:
-        """One more has come in."""
+        """Track a connection accepted beyond `maxclients`."""
         connection.session.mark_surplus()
         self._until_ns[connection] = self._node.clock.monotonic_ns() + PATIENCE_NS
 

@@ -1,7 +1,7 @@
-"""Connections of which this process is the client: commands go out, replies come in, in order.
+"""A minimal asynchronous, pipelining RESP client.
 
-The other end may be this very node (`connect_within`). What is said there goes the road of all clients, so it is
-forwarded, divided among shards, counted and shown like theirs.
+It can also connect to the local node (`connect_within`). Those commands take the normal client path, so they are
+forwarded, routed to shards, counted and monitored like any others.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ Words = tuple[bytes, ...]
 
 
 class StepError(Exception):
-    """The target could not be reached, or not in time."""
+    """Connecting, writing or reading failed or timed out; `step` says which."""
 
     def __init__(self, step: str, *, timed_out: bool = False) -> None:
         super().__init__(step)
@@ -31,14 +31,14 @@ class StepError(Exception):
 
 
 class Client:
-    """A connection to a server that answers in order."""
+    """A connection to a RESP server."""
 
     def __init__(self, stream: Stream, timeout_seconds: float = float("inf")) -> None:
         self._stream = stream
         self._reader = ReplyReader()
         self.timeout_seconds = timeout_seconds
         self.database = -1
-        """The database that is selected there, if that is known."""
+        """The selected database, or -1 if unknown."""
         self.idle_since = 0.0
 
     async def ask(self, commands: Sequence[Words]) -> list[Any]:
@@ -58,12 +58,12 @@ class Client:
             while (reply := self._reader.next()) is NOTHING:
                 data = await self._stream.receive_some()
                 if not data:
-                    raise ConnectionResetError("it closes the connection")
+                    raise ConnectionResetError("the peer closed the connection")
                 self._reader.feed(data)
             return reply
 
     def is_open(self) -> bool:
-        """Whether the other side has not hung up, while nothing is under way."""
+        """Whether the connection is still open. Call only while no reply is pending."""
         try:
             self._stream.socket.recv(1)
         except BlockingIOError:
@@ -73,12 +73,12 @@ class Client:
         return False
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connection."""
         self._stream.socket.close()
 
 
 def connect_within(acceptor: Acceptor, name: str) -> Stream:
-    """A connection to this node, whose client is let in already. `name` is shown as its address. Raises OSError."""
+    """Open an authenticated in-process connection to this node, with `name` as its address. Raises OSError."""
     here, there = socket.socketpair()
     for end in (here, there):
         end.setblocking(False)

@@ -1,7 +1,6 @@
-"""A connection that this process makes: a socket that does not block, plain or with TLS, as a trio task uses it.
+"""Async wrappers for non-blocking plain and TLS sockets, used for outbound connections.
 
-trio has streams for both, but its TLS stream keeps what it has read to itself, so that the reactor could not go on with
-its socket once a link is greeted.
+trio's own TLS stream buffers input privately, so the reactor could not take over its socket after the peer handshake.
 """
 
 from __future__ import annotations
@@ -18,20 +17,20 @@ from redraft.server.net.tls import TlsSocket
 
 RECEIVE_BYTES = 64 * 1024
 KEEPALIVE_SECONDS = 10
-"""Whoever waits for an answer learns within some 20 seconds that the machine at the other end is gone, or was started
-anew. (A node that lost its power while it read a snapshot is sent no other one before that.)"""
+"""TCP keepalive idle time; detects a dead or rebooted host in about 20 seconds. Until then, a node that lost power
+while loading a snapshot is not sent another."""
 
 
 class Stream:
-    """A socket that does not block, plain or with TLS, as a trio task uses it."""
+    """Async send and receive on a non-blocking plain or TLS socket."""
 
     def __init__(self, sock: ByteSocket, *, is_near: bool = True) -> None:
         self.socket = sock
         self.is_near = is_near
-        """Whether its other end is on this machine, as far as addresses tell."""
+        """Whether the remote end is on this machine, judging by IP address."""
 
     async def send_all(self, data: bytes) -> None:
-        """Send all of it. Raises OSError."""
+        """Send all of `data`. Raises OSError."""
         rest = memoryview(data)
         while rest:
             await trio.lowlevel.checkpoint()
@@ -41,7 +40,7 @@ class Stream:
                 await trio.lowlevel.wait_writable(self.socket.fileno())
 
     async def receive_some(self) -> bytes:
-        """What has come; nothing at the end. Raises OSError."""
+        """Wait for data and return it, or empty bytes at EOF. Raises OSError."""
         while True:
             try:
                 return self.socket.recv(RECEIVE_BYTES)
@@ -56,7 +55,7 @@ class Stream:
 
 
 async def shake(sock: TlsSocket) -> None:
-    """Wait until the handshake is done. Raises OSError."""
+    """Complete the TLS handshake. Raises OSError."""
     while True:
         try:
             sock.shake()
@@ -67,14 +66,14 @@ async def shake(sock: TlsSocket) -> None:
 
 
 async def connect(address: str, context: ssl.SSLContext | None = None) -> Stream:
-    """Connect to HOST:PORT, by TLS where there is a context. Raises OSError."""
+    """Connect to HOST:PORT, over TLS if `context` is given. Raises OSError."""
     host, port = split_address(address)
     try:
         opened = await trio.open_tcp_stream(host, port)
     except OSError as error:
         tried = error.__cause__
         if isinstance(tried, ExceptionGroup) and isinstance(last := tried.exceptions[-1], OSError) and last.errno:
-            raise OSError(last.errno, os.strerror(last.errno)) from None  # trio's own words do not say why
+            raise OSError(last.errno, os.strerror(last.errno)) from None  # trio's message omits the cause
         raise
     is_near = opened.socket.getsockname()[0] == opened.socket.getpeername()[0]
     sock = socket.socket(fileno=opened.socket.detach())

@@ -1,24 +1,19 @@
-"""TLS over a socket that does not block, with the face of a plain one.
+"""TLS on a non-blocking socket, behind the plain socket interface.
 
-A connection or a link uses a `TlsSocket` as it uses a socket: `send` and `recv` raise BlockingIOError where they would
-wait, any other OSError when it is over. So the reactor has one road for both, and a plain connection pays nothing.
+`send` and `recv` raise BlockingIOError instead of waiting, and another OSError on failure. The reactor therefore has
+one code path for both kinds, with no overhead for plain connections.
 
-Theory. TLS runs between two buffers in memory (`ssl.MemoryBIO`), and this module moves bytes between them and the
-socket. Beside `ssl.SSLSocket`, by CPU time (measured): an echo server spends the same on a request without pipelining,
-30 to 34 µs, since two more copies cost what the second read of each record does there; values of many records cost a
-quarter to a third less, 1.0 to 1.1 GB/s sent and received against 0.75 to 0.9, being read and sent 256 KiB a call and
-not record by record. And a read never has to wait until the socket is writable, nor a write until it is
-readable.
+The implementation uses `ssl.MemoryBIO` rather than `ssl.SSLSocket`. In an echo server both take 30 to 34 µs of CPU per
+unpipelined request: two extra copies offset SSLSocket's second read per record. Large values take a quarter to a third
+less CPU (1.0 to 1.1 GB/s against 0.75 to 0.9), because each system call moves 256 KiB instead of one record. Also, a
+read never waits for writability, nor a write for readability.
 
 Invariants:
-
-* What was received is decrypted at once, all of it, so that a level-triggered epoll that reports nothing has nothing to
-  report. (The one exception, bytes that came together with the end of the handshake, is `recv`'s at the next call.)
-* After `send` has raised BlockingIOError the caller begins its next call with the same bytes, as with SSL_write: they
-  are encrypted already, and counted when the last of them has left.
-* Renegotiation is off (`certificates`); TLS 1.3's KeyUpdate is answered with the next `send`.
-
-Left out: contexts (`certificates`), and who waits for events.
+* All received data is decrypted immediately, so no input hides from the level-triggered epoll. The exception is data
+  that arrives with the end of the handshake, which the next `recv` returns.
+* After `send` raises BlockingIOError, the caller retries with the same bytes, as with SSL_write. They are already
+  encrypted, and are reported as sent once fully written.
+* Renegotiation is off (`certificates`). A TLS 1.3 KeyUpdate is answered by the next `send`.
 """
 
 from __future__ import annotations
@@ -34,19 +29,19 @@ from typing import Any
 log = logging.getLogger("redraft.tls")
 
 RECORD_BYTES = 16 * 1024
-"""The most plaintext that one record holds."""
+"""Maximum plaintext size of a TLS record."""
 RECEIVE_BYTES = 256 * 1024
 SEND_BYTES = 256 * 1024
-"""Plaintext that is encrypted at once: half a millisecond's work."""
+"""Maximum plaintext encrypted per call, about half a millisecond of work."""
 MOST_UNASKED_BYTES = 64 * 1024
-"""The limit for TLS's own answers (to KeyUpdate) that pile up for a peer that asks for them and does not read."""
+"""Limit on buffered KeyUpdate responses, for a peer that requests them without reading."""
 
 _received = memoryview(bytearray(RECEIVE_BYTES))
-"""Ciphertext on its way to a BIO: one buffer for all, since one thread has all sockets and keeps nothing in it."""
+"""Scratch buffer for received ciphertext, shared because all sockets run on one thread."""
 
 
 class TlsError(OSError):
-    """The other side does not speak TLS as it should, or is not believed."""
+    """A TLS protocol error or a failed certificate verification."""
 
     def __str__(self) -> str:
         return str(self.strerror)
@@ -75,9 +70,9 @@ class TlsSocket:
         self._read = self._object.read
         self._write = self._object.write
         self._encrypted = memoryview(b"")
-        """Ciphertext that the socket has not taken yet."""
+        """Ciphertext not yet written to the socket."""
         self._owed_bytes = 0
-        """Plaintext in it that `send` has not counted."""
+        """Plaintext bytes in `_encrypted` that `send` has not yet reported as sent."""
         self._shaken = False
 
     def fileno(self) -> int:
@@ -85,11 +80,11 @@ class TlsSocket:
         return self.socket.fileno()
 
     def wants_to_write(self) -> bool:
-        """Whether something waits for the socket to take it."""
+        """Whether ciphertext is waiting for the socket to become writable."""
         return bool(self._encrypted)
 
     def shake(self) -> None:
-        """Go on with the handshake; it is done when this returns. Raises BlockingIOError, OSError."""
+        """Advance the handshake. Raises BlockingIOError until it is complete, and OSError on failure."""
         while not self._shaken:
             try:
                 self._object.do_handshake()
@@ -103,9 +98,9 @@ class TlsSocket:
         self._flush()
 
     def recv(self, _size: int, /) -> bytes:
-        """What the other side has sent, nothing at its end. Raises BlockingIOError, OSError.
+        """Return the available plaintext, or empty bytes at EOF. Raises BlockingIOError, OSError.
 
-        However much is asked for, it returns all that is there, so that none of it is left where epoll does not look.
+        The size is ignored, because epoll would not report data left in the TLS buffers.
         """
         try:
             ended = not self._receive(or_end=True)
@@ -120,7 +115,7 @@ class TlsSocket:
                 piece = self._read(RECORD_BYTES)
                 if not piece:
                     ended = True
-                    # Where more data stood before this end, epoll shall report it once more.
+                    # Make epoll report the EOF again, in case this call returns data.
                     self._stop_receiving()
                     break
                 pieces.append(piece)
@@ -130,13 +125,13 @@ class TlsSocket:
             self._send_last()
             raise _broken(error) from error
         if self._outgoing.pending > MOST_UNASKED_BYTES:
-            raise TlsError(errno.EPROTO, "it asks for new keys and does not read")
+            raise TlsError(errno.EPROTO, "the peer requests key updates without reading")
         if not pieces and not ended:
-            raise BlockingIOError(errno.EAGAIN, "no whole record has come")
+            raise BlockingIOError(errno.EAGAIN, "incomplete TLS record")
         return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
     def send(self, data: bytes | memoryview, /) -> int:
-        """Send some of it; how many bytes have left. Raises BlockingIOError, OSError."""
+        """Send a prefix of `data` and return its length. Raises BlockingIOError, OSError."""
         if self._encrypted:
             self._flush()
             if self._owed_bytes:
@@ -152,7 +147,7 @@ class TlsSocket:
         return taken
 
     def sendmsg(self, pieces: Iterable[memoryview], /) -> int:
-        """Send some of the pieces, in order; how many bytes have left. Raises BlockingIOError, OSError."""
+        """Send the buffers in order and return the number of bytes sent. Raises BlockingIOError, OSError."""
         total = 0
         try:
             for piece in pieces:
@@ -166,9 +161,9 @@ class TlsSocket:
         return total
 
     def close(self) -> None:
-        """Say goodbye, where the socket takes it, and close."""
+        """Send close_notify if possible, then close the socket."""
         if self._shaken and not self._encrypted:
-            # OpenSSL wants the other side's goodbye too, and nobody waits for that.
+            # Do not wait for the peer's close_notify, although OpenSSL expects it.
             with suppress(ssl.SSLError):
                 self._object.unwrap()
             self._send_last()
@@ -176,16 +171,16 @@ class TlsSocket:
 
     def check(self) -> None:
         """Assert the invariants."""
-        assert self._owed_bytes == 0 or self._encrypted, "bytes that have left were not counted"
+        assert self._owed_bytes == 0 or self._encrypted, "sent bytes were not reported"
         assert self._shaken or self._owed_bytes == 0
 
     def _receive(self, *, or_end: bool = False) -> int:
-        """Ciphertext from the socket; how much. Raises BlockingIOError, OSError."""
+        """Read ciphertext into the BIO and return its size. Raises BlockingIOError, OSError."""
         size = self.socket.recv_into(_received)
         if size:
             self._incoming.write(_received[:size])
         elif not or_end:
-            raise ConnectionResetError(errno.ECONNRESET, "it hung up in the middle of the handshake")
+            raise ConnectionResetError(errno.ECONNRESET, "connection closed during the TLS handshake")
         return size
 
     def _encrypt(self, data: memoryview) -> int:
@@ -195,7 +190,7 @@ class TlsSocket:
         return taken
 
     def _flush(self) -> None:
-        """Send ciphertext. Raises BlockingIOError when not all of it has left, OSError."""
+        """Write the pending ciphertext. Raises BlockingIOError if some remains, or OSError."""
         if self._outgoing.pending:
             fresh = self._outgoing.read()
             self._encrypted = memoryview(b"".join((self._encrypted, fresh)) if self._encrypted else fresh)
@@ -210,14 +205,13 @@ class TlsSocket:
                 raise
 
     def _send_last(self) -> None:
-        """Send what OpenSSL has left to say, if the socket takes it: a peer that does not get it sees the end
-        anyway."""
+        """Send a pending TLS alert, best effort; the peer sees EOF in any case."""
         alert = self._outgoing.read()
         if alert and not self._encrypted:
             try:
                 self.socket.send(alert)
             except OSError as error:
-                log.debug("an alert could not be sent: %s", error)
+                log.debug("could not send a TLS alert: %s", error)
 
 
 class PeekableTlsSocket(TlsSocket):
@@ -239,6 +233,6 @@ class PeekableTlsSocket(TlsSocket):
 
 
 def _broken(error: ssl.SSLError) -> TlsError:
-    """An error of ssl as one whose number cannot be mistaken for one of a socket's."""
+    """Convert an SSLError, whose error number could be mistaken for a socket's errno."""
     words: Any = getattr(error, "verify_message", None) or error.reason or error
     return TlsError(errno.EPROTO, f"TLS: {words}".replace("_", " ").lower().replace("tls: ", "TLS: ", 1))

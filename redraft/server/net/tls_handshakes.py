@@ -1,10 +1,7 @@
-"""Clients at a TLS port that are no sessions yet.
+"""TLS handshakes in progress, for connections that have no session yet.
 
-A handshake goes on with the events of the reactor's epoll and never waits. Its time is bounded, and a tick works on a
-few only, since each takes about a millisecond; epoll reports the others again. A client that is cut is logged at the
-verbose level only: anybody can knock at a port.
-
-Left out: what TLS is (`tls`), what becomes of a client whose handshake is done (`acceptor`).
+Handshakes advance on epoll events, never block, and time out. Each takes about a millisecond, so a tick advances only a
+few; epoll reports the rest again. Failures are logged only at the verbose level, since anyone can cause them.
 """
 
 from __future__ import annotations
@@ -23,7 +20,7 @@ from redraft.server.system.logs import VERBOSE
 log = logging.getLogger("redraft.tls")
 
 HANDSHAKE_SECONDS = 10.0
-"""A handshake that takes longer is ended. (It needs two round trips.)"""
+"""Timeout for a handshake, which needs two round trips."""
 MOST_A_TICK = 8
 
 
@@ -34,19 +31,19 @@ class Handshake(NamedTuple):
     listener: Listener
     peer: object
     addresses: tuple[str, str]
-    """As `connection.prepare` gives them."""
+    """Remote and local address, from `connection.prepare`."""
     until_ns: int
 
 
 class Handshakes:
-    """All handshakes that are under way, by their descriptors."""
+    """The handshakes in progress, by descriptor."""
 
     def __init__(self, epoll: select.epoll, certificates: Certificates | None) -> None:
         self._epoll = epoll
         self._certificates = certificates
         self._under_way: dict[int, Handshake] = {}
         self.seen = 0
-        """How many handshakes went on in this tick. The reactor sets it to 0 at the beginning of each."""
+        """Handshakes advanced in this tick. The reactor resets it."""
 
     def __len__(self) -> int:
         return len(self._under_way)
@@ -68,8 +65,7 @@ class Handshakes:
         self._epoll.register(fd, event)
 
     def maybe_finish(self, fd: int) -> Handshake | None:
-        """Go on with a handshake. When it is done it is returned and forgotten here; its socket stays registered for
-        input."""
+        """Advance a handshake. If it completes, remove and return it; its socket stays registered for input."""
         if self.seen >= MOST_A_TICK:
             return None
         self.seen += 1
@@ -87,9 +83,9 @@ class Handshakes:
         return handshake
 
     def cut_overdue(self, now_ns: int) -> None:
-        """End the handshakes that take too long."""
+        """Abort the handshakes that have timed out."""
         for handshake in [each for each in self._under_way.values() if each.until_ns < now_ns]:
-            self._cut(handshake, f"its TLS handshake was not done within {HANDSHAKE_SECONDS:g} s")
+            self._cut(handshake, f"TLS handshake timed out after {HANDSHAKE_SECONDS:g} s")
 
     def close_all(self) -> None:
         """Close the sockets of all unfinished handshakes."""
@@ -102,6 +98,6 @@ class Handshakes:
         assert all(fd == handshake.socket.fileno() for fd, handshake in self._under_way.items())
 
     def _cut(self, handshake: Handshake, reason: str) -> None:
-        log.log(VERBOSE, "client %s is cut: %s", handshake.addresses[0], reason)
+        log.log(VERBOSE, "client %s disconnected: %s", handshake.addresses[0], reason)
         del self._under_way[handshake.socket.fileno()]
         handshake.socket.close()

@@ -1,4 +1,4 @@
-"""Writing to clients: what is ready at the end of a tick, and later what a socket did not take at once.
+"""Writes replies to clients at the end of a tick, buffering what a socket does not accept.
 
 Invariant: a connection with unsent bytes is registered for EPOLLOUT.
 """
@@ -20,9 +20,9 @@ from redraft.server.net.connection import AGAIN, Connection
 log = logging.getLogger("redraft.server")
 
 SEND_PIECES = 64
-"""Pieces of unsent replies that are handed to the system at once."""
+"""Maximum buffers per `sendmsg` call."""
 CHECK_BYTES = 1 << 20
-"""The total of unsent replies is checked each time that this much was added."""
+"""The total size of unsent replies is checked each time it grows by this much."""
 UNAUTHENTICATED_UNSENT_BYTES = 1024
 """As Redis's REPLY_BUFFER_SIZE_UNAUTHENTICATED_CLIENT (CVE-2025-21605)."""
 
@@ -33,7 +33,7 @@ class Writer:
     def __init__(
         self, node: Node, epoll: select.epoll, close: Callable[[Connection], None], wake: Callable[[], None]
     ) -> None:
-        """`wake` has another tick run soon."""
+        """`wake` schedules a tick."""
         self._node = node
         self._wake = wake
         self._epoll = epoll
@@ -44,7 +44,7 @@ class Writer:
         self._unchecked_bytes = 0
 
     def send_all(self) -> None:
-        """Send what is ready: one call of the system a connection. Flat, since every reply passes here."""
+        """Send the ready replies, with one system call per connection. Inlined because this is the hot path."""
         node = self._node
         while node.desk.outgoing:
             sessions = node.desk.take_outgoing()
@@ -73,7 +73,7 @@ class Writer:
             node.statistics.writes += len(sessions)
 
     def _finish(self, connection: Connection) -> None:
-        """Look after a session that has more to say than its socket takes, or that is to be closed."""
+        """Slow path: buffer a session's remaining output, and close it if it is finished or killed."""
         session = connection.session
         if session.closed:
             return
@@ -87,7 +87,7 @@ class Writer:
 
     @staticmethod
     def is_done(connection: Connection) -> bool:
-        """Whether nothing is left to be said to a client that is to be closed."""
+        """Whether a closing connection has received all its replies."""
         session = connection.session
         return (
             (
@@ -99,7 +99,7 @@ class Writer:
         )
 
     def _keep(self, connection: Connection, data: memoryview) -> None:
-        """Send bytes as soon as the socket takes more."""
+        """Buffer `data` until the socket is writable, and enforce the output limits."""
         connection.unsent.append(data)
         connection.unsent_bytes += len(data)
         self.watch(connection, connection.watching | select.EPOLLOUT)
@@ -123,12 +123,12 @@ class Writer:
         while excess > 0:
             largest = connections.pop()
             excess -= largest.unsent_bytes
-            text = "client %s is closed: its %d bytes of unread replies do not fit in this node's memory"
+            text = "disconnected client %s: its %d bytes of unread replies do not fit in this node's memory"
             self._node.often.warning(log, largest.session.host, text, largest.session.address, largest.unsent_bytes)
             self._close(largest)
 
     def go_on(self, connection: Connection) -> None:
-        """Go on sending what the socket did not take before."""
+        """Send buffered output now that the socket is writable."""
         unsent = connection.unsent
         try:
             sent = connection.socket.sendmsg(islice(unsent, SEND_PIECES))
@@ -154,8 +154,7 @@ class Writer:
                 self._close(connection)
 
     def check_output_limit(self, connection: Connection) -> None:
-        """Close a client that does not read its replies or messages (client-output-buffer-limit); one that has not
-        authenticated, as soon as it is owed more than a few errors."""
+        """Close a client that exceeds `client-output-buffer-limit`. Unauthenticated clients have a much lower limit."""
         limits = self._node.settings.client_output_buffer_limit
         hard, soft, soft_seconds = limits.normal if connection.session.subscriptions is None else limits.pubsub
         size = connection.unsent_bytes
@@ -170,12 +169,12 @@ class Writer:
             connection.soft_limit_since_ns = 0
         if over:
             session = connection.session
-            text = "client %s is closed: it left %d bytes of replies unread"
+            text = "disconnected client %s: output buffer limit exceeded with %d bytes of replies unread"
             self._node.often.warning(log, session.host, text, session.address, size)
             self._close(connection)
 
     def watch(self, connection: Connection, events: int) -> None:
-        """Have epoll tell of these events of a connection."""
+        """Set a connection's epoll event mask."""
         if connection.watching != events and not connection.session.closed:
             connection.watching = events
             self._epoll.modify(connection.fd, events)

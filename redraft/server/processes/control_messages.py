@@ -29,7 +29,7 @@ class Revert(msgspec.Struct, frozen=True, tag=True):
 
 
 class Ping(msgspec.Struct, frozen=True, tag=True):
-    """To a child: show that the event loop runs."""
+    """To a child: a liveness check of its event loop."""
 
 
 class Result(msgspec.Struct, frozen=True, tag=True):
@@ -49,7 +49,7 @@ def failure(error: Exception) -> Result:
 
 
 def encode(message: Message) -> bytes:
-    """One line."""
+    """Encode a message as one JSON line."""
     return msgspec.json.encode(message) + b"\n"
 
 

@@ -166,7 +166,7 @@ class ControlServer:
 
 
 async def _broadcast(channels: Sequence[_Channel], request: Message) -> None:
-    """Have children execute a request. Raises CommandError."""
+    """Send a request to the children and wait for all results. Raises CommandError."""
     deadline = trio.current_time() + TIMEOUT_SECONDS
     for channel, call in [(channel, channel.call(request)) for channel in channels]:
         with trio.move_on_at(deadline):

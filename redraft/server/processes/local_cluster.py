@@ -1,13 +1,11 @@
-"""A whole cluster on one machine, its nodes child processes of this one: for trying things out, for tests, and for all
-cores of a machine (`processes`).
+"""Supervises a cluster of child processes on one machine: for experiments, tests, or to use all cores (`processes`).
 
-Each line that a node prints is shown behind the node's name. A node that ends by itself is reported. In a cluster for
-trying things out it stays down, so that its loss can be watched; otherwise it is restarted after a growing pause. The
-children have process groups of their own, so that Ctrl-C at a terminal reaches this process only, which stops them one
-after the other. (If this process is killed with SIGKILL, they go on.)
+Each child's output is prefixed with its name, and exits are reported. With `processes`, a failed child restarts with
+backoff; otherwise it stays down, so that failover can be observed. Children have their own process groups, so Ctrl-C
+reaches only the supervisor, which stops them one by one. They survive a SIGKILL of the supervisor.
 
-With `processes`, this process alone reports to systemd: ready once every child has loaded its data, alive while every
-child answers.
+With `processes`, only the supervisor notifies systemd: ready once every child has loaded its data, alive while every
+child responds.
 """
 
 from __future__ import annotations
@@ -35,33 +33,33 @@ from redraft.server.processes.control_server import ControlServer
 from redraft.server.system import capacity, sd_notify
 
 LEADER_SECONDS = 10.0
-"""How long nodes that answer may take to have a leader, until it is said that they have none: they may be too few."""
+"""How long to wait for a leader before warning that there is none, perhaps for lack of a quorum."""
 LEVEL_SECONDS = 3.0
 """How long to wait until all nodes accept every command; they never will if one runs an older version."""
 LOOK_SECONDS = 0.1
-"""Between two looks whether all nodes answer."""
+"""Poll interval while waiting for the nodes."""
 FIRST_PAUSE_SECONDS, LAST_PAUSE_SECONDS = 0.5, 30.0
-"""Before a node is started again."""
+"""Minimum and maximum restart backoff."""
 WELL_SECONDS = 60.0
-"""A node that has run for so long is started again after the first pause."""
+"""Uptime after which a node's restart backoff is reset."""
 WATCHDOG_SECONDS = 0.5
 STOPPING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 class Child(NamedTuple):
-    """A node to be run."""
+    """The specification of one child node."""
 
     name: str
     address: str
-    """Where this machine reaches it."""
+    """The node's address as seen from this machine."""
     arguments: Sequence[str]
     """The arguments of `redraft server`."""
     configuration: str
-    """The configuration, given on standard input: other users of the machine cannot read it there."""
+    """The configuration, passed on standard input to hide it from other local users."""
 
 
 class LocalCluster:
-    """Runs nodes until it is told to stop."""
+    """Runs and supervises the child nodes."""
 
     def __init__(
         self,
@@ -71,8 +69,8 @@ class LocalCluster:
         context: ssl.SSLContext | None = None,
         control: ControlServer | None = None,
     ) -> None:
-        """`address` is where all nodes accept clients; if it is given, a node that fails is restarted. `context` is for
-        connecting by TLS. With `control`, the nodes share one configuration."""
+        """`address` is the shared client address; setting it enables restarts of failed nodes. `context` enables TLS
+        connections to the nodes. With `control`, the nodes share one configuration."""
         self._children = children
         self._password = password
         self._address = address
@@ -91,7 +89,7 @@ class LocalCluster:
         """The children that have failed and not registered since."""
 
     def run(self) -> int:
-        """The exit status: 0 when all nodes have run until they were told to stop, and stopped in order."""
+        """Run until stopped. Return 0 if all nodes ran until then and shut down cleanly, else 1."""
         trio.run(self._run)
         return 0 if self._ended_well and not self._failed else 1
 
@@ -129,7 +127,7 @@ class LocalCluster:
                 stream = trio.SocketStream(trio.socket.from_stdlib_socket(ours))
                 nursery.start_soon(self._control.serve, child.name, stream, partial(self._on_started, child))
             process: trio.Process = await trio.lowlevel.open_process(
-                # -P: what lies in the current directory is not imported.
+                # -P: do not import from the current directory.
                 [sys.executable, "-P", "-m", "redraft", "server", "-", *child.arguments],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
@@ -143,7 +141,7 @@ class LocalCluster:
             async with process.stdin:
                 await process.stdin.send_all(configuration.encode())
         except trio.BrokenResourceError:
-            pass  # It has ended; why, is what it prints.
+            pass  # The child has exited; its output says why.
         return process
 
     def _on_started(self, child: Child) -> None:
@@ -173,8 +171,8 @@ class LocalCluster:
             await control.ping()
 
     async def _follow(self, child: Child, nursery: trio.Nursery) -> None:
-        """Show what a node prints, and that it has ended; start it again, if it is to go on. (A node that exits cleanly
-        was shut down by a client, or has left the cluster.)"""
+        """Relay a child's output and restart it after a failure, if enabled. A clean exit is final: a client shut the
+        node down, or it left the cluster."""
         pause = FIRST_PAUSE_SECONDS
         while True:
             began = trio.current_time()
@@ -196,7 +194,7 @@ class LocalCluster:
                 self._processes[child.name] = await self._start(child, nursery)
 
     async def _follow_process(self, child: Child) -> int:
-        """The exit status."""
+        """Relay a child's output until it exits, then report and return its exit status."""
         process = self._processes[child.name]
         assert process.stdout is not None
         rest = b""
@@ -207,38 +205,38 @@ class LocalCluster:
         if rest:
             self._print(child.name, rest.decode(errors="replace"))
         status = await process.wait()
-        how = f"was killed by {signal.Signals(-status).name}" if status < 0 else f"has ended with status {status}"
+        how = f"was killed by {signal.Signals(-status).name}" if status < 0 else f"exited with status {status}"
         # A node that SIGTERM kills before it handles signals has changed nothing yet.
         if self._stopping.is_set() and status in (0, -signal.SIGTERM):
-            self._print(child.name, "is stopped")
+            self._print(child.name, "stopped")
             return status
         self._ended_well = self._ended_well and bool(self._address) and not self._stopping.is_set()
-        again = "it is started again" if self._address and status else "it is not started again"
+        again = "restarting it" if self._address and status else "not restarting it"
         self._print(child.name, how if self._stopping.is_set() else f"{how}; {again}")
         return status
 
     async def _watch_signals(self, signals: AsyncIterator[int], nursery: trio.Nursery) -> None:
         async for number in signals:
             if self._stopping.is_set():
-                self._print("", "killing what still runs")
+                self._print("", "killing the remaining nodes")
                 for process in self._processes.values():
                     process.kill()
                 continue
-            self._print("", f"{signal.Signals(number).name} received, stopping all nodes; once more kills them")
+            self._print("", f"{signal.Signals(number).name} received, stopping all nodes; repeat to kill them")
             self._begin_stop(nursery)
 
     async def _stop(self) -> None:
-        """Stop one node after the other, the last one first."""
+        """Stop the nodes one by one, in reverse order."""
         async with self._starting:
-            pass  # Who is just being started can be stopped from here on.
+            pass  # Wait for a restart in progress, so that its process is stopped too.
         for process in reversed(self._processes.values()):
             if process.poll() is None:
                 process.terminate()
                 await process.wait()
 
     async def _announce(self) -> None:
-        """Tell how to reach the nodes, once all that run answer, and one of them leads: before that a new cluster is
-        not founded yet, and cannot do without any of its nodes."""
+        """Print how to connect, once all running nodes respond and one leads. Until then a new cluster is still
+        bootstrapping and needs every node."""
         addresses = []
         for child in self._children:
             while (runs := self._runs(child)) and not await self._answers(child.address):
@@ -251,12 +249,10 @@ class LocalCluster:
             await self._wait_leader(addresses)
         if patience.cancelled_caught:
             ended = ", ".join(child.name for child in self._children if not self._runs(child))
-            self._print(
-                "", "no node leads yet, and nothing can be written" + (f"; see why {ended} ended" if ended else "")
-            )
+            self._print("", "no leader yet, so writes will fail" + (f"; see above why {ended} exited" if ended else ""))
             self._print("", "Ctrl-C stops all nodes")
             await self._wait_leader(addresses)
-        with trio.move_on_after(LEVEL_SECONDS):  # in a new cluster some commands are refused until all have met
+        with trio.move_on_after(LEVEL_SECONDS):  # some commands are rejected until the feature level rises
             for each in addresses:
                 while not await self._has_newest_level(each):
                     await trio.sleep(LOOK_SECONDS)
@@ -273,29 +269,29 @@ class LocalCluster:
         print(f"{name or '*':<{self._width}} | {line}", flush=True)
 
     async def _wait_leader(self, addresses: list[str]) -> None:
-        """Until one of the nodes, of which some may have ended meanwhile, knows who leads."""
+        """Wait until any node reports a leader; some may have exited."""
         while True not in [await self._has_leader(each) for each in addresses]:
             await trio.sleep(LOOK_SECONDS)
 
     async def _has_leader(self, address: str) -> bool:
-        """Whether a node knows who leads."""
+        """Whether the node reports a leader."""
         return await self._status_of(address, b"leader-id") not in (None, 0)
 
     async def _has_newest_level(self, address: str) -> bool:
-        """Whether a node takes every command."""
+        """Whether the node is at the newest feature level, and so accepts every command."""
         return await self._status_of(address, b"feature-level") == NEWEST
 
     async def _status_of(self, address: str, name: bytes) -> object:
-        """What a node says of itself under a name; None where it says nothing."""
+        """Return one field of the node's REDRAFT STATUS, or None if unavailable."""
         status = await self._ask(address, b"REDRAFT", b"STATUS")
         return dict(zip(status[::2], status[1::2], strict=True)).get(name) if isinstance(status, list) else None
 
     async def _answers(self, address: str) -> bool:
-        """Whether a node takes commands."""
+        """Whether the node responds to PING."""
         return await self._ask(address, b"PING") is not None
 
     async def _ask(self, address: str, *words: bytes) -> object:
-        """What a node answers; None where that is an error, or nothing."""
+        """Send one command and return the reply, or None on an error or timeout."""
         password = self._password if self._control is None else self._control.settings.requirepass
         try:
             with trio.fail_after(1.0):

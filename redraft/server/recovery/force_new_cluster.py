@@ -1,22 +1,19 @@
-"""Making a cluster of one node from a survivor, when the majority of its cluster is gone for good.
+"""Turns a surviving node into a single-node cluster after a permanent loss of quorum.
 
-Theory. A write that was acknowledged is in the logs of a majority, perhaps in this one and not yet known to be
-committed here. So the survivor's log is kept whole, and everything in it counts from now on: entries are put behind it
-that take all other members out, and a node that is its own majority commits all of them when it starts. What was
-acknowledged by others without this one is lost; nobody can tell what that is.
+An acknowledged write may be in this node's log without being known as committed, so the whole log is kept. Entries that
+remove all other members are appended, and the node, now its own majority, commits everything at startup. Writes that
+only other nodes had are lost, and cannot be identified.
 
-A shard that the node has nothing of is an empty one afterwards. Whoever has it can be made a cluster as well, and its
-keys be brought to this one.
+A shard without a local replica comes back empty. To get its keys, recover a node that has it and import them.
 
-From then on the node is of another cluster, with an id of its own: what is left of the old one cannot come back, since
-a link between nodes of different clusters is refused on both ends (`node.transport.handshake`).
+The node gets a new cluster id, so the old members cannot reconnect: both ends of a link reject a different id
+(`node.transport.handshake`).
 
-The steps, each durable before the next, so that the node starts rightly whenever the power fails:
-
-1. `node.json` has the new id and the mark `recovering`. Until the next step is done the node finds no majority.
-2. The logs of all groups have a higher term and the entries that take the others out, and the config table's an entry
-   that says who is left: one batch, one fsync.
-3. The mark is gone. A start that finds it does step 2, if it was not done, and this one.
+For crash safety, each step is durable before the next:
+1. Write the new id and the `recovering` flag to `node.json`. The node has no quorum until step 2.
+2. In one batch with one fsync, raise every group's term, append the removals, and record the survivor in the cluster
+   metadata.
+3. Clear the flag. A startup that finds it set completes steps 2 and 3.
 """
 
 from __future__ import annotations
@@ -50,11 +47,11 @@ from redraft.storage.image import Image
 from redraft.storage.log_store import GroupUpdate, LogStore
 
 SCAN_BYTES = 1 << 20
-"""How much of the log is held at once when membership changes are looked for."""
+"""Batch size for scanning the log."""
 
 
 class Survivor(NamedTuple):
-    """What a stopped node knows of its cluster."""
+    """A stopped node's Raft state for one group."""
 
     node: NodeId
     cluster_id: str
@@ -68,18 +65,18 @@ class Survivor(NamedTuple):
 
     @property
     def is_alone(self) -> bool:
-        """Whether it is the only member already."""
+        """Whether the node is already the only member."""
         return self.conf.members() == self.conf.voters == (self.node,)
 
 
 def shards_elsewhere(directory: DataDirectory, store: LogStore) -> list[GroupId]:
-    """The shards that other nodes hold, and this one has nothing of."""
+    """Return the shards that have no replica on this node."""
     groups = shard_groups(directory.identity)
     return [group for group in groups if store.group(group).start.conf.is_unknown]
 
 
 def look(directory: DataDirectory, store: LogStore, images: Sequence[Image]) -> Survivor:
-    """What the node knows of the first shard that it has. Raises StorageError, DamagedDataError."""
+    """Read the Raft state of the first shard with a local replica. Raises StorageError, DamagedDataError."""
     elsewhere = shards_elsewhere(directory, store)
     shards = zip(shard_groups(directory.identity), images, strict=True)
     group, image = next((each for each in shards if each[0] not in elsewhere), (FIRST_SHARD_GROUP, images[0]))
@@ -120,15 +117,15 @@ def _follow(confs: Configurations, entry: Entry) -> None:
     try:
         confs.append(entry.index, decode_change(entry.data))
     except InvalidChangeError as error:
-        raise DamagedDataError(f"the log's entry {entry.index} is a membership change that is none: {error}") from error
+        raise DamagedDataError(f"log entry {entry.index} is an invalid membership change: {error}") from error
 
 
 ANY_TABLE = b"0"
-"""What the changes say of the table that they follow: the survivor's may be older than one that was followed before."""
+"""Metadata version recorded in the changes: zero, as the survivor's metadata may predate the version last recorded."""
 
 
 def removals(survivor: Survivor) -> list[ConfChange]:
-    """The changes that leave nobody but the survivor, each of one member: none of them needs a joint configuration."""
+    """Return the changes that leave only the survivor. Each affects one member, so none needs joint consensus."""
     conf, own = survivor.conf, survivor.node
     changes: list[ConfChange] = []
     if conf.outgoing:
@@ -142,7 +139,7 @@ def removals(survivor: Survivor) -> list[ConfChange]:
 
 
 def recover(directory: DataDirectory, store: LogStore, images: Sequence[Image]) -> None:
-    """Make the node a cluster of its own; `images` are those of its shards, in order. Raises StorageError."""
+    """Turn the node into a single-node cluster. `images` is in shard order. Raises StorageError."""
     own = structs.replace(
         directory.identity, cluster_id=secrets.token_hex(20), recovering=True, outdated=False, removed=False
     )
@@ -151,7 +148,7 @@ def recover(directory: DataDirectory, store: LogStore, images: Sequence[Image]) 
 
 
 def complete_recovery(directory: DataDirectory, store: LogStore, images: Sequence[Image]) -> bool:
-    """Do what is left of a recovery, before Raft reads the log; whether there was one. Raises StorageError."""
+    """Finish a pending recovery before Raft reads the log; return whether there was one. Raises StorageError."""
     if not directory.identity.recovering:
         return False
     config = _look(directory, store, CONFIG_GROUP, Index(0), ConfState())
@@ -177,7 +174,7 @@ def complete_recovery(directory: DataDirectory, store: LogStore, images: Sequenc
 
 
 def taking_over(group: GroupId, survivor: Survivor, last_words: bytes = b"") -> GroupUpdate:
-    """What a group's log needs so that the survivor is alone in it; nothing if it is."""
+    """Build the log update that makes the survivor a group's only member; it has no entries if that is already so."""
     term = Term(max(survivor.term, survivor.last_term) + 1)
     data = [(EntryKind.CHANGE, encode_change(change)) for change in removals(survivor)]
     if data and last_words:

@@ -1,19 +1,18 @@
-"""Making a directory anew from what can be read of a damaged one, of a node that is alone in its cluster.
+"""Rebuilds the corrupt data directory of a single-node cluster from whatever is still readable.
 
-Theory. The state is the image and then the log's entries behind it. What the image lacks is lost, key by key, and so is
-what an entry did that cannot be read. Its place in the log is kept by an entry that does nothing, so that what stands
-behind it keeps its index; those entries are executed on a state that lacks what is lost (an INCR counts from what is
-left). A node that is its own majority has nobody whom such a log could contradict. A member of a larger cluster has: it
-may have acknowledged what is lost, so it is not repaired but replaced.
+Unreadable keys of an image are lost, as are the effects of unreadable log entries. Such an entry becomes a no-op, so
+later entries keep their indexes; they apply to a state without the lost data (an INCR counts from what remains). This
+is safe only because no other log can contradict the result. A member of a larger cluster may have acknowledged the lost
+entries, and must be replaced instead.
 
-A log that has never let go of an entry needs no image. Then a damaged image is left out, and nothing is lost.
+If a log was never compacted, a corrupt image is discarded and nothing is lost.
 
-Each shard is made anew by itself. Their logs and the config table's may then end at different moments of a move, as a
-survivor's do, so the config group's log gets the entry that a recovery ends with: the node settles who owns which slots
-when it starts (`node.migration.slot_recovery`). `repair_slots` refuses the damage that this rule is not made for. A lost entry of the
-config group costs no key, since the shards' own logs say what they own.
+Shards are rebuilt independently, so their logs and the metadata log may end at different stages of a slot migration.
+The metadata log therefore gets a recovery entry, which makes the node resolve slot ownership at startup
+(`node.migration.slot_recovery`). `repair_slots` rejects corruption for which that is unsafe. A lost metadata entry
+loses no keys, since each shard's log records the slots it owns.
 
-Nothing is written to the old directory; the new one is whole, and on disk, before it takes the other's place.
+The old directory is never written. The new one is complete and durable before it replaces the old.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ from typing import NamedTuple
 import msgspec
 
 from redraft.cluster.changes import Change, Survive
-from redraft.cluster.changes import Found as Founding
+from redraft.cluster.changes import BootstrapCluster as Founding
 from redraft.cluster.metadata_group import Proposal, encode_proposal
 from redraft.cluster.records import NodeRecord
 from redraft.cluster.table import Table
@@ -57,35 +56,35 @@ from redraft.values import codec
 
 BATCH_BYTES = 4 << 20
 Filled = tuple[Entry, Hole | None]
-"""An entry; if it stands for one that cannot be read, with the hole that this is in."""
+"""A log entry, paired with its hole if it is a placeholder for an unreadable entry."""
 
 
 class KeptImage(NamedTuple):
-    """What was kept of a shard's image, and what was not."""
+    """The result of salvaging one image."""
 
     keys: int
     applied_index: Index
-    """The entry that the new image is of."""
+    """The applied index of the new image."""
     lost_keys: list[LostKeys]
     keyspace: KeyspaceMeta
-    """What the image has beside its keys."""
+    """The image's metadata."""
 
 
-class Found(NamedTuple):
-    """What was kept of a directory, and what was not."""
+class RepairResult(NamedTuple):
+    """The result of a repair: what was salvaged and what was lost."""
 
     damage: list[str]
-    """What is wrong with the stores as a whole, in sentences."""
+    """Descriptions of corruption that affects a whole store."""
     images: dict[GroupId, KeptImage]
     entries: dict[GroupId, tuple[int, Index]]
-    """How many entries of the log were kept, by group, and the last one."""
+    """Number of salvaged entries and last index, by group."""
     lost_entries: list[tuple[GroupId, Hole]]
     replayed: list[GroupId]
-    """The shards whose damaged image is left out, since the log has all that was in it."""
+    """Shards whose corrupt image was discarded because the log can rebuild it."""
 
     @property
     def is_whole(self) -> bool:
-        """Whether nothing was damaged."""
+        """Whether no corruption was found."""
         has_lost_keys = any(image.lost_keys for image in self.images.values())
         return not (self.damage or self.lost_entries or self.replayed or has_lost_keys)
 
@@ -137,12 +136,12 @@ def _confs(identity: NodeIdentity, log: LogReader, state: GroupState, applied: A
             try:
                 confs.append(entry.index, decode_change(entry.data))
             except RaftError:
-                continue  # damage, told when the entries are read to be kept
+                continue  # corrupt; reported when the log is copied
             yield confs.current
 
 
 def _point(directory: StoppedDirectory, group: GroupId, damage: list[str]) -> FlushPoint | None:
-    """The point of the log that the shard's image is of; None if that cannot be read, or nothing was ever flushed."""
+    """Return the log position of a shard's image, or None if it is unreadable or was never flushed."""
     if directory.was_never_written(group):
         return None
     try:
@@ -150,15 +149,17 @@ def _point(directory: StoppedDirectory, group: GroupId, damage: list[str]) -> Fl
             meta = image.meta()
             return None if meta is None else point_of(image.path, meta)
     except StorageError as error:
-        damage.append(f"shard {group}: {error}: nothing of the image is kept")
+        damage.append(f"shard {group}: {error}: the whole image is discarded")
         return None
 
 
-def make_anew(old: StoppedDirectory, new: Path, scratch: Path) -> Found:
-    """Make the directory `new` of what can be read of `old`; it is durable, and a node starts from it. Raises
-    StorageError, and UserError where it cannot be told which shard owns which slots."""
+def make_anew(old: StoppedDirectory, new: Path, scratch: Path) -> RepairResult:
+    """Salvage `old` into `new`, a durable directory that a node can start from.
+
+    Raises StorageError, or UserError if slot ownership cannot be determined.
+    """
     identity, groups = old.identity, shard_groups(old.identity)
-    found = Found([], {}, {}, [], [])
+    found = RepairResult([], {}, {}, [], [])
     damage = found.damage
     refusal = _refusal(old.path / "log")
     with ExitStack() as stack:
@@ -196,9 +197,7 @@ def make_anew(old: StoppedDirectory, new: Path, scratch: Path) -> Found:
             found.entries[group] = _copy_log(_filled(log, state, base), state, base, store, found.lost_entries)
             has_lost_image = point is None and base.index > 0
             if has_lost_image:
-                damage.append(
-                    f"shard {group}: what the entries up to {base.index} have done is lost: only the image had it"
-                )
+                damage.append(f"shard {group}: the writes up to entry {base.index} are lost: only the image had them")
                 empty = Keyspace()
                 if len(groups) > 1:
                     empty.ownership = told_ownership(table, group, is_log_whole=is_log_whole and not found.lost_entries)
@@ -214,9 +213,9 @@ def make_anew(old: StoppedDirectory, new: Path, scratch: Path) -> Found:
     _check(new)
     is_loss_told = bool(damage) or any(group != CONFIG_GROUP for group, _ in found.lost_entries)
     if refusal and (len(groups) > 1 or (lacks_writes and not is_loss_told)):
-        damage.append(f"{refusal}: if a group had more entries behind the last one that is kept, they are lost")
+        damage.append(f"{refusal}: if a group had entries after the last salvaged one, they are lost")
     elif refusal and not (damage or found.lost_entries):
-        damage.append(f"{refusal}: the image has what that did, so nothing of it is lost")
+        damage.append(f"{refusal}: the image already contains those writes, so nothing is lost")
     damage += metadata_damage
     return found
 
@@ -239,7 +238,7 @@ def _keep_metadata(old: StoppedDirectory, new: DataDirectory) -> list[str]:
 
 
 def _has_all(log: LogReader, state: GroupState, point: FlushPoint) -> bool:
-    """Whether a shard's log has each entry from the first up to that of its image."""
+    """Whether the log is intact from its first entry up to the image's applied index."""
     if state.start.index:
         return False
     whole = takewhile(lambda filled: filled[1] is None, _filled(log, state, state.start))
@@ -256,19 +255,19 @@ def _proposed(identity: NodeIdentity, change: Change) -> bytes:
 
 
 def _founding(identity: NodeIdentity) -> bytes:
-    """The entry that founds the config table as the directory knows it. It does nothing to a table that is founded."""
+    """Build a bootstrap proposal from the node's identity. It is a no-op if the metadata is already initialized."""
     nodes = {NodeId(identity.node_id): NodeRecord("")}
     return _proposed(identity, Founding(nodes, identity.first_shards or identity.shards, identity.replicas))
 
 
 def _with_founding(identity: NodeIdentity, entries: Iterable[Filled]) -> Iterator[Filled]:
-    """The config group's entries. Any lost one may have founded the table, which all later changes need."""
+    """Fill holes in the metadata log with bootstrap entries: any hole may have held the one that later changes need."""
     for entry, hole in entries:
         yield (entry if hole is None else Entry(entry.index, entry.term, EntryKind.NORMAL, _founding(identity))), hole
 
 
 def _table(changes: Iterable[Filled]) -> Table:
-    """The config table at the end of its log."""
+    """Replay the metadata log and return the resulting metadata."""
     table = Table()
     for entry, _ in changes:
         if entry.kind is EntryKind.NORMAL:
@@ -277,7 +276,7 @@ def _table(changes: Iterable[Filled]) -> Table:
 
 
 def _have_settled(identity: NodeIdentity, store: LogStore) -> None:
-    """End the config group's log so that the node settles who owns which slots before it serves any."""
+    """Append the metadata entries that make the node resolve slot ownership before serving."""
     log = store.group(CONFIG_GROUP)
     term, last = Term(log.hard_state.term + 1), log.last_index()
     data = _founding(identity), _proposed(identity, Survive(NodeId(identity.node_id)))
@@ -288,7 +287,7 @@ def _have_settled(identity: NodeIdentity, store: LogStore) -> None:
 def _keep_image(
     old: StoppedDirectory | None, new: DataDirectory, store: LogStore, group: GroupId, point: FlushPoint | None
 ) -> KeptImage:
-    """Make a shard's new image, as of `point`; it is empty without an `old` directory to read it from."""
+    """Write a shard's new image at `point`; it is empty if `old` is None."""
     if point is None:
         return KeptImage(0, Index(0), [], Keyspace().meta())
     lost: list[LostKeys] = []
@@ -309,7 +308,7 @@ def _refusal(log: Path) -> str:
 
 
 def _copy_image(reader: ImageReader | None, storage: DiskShardStorage, point: FlushPoint, lost: list[LostKeys]) -> int:
-    """Make the new image of the old one's records, or an empty one; how many there are."""
+    """Copy the readable records, if there is a reader, into the new image. Return the number of keys."""
     writer = storage.writer()
     named = point.keyspace.prefixes()
     keys = 0
@@ -338,8 +337,7 @@ def _copy_image(reader: ImageReader | None, storage: DiskShardStorage, point: Fl
 def _copy_log(
     entries: Iterable[Filled], state: GroupState, base: SnapshotMeta, store: LogStore, lost: list[tuple[GroupId, Hole]]
 ) -> tuple[int, Index]:
-    """Begin a group's log behind `base` with what can be read of the old one; how many entries there are, and the last
-    one."""
+    """Write a group's new log, starting after `base`. Return the number of salvaged entries and the last index."""
     group, term = state.group, base.term
     store.restore(group, base)
     kept = size = 0
@@ -370,7 +368,7 @@ def _add_hole(lost: list[tuple[GroupId, Hole]], group: GroupId, hole: Hole) -> N
 
 
 def _filled(log: LogReader, state: GroupState, base: SnapshotMeta) -> Iterator[Filled]:
-    """The entries behind `base`; for each that cannot be read, one that does nothing, and the hole that it is in."""
+    """Yield the entries after `base`, substituting a no-op, paired with its hole, for each unreadable one."""
     for found in log.entries(state, Index(base.index + 1), Index(LAST_NUMBER)):
         if isinstance(found, Entry):
             damage = decoded(state.group, found).damage
@@ -383,7 +381,7 @@ def _filled(log: LogReader, state: GroupState, base: SnapshotMeta) -> Iterator[F
 
 
 def _check(path: Path) -> None:
-    """See that a node finds the log and the images whole and in step. Raises StorageError."""
+    """Verify that the log and images load and are consistent with each other. Raises StorageError."""
     with ExitStack() as stack:
         directory = stack.enter_context(DataDirectory(path))
         store = LogStore.of(directory)

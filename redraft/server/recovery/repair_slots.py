@@ -1,17 +1,15 @@
-"""Whether what is left of a damaged node's shards still says who owns which slots (`redraft repair`).
+"""Checks that slot ownership can still be determined from corrupt shards (`redraft repair`).
 
-Theory. The repaired node decides that when it starts, as a survivor does (`node.migration.slot_recovery`). That rule is right for logs
-that end early. A damaged log may also lack entries in its middle. If one of them was a step of a move, the later steps
-are stale when they are executed, and the rule may give slots to a shard that has old keys of them, or none: then the
-node would delete keys that can be read. So each shard's steps are executed here first, without their keys, and the
-directory is refused where behind the damage
+A repaired node resolves ownership at startup (`node.migration.slot_recovery`). That is correct for truncated logs, but
+a corrupt log can also have holes. If a hole held a migration step, the later steps are rejected as stale. Slots could
+then go to a shard with outdated keys or none, and readable keys would be deleted. This module therefore replays each
+shard's migration steps, without their keys, and refuses the repair if, after the corruption,
+* a shard rejects migrated keys that the source no longer owns,
+* a shard has a write to a slot that it does not own, or
+* a shard keeps slots that another shard also owns.
 
-* a shard cannot take the keys that a move brings, unless the move's source still owns them,
-* a shard is written to in a slot that it does not own, or
-* a shard keeps slots that another one owns, too.
-
-An image that is lost as a whole takes with it what its shard owned. The config table tells that, if the log is whole
-and no move of the shard is under way.
+Losing a whole image also loses its ownership record. The cluster metadata can supply it, if the log is intact and no
+migration of that shard is in progress.
 """
 
 from __future__ import annotations
@@ -35,56 +33,56 @@ from redraft.storage.log_reader import Hole
 STEPS = {b"SEAL", b"UNSEAL", b"GIVE", b"RECEIVE", b"BULK", b"BRING", b"OWN", b"DECLINE", b"CLEAR", b"SETTLE"}
 """The internal commands that change what a shard owns (`commands.slot_moves`)."""
 WORDS_BEFORE_KEYS = {b"BULK": 7, b"BRING": 6, b"OWN": 7}
-"""The steps that bring keys, and how many words they have before these."""
+"""The steps that carry keys, with the number of arguments before the keys."""
 
 
 class Remains(NamedTuple):
-    """What can be read of a shard."""
+    """The readable state of a shard."""
 
     ownership: Ownership | None
-    """What it owns as of its image; None if it had taken part in no move by then."""
+    """Slot ownership recorded in the image; None if the shard had not been in a migration."""
     has_lost_image: bool
     entries: Iterable[tuple[Entry, Hole | None]]
-    """The entries behind the image; one that stands for a lost entry comes with its hole."""
+    """The entries after the image. A placeholder for a lost entry is paired with its hole."""
 
 
 def told_ownership(table: Table, group: GroupId, *, is_log_whole: bool) -> Ownership | None:
-    """What the config table says that a shard owns, whose image is lost. Raises UserError."""
+    """Derive the slots of a shard whose image is lost from the cluster metadata. Raises UserError."""
     if not is_log_whole or table.recovery:
-        _refuse(group, "its image is lost, and the config table may be behind")
+        _refuse(group, "its image is lost, and the cluster metadata may be stale")
     if any(group in (move.source, move.to) for move in table.moves.values()):
-        _refuse(group, "its image is lost, and slots were on their way to it or from it")
+        _refuse(group, "its image is lost, and it had a slot migration in progress")
     if not table.last_move:
         return None
     return Ownership(table.shards[group].slots, table.shards[group].epoch, over=table.last_move)
 
 
 class _Followed(NamedTuple):
-    """A shard at the end of its log."""
+    """A shard's state after replaying its log."""
 
     ownership: Ownership
     has_hole: bool
     untaken: dict[int, Index]
-    """The moves whose keys it cannot take behind the damage, each with the first entry that has such keys."""
+    """Migrations whose keys were rejected after the corruption, with the index of the first such entry."""
 
 
 def require_known_owners(table: Table, shards: Mapping[GroupId, Remains]) -> None:
-    """Raises UserError if the node, settling who owns which slots, might drop keys that can be read."""
+    """Raise UserError if slot ownership recovery could drop readable keys."""
     followed = {group: _follow(table, group, remains) for group, remains in shards.items()}
     held = {group: each.ownership for group, each in followed.items()}
-    settled = owners(held, {}, lambda group, slots: 0)  # the table and the counts decide only where nobody owns a slot
+    settled = owners(held, {}, lambda group, slots: 0)  # metadata and key counts matter only for unowned slots
     for group, each in followed.items():
         for number, index in each.untaken.items():
             move = table.moves.get(number)
             if move is None or move.source not in held or bits_of(move.slots) & ~bits_of(held[move.source].slots):
-                _refuse(group, f"its entry {index} brings keys by a move whose earlier steps are lost")
+                _refuse(group, f"entry {index} imports keys for a migration whose earlier steps are lost")
         for other, ownership in held.items() if each.has_hole else ():
             if other != group and bits_of(settled[group]) & bits_of(ownership.slots):
-                _refuse(group, f"its lost entries have given slots to shard {other}")
+                _refuse(group, f"its lost entries transferred slots to shard {other}")
 
 
 def _follow(table: Table, group: GroupId, remains: Remains) -> _Followed:
-    """Execute the steps of moves in a shard's log. Raises UserError."""
+    """Replay the migration steps in a shard's log. Raises UserError."""
     keyspace = Keyspace()
     keyspace.ownership = remains.ownership or Ownership(table.began_with(group))
     context, has_hole = Context(keyspace), False
@@ -99,12 +97,12 @@ def _follow(table: Table, group: GroupId, remains: Remains) -> _Followed:
                 if is_stale and argv[1] in WORDS_BEFORE_KEYS and (has_hole or remains.has_lost_image):
                     untaken.setdefault(int(argv[2]), entry.index)
             elif has_hole and not all(map(keyspace.ownership.owns, _slots(argv))):
-                _refuse(group, f"its entry {entry.index} writes to a slot that only lost entries have brought")
+                _refuse(group, f"entry {entry.index} writes to a slot that was acquired in lost entries")
     return _Followed(keyspace.ownership, has_hole, untaken)
 
 
 def _is_taken(context: Context, argv: list[bytes]) -> bool:
-    """Execute a step of a move without its keys; False if it is stale."""
+    """Execute a migration step without its keys. Return False if it is stale."""
     handler = TABLE.lookup_logged(argv).handler
     assert handler is not None
     try:
@@ -115,7 +113,7 @@ def _is_taken(context: Context, argv: list[bytes]) -> bool:
 
 
 def _slots(argv: list[bytes]) -> list[int]:
-    """The slots that a logged command writes to. One that is answered with an error has none."""
+    """Return the slots that a logged command writes to; none if the command is invalid."""
     try:
         return [key_slot(argv[position]) for position in TABLE.lookup_logged(argv).key_positions(argv)]
     except CommandError:
@@ -124,6 +122,6 @@ def _slots(argv: list[bytes]) -> list[int]:
 
 def _refuse(group: GroupId, reason: str) -> NoReturn:
     raise UserError(
-        f"redraft: nobody can tell which slots shard {group} owns: {reason}.\n"
-        "  A repair might drop keys that can be read, so nothing was changed. Restore a backup."
+        f"redraft: cannot determine which slots shard {group} owns: {reason}.\n  A repair could drop readable keys, "
+        "so nothing was changed. Restore a backup."
     )

@@ -1,11 +1,10 @@
-"""Making a node's directory of a backup: images, and what the logs say after them up to some moment.
+"""Builds a data directory from a backup: images, plus the log entries up to the restore point.
 
-Theory. A copy of a shard's image and the entries after it are what a survivor has on its disk when all other nodes are
-gone. So that is what is made here, under a new node's name, and then the node becomes a cluster of its own like any
-survivor (`recovery`): it has an id of its own, and nodes of the old cluster do not talk to it. Where the shards were
-copied at different moments of a move of slots, that is put in order when the node starts (`node.migration.slot_recovery`).
+The result looks like the disk of a sole survivor, under a new node id, and is recovered like one (`force_new_cluster`).
+It gets a new cluster id, so the old cluster's nodes do not connect to it. If shards were copied at different stages of
+a slot migration, startup resolves their ownership (`node.migration.slot_recovery`).
 
-Until all is there the directory says that it is unfinished, and no node starts on what a power cut has left of it.
+The directory is marked unfinished until the end, so no node starts from an interrupted restore.
 """
 
 from __future__ import annotations
@@ -41,19 +40,19 @@ from redraft.storage.log_store import GroupUpdate, LogStore
 from redraft.storage.rocks import translated
 
 MOST_ENTRIES = 1000
-"""How many entries are written at once."""
+"""Maximum entries per write batch."""
 
 
 class RestoredShard(NamedTuple):
-    """A shard that is to be made."""
+    """The data from which one shard is restored."""
 
     group: GroupId
     files: Sequence[tuple[str, Path]]
-    """The files of its image: what each is called there, and where it is. Empty where the shard was new."""
+    """Name and source path of each image file. Empty for a new shard without an image."""
     entries: Iterable[Entry]
     """The entries that follow the image."""
     conf: ConfState | None = None
-    """The members that the log of a new shard begins with; None for those that the config table had first."""
+    """Initial membership of a shard without an image; None to use its first replicas in the cluster metadata."""
 
 
 def require_empty(path: Path) -> None:
@@ -67,8 +66,8 @@ def require_empty(path: Path) -> None:
 
 
 def restore(path: Path, conf: ConfState, config: Sequence[Entry], shards: Sequence[RestoredShard]) -> None:
-    """Make the directory of a node that is a cluster of its own, of copies of all shards and of the config group's log;
-    that began with `conf`. Raises UserError, StorageError."""
+    """Build a single-node cluster at `path` from all shards and the metadata log `config`, whose initial membership is
+    `conf`. Raises UserError, StorageError."""
     require_empty(path)
     table = Table()
     founders: dict[GroupId, ConfState] = {}
@@ -105,18 +104,18 @@ def restore(path: Path, conf: ConfState, config: Sequence[Entry], shards: Sequen
 
 
 def _copied(directory: DataDirectory, group: GroupId) -> SnapshotMeta:
-    """What the copy of a shard's image is of. Raises UserError."""
+    """Return the log position and membership of a restored image. Raises UserError."""
     image = Image(directory.image_path(group))
     meta = image.meta()
     image.close()
     if meta is None:
-        raise UserError(f"redraft: there is nothing in the copy of shard {group}")
+        raise UserError(f"redraft: the image of shard {group} is empty")
     applied = point_of(image.path, meta).applied
     return SnapshotMeta(applied.index, applied.term, applied.conf)
 
 
 def table_after(table: Table, entry: Entry) -> Table:
-    """The config table after an entry that has a proposal. Raises DamagedDataError."""
+    """Return the metadata after applying an entry; a rejected proposal changes nothing. Raises DamagedDataError."""
     try:
         return table.after(decode_proposal(entry.data).change)
     except RefusedError:

@@ -1,11 +1,9 @@
-"""The option archive-log: the node's end of it.
+"""Supervises the archiver sidecar for the `archive-log` option.
 
-What `redraft backup --follow` does, a process beside the node does for the whole cluster, as a client of its nodes. So
-a target that is slow, full or gone holds up nobody. There is one such process, at the node that leads the config
-group. Whoever leads next goes on where the last one has ended.
+The sidecar does the work of `redraft backup --follow` as a client of the cluster, so a slow, full or missing
+destination stalls no node. It runs only on the metadata group's leader; the next leader resumes where it stopped.
 
-Invariants: the process ends with this one, since it reads a pipe that ends then; one that has ended is started again,
-after growing pauses.
+It exits with the node, when its input pipe closes, and is restarted with backoff if it exits earlier.
 """
 
 from __future__ import annotations
@@ -32,44 +30,44 @@ if TYPE_CHECKING:
 log = logging.getLogger("redraft.archive")
 
 LOOK_SECONDS = 0.5
-"""How long it waits between two looks at what should be done."""
+"""Poll interval for changes in settings or leadership."""
 FIRST_PAUSE_SECONDS = 1.0
 LAST_PAUSE_SECONDS = 30.0
-"""The shortest and the longest pause before a process that has ended is started again."""
+"""Upper limit of the restart backoff."""
 SILENT_SECONDS = 60.0
-"""A process that says nothing for so long is held up: it speaks every second."""
+"""The archiver reports every second, and counts as stalled after this much silence."""
 MAX_LAG_MS = 60_000
 """The archive counts as failing when the latest restorable time is older than this."""
 END_SECONDS = 3.0
-"""How long it may take to end once it was told to."""
+"""Grace period for the archiver to exit."""
 NICENESS = 10
 """The process runs at a lower priority than the node."""
 
 
 class Archive:
-    """Has one process archive the cluster while this node should."""
+    """Runs the archiver process while this node is responsible for archiving."""
 
     def __init__(self, node: Node, reactor: Reactor) -> None:
         self._node = node
         self._reactor = reactor
         self.trouble = ""
-        """Why archiving is held up for now; empty while it goes on."""
+        """Why archiving is failing; empty while it works."""
         self.until_ms = 0
         """The latest restorable time, as the archiver reports it (`cli.backup.coverage`)."""
         self._gaps = 0
         self._heard_at = 0.0
         self._last_words = ""
-        """What the process has said since all was well, to be told if it ends."""
+        """The archiver's latest error output, reported if it exits."""
         self._is_at_work = False
 
     def status(self) -> str:
-        """As INFO tells it. `standby`: another node should do it."""
+        """Return the status for INFO. `standby` means that another node is responsible."""
         if not self._is_at_work:
             return "standby" if self._node.settings.archive_log else "off"
         return "failing" if self.trouble else "ok" if self.until_ms else "starting"
 
     def statistics(self) -> dict[str, Any]:
-        """The figures that INFO shows of the archive."""
+        """Return the archive fields of INFO."""
         return {
             "archive_log_status": self.status(),
             "archive_log_until_ms": self.until_ms,
@@ -78,7 +76,7 @@ class Archive:
         }
 
     async def run(self) -> None:
-        """Keep the process running while it is wanted; for ever."""
+        """Keep the archiver running whenever it is needed, until cancelled."""
         pause = FIRST_PAUSE_SECONDS
         while True:
             orders = self._orders()
@@ -97,7 +95,7 @@ class Archive:
                 self.until_ms = 0  # it may describe another location
 
     def _orders(self) -> Orders | None:
-        """What is to be done now; None while nothing is, or another node does it."""
+        """Return the archiver's configuration, or None if this node should not archive now."""
         settings = self._node.settings
         if not settings.archive_log or not self._node.config.leads():
             return None
@@ -110,34 +108,34 @@ class Archive:
         return Orders(settings.archive_log, settings.archive_keep, address, settings.requirepass, options)
 
     async def _follow(self, orders: Orders) -> None:
-        """Run the process until it ends, or other orders are due."""
+        """Run the archiver until it exits or its configuration changes."""
         try:
             process = await trio.lowlevel.open_process(
-                # -P: what lies in the current directory is not imported.
+                # -P: do not import from the current directory.
                 [sys.executable, "-P", "-m", "redraft.cli.commands.archiver"],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.STDOUT,
-                start_new_session=True,  # a signal to the node's group is meant for the node
+                start_new_session=True,  # avoid signals sent to the node's process group
             )
         except OSError as error:
-            self._complain(f"its process does not start: {reason_of(error)}")
+            self._complain(f"could not start the archiver: {reason_of(error)}")
             return
         try:
-            with suppress(OSError):  # it may be forbidden to services; the copies are as good without it
+            with suppress(OSError):  # optional, and service sandboxes may forbid it
                 os.setpriority(os.PRIO_PROCESS, process.pid, NICENESS)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._watch, orders, nursery.cancel_scope)
                 await self._listen(process, encode_orders(orders))
                 status = await process.wait()
-                self._complain(self._last_words or f"its process has ended with {status}")
+                self._complain(self._last_words or f"the archiver exited with status {status}")
                 nursery.cancel_scope.cancel()
         finally:
             with trio.CancelScope(shield=True):
                 await _end(process)
 
     async def _listen(self, process: trio.Process, orders: bytes) -> None:
-        """Give orders, and take what is said until the process ends."""
+        """Send the configuration, then process reports until the archiver exits."""
         assert process.stdin is not None
         assert process.stdout is not None
         self._heard_at, self._last_words, rest = trio.current_time(), "", b""
@@ -149,16 +147,16 @@ class Archive:
                 for line in lines:
                     self._on_line(line)
         except trio.BrokenResourceError:
-            pass  # it has ended
+            pass  # the archiver has exited
 
     def _on_line(self, line: bytes) -> None:
         try:
             told = decode_told(line)
-        except msgspec.MsgspecError:  # Python says why the process ends
+        except msgspec.MsgspecError:  # not a report; probably a traceback
             self._last_words = line.decode(errors="replace").strip() or self._last_words
             return
         if told.backup:
-            log.info("archive-log: there is another backup, %s", told.backup)
+            log.info("archive-log: created backup %s", told.backup)
         if told.gap:
             self._gaps += 1
             self.until_ms = 0
@@ -171,11 +169,11 @@ class Archive:
             self._complain(f"the latest restorable time is more than {MAX_LAG_MS // 1000} s old")
         elif told.until_ms:
             if self.trouble:
-                log.info("archive-log: it goes on")
+                log.info("archive-log: archiving resumed")
             self._last_words = self.trouble = ""
 
     async def _watch(self, orders: Orders, scope: trio.CancelScope) -> None:
-        """Cancel `scope` when the orders change; until then, complain if the process is silent for too long."""
+        """Cancel `scope` when the configuration changes. Until then, warn if the archiver stops reporting."""
         while self._orders() == orders:
             if trio.current_time() - self._heard_at > SILENT_SECONDS:
                 self._complain(f"{orders.place} does not respond")
@@ -183,7 +181,7 @@ class Archive:
         scope.cancel()
 
     def _complain(self, sentence: str) -> None:
-        """Log why archiving is held up, unless that reason was the last one logged."""
+        """Record and log an archiving error, unless it repeats the previous one."""
         sentence = sentence.removeprefix("redraft: ")
         if sentence != self.trouble:
             log.warning("archive-log: %s", sentence)
@@ -191,7 +189,7 @@ class Archive:
 
 
 async def _end(process: trio.Process) -> None:
-    """Have the process end, in order if it can."""
+    """Stop the archiver gracefully, or kill it after the grace period."""
     assert process.stdin is not None
     assert process.stdout is not None
     await process.stdin.aclose()
@@ -199,6 +197,6 @@ async def _end(process: trio.Process) -> None:
         await process.wait()
     if process.returncode is None:
         process.kill()
-        with trio.move_on_after(END_SECONDS):  # one that a dead disk holds does not end
+        with trio.move_on_after(END_SECONDS):  # a process stuck on a dead disk survives SIGKILL
             await process.wait()
     await process.stdout.aclose()

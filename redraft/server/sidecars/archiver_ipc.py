@@ -1,4 +1,4 @@
-"""What a node and the process that archives its cluster say to each other, over the pipes between them."""
+"""Messages on the pipes between a node and its archiver process."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 LENGTH = Struct(">I")
-"""Stands before the orders. The pipe stays open behind them: when it ends, so does the process."""
+"""Length prefix of the configuration. The pipe then stays open; closing it stops the archiver."""
 
 
 class Orders(msgspec.Struct, frozen=True):
@@ -19,24 +19,23 @@ class Orders(msgspec.Struct, frozen=True):
     keep: int
     """How many backups to keep; 0: all."""
     address: str
-    """Where this node takes clients. The others' addresses are in the config table."""
+    """This node's client address. The other addresses come from the cluster metadata."""
     password: bytes
     tls: dict[str, Any]
-    """`certificates.peer_options`; none for connections without TLS."""
+    """The result of `certificates.peer_options`; empty without TLS."""
 
 
 class Told(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A progress report of the archiving process: a line of JSON. One with nothing in it says that the process is at
-    work."""
+    """A progress report from the archiver, as one JSON line. An empty report is a heartbeat."""
 
     until_ms: int = 0
-    """The archive has everything that was written before this moment."""
+    """All writes before this Unix time are archived."""
     backup: str = ""
-    """There is a new backup."""
+    """The name of a newly completed backup."""
     gap: str = ""
-    """Why some moments cannot be restored; empty if all can."""
+    """Why a time range cannot be restored; empty if there is no gap."""
     trouble: str = ""
-    """Why archiving is held up for now; empty while it goes on."""
+    """Why archiving is failing; empty while it works."""
 
 
 encode_orders = msgspec.msgpack.Encoder().encode

@@ -1,11 +1,10 @@
-"""The node's end of its pulse: it starts the process that the pulse leaves from (`pulse_process`), tells it what has
-changed, and starts it anew when it has ended.
+"""Starts, configures and restarts the keepalive sidecar (`keepalive_main`).
 
-A node that is alone has none. One whose process does not start, or ends again and again, works as one without a pulse:
-who is held up for longer than an election timeout is taken for dead.
+A node without peers runs none. If the sidecar cannot run, the node still works, but peers treat a stall longer than the
+election timeout as a failure.
 
-Invariants: the process ends with this one, since it reads a pipe that ends then; the only other descriptor that it
-inherits is that of the board, the memory in which it sees the node's progress (`node.transport.keepalive`).
+The sidecar exits with the node, when its input pipe closes. The only other descriptor passed to it is the shared memory
+that shows the node's progress (`node.transport.keepalive`).
 """
 
 from __future__ import annotations
@@ -33,15 +32,15 @@ if TYPE_CHECKING:
 log = logging.getLogger("redraft.peers")
 
 LOOK_SECONDS = 0.5
-"""How long it waits between two looks whether the process runs and has the newest orders."""
+"""Interval for checking that the sidecar is running and has the current configuration."""
 FIRST_PAUSE_SECONDS = 0.1
 LAST_PAUSE_SECONDS = 30.0
 END_SECONDS = 1.0
-"""How long the process may take to end once it was told to."""
+"""Grace period for the sidecar to exit."""
 
 
 def orders_of(node: Node) -> Orders:
-    """The orders that the process should have now."""
+    """Build the sidecar's configuration from the node's current state."""
     settings, caller = node.settings, node.caller
     return Orders(
         caller.id, caller.cluster.id, caller.cluster.secret, caller.cluster.password, caller.incarnation,
@@ -51,19 +50,19 @@ def orders_of(node: Node) -> Orders:
 
 
 def _memory_file() -> int:
-    """The descriptor of a file in memory that has no name: writing to it never waits for a disk."""
+    """Return the descriptor of an anonymous in-memory file, so that writes never wait for a disk."""
     if hasattr(os, "memfd_create"):
         return os.memfd_create("redraft-pulse", os.MFD_CLOEXEC)
-    # Pythons that were built for an older C library, such as conda-forge's, do not have it.
+    # Pythons built against an older C library, such as conda-forge's, lack memfd_create.
     with tempfile.TemporaryFile(dir="/dev/shm") as file:
         return os.dup(file.fileno())
 
 
 class PulseKeeper:
-    """Keeps the process running that sends one node's pulse."""
+    """Supervises a node's keepalive process."""
 
     def __init__(self, node: Node, reactor: Reactor) -> None:
-        """Make the board that the node shares with its pulse. Raises OSError."""
+        """Create the memory shared between the node and the sidecar. Raises OSError."""
         self._node = node
         self._reactor = reactor
         self._descriptor = _memory_file()
@@ -74,13 +73,13 @@ class PulseKeeper:
         self._told: Orders | None = None
 
     async def run(self) -> None:
-        """Start the process, tell it its orders, and start it again when it ends; for ever."""
+        """Start, reconfigure and restart the sidecar until cancelled."""
         pause, since = FIRST_PAUSE_SECONDS, trio.current_time()
         try:
             while True:
                 orders = orders_of(self._node)
                 if self._process is not None and (status := self._process.poll()) is not None:
-                    log.warning("the process of this node's pulse has ended with %d: it is started again", status)
+                    log.warning("the keepalive process exited with status %d; restarting it", status)
                     self._end()
                     if trio.current_time() - since > LAST_PAUSE_SECONDS:
                         pause = FIRST_PAUSE_SECONDS
@@ -99,16 +98,16 @@ class PulseKeeper:
 
     def _start(self) -> None:
         paths = os.pathsep.join(path for path in sys.path if os.path.isabs(path))
-        # -S: it is told where all packages are, and needs not look for them.
+        # -S: skip site initialization, since the import paths are passed explicitly.
         command = [sys.executable, "-IS", str(Path(keepalive_main.__file__).resolve()), str(self._descriptor), paths]
         try:
-            # In a session of its own, since a signal to the node's group is meant for the node.
+            # A new session shields it from signals sent to the node's process group.
             self._process = subprocess.Popen(
                 command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, pass_fds=(self._descriptor,),
                 start_new_session=True,
             )  # fmt: skip
         except OSError as error:
-            log.warning("the process of this node's pulse does not start: %s", error)
+            log.warning("could not start the keepalive process: %s", error)
             return
         assert self._process.stdin is not None
         os.set_blocking(self._process.stdin.fileno(), False)
@@ -119,7 +118,7 @@ class PulseKeeper:
         data = encode_orders(orders)
         framed = keepalive_main.LENGTH.pack(len(data)) + data
         try:
-            # One that does not read what it was told before is of no use.
+            # A full pipe means that the sidecar is stuck.
             if os.write(self._process.stdin.fileno(), framed) < len(framed):
                 self._process.kill()
         except OSError:
@@ -140,10 +139,10 @@ class PulseKeeper:
 
 
 async def keep_pulse(node: Node, reactor: Reactor) -> None:
-    """Keep a node's pulse, for ever; a system that does not allow it is no reason to stop."""
+    """Run the keepalive sidecar until cancelled. If the system does not allow it, warn and continue without."""
     try:
         keeper = PulseKeeper(node, reactor)
     except OSError as error:
-        log.warning("this node has no pulse: %s", error)
+        log.warning("out-of-band keepalives are disabled: %s", error)
         await trio.sleep_forever()
     await keeper.run()

@@ -1,4 +1,4 @@
-"""What a node tells the process that its pulse leaves from: whom to reach, and as whom."""
+"""The configuration that a node sends to its keepalive process."""
 
 from __future__ import annotations
 
@@ -16,8 +16,7 @@ if TYPE_CHECKING:
 
 
 class Orders(msgspec.Struct, frozen=True):
-    """All that the process of the pulse must know. Later orders replace earlier ones. Implements
-    `node.peers.dialer.Caller`."""
+    """The sidecar's identity and peers; each message replaces the last. Implements `node.peers.dialer.Caller`."""
 
     id: NodeId
     cluster_id: str
@@ -30,26 +29,26 @@ class Orders(msgspec.Struct, frozen=True):
     peers: dict[NodeId, str]
     """The addresses of the other nodes."""
     tls: dict[str, Any] = {}
-    """The options that the certificates are read by, under their attributes' names; none for links without TLS."""
+    """TLS options by attribute name; empty without TLS."""
 
     @property
     def cluster(self) -> Cluster:
-        """As `node.transport.handshake` has it."""
+        """The cluster's id and secrets, for the peer handshake."""
         return Cluster(self.cluster_id, self.secret, self.password)
 
     def refusal(self, peer: NodeId, incarnation: str, run_id: str) -> str:
-        """Refuse no peer: any node that knows the secret may receive the pulse."""
+        """Reject no peer: any node that knows the secret may receive keepalives."""
         return ""
 
     def on_accepted(self, peer: NodeId) -> None:
-        """Do nothing: the pulse need not know that a peer was accepted."""
+        """Do nothing: the sidecar does not track accepted peers."""
 
     def but_for_peers(self) -> Orders:
-        """These orders without the peers: the part that all pulses share."""
+        """Return the configuration without the peers: the part common to all senders."""
         return structs.replace(self, peers={})
 
     def tls_context(self) -> ssl.SSLContext | None:
-        """What the others are dialled with; None without TLS. Raises UserError."""
+        """Return the TLS context for dialing peers, or None without TLS. Raises UserError."""
         if not self.tls:
             return None
         # Imported late: the module loads all options, which a cluster without TLS does not need here.
@@ -63,10 +62,10 @@ _decode = msgspec.msgpack.Decoder(Orders).decode
 
 
 def encode_orders(orders: Orders) -> bytes:
-    """The bytes of orders."""
+    """Serialize the configuration."""
     return _encode(orders)
 
 
 def decode_orders(data: bytes) -> Orders:
-    """The orders that bytes say."""
+    """Deserialize the configuration."""
     return _decode(data)

@@ -1,18 +1,15 @@
-"""The process that a node's pulse leaves from (see `node.transport.keepalive`): `python -IS pulse_process.py BOARD PATHS`.
+"""The keepalive sidecar (see `node.transport.keepalive`): `python -IS keepalive_main.py FD PATHS`.
 
-A thread of the node's own would not do: one call in C may keep the interpreter for seconds. So this is a small process
-beside it, which does one thing. It sees the node's board (the descriptor BOARD), and is told over its standard input
-whom to reach and as whom (`Orders`, again whenever they change): a secret is nothing for a command line. It dials each
-of the others itself, by TLS where the cluster uses it, greets as any link does, and then sends a pulse whenever there
-is one to send, and one a second in any case, which shows whether there is a connection.
+It is a process rather than a thread because one C call in the node can hold the GIL for seconds. It reads the node's
+progress from shared memory (descriptor FD). Its configuration (`Orders`) and any updates arrive on standard input,
+which keeps secrets off the command line.
 
-It ends when its standard input does: with its parent, however that ends. Signals that ask a process to stop are meant
-for the parent, and are left to it.
+It dials each peer, over TLS if configured, and performs the normal handshake. It then sends keepalives while the node
+is stalled, and otherwise one per second to test the connection. Each peer has a blocking thread; the threads mostly
+sleep and never wait for each other.
 
-One blocking thread for each other node is the simplest correct design: the threads nearly always sleep, and none waits
-for another.
-
-What this leaves out: what others make of a pulse (`node.transport.liveness`), and who starts this (`pulse_keeper`).
+The process ignores stop signals, which are meant for the parent. It exits when standard input closes, however the
+parent ends. See `node.transport.liveness` for the receiving end.
 """
 
 from __future__ import annotations
@@ -35,14 +32,14 @@ FIRST_PAUSE_SECONDS = 0.05
 LAST_PAUSE_SECONDS = 1.0
 GREETING_SECONDS = 5.0
 QUIET_NS = 1_000_000_000
-"""How long it waits between two pulses that excuse nothing."""
+"""Keepalive interval while there is no stall to report."""
 LEAST_INTERVAL_SECONDS = 0.005
 RECEIVE_BYTES = 4096
 LENGTH = struct.Struct("<I")
 
 
 class Beat:
-    """The pulse to one node, as long as the orders are the same."""
+    """A thread that sends keepalives to one peer with a fixed configuration."""
 
     def __init__(self, orders: Orders, board: Board, peer: NodeId, address: str) -> None:
         self._orders = orders
@@ -50,10 +47,10 @@ class Beat:
         self._peer = peer
         self._address = address
         self._over = threading.Event()
-        threading.Thread(target=self._run, name=f"pulse to {peer}", daemon=True).start()
+        threading.Thread(target=self._run, name=f"keepalive to {peer}", daemon=True).start()
 
     def end(self) -> None:
-        """End it, since other orders have come."""
+        """Stop the thread after a configuration change."""
         self._over.set()
 
     def _run(self) -> None:
@@ -66,12 +63,12 @@ class Beat:
                     pause = FIRST_PAUSE_SECONDS
                     self._beat(sock)
             except (OSError, RedraftError):
-                # The node's own links find the same, and tell of it.
+                # The node's own link hits the same error and logs it.
                 self._over.wait(pause)
                 pause = min(2 * pause, LAST_PAUSE_SECONDS)
 
     def _dial(self) -> socket.socket:
-        """Connect and greet. Raises OSError, RedraftError."""
+        """Connect and perform the peer handshake. Raises OSError, RedraftError."""
         from redraft.common.addresses import split_address
         from redraft.node.peers.dialer import Call
         from redraft.node.transport.handshake import NONCE_BYTES
@@ -96,7 +93,7 @@ class Beat:
         return sock
 
     def _beat(self, sock: socket.socket) -> None:
-        """Send pulses, until that fails. Raises OSError."""
+        """Send keepalives until stopped. Raises OSError."""
         from redraft.common.clock import SystemClock
         from redraft.node.transport.framing import framed
         from redraft.node.transport.keepalive import encode_pulse
@@ -122,15 +119,15 @@ def ask(sock: socket.socket, words: list[bytes]) -> object:
         while (reply := reader.next()) is NOTHING:
             data = sock.recv(RECEIVE_BYTES)
             if not data:
-                raise GreetingError("it closes the connection")
+                raise GreetingError("the peer closed the connection")
             reader.feed(data)
     except BadReplyError as error:
-        raise GreetingError("it does not speak the protocol") from error
+        raise GreetingError("the peer's reply is not valid RESP") from error
     return reply
 
 
 def follow(orders: BinaryIO, board: Board) -> None:
-    """Follow the orders that come, until the pipe ends."""
+    """Apply configuration updates until the pipe closes."""
     from redraft.server.sidecars.keepalive_ipc import decode_orders
 
     beats: dict[tuple[NodeId, str], Beat] = {}
@@ -151,7 +148,7 @@ def main(argv: list[str]) -> None:
     """Run the process."""
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
-    # This very redraft, and no other that is installed; it finds what the node finds, after Python's own.
+    # Import this copy of redraft rather than an installed one. The node's import paths go after the standard library.
     sys.path.insert(0, os.path.abspath(os.path.join(__file__, "..", "..", "..", "..")))
     import redraft  # noqa: F401 - from now on its modules are found beside it
 

@@ -1,11 +1,7 @@
-"""A node that waits until it is told which cluster it founds with others (`await-cluster`, `redraft cluster create`).
+"""A stub server that waits to be assigned to a cluster (`await-cluster`, `redraft cluster create`).
 
-It has no data and no name yet, so there is no node for clients to talk to: here a few commands are answered, at the
-sockets that the node will have, until one of them is REDRAFT FOUND or REDRAFT INVITE. Whoever is the first to say it
-decides.
-
-What this leaves out: founding itself, which goes as with `initial-cluster` (`first_start`, `node.peers.bootstrap`), and
-joining, which goes as with `join`.
+The node has no identity or data yet, so the stub answers a few commands on its listeners until the first REDRAFT FOUND
+or REDRAFT INVITE. Startup then continues as with `initial-cluster` or `join`, respectively (see `identity.py`).
 """
 
 from __future__ import annotations
@@ -32,7 +28,7 @@ from redraft.server.net.tls import TlsSocket
 
 log = logging.getLogger("redraft.cluster")
 
-WAITS = "CLUSTERDOWN this node waits until redraft cluster create tells it which cluster it is of"
+WAITS = "CLUSTERDOWN this node is waiting for redraft cluster create to assign it to a cluster"
 PONG = Status(b"PONG")
 _READ: dict[bytes, Callable[[list[bytes]], Invitation | Call]] = {
     b"REDRAFT FOUND": read_invitation,
@@ -48,8 +44,8 @@ class _Answer(NamedTuple):
 async def wait_for_invitation(
     settings: Settings, listeners: Sequence[Listener], certificates: Certificates
 ) -> Invitation | Call:
-    """Answer clients until one of them says what to found or to join. The listeners are left as they were."""
-    log.info("waiting until redraft cluster create names this node")
+    """Serve clients until one requests a bootstrap or a join. The listeners stay open."""
+    log.info("waiting for redraft cluster create to assign this node to a cluster")
     waiting = _Waiting(settings, certificates)
     async with trio.open_nursery() as nursery:
         for listener in listeners:
@@ -61,7 +57,7 @@ async def wait_for_invitation(
 
 
 class _Waiting:
-    """The clients of a node that waits."""
+    """Serves clients until the node is assigned to a cluster."""
 
     def __init__(self, settings: Settings, certificates: Certificates) -> None:
         self._settings = settings
@@ -87,7 +83,7 @@ class _Waiting:
                 nursery.start_soon(self._serve, sock, listener)
 
     async def _serve(self, sock: socket.socket, listener: Listener) -> None:
-        """Answer one client until it goes."""
+        """Serve one client until it disconnects."""
         self._clients += 1
         near: ByteSocket = sock
         try:
@@ -97,7 +93,7 @@ class _Waiting:
             async with Stream(near) as stream:
                 await self._answer(stream, is_shared=listener.shared)
         except OSError as error:
-            log.debug("a client has gone: %s", error)
+            log.debug("client disconnected: %s", error)
         finally:
             near.close()
             self._clients -= 1
@@ -108,7 +104,7 @@ class _Waiting:
         is_in, protocol = not password, 2
         while data := await stream.receive_some():
             for argv in parser.feed(data):
-                # (HELLO 3 AUTH default PASSWORD may have a SETNAME behind it.)
+                # The password need not be last: HELLO 3 AUTH default PASSWORD may be followed by SETNAME.
                 is_in = is_in or (argv[0].upper() in LETS_IN and password in argv[1:])
                 if argv[0].upper() == b"HELLO" and is_in and argv[1:2] in ([b"2"], [b"3"]):
                     protocol = int(argv[1])

@@ -1,9 +1,9 @@
-"""The identity of a node with an empty directory: it bootstraps a cluster, alone or from a list, or joins one.
+"""Gives a node with an empty directory its identity: it bootstraps a cluster, alone or from a list, or joins one.
 
-An empty directory is either new or that of a member that lost its data. Bootstrapping in the second case would create
-a second cluster at a member's address. So a node first probes for existing members (`callers`), and initial members
-also ask each other (`node.peers.bootstrap`). The probe misses members that are down; `require-bootstrap` closes that gap by
-making a lone bootstrap explicit.
+An empty directory is either new or belongs to a member that lost its data. Bootstrapping in the second case would
+create a second cluster at a member's address. So a node first probes for existing members (`member_probe`), and initial
+members also ask each other (`node.peers.bootstrap`). The probe misses members that are down; `require-bootstrap` closes
+that gap by making a lone bootstrap explicit.
 """
 
 from __future__ import annotations
@@ -29,18 +29,18 @@ log = logging.getLogger("redraft.cluster")
 
 
 def members_to_found(settings: Settings) -> dict[NodeId, str]:
-    """Check that the cluster's options fit together, and return the nodes of `initial-cluster`. Raises UserError."""
+    """Validate the cluster options and return the members of `initial-cluster`. Raises UserError."""
     try:
         members = read_members(settings.initial_cluster) if settings.initial_cluster else {}
     except ValueError as error:
         raise UserError(f"redraft: initial-cluster: {error}", exit_code=2) from None
     if [bool(members), bool(settings.join), settings.bootstrap, settings.await_cluster].count(True) > 1:
         raise UserError(
-            "redraft: initial-cluster, await-cluster and bootstrap found a cluster, join joins one: only one of them",
+            "redraft: initial-cluster, await-cluster, bootstrap and join are mutually exclusive: set only one of them",
             exit_code=2,
         )
     if settings.rejoin and settings.node_id:
-        raise UserError("redraft: who joins anew has a new number: rejoin and node-id do not go together", exit_code=2)
+        raise UserError("redraft: rejoin assigns a new node id and cannot be combined with node-id", exit_code=2)
     for name, address in (
         ("join", settings.join), ("rejoin", settings.rejoin), ("announce-address", settings.announce_address),
     ):  # fmt: skip
@@ -53,23 +53,23 @@ def members_to_found(settings: Settings) -> dict[NodeId, str]:
 
 
 def are_on_one_host(members: dict[NodeId, str]) -> bool:
-    """Whether a list names no more than one host."""
+    """Whether all members have the same host."""
     return len({split_address(each)[0] for each in members.values()}) <= 1
 
 
 def may_found_again(settings: Settings, members: dict[NodeId, str]) -> bool:
-    """Whether this start would found a cluster, at a port that a member of another may have had. Raises
+    """Whether startup would bootstrap a cluster on a port that an existing member may have used. Raises
     StorageError."""
     if settings.join or settings.await_cluster or not (settings.port or settings.tls_port):
         return False
     if settings.shared_port and members and are_on_one_host(members):
-        return False  # the supervisor of this machine's processes has listened for all of them
+        return False  # the supervisor has already probed for all its children
     is_allowed = members or not _needs_bootstrap_flag(settings)
     return bool(is_allowed) and read_identity(Path(settings.dir)) is None
 
 
 def _needs_bootstrap_flag(settings: Settings) -> bool:
-    """Without a `cluster-secret` the node is taken for a standalone server, which needs no flag."""
+    """Whether `--bootstrap` is required but missing. A node without `cluster-secret` is standalone and exempt."""
     return settings.require_bootstrap and bool(settings.cluster_secret) and not settings.bootstrap
 
 
@@ -77,9 +77,9 @@ def check_may_bootstrap(settings: Settings) -> None:
     """Enforce `require-bootstrap` before an empty directory starts a cluster on its own. Raises UserError."""
     if _needs_bootstrap_flag(settings):
         raise UserError(
-            f"redraft: {settings.dir} has no data: with --bootstrap this node is the first of a new cluster, with "
-            "--join HOST:PORT it joins one. If it was of a cluster before, its data is gone: have it join, and take "
-            "its old number out with redraft remove"
+            f"redraft: {settings.dir} has no data: use --bootstrap to start a new cluster, or --join HOST:PORT to "
+            "join one. If this node was a member and lost its data, join again and remove its old id with redraft "
+            "remove"
         )
 
 
@@ -101,7 +101,9 @@ def open_directory(
     elif directory.identity.founding or (directory.identity.removed and settings.rejoin):
         try:
             if directory.identity.removed and settings.rejoin:
-                log.warning("%s is of a node that was removed from its cluster: its data goes, and it joins anew", path)
+                log.warning(
+                    "%s belongs to a node that was removed from its cluster: deleting its data and rejoining", path
+                )
                 settings.join = settings.rejoin
             first = _first(settings, members, address, certificates, directory.identity, listeners)
             if first is not None:
@@ -112,16 +114,16 @@ def open_directory(
     if first is None and directory.identity.removed:
         directory.close()
         raise UserError(
-            f"redraft: {settings.dir} is of node {directory.identity.node_id}, which was removed from its cluster: with"
-            " --rejoin HOST:PORT it joins anew, and its data is deleted",
-            exit_code=0,  # as when it hears of that while it runs: nobody is to start it again
+            f"redraft: {settings.dir} belongs to node {directory.identity.node_id}, which was removed from its "
+            "cluster: use --rejoin HOST:PORT to delete its data and join again",
+            exit_code=0,  # as for a removal at run time, so that supervisors do not restart it
         )
     if known is not None and first is None and settings.join:
-        log.warning("%s is of a node of a cluster already: %s is not asked", settings.dir, settings.join)
+        log.warning("%s already belongs to a cluster: ignoring --join %s", settings.dir, settings.join)
     if known is not None and settings.bootstrap:
         log.warning(
-            "%s is of a node already: --bootstrap says nothing; leave it out, or an emptied directory may found a "
-            "second cluster", settings.dir,
+            "%s is already initialized: ignoring --bootstrap. Remove the flag, or the node may start a second "
+            "cluster if it loses its data", settings.dir,
         )  # fmt: skip
     if settings.node_id and directory.identity.node_id != settings.node_id:
         directory.close()
@@ -145,11 +147,11 @@ def _first(
     known: NodeIdentity | None,
     listeners: Sequence[Listener] = (),
 ) -> NodeIdentity | None:
-    """The identity of a node that has no data; None if the directory already has one. Raises UserError."""
+    """Create the identity of a node without data, or return None to keep the existing one. Raises UserError."""
     if settings.node_id and not members and (known is None or settings.join):
         raise UserError(
-            f"redraft: {settings.dir} has no data, and without initial-cluster the cluster numbers its nodes itself:"
-            " leave node-id out",
+            f"redraft: {settings.dir} has no data, and without initial-cluster node ids are assigned automatically: "
+            "remove node-id",
             exit_code=2,
         )
     if settings.join:
@@ -179,7 +181,7 @@ def _first(
 
 
 def _invited(invitation: Invitation) -> NodeIdentity:
-    """The identity of a node that was invited to found a cluster with others."""
+    """Build the identity of an initial member."""
     addresses = {int(node): each for node, each in read_members(invitation.members).items()}
     shards = invitation.shards
     return NodeIdentity(
@@ -189,12 +191,12 @@ def _invited(invitation: Invitation) -> NodeIdentity:
 
 
 def _replicas(settings: Settings) -> int:
-    """How many nodes hold each shard of a new cluster; 0: all, as where there is one shard."""
+    """Return a new cluster's replication factor; 0 means all nodes, as with a single shard."""
     return settings.replicas if settings.initial_shards > 1 else 0
 
 
 def founder(settings: Settings, members: dict[NodeId, str], address: str) -> NodeId:
-    """Which node of a new cluster this one is: by its number, or else by its port. Raises UserError."""
+    """Find this node in `initial-cluster`, by id or else by address or port. Raises UserError."""
     if settings.node_id:
         if NodeId(settings.node_id) not in members:
             raise UserError(f"redraft: initial-cluster has no node {settings.node_id}", exit_code=2)
@@ -203,5 +205,5 @@ def founder(settings: Settings, members: dict[NodeId, str], address: str) -> Nod
         node for node, each in members.items() if split_address(each)[1] == split_address(address)[1]
     ]
     if len(here) != 1:
-        raise UserError("redraft: say with --node-id which node of initial-cluster this one is", exit_code=2)
+        raise UserError("redraft: cannot identify this node in initial-cluster: set --node-id", exit_code=2)
     return here[0]

@@ -1,4 +1,4 @@
-"""A new node asks a cluster to take it in, before its directory says who it is."""
+"""Joins an existing cluster to obtain a new node's identity."""
 
 from __future__ import annotations
 
@@ -29,19 +29,19 @@ log = logging.getLogger("redraft.cluster")
 PATIENCE_SECONDS = 60.0
 PAUSE_SECONDS = 0.5
 ANSWER_SECONDS = 15.0
-"""A node that has not answered for this long is asked again. This is longer than a node takes to report a timeout."""
-PASSING = ("CLUSTERDOWN", "founded", "UNKNOWN", "LOADING", "closes")
-"""Words in refusals after which it is worth asking again."""
+"""Timeout of one attempt; longer than the remote node takes to report its own timeout."""
+PASSING = ("CLUSTERDOWN", "founded", "UNKNOWN", "LOADING", "closed the connection")
+"""Substrings that mark an error as retryable."""
 
 
 def check_reachable(address: str) -> None:
-    """Raise UserError where no other node could reach this one."""
+    """Raise UserError if peers could not dial `address` because it is empty or a wildcard."""
     if not address or is_anywhere(address):
-        raise UserError("redraft: other nodes need an address to reach this one at: say it with --announce-address")
+        raise UserError("redraft: this node has no address that peers can connect to: set --announce-address")
 
 
 async def _is_here(address: str, listeners: Sequence[Listener]) -> bool:
-    """Whether an address leads to these sockets, and nowhere else."""
+    """Whether `address` resolves only to this node's own listeners."""
     try:
         found = await trio.socket.getaddrinfo(*split_address(address), type=socket.SOCK_STREAM)
     except OSError:
@@ -53,18 +53,17 @@ async def _is_here(address: str, listeners: Sequence[Listener]) -> bool:
 async def ask_to_join(
     settings: Settings, address: str, context: ssl.SSLContext | None, listeners: Sequence[Listener] = ()
 ) -> NodeIdentity:
-    """Have the cluster admit a node at `address`, which has these listeners; who it is. Raises UserError when it is
-    refused or nobody answers."""
+    """Join the cluster as `address` and return the new identity. Raises UserError on rejection or timeout."""
     check_reachable(address)
     if settings.join == address or await _is_here(settings.join, listeners):
         raise UserError(
-            f"redraft: {settings.join} is this node itself: join names one that is of the cluster",
+            f"redraft: {settings.join} is this node itself: --join needs the address of an existing member",
             exit_code=2,
         )
     directory = Path(settings.dir)
     is_new = not directory.exists()
     often = Often(time.monotonic_ns)
-    what, why = f"{settings.join} does not answer", "it is silent"
+    what, why = f"cannot reach {settings.join}", "timed out"
     with trio.move_on_after(PATIENCE_SECONDS):
         while True:
             try:
@@ -77,31 +76,31 @@ async def ask_to_join(
                     if is_new:
                         with suppress(OSError):
                             directory.rmdir()
-                    raise UserError(
-                        f"redraft: the cluster at {settings.join} does not take this node: {text}"
-                    ) from error
-                if context is None and "closes" in text:
+                    raise UserError(f"redraft: cannot join the cluster at {settings.join}: {text}") from error
+                if context is None and "closed the connection" in text:
                     text += "; if that is a tls-port, this node needs tls-cluster, too"
-                what, why = f"the cluster at {settings.join} does not take this node", text
+                what, why = f"cannot join the cluster at {settings.join}", text
             except OSError as error:
-                what, why = f"{settings.join} does not answer", reason_of(error)
+                what, why = f"cannot reach {settings.join}", reason_of(error)
             except trio.TooSlowError:
-                what, why = f"{settings.join} does not answer", "it is silent"
+                what, why = f"cannot reach {settings.join}", "timed out"
             often.warning(log, "", "%s yet: %s", what, why)
             await trio.sleep(PAUSE_SECONDS)
     raise UserError(f"redraft: {what}: {why}")
 
 
 async def _check_addresses(stream: Stream, address: str) -> None:
-    """Raise UserError where this node, or the one on another machine that is asked, would be looked for on the wrong
-    machine. Raises OSError, GreetingError."""
+    """When joining across machines, raise UserError if either node advertises a loopback address.
+
+    Also raises OSError, GreetingError.
+    """
     status = await ask(stream, b"REDRAFT", b"STATUS")
     there = dict(zip(status[::2], status[1::2], strict=False)).get(b"address", b"") if isinstance(status, list) else b""
-    for who, each in (("this node", address), ("the node that was asked", there.decode("latin-1"))):
+    for who, each in (("this node", address), ("the --join target", there.decode("latin-1"))):
         if is_loopback(each.rpartition(":")[0].strip("[]")):
             raise UserError(
-                f"redraft: other machines do not reach {who} at {each}: start it with another first address of bind, or"
-                " with --announce-address HOST:PORT"
+                f"redraft: other machines cannot reach {who} at {each}: list a reachable address first in its bind "
+                "option, or set --announce-address HOST:PORT"
             )
 
 
@@ -115,9 +114,9 @@ async def _ask_once(settings: Settings, address: str, context: ssl.SSLContext | 
         proof = join_proof(settings.cluster_secret, address, incarnation)
         reply = await ask(stream, b"REDRAFT", b"JOIN", address.encode(), incarnation.encode(), proof, b"%d" % NEWEST)
     if not isinstance(reply, list) or len(reply) < 4:
-        raise GreetingError("it answers something else than a node does")
+        raise GreetingError("unexpected reply to REDRAFT JOIN")
     number, cluster_id, first_voters, addresses, *rest = reply
-    log.info("the cluster has taken this node in as node %d", number)
+    log.info("joined the cluster as node %d", number)
     return NodeIdentity(
         FORMAT,
         number,

@@ -1,14 +1,14 @@
 """Probe for existing members before bootstrapping a cluster.
 
-A node with an empty directory has nobody to ask. But if it was a member, its peers keep dialing its address
-(`dialing`), so one of them connects within the longest retry interval, and the node refuses to start.
+A node with an empty directory knows no peers. But if it was a member, its peers keep dialing its address
+(`peer_dialer`), so one of them connects within the longest retry interval, and the node refuses to start.
 
-Clients and initial members that connect meanwhile get no reply. Their connections go to the node with the listener,
-input unconsumed; on a TLS port the probe performs the handshake in order to see that input. Connections beyond
-`maxclients` are closed: keeping them would exhaust descriptors, and leaving them queued would hide a member.
+Clients and initial members that connect meanwhile get no reply. Their connections are passed to the node with the
+listener, input unconsumed; on a TLS port the probe performs the handshake in order to see that input. Connections
+beyond `maxclients` are closed: keeping them would exhaust descriptors, and leaving them queued would hide a member.
 
-The probe misses members that are down or partitioned. A caller has not proved that it knows the cluster secret, so
-anyone who can connect can prevent a first start, but no later one.
+The probe misses members that are down or partitioned. Connections are not authenticated, so anyone who can connect can
+prevent a first start, but no later one.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ log = logging.getLogger("redraft.cluster")
 
 LISTEN_SECONDS = LAST_PAUSE_SECONDS + 0.2
 OVERTIME_SECONDS = 2.0
-"""What is ready when the time is over is still looked at, but callers that keep coming hold the start up no longer."""
+"""Extra time for sockets that are ready at the deadline, bounded so that new connections cannot stall startup."""
 SURPLUS_CALLERS = 8
-"""So many beyond `maxclients` are kept, the newest ones: a member's greeting comes a moment behind its connection."""
+"""Newest connections kept beyond `maxclients`, since a member's handshake arrives shortly after it connects."""
 GREETING = re.compile(rb"\*\d\r\n\$7\r\nREDRAFT\r\n\$4\r\nPEER\r\n(?:\$\d+\r\n.*\r\n){2}\$\d+\r\n(\d+)\r\n")
-"""The first command of a link, up to the id of the node that dials (`node.transport.handshake`)."""
+"""Matches REDRAFT PEER up to the dialing node's id (`node.transport.handshake`)."""
 GREETING_BYTES = 256
 
 
@@ -52,8 +52,10 @@ def listen_for_members(
     founders: Collection[int] = (),
     certificates: Certificates | None = None,
 ) -> list[Listener]:
-    """Accept for `LISTEN_SECONDS`, and return the listeners with the clients that have come. Raises UserError as soon
-    as a node dials that is none of the `founders`. TLS listeners need `certificates`."""
+    """Accept connections for `LISTEN_SECONDS` and return the listeners with those connections attached.
+
+    Raises UserError as soon as a node outside `founders` connects. TLS listeners need `certificates`.
+    """
     callers: list[_Caller] = []
     deadline = time.monotonic() + LISTEN_SECONDS
     try:
@@ -89,7 +91,7 @@ def _accept(
         sock, peer = listener.socket.accept()
     except OSError as error:
         if error.errno not in AGAIN:
-            log.warning("connections wait, since none can be accepted now: %s", error.strerror)
+            log.warning("cannot accept connections for now: %s", error.strerror)
             selector.unregister(listener.socket)
         return
     sock.setblocking(False)
@@ -117,7 +119,7 @@ def _on_ready(
 
 
 def _send_away(selector: selectors.BaseSelector, caller: _Caller, founders: Collection[int]) -> None:
-    """Close the connection of a caller for whom there is no room, after a last look at it. Raises UserError."""
+    """Inspect an excess connection one last time and close it. Raises UserError."""
     with closing(caller.socket):
         if caller.socket in selector.get_map():
             selector.unregister(caller.socket)
@@ -136,8 +138,8 @@ def _look_at(caller: _Caller, founders: Collection[int]) -> bytes | None:
         return b""
     if (greeting := GREETING.match(first)) and int(greeting[1]) not in founders:
         raise UserError(
-            f"redraft: the directory has no data, and a node at {caller.peer[0]} takes this address for a member of"
-            " its cluster, so no second cluster is founded here. Take the old member out with redraft remove, and have"
-            " this node join with --join HOST:PORT. If you do want a new cluster, stop the nodes of the old one first"
+            f"redraft: refusing to bootstrap: the directory has no data, but a node at {caller.peer[0]} considers "
+            "this address a member of its cluster. Remove the old member with redraft remove, then start this node "
+            "with --join HOST:PORT. To create a new cluster instead, stop the old cluster's nodes first"
         )
     return first

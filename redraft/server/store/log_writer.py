@@ -1,20 +1,19 @@
-"""Making Readies durable: one write batch for all groups, one fsync, inline or in the persister thread.
+"""Persists Raft Readies with one write batch and one fsync for all groups.
 
-Theory. `write` hands the entries to the log store, which the operating system then holds;
-`sync` is the fsync. Acknowledgement needs both (`appendfsync always`). The fsync of a fast disk is shorter than what
-a thread's return costs under the GIL, so it is awaited inline; on a slower disk it runs in one persister thread. The
-choice follows a running mean of what fsyncs take, with hysteresis: over `SLOW_NS` inline moves to the thread, under
-`FAST_NS` back; a node that does not lead is more patient.
+`write` passes entries to the operating system and `sync` fsyncs them; `appendfsync always` needs both before an
+acknowledgement. On a fast disk the fsync runs inline, because a thread switch under the GIL would cost more. On a slow
+disk it runs in the persister thread. The choice follows a moving average with hysteresis: to the thread above
+`SLOW_NS`, back below `FAST_NS`. Followers use higher thresholds.
 
-The data of large entries have an fsync of their own (`storage.sideloaded`), which is always awaited inline. So they are
-sideloaded only where fsyncs are fast enough for a node that does not lead, and that one holds no tick up for long.
+Sideloading a large entry (`storage.sideloaded`) needs an extra inline fsync. It is used only while fsyncs are within
+the follower threshold, so that it cannot stall a tick for long.
 
-`appendfsync everysec` and `no` acknowledge what only the operating system holds: a crash of the process loses
-nothing, a power cut loses up to a second, or whatever the system had not written. A term and a vote are fsynced before
-anything is said of them all the same, or a member could vote twice.
+`appendfsync everysec` and `no` acknowledge before the fsync. A process crash loses nothing; a power failure loses up to
+a second, or whatever the kernel had not written. Term and vote are always fsynced before any message reveals them, or a
+member could vote twice.
 
-Invariants: at most one fsync at a time; after an error nothing is reported durable any more (an fsync that failed must
-not be tried again: the pages it was for may be gone).
+Invariants: at most one fsync runs at a time. After an error nothing more is reported durable: a failed fsync must not
+be retried, since its dirty pages may have been dropped.
 """
 
 from __future__ import annotations
@@ -35,18 +34,18 @@ from redraft.storage.log_store import GroupUpdate, LogStore
 FAST_NS = 800_000
 SLOW_NS = 2_000_000
 PATIENT_FACTOR = 4
-"""Both limits are so many times longer at a node that does not lead: what comes in meanwhile is mostly its leader's
-next entries, which then share a log write; the way through the thread costs another wake-up and another tick."""
+"""Multiplier of both thresholds on followers. Their input during an fsync is mostly further entries, which then share
+one write, whereas the thread would cost an extra wake-up and tick."""
 SLOW_WRITE_NS = 20_000_000
 """While writes take longer than this on average, no entry is sideloaded."""
 MEAN_WEIGHT = 1 / 16
 """The weight of the newest fsync in the running mean."""
 SYNC_SECONDS = 1.0
-"""How long `everysec` leaves a write to the operating system."""
+"""The fsync delay of `appendfsync everysec`."""
 
 
 class Persistence:
-    """The way from Ready to disk for one node; all methods but the thread's own are called on the node's thread."""
+    """Writes and fsyncs a node's Raft log. Only fsyncs run outside the node's thread."""
 
     def __init__(self, store: LogStore, settings: Settings) -> None:
         self._store = store
@@ -54,7 +53,7 @@ class Persistence:
         self.mean_ns = 0.0
         self._mean_write_ns = 0.0
         self.threaded = False
-        """Whether fsyncs run in the thread for now."""
+        """Whether fsyncs currently run in the persister thread."""
         self.fsyncs = 0
         self.durations = Fsyncs()
         self.last_ns = 0
@@ -66,13 +65,15 @@ class Persistence:
         self._thread: threading.Thread | None = None
 
     def expect_us(self, fsync_us: float) -> None:
-        """Take an fsync to last so long, until some were measured."""
+        """Seed the moving average of fsync latency."""
         self.mean_ns = fsync_us * 1000
         self.threaded = self.mean_ns > SLOW_NS
 
     def write(self, persists: list[Persist], wake: Callable[[], None], *, patient: bool = False) -> bool:
-        """Write what must be persisted. True: it is durable now. False: `finished` tells when, after `wake` was
-        called from the persister thread. `patient`: the node does not lead. Raises StorageError."""
+        """Persist the Readies. Return True if they are done, or False if the fsync continues in the thread.
+
+        The thread calls `wake` when `finished` becomes true. Set `patient` on followers. Raises StorageError.
+        """
         needs_fsync = any(persist.needs_fsync(self._settings.appendfsync) for persist in persists)
         if needs_fsync:
             limit_ns = (FAST_NS if self.threaded else SLOW_NS) * (PATIENT_FACTOR if patient else 1)
@@ -97,12 +98,12 @@ class Persistence:
         return False
 
     def write_now(self, persists: list[Persist]) -> None:
-        """Write and fsync, here (start-up). Raises StorageError."""
+        """Write and fsync synchronously, for startup. Raises StorageError."""
         self._store.write([GroupUpdate(group, ready.hard_state, ready.entries) for group, _, ready in persists])
         self.sync()
 
     def finished(self) -> bool:
-        """Whether the write under way in the thread is durable. Raises the error it ended with."""
+        """Whether the background fsync has completed. Re-raises its error, if any."""
         if self._error is not None:
             raise self._error
         return self._done
@@ -113,7 +114,7 @@ class Persistence:
         return persists
 
     def sync(self) -> None:
-        """Fsync now, here. Raises StorageError."""
+        """Fsync in the calling thread. Raises StorageError."""
         started_ns = time.monotonic_ns()
         self._unsynced = False  # before the fsync, which may miss what the node's thread writes meanwhile
         self._store.sync()
@@ -123,15 +124,16 @@ class Persistence:
         self.fsyncs += 1
 
     def sync_if_needed(self) -> None:
-        """Fsync what `everysec` and `no` left to the operating system; for a thread, once a second and at the end."""
+        """Fsync any writes that `everysec` or `no` left unsynced. Called periodically from a thread, and at
+        shutdown."""
         if self._unsynced:
             self.sync()
 
     async def sync_every_second(self, pause: Callable[[float], Awaitable[None]]) -> None:
-        """Under `everysec`, fsync a second after a write; for ever. Raises StorageError.
+        """Under `everysec`, fsync one second after a write. Runs until cancelled. Raises StorageError.
 
-        `pause` ends with a tick of Raft's clock. Such a tick soon follows each write, so `pause` serves to notice one.
-        It cannot measure the second, since an idle node skips most ticks.
+        `pause` returns on a Raft clock tick, which soon follows any write, so it serves to detect writes. It cannot
+        time the second, since an idle node skips most ticks.
         """
         while True:
             if self._settings.appendfsync != "everysec":
@@ -143,14 +145,14 @@ class Persistence:
                 await pause(0)
 
     def close(self) -> None:
-        """End the thread."""
+        """Stop the persister thread."""
         if self._thread is not None:
             self._requests.put(None)
             self._thread.join()
             self._thread = None
 
     def statistics(self) -> dict[str, float]:
-        """Figures for INFO."""
+        """Return the fsync statistics for INFO."""
         return {
             "fsyncs": self.fsyncs,
             "fsync_last_us": self.last_ns // 1000,

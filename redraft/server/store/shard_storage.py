@@ -1,7 +1,7 @@
-"""A shard's storage as the node's flusher sees it, over the image and the log store.
+"""A shard's on-disk storage: its image and its part of the log store.
 
-The file is long because a flush, a snapshot and an image that is made anew all replace what the same directory holds,
-and a start must finish whichever of them a power cut has broken off.
+Flushes, snapshot installations and image rebuilds all change the same directory. Marker files let startup complete a
+replacement that a crash interrupted.
 """
 
 from __future__ import annotations
@@ -38,16 +38,16 @@ from redraft.storage.rocks import translated
 
 REST_EVERY = 500
 REST_SECONDS = 0.001
-"""After `REST_EVERY` records a thread sleeps so long, or the node's own thread would wait 5 ms for the interpreter."""
+"""Worker threads sleep this long every `REST_EVERY` records, or the node's thread would wait 5 ms for the GIL."""
 
 UNFINISHED_CHECKPOINT = f"{NEW_IMAGE}.tmp"
-"""Where RocksDB puts a checkpoint together before it is the new image."""
+"""RocksDB's temporary directory for a checkpoint that will become the new image."""
 
 _decode_point = msgspec.msgpack.Decoder(FlushPoint).decode
 
 
 class DiskShardStorage:
-    """One shard's image and its place in the log store; implements `node.replica.flusher.ShardStorage`."""
+    """One shard's image and log; implements `node.replica.flusher.ShardStorage`."""
 
     def __init__(self, image: Image, store: LogStore, group: GroupId) -> None:
         self.image = image
@@ -55,17 +55,19 @@ class DiskShardStorage:
         self._group = group
         self._prepared: _Prepared | None = None
         self._replacing = threading.Lock()
-        """Held while the image is copied for another node, and while a new one takes its place."""
+        """Held while the image is checkpointed or replaced."""
         self._generations: set[int] = set()
-        """The generations of which the image may have records. A flush drops those that it does not name."""
+        """Database generations that may have records in the image. A flush drops those it no longer references."""
 
     def writer(self) -> ImageWriter:
-        """Begin to write a flush."""
+        """Return a writer for the next flush."""
         return _PointWriter(self, self.image.writer())
 
     def new_image(self, source: ShardStorage | None = None) -> ImageWriter:
-        """Begin to write an image that takes the place of this one when it is finished. It begins empty, or as a
-        checkpoint of the image of `source`. Raises StorageError, and DamagedDataError if that is damaged."""
+        """Start a replacement image, either empty or from a checkpoint of `source`.
+
+        Raises StorageError, or DamagedDataError if the source image is corrupt.
+        """
         directory = self._remove_new_image()
         if not isinstance(source, DiskShardStorage) or not self._may_link(source):
             image = Image(directory)
@@ -75,13 +77,13 @@ class DiskShardStorage:
         return _NewImageWriter(self, image, CheckpointWriter(image))
 
     def _may_link(self, other: DiskShardStorage) -> bool:
-        """Whether another image is on the same file system. Else a checkpoint would copy all of it, in one call."""
+        """Whether `other` is on the same file system. If not, a checkpoint would copy the whole image in one call."""
         self.image.make_place()
-        with translated(f"looking at the image {other.image.path}"):
+        with translated(f"inspecting the image {other.image.path}"):
             return other.image.path.stat().st_dev == self.image.path.parent.stat().st_dev
 
     def _remove_new_image(self) -> Path:
-        """Remove what a process has left of a new image that it did not finish; return its place."""
+        """Delete any unfinished replacement image and return its path."""
         directory = self.image.path.with_name(NEW_IMAGE)
         for each in (directory, directory.with_name(UNFINISHED_CHECKPOINT)):
             shutil.rmtree(each, ignore_errors=True)
@@ -98,7 +100,7 @@ class DiskShardStorage:
         return found
 
     def watch_image(self) -> Callable[[], bool]:
-        """Return a function that tells whether the present image is certainly still in place."""
+        """Return a predicate that is true only while the current image has not been replaced."""
         epoch = self.image.epoch
         return lambda: not self._replacing.locked() and self.image.epoch == epoch
 
@@ -107,28 +109,29 @@ class DiskShardStorage:
         return self._store.group(self._group).sizes.between(after, last)
 
     def compact_log(self, index: Index) -> None:
-        """Let go of the log up to and including `index`."""
+        """Compact the log up to and including `index`."""
         self._store.compact(self._group, index, self._store.group(self._group).start.conf)
 
     def drop_log(self, first: Index) -> None:
-        """Let go of the log from `first` on, since damage has cost some of those entries."""
+        """Truncate the log from `first` on, because some of those entries are corrupt."""
         self._store.drop_entries(self._group, first)
 
     def digest(self) -> Callable[[], ImageDigest]:
-        """A digest of the image as it is now, to be computed in any thread. Raises StorageError."""
+        """Return a function that hashes the image's current contents, callable from any thread. Raises StorageError."""
         meta = self.image.meta()
         assert meta is not None
         return partial(_digest, point_of(self.image.path, meta), self.image.items())
 
-    # Snapshots of others.
+    # Snapshots.
 
     @property
     def incoming(self) -> Path:
-        """Where the files of a snapshot are put together."""
+        """The staging directory for an incoming snapshot."""
         return self.image.path.parent / "incoming"
 
     def set_incoming_aside(self) -> Path | None:
-        """Move the remains of a snapshot aside for any thread to remove; return their path, or None without any."""
+        """Move leftover snapshot files aside for deletion in any thread. Return their path, or None if there are
+        none."""
         aside = self.incoming.with_name("aside")
         if not aside.exists():
             if not self.incoming.exists():
@@ -137,23 +140,25 @@ class DiskShardStorage:
         return aside
 
     def let_go(self) -> None:
-        """Let go of a snapshot that was prepared: its files may be changed from now on."""
+        """Discard the prepared snapshot, so that its files may be changed."""
         self._prepared = None
 
     def checkpoint(self, directory: Path) -> SnapshotMeta:
-        """A copy of the image in `directory`, by hard links, and what it is of; in any thread. The copy is read once.
-        Raises StorageError, and DamagedDataError when the image is damaged."""
+        """Create and verify a hard-link checkpoint in `directory`, and return its metadata. Thread-safe.
+
+        Raises StorageError, or DamagedDataError if the image is corrupt.
+        """
         taken = self.copy_to(directory)
         _check_snapshot(directory, taken, rests=True)
         return taken
 
     def copy_to(self, directory: Path) -> SnapshotMeta:
-        """As `checkpoint`; nothing of the copy is read."""
+        """Like `checkpoint`, without verification."""
         with self._replacing:
             while True:
                 meta = self.image.meta()
                 if meta is None:
-                    raise StorageError(f"there is nothing in the image {self.image.path}")
+                    raise StorageError(f"the image {self.image.path} is empty")
                 shutil.rmtree(directory, ignore_errors=True)
                 self.image.checkpoint(directory)
                 if self.image.meta() == meta:
@@ -161,7 +166,7 @@ class DiskShardStorage:
                     return SnapshotMeta(applied.index, applied.term, applied.conf)
 
     def prepare(self, meta: SnapshotMeta) -> None:
-        """Read a snapshot whose files are all there and durable. Slow; in any thread. Raises StorageError."""
+        """Load a fully received, durable snapshot into memory. Slow; may run in any thread. Raises StorageError."""
         with translated(f"receiving a snapshot in {self.incoming}"):
             sync_directory(self.incoming)
         image = Image(self.incoming)
@@ -174,9 +179,9 @@ class DiskShardStorage:
         self._prepared = _Prepared(keyspace, point)
 
     def install(self, meta: SnapshotMeta) -> tuple[Keyspace, AppliedPoint]:
-        """Make the prepared snapshot the image, and begin the log anew after it. Raises StorageError.
+        """Install the prepared snapshot as the image and reset the log to follow it. Raises StorageError.
 
-        From the moment that the marker is durable, a start that finds it does what is left of this.
+        Once the marker is durable, startup completes an interrupted installation.
         """
         prepared = self._prepared
         assert prepared is not None
@@ -193,8 +198,10 @@ class DiskShardStorage:
         return prepared.keyspace, prepared.point.applied
 
     def clear(self) -> None:
-        """Let go of the image and of the log. Raises StorageError. From the moment that the marker is durable, a start
-        that finds it does what is left of this."""
+        """Delete the image and the log. Raises StorageError.
+
+        Once the marker is durable, startup completes an interrupted deletion.
+        """
         self.let_go()
         with self._replacing:
             self.image.close()
@@ -205,8 +212,7 @@ class DiskShardStorage:
         self._generations = set()
 
     def load(self, progress: Callable[[int], None] | None = None) -> tuple[Keyspace, AppliedPoint]:
-        """Read the image: the keyspace and the point that it is of. Nothing is written; what there is to tidy up is
-        left to the next flush. Raises DamagedDataError."""
+        """Load the keyspace and its applied position. Read-only: the next flush cleans up. Raises DamagedDataError."""
         meta = self.image.meta()
         log = self._store.group(self._group)
         log.keep_terms_behind(Index(0))
@@ -224,20 +230,20 @@ class DiskShardStorage:
             )
         if point.applied.index > log.last_index():
             raise DamagedDataError(
-                f"the image of shard {self._group} is of entry {point.applied.index},"
-                f" but its log ends at entry {log.last_index()}: log files are missing"
+                f"the image of shard {self._group} is at entry {point.applied.index}, but its log ends at entry "
+                f"{log.last_index()}: log files are missing"
             )
         garbage: list[int] = []
         keyspace = Keyspace.load(point.keyspace, self.image.items(), progress, on_garbage=garbage.append)
         self._generations = {*point.keyspace.image_generations(), *garbage}
-        # An image from when the node was outside the group counts as none: the log's start says who is a member.
+        # Ignore the position of an image written as a non-member: the start of the log has the membership.
         return keyspace, AppliedPoint() if point.applied.conf.is_unknown else point.applied
 
     def finish(self, writer: images.ImageWriter, point: FlushPoint) -> None:
-        """Make a flush durable, and let go of the generations that it names no more. In any thread.
+        """Make a flush durable and drop the generations it no longer references. May run in any thread.
 
-        The log up to the flush's index must be durable before the image is, which `appendfsync always` has seen to
-        and the others have not: a start would find an image of an entry that the log does not have.
+        The log is synced first, which only `appendfsync always` has already done. Otherwise a crash could leave the
+        image ahead of the log.
         """
         self._store.sync()
         writer.finish(_meta_of(point))
@@ -247,8 +253,10 @@ class DiskShardStorage:
         self._generations = generations
 
     def finish_new(self, new: Image, writer: images.ImageWriter, point: FlushPoint) -> None:
-        """Make a new image durable, read it, and have it take the place of the old one. In any thread. From the
-        moment that the marker is durable, a start that finds it does what is left of this."""
+        """Make a replacement image durable, verify it and swap it in. May run in any thread.
+
+        Once the marker is durable, startup completes an interrupted swap.
+        """
         self._store.sync()
         try:
             writer.finish(_meta_of(point))
@@ -272,15 +280,17 @@ def _meta_of(point: FlushPoint) -> ImageMeta:
 
 
 def shard_groups(identity: NodeIdentity) -> list[GroupId]:
-    """The groups of the shards that a directory has."""
+    """Return the group ids of a directory's shards."""
     return [GroupId(FIRST_SHARD_GROUP + place) for place in range(identity.shards)]
 
 
 def open_shard(
     directory: DataDirectory, store: LogStore, group: GroupId, opened: OpenImages | None = None
 ) -> DiskShardStorage:
-    """A shard's storage, once an installation that was begun is finished. `opened` are the node's open images. Raises
-    StorageError."""
+    """Open a shard's storage, first completing any interrupted installation. Raises StorageError.
+
+    `opened` tracks the node's open images.
+    """
     path = directory.image_path(group)
     if not store.is_aside:
         _complete_restore(path, store, group)
@@ -291,8 +301,10 @@ def open_shard(
 def new_shard(
     directory: DataDirectory, store: LogStore, group: GroupId, conf: ConfState, opened: OpenImages
 ) -> DiskShardStorage:
-    """The storage of a shard that was added to the cluster, whose log begins with some members. What a power cut leaves
-    of this is made anew. Raises StorageError."""
+    """Create storage for a new shard with initial membership `conf`. Safe to repeat after a crash.
+
+    Raises StorageError.
+    """
     _restore_log(directory.image_path(group), store, group, SnapshotMeta(conf=conf))
     identity = directory.identity
     first_shards = identity.first_shards or identity.shards
@@ -303,7 +315,7 @@ def new_shard(
 
 
 def point_of(path: Path, meta: ImageMeta) -> FlushPoint:
-    """What the meta record of the image at `path` says. Raises DamagedDataError."""
+    """Decode the flush point in an image's meta record. Raises DamagedDataError."""
     try:
         return _decode_point(meta.state)
     except msgspec.MsgspecError as error:
@@ -324,7 +336,7 @@ def _digest(point: FlushPoint, records: Iterator[tuple[bytes, bytes]]) -> ImageD
 
 
 class _Prepared(NamedTuple):
-    """A snapshot that was received and read. It holds no file open, since it may wait long to be installed."""
+    """A snapshot loaded into memory. It keeps no files open, since installation may come much later."""
 
     keyspace: Keyspace
     point: FlushPoint
@@ -333,16 +345,15 @@ class _Prepared(NamedTuple):
 def _point_of_snapshot(image: Image, expected: SnapshotMeta) -> FlushPoint:
     meta = image.meta()
     if meta is None:
-        raise DamagedDataError("a snapshot without anything in it")
+        raise DamagedDataError("the snapshot is empty")
     point = point_of(image.path, meta)
     if point.applied.index != expected.index or point.applied.term != expected.term:
-        raise DamagedDataError(f"a snapshot of entry {point.applied.index} instead of {expected.index}")
+        raise DamagedDataError(f"the snapshot is at entry {point.applied.index} instead of {expected.index}")
     return point
 
 
 def _check_snapshot(path: Path, expected: SnapshotMeta, *, rests: bool = False) -> None:
-    """Read all of a snapshot, or of an image. `rests`: the node's own thread goes on meanwhile. Raises
-    DamagedDataError."""
+    """Verify a snapshot or image by reading it all; `rests` yields the GIL periodically. Raises DamagedDataError."""
     image = Image(path)
     try:
         _point_of_snapshot(image, expected)
@@ -354,14 +365,17 @@ def _check_snapshot(path: Path, expected: SnapshotMeta, *, rests: bool = False) 
 
 
 def _mark(image: Path, name: str, meta: SnapshotMeta) -> None:
-    """Say, durably, that something is to take the image's place. Raises StorageError."""
+    """Durably write a marker file that records a pending replacement. Raises StorageError."""
     with translated(f"replacing the image {image}"):
         write_file(image.with_name(name), msgspec.msgpack.encode(meta))
 
 
 def _restore_log(image: Path, store: LogStore, group: GroupId, start: SnapshotMeta) -> None:
-    """Begin a shard's log anew, durably. While the store is repaired a restart would find the old log, so a marker
-    has it do this again; the node acknowledges nothing while the marker exists. Raises StorageError."""
+    """Durably reset a shard's log to `start`. Raises StorageError.
+
+    During a log store repair, a restart would find the old log, so a marker makes it redo the reset. The node
+    acknowledges nothing while that marker exists.
+    """
     store.restore(group, start)
     store.sync()
     if store.is_aside:
@@ -372,7 +386,7 @@ def _restore_log(image: Path, store: LogStore, group: GroupId, start: SnapshotMe
 
 
 def _complete_restore(image: Path, store: LogStore, group: GroupId) -> None:
-    """Begin a shard's log anew, if a process has ended that had done so only in a copy. Raises StorageError."""
+    """Redo a log reset that had only reached the repair copy when the process exited. Raises StorageError."""
     marker = image.with_name(RESTORE_MARKER)
     if marker.exists():
         with translated(f"reading {marker}"):
@@ -389,9 +403,11 @@ def _remove_restore_marker(image: Path) -> None:
 
 
 def complete_install(image: Path, store: LogStore, group: GroupId, *, is_whole: bool = False) -> None:
-    """Do what is left of an installation of a snapshot, or of an image that was made anew, or of letting go of all, if
-    any was begun; before the image is opened. What is to be the image is read first, unless it is known to be whole:
-    the old one, and for a snapshot the log, go when it takes their place. Raises StorageError."""
+    """Complete any pending snapshot installation, image replacement or deletion. Call before opening the image.
+
+    The new image is verified first unless `is_whole` is set, because installing it destroys the old image and, for a
+    snapshot, the log. Raises StorageError.
+    """
     for name, directory in ((SNAPSHOT_MARKER, "incoming"), (NEW_IMAGE_MARKER, NEW_IMAGE)):
         marker, incoming = image.with_name(name), image.with_name(directory)
         if not marker.exists():
@@ -423,7 +439,7 @@ def complete_install(image: Path, store: LogStore, group: GroupId, *, is_whole: 
 
 
 class _NewImageWriter:
-    """Writes a new image that will take the place of the shard's present one."""
+    """Writes a replacement for the shard's image."""
 
     def __init__(self, storage: DiskShardStorage, image: Image, writer: images.ImageWriter) -> None:
         self._storage = storage

@@ -1,9 +1,8 @@
-"""The files of a snapshot that comes in, and what of them is there from an attempt that broke off.
+"""Stores the files of an incoming snapshot, and resumes interrupted transfers.
 
-Theory. RocksDB never changes a table file, and nearly all bytes of an image are in table files: of a later checkpoint
-of the same image most files are the ones that were sent already. So what is kept is not an attempt but files: one that
-is whole is known by its CRC, whoever sends it; of one that is not, a record beside the directory says which file it is
-the beginning of. The record is only believed as far as the CRC of the whole file bears it out in the end.
+Nearly all of an image is in immutable RocksDB table files, so a later checkpoint shares most files with an earlier one.
+Transfers therefore resume per file. A complete file is recognized by its CRC, regardless of sender. A partial file is
+identified by a manifest next to the directory, and verified by its CRC once complete.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ _decode_record = msgspec.msgpack.Decoder(list[File]).decode
 
 
 def list_files(directory: Path) -> list[File]:
-    """The files of a directory, with their CRCs. Slow; in any thread. Raises OSError."""
+    """List a directory's files with their CRCs. Slow; may run in any thread. Raises OSError."""
     paths = [path for path in sorted(directory.iterdir()) if path.is_file()]
     return [File(path.name, path.stat().st_size, crc_of(path)) for path in paths]
 
@@ -52,29 +51,29 @@ def crc_of(path: Path) -> int:
 
 @dataclass(slots=True)
 class _Begun:
-    """A file that is not complete."""
+    """A partially received file."""
 
     file: File
     left: int
     """How many bytes are missing."""
     crc: int
-    """The CRC of the bytes that are here."""
+    """The CRC of the bytes received so far."""
 
 
 class IncomingFiles:
-    """A directory that files come into, one behind the other, in the order of the list.
+    """Writes a snapshot's files into a directory, in list order.
 
-    Making one looks at what is there already, and removes whatever else is: slow; in any thread. Raises OSError.
+    The constructor keeps reusable files and deletes the rest. It is slow and may run in any thread. Raises OSError.
     """
 
     def __init__(self, directory: Path, files: Sequence[File]) -> None:
         self._directory = directory
         self._files = files
         self._missing: deque[_Begun] = deque()
-        """The files that are not complete, in the order in which they come. The first one is open."""
+        """The incomplete files, in transfer order. The first is open."""
         self._open: BinaryIO | None = None
         self.held = self._look()
-        """How many bytes of each file were here."""
+        """Bytes of each file that were already present."""
         self._open_next()
 
     def _look(self) -> list[int]:
@@ -92,7 +91,7 @@ class IncomingFiles:
         return held
 
     def _look_at(self, file: File, path: Path, is_begun: bool) -> int:
-        """How much of a file is here: all, as its CRC tells, or, as far as one can tell, a beginning."""
+        """Return how many bytes of a file can be reused: all if its CRC matches, or an unverified prefix."""
         if not file.size:
             path.write_bytes(b"")
             return 0
@@ -110,15 +109,17 @@ class IncomingFiles:
             self._open = (self._directory / self._missing[0].file.name).open("ab")
 
     def is_whole(self) -> bool:
-        """Whether nothing is missing."""
+        """Whether all files are complete."""
         return not self._missing
 
     def write(self, data: memoryview) -> None:
-        """Bytes have come, in the order of the files, of each what was not held. Raises OSError; DamagedDataError when
-        a file is not what it was said to be, or for more bytes than are missing."""
+        """Append received bytes to the incomplete files, in order.
+
+        Raises OSError, or DamagedDataError on a CRC mismatch or excess bytes.
+        """
         while data:
             if self._open is None:
-                raise DamagedDataError("more bytes than the snapshot has")
+                raise DamagedDataError("received more bytes than the snapshot has")
             begun = self._missing[0]
             taken = data[: begun.left]
             self._open.write(taken)
@@ -132,24 +133,24 @@ class IncomingFiles:
         self.close()
         if begun.crc != begun.file.crc:
             (self._directory / begun.file.name).unlink()
-            raise DamagedDataError(f"the file {begun.file.name} was changed on its way")
+            raise DamagedDataError(f"checksum mismatch in the received file {begun.file.name}")
         self._missing.popleft()
         self._open_next()
 
     def sync(self) -> None:
-        """Make what the files hold durable; in any thread. Raises OSError."""
+        """Fsync all files. May run in any thread. Raises OSError."""
         for file in self._files:
             sync_file(self._directory / file.name)
 
     def close(self) -> None:
-        """No more bytes will come, or none for now."""
+        """Close the file being written."""
         if self._open is not None:
             self._open.close()
             self._open = None
 
 
 def _read_record(path: Path) -> set[File]:
-    """The files that the last attempt was to bring."""
+    """Read the manifest of the previous attempt."""
     try:
         return set(_decode_record(path.read_bytes()))
     except (FileNotFoundError, msgspec.MsgspecError, UnicodeDecodeError):

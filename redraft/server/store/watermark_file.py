@@ -1,7 +1,7 @@
-"""What a node remembers of others' promises (`node.peers.peer_watermarks`), written to its directory by more than one thread.
+"""Persists the peers' durability watermarks (`node.peers.peer_watermarks`).
 
-The main thread writes at once when another node has restarted; a second thread writes the others' progress at times.
-Whoever writes last writes the newest.
+The main thread writes immediately when a peer restarts, and a worker thread writes progress periodically. Each write
+uses the latest content, so their order does not matter.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ log = logging.getLogger("redraft")
 
 
 class PromisesFile:
-    """The file in which a node keeps what it knows about the promises of others."""
+    """Thread-safe writer of the peer watermark file."""
 
     def __init__(self, directory: DataDirectory) -> None:
         self.newest = b""
@@ -28,14 +28,14 @@ class PromisesFile:
         self._often = Often(time.monotonic_ns)
 
     def keep(self, data: bytes) -> None:
-        """Write this, the newest."""
+        """Set the content and write it now."""
         self.newest = data
         self.write()
 
     def write(self) -> None:
-        """Write the newest. A failure is only logged: the node can do without the file."""
+        """Write the latest content. A failure is only logged, since the node can run without the file."""
         with self._lock:
             try:
                 self._directory.keep_promises(self.newest)
             except StorageError as error:
-                self._often.warning(log, "", "what other nodes have promised is not kept: %s", error)
+                self._often.warning(log, "", "could not save the peers' durability watermarks: %s", error)

@@ -12,9 +12,9 @@ from redraft.server.system import cgroups
 
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 RUNTIME_BYTES = 64 << 20
-"""What the interpreter and the storage engine use without any keys."""
+"""Baseline memory of the interpreter and the storage engine, without keys."""
 SHARES_VARIABLE = "_REDRAFT_MEMORY_SHARES"
-"""A supervisor tells its children in this environment variable how many of them share the machine."""
+"""Environment variable, set by a supervisor, with the number of processes that share the machine."""
 
 
 def machine_bytes(root: Path = Path("/")) -> int:

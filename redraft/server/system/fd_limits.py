@@ -1,9 +1,8 @@
-"""File descriptors: how many the process may have, and how many of them are left for clients.
+"""Divides the file descriptor limit among clients, storage and peers.
 
-A process that has none left cannot write its image, reach another node, or read how much memory it has. So some are
-kept for that: for the files of the log and of some images, for links and snapshots, and for what is opened for a
-moment. As Redis does, a start raises the soft limit as far as it must and may, and lowers `maxclients` to what is left.
-What clients do not need either is for the images of further shards: where that is little, they are opened in turns.
+Without free descriptors the node cannot flush, reach peers or read its memory usage, so some are reserved. Like Redis,
+startup raises the soft limit as far as needed and allowed, then lowers `maxclients` to fit. The remainder goes to shard
+images; if it is small, images are opened on demand.
 """
 
 from __future__ import annotations
@@ -20,27 +19,25 @@ from redraft.storage.rocks import most_open_files
 log = logging.getLogger("redraft.server")
 
 RESERVED = 96
-"""For what is neither a client nor a file of a database: sockets that listen, links both ways and those who may become
-one, snapshots, the log, what is opened for a moment."""
+"""Descriptors for listeners, peer links, reserved connections, snapshots, the log file and temporary use."""
 HTTP = 160
-"""For an HTTP port, where there is one: its connections, and those from there to the node itself."""
+"""Descriptors for the HTTP port, if enabled: its clients and its internal connections to the node."""
 DATABASES = 2
 """The log has one share of descriptors, and all images together have at least another."""
 LEAST_SHARE = 4
-"""However low the limit is, clients get one in so many descriptors, even if a database then gets fewer than its due."""
+"""Clients get at least one in this many descriptors, even at the expense of the storage reserve."""
 
 _TOO_MANY = "The operating system is not able to handle the specified number of clients, try with %d"
 
 
 def make_room(settings: Settings, images: OpenImages) -> None:
-    """Raise the soft limit to what `maxclients` and the images need, or as far as it goes, and lower both to what
-    fits."""
+    """Raise the soft limit for `maxclients` and the images, and lower both if they still do not fit."""
     most = _raised_limit(_wanted(settings))
     fits = _clients_within(settings, most)
     if settings.maxclients > fits:
         log.warning(
-            "the limit of %d file descriptors (ulimit -n) leaves room for %d clients: maxclients is lowered from %d to"
-            " that", most, fits, settings.maxclients,
+            "the limit of %d file descriptors (ulimit -n) allows only %d clients: maxclients is lowered from %d",
+            most, fits, settings.maxclients,
         )  # fmt: skip
         settings.maxclients = fits
     images.limit_files(_left_for_images(settings, most))
@@ -49,7 +46,7 @@ def make_room(settings: Settings, images: OpenImages) -> None:
 
 def _follower(settings: Settings, images: OpenImages) -> Callable[[], None]:
     def follow() -> None:
-        """CONFIG SET maxclients. Raises OptionError if so many do not fit."""
+        """Handle CONFIG SET maxclients. Raises OptionError if there are too few descriptors."""
         most = _raised_limit(_wanted(settings))
         fits = _clients_within(settings, most)
         if settings.maxclients > fits:
@@ -68,7 +65,7 @@ def _left_for_images(settings: Settings, limit: int) -> int:
 
 
 def _raised_limit(wanted: int) -> int:
-    """The soft limit, raised to `wanted` if that may be, or else as far as it may."""
+    """Raise the soft limit toward `wanted` as far as allowed, and return it."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY or soft >= wanted:
         return wanted if soft == resource.RLIM_INFINITY else soft
@@ -76,7 +73,7 @@ def _raised_limit(wanted: int) -> int:
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (most, hard))
     except (OSError, ValueError) as error:
-        log.warning("the limit of file descriptors stays at %d: %s", soft, error)
+        log.warning("could not raise the file descriptor limit above %d: %s", soft, error)
         return soft
     return most
 

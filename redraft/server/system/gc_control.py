@@ -1,8 +1,8 @@
-"""Python's garbage collector, worked by hand: data holds no cycles, so only what is young is looked at, and once.
+"""Manual control of the garbage collector. Data has no cycles, so only young objects are scanned, and only once.
 
-To look at a list or a dict is to touch all that stands in it, and no thread runs meanwhile: a third of a second for a
-million keys. So nothing is collected while a thread reads an image, and what it has read is hidden from the collector,
-with what little garbage there is just then.
+Scanning a container touches every element and blocks all threads: a third of a second per million keys. Collection is
+therefore suspended while an image loads. The loaded objects are then frozen, along with the little garbage that exists
+at that time.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 _reading: list[None] = []
-"""One for each image that is being read. (Threads may append and pop at any time.)"""
+"""One element per image being loaded; a list serves as a thread-safe counter."""
 
 
 def take_over() -> None:
-    """The node has loaded its data: hide them, and collect by `collect_young` only."""
+    """Freeze the loaded data and disable automatic collection in favour of `collect_young`."""
     gc.collect()
     gc.freeze()
     gc.disable()
@@ -24,7 +24,7 @@ def take_over() -> None:
 
 @contextmanager
 def none_collected() -> Iterator[None]:
-    """Nothing is collected while data are read, by any thread; then they are hidden."""
+    """Suspend collection while data is loaded, then freeze it. May be used from any thread."""
     _reading.append(None)
     try:
         yield
@@ -34,6 +34,6 @@ def none_collected() -> Iterator[None]:
 
 
 def collect_young() -> None:
-    """Collect the garbage that has come since the last time."""
+    """Collect the young generations, unless an image is being loaded."""
     if not _reading:
         gc.collect(1)

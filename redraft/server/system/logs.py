@@ -1,8 +1,7 @@
-"""Asynchronous logging: a queue between whoever logs and the terminal or the disk, so that no tick waits for either.
+"""Asynchronous logging through a queue, so that no tick waits for the terminal or the disk.
 
-Levels are Redis's: debug, verbose, notice, warning; redraft logs with the standard library, and they are mapped onto
-its levels. Lines look as Redis's do, or are JSON objects. The queue is bounded: when whatever reads the log is stuck,
-lines are dropped and their number is told once it moves again; the server goes on.
+Redis's levels (debug, verbose, notice, warning) map onto those of `logging`. Output is in Redis's line format or JSON.
+The queue is bounded: if the output blocks, lines are dropped, and their count is logged once it recovers.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from redraft.server.system.log_privacy import UserDataFilter
 
 QUEUE_RECORDS = 10_000
 RETRY_SECONDS = 60
-"""The pause before a failed write of the log is reported again, and before a failed rotation is tried again."""
+"""Interval between reports of failed log writes, and between retries of a failed rotation."""
 VERBOSE = 15
 """Between debug (10) and notice (20, the standard library's INFO)."""
 LEVELS = {"debug": logging.DEBUG, "verbose": VERBOSE, "notice": logging.INFO, "warning": logging.WARNING}
@@ -44,7 +43,7 @@ class HumanFormatter(logging.Formatter):
 
 
 class JsonFormatter(logging.Formatter):
-    """One JSON object a line."""
+    """Formats each record as one line of JSON."""
 
     def format(self, record: logging.LogRecord) -> str:
         fields = {
@@ -60,7 +59,7 @@ class JsonFormatter(logging.Formatter):
 
 
 class DroppingQueueHandler(logging.handlers.QueueHandler):
-    """Puts records into the queue and never waits: what does not fit is counted."""
+    """Enqueues records without blocking, and counts those dropped because the queue is full."""
 
     def __init__(self, records: queue.Queue[logging.LogRecord]) -> None:
         super().__init__(records)
@@ -82,12 +81,12 @@ class DroppingQueueHandler(logging.handlers.QueueHandler):
         if self.dropped and self._records.qsize() < QUEUE_RECORDS // 2:
             dropped, self.dropped = self.dropped, 0
             logging.getLogger("redraft.logs").warning(
-                "%d log lines were dropped: the log was not written in time", dropped
+                "%d log lines were dropped because the log output was too slow", dropped
             )
 
 
 class _Forgiving(logging.Handler):
-    """Writes the log, and goes on when it cannot: that is told on the standard error, once in a while."""
+    """A handler that survives write errors and reports them, rate-limited, on standard error."""
 
     _tell_again = 0.0
 
@@ -100,8 +99,7 @@ class _Forgiving(logging.Handler):
 
 
 class _Rotating(_Forgiving, logging.handlers.BaseRotatingHandler):
-    """Begins a new file from time to time. Where it cannot, the log goes on in the file that there is, and it is tried
-    again later: else each line would be lost with the attempt."""
+    """A rotating handler. If rotation fails, it keeps the current file and retries later, so no lines are lost."""
 
     _rotate_again = 0.0
 
@@ -119,24 +117,24 @@ class _Rotating(_Forgiving, logging.handlers.BaseRotatingHandler):
             self._rotate_again = time.monotonic() + RETRY_SECONDS
             if self.stream is None:
                 self.stream = self._open()
-            logging.getLogger("redraft.logs").warning("a new log file cannot be begun: %s", error)
+            logging.getLogger("redraft.logs").warning("could not rotate the log file: %s", error)
 
 
 class _StreamHandler(_Forgiving, logging.StreamHandler):  # type: ignore[type-arg]
-    """The standard output."""
+    """Logs to standard output."""
 
 
 class _SizedFiles(_Rotating, logging.handlers.RotatingFileHandler):
-    """Begins a new file when the present one has reached its size limit."""
+    """Rotates the log file by size."""
 
 
 class _TimedFiles(_Rotating, logging.handlers.TimedRotatingFileHandler):
-    """Begins a new file at fixed intervals."""
+    """Rotates the log file at fixed intervals."""
 
 
 @contextmanager
 def start_logging(settings: Settings) -> Iterator[None]:
-    """Log as the settings say until the block ends; everything queued is written by then. Raises UserError."""
+    """Configure logging for the duration of the block, and drain the queue on exit. Raises UserError."""
     target = _target(settings)
     target.setFormatter(JsonFormatter() if settings.log_format == "json" else HumanFormatter())
     records: queue.Queue[logging.LogRecord] = queue.Queue(QUEUE_RECORDS)

@@ -1,6 +1,6 @@
-"""Telling systemd how the server is (sd_notify): when it is ready, that it lives, and that it stops.
+"""Sends readiness, watchdog and stop notifications to systemd (sd_notify).
 
-A service of Type=notify names a socket in the environment. Where there is none, nobody is told.
+Does nothing unless NOTIFY_SOCKET is set, as it is for a Type=notify service.
 """
 
 from __future__ import annotations
@@ -23,4 +23,4 @@ def tell(state: str) -> None:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as notify:
             notify.sendto(state.encode(), f"\0{path[1:]}" if path.startswith("@") else path)
     except OSError as error:
-        log.debug("systemd is not told that %s: %s", state, error)
+        log.debug("could not send %s to systemd: %s", state, error)

@@ -1,13 +1,13 @@
-"""MIGRATE's carrier: one task for each call, a client both of this node and of the target (see `node.clients.migrate_request`).
+"""Runs each MIGRATE as a task that is a client of both this node and the target (`node.clients.migrate_request`).
 
-Redis stands still while it moves keys. A node must not, so keys may be changed meanwhile. They are watched before they
-are read, and deleted in a transaction once the target has them: if one was changed in between, that deletes nothing,
-and the new values are sent in place of the old ones. WATCH does not see what becomes of a stream's groups: so the
-transaction reads each stream once more, and what has changed follows it. So a key is at the target as it was last, or
-still here, or (if a node or the network fails in the midst) both. A key that a client deletes here after the target has
-it lives on there: it could as well have been moved away by another MIGRATE, and must not be lost.
+Redis blocks during MIGRATE; redraft does not, so keys can change meanwhile. They are watched, dumped, restored on the
+target and then deleted in a transaction. If a key changed, the transaction aborts and the new values are sent. WATCH
+misses changes to consumer groups, so the transaction dumps streams again, and changed ones are resent.
 
-Connections to targets are kept for a while, as in Redis: many tools call MIGRATE for each key.
+A key thus ends up on the target with its latest value, or stays here, or, after a node or network failure, both. A key
+deleted here after reaching the target stays there: the deletion could come from another MIGRATE.
+
+As in Redis, connections to targets are cached, since many tools call MIGRATE once per key.
 """
 
 from __future__ import annotations
@@ -29,19 +29,19 @@ from redraft.server.net.resp_client import Client, StepError, Words, connect_wit
 from redraft.server.net.stream import connect
 
 KEPT_SECONDS = 10.0
-"""How long a connection is kept that nobody uses."""
+"""Idle timeout of a cached connection."""
 MOST_AT_ONCE = 16
-"""How many migrations run at once; others wait for their turn."""
+"""Maximum concurrent MIGRATE calls; the rest are queued."""
 KEYS_AT_ONCE = 500
 """Keys that are read, sent and deleted together."""
 ATTEMPTS = 10
-"""How often it tries to move keys that are changed meanwhile."""
-KEEP_CHANGING = "ERR the keys are changed all the time: the target has them as of a moment ago, and they are still here"
+"""Maximum attempts when keys change during the transfer."""
+KEEP_CHANGING = "ERR the keys kept changing during MIGRATE: they are still here, and the target has an older copy"
 _NO_KEY = Status(b"NOKEY")
 
 
 class KeptClients:
-    """Connections to targets that are kept for the next migration."""
+    """A cache of idle connections to MIGRATE targets."""
 
     def __init__(self) -> None:
         self._kept: dict[tuple[str, int], list[Client]] = {}
@@ -50,17 +50,17 @@ class KeptClients:
         return sum(map(len, self._kept.values()))
 
     def keep(self, place: tuple[str, int], client: Client) -> None:
-        """Keep a connection that nobody uses at present."""
+        """Return an idle connection to the cache."""
         client.idle_since = trio.current_time()
         self._kept.setdefault(place, []).append(client)
 
     def maybe_take(self, place: tuple[str, int]) -> Client | None:
-        """The connection that was used last, if there is one to that place."""
+        """Take the most recently used connection to an address, if any."""
         clients = self._kept.get(place)
         return clients.pop() if clients else None
 
     def close_idle(self) -> None:
-        """Hang up where nothing was moved to for a while."""
+        """Close the connections that have exceeded the idle timeout."""
         oldest = trio.current_time() - KEPT_SECONDS
         for place, clients in list(self._kept.items()):
             while clients and clients[0].idle_since < oldest:
@@ -73,7 +73,7 @@ class Migrations:
     """Moves keys to other servers."""
 
     def __init__(self, reactor: Reactor, start: Callable[[Callable[[], Awaitable[None]]], None]) -> None:
-        """`start` begins a task."""
+        """`start` spawns a background task."""
         self._reactor = reactor
         self._start = start
         self._turns = trio.Semaphore(MOST_AT_ONCE)
@@ -81,7 +81,7 @@ class Migrations:
 
     @property
     def cached_connections(self) -> int:
-        """Connections that are kept for a next time."""
+        """The number of cached connections."""
         return len(self.kept)
 
     def begin(self, migration: Migration, done: Callable[[Any], None]) -> None:
@@ -100,7 +100,7 @@ class Migrations:
         self._reactor.wake()
 
     async def _migrate(self, migration: Migration) -> Any:
-        """Move all keys; the reply. Raises CommandError, StepError."""
+        """Migrate all keys and return the reply. Raises CommandError, StepError."""
         async with connect_within(self._reactor.acceptor, CARRIER_ADDRESS) as stream:
             own = Client(stream)
             await _ask(own, [(b"SELECT", b"%d" % migration.source)])
@@ -114,7 +114,8 @@ class Migrations:
         return OK if found else _NO_KEY
 
     async def _move(self, own: Client, migration: Migration, keys: list[bytes]) -> tuple[int, list[ErrorReply]]:
-        """Move some keys: how many there were, and what the target refused. Raises CommandError, StepError."""
+        """Migrate one batch. Return the number of keys found and the target's errors. Raises CommandError,
+        StepError."""
         found, refusals = 0, []
         for attempt in range(ATTEMPTS):
             if not migration.copies:
@@ -148,8 +149,10 @@ class Migrations:
         return found, refusals
 
     async def _bring_late(self, own: Client, migration: Migration, restores: list[Words]) -> list[ErrorReply]:
-        """Bring streams again as they were when they were deleted here, or put them back; what the target refused.
-        Raises CommandError, StepError."""
+        """Resend streams that changed just before their deletion, restoring them locally on failure.
+
+        Return the target's errors. Raises CommandError, StepError.
+        """
         back = restores
         try:
             replies = await self._bring(migration, [(*words, b"REPLACE") for words in restores])
@@ -160,7 +163,7 @@ class Migrations:
                 await _ask(own, back)
 
     async def _bring(self, migration: Migration, restores: list[Words]) -> list[Any]:
-        """Have the target restore keys; its replies. Raises CommandError, StepError."""
+        """Send RESTORE commands to the target and return its replies. Raises CommandError, StepError."""
         client = self.kept.maybe_take((migration.host, migration.port))
         if client is not None:
             try:
@@ -168,7 +171,7 @@ class Migrations:
             except StepError as error:
                 if error.timed_out:
                     raise
-                # The target has closed it meanwhile.
+                # The target closed the cached connection; reconnect.
         return await self._bring_by(await self._connect(migration), migration, restores)
 
     async def _bring_by(self, client: Client, migration: Migration, restores: list[Words]) -> list[Any]:
@@ -205,11 +208,11 @@ class Migrations:
 
 
 async def _ask(own: Client, commands: Sequence[Words]) -> list[Any]:
-    """Ask this node. Raises CommandError with what it refuses (MOVED, for one), and if it hangs up."""
+    """Run commands on this node. Raises CommandError on an error reply, such as MOVED, or a disconnect."""
     try:
         replies = await own.ask(commands)
     except StepError as error:
-        raise CommandError("ERR the connection by which this node moves keys was closed") from error
+        raise CommandError("ERR the internal connection used by MIGRATE was closed") from error
     for reply in replies:
         if isinstance(reply, ErrorReply):
             raise CommandError(str(reply))

@@ -1,15 +1,15 @@
-"""Sending copies in Redis's form (see `node.clients.sync_request`).
+"""Serves RDB exports and backup checkpoints to clients (see `node.clients.sync_request`).
 
 ```
-$EOF:<40 letters>\\r\\n, a file of RDB or the records of one, the same 40 letters
+$EOF:<40-byte marker> CRLF <RDB file, or bare RDB records> <the same marker>
 ```
 
-First all that is applied is flushed, and each shard's image copied by hard links: so a copy is of one entry of each
-shard's log, and every acknowledged write before the command is in it. Then a thread makes a piece at a time of what is
-in the images, and the next one when the client has taken that: a slow client costs disk space, and no memory.
+Each shard is flushed and checkpointed, so an export reflects one log index per shard and includes every write
+acknowledged before the command. A thread encodes one chunk at a time, after the client has read the previous one. A
+slow client thus costs disk space but no memory.
 
-A copy is read once before anybody gets it. A damaged image is made anew from memory and copied again: a backup would
-else keep the damage under a checksum that fits it.
+Checkpoints are verified first. A corrupt image is rebuilt from memory and checkpointed again; otherwise a backup would
+preserve the corruption under a valid checksum.
 """
 
 from __future__ import annotations
@@ -50,23 +50,23 @@ log = logging.getLogger("redraft.server")
 
 MOST_AT_ONCE = 4
 DIRECTORY = "copy-"
-"""The prefix of the directories, beside an image, that hold copies of it."""
+"""Name prefix of the checkpoint directories next to an image."""
 SILENCE_SECONDS = 60.0
-"""A client that takes nothing for so long is given up."""
+"""An export is aborted if the client reads nothing for this long."""
 LOOK_SECONDS = 0.5
-"""How soon a copy is deleted when nobody reads it any more."""
+"""Poll interval for deleting a checkpoint that is no longer in use."""
 PIECE_BYTES = 256 * 1024
 REST_EVERY = 100
 REST_SECONDS = 0.001
-"""After `REST_EVERY` keys the thread sleeps so long, or the node's own thread would wait 5 ms for the interpreter."""
+"""The thread sleeps this long every `REST_EVERY` keys, or the node's thread would wait 5 ms for the GIL."""
 FREED_MEMBERS = 1000
 """How many members of a large value are freed at once."""
 PAUSES_SECONDS = (0.001, 0.05)
-"""The first and the longest pause between two checks whether a client has taken a piece."""
+"""Minimum and maximum poll interval while a client reads a chunk."""
 
 
 class Copies:
-    """The copies of the data that are being sent to clients (`node.clients.sync_request.Copier`)."""
+    """Runs exports and holds backup checkpoints; implements `node.clients.sync_request.Copier`."""
 
     def __init__(
         self,
@@ -75,33 +75,33 @@ class Copies:
         storages: dict[GroupId, DiskShardStorage],
         start: Callable[[Callable[[], Awaitable[None]]], None],
     ) -> None:
-        """`start` begins a task."""
+        """`start` spawns a background task."""
         self._node = node
         self._reactor = reactor
         self._storages = storages
         self._start = start
         self._kept: dict[Session, Path] = {}
-        """The copy of an image that each session reads."""
+        """The checkpoint directory pinned by each session."""
         self._turns = trio.Semaphore(MOST_AT_ONCE)
         self._free = list(range(MOST_AT_ONCE))
-        """Numbers of directories that nobody uses."""
+        """Unused checkpoint directory numbers."""
         for storage in storages.values():
             for left in storage.image.path.parent.glob(f"{DIRECTORY}*"):  # left by a node that was killed
                 shutil.rmtree(left, ignore_errors=True)
 
     def begin(self, session: Session, groups: Sequence[GroupId], parts: Parts = EVERYTHING, *, is_file: bool) -> None:
-        """Send a session a copy."""
+        """Start an export to a session."""
         self._start(partial(self._run, session, groups, parts, is_file))
 
     def keep(self, session: Session, group: GroupId) -> None:
-        """Keep a copy of a shard's image for a session."""
+        """Create a checkpoint of a shard and pin it for a session."""
         self._start(partial(self._keep, session, group))
 
     def read(self, session: Session, name: str, offset: int, size: int) -> None:
-        """Answer a session with bytes of a file of its copy. Raises CommandError."""
+        """Reply with a byte range of a file in the session's checkpoint. Raises CommandError."""
         directory = self._kept.get(session)
         if directory is None or not (path := directory / name).is_file() or path.parent != directory:
-            raise CommandError("ERR there is no such file: a copy begins with REDRAFT IMAGE")
+            raise CommandError("ERR no such file: create a checkpoint with REDRAFT IMAGE first")
         self._start(partial(self._read, session, path, offset, size))
 
     async def _keep(self, session: Session, group: GroupId) -> None:
@@ -122,8 +122,8 @@ class Copies:
                 while not session.closed and self._kept.get(session) is directory:
                     await trio.sleep(LOOK_SECONDS)
             except StorageError as error:
-                log.warning("a copy for %s has failed: %s", session.address, error)
-                desk.unblock(session, CommandError(f"ERR the copy has failed: {error}"))
+                log.warning("export to %s failed: %s", session.address, error)
+                desk.unblock(session, CommandError(f"ERR export failed: {error}"))
                 self._reactor.wake()
             finally:
                 if self._kept.get(session) is directory:
@@ -138,7 +138,7 @@ class Copies:
                     file.seek(offset)
                     return file.read(size)
             except OSError as error:
-                return CommandError(f"ERR the copy cannot be read: {error.strerror}")
+                return CommandError(f"ERR cannot read the checkpoint: {error.strerror}")
 
         self._node.desk.unblock(session, await trio.to_thread.run_sync(read))
         self._reactor.wake()
@@ -154,16 +154,16 @@ class Copies:
                 for group, directory in zip(groups, directories, strict=True):
                     await self._copy(group, directory)
                 if is_file and (self._node.config.table.moves or not await self._fit(groups, directories)):
-                    raise StorageError("slots are on their way from one shard to another: ask again later")
+                    raise StorageError("a slot migration is in progress: retry later")
                 has_begun = True
                 await self._send(session, _pieces(directories, groups, parts, is_file=is_file))
             except StorageError as error:
-                log.warning("a copy for %s has failed: %s", session.address, error)
+                log.warning("export to %s failed: %s", session.address, error)
                 if has_begun:
-                    session.killed = True  # what it has is no copy
+                    session.killed = True  # the client has a truncated export
                     desk.outgoing[session] = None
                 else:
-                    desk.unblock(session, CommandError(f"ERR the copy has failed: {error}"))
+                    desk.unblock(session, CommandError(f"ERR export failed: {error}"))
             finally:
                 self._free.append(number)
                 for directory in directories:
@@ -173,7 +173,7 @@ class Copies:
         self._reactor.wake()
 
     async def _flush(self, groups: Sequence[GroupId]) -> None:
-        """Have all that is applied by now in the images."""
+        """Flush everything applied so far to the images."""
         for side in [side for side in self._node.sides if side.shard.group in groups]:
             flushed = trio.Event()
             side.stir()
@@ -182,32 +182,30 @@ class Copies:
             await flushed.wait()
 
     async def _copy(self, group: GroupId, directory: Path) -> None:
-        """Copy a shard's image, and see that the copy is whole, and is of a replica: the node may have let go of the
-        shard while it waited for the flush. Raises StorageError."""
+        """Create a verified checkpoint of a shard. Raises StorageError, also if the replica was dropped meanwhile."""
         copy, meta = partial(self._storages[group].checkpoint, directory), None
         try:
             meta = await trio.to_thread.run_sync(copy)
         except DamagedDataError as error:
             self._node.sides[group - FIRST_SHARD_GROUP].flusher.on_image_damaged(error)
-        if meta is None:  # not within the handler, where the error keeps the first copy's files open
+        if meta is None:  # retry outside the handler: the exception keeps the first checkpoint's files open
             await self._flush([group])
             meta = await trio.to_thread.run_sync(copy)
         if not meta.conf.has(self._node.id):
-            raise StorageError(f"this node has nothing of shard {group} now: ask again")
+            raise StorageError(f"this node has no replica of shard {group} any more: retry")
 
     def _ownership(self, group: GroupId, point: FlushPoint) -> Ownership:
         return point.keyspace.ownership or Ownership(self._node.slot_map.began_with(group))
 
     async def _fit(self, groups: Sequence[GroupId], directories: Sequence[Path]) -> bool:
-        """Whether the copies of all shards have each slot once. The config table cannot say: it may be behind. Raises
-        StorageError."""
+        """Whether the checkpoints cover each slot exactly once; the metadata may be stale. Raises StorageError."""
         slots: list[int] = []
         for group, directory in zip(groups, directories, strict=True):
             slots += in_ranges(self._ownership(group, await trio.to_thread.run_sync(_point_in, directory)).slots)
         return sorted(slots) == list(range(SLOT_COUNT))
 
     async def _send(self, session: Session, pieces: Iterator[bytes]) -> None:
-        """Send what there is, each piece when the last one was taken. Raises StorageError."""
+        """Send the chunks, waiting for each to drain before encoding the next. Raises StorageError."""
         mark = os.urandom(20).hex().encode()
         piece = b"$EOF:" + mark + b"\r\n"
         connection: Connection = session.transport
@@ -224,7 +222,7 @@ class Copies:
                 if connection.unsent_bytes != left:
                     left, taken_at = connection.unsent_bytes, trio.current_time()
                 elif trio.current_time() - taken_at > SILENCE_SECONDS:
-                    raise StorageError(f"the client has taken nothing for {SILENCE_SECONDS:.0f} s")
+                    raise StorageError(f"the client has read nothing for {SILENCE_SECONDS:.0f} s")
             piece = await trio.to_thread.run_sync(next, pieces, b"")
         if not session.closed:
             session.out.append(mark)
@@ -232,7 +230,7 @@ class Copies:
 
 
 def _point_in(directory: Path) -> FlushPoint:
-    """What a copied image is of. Raises StorageError."""
+    """Return a checkpoint's flush point. Raises StorageError."""
     image = Image(directory)
     try:
         meta = image.meta()
@@ -243,21 +241,21 @@ def _point_in(directory: Path) -> FlushPoint:
 
 
 def _files_of(directory: Path) -> tuple[FlushPoint, list[File]]:
-    """What a copied image is of, and its files. Raises StorageError."""
+    """Return a checkpoint's flush point and files. Raises StorageError."""
     point = _point_in(directory)
     with translated(f"reading {directory}"):
         return point, list_files(directory)
 
 
 def _pieces(directories: Sequence[Path], groups: Sequence[GroupId], parts: Parts, *, is_file: bool) -> Iterator[bytes]:
-    """A file of RDB, or the records of one, made of copies of images. Raises StorageError."""
+    """Encode checkpoints as chunks of an RDB file, or of bare RDB records. Raises StorageError."""
     made = bytearray()
     file = file_writer.FileWriter(made.extend) if is_file else None
     add = made.extend if file is None else file.add
     if file is not None:
         file.add(file_writer.origin(REDIS_VERSION, int(time.time())))
     for directory, group in zip(directories, groups, strict=True):
-        functions = parts.functions and group == FIRST_SHARD_GROUP  # all shards have them
+        functions = parts.functions and group == FIRST_SHARD_GROUP  # every shard has the same functions
         for record in _records(directory, parts._replace(functions=functions)):
             add(record)
             if len(made) >= PIECE_BYTES:
@@ -270,7 +268,7 @@ def _pieces(directories: Sequence[Path], groups: Sequence[GroupId], parts: Parts
 
 
 def _records(directory: Path, parts: Parts) -> Iterator[bytes]:
-    """The records of one shard. Raises StorageError."""
+    """Yield one shard's RDB records. Raises StorageError."""
     image = Image(directory)
     try:
         meta = image.meta()
@@ -287,7 +285,7 @@ def _records(directory: Path, parts: Parts) -> Iterator[bytes]:
             number = numbers.get(image_key[:4])
             key = key_of(image_key, has_slots=has_slots)
             if number is None or (hidden and (slot_of(image_key) if has_slots else key_slot(key)) in hidden):
-                continue  # of a database that was emptied, a receipt, or another shard's
+                continue  # a flushed database, an idempotency record, or another shard's key
             if number != last:
                 yield file_writer.database(number)
                 last = number
@@ -295,7 +293,7 @@ def _records(directory: Path, parts: Parts) -> Iterator[bytes]:
             yield file_writer.key(key, deadline_ms, encode(content_of(value)))
             graveyard.retire(value)
             del value
-            while graveyard:  # in slices, so that other threads get the interpreter meanwhile
+            while graveyard:  # free incrementally, so that other threads can take the GIL
                 graveyard.bury(FREED_MEMBERS)
             if count % REST_EVERY == 0:
                 time.sleep(REST_SECONDS)

@@ -1,19 +1,18 @@
-"""Which of the snapshots that Raft wants a node sends now, and which wait.
+"""Limits and orders outgoing snapshots.
 
-Theory. A snapshot on its way costs a thread, an open copy of the image, a connection, and the log behind it, which
-cannot be let go. A node that comes back may lack hundreds of shards. So a node sends `MOST_AT_ONCE` snapshots at a
-time, and one to each other node. A slow node thus holds one place only, and no node receives more snapshots at a time
-than there are other nodes. Each node's snapshots wait in the order in which they were wanted, and the nodes take turns.
+A transfer costs a thread, a checkpoint and a connection, and blocks log compaction. A returning node may need hundreds.
+A node therefore sends at most `MOST_AT_ONCE` at a time, and one per peer: a slow peer holds only one permit, and no
+node receives more transfers than it has peers. Each peer's queue is FIFO, and peers are served round robin.
 
-A node keeps its turn while it reads a snapshot that has arrived, for `snapshots.ANSWER_SECONDS` at most. If it hangs
-meanwhile, its other snapshots wait, but they would go to the same process and the same disk. Those of other nodes wait
-only if `MOST_AT_ONCE` nodes hang at once. A node that dies gives its turn back when the connection ends (`stream`).
+A peer keeps its permit while it loads the snapshot, for up to `snapshots.ANSWER_SECONDS`. If it hangs, only its own
+snapshots wait, which would go to the same process and disk anyway. Others wait only if `MOST_AT_ONCE` peers hang. A
+dead peer's permit is released when the connection fails (`net/stream.py`).
 
-A snapshot that waits holds nothing: the image is copied when its turn has come. Raft has no timeout for it. The leader
-sends that follower heartbeats and no entries, and asks for the snapshot again with each answer. So a snapshot is
-dropped if Raft does not want it any more when its turn comes.
+A queued snapshot holds no resources, since the checkpoint is taken when it starts. Raft has no timeout for it: the
+leader sends only heartbeats and repeats the request after each response. A snapshot that is no longer needed when its
+turn comes is dropped.
 
-Invariant: at most one snapshot of a shard for a node waits or is on its way.
+Invariant: at most one snapshot per shard and peer is queued or in flight.
 """
 
 from __future__ import annotations
@@ -29,34 +28,34 @@ from redraft.node.transport.outbox import Peers
 from redraft.raft.progress import ProgressState
 
 MOST_AT_ONCE = 4
-"""As many as shards flush at a time. Each reads a whole image in a thread, and threads share the interpreter."""
+"""Maximum concurrent transfers, the same as for flushes: each reads a whole image in a thread and contends for the
+GIL."""
 INSTALL_SECONDS = 1.0
-"""For so long after a snapshot has arrived, no other is sent in its place, and the log behind it is kept."""
+"""Time allowed for installing a delivered snapshot. Meanwhile it is not resent, and the log after it is retained."""
 AGAIN_SECONDS = 0.5
-"""From a snapshot that has failed until Raft hears of it, and asks for the next."""
+"""Delay before a failure is reported to Raft, which then retries."""
 
 
 class SnapshotQueue:
-    """The snapshots that one node is to send."""
+    """A node's queue of outgoing snapshots."""
 
     def __init__(
         self, peers: Peers, bring: Callable[[Side, NodeId], Awaitable[bool]], wake: Callable[[], None]
     ) -> None:
-        """`bring` sends a snapshot of a side's shard to a node, and returns whether it has arrived. `wake` has the node
-        tick."""
+        """`bring` sends a shard's snapshot to a peer and returns whether it arrived. `wake` schedules a tick."""
         self._peers = peers
         self._bring = bring
         self._wake = wake
         self._taken: set[tuple[GroupId, NodeId]] = set()
-        """The snapshots that wait or are on their way."""
+        """The snapshots that are queued or in flight."""
         self._turn_at: defaultdict[NodeId, trio.Lock] = defaultdict(trio.Lock)
         self._places = trio.Semaphore(MOST_AT_ONCE)
 
     async def send(self, side: Side, peer: NodeId) -> None:
-        """Send a node a snapshot of a side's shard when its turn has come. Raft hears of it if that fails."""
+        """Queue and send a shard's snapshot to a peer, reporting a failure to Raft."""
         wanted = (side.shard.group, peer)
         if wanted in self._taken:
-            return  # Raft asks again and again, and the first snapshot serves it as well
+            return  # Raft repeats its request; the pending snapshot satisfies it
         self._taken.add(wanted)
         try:
             async with self._turn_at[peer], self._places:
@@ -74,7 +73,7 @@ class SnapshotQueue:
 
 
 def _is_wanted(side: Side, peer: NodeId) -> bool:
-    """Whether this node leads a shard, and waits for a snapshot to be brought to a member."""
+    """Whether this node still leads the shard and the peer still needs a snapshot."""
     leader = side.shard.raft.leader
     progress = None if leader is None else leader.followers.get(peer)
     return progress is not None and progress.state is ProgressState.SNAPSHOT and progress.snapshot is None

@@ -1,15 +1,14 @@
-"""Snapshots on their way to a node that lacks more than the log still has.
+"""Snapshot transfer to a follower that needs entries the log no longer has.
 
-The sender takes a checkpoint of its image (hard links, milliseconds) and sends it file by file over a connection of
-its own, so that no heartbeat waits behind it. The receiver says first how much of each file it has from an attempt that
-broke off (`snapshot_files`), and is sent the rest. It writes the files beside its image, checks their CRCs, makes them
-durable, and reads the keyspace from them in a thread, while it goes on as before. Only then it says OK; what is left
-for the moment of installing is a few milliseconds (`shard_storage`). A node sends a few snapshots at a time, and the
-others wait (`snapshot_queue`).
+The sender checkpoints its image (hard links, milliseconds) and streams the files over a dedicated connection, so
+heartbeats are not delayed. The receiver first reports what it has from an interrupted transfer (`snapshot_files`). It
+stages the rest next to its image, checks the CRCs, fsyncs, and loads the keyspace in a thread while it keeps serving.
+Only then does it reply OK, so the installation itself takes milliseconds (`shard_storage`). `snapshot_queue` limits
+concurrency.
 
 ```
-→ length (4 bytes, little endian), msgpack Contents        ← array of integers: the bytes of each file that are here
-→ the missing bytes of the files one behind the other      ← OK
+→ length (4 bytes, little endian), msgpack manifest     ← array of integers: bytes already present, per file
+→ the missing bytes of each file, in order              ← OK
 ```
 """
 
@@ -46,20 +45,20 @@ log = logging.getLogger("redraft.snapshots")
 MOST_CONTENTS_BYTES = 16 << 20
 ANSWER_SECONDS = 600.0
 STALL_SECONDS = 60.0
-"""A node that takes no chunk for so long gives up its turn. It keeps what it has for the next attempt."""
+"""A transfer is aborted if one chunk takes this long. The receiver keeps its files for the next attempt."""
 _LENGTH = struct.Struct("<I")
 
 
 class Contents(msgspec.Struct, frozen=True, array_like=True):
-    """What a snapshot is of, and its files in the order in which they are sent."""
+    """A snapshot's metadata and its files, in transfer order."""
 
     meta: SnapshotMeta
     files: list[File]
     group: GroupId = FIRST_SHARD_GROUP
-    """The shard that it is of."""
+    """The snapshot's shard."""
 
     def size(self) -> int:
-        """The bytes of all files."""
+        """Return the total size of the files in bytes."""
         return sum(file.size for file in self.files)
 
 
@@ -67,19 +66,21 @@ class Contents(msgspec.Struct, frozen=True, array_like=True):
 
 
 async def send_snapshot(node: Node, side: Side, reactor: Reactor, storage: DiskShardStorage, peer: NodeId) -> bool:
-    """Bring a snapshot of a shard to a node and have it installed there. Returns whether it has arrived. `node` is this
-    one's side of that shard; the caller removes the other node from its `needed_behind` and `sending_snapshots`."""
+    """Send a shard's snapshot to a peer for installation, and return whether it arrived.
+
+    The caller must then remove the peer from `needed_behind` and `sending_snapshots`.
+    """
     directory = storage.image.path.parent / f"sending-{peer}"
-    # The log after it is needed until the other node has caught up, and a flush may end while the copy is read.
+    # Retain the log until the peer catches up. Do it now, since a flush may finish during verification.
     side.flusher.needed_behind[peer] = side.shard.flushed
     try:
         try:
             contents = await trio.to_thread.run_sync(_take, storage, directory, side.shard.group)
         except DamagedDataError as error:
-            # What is sent is read first, or a node that joins is sent the damage again and again.
+            # Repair the image, or every retry would hit the same corruption.
             side.flusher.on_image_damaged(error)
             raise
-        log.info("node %d is sent a snapshot of entry %d", peer, contents.meta.index)
+        log.info("sending node %d a snapshot at index %d", peer, contents.meta.index)
         address, context = node.members.address(peer), reactor.peer_context()
         with trio.fail_after(GREETING_SECONDS):
             stream = await dial(node, peer, address, b"SNAPSHOT", context)
@@ -88,8 +89,8 @@ async def send_snapshot(node: Node, side: Side, reactor: Reactor, storage: DiskS
         side.on_snapshot_brought(peer, contents.meta)
         return True
     except (OSError, GreetingError, RedraftError, trio.TooSlowError) as error:
-        reason = reason_of(error) or "it took too long"
-        node.often.warning(log, peer, "the snapshot for node %d did not arrive: %s", peer, reason)
+        reason = reason_of(error) or "timed out"
+        node.often.warning(log, peer, "could not send a snapshot to node %d: %s", peer, reason)
         return False
     finally:
         shutil.rmtree(directory, ignore_errors=True)
@@ -97,7 +98,7 @@ async def send_snapshot(node: Node, side: Side, reactor: Reactor, storage: DiskS
 
 
 def _take(storage: DiskShardStorage, directory: Path, group: GroupId) -> Contents:
-    """A checkpoint of the image in `directory`, which is whole. Raises StorageError, DamagedDataError."""
+    """Create a verified checkpoint in `directory` and return its manifest. Raises StorageError, DamagedDataError."""
     meta = storage.checkpoint(directory)
     return Contents(meta, list_files(directory), group)
 
@@ -105,13 +106,13 @@ def _take(storage: DiskShardStorage, directory: Path, group: GroupId) -> Content
 async def _send(
     stream: Stream, directory: Path, contents: Contents, progress: Callable[[tuple[int, int]], None]
 ) -> None:
-    """`progress` is told how many bytes of the files have left, and how many there are."""
+    """Send the manifest and the missing bytes, calling `progress` with (sent, total) bytes."""
     head = msgspec.msgpack.encode(contents)
     with trio.fail_after(ANSWER_SECONDS):
         await stream.send_all(_LENGTH.pack(len(head)) + head)
         held = await read_reply(stream)
     if not _fits(held, contents):
-        raise GreetingError("it cannot have what it says that it has")
+        raise GreetingError("the peer reported invalid resume offsets")
     whole, sent = contents.size(), sum(held)
     for file, there in zip(contents.files, held, strict=True):
         with (directory / file.name).open("rb") as source:
@@ -127,7 +128,7 @@ async def _send(
 
 
 def _fits(held: object, contents: Contents) -> TypeGuard[list[int]]:
-    """Whether an answer says how much of each file is there."""
+    """Whether the reply holds a valid resume offset for each file."""
     return (
         isinstance(held, list)
         and len(held) == len(contents.files)
@@ -139,7 +140,7 @@ def _fits(held: object, contents: Contents) -> TypeGuard[list[int]]:
 
 
 class SnapshotReceiver:
-    """Takes a snapshot that another node sends; implements `node.transport.link_state.Link`."""
+    """Receives a snapshot from a peer; implements `node.transport.link_state.Link`."""
 
     def __init__(
         self,
@@ -150,7 +151,7 @@ class SnapshotReceiver:
     ) -> None:
         self.peer = peer
         self.is_being_read = False
-        """Whether all has come, and a thread works on it."""
+        """Whether a worker thread is processing the files."""
         self._gave_way = False
         self._node = node
         self._side: Side
@@ -161,23 +162,23 @@ class SnapshotReceiver:
         self._head = bytearray()
         self._contents: Contents | None = None
         self._files: IncomingFiles | None = None
-        """The snapshot's files; None until it is known how much of them is here already."""
+        """The staged files; None until the existing ones have been scanned."""
         self._error = ""
 
     def receive(self, data: bytes) -> None:
-        """Bytes have come. Raises FrameError."""
+        """Process received bytes. Raises FrameError."""
         if self._gave_way:
-            raise FrameError("another snapshot has taken its place")
+            raise FrameError("superseded by a newer snapshot")
         try:
             if self._contents is None:
                 self._take_head(data)
             elif self._files is None or self.is_being_read:
-                raise FrameError("bytes that were not asked for")
+                raise FrameError("unexpected snapshot data")
             else:
                 self._files.write(memoryview(data))
                 self._maybe_prepare()
         except (OSError, StorageError) as error:
-            raise FrameError(f"the snapshot cannot be kept: {error}") from error
+            raise FrameError(f"cannot store the snapshot: {error}") from error
 
     def _take_head(self, data: bytes) -> None:
         head = self._head
@@ -186,23 +187,23 @@ class SnapshotReceiver:
             return
         (size,) = _LENGTH.unpack_from(head)
         if size > MOST_CONTENTS_BYTES:
-            raise FrameError(f"a list of files of {size} bytes")
+            raise FrameError(f"snapshot manifest too large: {size} bytes")
         if len(head) < _LENGTH.size + size:
             return
         if len(head) > _LENGTH.size + size:
-            raise FrameError("bytes that were not asked for")
+            raise FrameError("unexpected snapshot data")
         try:
             contents = msgspec.msgpack.decode(bytes(head[_LENGTH.size :]), type=Contents)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-            raise FrameError(f"a list of files that cannot be read: {error}") from error
+            raise FrameError(f"invalid snapshot manifest: {error}") from error
         place = self._places.get(contents.group)
         if place is None:
-            self._session.answer(CommandError(f"ERR shard {contents.group} is not here"))
+            self._session.answer(CommandError(f"ERR shard {contents.group} is unknown on this node"))
             self._node.desk.outgoing[self._session] = None
             return
         for file in contents.files:
             if "/" in file.name or file.name in ("", ".", ".."):
-                raise FrameError(f"a file of the name {file.name!r}")
+                raise FrameError(f"invalid snapshot file name {file.name!r}")
         place.take(self)
         self._side, self._storage = place.side, place.storage
         self._storage.let_go()
@@ -211,7 +212,7 @@ class SnapshotReceiver:
         self._in_a_thread(self._look, self._ask)
 
     def _in_a_thread(self, run: Callable[[], None], done: Callable[[], None]) -> None:
-        """Have `run` done in a thread, then `done` in a tick if it went well and the connection is still there."""
+        """Call `run` in a thread, then `done` on the event loop if it succeeded and the connection is still open."""
         self.is_being_read = self._side.reads_snapshot = True
         self._node.jobs.add(partial(self._run, run), partial(self._on_job_done, done))
 
@@ -225,11 +226,11 @@ class SnapshotReceiver:
         self.is_being_read = self._side.reads_snapshot = False
         session = self._session
         if self._error:
-            text = "the snapshot that node %d has sent cannot be used: %s"
+            text = "the snapshot from node %d cannot be used: %s"
             self._node.often.warning(log, self.peer, text, self.peer, self._error)
             session.killed = True
         elif session.closed:
-            self._storage.let_go()  # nobody will say that it is to be installed
+            self._storage.let_go()  # no install message will follow
             self.close()
             return
         else:
@@ -244,7 +245,9 @@ class SnapshotReceiver:
         assert self._contents is not None
         assert self._files is not None
         index, held, whole = self._contents.meta.index, sum(self._files.held), self._contents.size()
-        log.info("node %d sends a snapshot of entry %d: %d bytes, %d are here already", self.peer, index, whole, held)
+        log.info(
+            "receiving a snapshot from node %d at index %d: %d bytes, %d already present", self.peer, index, whole, held
+        )
         self._session.answer(self._files.held)
         self._maybe_prepare()
 
@@ -265,23 +268,25 @@ class SnapshotReceiver:
         self._session.answer(OK)
 
     def is_open(self) -> bool:
-        """Whether it may still go on, or a thread works on it."""
+        """Whether the transfer can continue or a thread is still processing it."""
         return self.is_being_read or not (self._gave_way or self._session.closed)
 
     def give_way(self) -> None:
-        """Another snapshot takes this one's place."""
+        """Abort this transfer in favour of a newer one."""
         self._gave_way = True
         self.close()
 
     def close(self) -> None:
-        """The connection has ended."""
+        """Close the staged file, unless a thread is using it."""
         if self._files is not None and not self.is_being_read:
             self._files.close()
 
 
 class Place:
-    """The place beside a shard's image. One incoming snapshot at a time uses it: the newest, since an earlier one
-    comes from a former leader or by a link that broke."""
+    """A shard's staging area for incoming snapshots.
+
+    Only the newest transfer uses it, since an older one comes from a former leader or a broken connection.
+    """
 
     def __init__(self, node: Node, side: Side, storage: DiskShardStorage) -> None:
         self._node = node
@@ -290,8 +295,10 @@ class Place:
         self._newest: SnapshotReceiver | None = None
 
     def tidy(self) -> None:
-        """A flush has ended, so this node follows by its log. What is left of a snapshot that broke off is of no use
-        then, nor is one that was received, and not installed before its entry was applied here."""
+        """Delete obsolete snapshot files after a flush, which shows that the node is following the log.
+
+        That covers interrupted transfers, and prepared snapshots that the applied log has overtaken.
+        """
         node, side = self._node, self.side
         prepared = side.prepared_snapshot
         is_open = self._newest is not None and self._newest.is_open() and prepared is None
@@ -306,7 +313,7 @@ class Place:
             node.jobs.add(lambda: shutil.rmtree(aside, ignore_errors=True), lambda: None)
 
     def take(self, receiver: SnapshotReceiver) -> None:
-        """A snapshot comes. Raises FrameError."""
+        """Assign the staging area to a new transfer. Raises FrameError if it is busy."""
         newest = self._newest
         if (newest is not None and newest.is_being_read) or self.side.shard.raft.installs:
             raise FrameError("another snapshot is being read or installed")

@@ -1,13 +1,12 @@
-"""The HTTP port: takes connections, and has hypercorn speak HTTP on them, in the node's own trio loop.
+"""The HTTP port: accepts connections and serves them with hypercorn on the node's trio loop.
 
-It is beside the port of Redis clients, and must never be in its way. So connections are few, and what they have sent is
-looked at one after the other, with a turn for the node in between; whoever is silent, sends slowly or does not read is
-cut; a fault ends one connection and is told in the log; and when the node stops, all of them are closed at once. Nor
-can those who have no password keep others out: where there is no room for one more, the oldest connection goes that has
-no request under way.
+HTTP must never degrade the Redis port. Connections are limited, and are read one at a time with a yield to the node in
+between. Idle and slow clients are disconnected, an exception closes only its connection and is logged, and shutdown
+closes all connections at once. At the limit, the oldest connection without an active request is evicted, so
+unauthenticated clients cannot lock others out.
 
-hypercorn has a server too (`hypercorn.trio.serve`). It knows no bound for connections, and waits without end for a
-client that does not read; so its part for one connection is used, `TCPServer`, and the accepting is done here.
+`hypercorn.trio.serve` has no connection limit and no send timeout, so this module accepts connections itself and uses
+only hypercorn's per-connection `TCPServer`.
 """
 
 from __future__ import annotations
@@ -49,24 +48,23 @@ log = logging.getLogger("redraft.http")
 
 MOST_CONNECTIONS = 100
 IDLE_SECONDS = 5
-"""How long a connection may be without a request; the headers of its first one must arrive within this time, too."""
+"""Idle timeout between requests, and the deadline for the first request's headers."""
 REQUEST_SECONDS = 60
-"""The longest that a request may take, with all that is sent and received for it."""
+"""Timeout for a whole request, including its body and response."""
 RECEIVE_BYTES = 1 << 16
 SEND_BYTES, SEND_SECONDS = 64 * 1024, 20
 """A client must read this many bytes within this many seconds."""
 STREAM = "redraft.stream"
-"""The key under which a request's state has its connection."""
+"""Key of the connection in a request's ASGI state."""
 AGAIN_SECONDS = 0.1
-"""The pause before the next attempt when accepting has failed (no descriptor was left, most likely), or anything else
-has."""
+"""Retry delay after a failed accept (usually for lack of descriptors) or an internal error."""
 
 
 T = TypeVar("T")
 
 
 class HttpPort:
-    """The HTTP side of one node."""
+    """A node's HTTP server."""
 
     def __init__(self, settings: Settings, certificates: Certificates) -> None:
         """Bind the port. Raises UserError."""
@@ -74,13 +72,13 @@ class HttpPort:
         self._listeners = bind_http(settings)
         self._early = EarlyAnswers(self._listeners, certificates)
         self.connections: dict[Stream, None] = {}
-        """In the order in which they came."""
+        """Open connections, oldest first."""
         self._turn = trio.Lock()
         self._config = _config()
         self._context = WorkerContext(None)
 
     async def run(self, node: Node, reactor: Reactor) -> None:
-        """Serve until cancelled. Whatever fails here, the node goes on."""
+        """Serve until cancelled. Errors here never stop the node."""
         kind = "HTTPS" if self._listeners[0].tls else "HTTP"
         self._early.stop()
         log.info("Ready to accept %s on %s", kind, ", ".join(map(address_of, self._listeners)))
@@ -88,7 +86,7 @@ class HttpPort:
             try:
                 await self._run(NodeView(node, reactor))
             except* Exception:  # noqa: BLE001 - no fault here may end the node
-                _tell_fault("the HTTP side has failed, and begins anew")
+                _tell_fault("the HTTP server failed and is restarting")
             await trio.sleep(AGAIN_SECONDS)
 
     async def _run(self, view: NodeView) -> None:
@@ -101,7 +99,7 @@ class HttpPort:
                         for listener in self._listeners:
                             accepting.start_soon(self._accept, nursery, listener, application)
                 finally:
-                    # Some of what hypercorn does for a connection cannot be cancelled, but ends with its socket.
+                    # Some hypercorn tasks cannot be cancelled, but end when their socket closes.
                     for stream in self.connections:
                         stream.cut()
         finally:
@@ -109,7 +107,7 @@ class HttpPort:
 
     @property
     def port(self) -> int:
-        """The number of the port that was bound."""
+        """The bound port number."""
         return int(self._listeners[0].socket.getsockname()[1])
 
     async def _accept(self, nursery: trio.Nursery, listener: Listener, application: Any) -> None:
@@ -118,7 +116,7 @@ class HttpPort:
             try:
                 accepted, _ = await sock.accept()
             except OSError as error:
-                log.debug("no HTTP connection can be accepted: %s", error)
+                log.debug("cannot accept an HTTP connection: %s", error)
                 await trio.sleep(AGAIN_SECONDS)
                 continue
             if len(self.connections) >= MOST_CONNECTIONS:
@@ -128,7 +126,7 @@ class HttpPort:
             nursery.start_soon(self._serve, stream, listener.tls, application)
 
     def _make_room(self) -> None:
-        """Cut a connection for another one."""
+        """Evict the oldest idle connection, or the oldest one if all are active."""
         oldest = next((each for each in self.connections if not each.requests), next(iter(self.connections)))
         oldest.cut()
         del self.connections[oldest]
@@ -143,12 +141,12 @@ class HttpPort:
             with stream.serving:
                 await server.run()
         except* (OSError, trio.BrokenResourceError, trio.ClosedResourceError, ssl.SSLError) as errors:
-            log.debug("an HTTP connection broke: %s", errors.exceptions[0])
+            log.debug("HTTP connection lost: %s", errors.exceptions[0])
         except* Exception:  # noqa: BLE001 - no fault here may end the node
             _tell_fault("an HTTP connection failed")
         finally:
             stream.cut()
-            # Each of these is part of a reference cycle, and old garbage is not collected (`garbage`).
+            # Break reference cycles: the old generation is never collected (`gc_control`).
             parts = [server, *([over] if tls else [])]
             if hasattr(server, "protocol"):
                 parts.append(server.protocol.protocol.connection)
@@ -158,20 +156,20 @@ class HttpPort:
 
 
 class Stream(trio.abc.HalfCloseableStream):
-    """A connection whose client must read what it has asked for."""
+    """An HTTP connection with a send timeout and fair scheduling of reads."""
 
     def __init__(self, inner: trio.SocketStream, turn: trio.Lock) -> None:
         self._inner = inner
         self._turn = turn
         self.requests = 0
-        """How many requests are under way."""
+        """Number of requests in progress."""
         self.serving = trio.CancelScope()
         """The cancel scope around all work for this connection."""
         self.socket = inner.socket
-        """hypercorn asks it for the addresses."""
+        """Exposed because hypercorn reads the addresses from it."""
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        """Send all of it. Raises BrokenResourceError, also when the client takes too long."""
+        """Send all of `data`. Raises BrokenResourceError, also if the client reads too slowly."""
         rest = memoryview(data)
         while rest:
             with trio.move_on_after(SEND_SECONDS) as taking:
@@ -180,11 +178,11 @@ class Stream(trio.abc.HalfCloseableStream):
                     piece = piece[await _unless_gone(self.socket.send(piece)) :]
             if taking.cancelled_caught:
                 self.cut()
-                raise trio.BrokenResourceError("it does not read")
+                raise trio.BrokenResourceError("the client has stopped reading")
             rest = rest[SEND_BYTES:]
 
     async def wait_send_all_might_not_block(self) -> None:
-        """Wait until it may take more."""
+        """Wait until the socket is writable."""
         await self._inner.wait_send_all_might_not_block()
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
@@ -193,16 +191,16 @@ class Stream(trio.abc.HalfCloseableStream):
         async with self._turn:
             await trio.lowlevel.checkpoint()
         if not data and not self.requests:
-            self.cut()  # hypercorn would keep it until it has been idle for long enough
+            self.cut()  # hypercorn would wait for the idle timeout
         return data
 
     async def send_eof(self) -> None:
-        """No more will be sent."""
+        """Shut down the sending half of the connection."""
         with suppress(OSError):
             self.socket.shutdown(SHUT_WR)
 
     async def aclose(self) -> None:
-        """Close it."""
+        """Close the connection."""
         await self._inner.aclose()
 
     def cut(self) -> None:
@@ -212,8 +210,11 @@ class Stream(trio.abc.HalfCloseableStream):
 
 
 async def _unless_gone(done: Awaitable[T]) -> T:
-    """Await an operation on a socket. Raises BrokenResourceError where the client is gone, as trio's own streams do;
-    but their errors form a reference cycle under Python 3.13.0, and old garbage is not collected."""
+    """Await a socket operation, converting OSError to BrokenResourceError.
+
+    trio's streams do the same, but on Python 3.13.0 their errors form reference cycles, which would leak
+    (`gc_control`).
+    """
     try:
         return await done
     except OSError as error:
@@ -221,10 +222,10 @@ async def _unless_gone(done: Awaitable[T]) -> T:
 
 
 class Faults(Logger):
-    """What hypercorn wants to have logged."""
+    """A hypercorn logger that rate-limits exceptions."""
 
     async def exception(self, message: str, *args: Any, **kwargs: Any) -> None:
-        """The application has failed."""
+        """Log an unhandled application error."""
         _tell_fault("an HTTP request failed")
 
 
@@ -232,8 +233,7 @@ _often = Often(time.monotonic_ns)
 
 
 def _tell_fault(what: str) -> None:
-    """Log the error that is being handled, if none of its kind was within a minute: somebody may bring it about again
-    and again, and a node whose disk is full stops."""
+    """Log the current exception at most once per minute per type, so that a client cannot fill the disk with logs."""
     error = sys.exception()
     _often.warning(log, type(error), "%s: %s", what, "".join(traceback.format_exception(error)))
 

@@ -1,7 +1,7 @@
-"""The node as its HTTP side sees it: implements `redraft.http.view.NodeView`.
+"""Implements `redraft.http.view.NodeView`, the HTTP application's interface to the node.
 
-Commands go the road of all clients: there are some connections to this very node (`clients.connect_within`), and each
-request borrows one. One that failed, or that was left while replies were still to come, is not used again.
+Commands take the normal client path, over a pool of in-process connections (`resp_client.connect_within`). A connection
+that failed, or was abandoned with replies pending, is not reused.
 """
 
 from __future__ import annotations
@@ -36,17 +36,17 @@ from redraft.slots import key_slot
 log = logging.getLogger("redraft.http")
 
 MOST_AT_ONCE = 16
-"""Requests that are with the node at once; others wait for their turn."""
+"""Maximum concurrent requests to the node; the rest are queued."""
 ANSWER_SECONDS = 20.0
-"""How long the node may take for a command. A node without a leader answers with an error before that."""
+"""Command timeout. A node without a leader returns an error sooner."""
 MOST_BODY_BYTES = 16 << 20
-"""A larger value takes the node's thread for too long in one piece: it is copied several times on its way."""
+"""Maximum body size. A value is copied several times, so a larger one would block the event loop for too long."""
 NAME = "http"
 """The address of these connections in CLIENT LIST."""
 
 
 class NodeView:
-    """One node, for HTTP."""
+    """Gives the HTTP application access to a node."""
 
     def __init__(self, node: Node, reactor: Reactor) -> None:
         self._node = node
@@ -57,7 +57,7 @@ class NodeView:
 
     @property
     def most_body_bytes(self) -> int:
-        """How many bytes a body may have."""
+        """The maximum request body size."""
         return min(MOST_BODY_BYTES, self._node.settings.proto_max_bulk_len)
 
     def is_protected(self) -> bool:
@@ -69,7 +69,7 @@ class NodeView:
         return is_protected_from(self._node.settings, host)
 
     def lets_in(self, user: bytes, password: bytes, client: str) -> bool:
-        """Whether these are the credentials of a user; failed attempts are recorded in ACL LOG."""
+        """Check a user's credentials, recording failed attempts in ACL LOG."""
         node = self._node
         try:
             check_credentials(node.settings, user, password)
@@ -81,11 +81,11 @@ class NodeView:
         return True
 
     def why_not_ready(self) -> str:
-        """Why clients should go to another node for now; empty if they should not."""
+        """Return the reason why the node is not ready, or an empty string if it is."""
         return why_not_ready(self._node)
 
     def troubles(self) -> Sequence[str]:
-        """What an operator should look at."""
+        """List the problems that need an operator's attention."""
         return troubles(self._node)
 
     def recent_clients(self, most: int) -> Sequence[int]:
@@ -95,28 +95,29 @@ class NodeView:
         return [each.id for each in nlargest(most, found, key=lambda each: each.last_active_ms)]
 
     def history(self) -> Sequence[Series]:
-        """The last hour of the node."""
+        """Return the last hour of statistics."""
         return self._history.series()
 
     async def remember(self) -> None:
-        """Record the node's figures for `history` as time passes."""
+        """Sample statistics for `history` until cancelled."""
         while True:
             await trio.sleep(INTERVAL_SECONDS)
             self._history.sample()
 
     def scrape(self) -> Iterator[Family | None]:
-        """All metrics, as `redraft.node.status.metrics` reads them."""
+        """Yield all metrics; see `redraft.node.status.metrics`."""
         return scrape(self._node)
 
     def leading_host(self, key: bytes) -> str:
-        """Where a key's shard is led, if on another machine; else empty, as nodes of one machine differ in port."""
+        """Return the host of the key's leader, or an empty string if it is this host, whose nodes differ only by
+        port."""
         node = self._node
         leader = node.sides[node.slot_map.owners[key_slot(key)]].redirect.leader()
         host, _ = host_and_port(node.members.address(leader))
         return host if host != host_and_port(node.members.address(node.id))[0] else ""
 
     async def ask(self, *commands: Words) -> list[Any]:
-        """Send commands as one client; their replies. Raises UnavailableError."""
+        """Run commands on one pooled connection and return the replies. Raises UnavailableError."""
         return await self._ask(commands, keeps=True)
 
     async def ask_alone(self, *commands: Words) -> list[Any]:
@@ -130,10 +131,10 @@ class NodeView:
                 client = await (self._take() if keeps else self._connect())
                 replies = await client.ask(commands)
             except StepError as error:
-                text = "in time" if error.timed_out else "this request: it hung up"
+                text = "in time" if error.timed_out else "before closing the connection"
                 raise UnavailableError(f"the node did not answer {text}; a write may have been applied") from error
             except OSError as error:
-                raise UnavailableError(f"the node takes no more connections now: {error.strerror}") from error
+                raise UnavailableError(f"cannot open a connection to the node: {error.strerror}") from error
             else:
                 if keeps:
                     self._idle.append(client)
@@ -144,7 +145,7 @@ class NodeView:
                     client.close()
 
     async def _take(self) -> Client:
-        """A connection that nobody uses. Raises StepError, OSError."""
+        """Take an idle connection from the pool, or open one. Raises StepError, OSError."""
         while self._idle:
             client = self._idle.pop()
             if client.is_open():
@@ -153,7 +154,7 @@ class NodeView:
         return await self._connect()
 
     async def _connect(self) -> Client:
-        """A new connection. Raises StepError, OSError."""
+        """Open an in-process RESP3 connection. Raises StepError, OSError."""
         client = Client(connect_within(self._reactor.acceptor, NAME), ANSWER_SECONDS)
         (greeting,) = await client.ask([(b"HELLO", b"3")])
         if isinstance(greeting, ErrorReply):
@@ -162,11 +163,11 @@ class NodeView:
         return client
 
     async def invite(self, address: str) -> str:
-        """Ask a node that waits for a cluster (`await-cluster`) to join; return why it does not, or an empty string."""
+        """Ask a node started with `await-cluster` to join. Return an error message, or an empty string on success."""
         password = self._node.settings.requirepass
         here = self._node.members.address(self._node.id)
         if not here or is_anywhere(here):
-            return "this node has no address that others reach it at: start it with --announce-address HOST:PORT"
+            return "this node has no address that peers can connect to: start it with --announce-address HOST:PORT"
         try:
             with trio.fail_after(ANSWER_SECONDS):
                 async with await connect(address, self._reactor.peer_context()) as stream:
@@ -174,16 +175,16 @@ class NodeView:
                         await ask(stream, b"AUTH", password)
                     await ask(stream, b"REDRAFT", b"INVITE", here.encode())
         except (OSError, ValueError, GreetingError) as error:
-            return f"{address} does not join: {reason_of(error)}"
+            return f"could not add {address}: {reason_of(error)}"
         except trio.TooSlowError:
-            return f"{address} does not answer in time"
+            return f"{address} did not answer in time"
         return ""
 
     async def give_way(self, seconds: float = 0) -> None:
-        """Let the node's clients have their turn, or wait for some seconds."""
+        """Yield to the event loop, optionally sleeping for `seconds`."""
         await trio.sleep(seconds)
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the pooled connections."""
         while self._idle:
             self._idle.pop().close()

@@ -1,7 +1,7 @@
-"""What the HTTP port answers until the node serves: that it lives, and is not ready.
+"""Answers HTTP probes during startup: alive, but not ready.
 
-To load its data a node may take minutes, in which its own thread does nothing else; and one that waits for its cluster
-is no node yet. Whoever looks whether it lives (Kubernetes) would kill it. So a thread answers, one client at a time.
+Loading data can block the main thread for minutes, and a node waiting for its cluster has no event loop yet. A failed
+liveness probe would make Kubernetes kill it, so a thread answers meanwhile, one client at a time.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from redraft.server.net.connection import Listener
 log = logging.getLogger("redraft.http")
 
 PATIENCE_SECONDS, MOST_READS = 0.5, 4
-"""How long one client may take for a part of its request, and how many parts that may have."""
+"""Timeout per read, and maximum reads per request."""
 MOST_BYTES = 16 * 1024
 LIVES = b"HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\ncontent-length: 3\r\nconnection: close\r\n\r\nok\n"
 _WHY_NOT = json.dumps(
     {
         "type": "about:blank", "title": "Service Unavailable", "status": 503,
-        "detail": "the node does not serve yet: it loads its data, or waits for its cluster",
+        "detail": "the node is starting: loading its data or waiting for its cluster",
     }
 ).encode()  # fmt: skip
 IS_NOT_READY = (
@@ -36,7 +36,7 @@ IS_NOT_READY = (
 
 
 class EarlyAnswers:
-    """Answers at some listeners, from now on until `stop`."""
+    """Answers probes on the listeners from construction until `stop`."""
 
     def __init__(self, listeners: Sequence[Listener], certificates: Certificates) -> None:
         self._listeners = {listener.socket.fileno(): listener for listener in listeners}
@@ -45,7 +45,7 @@ class EarlyAnswers:
         threading.Thread(target=self._work, name="http", daemon=True).start()
 
     def stop(self) -> None:
-        """Take no more clients; one that is being answered gets its answer."""
+        """Stop accepting connections. A request in progress is still answered."""
         if self._end >= 0:
             os.close(self._end)
             self._end = -1
@@ -59,7 +59,7 @@ class EarlyAnswers:
                 try:
                     self._answer(self._listeners[fd])
                 except OSError as error:
-                    log.debug("a client of HTTP was not answered: %s", error)
+                    log.debug("could not answer an HTTP request during startup: %s", error)
         os.close(self._ended)
 
     def _answer(self, listener: Listener) -> None:

@@ -48,7 +48,7 @@ def test_every_time_restores_until_the_backup_is_pruned(history: int) -> None:
 
 
 @pytest.mark.parametrize("zeros", [0, 20, 50])
-def test_a_torn_record_is_no_damage_even_if_a_value_in_it_looks_like_a_record(zeros: int) -> None:
+def test_a_torn_record_is_not_corruption_even_if_its_value_looks_like_a_record(zeros: int) -> None:
     cluster, store = old_archive(b"SET", b"k", old_archive()[1].read(SEGMENT) + b"x" * 100)
     store.write(SEGMENT, store.read(SEGMENT)[:-50] + bytes(zeros))
     assert restored(store)[1] == cluster.logs[1][:-1]

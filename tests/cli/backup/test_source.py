@@ -24,7 +24,7 @@ class Node:
     has_replica: bool = True
     consistency: bytes = b"lease"
     learns: dict[str, int] | None = None
-    """What a linearizable read makes it find out."""
+    """The state that the replica learns from a linearizable read."""
     reads: int = 0
     address = "a node"
 
@@ -63,7 +63,7 @@ def test_the_leaders_index_counts_and_a_stable_shard_is_read_only_once() -> None
     assert ([cluster.checkpoint().indexes for _ in range(3)], near.reads) == ([{1: 7}] * 3, 1)
 
 
-def test_a_deposed_leader_is_not_believed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_deposed_leader_is_not_trusted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(source, "POLL_SECONDS", 0)
     cluster = source_of(near := Node(1, 3, leader=1), Node(2, 7, term=2))
     cluster.checkpoint()

@@ -30,7 +30,7 @@ def archiver(tmp_path: Path) -> Archiver:
 
 
 @pytest.mark.parametrize("harm", ["deleted", "truncated", "other shard", "other archive", "no head"])
-def test_a_damaged_log_fails_verify_and_restore(archiver: Archiver, tmp_path: Path, harm: str) -> None:
+def test_a_corrupt_log_fails_verify_and_restore(archiver: Archiver, tmp_path: Path, harm: str) -> None:
     assert told("backup", "verify", tmp_path)["restorable-until"] == moment(archiver.until_ms)
     one, two = sorted(tmp_path.glob("log/*/*"))
     match harm:
@@ -75,7 +75,7 @@ def test_a_time_in_a_gap_is_refused_with_both_neighbours(archiver: Archiver) -> 
 
 
 @pytest.mark.parametrize("tail", [bytes(100), b"\0\0\0\x40torn"])
-def test_a_write_torn_by_a_crash_is_no_damage(archiver: Archiver, tmp_path: Path, tail: bytes) -> None:
+def test_a_write_torn_by_a_crash_is_not_corruption(archiver: Archiver, tmp_path: Path, tail: bytes) -> None:
     (segment,) = tmp_path.glob("log/1/*")
     segment.write_bytes(segment.read_bytes() + tail)
     archiver.write_rounds(2)

@@ -1,4 +1,4 @@
-"""`redraft changes --follow` goes on where it was, at whichever node, unless the nodes have lost what it has told."""
+"""`redraft changes --follow` resumes on any node, unless the cluster has lost changes that it already printed."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from redraft.errors import UserError
 
 
 class Node:
-    """One that is lost once it has told what it has."""
+    """A fake node that disconnects after sending its changes."""
 
     def __init__(self, *found: list[Any]) -> None:
         self.found = list(found)
@@ -42,7 +42,7 @@ def change(index: int, value: bytes) -> list[Any]:
 
 @pytest.fixture
 def follow(redraft: Callable[..., Any], monkeypatch: pytest.MonkeyPatch) -> Callable[..., Any]:
-    """Follow a log from entry 3 on, by one node after the other."""
+    """Follow a log from entry 3, using each node in turn."""
 
     def run(*nodes: Node) -> Any:
         left = iter([Node(), *nodes])
@@ -59,7 +59,7 @@ def follow(redraft: Callable[..., Any], monkeypatch: pytest.MonkeyPatch) -> Call
     return run
 
 
-def test_each_change_is_told_once_whichever_node_is_asked(follow: Callable[..., Any]) -> None:
+def test_each_change_is_printed_once_across_node_failures(follow: Callable[..., Any]) -> None:
     first, second, third = change(3, b"1"), change(5, b"2"), change(6, b"3")
     done = follow(Node(first, second), Node(first), Node(first, second, third))
     assert [each["index"] for each in done.records] == [3, 5, 6]
@@ -67,7 +67,7 @@ def test_each_change_is_told_once_whichever_node_is_asked(follow: Callable[..., 
 
 
 @pytest.mark.parametrize("others", [(change(5, b"other"),), (change(6, b"other"), change(7, b"4"))])
-def test_what_came_in_place_of_lost_changes_is_not_told_as_if_it_followed_them(
+def test_entries_that_replaced_lost_changes_are_not_printed_as_their_continuation(
     follow: Callable[..., Any], others: tuple[list[Any], ...]
 ) -> None:
     """As after a power cut of all nodes with `appendfsync everysec`."""

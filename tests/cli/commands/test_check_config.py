@@ -66,7 +66,9 @@ def test_a_password_is_not_a_help_flag(redraft: Callable[..., Any]) -> None:
     assert "requirepass -h" in redraft("server", "--requirepass", "-h", "--print-config").lines
 
 
-def test_other_systems_get_one_sentence(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_unsupported_systems_get_a_one_line_error(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     monkeypatch.setattr(sys, "platform", "darwin")
     assert main() == 1
     [line] = capsys.readouterr().err.splitlines()

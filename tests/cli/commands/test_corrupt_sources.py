@@ -1,5 +1,4 @@
-"""`redraft import` of files that are damaged: a sentence with the place, whatever the damage, and nothing is
-written."""
+"""`redraft import` of a corrupt file reports the offset in a one-line error and writes nothing."""
 
 from __future__ import annotations
 
@@ -25,7 +24,9 @@ examples = settings(
 
 @given(kept=st.lists(contents, min_size=1, max_size=4), data=st.data(), has_checksum=st.booleans())
 @examples
-def test_a_damaged_file_of_rdb(tmp_path: Path, kept: list[object], data: st.DataObject, has_checksum: bool) -> None:
+def test_a_corrupt_rdb_file_is_rejected(
+    tmp_path: Path, kept: list[object], data: st.DataObject, has_checksum: bool
+) -> None:
     out = io.BytesIO()
     file = file_writer.FileWriter(out.write)
     for number, content in enumerate(kept):
@@ -49,7 +50,7 @@ def test_a_damaged_file_of_rdb(tmp_path: Path, kept: list[object], data: st.Data
 
 @given(noise=st.binary(max_size=50), at=st.integers(0, 200))
 @examples
-def test_a_damaged_append_only_file(tmp_path: Path, noise: bytes, at: int) -> None:
+def test_a_corrupt_aof_is_rejected(tmp_path: Path, noise: bytes, at: int) -> None:
     written = b"".join(pack((b"SET", b"key:%d" % number, b"value")) for number in range(5))
     path = tmp_path / "appendonly.aof"
     path.write_bytes(written[:at] + noise + written[at:])
@@ -67,7 +68,7 @@ def test_a_damaged_append_only_file(tmp_path: Path, noise: bytes, at: int) -> No
         ("a.rdb", "hello", "a.rdb: at byte 0: malformed command"),
     ],
 )
-def test_what_is_no_source_is_said_so(tmp_path: Path, name: str, text: str | None, sentence: str) -> None:
+def test_an_invalid_source_is_reported(tmp_path: Path, name: str, text: str | None, sentence: str) -> None:
     if text is not None:
         (tmp_path / name).write_text(text)
     status, said = redraft("import", tmp_path / name, "--dry-run")
@@ -76,7 +77,7 @@ def test_what_is_no_source_is_said_so(tmp_path: Path, name: str, text: str | Non
     assert redraft("import", tmp_path / "missing" / "x", "--dry-run")[0] == 1
 
 
-def test_what_a_url_cannot_say_is_a_mistake_on_the_command_line() -> None:
+def test_an_invalid_url_is_a_usage_error() -> None:
     unused = f"127.0.0.1:{free_port()}"
     for source in (f"http://{unused}", "redis://127.0.0.1:x", f"redis://{unused}/x", f"redis://[{unused}"):
         assert redraft("import", source, "-a", unused)[0] == 2
@@ -87,7 +88,7 @@ def test_what_a_url_cannot_say_is_a_mistake_on_the_command_line() -> None:
 
 
 @pytest.mark.parametrize("names", [("appendonly.aof", "dump.rdb"), ("dump.rdb", "temp-7.rdb")])
-def test_of_several_sources_in_a_directory_none_is_taken_by_chance(tmp_path: Path, names: tuple[str, ...]) -> None:
+def test_a_directory_with_several_sources_is_ambiguous(tmp_path: Path, names: tuple[str, ...]) -> None:
     for name in names:
         (tmp_path / name).write_bytes(b"")
     status, said = redraft("import", tmp_path, "--dry-run")

@@ -1,4 +1,4 @@
-"""`redraft cluster create` tells no node of a cluster that could never be founded: it would wait for ever."""
+"""`redraft cluster create` sends no invitation for a cluster that cannot bootstrap, since nodes would wait forever."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ from redraft.errors import UserError
         (("10.0.0.1:", "10.0.0.2"), "'10.0.0.1:' is not HOST:PORT"),
     ],
 )
-def test_a_list_that_cannot_be_right_is_refused(addresses: tuple[str, ...], said: str) -> None:
+def test_an_invalid_node_list_is_rejected(addresses: tuple[str, ...], said: str) -> None:
     with pytest.raises(UserError, match=said) as raised:
         create.run(["create", *addresses])
     assert raised.value.exit_code == 2
 
 
-def test_a_node_that_is_still_starting_is_waited_for_but_not_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_starting_node_is_awaited_until_a_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     waited: list[float] = []
     monkeypatch.setattr(create, "time", Mock(sleep=waited.append, monotonic=lambda: sum(waited)))
     monkeypatch.setattr(create, "_wait_for_leaders", Mock())
@@ -57,10 +57,10 @@ def test_a_node_that_is_still_starting_is_waited_for_but_not_for_ever(monkeypatc
         ("receive", b"HTTP/1.1 400 Bad Request\r\n", False),
     ],
 )
-def test_only_a_node_that_is_not_there_yet_is_waited_for(
+def test_only_a_node_that_is_not_up_yet_is_retried(
     step: str, outcome: OSError | bytes, is_waited_for: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A proxy in front of a node that starts takes the connection, and closes it."""
+    """A proxy in front of a starting node accepts the connection and closes it."""
     waited: list[float] = []
     monkeypatch.setattr(create, "time", Mock(sleep=waited.append, monotonic=lambda: sum(waited)))
     connect, context = Mock(), Mock()

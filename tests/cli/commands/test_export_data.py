@@ -1,4 +1,4 @@
-"""`redraft export` leaves no file that lacks keys."""
+"""`redraft export` never leaves an incomplete file."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from support.processes import Server, free_port
 
 
 @pytest.mark.parametrize(("last_move", "status"), [(0, 0), (1, 4)], ids=["something else", "a move"])
-def test_the_node_that_is_asked_has_not_heard_of_a_change_that_another_knows(
+def test_stale_metadata_on_the_queried_node_is_detected(
     server: Server, redraft: Callable[..., Any], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, last_move: int,
     status: int,
 ) -> None:  # fmt: skip
-    """The server plays both nodes: the third table that it tells is the other's. A further node is down."""
+    """One fake server acts as both nodes: its third metadata reply is the other node's. A third node is down."""
     here, dead = f"127.0.0.1:{server.port}", f"127.0.0.1:{free_port()}"
     table_of, asked = export_data._table, count(1)
 

@@ -40,7 +40,7 @@ LINES: list[tuple[int, Sequence[Any]]] = [
 
 @pytest.fixture
 def node(path: Path) -> Path:
-    """A node's directory with a key of every type; and what FLUSHDB has left of a database."""
+    """A data directory with a key of every type, and the remains of a database after FLUSHDB."""
     member = Member().lead()
     for database, words in LINES:
         member(*words, database=database)
@@ -67,7 +67,7 @@ def keys(ended: Any) -> list[tuple[int, Any]]:
     return [(each["database"], each["key"]) for each in ended.records if each["record"] == "key"]
 
 
-def test_keys_are_shown_with_what_they_hold(node: Path, redraft: Callable[..., Any]) -> None:
+def test_keys_are_shown_with_their_values(node: Path, redraft: Callable[..., Any]) -> None:
     ended = redraft("image", "dump", node, "--values")
     assert ended.status == 0
     out = re.sub(r", \d+ bytes", ", N bytes", ended.out)
@@ -105,7 +105,7 @@ group 1: as of entry 13 of term 1, 2023-11-14T22:13:20.000Z
     )
 
 
-def test_one_object_a_line(node: Path, redraft: Callable[..., Any]) -> None:
+def test_json_output_has_one_object_per_line(node: Path, redraft: Callable[..., Any]) -> None:
     ended = redraft("image", "dump", node, "--json", "--values")
     head, image, *found = ended.records
     assert head["node_id"] == 1
@@ -122,7 +122,7 @@ def test_one_object_a_line(node: Path, redraft: Callable[..., Any]) -> None:
     assert by_key["binary"]["key"] == {"base64": "/2tleQ=="}
 
 
-def test_what_is_shown_can_be_chosen(node: Path, redraft: Callable[..., Any]) -> None:
+def test_output_can_be_filtered(node: Path, redraft: Callable[..., Any]) -> None:
     def dump(*options: object) -> Any:
         return redraft("image", "dump", node, "--json", *options)
 
@@ -133,7 +133,7 @@ def test_what_is_shown_can_be_chosen(node: Path, redraft: Callable[..., Any]) ->
     assert redraft("image", "dump", node, "--group", 9).err == f"redraft: there is no shard 9 in {node}\n"
 
 
-def test_payloads_are_what_restore_takes(node: Path, redraft: Callable[..., Any]) -> None:
+def test_payloads_are_valid_for_restore(node: Path, redraft: Callable[..., Any]) -> None:
     for record in redraft("image", "dump", node, "--json", "--payloads").records[2:]:
         assert len(payload.load(bytes.fromhex(record["payload"])).__slots__) > 0
     [record] = redraft("image", "dump", node, "--json", "--payloads", "--match", "user:1").records[2:]
@@ -158,7 +158,7 @@ def test_a_running_nodes_directory_is_refused(node: Path, redraft: Callable[...,
 
 
 def rewritten(node: Path, *records: tuple[bytes, bytes], meta: ImageMeta | None = None) -> None:
-    """Put records into the image as they are."""
+    """Write raw records to the image."""
     image = Image(node / "shard-1" / "image")
     was = image.meta()
     assert was is not None
@@ -169,7 +169,7 @@ def rewritten(node: Path, *records: tuple[bytes, bytes], meta: ImageMeta | None 
     image.close()
 
 
-def test_a_record_that_cannot_be_read_is_told_and_the_others_are_shown(node: Path, redraft: Callable[..., Any]) -> None:
+def test_an_unreadable_record_is_reported_and_the_rest_are_shown(node: Path, redraft: Callable[..., Any]) -> None:
     bad, new = (prefix_of(3, has_slots=True) + key_slot(key).to_bytes(2, "big") + key for key in (b"bad", b"new"))
     rewritten(node, *sorted([(bad, b""), (new, b"\x60what is this")]))
     ended = redraft("image", "dump", node, "--db", 3)
@@ -181,39 +181,41 @@ def test_a_record_that_cannot_be_read_is_told_and_the_others_are_shown(node: Pat
     assert [(each["database"], each["key"]) for each in told] == [(3, "bad"), (3, "new")]
 
 
-def test_damaged_files_are_told_in_a_sentence(node: Path, redraft: Callable[..., Any]) -> None:
+def test_corrupt_files_give_a_one_line_error(node: Path, redraft: Callable[..., Any]) -> None:
     for path in (node / "shard-1" / "image").glob("*.sst"):
         data = bytearray(path.read_bytes())
         data[0] ^= 0xFF
         path.write_bytes(data)
     ended = redraft("image", "dump", node)
     assert ended.status == 1
-    assert f"damaged: reading the image {node / 'shard-1' / 'image'}: the data is damaged" in ended.out
+    assert f"damaged: reading the image {node / 'shard-1' / 'image'}: the data is corrupt" in ended.out
     assert ended.err == ""
 
 
 @pytest.mark.parametrize("state", [b"", b"\xc1", b"\x91\x01"])
-def test_a_state_that_cannot_be_read_is_told(node: Path, redraft: Callable[..., Any], state: bytes) -> None:
+def test_an_unreadable_state_record_is_reported(node: Path, redraft: Callable[..., Any], state: bytes) -> None:
     rewritten(node, meta=ImageMeta(1, 13, state))
     ended = redraft("image", "dump", node)
     assert ended.status == 1
     assert "has no readable state" in ended.out
 
 
-def test_an_image_of_another_format_is_told(node: Path, redraft: Callable[..., Any]) -> None:
+def test_an_unsupported_image_format_is_reported(node: Path, redraft: Callable[..., Any]) -> None:
     rewritten(node, meta=ImageMeta(9, 13, b""))
     assert "has the format 9; this version reads up to 2" in redraft("image", "dump", node).out
 
 
-def test_an_image_that_was_never_opened_is_not_called_damaged(path: Path, redraft: Callable[..., Any]) -> None:
-    """Of a node with more shards than it has images open."""
+def test_an_image_that_was_never_opened_is_not_reported_as_corrupt(path: Path, redraft: Callable[..., Any]) -> None:
+    """This happens when a node has more shards than open images."""
     with DataDirectory(path) as directory:
         Image(directory.image_path(FIRST_SHARD_GROUP)).make_place()
     ended = redraft("image", "dump", path)
     assert (ended.status, "nothing was flushed yet" in ended.out) == (0, True)
 
 
-def test_an_empty_image_and_an_installation_under_way_are_told(path: Path, redraft: Callable[..., Any]) -> None:
+def test_an_empty_image_and_an_unfinished_snapshot_install_are_reported(
+    path: Path, redraft: Callable[..., Any]
+) -> None:
     with DataDirectory(path) as directory:
         store, image = LogStore(directory.log_path), Image(directory.image_path(FIRST_SHARD_GROUP))
         for each in (store, image):
@@ -226,4 +228,4 @@ def test_an_empty_image_and_an_installation_under_way_are_told(path: Path, redra
     ended = redraft("image", "dump", path)
     assert ended.status == 1
     assert "the installation resumes" in ended.lines[1]
-    assert ended.lines[2].endswith("image: it is not there")
+    assert ended.lines[2].endswith("image: no database found")

@@ -1,4 +1,4 @@
-"""What `redraft import` brings to a node that runs."""
+"""`redraft import` into a running node."""
 
 from __future__ import annotations
 
@@ -31,10 +31,8 @@ def node(tmp_path: Path) -> Iterator[NodeClient]:
         server.kill()
 
 
-def test_no_key_expires_before_all_commands_of_an_append_only_file_are_executed(
-    node: NodeClient, tmp_path: Path
-) -> None:
-    """A Redis logs DEL when a key expires. So each key was still there for the commands that stand before that."""
+def test_no_key_expires_until_the_whole_aof_is_replayed(node: NodeClient, tmp_path: Path) -> None:
+    """Redis logs a DEL when a key expires, so the key still existed for every earlier command."""
     out = io.BytesIO()
     file = file_writer.FileWriter(out.write)
     for name in (b"saved", b"over"):
@@ -58,7 +56,7 @@ def test_no_key_expires_before_all_commands_of_an_append_only_file_are_executed(
     assert found == {b"saved": -1, b"session": FUTURE_MS, b"later": FUTURE_MS, b"swapped": FUTURE_MS}
 
 
-def test_an_import_that_ends_early_says_that_its_keys_do_not_expire(
+def test_an_aborted_import_warns_that_its_keys_do_not_expire(
     node: NodeClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = tmp_path / "appendonly.aof"

@@ -44,13 +44,13 @@ DATA = [
     (EntryKind.CHANGE, b"\xc1"),
 ]
 CUT = "a log entry ends inside a command"
-NO_CHANGE = r"a membership change that cannot be read: MessagePack data is malformed: invalid opcode '\xc1' (byte 0)"
+NO_CHANGE = r"cannot decode membership change: MessagePack data is malformed: invalid opcode '\xc1' (byte 0)"
 KINDS = ["no-op", "commands", "reap", "internal", "change", "change", "commands", "empty", "damaged", "damaged"]
 
 
 @pytest.fixture
 def node(path: Path) -> Path:
-    """A log in which there is one of everything, from entry 11 on; and a second group."""
+    """A log with every kind of entry, starting at index 11, and a second Raft group."""
     identity = NodeIdentity(FORMAT, 2, "c1")
     with DataDirectory(path, identity) as directory:
         store = LogStore(directory.log_path)
@@ -92,7 +92,7 @@ group 1: term 3, vote for node 1, committed up to 19; entries 11 to 20
     assert ended.status == 1, "part of it is damaged"
 
 
-def test_one_object_a_line(node: Path, redraft: Callable[..., Any]) -> None:
+def test_json_output_has_one_object_per_line(node: Path, redraft: Callable[..., Any]) -> None:
     ended = redraft("log", "dump", node, "--json")
     head, group, *entries = ended.records
     assert head == {"record": "node", "node_id": 2, "cluster_id": "c1", "format": FORMAT, "dir": str(node)}
@@ -116,7 +116,7 @@ def shown(ended: Any) -> list[int]:
     return [each["index"] for each in ended.records if each["record"] == "entry" and each["group"] == 1]
 
 
-def test_what_is_shown_can_be_chosen(node: Path, redraft: Callable[..., Any]) -> None:
+def test_output_can_be_filtered(node: Path, redraft: Callable[..., Any]) -> None:
     def dump(*options: object) -> Any:
         return redraft("log", "dump", node, "--group", 1, "--json", *options)
 
@@ -148,14 +148,14 @@ def test_a_running_nodes_directory_is_refused(node: Path, redraft: Callable[...,
     )
 
 
-def test_mistakes_are_told_in_a_sentence(node: Path, redraft: Callable[..., Any], tmp_path: Path) -> None:
+def test_invalid_arguments_give_a_one_line_error(node: Path, redraft: Callable[..., Any], tmp_path: Path) -> None:
     assert redraft("log", "dump", tmp_path / "nowhere").err == f"redraft: {tmp_path / 'nowhere'} is not a directory\n"
     assert redraft("log", "dump", tmp_path).status == 1
     assert redraft("log", "dump", node, "--kind", "none").status == 2
     assert redraft("log").status == 2
 
 
-def test_a_bulk_is_shown_as_its_keys(node: Path, redraft: Callable[..., Any]) -> None:
+def test_a_migration_chunk_is_shown_as_its_keys(node: Path, redraft: Callable[..., Any]) -> None:
     head = [b"REDRAFT", b"BULK", b"7", b"1", b"2", b"0", b"\x94origin"]
     bulks = [
         bulk.encode(bulk.Bulk(b"3", [b"a b", b"\xff"], [b"x" * 1000] * 2, [b"list"], [b"record"])),
@@ -185,14 +185,14 @@ def test_a_bulk_is_shown_as_its_keys(node: Path, redraft: Callable[..., Any]) ->
     assert first["bulk"] == {"database": "3", "keys": ["a b", {"base64": "/w=="}, "list"]}
 
 
-def test_a_log_that_cannot_be_opened_is_told_in_a_sentence(node: Path, redraft: Callable[..., Any]) -> None:
+def test_a_log_that_cannot_be_opened_gives_a_one_line_error(node: Path, redraft: Callable[..., Any]) -> None:
     (node / "log" / "CURRENT").unlink()
     ended = redraft("log", "dump", node)
     assert ended.status == 1
-    assert ended.err == f"redraft: reading the log {node / 'log'}: it is not there\n"
+    assert ended.err == f"redraft: reading the log {node / 'log'}: no database found\n"
 
 
-def test_damage_of_the_store_is_shown_before_its_entries(node: Path, redraft: Callable[..., Any]) -> None:
+def test_log_store_corruption_is_shown_before_the_entries(node: Path, redraft: Callable[..., Any]) -> None:
     for name in synced.FILES:
         (node / "log" / name).unlink()
     ended = redraft("log", "dump", node, "--group", 2)
@@ -201,7 +201,7 @@ def test_damage_of_the_store_is_shown_before_its_entries(node: Path, redraft: Ca
     assert redraft("log", "dump", node, "--json").records[1]["record"] == "damage"
 
 
-def test_who_reads_the_output_may_stop_early(node: Path) -> None:
+def test_the_output_pipe_may_close_early(node: Path) -> None:
     command = f"{sys.executable} -m redraft log dump {node} | head -1"
     done = subprocess.run(["sh", "-c", command], capture_output=True, text=True, timeout=60, check=False)
     assert done.stdout == f"node 2 of cluster c1, {node}\n"

@@ -1,4 +1,4 @@
-"""What the processes of one machine are told of their cluster at each start."""
+"""The cluster configuration that the supervisor passes to its processes at each start."""
 
 from __future__ import annotations
 
@@ -49,14 +49,14 @@ def start(path: Path, *words: str) -> None:
 
 
 def is_of(path: Path, number: int, node: int, founders: list[int], *, founding: bool = False) -> None:
-    """A process has been a node."""
+    """Make a process's directory look as if it had already run as a node."""
     DataDirectory(path / f"p{number}", NodeIdentity(FORMAT, node, "c", founders, founding=founding)).close()
 
 
 FOUNDERS = "1=127.0.0.1:7001,2=127.0.0.1:7002"
 
 
-def test_founders_go_by_their_list_at_each_start(path: Path, started: list[dict[str, str]]) -> None:
+def test_initial_members_use_their_member_list_at_each_start(path: Path, started: list[dict[str, str]]) -> None:
     secrets = set[str]()
     for founding in (True, False):
         start(path)
@@ -67,8 +67,8 @@ def test_founders_go_by_their_list_at_each_start(path: Path, started: list[dict[
     assert len(secrets) == 1
 
 
-def test_who_has_joined_a_cluster_need_not_say_so_again(path: Path, started: list[dict[str, str]]) -> None:
-    """The ids are what the cluster gave, in the order in which they came."""
+def test_a_restart_after_joining_needs_no_join_option(path: Path, started: list[dict[str, str]]) -> None:
+    """The cluster assigned the node IDs in the order of joining."""
     start(path, "--join", "10.0.0.1:6379")
     assert [(each["join"], each["initial-cluster"]) for each in started] == [("10.0.0.1:6379", "")] * 2
     is_of(path, 1, 3, [1])
@@ -82,7 +82,9 @@ def test_who_has_joined_a_cluster_need_not_say_so_again(path: Path, started: lis
     assert [(each["initial-cluster"], each["cluster-secret"]) for each in started] == [told] * 2
 
 
-def test_who_has_the_id_of_a_founder_by_chance_is_not_taken_for_one(path: Path, started: list[dict[str, str]]) -> None:
+def test_a_joined_node_is_not_mistaken_for_an_initial_member_by_its_id(
+    path: Path, started: list[dict[str, str]]
+) -> None:
     start(path, "--join", "10.0.0.1:6379")
     is_of(path, 2, 2, [1])
     with pytest.raises(UserError, match="p1 has no data, but the other processes belong to a cluster"):
@@ -100,7 +102,7 @@ def test_a_directory_may_have_any_name(tmp_path: Path, started: list[dict[str, s
     [("", []), ("1=127.0.0.1:7000", [1, 2]), ("1=127.0.0.1:7000,2=127.0.0.1:7010", [1, 2, 3, 4]),
      ("1=127.0.0.1:7000,2=10.0.0.2:7010", [1, 2, 3, 4])],
 )  # fmt: skip
-def test_the_port_of_a_new_process_is_listened_at_once_whatever_the_list(
+def test_the_port_of_a_new_process_has_one_listener_with_any_member_list(
     path: Path, started: list[dict[str, str]], monkeypatch: pytest.MonkeyPatch, machines: str, founders: list[int]
 ) -> None:
     """Either the supervisor listens for later members, or the process does."""

@@ -1,4 +1,4 @@
-"""`redraft replicas`, `rebalance` and `diff`, as the nodes' answers make them."""
+"""`redraft replicas`, `rebalance` and `diff` against scripted node replies."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ LATE = RefusedError("redraft: UNKNOWN it was not done in time: node 2 is leaving
 
 
 class Node:
-    """One that answers what it is told to, one answer after the other."""
+    """A fake node that returns scripted replies in order."""
 
     def __init__(self, *answers: Any) -> None:
         self.answers = list(answers)
@@ -53,12 +53,12 @@ class Node:
 
 
 def table(*shards: tuple[int, list[int], list[int]]) -> list[Any]:
-    """As `REDRAFT TABLE` has it: shards, their replicas, and those that leave."""
+    """Build a `REDRAFT TABLE` reply: shards, their replicas and their departing replicas."""
     return [b"shards", [[b"id", number, b"replicas", on, b"leaving", off] for number, on, off in shards]]
 
 
-def test_a_rebalance_shows_how_far_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Who is told that it takes longer asks again."""
+def test_rebalance_shows_its_progress(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The CLI retries while the node replies that the change is still in progress."""
     shown: list[str] = []
     monkeypatch.setattr(ProgressLine, "show", lambda _, text: shown.append(text))
     node = Node([MOVE, [b"id", 4, *MOVE[2:]]], LATE, [b"version", 7], b"OK")
@@ -78,13 +78,13 @@ def test_a_dry_run_moves_nothing(capsys: pytest.CaptureFixture[str]) -> None:
     assert in_words(found[0]) == "shard 3: from nodes 1 2 to 1 4"
 
 
-def test_a_refusal_is_told() -> None:
+def test_a_rejected_request_is_reported() -> None:
     node = Node(RefusedError("redraft: ERR node 9 is not a member"), [b"version", 7])
     with pytest.raises(RefusedError, match="node 9"):
         replicas(cast(NodeClient, node), 1, [9])
 
 
-def test_what_has_changed_between_two_tables_is_told_in_sentences() -> None:
+def test_diff_describes_the_changes_between_two_metadata_versions() -> None:
     before = {"level": 8, "nodes": [{"id": 1, "address": "a:1"}, {"id": 2, "address": "b:1"}],
               "shards": [{"id": 1, "replicas": [1, 2], "leaving": []}]}  # fmt: skip
     after = {"level": 8, "nodes": [{"id": 1, "address": "a:2"}, {"id": 3, "address": "c:1"}],
@@ -101,10 +101,10 @@ def nobody() -> NodeClient:
     raise UserError("redraft: no node answers at b:1: Connection refused", exit_code=NO_ANSWER)
 
 
-def test_who_takes_a_node_out_waits_as_long_as_it_hands_over(
+def test_node_removal_waits_while_replicas_are_being_transferred(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A large shard is brought to another node in one step, during which the table stays as it is."""
+    """Transferring a large shard is a single step, during which the metadata does not change."""
     gone = RefusedError("redraft: ERR node 2 is not a member")
     node = Node(LATE, [b"version", 7], *[LATE, [b"version", 8]] * 9, gone, [b"version", 9])
     take_out(cast(NodeClient, node), nobody, 2, "REMOVE", "2")
@@ -126,8 +126,8 @@ def test_who_takes_a_node_out_waits_as_long_as_it_hands_over(
         take_out(cast(NodeClient, Node(gone, [b"version", 7])), nobody, 2, "REMOVE", "2")
 
 
-def test_who_takes_a_node_out_gives_way_to_who_has_decided_otherwise_since() -> None:
-    """Two who ask again and again would undo what the other says, for ever."""
+def test_node_removal_yields_to_a_later_conflicting_request() -> None:
+    """Otherwise two retrying callers would undo each other's requests forever."""
 
     def answers(successor: int | None, version: int = 7) -> list[Any]:
         row = [b"id", 2, b"leaving", 1, b"successor", successor]
@@ -144,10 +144,8 @@ def test_who_takes_a_node_out_gives_way_to_who_has_decided_otherwise_since() -> 
     ("words", "then"),
     [(("REMOVE", "2"), "REMOVE 2"), (("REPLACE", "2", "4"), "REPLACE 2 4"), (("LEAVE",), "REMOVE 2")],
 )
-def test_when_the_node_that_was_asked_dies_another_is_asked_whether_it_is_done(
-    words: tuple[str, ...], then: str
-) -> None:
-    """Whoever were told so by mistake would delete the data of a node that still counts."""
+def test_completion_is_checked_on_another_node_if_the_queried_node_dies(words: tuple[str, ...], then: str) -> None:
+    """After a false success, an operator would delete the data of a node that is still a member."""
     dead = UserError("redraft: a:1 has closed the connection", exit_code=NO_ANSWER)
     here, gone = ([b"version", 8, b"nodes", [[b"id", each, b"leaving", 0]]] for each in (2, 1))
     other = Node(here, b"OK")
@@ -159,7 +157,7 @@ def test_when_the_node_that_was_asked_dies_another_is_asked_whether_it_is_done(
         take_out(alone, nobody, 2, *words)
 
 
-def test_a_node_that_became_a_voter_by_a_lost_node_was_promoted() -> None:
+def test_a_promotion_is_reported_even_if_the_node_that_made_it_is_lost() -> None:
     dead = UserError("redraft: a:1 has closed the connection", exit_code=NO_ANSWER)
     already = RefusedError("redraft: ERR node 4 is a voter already")
 

@@ -1,4 +1,4 @@
-"""`redraft move`, `moves`, `cancel` and `rebalance`, as the nodes' answers make them."""
+"""`redraft move`, `moves`, `cancel` and `rebalance` against scripted node replies."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ HALVES = {1: [b"0-8191"], 2: [b"8192-16383"]}
 
 
 def row(number: int, state: str, *, percent: int = 0) -> dict[str, Any]:
-    """A move of 2 MB that has gone on for two seconds."""
+    """A 2 MB migration that has run for two seconds."""
     return {
         "id": number, "slots": "0-4095", "from": 1, "to": 2, "state": state, "percent": percent, "keys": 1000,
         "bytes": 2_000_000, "pause-us": 7_100, "attempts": 1, "milliseconds": 2000,
@@ -35,19 +35,19 @@ def flat(words: dict[str, Any]) -> list[Any]:
 
 
 class Cluster:
-    """One that goes through states: in each, the moves that its table has, and what the shards' leaders tell."""
+    """A fake cluster that steps through states. Each has the migrations in the metadata and the leaders' reports."""
 
     def __init__(self, *states: tuple[list[int], list[dict[str, Any]] | UserError], slots: Any = None) -> None:
         self.states = list(states)
         self.once_asked = self.states[:0]
-        """The states that follow a command which changes something, if they are others."""
+        """The states to switch to after a mutating command, if any."""
         self.slots = slots or HALVES
         self.refusals: dict[str, RefusedError] = {}
         self.asked: list[str] = []
         self.keys: dict[int, int] = {}
         self.sizes: dict[int, int] = {}
         self.spent_us: dict[str, list[dict[int, int]]] = {}
-        """For the address of each node, the time that it has spent by slot at each look; none if it does not count."""
+        """Per node address, the time spent on each slot at each poll; absent if the node has slot statistics off."""
 
     @contextmanager
     def reach(self, address: str) -> Iterator[Asked]:
@@ -87,7 +87,7 @@ def _at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(slot_weights, "LOAD_SECONDS", 0)
 
 
-def test_a_move_is_waited_for_also_while_its_leader_has_not_heard_of_it_or_is_gone() -> None:
+def test_a_migration_is_awaited_while_its_leader_is_stale_or_down() -> None:
     down = RefusedError("redraft: CLUSTERDOWN no leader was found in time")
     cluster = Cluster(
         ([3], []), ([3], [row(3, "copies")]), ([3], down), ([3], [row(3, "done")]), ([], [row(3, "done")])
@@ -96,34 +96,34 @@ def test_a_move_is_waited_for_also_while_its_leader_has_not_heard_of_it_or_is_go
     assert cluster.asked == ["MOVE 0-4095 2"]
 
 
-def test_who_loses_the_node_that_was_asked_is_told_that_the_move_goes_on() -> None:
+def test_losing_the_connection_reports_that_the_migration_continues() -> None:
     lost = UserError("redraft: a:1 has closed the connection", exit_code=NO_ANSWER)
     cluster = Cluster(([3], [row(3, "copies")]), ([3], lost))
     with pytest.raises(UserError, match="a:1 has closed the connection; move 3 is still running; see redraft moves"):
         move(cast(NodeClient, cluster), "0-4095", 2, waits=True)
 
 
-def test_who_does_not_wait_is_told_the_moves() -> None:
+def test_no_wait_lists_the_migrations() -> None:
     cluster = Cluster(([3], [row(2, "done"), row(3, "copies")]))
     assert move(cast(NodeClient, cluster), "0-4095", 2, waits=False) == [row(3, "copies")]
 
 
-def test_who_does_not_wait_is_told_a_move_that_its_leader_hears_of_late() -> None:
+def test_no_wait_lists_a_migration_that_its_leader_learns_of_late() -> None:
     cluster = Cluster(([3], []), ([3], [row(3, "waits")]))
     assert move(cast(NodeClient, cluster), "0-4095", 2, waits=False) == [row(3, "waits")]
 
 
-def test_slots_that_are_the_shards_already_are_no_move() -> None:
+def test_slots_that_the_shard_already_owns_are_not_migrated() -> None:
     assert move(cast(NodeClient, Cluster(([], []))), "0-4095", 1, waits=True) == []
 
 
-def test_a_move_that_another_cancels_is_an_error() -> None:
+def test_a_migration_cancelled_by_another_client_is_an_error() -> None:
     cluster = Cluster(([3], [row(3, "copies")]), ([], [row(3, "cancelled")]))
     with pytest.raises(UserError, match="move 3 was cancelled: the slots 0-4095 were not migrated"):
         move(cast(NodeClient, cluster), "0-4095", 2, waits=True)
 
 
-def test_a_cancel_says_whether_it_came_in_time_also_when_asked_again() -> None:
+def test_cancel_reports_whether_it_was_in_time_even_on_retry() -> None:
     cluster = Cluster(([3], [row(3, "is cancelled")]), ([], [row(3, "cancelled")]))
     assert cancel(cast(NodeClient, cluster), [3]) == [row(3, "cancelled")]
     cluster.refusals["CANCEL"] = RefusedError("redraft: ERR move 3 is over")
@@ -137,7 +137,7 @@ def test_a_cancel_says_whether_it_came_in_time_also_when_asked_again() -> None:
 
 
 @pytest.mark.parametrize("words", [["3", "5", "4", "3"], ["--all"]])
-def test_several_moves_are_cancelled_the_last_first_so_that_none_of_them_gets_its_turn(
+def test_migrations_are_cancelled_in_reverse_order_so_that_none_starts(
     words: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     cluster = Cluster(([3, 4, 5], [row(2, "done"), row(3, "copies"), row(4, "waits"), row(5, "waits")]))
@@ -152,13 +152,13 @@ def test_several_moves_are_cancelled_the_last_first_so_that_none_of_them_gets_it
 
 
 @pytest.mark.parametrize("words", [[], ["3", "--all"]])
-def test_a_cancel_is_of_some_moves_or_of_all(words: list[str]) -> None:
+def test_cancel_takes_either_migration_ids_or_all(words: list[str]) -> None:
     with pytest.raises(UserError, match="specify either migration ids or --all"):
         command_line.run("cancel", words)
 
 
-def test_the_owner_of_the_slots_tells_what_became_of_a_cancelled_move_that_the_cluster_has_forgotten() -> None:
-    """The cluster remembers only its last moves."""
+def test_slot_ownership_gives_the_outcome_of_a_cancelled_migration_not_in_the_history() -> None:
+    """The metadata keeps only the most recent migrations."""
     cluster = Cluster(([3, 4], [row(3, "copies") | {"slots": "9000"}, row(4, "waits")]))
     cluster.once_asked = [([], [])]
     with pytest.raises(UserError) as raised:
@@ -169,13 +169,13 @@ def test_the_owner_of_the_slots_tells_what_became_of_a_cancelled_move_that_the_c
     ]
 
 
-def test_a_split_that_is_made_already_is_no_error() -> None:
+def test_repeating_a_completed_split_is_not_an_error() -> None:
     cluster = Cluster(([], []))
     cluster.refusals["SPLIT"] = RefusedError(f"redraft: ERR shard 1 {IS_DIVIDED}")
     assert slots_module.split(cast(NodeClient, cluster), 1, "INTO", "2") == []
 
 
-def test_a_split_does_not_take_the_move_of_another_for_its_own() -> None:
+def test_a_split_does_not_mistake_another_migration_for_its_own() -> None:
     cluster = Cluster(([], [row(3, "done")]))
     cluster.refusals["SPLIT"] = RefusedError(f"redraft: ERR {HAVE_BEGUN}")
     with pytest.raises(RefusedError, match=HAVE_BEGUN):
@@ -183,7 +183,7 @@ def test_a_split_does_not_take_the_move_of_another_for_its_own() -> None:
     assert cluster.asked == ["SPLIT 1 INTO 2 AFTER 2"] * 2
 
 
-def test_a_rebalance_tells_what_it_moves_and_moves_it(capsys: pytest.CaptureFixture[str]) -> None:
+def test_rebalance_prints_its_plan_and_executes_it(capsys: pytest.CaptureFixture[str]) -> None:
     cluster = Cluster(([], []))
     cluster.once_asked = [([1], []), ([], [row(1, "done")])]
     cluster.keys = dict.fromkeys(range(8192), 4)
@@ -198,7 +198,7 @@ def test_a_rebalance_tells_what_it_moves_and_moves_it(capsys: pytest.CaptureFixt
     assert rebalance_slots(cast(NodeClient, cluster), "slots", cluster.reach, dry_run=False) == []
 
 
-def test_shards_with_as_many_keys_are_evened_out_by_what_these_take() -> None:
+def test_shards_with_equal_key_counts_are_balanced_by_size() -> None:
     cluster = Cluster(([], []))
     cluster.keys = dict.fromkeys(range(16384), 2)
     cluster.sizes = {slot: 3000 if slot < 8192 else 1000 for slot in range(16384)}
@@ -207,7 +207,7 @@ def test_shards_with_as_many_keys_are_evened_out_by_what_these_take() -> None:
     assert rebalance_slots(cast(NodeClient, cluster), "bytes", cluster.reach, dry_run=True) == planned
 
 
-def test_load_is_what_all_nodes_spend_now_and_not_what_they_have_spent_before() -> None:
+def test_load_is_the_current_usage_on_all_nodes_and_not_the_cumulative_total() -> None:
     cluster = Cluster(([], []))
     long_ago = dict.fromkeys(range(8192, 16384), 10**6)
     cluster.spent_us = {
@@ -218,7 +218,7 @@ def test_load_is_what_all_nodes_spend_now_and_not_what_they_have_spent_before() 
     assert (step["slots"], step["to"]) == ("100-199", 2)
 
 
-def test_nothing_is_moved_by_a_load_that_is_too_small_or_not_counted() -> None:
+def test_low_or_unmeasured_load_triggers_no_migration() -> None:
     cluster = Cluster(([], []))
     cluster.spent_us = {"a:1": [{}, dict.fromkeys(range(100), 10)]}
     with pytest.raises(UserError, match="too little load"):
@@ -228,40 +228,40 @@ def test_nothing_is_moved_by_a_load_that_is_too_small_or_not_counted() -> None:
     assert cluster.asked == []
 
 
-def test_where_nothing_is_to_be_moved_no_leader_is_waited_for() -> None:
+def test_an_empty_plan_does_not_wait_for_a_leader() -> None:
     cluster = Cluster(([], RefusedError("redraft: ERR there is none")), slots={1: [b"0-16383"]})
     assert rebalance_slots(cast(NodeClient, cluster), "keys", cluster.reach, dry_run=True) == []
 
 
-def test_what_is_on_its_way_is_planned_as_if_it_were_there() -> None:
+def test_the_plan_treats_running_migrations_as_complete() -> None:
     cluster = Cluster(([1], [row(1, "copies")]), slots={1: [b"0-12287"], 2: [b"12288-16383"]})
     assert rebalance_slots(cast(NodeClient, cluster), "slots", cluster.reach, dry_run=True) == []
 
 
-def test_a_shard_that_a_split_gives_its_first_slots_is_planned_with() -> None:
+def test_the_plan_includes_a_shard_that_a_split_is_creating() -> None:
     cluster = Cluster(([1], [row(1, "copies")]), slots={1: [b"0-8191"], 2: [], 3: [b"8192-12287"], 4: [b"12288-16383"]})
     assert rebalance_slots(cast(NodeClient, cluster), "slots", cluster.reach, dry_run=True) == []
 
 
-def test_a_shard_that_is_being_merged_into_another_is_given_nothing() -> None:
+def test_a_shard_that_is_being_merged_receives_no_slots() -> None:
     slots = {1: [b"0-4095"], 2: [b"4096-8191"], 3: [b"8192-16383"]}
     cluster = Cluster(([1], [row(1, "copies")]), slots=slots)
     assert rebalance_slots(cast(NodeClient, cluster), "slots", cluster.reach, dry_run=True) == []
 
 
-def test_the_slots_of_a_cancelled_move_are_planned_with_where_they_are() -> None:
+def test_the_plan_counts_slots_of_a_cancelled_migration_at_their_source() -> None:
     cluster = Cluster(([1], [row(1, "is cancelled")]))
     assert rebalance_slots(cast(NodeClient, cluster), "slots", cluster.reach, dry_run=True) == []
 
 
-def test_a_rebalance_that_is_said_again_ends_when_the_moves_of_the_first_have() -> None:
+def test_a_repeated_rebalance_waits_for_the_migrations_of_the_first() -> None:
     copies = ([1], [row(1, "copies")])
     cluster = Cluster(copies, copies, copies, ([], [row(1, "done")]))
     assert rebalance_slots(cast(NodeClient, cluster), "slots", cluster.reach, dry_run=False) == []
     assert (len(cluster.states), cluster.asked) == (1, [])
 
 
-def test_moves_are_told_to_people() -> None:
+def test_migrations_have_human_readable_output() -> None:
     half = row(3, "copies", percent=50) | {"gap": 17}
     assert in_a_line(half) == "move 3 [##########..........] 50 %, 2.0 MB, 1.0 MB/s, about 2 s left"
     assert for_people([half])[0] == {
@@ -278,12 +278,12 @@ def test_moves_are_told_to_people() -> None:
     assert [size(999), size(2_340), size(5_000_000_000)] == ["999 B", "2.3 kB", "5.0 GB"]
 
 
-def test_a_split_is_not_both_at_a_slot_and_into_halves() -> None:
+def test_split_rejects_a_slot_combined_with_halving() -> None:
     with pytest.raises(UserError, match="not allowed with"):
         command_line.run("split", ["1", "--at", "3000", "--into", "2", "-a", "127.0.0.1:1"])
 
 
-def test_ctrl_c_names_only_the_moves_that_are_not_over(
+def test_ctrl_c_lists_only_unfinished_migrations(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def interrupt(_: float) -> None:
@@ -298,7 +298,7 @@ def test_ctrl_c_names_only_the_moves_that_are_not_over(
     )
 
 
-def test_who_asks_for_moves_where_there_were_none_is_told_so(
+def test_an_empty_migration_list_is_reported(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(command_line, "_change", lambda *_: [])
@@ -307,7 +307,7 @@ def test_who_asks_for_moves_where_there_were_none_is_told_so(
     assert capsys.readouterr().out == "no slots have moved\n"
 
 
-def test_a_cancelled_move_is_an_error_even_if_the_cluster_has_forgotten_it() -> None:
+def test_a_cancelled_migration_is_an_error_even_if_it_is_no_longer_in_the_history() -> None:
     cluster = Cluster(([3], [row(3, "copies")]), ([], []))
     with pytest.raises(UserError, match="move 3 was cancelled"):
         move(cast(NodeClient, cluster), "0-4095", 2, waits=True)

@@ -1,4 +1,4 @@
-"""Which node a command of the command line talks to, and with which password."""
+"""How the CLI chooses a node and a password."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_an_error_names_its_cause_but_no_password(
     assert "hunter2" not in done.out + done.err
 
 
-def test_of_several_addresses_the_dead_are_named_and_the_next_is_asked(
+def test_unreachable_addresses_are_reported_and_the_next_is_tried(
     server: Server, redraft: Callable[..., Any], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv(PASSWORD_VARIABLE, "s3cret")
@@ -86,7 +86,7 @@ def test_of_several_addresses_the_dead_are_named_and_the_next_is_asked(
     assert (done.status, done.out) == (2, f"no leader: no node answers at {dead}: Connection refused\n")
 
 
-def test_who_connects_again_finds_the_cluster_when_the_nodes_that_were_named_are_gone(server: Server) -> None:
+def test_reconnecting_finds_the_cluster_when_all_seed_nodes_are_down(server: Server) -> None:
     reach = Reacher(f"127.0.0.1:{server.port}", "s3cret", None)
     reach().close()
     reach.addresses = f"127.0.0.1:{free_port()}"
@@ -94,8 +94,8 @@ def test_who_connects_again_finds_the_cluster_when_the_nodes_that_were_named_are
         assert node("PING") == b"PONG"
 
 
-def test_a_node_that_is_gone_is_named_once(tmp_path: Path) -> None:
-    """It is one of those that a person has named, and one of its cluster."""
+def test_an_unreachable_node_is_reported_once(tmp_path: Path) -> None:
+    """The node is both a seed address and a discovered member."""
     server = Server(tmp_path / "node").wait_ready()
     reach = Reacher(f"127.0.0.1:{server.port}", "", None)
     reach().close()
@@ -105,7 +105,7 @@ def test_a_node_that_is_gone_is_named_once(tmp_path: Path) -> None:
     assert str(raised.value).count("no node answers at") == 1
 
 
-def test_the_password_comes_from_the_environment_or_is_asked_for(
+def test_the_password_comes_from_the_environment_or_a_prompt(
     server: Server, redraft: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv(PASSWORD_VARIABLE, raising=False)
@@ -125,7 +125,7 @@ def test_the_password_comes_from_the_environment_or_is_asked_for(
     assert redraft(*where) == done
 
 
-def test_a_password_that_a_node_does_not_want_is_no_hindrance(
+def test_an_unneeded_password_is_ignored(
     redraft: Callable[..., Any], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv(PASSWORD_VARIABLE, "of another cluster")
@@ -136,8 +136,8 @@ def test_a_password_that_a_node_does_not_want_is_no_hindrance(
         server.kill()
 
 
-def test_who_comes_to_a_port_for_tls_without_it_is_told_how() -> None:
-    """Whoever speaks TLS there hangs up."""
+def test_a_plaintext_connection_to_a_tls_port_gets_a_hint() -> None:
+    """A TLS listener closes such a connection."""
     with socket.create_server(("127.0.0.1", 0)) as there:
         node = NodeClient(f"127.0.0.1:{there.getsockname()[1]}")
         there.accept()[0].close()
@@ -146,7 +146,7 @@ def test_who_comes_to_a_port_for_tls_without_it_is_told_how() -> None:
 
 
 class Dying:
-    """A node that dies as soon as it has passed on a command, before it can answer."""
+    """A node that dies after forwarding a command and before replying."""
 
     def __init__(self, server: Server, word: bytes) -> None:
         self._server, self._word = server, word
@@ -188,10 +188,10 @@ HALVES = [["0-8191"], ["8192-16383"]]
         (("moves",), HALVES),
     ],
 )
-def test_when_the_node_that_was_asked_dies_the_next_one_is_asked(
+def test_a_request_fails_over_to_the_next_node(
     redraft: Callable[..., Any], tmp_path: Path, words: tuple[str, ...], slots: list[list[str]]
 ) -> None:
-    """What was asked for is done, and done once."""
+    """The request takes effect exactly once."""
     server = Server(tmp_path / "node", "--bootstrap", "--initial-shards", "2").wait_ready()
     address = f"127.0.0.1:{server.port}"
     dying = Dying(server, b"\r\n%s\r\n" % words[0].upper().encode())

@@ -1,4 +1,4 @@
-"""What `redraft health` and `redraft status` make of what the nodes say, one fault at a time."""
+"""How `redraft health` and `redraft status` interpret node replies, one fault at a time."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ ADDRESSES = {1: "10.0.0.1:6379", 2: "10.0.0.2:6379", 3: "10.0.0.3:6379"}
 
 
 class Cluster:
-    """Three nodes as they answer, the first of which leads; a test makes one of them say something else."""
+    """Replies of three healthy nodes, led by the first. Each test alters some of them."""
 
     def __init__(self) -> None:
         self.leads = True
@@ -26,13 +26,13 @@ class Cluster:
             for node in ADDRESSES
         }  # fmt: skip
         self.shards = {1: 1}
-        """Who leads each shard."""
+        """The leader of each shard."""
         self.held_elsewhere: set[int] = set()
-        """The shards of which these nodes have nothing; all others are on each of them."""
+        """The shards that each node has no replica of; it holds all others."""
         self.lacks: dict[tuple[int, int], int] = {}
-        """How many entries a node lacks of a shard."""
+        """Replication lag in entries, by node and shard."""
         self.has_just_started: set[int] = set()
-        """The nodes that have not heard of a leader yet."""
+        """The nodes that do not know a leader yet."""
         self.first_release: set[int] = set()
         """The nodes that lack REDRAFT VIEW and SHARDS."""
         self.silent: dict[int, UserError] = {}
@@ -112,7 +112,7 @@ def cluster() -> Cluster:
     return Cluster()
 
 
-def test_all_is_well(cluster: Cluster) -> None:
+def test_a_healthy_cluster_has_no_findings(cluster: Cluster) -> None:
     assert cluster.look() == ("well", [])
 
 
@@ -136,13 +136,13 @@ def test_all_is_well(cluster: Cluster) -> None:
         ({"node-id": 9}, {}, "node 2 at 10.0.0.2:6379 is missing: the process at that address is node 9"),
     ],
 )  # fmt: skip
-def test_one_thing_is_wrong(cluster: Cluster, says: dict[str, Any], member: dict[str, Any], wrong: str) -> None:
+def test_a_single_fault_is_reported(cluster: Cluster, says: dict[str, Any], member: dict[str, Any], wrong: str) -> None:
     cluster.says[2] |= says
     cluster.members[2] |= member
     assert cluster.look() == ("degraded", [wrong])
 
 
-def test_one_node_is_looked_at_alone(cluster: Cluster) -> None:
+def test_a_single_node_can_be_checked(cluster: Cluster) -> None:
     cluster.silent[1] = UserError("redraft: 10.0.0.2:6379 does not answer: timed out", exit_code=NO_ANSWER)
     found = survey_here(cluster.node(2))
     assert (found.state, found.wrong, found.in_a_line()) == ("well", [], "well: node 2 answers")
@@ -152,18 +152,18 @@ def test_one_node_is_looked_at_alone(cluster: Cluster) -> None:
     )
 
 
-def test_a_node_does_not_answer(cluster: Cluster) -> None:
+def test_an_unresponsive_node_is_reported(cluster: Cluster) -> None:
     cluster.silent[3] = UserError("redraft: no node answers at 10.0.0.3:6379: Connection refused", NO_ANSWER)
     assert cluster.look() == ("degraded", ["node 3 at 10.0.0.3:6379 does not answer (Connection refused)"])
 
 
-def test_a_node_with_another_password_is_not_called_dead(cluster: Cluster) -> None:
+def test_a_node_with_another_password_is_not_reported_as_down(cluster: Cluster) -> None:
     cluster.silent[3] = RefusedError("redraft: WRONGPASS invalid password")
     said = "node 3 at 10.0.0.3:6379 rejected the status query (WRONGPASS invalid password)"
     assert cluster.look() == ("degraded", [said])
 
 
-def test_nobody_leads(cluster: Cluster) -> None:
+def test_a_missing_leader_is_reported(cluster: Cluster) -> None:
     cluster.leads = False
     state, wrong = cluster.look()
     assert state == "no leader"
@@ -174,22 +174,22 @@ def test_nobody_leads(cluster: Cluster) -> None:
     assert (state, wrong[0], len(wrong)) == ("no leader", "there is no majority: 1 of 3 voters answer", 3)
 
 
-def test_a_node_that_has_just_started_does_not_know_yet_who_leads(cluster: Cluster) -> None:
-    """A monitor that asks it is not to say that the cluster is down."""
+def test_a_newly_started_node_need_not_know_the_leader(cluster: Cluster) -> None:
+    """A monitor that queries this node must not report the cluster as down."""
     cluster.members[1]["role"], cluster.members[2]["role"] = "voter", "leader"
     cluster.has_just_started = {1}
     assert cluster.look() == ("well", [])
 
 
-def test_a_node_is_behind_in_one_of_several_shards(cluster: Cluster) -> None:
-    """Who waits for *well* before the next restart waits until each shard has all its replicas again."""
+def test_lag_in_one_of_several_shards_is_reported(cluster: Cluster) -> None:
+    """A rolling restart that waits for `well` must wait until every replica of every shard has caught up."""
     cluster.shards = {1: 1, 2: 3, 3: 2}
     cluster.lacks[2, 2] = 1001
     assert cluster.look() == ("degraded", ["node 2 at 10.0.0.2:6379 is behind by 1001 entries"])
 
 
-def test_nobody_leads_one_of_several_shards(cluster: Cluster) -> None:
-    """Its keys are out of reach, however many others are not."""
+def test_one_leaderless_shard_among_several_is_reported(cluster: Cluster) -> None:
+    """That shard's keys are unavailable, even if all others are served."""
     cluster.shards = {1: 1, 2: 3, 3: 2}
     assert cluster.look() == ("well", [])
     cluster.silent[3] = RefusedError("redraft: WRONGPASS invalid password")
@@ -234,7 +234,7 @@ def test_the_leader_of_another_cluster_is_not_the_leader() -> None:
     assert cluster.look()[0] == "no leader"
 
 
-def test_a_node_that_is_no_member_is_degraded() -> None:
+def test_a_non_member_is_degraded() -> None:
     cluster = Cluster()
     del cluster.members[3]
     assert survey_here(cluster.node(3)).in_a_line().startswith("degraded: node 3 is not a member")

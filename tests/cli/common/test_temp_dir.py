@@ -1,4 +1,4 @@
-"""Files that a command needs while it runs are gone afterwards."""
+"""A subcommand removes its temporary files."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def work_until_terminated(where: Path) -> None:
 
 
 @pytest.mark.parametrize("interrupts", [signal.default_int_handler, signal.SIG_IGN])
-def test_nothing_is_left_of_a_command_that_is_terminated(tmp_path: Path, interrupts: signal.Handlers) -> None:
+def test_a_terminated_command_leaves_no_temporary_files(tmp_path: Path, interrupts: signal.Handlers) -> None:
     before = signal.signal(signal.SIGINT, interrupts)
     try:
         with pytest.raises(KeyboardInterrupt):

@@ -1,4 +1,4 @@
-"""Which commands of a Redis are done by which shard, in what order, and which are not."""
+"""How replayed Redis commands are filtered, ordered and routed to shards."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from redraft.cli.transfer.selection import Selection
 
 
 class Shards:
-    """Two: keys that begin with `a` are the first one's."""
+    """Two shards; the first owns the keys that start with `a`."""
 
     count = 2
 
@@ -31,7 +31,7 @@ class Shards:
 
 
 class Node:
-    """Who is asked to do what concerns all shards."""
+    """The client that receives commands affecting all shards."""
 
     def __init__(self, done: list[Any]) -> None:
         self._done = done
@@ -50,7 +50,7 @@ class Node:
 
 @pytest.fixture
 def done(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
-    """What was done, in order."""
+    """The executed commands, in order."""
     found: list[Any] = []
     lanes: list[Any] = []
 
@@ -64,13 +64,13 @@ def done(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
 
 
 def do(done: list[Any], selection: Selection, *lines: bytes) -> Changing:
-    """Have one change done, each command of which is a line that begins with its database."""
+    """Apply one change. Each command is a line that starts with its database number."""
     changing = Changing(lambda: Node(done), Shards(done), selection, print)  # type: ignore[arg-type]
     changing.do(Change([(int(line[:1]), line[2:].split()) for line in lines], 0))
     return changing
 
 
-def test_each_shard_does_its_part_and_what_concerns_all_comes_in_between(done: list[Any]) -> None:
+def test_commands_are_split_by_shard_and_global_commands_act_as_barriers(done: list[Any]) -> None:
     lines = b"0 MSET a 1 b 2 aa 3", b"0 FLUSHALL", b"3 DEL a b", b"0 PUBLISH a b", b"0 SET b 1"
     changing = do(done, Selection((), ()), *lines)
     assert done == [
@@ -79,7 +79,7 @@ def test_each_shard_does_its_part_and_what_concerns_all_comes_in_between(done: l
     assert (changing.undone, changing.split) == (0, 2)
 
 
-def test_what_two_shards_cannot_do_is_named(done: list[Any]) -> None:
+def test_unsupported_cross_shard_commands_are_reported(done: list[Any]) -> None:
     changing = do(done, Selection((), ()), b"0 RENAME a aa", b"0 JSON.SET a . 1 2", b"0 SWAPDB 0 1")
     assert done == [[b"0 RENAME a aa"]]
     assert changing.errors == [
@@ -88,7 +88,7 @@ def test_what_two_shards_cannot_do_is_named(done: list[Any]) -> None:
     ]
 
 
-def test_only_what_is_selected_is_done(done: list[Any]) -> None:
+def test_only_selected_changes_are_applied(done: list[Any]) -> None:
     selection = Selection([(0, 0), (3, 5)], ["a*"])
     changing = do(
         done, selection, b"0 SET a 1", b"0 SET b 1", b"1 SET a 1", b"3 DEL a b", b"0 RENAME aa b", b"1 FLUSHDB"
@@ -97,20 +97,20 @@ def test_only_what_is_selected_is_done(done: list[Any]) -> None:
     assert changing.errors == ['"RENAME" "aa" "b": only some of its keys are selected']
 
 
-def test_databases_are_emptied_where_they_went(done: list[Any]) -> None:
+def test_flush_commands_follow_the_database_mapping(done: list[Any]) -> None:
     do(done, Selection([(0, 0), (3, 5)], ()), b"3 FLUSHDB", b"1 FLUSHDB", b"1 FLUSHALL")
     assert done == [(b"FLUSHDB",), (b"FLUSHDB",), (b"FLUSHDB",)]
 
 
-def test_a_key_goes_from_database_to_database_as_these_are_mapped(done: list[Any]) -> None:
+def test_cross_database_commands_follow_the_database_mapping(done: list[Any]) -> None:
     lines = b"0 MOVE a 3", b"3 COPY a aa db 0 REPLACE", b"0 COPY a aa DB 1 REPLACE", b"1 MOVE a 0", b"1 MOVE a 2"
     changing = do(done, Selection([(0, 4), (3, 5)], ()), *lines)
     assert done == [[b"4 MOVE a 5", b"5 COPY a aa db 4 REPLACE"]]
     assert [error.rpartition(": ")[2] for error in changing.errors] == ["only one of its databases is selected"] * 2
 
 
-def test_an_import_that_goes_on_sets_no_marker_back(done: list[Any], monkeypatch: pytest.MonkeyPatch) -> None:
-    """The second shard is ahead. If its marker named an earlier place, the next attempt would do changes twice."""
+def test_a_resumed_import_never_rewinds_a_marker(done: list[Any], monkeypatch: pytest.MonkeyPatch) -> None:
+    """The second shard is ahead. Rewinding its marker would make the next attempt apply changes twice."""
     monkeypatch.setattr(ChangeLane, "note", lambda _, place: done.append(place))
     changing = Changing(lambda: Node(done), Shards(done), Selection((), ()), print, done=[10, 30])  # type: ignore[arg-type]
     changing.do(Change([(0, [b"FLUSHDB"]), (0, [b"INCR", b"a"]), (0, [b"INCR", b"b"])], 20), b"20")

@@ -1,4 +1,4 @@
-"""Commands in a row: whole ones are read, in chunks of any size; a transaction is one change; noise is refused."""
+"""Parsing a command stream: chunks have any size, a transaction is one change, and garbage is rejected."""
 
 from __future__ import annotations
 
@@ -17,18 +17,18 @@ commands = st.lists(st.lists(st.binary(max_size=70), min_size=1, max_size=4), ma
 
 
 def stream_of(data: bytes, step: int) -> CommandStream:
-    """A stream that is given no more than `step` bytes at a time."""
+    """A stream that is fed at most `step` bytes at a time."""
     source = io.BytesIO(data)
     return CommandStream(lambda count: source.read(min(count, step)))
 
 
 def written(found: Sequence[Sequence[bytes]]) -> bytes:
-    """Commands as they stand in a file."""
+    """Encode commands as in an AOF."""
     return b"".join(pack(tuple(argv)) for argv in found)
 
 
 @given(found=commands, step=st.integers(1, 40), cut=st.integers(0, 200), notes=st.booleans())
-def test_whole_commands_are_read_and_the_rest_is_counted(
+def test_complete_commands_are_parsed_and_trailing_bytes_are_counted(
     found: list[list[bytes]], step: int, cut: int, notes: bool
 ) -> None:
     parts = [written([argv]) for argv in found]
@@ -44,7 +44,7 @@ def test_whole_commands_are_read_and_the_rest_is_counted(
 
 
 @given(noise=st.binary(max_size=60), begins=st.sampled_from([b"", b"*", b"*1\r\n", b"*1\r\n$3\r\n", b"#"]))
-def test_noise_is_refused_or_left(noise: bytes, begins: bytes) -> None:
+def test_garbage_is_rejected_or_left_unparsed(noise: bytes, begins: bytes) -> None:
     stream = stream_of(begins + noise, 16)
     with suppress(BadStreamError):
         list(stream.commands())
@@ -54,7 +54,7 @@ def test_noise_is_refused_or_left(noise: bytes, begins: bytes) -> None:
 @pytest.mark.parametrize(
     "data", [b"PING\r\n", b"$3\r\nabc\r\n", b"*x\r\n", b"*1\r\n+OK\r\n", b"*9999999999\r\n", b"\0" * 99]
 )
-def test_what_is_no_command_is_named_with_its_place(data: bytes) -> None:
+def test_a_malformed_command_is_reported_with_its_offset(data: bytes) -> None:
     with pytest.raises(BadStreamError) as refusal:
         list(stream_of(written([[b"PING"]]) + data, 1000).commands())
     assert str(refusal.value) == "at byte 14: malformed command"
@@ -87,7 +87,7 @@ def test_a_transaction_is_one_change_and_each_command_has_its_database() -> None
         changes.take([b"SELECT", b"x"], 11)
 
 
-def test_a_command_may_have_more_than_a_million_words() -> None:
-    """Redis 7 takes it from a client, and logs it as it came."""
+def test_a_command_may_have_more_than_a_million_arguments() -> None:
+    """Redis 7 accepts such a command and logs it unchanged."""
     stream = stream_of(b"*2000000\r\n$4\r\nSADD\r\n", 16)
     assert (list(stream.commands()), stream.left) == ([], 20)

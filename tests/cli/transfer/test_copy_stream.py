@@ -1,4 +1,4 @@
-"""What a server sends as a copy, cut anywhere, ends where it ends; what waits on disk comes out as it went in."""
+"""The end of an RDB transfer is found under any chunking, and the disk spool returns its input unchanged."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ MARK = b"ab" * (MARK_BYTES // 2)
     marked=st.booleans(),
     step=st.integers(1, 60),
 )
-def test_a_copy_ends_at_its_mark_or_after_its_length(copy: bytes, rest: bytes, marked: bool, step: int) -> None:
+def test_an_rdb_transfer_ends_at_its_eof_marker_or_length(copy: bytes, rest: bytes, marked: bool, step: int) -> None:
     sent = copy + MARK + rest if marked else copy + rest
     if marked:
-        copy = sent[: sent.index(MARK)]  # a server draws a mark that the copy does not have
+        copy = sent[: sent.index(MARK)]  # a server picks a marker that does not occur in the payload
         rest = sent[len(copy) + MARK_BYTES :]
     end = CopyEnd(b"$EOF:" + MARK if marked else b"$%d" % len(copy))
     taken, at = b"", 0
@@ -38,7 +38,7 @@ def test_a_copy_ends_at_its_mark_or_after_its_length(copy: bytes, rest: bytes, m
 
 
 @pytest.mark.parametrize("head", [b"", b"$", b"$x", b"$EOF:short", b"-ERR not now", b"+OK"])
-def test_what_announces_no_copy_is_refused(head: bytes) -> None:
+def test_an_invalid_transfer_header_is_rejected(head: bytes) -> None:
     with pytest.raises(UserError, match="sent no snapshot"):
         CopyEnd(head)
 
@@ -70,7 +70,7 @@ def test_a_spool_is_a_queue_and_deletes_what_was_read(
     left[0].unlink()
 
 
-def test_of_what_a_full_disk_takes_in_part_the_rest_can_follow(tmp_path: Path) -> None:
+def test_a_partial_write_to_a_full_disk_can_be_resumed(tmp_path: Path) -> None:
     spool, data = Spool(tmp_path), b"0123456789"
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (6, before[1]))

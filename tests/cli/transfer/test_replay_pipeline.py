@@ -1,4 +1,4 @@
-"""The road of changes to one shard: what is answered belongs to what was sent."""
+"""The replay pipeline of one shard matches replies to requests."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from redraft.resp.client import ErrorReply
 
 
 class Node:
-    """Answers as it is told to."""
+    """A fake that returns scripted replies."""
 
     def __init__(self, *replies: object) -> None:
         self.replies = [*replies]
@@ -29,7 +29,7 @@ class Node:
         return self.replies.pop(0)
 
 
-def test_a_batch_of_which_everything_is_refused_is_over() -> None:
+def test_a_batch_completes_even_if_every_command_is_rejected() -> None:
     refused = [b"OK", ErrorReply("ERR unknown command"), b"QUEUED", ErrorReply("EXECABORT")]
     done = [b"OK", b"QUEUED", b"QUEUED", [1, b"OK"]]
     node: Any = Node(*refused, *done)
@@ -43,7 +43,7 @@ def test_a_batch_of_which_everything_is_refused_is_over() -> None:
     assert (len(node.sent), node.replies) == (2, [])
 
 
-def test_a_node_that_cannot_read_the_marker_yet_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reading_the_marker_is_retried_until_the_node_is_ready(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("redraft.cli.transfer.replay_pipeline.PAUSE_SECONDS", 0)
     starting = Mock(side_effect=RefusedError("redraft: LOADING Redis is loading the dataset in memory", exit_code=4))
     ready = Node(b"OK", b"QUEUED", b"QUEUED", [1, b"OK"])

@@ -1,4 +1,4 @@
-"""What `redraft import --scan` makes of a source's answers."""
+"""How `redraft import --scan` handles the source's replies."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from redraft.rdb.file import Library
 
 
 def records(dumped: bytes) -> list[object]:
-    """All that is brought of a source that has no keys, and answers FUNCTION DUMP so."""
+    """Return what is imported from a source with no keys and the given FUNCTION DUMP reply."""
     connect: Any = lambda: nullcontext(lambda *_: dumped)  # noqa: E731
     return [*Scanned(connect, {}, Selection((), ())).records()]
 
 
-def test_the_functions_of_a_newer_redis_are_brought() -> None:
+def test_functions_from_a_newer_redis_are_imported() -> None:
     body = payload.unseal(functions.dump([b"code"])) + (payload.VERSION + 1).to_bytes(2, "little")
     assert records(body + payload.crc64(body).to_bytes(8, "little")) == [(0, Library(b"code"))]
 
 
-def test_functions_that_cannot_be_read_are_not_left_out_in_silence() -> None:
+def test_unreadable_functions_are_not_skipped_silently() -> None:
     with pytest.raises(UserError, match="functions cannot be read"):
         records(payload.seal(b"something else"))

@@ -1,4 +1,4 @@
-"""`redirect moved`, and the cluster as Redis Cluster's clients are told of it."""
+"""`redirect moved`, and the topology reported to Redis Cluster clients."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def moved(key: bytes, where: str = LEADERS) -> ReplyError:
     return ReplyError(f"MOVED {key_slot(key)} {where}")
 
 
-def test_what_names_a_key_is_moved_and_the_rest_is_answered(fleet: Fleet) -> None:
+def test_only_commands_with_keys_are_redirected(fleet: Fleet) -> None:
     client = fleet[FOLLOWER].connect()
     assert say(fleet, client, "SET {a}b v", "GET k", "DBSIZE", "PING", "MGET k l", "BLPOP q 0", "FLUSHALL") == [
         moved(b"a"), moved(b"k"), 0, b"PONG", moved(b"k"), moved(b"q"), b"OK",
@@ -35,7 +35,7 @@ def test_what_names_a_key_is_moved_and_the_rest_is_answered(fleet: Fleet) -> Non
     assert say(fleet, fleet[1].connect(), "SET k v", "GET k") == [b"OK", b"v"]
 
 
-def test_a_connection_chooses_for_itself(fleet: Fleet) -> None:
+def test_the_redirect_mode_can_be_set_per_connection(fleet: Fleet) -> None:
     client = fleet[FOLLOWER].connect()
     assert say(fleet, client, "CLIENT REDIRECT PROXY", "SET k v", "GET k") == [b"OK", b"OK", b"v"]
     assert say(fleet, client, "CLIENT REDIRECT moved", "GET k") == [b"OK", moved(b"k")]
@@ -45,7 +45,7 @@ def test_a_connection_chooses_for_itself(fleet: Fleet) -> None:
     assert say(fleet, client, "GET k", "CLIENT REDIRECT MOVED", "GET k") == [b"v", b"OK", moved(b"k")]
 
 
-def test_a_transaction_is_moved_as_a_whole(fleet: Fleet) -> None:
+def test_a_transaction_is_redirected_as_a_whole(fleet: Fleet) -> None:
     client = fleet[FOLLOWER].connect()
     assert say(fleet, client, "MULTI", "SET k v", "PING", "EXEC") == [
         b"OK", moved(b"k"), b"QUEUED",
@@ -54,7 +54,7 @@ def test_a_transaction_is_moved_as_a_whole(fleet: Fleet) -> None:
     assert say(fleet, client, "WATCH k", "MULTI", "DBSIZE", "EXEC") == [moved(b"k"), b"OK", b"QUEUED", [0]]
 
 
-def test_a_transaction_whose_node_has_lost_leadership_is_moved(fleet: Fleet) -> None:
+def test_a_transaction_is_redirected_if_its_node_lost_leadership(fleet: Fleet) -> None:
     client = fleet[1].connect()
     say(fleet, client, "MULTI", "SET k v")
     say(fleet, fleet[1].connect(), "REDRAFT TRANSFER 2")
@@ -62,7 +62,7 @@ def test_a_transaction_whose_node_has_lost_leadership_is_moved(fleet: Fleet) -> 
     assert say(fleet, client, "EXEC", "GET k") == [moved(b"k", "10.0.0.2:7000")] * 2
 
 
-def test_without_a_leader_clients_wait_and_are_sent_to_the_next(fleet: Fleet) -> None:
+def test_clients_wait_for_an_election_and_are_redirected_to_the_new_leader(fleet: Fleet) -> None:
     client, other = fleet[FOLLOWER].connect(), fleet[FOLLOWER].connect()
     say(fleet, client, "CONFIG SET heartbeat-interval 50")
     fleet.kill(1)
@@ -78,7 +78,7 @@ def test_without_a_leader_clients_wait_and_are_sent_to_the_next(fleet: Fleet) ->
         assert (rest, other.replies()) == ([moved(b"k", "10.0.0.3:7000")], [moved(b"k", "10.0.0.3:7000")])
 
 
-def test_without_a_leader_for_long_the_cluster_is_down(fleet: Fleet) -> None:
+def test_a_long_leaderless_period_gives_clusterdown(fleet: Fleet) -> None:
     client = fleet[FOLLOWER].connect()
     fleet.kill(1)
     fleet.kill(3)
@@ -88,8 +88,8 @@ def test_without_a_leader_for_long_the_cluster_is_down(fleet: Fleet) -> None:
     assert b"cluster_state:fail" in say(fleet, client, "CLUSTER INFO")[0]  # type: ignore[operator]
 
 
-def test_once_one_has_waited_for_a_leader_in_vain_the_others_do_not_wait(fleet: Fleet) -> None:
-    """What a process wants of other shards stands behind that on the same connection."""
+def test_after_one_leader_wait_times_out_later_requests_fail_fast(fleet: Fleet) -> None:
+    """Otherwise requests for other shards would queue behind them on the same connection."""
     client = fleet[FOLLOWER].connect()
     fleet.kill(1)
     fleet.kill(3)
@@ -106,10 +106,10 @@ def test_once_one_has_waited_for_a_leader_in_vain_the_others_do_not_wait(fleet: 
     fleet.pass_time(3000)
     fleet.kill(3)
     fleet.pass_time(3000)
-    assert say(fleet, client, "GET k") == []  # somebody has led since
+    assert say(fleet, client, "GET k") == []  # there has been a leader since
 
 
-def test_readonly_reads_at_a_replica_and_writes_are_moved(fleet: Fleet) -> None:
+def test_readonly_serves_reads_on_a_replica_and_redirects_writes(fleet: Fleet) -> None:
     client = fleet[FOLLOWER].connect()
     say(fleet, fleet[1].connect(), "SET k v")
     fleet.pass_time(50)
@@ -120,7 +120,7 @@ def test_readonly_reads_at_a_replica_and_writes_are_moved(fleet: Fleet) -> None:
     assert say(fleet, client, "READONLY", "RESET", "GET k") == [b"OK", b"RESET", moved(b"k")]
 
 
-def test_the_way_can_be_changed_while_the_node_runs(fleet: Fleet) -> None:
+def test_the_redirect_mode_can_change_at_run_time(fleet: Fleet) -> None:
     client = fleet[FOLLOWER].connect()
     assert say(fleet, client, "CONFIG SET redirect proxy", "SET k v", "GET k") == [b"OK", b"OK", b"v"]
     assert b"cluster_enabled:0" in say(fleet, client, "INFO cluster")[0]  # type: ignore[operator]
@@ -132,7 +132,7 @@ def fields(text: object) -> dict[str, str]:
     return dict(line.split(":", 1) for line in text.decode().splitlines() if ":" in line)
 
 
-def test_clients_are_told_of_a_cluster_only_where_they_are_redirected(fleet: Fleet) -> None:
+def test_cluster_mode_is_advertised_only_when_redirecting(fleet: Fleet) -> None:
     leader, follower = fleet[1].connect(), fleet[FOLLOWER].connect()
     for client, role, hello in ((leader, "master", b"master"), (follower, "slave", b"replica")):
         [text] = say(fleet, client, "INFO everything")
@@ -148,7 +148,7 @@ def test_clients_are_told_of_a_cluster_only_where_they_are_redirected(fleet: Fle
     assert (found["cluster_enabled"], found["redis_mode"], found["role"]) == ("0", "standalone", "master")
 
 
-def test_every_node_tells_the_same_of_the_cluster(fleet: Fleet) -> None:
+def test_every_node_reports_the_same_topology(fleet: Fleet) -> None:
     clients = [fleet[node].connect() for node in (1, 2, 3)]
     fleet.pass_time(50)
     names = [say(fleet, client, "CLUSTER MYID")[0] for client in clients]
@@ -174,8 +174,8 @@ def test_every_node_tells_the_same_of_the_cluster(fleet: Fleet) -> None:
         assert "cluster_known_nodes:3" in say(fleet, client, "CLUSTER INFO")[0].decode()  # type: ignore[attr-defined]
 
 
-def test_a_node_that_is_gone_is_told_as_failed(fleet: Fleet) -> None:
-    """And not at all where clients look for replicas that they can read from."""
+def test_a_dead_node_is_reported_as_failed(fleet: Fleet) -> None:
+    """It is omitted from the replies that clients use to find read replicas."""
     client = fleet[1].connect()
     [[[_, _, *before]]] = say(fleet, client, "CLUSTER SLOTS")  # type: ignore[misc]
     fleet.kill(3)
@@ -185,7 +185,7 @@ def test_a_node_that_is_gone_is_told_as_failed(fleet: Fleet) -> None:
     assert [line.split()[2] for line in text.decode().splitlines()] == ["myself,master", "slave", "slave,fail"]  # type: ignore[attr-defined]
 
 
-def test_replicas_are_those_of_the_leader(fleet: Fleet) -> None:
+def test_replicas_are_listed_under_the_leader(fleet: Fleet) -> None:
     client = fleet[FOLLOWER].connect()
     [master] = say(fleet, fleet[1].connect(), "CLUSTER MYID")
     [own] = say(fleet, client, "CLUSTER MYID")
@@ -198,7 +198,7 @@ def test_replicas_are_those_of_the_leader(fleet: Fleet) -> None:
     ]  # fmt: skip
 
 
-def test_keys_of_a_slot(fleet: Fleet) -> None:
+def test_the_keys_of_a_slot_can_be_queried(fleet: Fleet) -> None:
     client = fleet[1].connect()
     slot = key_slot(b"a")
     assert say(fleet, client, "SET {a}1 x", "SET {a}2 x PX 100", "SET b x", f"CLUSTER COUNTKEYSINSLOT {slot}") == [
@@ -222,7 +222,7 @@ def test_cluster_failover_makes_this_node_the_leader(fleet: Fleet) -> None:
     assert say(fleet, client, "SET k v", "CLUSTER FAILOVER", "CLUSTER FAILOVER TAKEOVER") == [
         b"OK",
         ReplyError("ERR You should send CLUSTER FAILOVER to a replica"),
-        ReplyError("ERR leadership is not taken by force: without a leader the nodes elect one by themselves"),
+        ReplyError("ERR forced failover is not supported: a new leader is elected automatically"),
     ]
 
 
@@ -234,15 +234,15 @@ def test_cluster_failover_makes_this_node_the_leader(fleet: Fleet) -> None:
         ("REPLICATE x", "redraft replicas"), ("FORGET x", "redraft remove"),
     ],
 )  # fmt: skip
-def test_what_would_change_the_cluster_says_how_it_is_done(fleet: Fleet, line: str, instead: str) -> None:
+def test_unsupported_topology_commands_name_the_alternative(fleet: Fleet, line: str, instead: str) -> None:
     [error] = say(fleet, fleet[FOLLOWER].connect(), f"CLUSTER {line}")
-    assert str(error).startswith(f"ERR CLUSTER {line.split()[0]} is not how it is done here")
+    assert str(error).startswith(f"ERR CLUSTER {line.split()[0]} is not supported")
     assert instead in str(error)
 
 
 @pytest.mark.redis_server
-def test_the_shape_of_the_answers_is_that_of_a_real_redis_cluster(tmp_path: Path) -> None:
-    """One real node with all slots, and one redraft node: everything but names and addresses is the same."""
+def test_replies_have_the_same_shape_as_in_redis_cluster(tmp_path: Path) -> None:
+    """Compare with a Redis node that owns all slots: only names and addresses differ."""
     real_server = RedisServer(tmp_path, "--cluster-enabled", "yes", "--cluster-announce-ip", "10.0.0.1")
     try:
         real = Connection(real_server.port)
@@ -264,7 +264,7 @@ def test_the_shape_of_the_answers_is_that_of_a_real_redis_cluster(tmp_path: Path
 
 
 def shape(value: object) -> object:
-    """A reply without what must differ: names of nodes, ports, numbers that count."""
+    """Strip node names, ports and counters from a reply."""
     if isinstance(value, list):
         return [shape(each) for each in value]
     if isinstance(value, dict):
@@ -281,8 +281,9 @@ def shape(value: object) -> object:
     return value
 
 
-def test_a_node_that_passes_commands_on_is_never_redirected(fleet: Fleet) -> None:
-    """Its own clients may know nothing of that. It happens where a leader lost its lease, or slots have moved."""
+def test_forwarded_commands_are_never_redirected(fleet: Fleet) -> None:
+    """The forwarding node's clients may not support redirects. The case arises after a lost lease or a slot
+    migration."""
     node, session, argv = fleet[3].node, fleet[3].connect().session, [b"GET", b"k"]
     command = node.table.lookup(argv)
     assert node.sides[0].resolver.maybe_moved(session, command, argv) is not None

@@ -1,4 +1,4 @@
-"""Runs of refusals and of PINGs: they are looked at together, and answered as they would be one by one."""
+"""Runs of rejected commands and of PINGs are batched, with the same replies as when handled individually."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ CASES = [
 
 
 def outcome(world: World, settle: Callable[[], None], chunks: list[list[str]]) -> object:
-    """What a client is answered for chunks of commands, and what the node counts of them."""
+    """Return the replies and the node's statistics for chunks of commands."""
     client = world.connect()
     for chunk in chunks:
         client.ask(*chunk)
@@ -54,7 +54,7 @@ def outcome(world: World, settle: Callable[[], None], chunks: list[list[str]]) -
 
 
 @pytest.mark.parametrize(("before", "run"), CASES)
-def test_a_run_is_answered_and_counted_as_its_commands_are(before: tuple[str, ...], run: list[str]) -> None:
+def test_a_run_has_the_same_replies_and_statistics_as_single_commands(before: tuple[str, ...], run: list[str]) -> None:
     outcomes = []
     for chunks in ([run], [[line] for line in run]):
         world = World()
@@ -64,7 +64,7 @@ def test_a_run_is_answered_and_counted_as_its_commands_are(before: tuple[str, ..
     assert outcomes[0] == outcomes[1]
 
 
-def test_runs_keep_their_places_among_what_a_follower_passes_on() -> None:
+def test_runs_stay_in_order_among_forwarded_commands() -> None:
     run = ["NOSUCH", "GET", "SET a v", "OTHER", "SET a", "GET a", "PING a", "PING b", "INCR b", "NOSUCH", "GET"]
     outcomes = []
     for chunks in ([run], [[line] for line in run]):
@@ -76,9 +76,7 @@ def test_runs_keep_their_places_among_what_a_follower_passes_on() -> None:
 
 @pytest.mark.parametrize("before", ["SET a v", "GET a"], ids=["forwarded", "waits for a read index"])
 @pytest.mark.parametrize(("line", "name"), [("SET a", b"set"), ("CLIENT GETNAME a", b"client|getname")])
-def test_a_follower_counts_a_wrong_call_once_that_has_to_wait(
-    fleet: Fleet, before: str, line: str, name: bytes
-) -> None:
+def test_a_follower_counts_a_deferred_invalid_command_once(fleet: Fleet, before: str, line: str, name: bytes) -> None:
     client, command = fleet[2].connect(), fleet[2].node.table.find(name)
     say(fleet, client, before, line)
     assert command is not None
@@ -97,7 +95,7 @@ def test_an_unknown_command_that_resembles_exec_does_not_end_a_transaction(name:
     assert client("GET a") is None
 
 
-def test_line_ends_in_unknown_commands_do_not_end_their_errors() -> None:
+def test_newlines_in_an_unknown_command_do_not_split_the_error_reply() -> None:
     client = World().connect()
     client.send(b'x\ny "a\\r\\n+OK" "\\xff\\x00b"\nz\n')
     client.world.settle()
@@ -109,7 +107,7 @@ def test_line_ends_in_unknown_commands_do_not_end_their_errors() -> None:
 
 @pytest.mark.parametrize("node", [1, 2], ids=["leader", "follower"])
 @pytest.mark.parametrize("line", ["NOSUCH a", "SET key{}", "NOSUCH{0} key{0}"])
-def test_hundreds_of_refusals_take_one_turn(fleet: Fleet, node: int, line: str) -> None:
+def test_hundreds_of_rejected_commands_take_one_time_slice(fleet: Fleet, node: int, line: str) -> None:
     world = fleet[node]
     client = world.connect()
     world.clock.look_ns = 20_000
@@ -119,7 +117,7 @@ def test_hundreds_of_refusals_take_one_turn(fleet: Fleet, node: int, line: str) 
     assert len(client.replies()) == world.node.statistics.errors["ERR"] == 500
 
 
-def test_hundreds_of_different_commands_before_auth_take_one_turn() -> None:
+def test_hundreds_of_different_commands_before_auth_take_one_time_slice() -> None:
     world = World(requirepass="p")
     client = world.connect()
     world.clock.look_ns = 20_000

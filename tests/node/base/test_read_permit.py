@@ -1,4 +1,4 @@
-"""What may be read was allowed after it had come in: an earlier permission does not know of a later leader's writes."""
+"""A read needs a permit issued after it arrived, because an earlier permit may miss a newer leader's writes."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ def fleet() -> Fleet:
 
 
 def end_the_lease(fleet: Fleet) -> None:
-    """More time passes than the lease lasts, and nobody's Raft clock ticks."""
+    """Advance time past the lease without ticking Raft."""
     for world in fleet.worlds.values():
         world.clock.ns += 450_000_000
 
 
 def tick_others(fleet: Fleet) -> list[tuple[NodeId, bytes]]:
-    """A tick of nodes 2 and 3, which hear each other; what they say to node 1."""
+    """Tick nodes 2 and 3, which are connected; return their messages to node 1."""
     frames, fleet.frames = fleet.frames, []
     for sender, to, data in frames:
         fleet[to].node.incoming.receive_frame(sender, decode_frame(data))
@@ -44,7 +44,7 @@ def tick_others(fleet: Fleet) -> list[tuple[NodeId, bytes]]:
 
 
 def lead_without_the_first(fleet: Fleet) -> None:
-    """Node 1 sleeps; another leads, and acknowledges a write."""
+    """Suspend node 1 while another node is elected and acknowledges a write."""
     while not any(fleet[node].node.sides[0].serves for node in OTHERS):
         for node in OTHERS:
             fleet[node].clock.ns += RAFT_TICK_MS * 1_000_000
@@ -65,7 +65,7 @@ def deliver(fleet: Fleet, frames: list[tuple[NodeId, bytes]]) -> None:
 
 
 def ask_a_majority(fleet: Fleet, client: Client, *lines: str) -> list[tuple[NodeId, bytes]]:
-    """Node 1, which has no lease, is asked something; the answers of the others, on their way."""
+    """Send a request to node 1, which has no lease; return its peers' undelivered responses."""
     client.ask(*lines)
     fleet[1].tick()
     frames = [(NodeId(1), to, data) for to, data in fleet[1].frames]
@@ -77,7 +77,7 @@ def ask_a_majority(fleet: Fleet, client: Client, *lines: str) -> list[tuple[Node
     return answers
 
 
-def test_a_read_behind_one_that_waits_for_a_majority_needs_a_majority_of_its_own(fleet: Fleet) -> None:
+def test_a_read_queued_behind_a_quorum_check_needs_its_own(fleet: Fleet) -> None:
     client = fleet[1].connect()
     assert say(fleet, client, "SET k old") == [b"OK"]
     end_the_lease(fleet)
@@ -86,12 +86,12 @@ def test_a_read_behind_one_that_waits_for_a_majority_needs_a_majority_of_its_own
     client.ask("GET k")
     fleet[1].tick()
     deliver(fleet, answers)
-    # What was sent first may show what was there then; what was sent after the other's write may not.
+    # The first read may return the old value; the read sent after the new leader's write may not.
     assert client.replies() == [b"old"]
 
 
-def test_what_another_client_sent_later_needs_a_permission_of_its_own(fleet: Fleet) -> None:
-    """The first client's command, executed by a read index, ends the pause that the second waits in."""
+def test_a_later_read_from_another_client_needs_its_own_permit(fleet: Fleet) -> None:
+    """The first client's command, executed under a read index, lifts the pause that blocks the second."""
     client, other = fleet[1].connect(), fleet[1].connect()
     say(fleet, client, "SET k old", "CLIENT PAUSE 1000000 WRITE")
     say(fleet, other, "DEL nothing")
@@ -104,7 +104,7 @@ def test_what_another_client_sent_later_needs_a_permission_of_its_own(fleet: Fle
     assert b"old" not in other.replies()
 
 
-def test_a_read_that_comes_late_in_a_long_tick_is_not_granted_by_the_lease_as_it_was(fleet: Fleet) -> None:
+def test_a_read_late_in_a_long_tick_rechecks_the_lease(fleet: Fleet) -> None:
     """A slow command, or a pause, makes a tick last longer than the lease."""
     client = fleet[1].connect()
     say(fleet, client, "SET k old")
@@ -119,8 +119,8 @@ def test_a_read_that_comes_late_in_a_long_tick_is_not_granted_by_the_lease_as_it
     assert client.replies() == []
 
 
-def test_who_started_anew_is_not_answered_what_it_asked_in_its_earlier_life(fleet: Fleet) -> None:
-    """Both lives count their questions from one."""
+def test_a_restarted_node_ignores_responses_to_requests_from_before_the_restart(fleet: Fleet) -> None:
+    """Request IDs start at 1 after every restart."""
     fleet.settle()
     end_the_lease(fleet)
     leader = fleet[1].node
@@ -137,8 +137,8 @@ def test_who_started_anew_is_not_answered_what_it_asked_in_its_earlier_life(flee
 
 
 @pytest.mark.parametrize("place", [1, 2])
-def test_what_waited_for_a_read_index_has_a_turn_of_its_own(fleet: Fleet, place: int) -> None:
-    """The last turn that was begun is long over; a pipeline goes on as one all the same."""
+def test_commands_that_waited_for_a_read_index_get_a_new_time_slice(fleet: Fleet, place: int) -> None:
+    """The previous time slice has long expired, but the pipeline still continues as one batch."""
     client = fleet[place].connect()
     end_the_lease(fleet)
     client.ask("GET k", "GET j", "STRLEN k", "EXISTS k")
@@ -152,10 +152,10 @@ def test_what_waited_for_a_read_index_has_a_turn_of_its_own(fleet: Fleet, place:
 
 
 @pytest.mark.parametrize("clients", [1, 8], ids=["alone", "in a crowd"])
-def test_a_look_at_the_lease_does_not_permit_what_comes_in_after_it(
+def test_a_lease_check_does_not_cover_later_client_input(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch, clients: int
 ) -> None:
-    """No time passes between the two. A crowd looks at the lease once more, when it is executed."""
+    """No time passes between the two. A read batch checks the lease again when it executes."""
     node = fleet[1].node
     sessions = [fleet[1].connect().session for _ in range(clients)]
     earlier = node.sides[0].leadership.permission()
@@ -169,17 +169,15 @@ def test_a_look_at_the_lease_does_not_permit_what_comes_in_after_it(
     assert not any(session.out for session in sessions)
 
 
-def test_a_look_at_the_lease_does_not_permit_what_another_node_passes_on_after_it(
-    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The follower passes the transaction on as a whole."""
+def test_a_lease_check_does_not_cover_later_forwarded_requests(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The follower forwards the whole transaction."""
     earlier = fleet[1].node.sides[0].leadership.permission()
     monkeypatch.setattr(fleet[1].node.sides[0].leadership, "permission", lambda: earlier)
     with pytest.raises(OutdatedPermissionError):
         say(fleet, fleet[2].connect(), "MULTI", "GET k", "EXEC")
 
 
-def test_a_permission_does_not_hold_for_what_a_blocked_session_has_sent_since(
+def test_a_permit_does_not_cover_later_input_of_a_blocked_session(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client, node = fleet[1].connect(), fleet[1].node
@@ -192,8 +190,8 @@ def test_a_permission_does_not_hold_for_what_a_blocked_session_has_sent_since(
         node.desk.resume(client.session)
 
 
-def test_a_read_index_does_not_permit_a_read_that_came_in_after_it_was_asked_for(fleet: Fleet) -> None:
-    """The late read is smuggled into the round that is under way."""
+def test_a_read_index_does_not_cover_a_read_that_arrived_after_it_was_requested(fleet: Fleet) -> None:
+    """The test injects the late read into the round in progress."""
     reads = fleet[2].node.sides[0].reads
     for client in (fleet[2].connect(), fleet[2].connect()):
         client.ask("GET k")
@@ -205,15 +203,13 @@ def test_a_read_index_does_not_permit_a_read_that_came_in_after_it_was_asked_for
 
 
 @pytest.mark.parametrize("line", ["BLPOP list 0", "XREAD BLOCK 0 STREAMS stream $"])
-def test_a_read_index_executes_nothing_that_was_ended_by_an_earlier_command_of_its_round(
-    fleet: Fleet, line: str
-) -> None:
+def test_a_read_index_round_skips_reads_ended_by_an_earlier_command_of_the_round(fleet: Fleet, line: str) -> None:
     client, other = fleet[1].connect(), fleet[1].connect()
     end_the_lease(fleet)
     client.ask("GET k", f"CLIENT UNBLOCK {other.id}")
     other.ask(line, "PING")
     fleet.tick_all()
-    end_the_lease(fleet)  # the answers come too late to renew it
+    end_the_lease(fleet)  # the responses arrive too late to renew the lease
     fleet.settle()
     assert client.replies() == [None, 1]
     assert other.replies() == [None, b"PONG"]

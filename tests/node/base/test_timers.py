@@ -1,4 +1,4 @@
-"""Timers that were called off leave nothing, and sessions that are gone neither."""
+"""Cancelled timers and closed sessions do not leak."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from support.fleet import Fleet
 from support.world import World
 
 
-def test_timers_fire_in_order_and_not_when_called_off() -> None:
+def test_timers_fire_in_order_unless_cancelled() -> None:
     timers, fired = Timers(), []
     random = Random(1)
     made = {}
@@ -35,7 +35,7 @@ def test_timers_fire_in_order_and_not_when_called_off() -> None:
     assert timers.next_ns() is None
 
 
-def test_waits_that_were_served_keep_no_timers(world: World) -> None:
+def test_served_blocking_commands_leave_no_timers(world: World) -> None:
     worker, other = world.connect(), world.connect()
     world.connect().ask("BLPOP idle 3000")
     for _ in range(4 * FEW):
@@ -47,7 +47,7 @@ def test_waits_that_were_served_keep_no_timers(world: World) -> None:
     assert len(world.node.desk.timers._heap) <= FEW + 1
 
 
-def test_an_unblocked_command_of_the_node_keeps_no_timer(world: World) -> None:
+def test_an_unblocked_session_command_leaves_no_timer(world: World) -> None:
     sleeper, other = world.connect(), world.connect()
     for _ in range(4 * FEW):
         sleeper.ask("WAIT 1 1000000")
@@ -58,7 +58,7 @@ def test_an_unblocked_command_of_the_node_keeps_no_timer(world: World) -> None:
 
 
 @pytest.mark.parametrize("command", ["INCR n", "BLPOP l 0", "BLPOP l 100", "WAIT 1 0", "GET n"])
-def test_a_client_that_goes_while_its_command_is_elsewhere_is_freed(command: str) -> None:
+def test_a_client_that_disconnects_during_a_forwarded_command_is_freed(command: str) -> None:
     fleet = Fleet()
     fleet.elect()
     world = fleet[2]
@@ -68,7 +68,7 @@ def test_a_client_that_goes_while_its_command_is_elsewhere_is_freed(command: str
         return sum(type(each) is Session for each in gc.get_objects())
 
     gc.collect()
-    gc.disable()  # as in a server, where old garbage stays
+    gc.disable()  # as in a server, where old objects are not collected
     try:
         before = sessions()
         for _ in range(20):

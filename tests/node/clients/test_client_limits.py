@@ -1,4 +1,4 @@
-"""What a client may have held for it: commands that wait or are queued, bytes before AUTH; and who speaks HTTP."""
+"""Input limits for pending, queued and unauthenticated commands, and rejection of HTTP requests."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ MB = 1 << 20
 
 
 def fields(listing: bytes, name: bytes) -> dict[bytes, bytes]:
-    """The fields of the client of that name."""
+    """Return the CLIENT LIST fields of the named client."""
     lines = [dict(field.split(b"=", 1) for field in line.split()) for line in listing.splitlines()]
     return next(line for line in lines if line[b"name"] == name)
 
@@ -50,7 +50,7 @@ def test_commands_behind_a_pause_count_as_input(world: World, client: Client, ot
     assert client.closed
 
 
-def test_commands_behind_one_that_is_passed_on_count_as_input() -> None:
+def test_commands_behind_a_forwarded_one_count_as_input() -> None:
     fleet = Fleet()
     fleet.elect()
     client, other = fleet[2].connect(), fleet[2].connect()
@@ -63,7 +63,7 @@ def test_commands_behind_one_that_is_passed_on_count_as_input() -> None:
     assert client.closed
 
 
-def test_what_multi_has_queued_counts_as_input(world: World, client: Client, other: Client) -> None:
+def test_commands_queued_by_multi_count_as_input(world: World, client: Client, other: Client) -> None:
     other("CONFIG SET client-query-buffer-limit 1mb")
     client("CLIENT SETNAME queues")
     client("MULTI")
@@ -77,7 +77,7 @@ def test_what_multi_has_queued_counts_as_input(world: World, client: Client, oth
     assert client.closed
 
 
-def test_a_new_transaction_is_counted_anew(world: World, client: Client, other: Client) -> None:
+def test_a_new_transaction_resets_the_count(world: World, client: Client, other: Client) -> None:
     other("CONFIG SET client-query-buffer-limit 1mb")
     for _ in range(5):
         client.send(b"MULTI\r\n" + set_of(300_000) * 2 + b"EXEC\r\n")
@@ -85,7 +85,7 @@ def test_a_new_transaction_is_counted_anew(world: World, client: Client, other: 
         assert client.replies()[-1] == [b"OK", b"OK"]
 
 
-def test_before_auth_a_megabyte_of_input_is_the_most() -> None:
+def test_input_before_auth_is_limited_to_one_megabyte() -> None:
     world = World(requirepass="secret")
     client = world.connect()
     client("NOSUCH")
@@ -96,7 +96,7 @@ def test_before_auth_a_megabyte_of_input_is_the_most() -> None:
 
 
 @pytest.mark.parametrize("line", [b"POST / HTTP/1.1\r\n", b"Host: localhost\r\n", b"*2\r\n$4\r\npost\r\n$1\r\n/\r\n"])
-def test_who_speaks_http_is_cut_off_and_told_of_once_a_minute(
+def test_http_clients_are_disconnected_and_logged_once_a_minute(
     world: World, line: bytes, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.WARNING, "redraft.node")
@@ -107,8 +107,8 @@ def test_who_speaks_http_is_cut_off_and_told_of_once_a_minute(
         assert client.closed
         assert client.raw == b""
     [told] = [record.getMessage() for record in caplog.records]
-    assert told.startswith("Possible SECURITY ATTACK detected.")
-    assert told.endswith("Connection from 10.1.1.1:2222 aborted.")
+    assert told.startswith("disconnected client 10.1.1.1:2222: HTTP request")
+    assert told.endswith("cross-protocol attack from a web page")
     assert world.connect()("EXISTS k") == 0
     world.advance(61_000)
     world.connect().send(line)
@@ -116,7 +116,7 @@ def test_who_speaks_http_is_cut_off_and_told_of_once_a_minute(
     assert len(caplog.records) == 2
 
 
-def test_http_in_a_transaction_is_cut_off_too(world: World, client: Client) -> None:
+def test_http_inside_a_transaction_also_disconnects(world: World, client: Client) -> None:
     client.send(b"MULTI\r\nPOST /\r\nEXEC\r\n")
     world.settle()
     assert client.closed

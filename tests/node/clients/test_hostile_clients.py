@@ -1,4 +1,4 @@
-"""What a client sends stops no node, whatever the nodes' settings are, and by whatever road it comes."""
+"""No client input crashes a node, under any settings and on any request path."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ WORDS = ["DATABASES 1000000", "WAITER 7", "UNBLOCK ALL", "UNBLOCK 7", "Waiter"]
 
 
 def more_databases(fleet: Fleet, node: int) -> None:
-    """A node is started again with `databases 64` in its configuration file."""
+    """Restart a node with `databases 64` in its configuration file."""
     fleet.kill(node)
     fleet[node].settings = Settings(databases=64)
     fleet.start(node)
@@ -30,7 +30,7 @@ def more_databases(fleet: Fleet, node: int) -> None:
 
 
 def asked(fleet: Fleet, *lines: str, transaction: bool = False, database: int = 20, token: int = 0) -> bytes:
-    """What the leader, node 1, answers to a request of node 2."""
+    """Return the leader's (node 1) response to a request from node 2."""
     commands = b"".join(pack(tuple(line.encode().split())) for line in lines)
     node = fleet[1].node
     term = node.sides[0].shard.raft.term if token else 0
@@ -50,7 +50,7 @@ def everywhere_alike(fleet: Fleet) -> None:
     assert len({repr(state(world.node.sides[0].shard.keyspace)) for world in fleet.worlds.values()}) == 1
 
 
-def test_databases_are_selected_by_what_the_log_says_of_them() -> None:
+def test_select_uses_the_replicated_database_count() -> None:
     fleet = Fleet()
     fleet.elect()
     more_databases(fleet, 2)
@@ -68,7 +68,7 @@ def test_databases_are_selected_by_what_the_log_says_of_them() -> None:
 
 @pytest.mark.parametrize("transaction", [False, True])
 def test_a_database_that_only_another_node_knows_is_answered_with_an_error(*, transaction: bool) -> None:
-    """As an older version passes on what was selected by its own settings."""
+    """An older version forwards a database number validated only against its own settings."""
     fleet = Fleet()
     fleet.elect()
     lines = ["SET k v", "GET k", "MSET a 1 b 2", "LPOP k", "DEL k", "TTL k", "FLUSHALL", "KEYS *"]
@@ -89,7 +89,7 @@ def test_a_database_that_only_another_node_knows_is_answered_with_an_error(*, tr
 
 @pytest.mark.parametrize("node", [1, 2])
 @pytest.mark.parametrize("word", WORDS)
-def test_the_words_of_the_log_are_not_a_client_s_to_send(node: int, word: str) -> None:
+def test_clients_cannot_send_internal_log_commands(node: int, word: str) -> None:
     fleet = Fleet()
     fleet.elect()
     client = fleet[node].connect()
@@ -105,7 +105,7 @@ def test_the_words_of_the_log_are_not_a_client_s_to_send(node: int, word: str) -
     everywhere_alike(fleet)
 
 
-def test_a_request_that_no_session_can_have_made_cuts_the_link() -> None:
+def test_a_malformed_forwarded_request_closes_the_link() -> None:
     fleet = Fleet()
     fleet.elect()
     for request in (
@@ -139,8 +139,8 @@ def test_a_session_command_that_fails_unexpectedly_is_logged_and_answered(
         world.tick()
 
 
-def test_a_number_of_thousands_of_digits_is_the_clients_error_wherever_it_stands() -> None:
-    """Python's `int` refuses it with a ValueError, also where keys are looked for and no handler runs yet."""
+def test_a_huge_number_in_any_argument_is_a_client_error() -> None:
+    """Python's `int` raises ValueError for it, even during key extraction, before any handler runs."""
     world = WorldOfFour()
     for declared in world.node.table:
         for command in (declared, *declared.public_subcommands()):

@@ -1,4 +1,4 @@
-"""Commands that look at much are answered over several ticks, and nobody else waits (see `redraft.node.clients.incremental`)."""
+"""Expensive commands run across several ticks without blocking others (`redraft.node.clients.incremental`)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ PING = b"*1\r\n$4\r\nPING\r\n"
 
 @pytest.fixture
 def busy() -> World:
-    """A node with many clients, on which work takes time."""
+    """A node with many clients, whose clock advances as it works."""
     world = World()
     for _ in range(CLIENTS):
         world.connect()
@@ -25,7 +25,7 @@ def busy() -> World:
 
 
 def ticks_until_answered(world: World, client: Client) -> tuple[int, Any]:
-    """How many ticks a command takes that was sent, and its reply. Another client is answered in each."""
+    """Return the tick count and reply of a pending command, checking that another client is served in each tick."""
     other, ticks = world.connect(), 0
     while not (found := client.replies()):
         other.send(PING)
@@ -44,7 +44,7 @@ def test_all_clients_are_listed_over_several_ticks(busy: World) -> None:
     assert sum(b"cmd=client|list" in line for line in listed.splitlines()) == 1
 
 
-def test_the_slow_log_tells_how_long_all_slices_took(busy: World) -> None:
+def test_the_slow_log_records_the_total_time_of_all_steps(busy: World) -> None:
     client = busy.connect()
     client.send(b"CLIENT LIST\r\n")
     ticks, _ = ticks_until_answered(busy, client)
@@ -64,14 +64,14 @@ def test_keys_are_counted_by_slot_over_several_ticks(busy: World) -> None:
     assert sum(figures[1] for _, figures in cast(list[Any], slots)) == KEYS
 
 
-def test_a_transaction_is_not_divided(busy: World) -> None:
+def test_a_transaction_does_not_run_incrementally(busy: World) -> None:
     client = busy.connect()
     client.send(b"MULTI\r\nCLIENT LIST\r\nEXEC\r\n")
     busy.tick()
     assert len(client.replies()[-1][0].splitlines()) == CLIENTS + 1
 
 
-def test_who_leaves_before_the_answer_is_forgotten(busy: World) -> None:
+def test_a_client_that_disconnects_before_the_reply_is_cleaned_up(busy: World) -> None:
     client = busy.connect()
     client.send(b"CLIENT LIST\r\n")
     busy.tick()

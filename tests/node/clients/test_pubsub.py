@@ -1,5 +1,4 @@
-"""Channels: who hears what, at which node, in which order. What clients are told is compared with Redis in
-`oracle.test_channels_against_redis`."""
+"""Pub/sub delivery and ordering across nodes. `oracle.test_channels_against_redis` compares the replies with Redis."""
 
 from __future__ import annotations
 
@@ -18,7 +17,7 @@ def message(channel: str, text: str) -> list[bytes]:
     return [b"message", channel.encode(), text.encode()]
 
 
-def test_everybody_who_listens_hears_a_message_once_in_the_publisher_s_order(world: World) -> None:
+def test_each_subscriber_receives_messages_once_in_publish_order(world: World) -> None:
     listeners = [world.connect() for _ in range(5)]
     for listener in listeners:
         listener("SUBSCRIBE x")
@@ -28,7 +27,7 @@ def test_everybody_who_listens_hears_a_message_once_in_the_publisher_s_order(wor
         assert listener.replies() == [message("x", str(number)) for number in range(100)]
 
 
-def test_who_hangs_up_or_quits_listens_no_more(world: World, client: Client, other: Client) -> None:
+def test_disconnecting_or_quitting_unsubscribes(world: World, client: Client, other: Client) -> None:
     client.pipeline("SUBSCRIBE x", "PSUBSCRIBE *")
     other("SUBSCRIBE x")
     third = world.connect()
@@ -42,7 +41,7 @@ def test_who_hangs_up_or_quits_listens_no_more(world: World, client: Client, oth
     assert third("PUBSUB NUMPAT") == 0
 
 
-def test_thousands_who_listen_to_one_channel_are_sent_its_messages_some_in_each_tick(world: World) -> None:
+def test_delivery_to_thousands_of_subscribers_is_spread_over_ticks(world: World) -> None:
     listeners = [world.connect() for _ in range(2 * SENT_SOON + 1)]
     for listener in listeners:
         listener.ask("SUBSCRIBE x")
@@ -71,7 +70,7 @@ def test_a_message_is_encoded_once_for_each_protocol(world: World, client: Clien
     assert held[0] == held[1].replace(b">", b"*", 1)
 
 
-def test_a_message_stands_between_the_replies_of_its_client_never_within_one(world: World, client: Client) -> None:
+def test_a_message_is_never_delivered_inside_a_reply(world: World, client: Client) -> None:
     client("HELLO 3")
     client("SUBSCRIBE x")
     other = world.connect()
@@ -85,7 +84,7 @@ def test_a_message_stands_between_the_replies_of_its_client_never_within_one(wor
     assert client.replies() == [b"OK", b"1", message("x", "1")]
 
 
-def test_what_a_client_wrote_before_it_published_is_there_when_the_message_comes(world: World) -> None:
+def test_writes_before_a_publish_are_visible_when_the_message_arrives(world: World) -> None:
     listener, writer = world.connect(), world.connect()
     listener("SUBSCRIBE x")
     world.hold = True
@@ -98,7 +97,7 @@ def test_what_a_client_wrote_before_it_published_is_there_when_the_message_comes
     assert writer.replies() == [b"OK", 1]
 
 
-def test_a_pattern_that_would_take_for_ever_elsewhere_takes_no_time(client: Client, other: Client) -> None:
+def test_a_pathological_pattern_matches_quickly(client: Client, other: Client) -> None:
     client("PSUBSCRIBE", "*a" * 500 + "*b")
     client("PSUBSCRIBE", "*" * 10_000 + "b")
     assert other("PUBLISH", "a" * 10_000, "m") == 0
@@ -106,8 +105,8 @@ def test_a_pattern_that_would_take_for_ever_elsewhere_takes_no_time(client: Clie
 
 
 @pytest.mark.parametrize("seed", range(tries(3)))
-def test_who_hears_what_follows_from_who_listens_to_what(seed: int) -> None:
-    """Against a model: for each client the set of what it listens to."""
+def test_delivery_matches_the_subscriptions(seed: int) -> None:
+    """The model is a set of subscriptions per client."""
     random, world = Random(seed), World()
     clients = [world.connect() for _ in range(6)]
     for client in clients[:3]:
@@ -149,10 +148,10 @@ def test_who_hears_what_follows_from_who_listens_to_what(seed: int) -> None:
                 assert {client: sorted(client.replies()) for client in clients} == expected
 
 
-# At several nodes.
+# Across nodes.
 
 
-def test_a_message_reaches_those_who_listen_at_all_nodes(fleet: Fleet) -> None:
+def test_a_message_reaches_subscribers_on_all_nodes(fleet: Fleet) -> None:
     listeners = [fleet[node].connect() for node in (1, 2, 3)]
     for listener in listeners:
         say(fleet, listener, "SUBSCRIBE x", "PSUBSCRIBE y*", "SSUBSCRIBE z")
@@ -177,7 +176,7 @@ def test_publishing_needs_no_leader_and_leaves_nothing_in_the_log(fleet: Fleet) 
     assert fleet[2].node.sides[0].shard.raft.commit_index == last
 
 
-def test_a_transaction_that_the_leader_executes_publishes_where_its_client_is(fleet: Fleet) -> None:
+def test_a_forwarded_transaction_publishes_on_the_node_of_its_client(fleet: Fleet) -> None:
     publisher, listener, far = fleet[2].connect(), fleet[2].connect(), fleet[1].connect()
     say(fleet, listener, "SUBSCRIBE x")
     say(fleet, far, "SUBSCRIBE x")

@@ -1,4 +1,4 @@
-"""What one client publishes is heard in its order everywhere, though its scripts publish at another node."""
+"""A client's messages arrive in order on every node, even if its scripts publish on another node."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def heard(listeners: list[Client]) -> list[bytes]:
 
 
 def delay(fleet: Fleet, sender: int, to: int) -> list:
-    """Have the nodes work while one link brings nothing; the frames that are on it."""
+    """Run the cluster with one link stalled, and return that link's undelivered frames."""
     late = []
     for _ in range(15):
         fleet.tick_all()
@@ -40,7 +40,7 @@ def delay(fleet: Fleet, sender: int, to: int) -> list:
     return late
 
 
-def test_a_transaction_at_a_follower_publishes_in_its_order(fleet: Fleet, listeners: list[Client]) -> None:
+def test_a_transaction_on_a_follower_publishes_in_order(fleet: Fleet, listeners: list[Client]) -> None:
     say(fleet, fleet[2].connect(), "PSUBSCRIBE *")
     replies = say(fleet, fleet[2].connect(), "MULTI", "SET z 1", "PUBLISH c 3", f"{BY_SCRIPT} 4", "PUBLISH c 5", "EXEC")
     assert replies[-1] == [b"OK", 2, 1, 2]
@@ -48,7 +48,7 @@ def test_a_transaction_at_a_follower_publishes_in_its_order(fleet: Fleet, listen
 
 
 @pytest.mark.parametrize("slow", [1, 2])
-def test_a_slow_link_changes_no_order(fleet: Fleet, listeners: list[Client], slow: int) -> None:
+def test_a_slow_link_does_not_reorder_messages(fleet: Fleet, listeners: list[Client], slow: int) -> None:
     fleet[2].connect().ask("PUBLISH c 1", f"{BY_SCRIPT} 2", "PUBLISH c 3", "PUBLISH c 4", f"{BY_SCRIPT} 5")
     fleet.frames = delay(fleet, slow, 3) + fleet.frames
     fleet.settle()
@@ -96,7 +96,7 @@ def test_a_node_that_was_restarted_does_not_wait_for_an_old_message(fleet: Fleet
 
 
 @pytest.mark.parametrize(("key", "reply", "message"), [("other", [1, 1], b"x"), ("w", None, b"")])
-def test_a_transaction_that_publishes_behind_a_script_fails_only_if_that_changes_what_it_watches(
+def test_a_transaction_publishing_after_a_script_aborts_only_if_a_watched_key_changes(
     fleet: Fleet, listeners: list[Client], key: str, reply: object, message: bytes
 ) -> None:
     client = fleet[2].connect()

@@ -1,4 +1,4 @@
-"""Replies: in the order of requests, not before what they tell is durable, and the same however the bytes come."""
+"""Replies are in request order, wait for durability, and do not depend on how the input is chunked."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ GET_OF_A_LIST_OF_WORDS = "GET key word"
 WRONG_ARITY = ReplyError("ERR wrong number of arguments for 'get' command")
 
 
-def test_replies_come_in_the_order_of_requests_while_an_fsync_is_under_way(world: World, client: Client) -> None:
+def test_replies_stay_in_request_order_during_an_fsync(world: World, client: Client) -> None:
     world.hold = True
     client.ask("PING", "SET key 1", "PING 2", "GET key", GET_OF_A_LIST_OF_WORDS, "INCR key", "CLIENT ID", "GET key")
     world.settle()
@@ -42,7 +42,7 @@ def test_a_write_is_answered_only_when_it_is_durable(world: World, client: Clien
     assert world.connect()("GET key") is None, "it was never on the disk, and nobody was told that it was"
 
 
-def test_what_was_answered_survives_the_loss_of_the_process(world: World, client: Client) -> None:
+def test_acknowledged_writes_survive_a_crash(world: World, client: Client) -> None:
     assert client("SET key value") == b"OK"
     world.restart()
     assert world.connect()("GET key") == b"value"
@@ -99,7 +99,7 @@ def test_writes_that_come_during_an_fsync_share_the_next_entry(world: World) -> 
     assert world.node.sides[0].shard.raft.last_index == before + 1
 
 
-def test_a_client_that_hangs_up_leaves_its_write_behind(world: World, client: Client, other: Client) -> None:
+def test_a_write_is_applied_even_if_its_client_disconnects(world: World, client: Client, other: Client) -> None:
     world.hold = True
     client.ask("SET key value")
     world.settle()
@@ -120,7 +120,7 @@ COMMANDS = [
 
 
 def random_commands(random: Random, count: int) -> list[bytes]:
-    """Commands on few keys, so that they meet."""
+    """Commands on a few keys, so that they conflict."""
     packed = []
     for _ in range(count):
         line = random.choice(COMMANDS).format(
@@ -131,7 +131,7 @@ def random_commands(random: Random, count: int) -> list[bytes]:
 
 
 def one_by_one(commands: list[bytes]) -> bytes:
-    """The replies of a fresh node to commands, each sent when the one before was answered."""
+    """Return a fresh node's replies to the commands, sent without pipelining."""
     world = World()
     client = world.connect()
     for command in commands:
@@ -142,7 +142,7 @@ def one_by_one(commands: list[bytes]) -> bytes:
 
 
 def in_chunks(commands: list[bytes], random: Random) -> bytes:
-    """The replies of a fresh node to the same bytes, cut anywhere, while the disk is slow now and then."""
+    """Return a fresh node's replies to the same bytes, chunked arbitrarily and with occasional slow fsyncs."""
     world = World()
     client = world.connect()
     data = b"".join(commands)
@@ -151,7 +151,7 @@ def in_chunks(commands: list[bytes], random: Random) -> bytes:
         if random.random() < 0.3:
             world.hold = not world.hold
         if random.random() < 0.3:
-            # Another client's writes make entries and ticks come apart differently.
+            # Another client's writes shift the entry and tick boundaries.
             world.connect().ask("SELECT 5", "INCR elsewhere")
         client.send(data[start:end])
         if random.random() < 0.8:
@@ -162,14 +162,14 @@ def in_chunks(commands: list[bytes], random: Random) -> bytes:
 
 
 @pytest.mark.parametrize("seed", range(tries(40)))
-def test_cuts_and_slow_disks_change_no_reply(seed: int) -> None:
+def test_chunking_and_slow_disks_do_not_change_replies(seed: int) -> None:
     random = Random(seed)
     commands = random_commands(random, random.randrange(1, 40))
     assert in_chunks(commands, random) == one_by_one(commands), f"seed {seed}: {commands}"
 
 
-def test_a_reply_of_every_kind_comes_behind_a_write_that_waits(world: World, client: Client) -> None:
-    """Each command alone behind a write: its reply is the second, whatever road it takes."""
+def test_every_kind_of_reply_waits_for_an_earlier_pending_write(world: World, client: Client) -> None:
+    """Each command follows one write, and its reply comes second on every request path."""
     for line in COMMANDS:
         fresh = World()
         sender = fresh.connect()
@@ -208,7 +208,7 @@ def test_a_write_that_finds_no_key_needs_no_entry(world: World, client: Client, 
     assert world.log.last_index() == last + 1, "the transaction is logged"
 
 
-def test_a_pfcount_that_keeps_no_count_needs_no_entry(world: World, client: Client) -> None:
+def test_a_pfcount_that_caches_nothing_needs_no_entry(world: World, client: Client) -> None:
     client.pipeline(
         "PFADD a 1 2", "PFADD b 3", "PFADD due 4", "PEXPIRE due 50", "DEBUG SET-ACTIVE-EXPIRE 0", "PFCOUNT a"
     )
@@ -222,7 +222,7 @@ def test_a_pfcount_that_keeps_no_count_needs_no_entry(world: World, client: Clie
     assert world.log.last_index() == last + 2
 
 
-def test_a_write_that_may_find_a_key_goes_behind_the_writes_that_are_under_way(world: World, client: Client) -> None:
+def test_a_write_that_may_find_a_key_is_ordered_after_pending_writes(world: World, client: Client) -> None:
     other = world.connect()
     world.hold = True
     client.ask("RPUSH k a")
@@ -233,7 +233,7 @@ def test_a_write_that_may_find_a_key_goes_behind_the_writes_that_are_under_way(w
     assert (client.replies(), other.replies()) == ([1], [b"a"])
 
 
-def test_a_key_that_is_due_is_there_until_the_log_says_that_it_is_gone(world: World, client: Client) -> None:
+def test_an_expired_key_exists_until_the_log_expires_it(world: World, client: Client) -> None:
     client.pipeline("RPUSH k a", "PEXPIRE k 50", "DEBUG SET-ACTIVE-EXPIRE 0")
     last = world.log.last_index()
     world.advance(50)
@@ -241,7 +241,7 @@ def test_a_key_that_is_due_is_there_until_the_log_says_that_it_is_gone(world: Wo
     assert world.log.last_index() == last + 1
 
 
-def test_a_pipeline_of_gets_answers_what_each_would_alone(client: Client) -> None:
+def test_pipelined_gets_reply_like_single_gets(client: Client) -> None:
     client.pipeline("SET a 1", "SET b 2", "APPEND b 3", "LPUSH l x", "SET gone 1 PX 1", "SET stays 1 PX 100")
     client.world.advance(10)
     keys = ["a", "a", "none", "a", "b", "a", "l", "gone", "stays"]
@@ -256,7 +256,7 @@ def test_a_pipeline_of_gets_answers_what_each_would_alone(client: Client) -> Non
     ("DEL key", "EXISTS key", 0),
     ("MSET key new other new", "DBSIZE", 2),
 ])  # fmt: skip
-def test_a_read_sees_a_write_that_was_not_to_be_answered(
+def test_a_read_sees_a_write_whose_reply_was_suppressed(
     client: Client, silence: str, write: str, read: str, reply: object
 ) -> None:
     client("SET key old")

@@ -1,4 +1,4 @@
-"""Fairness: what one client has of a tick, and that nothing of its replies changes by it (see `redraft.node.clients.scheduler`)."""
+"""Time slices limit each client's share of a tick without changing its replies (`redraft.node.clients.scheduler`)."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ from support.tries import tries
 from support.world import Client, World
 
 LOOK_NS = TURN_NS // 100
-"""With this a turn is over after a hundred looks at the clock, one between two commands."""
+"""Makes a time slice last 100 clock reads, at one read per command."""
 PING = b"*1\r\n$4\r\nPING\r\n"
 
 
 @pytest.fixture
 def busy(world: World) -> World:
-    """A world in which work takes time."""
+    """A test node whose clock advances as it works."""
     world.clock.look_ns = LOOK_NS
     return world
 
 
-def test_who_comes_behind_a_flood_is_answered_in_the_same_tick(busy: World) -> None:
+def test_a_client_behind_a_flood_is_served_in_the_same_tick(busy: World) -> None:
     flood, other = busy.connect(), busy.connect()
     flood.send(PING * 1000)
     other.send(PING)
@@ -48,7 +48,7 @@ def test_a_large_chunk_is_parsed_in_pieces(busy: World, unit: bytes) -> None:
     assert other.replies() == [b"PONG"]
 
 
-def test_a_flood_before_auth_has_turns_too(world: World) -> None:
+def test_a_flood_before_auth_is_time_sliced(world: World) -> None:
     world = World(requirepass="secret")
     world.clock.look_ns = LOOK_NS
     client, other = world.connect(), world.connect()
@@ -67,7 +67,7 @@ def test_a_flood_before_auth_has_turns_too(world: World) -> None:
     assert replies[20_000:] == [b"OK", b"PONG"]
 
 
-def test_a_slow_read_is_followed_by_a_look_at_the_turn(world: World) -> None:
+def test_the_time_slice_is_checked_after_a_slow_read(world: World) -> None:
     client = world.connect()
     client("RPUSH", "l", *range(10))
     command = world.node.table.find(b"lrange")
@@ -82,7 +82,7 @@ def test_a_slow_read_is_followed_by_a_look_at_the_turn(world: World) -> None:
     assert len(client.replies()) >= 42
 
 
-def test_writes_count_by_what_their_command_takes(world: World) -> None:
+def test_writes_are_charged_by_the_cost_of_their_command(world: World) -> None:
     client = world.connect()
     client("SET", "k", "v")
     command = world.node.table.find(b"set")
@@ -98,7 +98,7 @@ def test_writes_count_by_what_their_command_takes(world: World) -> None:
 
 
 @pytest.mark.parametrize("line", ["SORT s LIMIT 0 1", "SUNIONSTORE d s", "ZUNIONSTORE d 1 s", "COPY s d REPLACE"])
-def test_writes_that_walk_through_large_values_have_a_tick_each(world: World, client: Client, line: str) -> None:
+def test_writes_that_traverse_large_values_take_one_tick_each(world: World, client: Client, line: str) -> None:
     client.pipeline(*[line] * 100)  # so far the command has taken no time
     client("SADD", "s", *range(2000))
     client.ask(*[line] * 5)
@@ -108,7 +108,7 @@ def test_writes_that_walk_through_large_values_have_a_tick_each(world: World, cl
 
 
 @pytest.mark.parametrize("ticks", range(5))
-def test_a_follower_passes_them_on_one_by_one_also_to_the_next_leader(fleet: Fleet, ticks: int) -> None:
+def test_a_follower_forwards_slow_writes_one_by_one_even_to_a_new_leader(fleet: Fleet, ticks: int) -> None:
     client, leader = fleet[3].connect(), fleet[1].node
     say(fleet, client, "SADD s " + " ".join(map(str, range(1100))))
     before = leader.sides[0].shard.applied.index
@@ -121,7 +121,7 @@ def test_a_follower_passes_them_on_one_by_one_also_to_the_next_leader(fleet: Fle
     assert leader.sides[0].shard.applied.index > before + 4
 
 
-def test_a_read_that_was_quick_so_far_is_timed_by_itself(world: World, client: Client) -> None:
+def test_a_previously_fast_read_is_timed_individually(world: World, client: Client) -> None:
     client.pipeline(*["SMEMBERS s"] * 100)
     world.clock.look_ns = TURN_NS
     client.ask(*["SMEMBERS s"] * 50)
@@ -129,7 +129,7 @@ def test_a_read_that_was_quick_so_far_is_timed_by_itself(world: World, client: C
     assert len(client.replies()) == 1
 
 
-def test_a_protocol_error_is_told_behind_all_that_was_sent_before(busy: World) -> None:
+def test_a_protocol_error_follows_all_earlier_replies(busy: World) -> None:
     client = busy.connect()
     client.send(PING * 500 + b"*1\r\n+PING\r\n" + PING * 100_000)
     busy.settle()
@@ -140,7 +140,7 @@ def test_a_protocol_error_is_told_behind_all_that_was_sent_before(busy: World) -
     assert not client.session.unread
 
 
-def test_a_client_that_rests_and_goes_leaves_nothing(busy: World) -> None:
+def test_a_descheduled_client_that_disconnects_is_cleaned_up(busy: World) -> None:
     client = busy.connect()
     client.send(b"x\ny\n" * 200_000)
     busy.tick()
@@ -150,7 +150,7 @@ def test_a_client_that_rests_and_goes_leaves_nothing(busy: World) -> None:
     busy.settle()
 
 
-def test_a_flood_at_a_follower_has_turns() -> None:
+def test_a_flood_on_a_follower_is_time_sliced() -> None:
     fleet = Fleet()
     fleet.elect()
     follower = fleet[2]
@@ -165,7 +165,7 @@ def test_a_flood_at_a_follower_has_turns() -> None:
     assert len(flood.replies()) > 800
 
 
-def test_what_a_follower_passes_on_has_turns_at_the_leader() -> None:
+def test_forwarded_commands_are_time_sliced_on_the_leader() -> None:
     fleet = Fleet()
     fleet.elect()
     leader, follower = fleet[1], fleet[2]
@@ -191,7 +191,7 @@ COMMANDS = [
 
 
 def chunks(random: Random) -> list[bytes]:
-    """Random commands as a client may send them, inline or not, cut anywhere."""
+    """Random commands, inline or RESP, chunked arbitrarily."""
     parts = []
     for _ in range(random.randint(50, 400)):
         line = random.choice(COMMANDS).format(random.randint(0, 9), random.randint(0, 2)).encode()
@@ -208,7 +208,7 @@ def chunks(random: Random) -> list[bytes]:
 
 
 def answered(world: World, client: Client, sent: list[bytes]) -> bytes:
-    """What a client that sends chunks is answered."""
+    """Return the replies to the given chunks."""
     for data in sent:
         client.send(data)
         world.tick()
@@ -219,7 +219,7 @@ def answered(world: World, client: Client, sent: list[bytes]) -> bytes:
 
 
 @pytest.mark.parametrize("seed", range(tries(6)))
-def test_turns_change_no_reply(seed: int) -> None:
+def test_time_slicing_does_not_change_replies(seed: int) -> None:
     sent = chunks(Random(seed))
     calm, busy = World(), World()
     busy.clock.look_ns = TURN_NS // Random(seed).choice((1, 2, 5, 20))
@@ -231,14 +231,14 @@ def test_turns_change_no_reply(seed: int) -> None:
 
 
 @pytest.mark.parametrize("node", [1, 2])
-def test_nothing_overtakes_what_is_left_of_a_run_when_its_turn_is_over(node: int) -> None:
-    """At a follower a run of reads is executed as a whole, in the middle of a chunk: what is left of it is before the
-    rest of the chunk."""
+def test_nothing_overtakes_the_rest_of_a_preempted_run(node: int) -> None:
+    """A follower executes a run of reads from the middle of a chunk. The rest of the run must precede the rest of the
+    chunk."""
     fleet = Fleet()
     fleet.elect()
     client = fleet[node].connect()
     assert say(fleet, client, "SET a 1", "SET b 2", "READONLY") == [b"OK", b"OK", b"OK"]
-    # The turn is long enough to gather the reads, and too short to execute them.
+    # The time slice is long enough to collect the reads but too short to execute them.
     fleet[node].clock.look_ns = TURN_NS // 4
     client.ask("GET a", "STRLEN b", "EXISTS a", "SET a 3", "ECHO end", "STRLEN a", "GET a")
     fleet.pass_time(200)
@@ -254,8 +254,8 @@ def test_nothing_overtakes_what_is_left_of_a_run_when_its_turn_is_over(node: int
         ("PING", ["GET k", "SET k v", "ECHO e", "TYPE k"]),
     ],
 )
-def test_what_a_client_of_a_follower_has_sent_is_answered_to_its_end(first: str, commands: list[str]) -> None:
-    """More than is parsed at once; and the session is blocked while the leader is asked."""
+def test_a_follower_answers_the_whole_of_a_large_pipeline(first: str, commands: list[str]) -> None:
+    """The input exceeds one parse step, and the session blocks while waiting for the leader."""
     fleet = Fleet(3)
     fleet.elect(1)
     client = fleet[2].connect()
@@ -263,12 +263,12 @@ def test_what_a_client_of_a_follower_has_sent_is_answered_to_its_end(first: str,
     rounds = 40 // len(commands)
     client.ask(*[line.replace("k", "k" * 10_000) for line in commands] * rounds)
     fleet.settle()
-    # A read of which nothing is demanded waits for its session's writes, of which the leader tells when time passes.
+    # Even a stale read waits for its session's writes, whose commit the leader announces as time passes.
     fleet.pass_time(1000)
     assert len(client.replies()) == rounds * len(commands)
 
 
-def test_who_breaks_the_protocol_behind_a_read_at_a_follower_is_told_so() -> None:
+def test_a_protocol_error_after_a_follower_read_is_reported() -> None:
     fleet = Fleet(3)
     fleet.elect(1)
     client = fleet[2].connect()
@@ -280,7 +280,7 @@ def test_who_breaks_the_protocol_behind_a_read_at_a_follower_is_told_so() -> Non
     assert client.closed
 
 
-def test_what_a_client_has_sent_that_was_held_until_there_was_a_leader_elsewhere_is_answered_to_its_end() -> None:
+def test_a_pipeline_held_until_another_node_is_elected_is_fully_answered() -> None:
     fleet = Fleet(3, redirect="moved")
     client = fleet[2].connect()
     client.ask(*["GET " + "k" * 1000] * 300)

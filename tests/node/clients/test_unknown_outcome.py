@@ -1,4 +1,4 @@
-"""`on-unknown-outcome close`: a client loses its connection where it was answered -UNKNOWN, and no earlier answer."""
+"""`on-unknown-outcome close` disconnects instead of replying -UNKNOWN, after delivering all earlier replies."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def connect(fleet: Fleet, node: int) -> Client:
     return client
 
 
-def test_a_write_passed_on_to_a_leader_that_dies(fleet: Fleet) -> None:
+def test_a_write_forwarded_to_a_dying_leader_closes_the_connection(fleet: Fleet) -> None:
     client = connect(fleet, 2)
     client.ask("PING", "INCR n", "INCR n", "PING")
     fleet.tick_all()
@@ -24,7 +24,7 @@ def test_a_write_passed_on_to_a_leader_that_dies(fleet: Fleet) -> None:
     assert client.closed
 
 
-def test_a_connection_chooses_for_itself(fleet: Fleet) -> None:
+def test_the_mode_can_be_set_per_connection(fleet: Fleet) -> None:
     clients = [connect(fleet, 2) for _ in range(3)]
     assert say(fleet, clients[0], "CLIENT ON-UNKNOWN-OUTCOME error") == [b"OK"]
     assert (
@@ -41,8 +41,8 @@ def test_a_connection_chooses_for_itself(fleet: Fleet) -> None:
     assert [[str(each)[:8] for each in client.replies()] for client in clients] == [["UNKNOWN "], [], ["UNKNOWN "]]
 
 
-def test_the_writes_of_a_leader_without_a_majority(fleet: Fleet) -> None:
-    """The pipeline fills several batches, and a client of another node has its own answer."""
+def test_writes_to_a_leader_without_quorum_close_the_connection(fleet: Fleet) -> None:
+    """The pipeline spans several batches, and a client of another node gets its own reply."""
     client, other = connect(fleet, 1), fleet[1].connect()
     say(fleet, client, "SET k v")
     fleet.cut(1)
@@ -59,7 +59,7 @@ def test_the_writes_of_a_leader_without_a_majority(fleet: Fleet) -> None:
 
 
 @pytest.mark.parametrize(("node", "command"), [(1, "BLPOP l 0"), (2, "WAIT 9 0")])
-def test_a_wait_that_ends_with_its_leader(fleet: Fleet, node: int, command: str) -> None:
+def test_a_blocking_command_lost_with_its_leader_closes_the_connection(fleet: Fleet, node: int, command: str) -> None:
     client = connect(fleet, node)
     assert say(fleet, client, command) == []
     fleet.cut(1)
@@ -68,7 +68,7 @@ def test_a_wait_that_ends_with_its_leader(fleet: Fleet, node: int, command: str)
     assert client.closed
 
 
-def test_a_wait_that_goes_on_at_the_next_leader(fleet: Fleet) -> None:
+def test_a_blocking_command_resumes_on_the_next_leader(fleet: Fleet) -> None:
     client = connect(fleet, 2)
     say(fleet, client, "BLPOP l 0")
     fleet.kill(1)
@@ -78,7 +78,7 @@ def test_a_wait_that_goes_on_at_the_next_leader(fleet: Fleet) -> None:
     assert not client.closed
 
 
-def test_reads_go_on(fleet: Fleet) -> None:
+def test_reads_are_unaffected(fleet: Fleet) -> None:
     client = connect(fleet, 2)
     client.ask("GET k")
     fleet.tick_all()

@@ -25,7 +25,7 @@ def test_without_a_password_the_user_needs_none(client: Client) -> None:
     assert client("ACL GETUSER nobody") is None
 
 
-def test_a_password_is_shown_by_its_checksum_only() -> None:
+def test_only_the_hash_of_a_password_is_shown() -> None:
     client = World(requirepass="secret").connect()
     assert client("ACL WHOAMI") == ReplyError("NOAUTH Authentication required.")
     client("AUTH secret")
@@ -37,7 +37,7 @@ def test_a_password_is_shown_by_its_checksum_only() -> None:
     assert user[b"passwords"] == [shown]
 
 
-def test_every_command_is_in_the_categories_that_command_info_tells(client: Client) -> None:
+def test_acl_categories_match_command_info(client: Client) -> None:
     assert client("ACL CAT") == [category.encode() for category in REDIS_CATEGORIES]
     told: dict[bytes, set[bytes]] = {}
     for entry in client("COMMAND"):
@@ -59,5 +59,5 @@ def test_every_command_is_in_the_categories_that_command_info_tells(client: Clie
         ("ACL GETUSER", "ERR wrong number of arguments for 'acl|getuser' command"),
     ],
 )
-def test_what_is_refused_is_refused_in_the_words_of_redis(client: Client, line: str, text: str) -> None:
+def test_errors_match_redis(client: Client, line: str, text: str) -> None:
     assert client(line) == ReplyError(text)

@@ -1,4 +1,4 @@
-"""REDRAFT CHANGES: what is committed is told in order, to who waits for it too, and at every node."""
+"""REDRAFT CHANGES returns committed changes in order on every node, and can block for new ones."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ def test_changes_are_the_same_at_every_node(fleet: Fleet) -> None:
         assert say(fleet, fleet[node].connect(), "REDRAFT CHANGES 1 FROM $") == [[]]
 
 
-def test_who_copies_a_log_learns_what_it_has_before_the_next_entries(fleet: Fleet) -> None:
-    """By that it sees whether what it has copied is still there."""
+def test_a_log_reader_also_learns_about_the_preceding_entry(fleet: Fleet) -> None:
+    """This lets the reader verify that the log still contains what it has copied."""
     client, raft = fleet[1].connect(), fleet[1].node.sides[0].shard.raft
     assert say(fleet, client, "SET a 1") == [b"OK"]
     last = raft.commit_index
@@ -47,7 +47,7 @@ def test_who_copies_a_log_learns_what_it_has_before_the_next_entries(fleet: Flee
     assert say(fleet, client, f"REDRAFT ENTRIES 1 {last + 1} BEFORE")[0][2:] == [last, last, raft.term]
 
 
-def test_who_waits_is_told_of_the_next_change(fleet: Fleet) -> None:
+def test_a_blocked_reader_receives_the_next_change(fleet: Fleet) -> None:
     waiting, late = fleet[2].connect(), fleet[2].connect()
     waiting.ask("REDRAFT CHANGES 1 FROM $ BLOCK 0")
     late.ask("REDRAFT CHANGES 1 FROM $ BLOCK 200")
@@ -59,17 +59,17 @@ def test_who_waits_is_told_of_the_next_change(fleet: Fleet) -> None:
     assert argvs(reply) == [[[0, b"SET", b"a", b"1"]]]
 
 
-def test_what_is_gone_and_what_is_wrong_is_said(fleet: Fleet) -> None:
+def test_compacted_entries_and_invalid_arguments_are_errors(fleet: Fleet) -> None:
     client = fleet[1].connect()
     assert say(fleet, client, "SET a 1", "SET b 1") == [b"OK"] * 2
     fleet[1].log.compact(fleet[1].node.sides[0].shard.raft.commit_index)
     for line, text in {
         "REDRAFT CHANGES 1 FROM 1": "GONE entry 1 was let go",
-        "REDRAFT CHANGES 2 FROM 1": "the shards are 1 to 1",
+        "REDRAFT CHANGES 2 FROM 1": "shard must be between 1 and 1",
         "REDRAFT CHANGES 1 TO 1": "syntax error",
         "REDRAFT CHANGES 1 FROM 1 SIZE 3": "syntax error",
-        "REDRAFT IMAGE 1": "this node cannot send a copy",
-        "REDRAFT IMAGE-READ x 0 1": "this node cannot send a copy",
+        "REDRAFT IMAGE 1": "this node cannot export its data",
+        "REDRAFT IMAGE-READ x 0 1": "this node cannot export its data",
     }.items():
         (reply,) = say(fleet, client, line)
         assert isinstance(reply, CommandError | Exception), line

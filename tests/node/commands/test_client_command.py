@@ -1,4 +1,4 @@
-"""CLIENT: what a connection may ask about itself and others, and do to them."""
+"""CLIENT: inspecting and controlling connections."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def listed(client: Client, *words: str) -> list[dict[str, str]]:
     return [fields(line) for line in client("CLIENT", "LIST", *words).splitlines()]
 
 
-def test_ids_are_given_once_and_ascend(world: World) -> None:
+def test_ids_are_unique_and_increasing(world: World) -> None:
     ids = []
     for _ in range(3):
         client = world.connect()
@@ -32,7 +32,7 @@ def test_ids_are_given_once_and_ascend(world: World) -> None:
     assert ids == sorted(set(ids))
 
 
-def test_a_name_is_kept_and_taken_away(client: Client) -> None:
+def test_a_name_can_be_set_and_cleared(client: Client) -> None:
     assert client("CLIENT GETNAME") is None
     assert client("CLIENT SETNAME me") == b"OK"
     assert client("CLIENT GETNAME") == b"me"
@@ -47,7 +47,7 @@ def test_a_name_that_would_break_client_list_is_refused(client: Client, name: by
     assert client("CLIENT GETNAME") is None
 
 
-def test_a_library_tells_its_name_and_version(client: Client) -> None:
+def test_a_library_can_set_its_name_and_version(client: Client) -> None:
     assert client("CLIENT SETINFO lib-name redis-py") == b"OK"
     assert client("CLIENT SETINFO LIB-VER 5.0") == b"OK"
     shown = fields(client("CLIENT INFO"))
@@ -56,7 +56,7 @@ def test_a_library_tells_its_name_and_version(client: Client) -> None:
     assert isinstance(client(b"CLIENT", b"SETINFO", b"lib-name", b"a b"), ReplyError)
 
 
-def test_client_info_is_the_connection_s_line_of_client_list(world: World, client: Client, other: Client) -> None:
+def test_client_info_matches_the_line_in_client_list(world: World, client: Client, other: Client) -> None:
     client.pipeline("SELECT 3", "CLIENT SETNAME me", "WATCH a b")
     world.advance(5000)
     shown = fields(client("CLIENT INFO"))
@@ -65,12 +65,12 @@ def test_client_info_is_the_connection_s_line_of_client_list(world: World, clien
     assert (shown["name"], shown["db"], shown["watch"], shown["multi"]) == ("me", "3", "2", "-1")
     assert (shown["age"], shown["cmd"], shown["user"], shown["resp"]) == ("5", "client|info", "default", "2")
     mine = next(line for line in listed(other) if line["id"] == shown["id"])
-    for field in ("qbuf", "argv-mem"):  # of the command that asks
+    for field in ("qbuf", "argv-mem"):  # from the querying command itself
         assert int(mine.pop(field)) < int(shown.pop(field))
     assert mine == shown
 
 
-def test_client_list_tells_of_every_connection_by_age(world: World, client: Client, other: Client) -> None:
+def test_client_list_orders_connections_by_age(world: World, client: Client, other: Client) -> None:
     third = world.connect(unix=True)
     client.pipeline("MULTI", "SET key 1")
     third("CLIENT NO-EVICT on")
@@ -87,7 +87,7 @@ def test_client_list_tells_of_every_connection_by_age(world: World, client: Clie
     assert len(listed(other)) == 2
 
 
-def test_client_list_chooses_by_id_and_by_type(client: Client, other: Client) -> None:
+def test_client_list_filters_by_id_and_type(client: Client, other: Client) -> None:
     assert [line["id"] for line in listed(client, "ID", str(other.id), "99")] == [str(other.id)]
     assert len(listed(client, "TYPE", "normal")) == 2
     for kind in ("master", "replica", "slave", "pubsub"):
@@ -114,7 +114,7 @@ def test_kill_by_address_in_the_old_form(client: Client, other: Client) -> None:
     assert client(f"CLIENT KILL {other.session.address}") == ReplyError("ERR No such client")
 
 
-def test_who_kills_itself_is_answered_first(client: Client) -> None:
+def test_a_client_that_kills_itself_gets_the_reply_first(client: Client) -> None:
     assert client.pipeline(f"CLIENT KILL {client.session.address}", "SET key 1") == [b"OK"]
     assert client.closed
 
@@ -155,12 +155,12 @@ def test_kill_closes_exactly_those_that_match_every_filter(world: World, name: s
         ("ID 1 ADDR", "ERR syntax error"),
     ],
 )
-def test_a_filter_that_is_not_understood_kills_nobody(client: Client, other: Client, words: str, text: str) -> None:
+def test_an_invalid_filter_kills_no_client(client: Client, other: Client, words: str, text: str) -> None:
     assert client("CLIENT KILL " + words) == ReplyError(text)
     assert not other.closed
 
 
-def test_a_killed_client_s_write_under_way_is_kept(world: World, client: Client, other: Client) -> None:
+def test_a_pending_write_of_a_killed_client_is_applied(world: World, client: Client, other: Client) -> None:
     world.hold = True
     client.ask("SET key 1")
     world.settle()
@@ -173,7 +173,7 @@ def test_a_killed_client_s_write_under_way_is_kept(world: World, client: Client,
 # CLIENT PAUSE.
 
 
-def test_a_pause_puts_off_all_commands_and_nothing_is_lost(world: World, client: Client, other: Client) -> None:
+def test_a_pause_defers_all_commands_and_loses_none(world: World, client: Client, other: Client) -> None:
     assert client("CLIENT PAUSE 100") == b"OK"
     assert other.pipeline("SET key 1", "PING", "GET key") == []
     assert client.pipeline("PING") == [], "the one that asked waits too"
@@ -197,7 +197,7 @@ def test_a_pause_of_writes_lets_reads_through(world: World, client: Client, othe
     assert other.replies() == [b"OK", b"2"]
 
 
-def test_a_pause_of_writes_puts_off_transactions_that_write(world: World, client: Client, other: Client) -> None:
+def test_a_write_pause_defers_transactions_that_write(world: World, client: Client, other: Client) -> None:
     client("CLIENT PAUSE 100 WRITE")
     assert client.pipeline("MULTI", "GET key", "EXEC") == [b"OK", b"QUEUED", [None]]
     assert other.pipeline("MULTI", "SET key 1", "EXEC") == [b"OK"]
@@ -206,8 +206,8 @@ def test_a_pause_of_writes_puts_off_transactions_that_write(world: World, client
     assert other.replies() == [b"QUEUED", [b"OK"]]
 
 
-def test_scripts_are_remembered_while_writes_pause(client: Client) -> None:
-    """Libraries load theirs when they begin, whatever the node does."""
+def test_scripts_can_be_loaded_during_a_write_pause(client: Client) -> None:
+    """Client libraries load their scripts at startup, whatever the node's state."""
     client("CLIENT PAUSE 100 WRITE")
     sha = client("SCRIPT", "LOAD", "return 1")
     assert client("SCRIPT", "EXISTS", sha) == [1]
@@ -234,7 +234,7 @@ def test_a_longer_pause_outlasts_a_shorter_one(world: World, client: Client, oth
     assert other.replies() == [b"OK"]
 
 
-def test_a_client_that_leaves_while_paused_is_forgotten(world: World, client: Client, other: Client) -> None:
+def test_a_client_that_disconnects_while_paused_is_cleaned_up(world: World, client: Client, other: Client) -> None:
     client("CLIENT PAUSE 100")
     assert other.pipeline("SET key 1") == []
     other.hang_up()
@@ -251,7 +251,7 @@ def test_a_client_that_leaves_while_paused_is_forgotten(world: World, client: Cl
         ("10 SOME", "ERR CLIENT PAUSE mode must be WRITE or ALL"),
     ],
 )
-def test_a_pause_that_is_not_understood_pauses_nobody(client: Client, words: str, text: str) -> None:
+def test_an_invalid_pause_has_no_effect(client: Client, words: str, text: str) -> None:
     assert client("CLIENT PAUSE " + words) == ReplyError(text)
     assert client("SET key 1") == b"OK"
 
@@ -290,7 +290,7 @@ def test_reply_skip_silences_a_command_that_blocks(world: World, client: Client)
     assert client.replies() == [b"PONG"]
 
 
-def test_replies_promised_before_reply_off_still_come(world: World, client: Client) -> None:
+def test_replies_pending_before_reply_off_are_delivered(world: World, client: Client) -> None:
     world.hold = True
     client.ask("SET key 1", "CLIENT REPLY OFF", "SET key 2")
     world.settle()
@@ -299,15 +299,15 @@ def test_replies_promised_before_reply_off_still_come(world: World, client: Clie
     assert client.replies() == [b"OK"]
 
 
-def test_quit_while_silent_says_nothing(client: Client) -> None:
+def test_quit_sends_no_reply_after_reply_off(client: Client) -> None:
     assert client.pipeline("CLIENT REPLY OFF", "QUIT") == []
     assert client.closed
 
 
-# The others.
+# Other subcommands.
 
 
-def test_switches_take_on_and_off_only(client: Client) -> None:
+def test_flags_accept_only_on_and_off(client: Client) -> None:
     for switch in ("NO-EVICT", "NO-TOUCH"):
         assert client(f"CLIENT {switch} on") == b"OK"
         assert client(f"CLIENT {switch} OFF") == b"OK"
@@ -345,9 +345,7 @@ def test_unblock_ends_a_block_as_its_timeout_would_or_with_an_error(
         assert client.replies() == [reply, b"PONG"]
 
 
-def test_there_is_nothing_to_unblock_in_a_client_that_is_not_blocked_or_only_paused(
-    world: World, client: Client, other: Client
-) -> None:
+def test_unblock_ignores_unblocked_and_paused_clients(world: World, client: Client, other: Client) -> None:
     assert other(f"CLIENT UNBLOCK {client.id}") == 0
     assert other("CLIENT UNBLOCK 9999") == 0
     other("CLIENT PAUSE 100 WRITE")
@@ -364,8 +362,8 @@ def test_help_names_every_sub_command(client: Client) -> None:
     assert {name.decode().upper() for name in command.subcommands} <= shown
 
 
-def test_errors_are_not_raised_by_describing_a_client_in_any_state(world: World, client: Client, other: Client) -> None:
-    """CLIENT LIST meets clients that are blocked, being closed, watching, in a transaction, and behind a write."""
+def test_client_list_handles_clients_in_any_state(world: World, client: Client, other: Client) -> None:
+    """Covers clients that are blocked, closing, watching, in a transaction or waiting for a write."""
     client.ask("WATCH key", "MULTI")
     world.settle()
     other("SET key 1")
@@ -401,7 +399,7 @@ NO_TRACKING = "ERR Client-side caching is not supported: this server sends no in
         ("CLIENT CACHING what", CACHING_ALONE),
     ],
 )
-def test_client_side_caching_is_refused_in_plain_words(client: Client, line: str, text: str) -> None:
+def test_client_side_caching_is_rejected_with_a_clear_error(client: Client, line: str, text: str) -> None:
     assert client(line) == ReplyError(text)
 
 

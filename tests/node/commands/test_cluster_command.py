@@ -1,4 +1,4 @@
-"""CLUSTER with several shards: every node tells the same, and one that leads any is a master and no replica."""
+"""CLUSTER with several shards: all nodes agree, and a node that leads any shard is listed only as a master."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ RANGES = [[0, 4095], [4096, 8191], [8192, 12287], [12288, 16383]]
 
 
 def fleet_of(size: int, leaders: tuple[int, ...]) -> Fleet:
-    """Nodes that redirect; who leads each of the four shards."""
+    """Start redirecting nodes with the given leaders for the four shards."""
     fleet = Fleet(size, world=WorldOfFour, redirect="moved")
     fleet[1].node.config.raft.campaign()
     for place, leader in enumerate(leaders):
@@ -43,7 +43,7 @@ def names(fleet: Fleet) -> dict[int, bytes]:
 
 
 @pytest.mark.parametrize("asked", [1, 3])
-def test_slots_and_shards_tell_each_shard_s_leader_and_those_that_lead_nothing(fleet: Fleet, asked: int) -> None:
+def test_slots_and_shards_list_each_leader_and_the_nodes_that_lead_nothing(fleet: Fleet, asked: int) -> None:
     by_name = {name: node for node, name in names(fleet).items()}
     slots = ask(fleet, asked, "CLUSTER SLOTS")
     assert [(each[:2], [by_name[node[2]] for node in each[2:]]) for each in slots] == [
@@ -56,7 +56,7 @@ def test_slots_and_shards_tell_each_shard_s_leader_and_those_that_lead_nothing(f
     assert roles == [[(leader, b"master"), (3, b"replica")] for leader in (1, 2, 2, 4)]
 
 
-def test_nodes_and_info_tell_the_masters_and_their_slots(fleet: Fleet) -> None:
+def test_nodes_and_info_report_the_masters_and_their_slots(fleet: Fleet) -> None:
     lines = ask(fleet, 3, "CLUSTER NODES").decode().splitlines()
     assert [line.split()[2] for line in lines] == ["master", "master", "myself,slave", "master"]
     assert [line.split()[8:] for line in lines] == [["0-4095"], ["4096-8191", "8192-12287"], [], ["12288-16383"]]
@@ -70,14 +70,14 @@ def test_nodes_and_info_tell_the_masters_and_their_slots(fleet: Fleet) -> None:
     assert ask(fleet, 2, f"CLUSTER COUNT-FAILURE-REPORTS {known[3].decode()}") == 0
 
 
-def test_the_cluster_is_down_in_part_while_a_shard_has_no_leader(fleet: Fleet) -> None:
+def test_the_cluster_is_partly_down_while_a_shard_has_no_leader(fleet: Fleet) -> None:
     fleet.kill(2)
     info = ask(fleet, 3, "CLUSTER INFO").decode().split()
     assert {"cluster_state:fail", "cluster_slots_ok:8192", "cluster_slots_fail:8192"} <= {*info}
 
 
-def test_a_cluster_that_needs_no_full_coverage_is_well_while_any_shard_has_a_leader(fleet: Fleet) -> None:
-    """As Redis Cluster tells it; ioredis connects to no other."""
+def test_without_full_coverage_the_cluster_is_ok_while_any_shard_has_a_leader(fleet: Fleet) -> None:
+    """This matches Redis Cluster; ioredis connects only if the state is ok."""
     say(fleet, fleet[3].connect(), "CONFIG SET cluster-require-full-coverage no")
     fleet.kill(2)
     info = ask(fleet, 3, "CLUSTER INFO").decode().split()
@@ -87,14 +87,14 @@ def test_a_cluster_that_needs_no_full_coverage_is_well_while_any_shard_has_a_lea
     assert {"cluster_state:fail", "cluster_slots_ok:0"} <= {*ask(fleet, 3, "CLUSTER INFO").decode().split()}
 
 
-def test_a_shard_s_name_is_that_of_the_first_one_that_the_node_leads(fleet: Fleet) -> None:
+def test_the_shard_id_of_a_node_is_that_of_the_first_shard_it_leads(fleet: Fleet) -> None:
     found = {int(node): ask(fleet, node, "CLUSTER MYSHARDID") for node in fleet.worlds}
     assert all(len(name) == 40 for name in found.values())
     assert found[3] == found[1]
     assert len({*found.values()}) == 3
 
 
-def test_links_are_told_in_both_directions(fleet: Fleet) -> None:
+def test_links_are_listed_in_both_directions(fleet: Fleet) -> None:
     known = names(fleet)
     fleet.kill(4)
     links = [dict(zip(each[::2], each[1::2], strict=True)) for each in ask(fleet, 3, "CLUSTER LINKS")]
@@ -127,7 +127,7 @@ def test_keys_are_counted_by_slot(fleet: Fleet) -> None:
         assert len(ask(fleet, 3, f"CLUSTER GETKEYSINSLOT {slot} 9")) == count
 
 
-def test_what_the_commands_of_each_slot_take_is_counted_on_request(fleet: Fleet) -> None:
+def test_per_slot_command_statistics_are_collected_when_enabled(fleet: Fleet) -> None:
     client, key = fleet[1].connect(), next(key for key in KEYS if key_slot(key.encode()) < 4096)
     slot = key_slot(key.encode())
     fleet[1].clock.look_ns = 5000
@@ -164,5 +164,5 @@ def test_what_the_commands_of_each_slot_take_is_counted_on_request(fleet: Fleet)
         ("EVERYTHING 1", "ERR syntax error"),
     ],
 )
-def test_what_slot_stats_refuses(fleet: Fleet, words: str, error: str) -> None:
+def test_slot_stats_rejects_invalid_arguments(fleet: Fleet, words: str, error: str) -> None:
     assert str(ask(fleet, 1, f"CLUSTER SLOT-STATS {words}")) == error

@@ -1,4 +1,4 @@
-"""CLUSTER MIGRATION: slots are moved by the words of Redis 8.4."""
+"""CLUSTER MIGRATION: slot migration with the syntax of Redis 8.4."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ FIELDS = [
     "id", "slots", "source", "dest", "operation", "state", "last_error", "retries", "create_time", "start_time",
     "end_time", "write_pause_ms",
 ]  # fmt: skip
-"""As a Redis 8.6 tells them."""
+"""As reported by Redis 8.6."""
 
 
 @pytest.fixture
@@ -38,7 +38,7 @@ def tasks(fleet: Fleet, node: int, line: str) -> list[dict[str, Any]]:
     return [dict(zip([name.decode() for name in each[::2]], each[1::2], strict=True)) for each in found]
 
 
-def test_who_is_asked_gets_the_slots_and_every_node_tells_of_it(fleet: Fleet) -> None:
+def test_the_receiving_node_imports_the_slots_and_every_node_reports_the_task(fleet: Fleet) -> None:
     slot = key_slot(b"k")  # of the second shard
     assert say(fleet, fleet[1].connect(), "SET k v") == [b"OK"]
     task = cast(bytes, ask(fleet, 1, f"IMPORT {slot} {slot} 5000 5001"))
@@ -77,7 +77,7 @@ def test_tasks_are_cancelled_by_any_node(fleet: Fleet) -> None:
         ("IMPORT 0 5", "ERR this node is already the owner of the slot range"),
         (
             "IMPORT 4096 8192",
-            "ERR slots belong to different shards: ask for those of one at a time, or say REDRAFT MOVE",
+            "ERR slots belong to different shards: import from one shard at a time, or use REDRAFT MOVE",
         ),
         ("CANCEL ID", "ERR wrong number of arguments for 'cluster|migration' command"),
         ("CANCEL x", "ERR unknown argument"),
@@ -85,7 +85,7 @@ def test_tasks_are_cancelled_by_any_node(fleet: Fleet) -> None:
         ("x 1", "ERR unknown argument"),
     ],
 )
-def test_what_cannot_be_is_refused_in_redis_words(fleet: Fleet, words: str, error: str) -> None:
+def test_invalid_requests_get_redis_errors(fleet: Fleet, words: str, error: str) -> None:
     assert str(ask(fleet, 1, words)) == error
 
 
@@ -94,7 +94,7 @@ def test_a_node_that_leads_nothing_gets_no_slots(fleet: Fleet) -> None:
 
 
 @pytest.mark.parametrize("words", ["IMPORT 5000 5001", "CANCEL ALL"])
-def test_what_waits_for_the_config_group_is_refused_in_transactions_and_scripts(fleet: Fleet, words: str) -> None:
+def test_metadata_changes_are_rejected_in_transactions_and_scripts(fleet: Fleet, words: str) -> None:
     client, refusal = fleet[1].connect(), ReplyError("ERR Command not allowed inside a transaction")
     replies = say(fleet, client, "MULTI", f"CLUSTER MIGRATION {words}", "EXEC", "PING")
     assert replies == [b"OK", b"QUEUED", [refusal], b"PONG"]
@@ -103,7 +103,7 @@ def test_what_waits_for_the_config_group_is_refused_in_transactions_and_scripts(
     assert not fleet[1].node.config.table.last_move
 
 
-def test_an_empty_id_is_that_of_no_task(fleet: Fleet) -> None:
+def test_an_empty_id_matches_no_task(fleet: Fleet) -> None:
     ask(fleet, 1, "IMPORT 5000 5001")
     client = fleet[1].connect()
     assert client("CLUSTER", "MIGRATION", "STATUS", "ID", "") == []
@@ -112,7 +112,7 @@ def test_an_empty_id_is_that_of_no_task(fleet: Fleet) -> None:
     assert client.replies() == [0]
 
 
-def test_slots_that_are_partly_on_their_way_already_are_a_task_of_the_rest(fleet: Fleet) -> None:
+def test_a_task_covers_only_slots_that_are_not_already_migrating(fleet: Fleet) -> None:
     first = ask(fleet, 1, "IMPORT 5000 5001")
     assert ask(fleet, 1, "IMPORT 5000 5001") == first
     second = ask(fleet, 1, "IMPORT 5000 5003")
@@ -120,7 +120,7 @@ def test_slots_that_are_partly_on_their_way_already_are_a_task_of_the_rest(fleet
     assert ask(fleet, 1, "IMPORT 5001 5002") == second, "the one that ends last"
 
 
-def test_a_task_is_told_while_its_new_shard_is_not_made_here_yet(fleet: Fleet) -> None:
+def test_a_task_is_reported_before_its_new_shard_exists_locally(fleet: Fleet) -> None:
     config = fleet[3].node.config
     config.tables.append(config.table.after(SplitShard(GroupId(1), (((0, 99),),), 0)))
     client = fleet[3].connect()
@@ -131,7 +131,7 @@ def test_a_task_is_told_while_its_new_shard_is_not_made_here_yet(fleet: Fleet) -
     assert task[task.index(b"slots") + 1] == b"0-99"
 
 
-def test_a_node_with_an_old_table_does_not_say_that_it_has_slots_that_have_left(fleet: Fleet) -> None:
+def test_a_node_with_stale_metadata_does_not_claim_migrated_slots(fleet: Fleet) -> None:
     assert say(fleet, fleet[1].connect(), "REDRAFT MOVE 5000 1") == [[1]]
     client = fleet[2].connect()
     with deaf(fleet[2].node.config.raft):
@@ -143,7 +143,7 @@ def test_a_node_with_an_old_table_does_not_say_that_it_has_slots_that_have_left(
     assert client.replies() == [tasks(fleet, 2, "ALL")[0]["id"]]
 
 
-def test_a_node_with_an_old_table_does_not_say_that_there_is_no_task_to_cancel(fleet: Fleet) -> None:
+def test_a_node_with_stale_metadata_does_not_miss_a_task_to_cancel(fleet: Fleet) -> None:
     client = fleet[3].connect()
     with no_move_begins():
         with deaf(fleet[3].node.config.raft):

@@ -1,4 +1,4 @@
-"""COMMAND: the command table told to clients, complete and consistent with what the commands do."""
+"""COMMAND replies are complete and consistent with how the commands behave."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from support.processes import ReplyError
 from support.world import Client
 
 
-def test_every_command_is_told_in_the_ten_fields_that_clients_read(client: Client) -> None:
+def test_every_command_is_described_by_ten_fields(client: Client) -> None:
     told = client("COMMAND")
     assert client("COMMAND COUNT") == len(told)
     names = set()
@@ -28,7 +28,7 @@ def test_every_command_is_told_in_the_ten_fields_that_clients_read(client: Clien
     assert {b"get", b"set", b"del", b"client", b"config", b"multi", b"hello", b"command"} <= names
 
 
-def test_command_info_tells_those_that_are_named(client: Client) -> None:
+def test_command_info_returns_the_named_commands(client: Client) -> None:
     get, missing, kill = client("COMMAND INFO GET nosuch client|kill")
     assert get[:6] == [b"get", 2, [b"readonly", b"fast"], 1, 1, 1]
     assert missing is None
@@ -36,8 +36,8 @@ def test_command_info_tells_those_that_are_named(client: Client) -> None:
     assert sorted(map(str, client("COMMAND INFO"))) == sorted(map(str, client("COMMAND")))
 
 
-def test_clients_for_redis_cluster_find_the_keys_of_a_write_that_is_done_once(client: Client) -> None:
-    """redis-py's RedisCluster sends nothing that COMMAND does not tell of."""
+def test_cluster_clients_can_find_the_keys_of_an_idempotent_write(client: Client) -> None:
+    """redis-py's RedisCluster sends only commands that COMMAND lists."""
     (own,) = [each for each in client("COMMAND") if each[0] == b"redraft"]
     assert b"movablekeys" in own[2]
     assert [sub[0] for sub in own[9]] == [b"redraft|once"]
@@ -55,7 +55,7 @@ def test_command_list_can_be_filtered(client: Client) -> None:
     assert client("COMMAND LIST FILTERBY COLOUR red") == ReplyError("ERR syntax error")
 
 
-def test_every_command_is_explained(client: Client) -> None:
+def test_every_command_is_documented(client: Client) -> None:
     client("HELLO 3")
     docs = client("COMMAND DOCS")
     assert len(docs) == client("COMMAND COUNT")
@@ -100,7 +100,7 @@ def test_getkeys_finds_the_keys_of_a_command_line(client: Client, line: str, key
         ("CLIENT NOSUCH", "ERR Invalid command specified"),
     ],
 )
-def test_getkeys_refuses_what_has_no_keys(client: Client, line: str, text: str) -> None:
+def test_getkeys_rejects_commands_without_keys(client: Client, line: str, text: str) -> None:
     assert client("COMMAND GETKEYS " + line) == ReplyError(text)
 
 
@@ -116,12 +116,12 @@ def test_getkeys_refuses_what_has_no_keys(client: Client, line: str, text: str) 
         ("BITFIELD key GET u8", [b"RW", b"access", b"update"]),
     ],
 )
-def test_how_a_key_is_used_may_depend_on_the_options(client: Client, line: str, access: list[bytes]) -> None:
+def test_key_flags_may_depend_on_the_options(client: Client, line: str, access: list[bytes]) -> None:
     assert client("COMMAND GETKEYSANDFLAGS " + line) == [[b"key", access]]
 
 
-def test_what_the_table_says_of_arity_is_what_happens(client: Client) -> None:
-    """A call with one word too few is refused by its arity, whatever the command."""
+def test_the_declared_arity_is_enforced(client: Client) -> None:
+    """Every command rejects a call with one argument too few."""
     for name, arity, *_, subs in client("COMMAND"):
         for full, wanted in [(name, arity), *((sub[0], sub[1]) for sub in subs)]:
             if subs and full == name:
@@ -138,7 +138,7 @@ def test_what_the_table_says_of_arity_is_what_happens(client: Client) -> None:
             assert client(*words) == ReplyError(refusal)
 
 
-def test_unknown_commands_are_refused_in_redis_s_words(client: Client) -> None:
+def test_unknown_commands_get_the_redis_error(client: Client) -> None:
     assert client("NOSUCH a b") == ReplyError("ERR unknown command 'NOSUCH', with args beginning with: 'a' 'b' ")
     assert client("COMMAND NOSUCH") == ReplyError("ERR unknown subcommand 'NOSUCH'. Try COMMAND HELP.")
     assert client("CLIENT") == ReplyError("ERR wrong number of arguments for 'client' command")

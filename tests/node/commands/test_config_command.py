@@ -1,4 +1,4 @@
-"""CONFIG while a node runs. What options mean and how a file is rewritten is tested with the settings themselves."""
+"""CONFIG on a running node. Option semantics and file rewriting are covered by the settings tests."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def pairs(flat: list[bytes]) -> dict[bytes, bytes]:
     return dict(zip(flat[::2], flat[1::2], strict=True))
 
 
-def test_config_get_tells_options_by_pattern(client: Client) -> None:
+def test_config_get_matches_options_by_pattern(client: Client) -> None:
     assert pairs(client("CONFIG GET maxclients")) == {b"maxclients": b"10000"}
     assert set(pairs(client("CONFIG GET maxclient* TIMEOUT"))) == {b"maxclients", b"TIMEOUT"}
     assert client("CONFIG GET nosuch") == []
@@ -53,15 +53,15 @@ def test_a_config_set_that_is_refused_changes_nothing(client: Client, words: str
     assert pairs(client("CONFIG GET timeout")) == {b"timeout": b"0"}
 
 
-def test_every_option_can_be_set_to_what_it_is(client: Client) -> None:
-    """A value that CONFIG GET tells is one that CONFIG SET takes."""
+def test_every_option_accepts_its_current_value(client: Client) -> None:
+    """CONFIG SET accepts every value that CONFIG GET returns."""
     for option in OPTIONS:
         if option.mutable:
             [(name, value)] = pairs(client("CONFIG", "GET", option.name)).items()
             assert client(b"CONFIG", b"SET", name, value) == b"OK", option.name
 
 
-def test_what_is_set_takes_effect_at_once(world: World, client: Client) -> None:
+def test_config_set_takes_effect_immediately(world: World, client: Client) -> None:
     client("CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 2")
     for number in range(5):
         client(f"SET key {number}")
@@ -70,7 +70,7 @@ def test_what_is_set_takes_effect_at_once(world: World, client: Client) -> None:
     assert len(world.node.observer.slowlog) <= 1
 
 
-def test_resetstat_lets_info_count_anew(client: Client) -> None:
+def test_resetstat_resets_the_info_counters(client: Client) -> None:
     client.pipeline("SET key 1", "NOSUCH", "INCR nokey x")
     assert b"cmdstat_set:calls=1" in client("INFO commandstats")
     assert client("CONFIG RESETSTAT") == b"OK"
@@ -79,7 +79,7 @@ def test_resetstat_lets_info_count_anew(client: Client) -> None:
     assert client("GET key") == b"1"
 
 
-def test_resetstat_forgets_what_has_gone_by_itself() -> None:
+def test_resetstat_resets_the_expired_and_evicted_key_counts() -> None:
     world = World(maxmemory=10_000, maxmemory_policy="allkeys-random")
     client = world.connect()
     client("SET short 1 PX 1")
@@ -94,7 +94,7 @@ def test_resetstat_forgets_what_has_gone_by_itself() -> None:
         assert name + b":0\r\n" in after
 
 
-def test_rewrite_writes_what_was_set_into_the_file(tmp_path: Path) -> None:
+def test_rewrite_saves_changed_options_to_the_file(tmp_path: Path) -> None:
     path = tmp_path / "redraft.conf"
     path.write_text("# mine\ntimeout 5\n")
     world = World()
@@ -111,7 +111,7 @@ def test_without_a_file_there_is_nothing_to_rewrite(client: Client) -> None:
     assert client("CONFIG REWRITE") == ReplyError("ERR The server is running without a config file")
 
 
-def test_a_file_that_cannot_be_written_is_told_and_the_node_goes_on(tmp_path: Path) -> None:
+def test_an_unwritable_file_is_reported_and_the_node_keeps_running(tmp_path: Path) -> None:
     world = World()
     world.node.settings.config_file = str(tmp_path / "none" / "redraft.conf")
     client = world.connect()
@@ -119,7 +119,7 @@ def test_a_file_that_cannot_be_written_is_told_and_the_node_goes_on(tmp_path: Pa
     assert client("PING") == b"PONG"
 
 
-def test_object_answers_by_the_policy_of_eviction(client: Client) -> None:
+def test_object_replies_depend_on_the_eviction_policy(client: Client) -> None:
     client("SET key 1")
     assert str(client("OBJECT FREQ key")).startswith("ERR An LFU maxmemory policy is not selected")
     assert client("OBJECT IDLETIME key") == 0

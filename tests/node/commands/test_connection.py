@@ -13,11 +13,11 @@ WRONG_PASS = ReplyError("WRONGPASS invalid username-password pair or user is dis
 
 @pytest.fixture
 def guarded() -> World:
-    """A world with a password."""
+    """A test node with a password."""
     return World(requirepass="secret")
 
 
-def test_hello_tells_about_the_server_and_chooses_the_protocol(client: Client) -> None:
+def test_hello_describes_the_server_and_selects_the_protocol(client: Client) -> None:
     shown = client("HELLO 3")
     assert shown[b"server"] == b"redis"
     assert shown[b"version"].startswith(b"7.")
@@ -59,7 +59,7 @@ def test_hello_names_the_connection(client: Client) -> None:
     assert client("CLIENT GETNAME") == b"me"
 
 
-def test_replies_promised_before_hello_are_in_the_old_protocol(world: World, client: Client) -> None:
+def test_replies_pending_before_hello_use_the_old_protocol(world: World, client: Client) -> None:
     world.hold = True
     client.ask("SET key 1", "GET nothing", "HELLO 3", "GET nothing")
     world.settle()
@@ -87,7 +87,7 @@ def test_without_the_password_only_a_few_commands_are_served(guarded: World) -> 
 
 
 @pytest.mark.parametrize("line", ["AUTH secret", "AUTH default secret", "HELLO 3 AUTH default secret"])
-def test_the_password_lets_in(guarded: World, line: str) -> None:
+def test_the_correct_password_authenticates(guarded: World, line: str) -> None:
     client = guarded.connect()
     assert not isinstance(client(line), ReplyError)
     assert client("SET key 1") == b"OK"
@@ -97,13 +97,13 @@ def test_the_password_lets_in(guarded: World, line: str) -> None:
     "line", ["AUTH wrong", "AUTH secre", "AUTH secrets", "AUTH default wrong", "AUTH nobody secret",
              "HELLO 3 AUTH default wrong"],
 )  # fmt: skip
-def test_a_wrong_password_does_not_let_in(guarded: World, line: str) -> None:
+def test_a_wrong_password_is_rejected(guarded: World, line: str) -> None:
     client = guarded.connect()
     assert client(line) == WRONG_PASS
     assert client("PING") == NO_AUTH
 
 
-def test_a_wrong_password_does_not_put_out_who_is_in(guarded: World) -> None:
+def test_a_wrong_password_does_not_log_out_an_authenticated_client(guarded: World) -> None:
     client = guarded.connect()
     client("AUTH secret")
     assert client("AUTH wrong") == WRONG_PASS
@@ -116,7 +116,7 @@ def test_commands_behind_auth_in_one_chunk_are_served(guarded: World) -> None:
     assert replies == [NO_AUTH, b"OK", b"PONG", b"OK", b"49"]
 
 
-def test_a_client_that_is_not_in_may_not_send_much(guarded: World) -> None:
+def test_unauthenticated_input_is_limited(guarded: World) -> None:
     client = guarded.connect()
     assert client.pipeline("MSET " + "word " * 20) == [
         ReplyError("ERR Protocol error: unauthenticated multibulk length")
@@ -127,14 +127,14 @@ def test_a_client_that_is_not_in_may_not_send_much(guarded: World) -> None:
     assert client.closed
 
 
-def test_reset_puts_out_who_was_in(guarded: World) -> None:
+def test_reset_clears_authentication(guarded: World) -> None:
     client = guarded.connect()
     client("AUTH secret")
     client("RESET")
     assert client("PING") == NO_AUTH
 
 
-def test_auth_without_a_password_set_says_so(client: Client) -> None:
+def test_auth_without_a_configured_password_is_an_error(client: Client) -> None:
     assert client("AUTH word") == ReplyError(
         "ERR AUTH <password> called without any password configured for the default user. Are you sure your"
         " configuration is correct?"
@@ -143,7 +143,7 @@ def test_auth_without_a_password_set_says_so(client: Client) -> None:
     assert client("AUTH one two three") == ReplyError("ERR syntax error")
 
 
-def test_a_password_set_while_running_holds_for_new_connections(world: World, client: Client) -> None:
+def test_a_password_set_at_run_time_applies_to_new_connections(world: World, client: Client) -> None:
     client("CONFIG SET requirepass secret")
     assert client("PING") == b"PONG", "who is in stays in"
     late = world.connect()
@@ -153,10 +153,10 @@ def test_a_password_set_while_running_holds_for_new_connections(world: World, cl
     assert world.connect()("PING") == b"PONG"
 
 
-# RESET, SELECT and the small ones.
+# RESET, SELECT, PING, ECHO and QUIT.
 
 
-def test_reset_makes_a_connection_as_good_as_new(world: World, client: Client) -> None:
+def test_reset_restores_the_initial_connection_state(world: World, client: Client) -> None:
     client.pipeline("HELLO 3 SETNAME me", "SELECT 3", "CLIENT NO-EVICT on", "WATCH key", "MULTI", "SET key 1")
     assert client("RESET") == b"RESET"
     assert client("CLIENT GETNAME") is None
@@ -180,7 +180,7 @@ def test_each_database_has_its_own_keys(world: World, client: Client) -> None:
     assert world.connect()("GET key") == b"0", "another connection begins in database 0"
 
 
-def test_a_database_that_is_not_there_cannot_be_selected(client: Client) -> None:
+def test_select_rejects_an_out_of_range_database(client: Client) -> None:
     client("SELECT 2")
     for word in ("16", "-1"):
         assert client(f"SELECT {word}") == ReplyError("ERR DB index is out of range")
@@ -189,14 +189,14 @@ def test_a_database_that_is_not_there_cannot_be_selected(client: Client) -> None
     assert " db=2 " in client("CLIENT INFO").decode()
 
 
-def test_ping_and_echo_answer_what_they_are_given(client: Client) -> None:
+def test_ping_and_echo_return_their_argument(client: Client) -> None:
     assert client("PING") == b"PONG"
     assert client("ping", "hello") == b"hello"
     assert client("ECHO", b"\x00\r\n\xff") == b"\x00\r\n\xff"
     assert client("PING a b") == ReplyError("ERR wrong number of arguments for 'ping' command")
 
 
-def test_quit_closes_behind_all_replies(world: World, client: Client) -> None:
+def test_quit_closes_after_all_pending_replies(world: World, client: Client) -> None:
     world.hold = True
     client.ask("SET key 1", "QUIT", "SET key 2")
     world.settle()
@@ -219,7 +219,9 @@ BROKEN = [
 
 
 @pytest.mark.parametrize(("data", "text"), BROKEN)
-def test_a_broken_request_is_answered_and_closed(world: World, client: Client, data: bytes, text: str) -> None:
+def test_a_malformed_request_gets_an_error_and_closes_the_connection(
+    world: World, client: Client, data: bytes, text: str
+) -> None:
     client.send(data)
     world.settle()
     assert client.replies() == [ReplyError(text)]
@@ -227,7 +229,7 @@ def test_a_broken_request_is_answered_and_closed(world: World, client: Client, d
 
 
 @pytest.mark.parametrize(("data", "text"), BROKEN)
-def test_what_stands_before_a_broken_request_is_done_and_answered_first(
+def test_commands_before_a_malformed_request_are_executed_first(
     world: World, client: Client, data: bytes, text: str
 ) -> None:
     world.hold = True
@@ -243,7 +245,7 @@ def test_what_stands_before_a_broken_request_is_done_and_answered_first(
     assert world.connect()("GET key") == b"2"
 
 
-def test_a_broken_request_waits_behind_a_pause(world: World, client: Client, other: Client) -> None:
+def test_a_malformed_request_waits_behind_a_pause(world: World, client: Client, other: Client) -> None:
     other("CLIENT PAUSE 100")
     client.send(b"SET key 1\r\n*x\r\n")
     world.settle()
@@ -269,7 +271,7 @@ def test_an_unfinished_request_over_the_query_buffer_limit_closes_the_connection
     assert other("PING") == b"PONG"
 
 
-def test_a_long_argument_is_refused_by_its_announcement(world: World, client: Client) -> None:
+def test_an_oversized_argument_is_rejected_by_its_length_header(world: World, client: Client) -> None:
     assert client("CONFIG SET proto-max-bulk-len 1mb") == b"OK"
     late = world.connect()
     late.send(b"*2\r\n$4\r\nECHO\r\n$1048577\r\n")

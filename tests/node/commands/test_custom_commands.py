@@ -1,4 +1,4 @@
-"""A new family of commands is one file, also where many calls in a row are executed and logged as one."""
+"""A new group of commands needs only one module, even if its runs are executed and logged as one command."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ FILE = Path(__file__).parents[2] / "support" / "temperatures.py"
 
 @pytest.fixture
 def family(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
-    """The file, once it was imported: the nodes that start from now on have its commands."""
+    """Import the module, so that nodes started afterwards have its commands."""
     table = CommandTable(TABLE)
     monkeypatch.setattr("redraft.commands.table.TABLE", table)
     monkeypatch.setattr("support.world.commands_of", lambda level: table)
@@ -27,13 +27,13 @@ def family(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
 
 
 def logged_since(world: World, index: Index) -> list[list[bytes]]:
-    """The commands in the log behind `index`."""
+    """Return the commands in the log after `index`."""
     end = Index(world.log.last_index() + 1)
     entries = [] if index + 1 == end else world.log.entries(Index(index + 1), end, 1 << 20)
     return [argv for each in entries for _, argvs in entry.runs(each.data) for argv in argvs]
 
 
-def test_its_calls_in_a_row_are_executed_at_once_and_logged_as_one(family: dict[str, Any]) -> None:
+def test_a_run_of_a_custom_command_is_executed_and_logged_as_one(family: dict[str, Any]) -> None:
     world = World()
     client, before = world.connect(), world.log.last_index()
     assert client.pipeline("TEMP.NOTE oslo 3", "TEMP.NOTE rome 21", "TEMP.NOTE oslo 4") == [b"OK"] * 3
@@ -44,7 +44,7 @@ def test_its_calls_in_a_row_are_executed_at_once_and_logged_as_one(family: dict[
 
 
 @pytest.mark.usefixtures("family")
-def test_a_write_of_it_that_finds_nothing_costs_no_entry() -> None:
+def test_a_no_op_custom_write_needs_no_log_entry() -> None:
     world = World()
     client = world.connect()
     assert client("TEMP.NOTE oslo 3") == b"OK"

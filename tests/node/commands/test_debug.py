@@ -8,7 +8,7 @@ from support.processes import ReplyError
 from support.world import Client, World
 
 
-def test_sleep_serves_nobody_for_so_long(world: World, client: Client, other: Client) -> None:
+def test_sleep_blocks_all_clients_for_its_duration(world: World, client: Client, other: Client) -> None:
     assert client.pipeline("DEBUG SLEEP 0.5", "PING") == []
     assert other.pipeline("GET key") == []
     world.advance(499)
@@ -31,7 +31,7 @@ def test_a_sleep_enters_the_slow_log(world: World, client: Client) -> None:
 
 
 @pytest.mark.parametrize("word", ["0", "-1", "0.0000001"])
-def test_a_sleep_of_no_time_is_over_at_once(world: World, client: Client, word: str) -> None:
+def test_sleep_zero_returns_immediately(world: World, client: Client, word: str) -> None:
     client.ask(f"DEBUG SLEEP {word}")
     world.settle()
     world.advance(1)
@@ -40,7 +40,7 @@ def test_a_sleep_of_no_time_is_over_at_once(world: World, client: Client, word: 
     assert world.node.plain, "nothing is paused any more"
 
 
-def test_who_leaves_asleep_wakes_nobody(world: World, client: Client, other: Client) -> None:
+def test_disconnecting_during_a_sleep_is_harmless(world: World, client: Client, other: Client) -> None:
     client.ask("DEBUG SLEEP 1")
     world.settle()
     client.hang_up()
@@ -69,7 +69,7 @@ def test_reload_reads_back_what_was_written(world: World, client: Client, other:
     assert world.connect()("GET a") == b"1x"
 
 
-def test_reload_keeps_writes_that_are_under_way(world: World, client: Client, other: Client) -> None:
+def test_reload_keeps_pending_writes(world: World, client: Client, other: Client) -> None:
     client("SET a 1")
     client.ask("DEBUG RELOAD")
     world.settle()
@@ -84,12 +84,12 @@ def test_reload_keeps_writes_that_are_under_way(world: World, client: Client, ot
     assert client("GET a") == b"2"
 
 
-def test_reload_refuses_other_words(client: Client) -> None:
+def test_reload_rejects_unknown_arguments(client: Client) -> None:
     text = "ERR DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options."
     assert client("DEBUG RELOAD quickly") == ReplyError(text)
 
 
-def test_digest_is_equal_for_equal_data_however_it_came_to_be(client: Client) -> None:
+def test_digest_depends_on_the_data_and_not_on_its_history(client: Client) -> None:
     assert client("DEBUG DIGEST") == b"0" * 40
     one = World().connect()
     one.pipeline("SET a 12", "SET b 2", "SET c 3", "DEL c")
@@ -107,7 +107,7 @@ def test_digest_differs_for_different_data(client: Client, change: str) -> None:
     assert client("DEBUG DIGEST") != before
 
 
-def test_digest_does_not_see_keys_that_are_over(world: World, client: Client) -> None:
+def test_digest_ignores_expired_keys(world: World, client: Client) -> None:
     client("DEBUG SET-ACTIVE-EXPIRE 0")
     client("SET a 1")
     before = client("DEBUG DIGEST")
@@ -117,7 +117,7 @@ def test_digest_does_not_see_keys_that_are_over(world: World, client: Client) ->
     assert client("DEBUG DIGEST") == before
 
 
-def test_object_tells_about_a_value(client: Client) -> None:
+def test_object_describes_a_value(client: Client) -> None:
     client.pipeline("SET number 12", "SET text hello")
     assert b" encoding:int " in client("DEBUG OBJECT number")
     assert b" encoding:embstr serializedlength:5 " in client("DEBUG OBJECT text")
@@ -126,9 +126,7 @@ def test_object_tells_about_a_value(client: Client) -> None:
 
 @pytest.mark.parametrize("off", ["DEBUG SET-ACTIVE-EXPIRE 0", "CONFIG SET active-expire no"])
 @pytest.mark.parametrize("on", ["DEBUG SET-ACTIVE-EXPIRE 1", "CONFIG SET active-expire yes"])
-def test_active_expire_stops_and_starts_the_removal_of_due_keys(
-    world: World, client: Client, off: str, on: str
-) -> None:
+def test_set_active_expire_toggles_active_expiry(world: World, client: Client, off: str, on: str) -> None:
     client(off)
     client("SET a 1 PX 10")
     world.advance(1000)
@@ -189,7 +187,7 @@ def test_stringmatch_len_matches_a_run_of_a(client: Client) -> None:
         "SET-ACTIVE-EXPIRE 1",
     ],
 )  # fmt: skip
-def test_what_changes_nothing_here_is_accepted(client: Client, line: str) -> None:
+def test_no_op_subcommands_are_accepted(client: Client, line: str) -> None:
     client("RPUSH list a b")
     assert client(f"DEBUG {line}") == b"OK"
     assert client("LRANGE list 0 -1") == [b"a", b"b"]
@@ -213,12 +211,12 @@ def test_what_changes_nothing_here_is_accepted(client: Client, line: str) -> Non
         ("LISTPACK list", "ERR Not a listpack encoded object."),
     ],
 )
-def test_what_is_refused_is_refused_in_the_words_of_redis(client: Client, line: str, text: str) -> None:
+def test_errors_match_redis(client: Client, line: str, text: str) -> None:
     client("RPUSH list a")
     assert client(f"DEBUG {line}") == ReplyError(text)
 
 
-def test_listpack_tells_what_a_small_hash_is(client: Client) -> None:
+def test_listpack_describes_a_small_hash(client: Client) -> None:
     client("HSET hash field value")
     assert client("DEBUG LISTPACK hash") == b"Listpack structure printed on stdout"
 
@@ -230,7 +228,7 @@ def test_htstats_counts_keys_and_times_to_live(client: Client) -> None:
     assert b"number of elements: 1\n[Expires" in client("DEBUG HTSTATS 1")
 
 
-def test_scripts_may_be_let_call_commands_for_administrators(client: Client) -> None:
+def test_scripts_can_be_allowed_to_call_admin_commands(client: Client) -> None:
     ask = ["EVAL", "return redis.call('config','get','slowlog-max-len')", "0"]
     refused = client(*ask)
     assert isinstance(refused, ReplyError)

@@ -1,5 +1,5 @@
-"""Two copies of a directory run by turns, each while the other is suspended. Each has forgotten what the other has
-acknowledged, is known for it, and catches up before it counts."""
+"""Two copies of a data directory run alternately. Each lacks what the other acknowledged, is detected as amnesiac, and
+must catch up before it counts towards a quorum."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
 
 
 def open_link(fleet: Fleet, sender: NodeId, to: NodeId) -> None:
-    """One direction of a link is back."""
+    """Restore one direction of a link."""
     fleet.cuts.discard((sender, to))
     fleet[sender].node.on_link_opened(to)
 
 
 def second_machine(fleet: Fleet, node: int) -> World:
-    """A machine with a copy of a node's directory as it is now, which knows that it is one."""
+    """Clone a node's current directory to a machine that knows it is a clone."""
     original = fleet[node]
     twin = World(seed=99, node_id=node, start=original.log.start)
     twin.log, twin.config_log, twin.lives = deepcopy((original.log, original.config_log, original.lives))
@@ -38,7 +38,7 @@ def second_machine(fleet: Fleet, node: int) -> World:
 
 
 def take_place(fleet: Fleet, world: World, *, is_started: bool = False) -> None:
-    """The machine that runs a node is suspended, and another one with the same node goes on, or is started."""
+    """Suspend the machine that runs a node, and resume or start another with the same node ID."""
     fleet.cut(world.id)
     world.clock.ns = fleet[world.id].clock.ns
     fleet.worlds[world.id] = world
@@ -59,7 +59,7 @@ def fleet_with_birthdays() -> Fleet:
 
 
 def nothing_is_lost_when_it_comes_back(fleet: Fleet, world: World) -> None:
-    """Nodes 1 and 3 acknowledge what node 2 lacks; then node 1 is away, and another machine has node 3."""
+    """Nodes 1 and 3 commit a write without node 2. Then node 1 goes down and node 3 switches machines."""
     fleet.cut(2)
     write(fleet, "b", 5)
     fleet.kill(1)
@@ -73,7 +73,7 @@ def nothing_is_lost_when_it_comes_back(fleet: Fleet, world: World) -> None:
 
 
 @pytest.mark.parametrize("turns", [1, 2])
-def test_a_process_whose_place_a_copy_has_had_hears_everybody_again(turns: int) -> None:
+def test_a_process_displaced_by_a_clone_needs_a_new_recovery_quorum(turns: int) -> None:
     fleet = fleet_with_birthdays()
     machines = [fleet[3], second_machine(fleet, 3)]
     for turn in range(turns):
@@ -83,7 +83,7 @@ def test_a_process_whose_place_a_copy_has_had_hears_everybody_again(turns: int) 
     nothing_is_lost_when_it_comes_back(fleet, machines[turns - 1])
 
 
-def test_who_has_heard_a_copy_only_while_it_caught_up_does_not_believe_the_original() -> None:
+def test_a_peer_that_saw_a_clone_only_during_catch_up_distrusts_the_original() -> None:
     fleet = fleet_with_birthdays()
     original = fleet[3]
     take_place(fleet, second_machine(fleet, 3), is_started=True)
@@ -98,7 +98,7 @@ def test_who_has_heard_a_copy_only_while_it_caught_up_does_not_believe_the_origi
     nothing_is_lost_when_it_comes_back(fleet, original)
 
 
-def test_a_copy_votes_for_nobody_while_the_original_may_have_a_lease() -> None:
+def test_a_clone_does_not_vote_while_the_original_may_hold_a_lease() -> None:
     fleet = fleet_with_birthdays()
     take_place(fleet, second_machine(fleet, 3), is_started=True)
     fleet.cut(3)
@@ -114,7 +114,7 @@ def test_a_copy_votes_for_nobody_while_the_original_may_have_a_lease() -> None:
     assert not any(isinstance(each, VoteReply) and each.granted for each in raft.ready().messages)
 
 
-def test_an_original_that_was_started_again_does_not_wipe_out_what_is_known_of_its_copy() -> None:
+def test_a_restarted_original_does_not_erase_the_watermarks_of_its_clone() -> None:
     fleet = fleet_with_birthdays()
     original = fleet[3]
     take_place(fleet, second_machine(fleet, 3), is_started=True)
@@ -132,7 +132,7 @@ def test_an_original_that_was_started_again_does_not_wipe_out_what_is_known_of_i
     fleet.worlds[THREE] = original
     original.restart()
     fleet.start(3)
-    open_link(fleet, THREE, TWO)  # who starts dials first
+    open_link(fleet, THREE, TWO)  # the starting node dials first
     fleet.pass_time(50)
     fleet.heal()
     fleet.pass_time(5000)
@@ -146,7 +146,7 @@ def test_an_original_that_was_started_again_does_not_wipe_out_what_is_known_of_i
 
 
 def test_a_node_of_an_older_version_is_told_why_it_is_not_trusted() -> None:
-    """It reads only the first three fields of what is remembered of it."""
+    """The older version reads only the first three fields of its watermark."""
     fleet = fleet_with_birthdays()
     original = fleet[3]
     fleet.kill(1)
@@ -185,7 +185,7 @@ def key_of_shard_2(fleet: Fleet) -> str:
     return next(key for key in KEYS if place_of(key.encode(), cast(SplitWorld, fleet[1])) == 1)
 
 
-def test_a_shard_that_rests_gets_another_leader_when_its_own_is_overtaken() -> None:
+def test_a_quiesced_shard_elects_a_new_leader_when_a_clone_supersedes_the_old_one() -> None:
     fleet = few()
     original, twin = cast(SplitWorld, fleet[3]), WorldOfFew(seed=99, node_id=3, start=fleet[3].config_log.start)
     twin.images, twin.config_log, twin.lives = deepcopy((original.images, original.config_log, original.lives))
@@ -194,7 +194,7 @@ def test_a_shard_that_rests_gets_another_leader_when_its_own_is_overtaken() -> N
     fleet.cut(3)
     fleet.worlds[THREE] = twin
     fleet.start(3)
-    open_link(fleet, THREE, TWO)  # only node 2 hears of the copy, and is away then
+    open_link(fleet, THREE, TWO)  # only node 2 sees the clone, and then goes down
     fleet.settle()
     fleet.kill(2)
     take_place(fleet, original)
@@ -208,7 +208,7 @@ def test_a_shard_that_rests_gets_another_leader_when_its_own_is_overtaken() -> N
 
 
 @pytest.mark.parametrize("is_cut", [False, True])
-def test_a_node_that_was_put_back_while_it_had_a_shard_alone_may_share_it_later(is_cut: bool) -> None:
+def test_a_node_rolled_back_as_the_sole_replica_can_gain_replicas_later(is_cut: bool) -> None:
     fleet = few()
     key = key_of_shard_2(fleet)
     client = fleet[3].connect()
@@ -225,7 +225,7 @@ def test_a_node_that_was_put_back_while_it_had_a_shard_alone_may_share_it_later(
     raft = fleet[3].node.sides[1].shard.raft
     assert raft.is_alone
     lost = fleet[3].node.memory.status()
-    assert lost.startswith("most voters of shard 2 may have forgotten")  # the entry of its last election is gone
+    assert lost.startswith("a majority of the voters of shard 2")  # the entry of its last election is gone
     assert not raft.forgetful
     client = fleet[3].connect()
     assert say(fleet, client, f"SET {key} 1") == [b"OK"]

@@ -1,4 +1,4 @@
-"""INFO: every section can be asked for, every line parses, and the figures are those of the node."""
+"""INFO: every section is selectable, every line parses, and the values reflect the node's state."""
 
 from __future__ import annotations
 
@@ -44,14 +44,14 @@ def busy(world: World) -> Client:
 
 
 @pytest.mark.parametrize("section", SECTIONS)
-def test_each_section_can_be_asked_for_by_its_name(world: World, section: str) -> None:
+def test_each_section_can_be_requested_by_name(world: World, section: str) -> None:
     client = busy(world)
     assert titles(client, section) == [section]
     assert titles(client, section.upper()) == [section]
     info(client, section)
 
 
-def test_all_and_everything_show_all_sections_and_default_leaves_out_those_of_each_command(world: World) -> None:
+def test_all_and_everything_add_the_per_command_sections_that_default_omits(world: World) -> None:
     client = busy(world)
     everything = list(SECTIONS)
     assert titles(client, "all") == titles(client, "everything") == everything
@@ -65,14 +65,14 @@ def test_all_and_everything_show_all_sections_and_default_leaves_out_those_of_ea
     info(client, "everything")
 
 
-def test_it_is_text_for_people_in_resp3(client: Client) -> None:
+def test_info_is_a_verbatim_string_in_resp3(client: Client) -> None:
     client("HELLO 3")
     client("INFO server")
     assert b"=" in client.raw
     assert b"txt:# Server\r\n" in client.raw
 
 
-def test_keyspace_tells_the_keys_of_each_database(world: World) -> None:
+def test_keyspace_reports_the_keys_of_each_database(world: World) -> None:
     fields = info(busy(world), "keyspace")
     assert set(fields) == {"db0", "db5"}
     assert fields["db0"].startswith("keys=2,expires=1,")
@@ -112,7 +112,7 @@ def test_clients_counts_connections(world: World, client: Client, other: Client)
     assert info(client, "stats")["total_connections_received"] == "3"
 
 
-def test_server_tells_time_and_version(world: World, client: Client) -> None:
+def test_server_reports_time_and_version(world: World, client: Client) -> None:
     world.advance(90_000_000)
     fields = info(client, "server")
     assert fields["redis_version"].startswith("7.")
@@ -135,7 +135,7 @@ def test_persistence_follows_a_save(world: World, client: Client) -> None:
     assert info(client, "storage")["flushes"] == "1"
 
 
-def test_raft_and_shards_tell_where_the_log_is(world: World, client: Client) -> None:
+def test_raft_and_shards_report_the_log_position(world: World, client: Client) -> None:
     client("SET a 1")
     raft = info(client, "raft")
     assert raft["raft_role"] == "leader"

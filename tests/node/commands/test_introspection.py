@@ -1,4 +1,4 @@
-"""What a client may ask about the node that is small: modules, memory, passwords, commands that are not here."""
+"""Minor introspection commands: modules, memory, passwords and unsupported commands."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ NOT_ENABLED = (
 )
 
 
-def test_debug_is_not_for_everybody() -> None:
+def test_access_to_debug_is_restricted() -> None:
     world = World(enable_debug_command="no")
     assert world.connect("127.0.0.1:1")("DEBUG SLEEP 0") == ReplyError(NOT_ENABLED)
     world = World(enable_debug_command="local")
@@ -39,10 +39,10 @@ def test_there_are_no_modules(client: Client) -> None:
     refused = ReplyError(NOT_ENABLED.replace("DEBUG", "MODULE").replace("debug", "module"))
     assert [client("MODULE LOAD x"), client("MODULE UNLOAD x"), client("MODULE LOADEX x")] == [refused] * 3
     willing = World(enable_module_command="yes").connect()
-    assert willing("MODULE LOAD x") == ReplyError("ERR Error loading the extension: redraft runs no code of others")
+    assert willing("MODULE LOAD x") == ReplyError("ERR Error loading the extension: redraft does not support modules")
 
 
-def test_passwords_are_made(client: Client) -> None:
+def test_genpass_generates_passwords(client: Client) -> None:
     assert len(client("ACL GENPASS")) == 64
     for bits, letters in ((1, 1), (4, 1), (5, 2), (12, 3), (4096, 1024)):
         made = client("ACL", "GENPASS", bits)
@@ -52,7 +52,7 @@ def test_passwords_are_made(client: Client) -> None:
     assert [client("ACL GENPASS 0"), client("ACL GENPASS 4097")] == [ReplyError(text)] * 2
 
 
-def test_refused_passwords_are_kept_the_newest_first() -> None:
+def test_acl_log_lists_failed_logins_newest_first() -> None:
     world = World(requirepass="secret")
     client = world.connect("10.0.0.7:1234")
     client("AUTH wrong")
@@ -73,11 +73,11 @@ def test_refused_passwords_are_kept_the_newest_first() -> None:
     assert client("ACL LOG") == []
 
 
-def test_memory_is_talked_about(client: Client) -> None:
-    assert b"nothing to be said" in client("MEMORY DOCTOR")
+def test_memory_subcommands_reply(client: Client) -> None:
+    assert b"too little memory" in client("MEMORY DOCTOR")
     client.ask("MEMORY PURGE")
     client.world.settle()
-    assert client.replies() == []  # it takes long, and is done in a thread
+    assert client.replies() == []  # it is slow, so it runs in a thread
     client.world.run_jobs()
     client.world.settle()
     assert client.replies() == [b"OK"]
@@ -93,13 +93,11 @@ def test_memory_is_talked_about(client: Client) -> None:
         ("NOSUCH x", "ERR unknown command 'NOSUCH', with args beginning with: 'x' "),
     ],
 )
-def test_a_command_that_is_not_here_says_why(client: Client, line: str, text: str) -> None:
+def test_an_unsupported_command_explains_why(client: Client, line: str, text: str) -> None:
     assert client(line) == ReplyError(text)
 
 
-def test_an_option_without_effect_is_told_in_the_log_when_it_is_set(
-    world: World, client: Client, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_setting_an_ignored_option_is_logged(world: World, client: Client, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING, "redraft.node")
     assert client("CONFIG SET appendonly no timeout 5") == b"OK"
     [told] = [record.getMessage() for record in caplog.records]
@@ -110,7 +108,7 @@ def test_an_option_without_effect_is_told_in_the_log_when_it_is_set(
     assert caplog.records == []
 
 
-def test_the_peak_of_memory_is_never_lower_than_it_was(client: Client) -> None:
+def test_peak_memory_never_decreases(client: Client) -> None:
     def peak() -> int:
         info = bytes(client("INFO memory")).decode()
         return int(next(line for line in info.splitlines() if line.startswith("used_memory_peak:")).split(":")[1])

@@ -1,4 +1,4 @@
-"""MIGRATE as the node understands it; that keys arrive is seen with a real Redis (tests/oracle)."""
+"""MIGRATE handling in the node. tests/oracle checks the transfer against a real Redis."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from support.world import World
 
 
 class SlowCarrier:
-    """Takes what it is given, and has it arrive when it is told to."""
+    """A fake that records requests and completes them on demand."""
 
     cached_connections = 0
 
@@ -23,12 +23,12 @@ class SlowCarrier:
         self.arrive: Callable[[Any], None] = lambda reply: None
 
     def begin(self, migration: Migration, done: Callable[[Any], None]) -> None:
-        """Keep it."""
+        """Record the request."""
         self.migrations.append(migration)
         self.arrive = done
 
 
-def test_a_session_waits_and_others_do_not(world: World) -> None:
+def test_migrate_blocks_only_its_own_session(world: World) -> None:
     world.node.carrier = carrier = SlowCarrier()
     mover, other = world.connect(), world.connect()
     mover("SELECT 3")
@@ -57,10 +57,10 @@ def test_a_password_is_not_shown(world: World) -> None:
     ("line", "text"),
     [("MIGRATE host 7 key 0 100", "IOERR error or timeout connecting to the client"), ("MIGRATE h 7 k 0 1 x", None)],
 )
-def test_what_cannot_be_done_is_told(world: World, line: str, text: str | None) -> None:
+def test_invalid_requests_are_errors(world: World, line: str, text: str | None) -> None:
     assert world.connect()(line) == ReplyError(text or "ERR syntax error")
 
 
 def test_a_transaction_cannot_wait_for_another_server(world: World) -> None:
     replies = world.connect().pipeline("MULTI", "SET key 1", "MIGRATE host 7 key 0 100", "EXEC")
-    assert str(replies[-1][-1]).startswith("ERR MIGRATE cannot be part of a transaction")
+    assert str(replies[-1][-1]).startswith("ERR MIGRATE cannot run in a transaction")

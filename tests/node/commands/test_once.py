@@ -1,4 +1,4 @@
-"""REDRAFT ONCE: a write with a name is done once, however often and wherever it is sent."""
+"""REDRAFT ONCE: an idempotent write is applied once, however often and to whichever node it is sent."""
 
 from __future__ import annotations
 
@@ -16,21 +16,21 @@ from support.world import Client, World
 INCR = "return redis.call('INCR', KEYS[1])"
 
 
-def test_a_write_that_is_sent_again_is_answered_as_before_and_does_nothing(client: Client, other: Client) -> None:
+def test_a_retry_returns_the_original_reply_and_has_no_effect(client: Client, other: Client) -> None:
     assert client("REDRAFT ONCE first INCR n") == 1
     assert client("REDRAFT ONCE second INCR n") == 2
     assert other("REDRAFT ONCE first INCR n") == 1
     assert client("GET n") == b"2"
 
 
-def test_a_write_that_found_nothing_to_do_finds_nothing_later(client: Client) -> None:
+def test_the_retry_of_a_no_op_write_is_also_a_no_op(client: Client) -> None:
     assert client("REDRAFT ONCE take LPOP list") is None
     client("RPUSH list element")
     assert client("REDRAFT ONCE take LPOP list") is None
     assert client("LLEN list") == 1
 
 
-def test_the_same_name_in_one_pipeline_is_done_once(client: Client) -> None:
+def test_a_duplicate_within_one_pipeline_is_applied_once(client: Client) -> None:
     assert client.pipeline("REDRAFT ONCE a INCR n", "REDRAFT ONCE a INCR n", "INCR n") == [1, 1, 2]
     assert client.pipeline("MULTI", "REDRAFT ONCE a INCR n", "REDRAFT ONCE b INCR n", "EXEC")[-1] == [1, 3]
 
@@ -40,7 +40,7 @@ def test_the_same_name_in_one_pipeline_is_done_once(client: Client) -> None:
     ("EVALSHA", "", 1, "n"),
     ("FCALL", "increment", 1, "n"),
 ])  # fmt: skip
-def test_scripts_and_functions_are_done_once(world: World, client: Client, words: tuple[Any, ...]) -> None:
+def test_scripts_and_functions_run_once(world: World, client: Client, words: tuple[Any, ...]) -> None:
     if words[0] == "EVALSHA":
         sha = client("SCRIPT", "LOAD", INCR)
         words = ("EVALSHA", sha, *words[2:])
@@ -52,7 +52,7 @@ def test_scripts_and_functions_are_done_once(world: World, client: Client, words
     assert world.connect()("REDRAFT", "ONCE", "a", *words) == 1
 
 
-def test_a_script_that_fails_in_the_middle_is_not_gone_on_with(client: Client) -> None:
+def test_a_partly_failed_script_is_not_rerun(client: Client) -> None:
     script = "redis.call('INCR', 'n') return redis.call('LPUSH', 'n', 1)"
     errors = [str(client("REDRAFT", "ONCE", "a", "EVAL", script, 0)) for _ in range(2)]
     assert errors[0].startswith("WRONGTYPE ")
@@ -60,7 +60,7 @@ def test_a_script_that_fails_in_the_middle_is_not_gone_on_with(client: Client) -
     assert client("GET n") == b"1"
 
 
-def test_what_failed_without_a_trace_has_not_been_done(client: Client) -> None:
+def test_a_failure_without_side_effects_is_not_recorded(client: Client) -> None:
     client("SET n text")
     assert str(client("REDRAFT ONCE a INCR n")) == "ERR value is not an integer or out of range"
     client("SET n 1")
@@ -69,7 +69,7 @@ def test_what_failed_without_a_trace_has_not_been_done(client: Client) -> None:
     assert client("REDRAFT", "ONCE", "b", "EVAL", INCR, 1, "n") == 3
 
 
-def test_the_answer_is_in_the_words_of_whoever_asks_again(client: Client, other: Client) -> None:
+def test_the_stored_reply_uses_the_protocol_of_the_retrying_client(client: Client, other: Client) -> None:
     client("ZADD z 1.5 m")
     assert client("REDRAFT ONCE a ZPOPMIN z 1") == [b"m", b"1.5"]
     other("HELLO 3")
@@ -82,16 +82,16 @@ def test_the_answer_is_in_the_words_of_whoever_asks_again(client: Client, other:
 
 
 @pytest.mark.parametrize(("call", "error"), [
-    ("GET k", "ERR 'get' is no write that REDRAFT ONCE can do: send it by itself"),
-    ("EVAL_RO x 0", "ERR 'eval_ro' is no write that REDRAFT ONCE can do: send it by itself"),
-    ("PUBLISH c m", "ERR 'publish' is no write that REDRAFT ONCE can do: send it by itself"),
-    ("REDRAFT ONCE b INCR n", "ERR 'redraft|once' is no write that REDRAFT ONCE can do: send it by itself"),
-    ("BLPOP k 1", "ERR 'blpop' may wait, which REDRAFT ONCE cannot: use its form that does not"),
+    ("GET k", "ERR 'get' is not a write that REDRAFT ONCE supports: send it directly"),
+    ("EVAL_RO x 0", "ERR 'eval_ro' is not a write that REDRAFT ONCE supports: send it directly"),
+    ("PUBLISH c m", "ERR 'publish' is not a write that REDRAFT ONCE supports: send it directly"),
+    ("REDRAFT ONCE b INCR n", "ERR 'redraft|once' is not a write that REDRAFT ONCE supports: send it directly"),
+    ("BLPOP k 1", "ERR 'blpop' may block, which REDRAFT ONCE does not support: use its non-blocking form"),
     ("INCR", "ERR wrong number of arguments for 'incr' command"),
     ("NONE k", "ERR unknown command 'NONE', with args beginning with: 'k' "),
     ("REDRAFT WAITER 1", "ERR unknown subcommand 'WAITER'. Try REDRAFT HELP."),
 ])  # fmt: skip
-def test_what_is_no_write_or_may_wait_is_refused(client: Client, call: str, error: str) -> None:
+def test_non_write_and_blocking_commands_are_rejected(client: Client, call: str, error: str) -> None:
     assert str(client(f"REDRAFT ONCE a {call}")) == error
     assert client("REDRAFT ONCE a INCR n") == 1
 
@@ -107,7 +107,7 @@ def test_a_stream_is_read_by_a_group_once(client: Client) -> None:
     )
 
 
-def test_a_name_is_forgotten_when_its_window_is_over() -> None:
+def test_an_idempotency_record_expires_after_its_window() -> None:
     world = World(once_window=60)
     client = world.connect()
     assert client("REDRAFT ONCE a INCR n") == 1
@@ -120,18 +120,18 @@ def test_a_name_is_forgotten_when_its_window_is_over() -> None:
     assert len(world.node.sides[0].shard.keyspace.receipts) == 0
 
 
-def test_no_more_names_are_remembered_than_the_limit_says() -> None:
+def test_the_number_of_idempotency_records_is_limited() -> None:
     world = World(once_limit=2)
     client = world.connect()
     assert [client(f"REDRAFT ONCE {name} INCR n") for name in "ab"] == [1, 2]
     assert str(client("REDRAFT ONCE c INCR n")) == (
-        "ERR 2 writes are remembered already (once-limit): wait, or have them forgotten sooner (once-window)"
+        "ERR limit of 2 idempotency records reached (once-limit): retry later, or lower once-window"
     )
     assert client("REDRAFT ONCE a INCR n") == 1
     assert client("GET n") == b"2"
 
 
-def test_names_are_forgotten_also_where_active_expire_is_off() -> None:
+def test_idempotency_records_expire_even_with_active_expiry_off() -> None:
     world = World(once_limit=1, once_window=60, active_expire=False)
     client = world.connect()
     assert client("REDRAFT ONCE a INCR n") == 1
@@ -140,7 +140,7 @@ def test_names_are_forgotten_also_where_active_expire_is_off() -> None:
     assert client("REDRAFT ONCE b INCR n") == 2
 
 
-def test_names_take_memory_and_need_room() -> None:
+def test_idempotency_records_count_towards_the_memory_quota() -> None:
     world = World()
     client = world.connect()
     client("CONFIG SET maxmemory 1")
@@ -151,7 +151,7 @@ def test_names_take_memory_and_need_room() -> None:
     assert world.node.sides[0].shard.keyspace.memory_bytes() > before
 
 
-def test_names_outlive_what_empties_databases(client: Client) -> None:
+def test_idempotency_records_survive_flushing_the_databases(client: Client) -> None:
     assert client("REDRAFT ONCE a FLUSHALL") == b"OK"
     client("SET k v")
     assert client("REDRAFT ONCE a FLUSHALL") == b"OK"
@@ -161,7 +161,7 @@ def test_names_outlive_what_empties_databases(client: Client) -> None:
     assert client("DBSIZE") == 1
 
 
-def test_names_last_through_a_restart_a_flush_and_a_reload(world: World) -> None:
+def test_idempotency_records_survive_a_restart_a_flush_and_a_reload(world: World) -> None:
     client = world.connect()
     assert client("REDRAFT ONCE a INCR n") == 1
     world.restart()
@@ -180,7 +180,7 @@ def test_names_last_through_a_restart_a_flush_and_a_reload(world: World) -> None
     assert client("GET n") == b"1"
 
 
-def test_a_write_is_done_once_over_followers_and_after_the_loss_of_the_leader(fleet: Fleet) -> None:
+def test_a_write_is_applied_once_across_followers_and_failover(fleet: Fleet) -> None:
     fleet.pass_time(3000)
     asked = [say(fleet, fleet[node].connect(), "REDRAFT ONCE a INCR n") for node in (2, 3, 1)]
     assert asked == [[1]] * 3
@@ -190,7 +190,7 @@ def test_a_write_is_done_once_over_followers_and_after_the_loss_of_the_leader(fl
         assert say(fleet, fleet[node].connect(), "REDRAFT ONCE a INCR n", "GET n") == [1, b"1"]
 
 
-def test_a_write_of_unknown_outcome_is_simply_sent_again(fleet: Fleet) -> None:
+def test_a_write_with_an_unknown_outcome_can_be_retried(fleet: Fleet) -> None:
     fleet.pass_time(3000)
     client = fleet[2].connect()
     client.ask("REDRAFT ONCE a INCR n")
@@ -203,7 +203,7 @@ def test_a_write_of_unknown_outcome_is_simply_sent_again(fleet: Fleet) -> None:
     assert say(fleet, client, "REDRAFT ONCE a INCR n", "GET n") == [1, b"1"]
 
 
-def test_a_receipt_is_in_the_slot_of_the_write(world: World, client: Client) -> None:
+def test_an_idempotency_record_is_in_the_slot_of_its_write(world: World, client: Client) -> None:
     client("REDRAFT ONCE a MSET {x}1 v {x}2 v")
     client("REDRAFT ONCE a SET a}b v")
     client("REDRAFT ONCE a FLUSHDB")
@@ -212,11 +212,11 @@ def test_a_receipt_is_in_the_slot_of_the_write(world: World, client: Client) -> 
     assert [kept.keys_in_slot(slot) for slot in slots] == [[idempotency.place(slot, b"a")] for slot in slots]
 
 
-def test_a_cluster_that_does_not_know_names_refuses_them(client: Client) -> None:
+def test_once_is_rejected_below_its_feature_level(client: Client) -> None:
     client.world.node.table.allow(RECEIPTS - 1)
     assert str(client("REDRAFT ONCE a INCR n")).startswith(f"ERR 'redraft|once' needs feature level {RECEIPTS}")
 
 
-def test_the_keys_of_a_write_are_known(client: Client) -> None:
+def test_the_keys_of_the_wrapped_write_are_found(client: Client) -> None:
     assert client("COMMAND GETKEYS REDRAFT ONCE a MSET x 1 y 2") == [b"x", b"y"]
     assert client("COMMAND GETKEYS REDRAFT ONCE a NONE x") == []

@@ -1,4 +1,4 @@
-"""`rename-command`: clients call commands by other names, or not at all; the log and other nodes know their own."""
+"""`rename-command` renames or disables commands for clients; the log and peers use the original names."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_a_renamed_command_is_called_by_its_new_name_only() -> None:
     assert client("GET k") == b"x"
 
 
-def test_what_a_follower_lets_pass_is_executed_by_a_leader_that_has_renamed_it() -> None:
+def test_a_leader_executes_a_forwarded_command_that_it_has_renamed() -> None:
     fleet = Fleet(3)
     fleet.elect(1)
     fleet[1].node.table.rename([("set", ""), ("flushall", "")])
@@ -46,12 +46,12 @@ def test_what_a_follower_lets_pass_is_executed_by_a_leader_that_has_renamed_it()
         ([("get", "x"), ("set", "x")], "Target command name already exists"),
     ],
 )
-def test_names_that_cannot_be_are_refused(names: list[tuple[str, str]], told: str) -> None:
+def test_invalid_names_are_rejected(names: list[tuple[str, str]], told: str) -> None:
     with pytest.raises(UserError, match=told):
         World().node.table.rename(names)
 
 
-def test_lines_add_up() -> None:
+def test_rename_directives_accumulate() -> None:
     settings = Settings.from_command_line(["--rename-command", "FLUSHALL", "", "--rename-command", "SET", "Put"])
     assert settings.rename_command == (("flushall", ""), ("set", "put"))
     settings.check()
@@ -67,7 +67,7 @@ def test_a_renamed_command_goes_to_the_shard_of_its_keys() -> None:
     assert client("SIZE") == 4
 
 
-def test_a_renamed_command_that_was_passed_on_finds_its_shard_again_when_the_slots_have_changed() -> None:
+def test_a_forwarded_renamed_command_is_rerouted_after_a_slot_change() -> None:
     fleet = fleet_of_four()
     leader, client = fleet[2], fleet[3].connect()
     leader.node.table.rename((("set", "put"),))

@@ -26,7 +26,7 @@ def test_save_answers_when_the_image_is_durable(world: World, client: Client) ->
     assert len(world.image.records) == 100
 
 
-def test_others_are_served_while_one_waits_for_its_save(world: World, client: Client, other: Client) -> None:
+def test_other_clients_are_served_during_save(world: World, client: Client, other: Client) -> None:
     fill(client, 100)
     assert client.pipeline("SAVE") == []
     assert other("SET key1 new") == b"OK"
@@ -48,9 +48,7 @@ def test_save_waits_for_the_client_s_own_writes(world: World, client: Client) ->
     assert len(world.image.records) == 1
 
 
-def test_two_saves_at_once_are_both_answered_and_each_holds_what_was_before_it(
-    world: World, client: Client, other: Client
-) -> None:
+def test_concurrent_saves_each_include_all_earlier_writes(world: World, client: Client, other: Client) -> None:
     client("SET a 1")
     assert client.pipeline("SAVE") == []
     other("SET b 2")
@@ -64,7 +62,7 @@ def test_two_saves_at_once_are_both_answered_and_each_holds_what_was_before_it(
     assert len(world.image.records) == 2
 
 
-def test_the_node_rests_while_a_flush_waits_for_the_disk(world: World, client: Client, other: Client) -> None:
+def test_the_node_is_idle_while_a_flush_waits_for_the_disk(world: World, client: Client, other: Client) -> None:
     client("SET a 1")
     assert client.pipeline("SAVE") == []
     assert other.pipeline("SAVE") == []
@@ -93,12 +91,12 @@ def test_lastsave_is_when_the_image_was_last_made_durable(world: World, client: 
     assert client("LASTSAVE") == started + 60
 
 
-def test_a_flush_is_of_one_instant_though_writes_go_on(world: World, client: Client) -> None:
+def test_a_flush_is_a_point_in_time_snapshot_despite_concurrent_writes(world: World, client: Client) -> None:
     fill(client, 2000)
     client("SELECT 1")
     fill(client, 500, "other")
     client("SELECT 0")
-    # Each look at the clock takes so long that a slice is a few looks: the flush spans many ticks.
+    # Slow clock reads limit each time slice to a few steps, so the flush spans many ticks.
     world.clock.look_ns = 500_000
     random = Random(20261124)
     world.node.sides[0].flusher.request()
@@ -136,7 +134,7 @@ def test_a_start_after_a_flush_replays_only_what_came_after_it(world: World, cli
     assert again("MGET key0 key1 key2") == [b"0", b"new", None]
 
 
-def test_the_log_is_let_go_behind_an_image_but_for_a_margin() -> None:
+def test_the_log_is_compacted_up_to_the_image_except_for_a_margin() -> None:
     world = World(log_retain_entries=10)
     client = world.connect()
     for number in range(50):
@@ -151,7 +149,7 @@ def test_the_log_is_let_go_behind_an_image_but_for_a_margin() -> None:
 
 
 @pytest.mark.parametrize("settings", [{"flush_dirty_keys": 50}, {"flush_log_bytes": 2000}])
-def test_a_flush_begins_by_itself_when_enough_has_changed(settings: dict[str, int]) -> None:
+def test_a_flush_starts_automatically_after_enough_changes(settings: dict[str, int]) -> None:
     world = World(**settings)
     client = world.connect()
     for number in range(200):
@@ -175,7 +173,7 @@ def test_a_node_without_changes_does_not_flush_by_itself(world: World, client: C
 @pytest.mark.parametrize(
     ("words", "flush"), [("", True), (" SAVE", True), (" NOSAVE", False), (" nosave now force", False)]
 )
-def test_shutdown_is_asked_of_the_server(world: World, client: Client, words: str, flush: bool) -> None:
+def test_shutdown_is_delegated_to_the_server(world: World, client: Client, words: str, flush: bool) -> None:
     assert client.pipeline("SHUTDOWN" + words) == []
     asked = world.node.shutdown_requested
     assert asked is not None
@@ -183,7 +181,7 @@ def test_shutdown_is_asked_of_the_server(world: World, client: Client, words: st
 
 
 @pytest.mark.parametrize("words", ["SAVE NOSAVE", "ODD", "ABORT NOW", "NOW NOW NOW NOW NOW"])
-def test_a_shutdown_that_is_not_understood_does_nothing(world: World, client: Client, words: str) -> None:
+def test_an_invalid_shutdown_has_no_effect(world: World, client: Client, words: str) -> None:
     assert client("SHUTDOWN " + words) == ReplyError("ERR syntax error")
     assert client("SHUTDOWN ABORT") == ReplyError("ERR No shutdown in progress.")
     assert world.node.shutdown_requested is None
@@ -201,7 +199,7 @@ def test_shutdown_waits_for_the_client_s_own_writes(world: World, client: Client
 
 
 @pytest.mark.parametrize("begun", [False, True], ids=["idle", "while another flush is written"])
-def test_the_last_flush_holds_everything(world: World, client: Client, begun: bool) -> None:
+def test_the_final_flush_includes_all_writes(world: World, client: Client, begun: bool) -> None:
     fill(client, 1000)
     if begun:
         world.clock.look_ns = 500_000

@@ -1,4 +1,4 @@
-"""FUNCTION and SCRIPT on a server without any: what suites call between their tests."""
+"""FUNCTION and SCRIPT on an empty server, as test suites call them between tests."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def test_the_library_is_empty(client: Client) -> None:
     assert client("FUNCTION STATS") == {b"running_script": None, b"engines": {b"LUA": counts}}
 
 
-def test_a_script_that_only_reads_is_known_until_scripts_are_flushed(client: Client) -> None:
+def test_a_read_only_script_stays_cached_until_script_flush(client: Client) -> None:
     sha = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db"
     for _ in range(3):
         assert client(f"SCRIPT EXISTS {sha}") == [0]
@@ -67,22 +67,22 @@ NOT_BUSY = "NOTBUSY No scripts in execution right now."
         ("EVALSHA 0 0", "NOSCRIPT No matching script. Please use EVAL."),
     ],
 )
-def test_what_is_refused_is_refused_in_the_words_of_redis(client: Client, line: str, text: str) -> None:
+def test_errors_match_redis(client: Client, line: str, text: str) -> None:
     assert client(line) == ReplyError(text)
 
 
-def test_flushes_may_stand_in_a_transaction(client: Client) -> None:
+def test_flushes_are_allowed_in_a_transaction(client: Client) -> None:
     replies = client.pipeline("MULTI", "FUNCTION FLUSH", "SCRIPT FLUSH", "FUNCTION DELETE lib", "SET key 1", "EXEC")
     assert replies[-1] == [b"OK", b"OK", ReplyError("ERR Library not found"), b"OK"]
 
 
-def test_flushing_functions_is_logged_and_repeated_at_a_restart_without_harm(world: World, client: Client) -> None:
+def test_function_flush_is_logged_and_replays_safely(world: World, client: Client) -> None:
     client.pipeline("SET key 1", "FUNCTION FLUSH")
     world.restart()
     assert world.connect()("GET key") == b"1"
 
 
-def test_scripts_draw_by_the_seed_of_their_entry_unless_they_give_their_own(world: World, client: Client) -> None:
+def test_scripts_use_the_random_seed_of_their_entry_unless_they_set_one(world: World, client: Client) -> None:
     draws = "return {math.random(1e9), math.random(1e9)}"
     for _ in range(2):
         drawn = client("EVAL", f"redis.call('INCR', 'n') {draws}", 0)

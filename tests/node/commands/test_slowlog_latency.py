@@ -15,7 +15,7 @@ MS = 1_000_000
 
 
 def slow(world: World, milliseconds: float) -> None:
-    """From now on each look at the clock takes so long, and so every command seems to."""
+    """Advance the clock by the given time on each read, so that every command appears slow."""
     world.clock.look_ns = int(milliseconds * MS)
 
 
@@ -39,7 +39,7 @@ def test_a_slow_command_of_any_kind_enters_the_slow_log(world: World, client: Cl
     assert (address, name) == (client.session.address.encode(), b"me")
 
 
-def test_who_wants_no_reply_is_shown_as_well(world: World, client: Client) -> None:
+def test_commands_with_suppressed_replies_are_shown_too(world: World, client: Client) -> None:
     client("CLIENT SETNAME me")
     client.ask("CLIENT REPLY OFF")
     slow(world, 20)
@@ -57,14 +57,14 @@ def test_the_commands_of_a_transaction_enter_the_slow_log_and_exec_does_not(worl
     assert [entry[3] for entry in slowlog(client)] == [[b"GET", b"key"], [b"SET", b"key", b"1"]]
 
 
-def test_greetings_of_other_nodes_stay_out_of_the_slow_log(world: World, client: Client) -> None:
+def test_peer_handshakes_stay_out_of_the_slow_log(world: World, client: Client) -> None:
     slow(world, 20)
     client("REDRAFT PROOF incarnation proof FRAMES 127.0.0.1:1")
     assert slowlog(client) == []
 
 
-def test_an_entry_holds_no_argument_of_its_command() -> None:
-    """Else it would hold the memory in which the rest of a large command was (`redraft.node.stats.slowlog`)."""
+def test_an_entry_keeps_no_reference_to_the_original_arguments() -> None:
+    """A reference would pin the memory of a large command (`redraft.node.stats.slowlog`)."""
     log, argv = SlowLog(), [b"SET", b"%d key" % len(__file__), b"%d value" % len(__file__)]
     counts = [sys.getrefcount(argument) for argument in argv]
     log.add(START_MS, 20_000, argv, None, 10)
@@ -81,7 +81,7 @@ def test_a_fast_command_stays_out_and_a_negative_threshold_keeps_all_out(world: 
     assert slowlog(client) == []
 
 
-def test_the_newest_come_first_and_only_so_many_are_kept(world: World, client: Client) -> None:
+def test_the_slow_log_is_bounded_and_lists_the_newest_first(world: World, client: Client) -> None:
     client("CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 3")
     for number in range(5):
         client(f"ECHO {number}")
@@ -138,7 +138,7 @@ def test_nothing_is_measured_without_a_threshold(world: World, client: Client) -
     client("GET key")
     world.clock.look_ns = 0
     assert client("LATENCY LATEST") == []
-    assert b"Nothing is measured" in client("LATENCY DOCTOR")
+    assert b"Latency monitoring is off" in client("LATENCY DOCTOR")
 
 
 def test_events_over_the_threshold_are_kept_by_name(world: World, client: Client) -> None:
@@ -251,7 +251,7 @@ def test_a_client_of_the_unix_socket_is_shown_as_such(world: World, client: Clie
     assert monitored(client) == ['[0 unix:/run/redraft.sock] "PING"']
 
 
-def test_a_monitor_stops_by_reset_or_by_leaving(world: World, client: Client, other: Client) -> None:
+def test_monitoring_ends_on_reset_or_disconnect(world: World, client: Client, other: Client) -> None:
     client("MONITOR")
     third = world.connect()
     third("MONITOR")

@@ -1,4 +1,4 @@
-"""WAIT and WAITAOF tell how many nodes have a client's last write on disk."""
+"""WAIT and WAITAOF report how many nodes have persisted a client's last write."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from support.world import Client
 
 
 @pytest.mark.parametrize("node", [1, 2])
-def test_wait_tells_how_many_other_nodes_have_the_write(fleet: Fleet, node: int) -> None:
+def test_wait_returns_how_many_other_nodes_have_the_write(fleet: Fleet, node: int) -> None:
     client = fleet[node].connect()
     assert say(fleet, client, "WAIT 2 0") == [2], "nothing was written"
     assert say(fleet, client, "SET k v", "WAIT 2 0", "PING") == [b"OK", 2, b"PONG"]
@@ -32,7 +32,7 @@ def test_wait_lasts_until_enough_nodes_have_it(fleet: Fleet, node: int) -> None:
 
 
 @pytest.mark.parametrize("node", [1, 2])
-def test_wait_tells_the_truth_when_its_time_is_over(fleet: Fleet, node: int) -> None:
+def test_wait_returns_the_actual_count_on_timeout(fleet: Fleet, node: int) -> None:
     client = fleet[node].connect()
     fleet[3].hold = True
     assert say(fleet, client, "SET k v", "WAIT 2 300", "WAITAOF 0 2 300") == [b"OK"]
@@ -53,7 +53,7 @@ def test_only_the_clients_own_writes_count(fleet: Fleet) -> None:
     assert say(fleet, other, "WAIT 2 100") == []
 
 
-def test_in_a_transaction_the_answer_comes_at_once(fleet: Fleet) -> None:
+def test_wait_does_not_block_in_a_transaction(fleet: Fleet) -> None:
     for node in (1, 2):
         client = fleet[node].connect()
         fleet[3].hold = True
@@ -87,7 +87,7 @@ def test_a_wait_ends_when_its_leader_is_lost(fleet: Fleet, node: int) -> None:
     assert str(client.replies()[-1]).startswith("UNBLOCKED ")
 
 
-def test_the_next_leader_knows_of_writes_that_another_has_answered(fleet: Fleet) -> None:
+def test_a_new_leader_counts_writes_acknowledged_by_the_old_one(fleet: Fleet) -> None:
     client = fleet[2].connect()
     fleet[3].hold = True
     assert say(fleet, client, "SET k v") == [b"OK"]
@@ -101,7 +101,7 @@ def test_the_next_leader_knows_of_writes_that_another_has_answered(fleet: Fleet)
     assert client.replies() == [2]
 
 
-def test_alone_there_is_nobody_to_wait_for() -> None:
+def test_a_single_node_has_no_replicas_to_wait_for() -> None:
     fleet = Fleet(1)
     fleet.elect()
     client = fleet[1].connect()
@@ -120,18 +120,18 @@ def test_alone_there_is_nobody_to_wait_for() -> None:
         ("WAITAOF 0 -1 0", "ERR value is out of range, must be positive"),
     ],
 )
-def test_what_makes_no_sense_is_refused(client: Client, line: str, error: str) -> None:
+def test_invalid_arguments_are_rejected(client: Client, line: str, error: str) -> None:
     assert client(line) == ReplyError(error)
 
 
-def test_waitaof_promises_no_disk_where_none_is_waited_for(client: Client) -> None:
+def test_waitaof_claims_no_durability_if_fsync_is_not_awaited(client: Client) -> None:
     client("CONFIG SET appendfsync everysec")
     assert str(client("WAITAOF 1 0 0")).startswith("ERR WAITAOF cannot be used")
     assert client("WAITAOF 0 0 0") == [1, 0]
 
 
-def test_a_wait_whose_time_is_over_as_its_node_is_taken_out_of_the_group_is_told_so(fleet: Fleet) -> None:
-    """It has applied that it is taken out, and looks at who leads when its disk is done."""
+def test_a_wait_that_times_out_as_its_node_is_removed_gets_a_reply(fleet: Fleet) -> None:
+    """The node has applied its own removal, and checks leadership only after its disk write completes."""
     client, writer = fleet[1].connect(), fleet[1].connect()
     assert say(fleet, client, "SET k v", "WAIT 9 50") == [b"OK"]
     raft = fleet[1].node.sides[0].shard.raft

@@ -1,4 +1,4 @@
-"""Reads of many clients that come in together at the node that leads: they are executed in one go, and are as new."""
+"""The leader batches concurrent reads of many clients without making them stale."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ MANY = 2 * CROWD
 
 @pytest.fixture
 def clients(fleet: Fleet) -> list[Client]:
-    """Clients of the node that leads."""
+    """Clients of the leader."""
     return [fleet[1].connect() for _ in range(MANY)]
 
 
-def test_each_client_gets_what_it_asked_for(fleet: Fleet, clients: list[Client]) -> None:
+def test_each_client_gets_its_own_replies(fleet: Fleet, clients: list[Client]) -> None:
     for number, client in enumerate(clients):
         assert say(fleet, client, f"SET k{number} {number}") == [b"OK"]
     for number, client in enumerate(clients):
@@ -38,7 +38,7 @@ def test_a_read_behind_a_write_of_its_client_sees_it(fleet: Fleet, clients: list
     assert [client.replies() for client in clients] == [[b"OK", b"%d" % number] for number in range(MANY)]
 
 
-def test_a_key_whose_time_is_over_is_gone_for_all(fleet: Fleet, clients: list[Client]) -> None:
+def test_an_expired_key_is_hidden_from_the_whole_batch(fleet: Fleet, clients: list[Client]) -> None:
     assert say(fleet, clients[0], "SET k v PX 100") == [b"OK"]
     fleet.pass_time(50)
     for client in clients:
@@ -48,7 +48,7 @@ def test_a_key_whose_time_is_over_is_gone_for_all(fleet: Fleet, clients: list[Cl
     assert [client.replies() for client in clients] == [[None]] * MANY
 
 
-def test_the_lease_must_hold_when_they_are_executed(fleet: Fleet, clients: list[Client]) -> None:
+def test_the_lease_must_be_valid_when_the_batch_executes(fleet: Fleet, clients: list[Client]) -> None:
     node, clock = fleet[1].node, fleet[1].clock
     node.begin_tick()
     node.input.expect(MANY)
@@ -61,7 +61,7 @@ def test_the_lease_must_hold_when_they_are_executed(fleet: Fleet, clients: list[
     assert [client.replies() for client in clients] == [[None]] * MANY
 
 
-def test_who_hangs_up_meanwhile_is_not_answered(fleet: Fleet, clients: list[Client]) -> None:
+def test_a_disconnected_client_gets_no_reply(fleet: Fleet, clients: list[Client]) -> None:
     node = fleet[1].node
     node.begin_tick()
     node.input.expect(MANY)
@@ -72,8 +72,8 @@ def test_who_hangs_up_meanwhile_is_not_answered(fleet: Fleet, clients: list[Clie
     assert [client.replies() for client in clients] == [[None], [], *[[None]] * (MANY - 2)]
 
 
-def test_who_has_called_a_long_script_is_not_read_before_that_is_answered() -> None:
-    """The reads that came in before it are executed first, one by one where somebody monitors."""
+def test_input_from_the_caller_of_a_slow_script_waits_for_its_reply() -> None:
+    """Earlier reads execute first, one at a time if MONITOR is active."""
     world = World(busy_reply_threshold=1)
     world.clock.look_ns = 1_000_000
     for _ in range(CROWD):

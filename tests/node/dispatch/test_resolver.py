@@ -1,4 +1,4 @@
-"""What becomes of a command: the table of `node.dispatch.resolver`, row by row."""
+"""Each row of the decision table in `node.dispatch.resolver`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from support.fleet import Fleet, say
 
 
 def resolve(fleet: Fleet, node: int, command: str, *before: str) -> Resolved:
-    """What becomes of a command at a node, from a client that has sent some others before."""
+    """Resolve a command on a node, after its client has sent the given commands."""
     client = fleet[node].connect()
     say(fleet, client, *before)
     there = fleet[node].node
@@ -35,25 +35,27 @@ def resolve(fleet: Fleet, node: int, command: str, *before: str) -> Resolved:
         (2, "GET", Where.REFUSED),
     ],
 )
-def test_it_follows_from_the_command_and_who_leads(fleet: Fleet, node: int, command: str, where: Where) -> None:
+def test_resolution_depends_on_the_command_and_on_leadership(
+    fleet: Fleet, node: int, command: str, where: Where
+) -> None:
     assert resolve(fleet, node, command).where is where
 
 
-def test_a_transaction_is_queued_where_the_client_is(fleet: Fleet) -> None:
+def test_a_transaction_is_queued_on_the_node_of_its_client(fleet: Fleet) -> None:
     assert resolve(fleet, 2, "SET k v", "MULTI").where is Where.HERE
 
 
-def test_reads_of_which_nothing_is_demanded_are_executed_at_once(fleet: Fleet) -> None:
+def test_stale_reads_execute_immediately(fleet: Fleet) -> None:
     assert resolve(fleet, 2, "GET k", "READONLY").where is Where.OWN_DATA
     assert resolve(fleet, 2, "SET k v", "READONLY").where is Where.LEADER
 
 
-def test_a_pause_holds_what_it_concerns(fleet: Fleet) -> None:
+def test_a_pause_holds_only_the_affected_commands(fleet: Fleet) -> None:
     assert resolve(fleet, 1, "SET k v", "CLIENT PAUSE 1000 WRITE").where is Where.PAUSED
     assert resolve(fleet, 1, "GET k").where is Where.HERE
 
 
-def test_clients_that_look_for_the_leader_themselves_are_told_where_it_is() -> None:
+def test_cluster_aware_clients_are_redirected_to_the_leader() -> None:
     fleet = Fleet(redirect="moved")
     fleet.elect()
     moved = resolve(fleet, 2, "GET k")
@@ -63,7 +65,7 @@ def test_clients_that_look_for_the_leader_themselves_are_told_where_it_is() -> N
     assert resolve(fleet, 2, "PING").where is Where.HERE
 
 
-def test_nothing_becomes_of_what_stands_behind_the_end_of_a_session(fleet: Fleet) -> None:
+def test_commands_after_a_session_closes_are_dropped(fleet: Fleet) -> None:
     client = fleet[1].connect()
     client.session.close_when_answered()
     assert fleet[1].node.sides[0].resolver.resolve(client.session, [b"PING"], may_serve=False).where is Where.IGNORED

@@ -25,7 +25,7 @@ def test_queued_commands_are_executed_together_and_answered_together(client: Cli
     assert execute(client, "SET key 1", "INCR key", "GET key", "ECHO word") == [b"OK", 2, b"2", b"word"]
 
 
-def test_an_exec_that_may_not_run_says_so_as_in_a_transaction(client: Client) -> None:
+def test_an_invalid_exec_replies_execabort(client: Client) -> None:
     reason = "wrong number of arguments for 'exec' command"
     assert client("EXEC now") == ReplyError(f"EXECABORT Transaction discarded because of: {reason}")
 
@@ -41,7 +41,7 @@ def test_an_empty_transaction_answers_an_empty_array(client: Client) -> None:
     assert execute(client) == []
 
 
-def test_a_transaction_is_one_log_entry_that_others_see_whole(world: World, client: Client, other: Client) -> None:
+def test_a_transaction_is_one_atomic_log_entry(world: World, client: Client, other: Client) -> None:
     client("SET a 0")
     before = world.node.sides[0].shard.raft.last_index
     world.hold = True
@@ -95,7 +95,7 @@ def test_misplaced_transaction_commands_are_refused(client: Client) -> None:
     assert client("EXEC") == [], "neither error spoils the transaction"
 
 
-def test_discard_forgets_the_queue_and_the_watches(client: Client, other: Client) -> None:
+def test_discard_clears_the_queue_and_the_watches(client: Client, other: Client) -> None:
     client("WATCH key")
     client("MULTI")
     client("SET key mine")
@@ -105,7 +105,7 @@ def test_discard_forgets_the_queue_and_the_watches(client: Client, other: Client
     assert execute(client, "PING") == [b"PONG"]
 
 
-def test_session_commands_in_a_transaction_take_effect_in_their_turn(client: Client) -> None:
+def test_session_commands_in_a_transaction_take_effect_in_order(client: Client) -> None:
     replies = execute(client, "SELECT 1", "SET key 1", "CLIENT SETNAME me", "CLIENT GETNAME", "SELECT 99", "GET key")
     assert replies == [b"OK", b"OK", b"OK", b"me", ReplyError("ERR DB index is out of range"), b"1"]
     assert client("GET key") == b"1", "database 1 stays selected"
@@ -130,7 +130,7 @@ def test_a_read_only_transaction_writes_nothing_to_the_log(world: World, client:
     assert world.node.sides[0].shard.raft.last_index == before
 
 
-def test_out_of_memory_refuses_what_would_grow_and_queues_nothing(world: World, client: Client) -> None:
+def test_oom_rejects_growing_writes_without_queueing_them(world: World, client: Client) -> None:
     other = world.connect()
     other("SET something there")
     client("MULTI")
@@ -171,7 +171,7 @@ def test_exec_fails_when_a_watched_key_was_changed(client: Client, other: Client
 
 
 @pytest.mark.parametrize("change", NO_CHANGES)
-def test_exec_goes_on_when_nothing_changed_a_watched_key(client: Client, other: Client, change: str) -> None:
+def test_exec_succeeds_if_no_watched_key_changed(client: Client, other: Client, change: str) -> None:
     other("SET key old")
     client("WATCH key")
     other(change)
@@ -187,7 +187,7 @@ def test_exec_goes_on_when_nothing_changed_a_watched_key(client: Client, other: 
         "XSETID stream 9-0", "XCLAIM stream g other 0 1-0", "XAUTOCLAIM stream g other 0 0",
     ],
 )  # fmt: skip
-def test_what_changes_no_value_spoils_no_watch(client: Client, other: Client, change: str) -> None:
+def test_a_write_that_changes_no_value_does_not_invalidate_a_watch(client: Client, other: Client, change: str) -> None:
     """A stream's groups are not its value, as in Redis."""
     for line in ("SET bits abc", "XADD stream 1-0 a 1", "XADD stream 2-0 a 1", "XGROUP CREATE stream g 0"):
         other(line)
@@ -197,7 +197,7 @@ def test_what_changes_no_value_spoils_no_watch(client: Client, other: Client, ch
     assert execute(client, "PING") == [b"PONG"]
 
 
-def test_a_trim_that_takes_nothing_away_spoils_a_watch(client: Client, other: Client) -> None:
+def test_a_no_op_trim_invalidates_a_watch(client: Client, other: Client) -> None:
     """As in Redis, which does not count it as a change."""
     other("RPUSH list a b")
     client("WATCH list")
@@ -215,7 +215,7 @@ def test_a_watched_key_that_is_absent_before_and_after_has_not_changed(
     assert execute(client, "PING") == [b"PONG"]
 
 
-def test_a_key_that_comes_with_another_database_has_changed(client: Client, other: Client) -> None:
+def test_a_key_swapped_in_from_another_database_counts_as_changed(client: Client, other: Client) -> None:
     other("SELECT 1")
     other("SET key 1")
     client("WATCH key")
@@ -224,7 +224,7 @@ def test_a_key_that_comes_with_another_database_has_changed(client: Client, othe
 
 
 @pytest.mark.parametrize("removes", [False, True])
-def test_a_key_that_was_over_when_it_came_with_another_database_has_not_changed(
+def test_an_expired_key_swapped_in_from_another_database_is_unchanged(
     world: World, client: Client, other: Client, removes: bool
 ) -> None:
     other("DEBUG SET-ACTIVE-EXPIRE 0")
@@ -247,13 +247,13 @@ def test_the_same_key_of_another_database_is_another_key(client: Client, other: 
     assert execute(client, "PING") == [b"PONG"]
 
 
-def test_a_client_s_own_write_spoils_its_watch(client: Client) -> None:
+def test_a_write_by_the_watching_client_invalidates_its_watch(client: Client) -> None:
     client("WATCH key")
     client("SET key 1")
     assert execute(client, "PING") is None
 
 
-def test_a_write_in_a_transaction_does_not_spoil_that_transaction(client: Client) -> None:
+def test_a_write_in_a_transaction_does_not_abort_that_transaction(client: Client) -> None:
     client("WATCH key")
     assert execute(client, "SET key 1", "SET key 2") == [b"OK", b"OK"]
 
@@ -265,13 +265,13 @@ def test_unwatch_forgets_a_change(client: Client, other: Client) -> None:
     assert execute(client, "PING") == [b"PONG"]
 
 
-def test_another_client_s_transaction_spoils_a_watch(client: Client, other: Client) -> None:
+def test_a_transaction_of_another_client_invalidates_a_watch(client: Client, other: Client) -> None:
     client("WATCH key")
     assert execute(other, "SET elsewhere 1", "SET key 1") == [b"OK", b"OK"]
     assert execute(client, "PING") is None
 
 
-def test_a_write_under_way_when_exec_comes_spoils_it(world: World, client: Client, other: Client) -> None:
+def test_a_write_pending_at_exec_invalidates_the_watch(world: World, client: Client, other: Client) -> None:
     client("WATCH key")
     world.hold = True
     other.ask("SET key 1")
@@ -283,7 +283,7 @@ def test_a_write_under_way_when_exec_comes_spoils_it(world: World, client: Clien
     assert client.replies() == [b"OK", b"QUEUED", None]
 
 
-def test_a_write_under_way_when_the_watch_begins_spoils_it(world: World, client: Client, other: Client) -> None:
+def test_a_write_pending_at_watch_invalidates_the_watch(world: World, client: Client, other: Client) -> None:
     """The client may have read the key before the write was applied."""
     world.hold = True
     other.ask("SET key 1")
@@ -295,17 +295,17 @@ def test_a_write_under_way_when_the_watch_begins_spoils_it(world: World, client:
     assert execute(client, "GET key") is None
 
 
-def test_a_write_that_was_applied_before_the_watch_does_not_spoil_it(client: Client, other: Client) -> None:
+def test_a_write_applied_before_watch_does_not_invalidate_it(client: Client, other: Client) -> None:
     other("SET key 1")
     client("WATCH key")
     assert execute(client, "GET key") == [b"1"]
 
 
 @pytest.mark.parametrize("cause", ["a key that expires", "a wait"])
-def test_what_the_log_says_of_other_keys_while_a_watch_begins_does_not_spoil_it(
+def test_pending_entries_for_other_keys_do_not_invalidate_a_watch(
     world: World, client: Client, other: Client, cause: str
 ) -> None:
-    """Where keys expire all the time, an entry that removes some is always under way."""
+    """When keys expire continuously, an expiry entry is always pending."""
     other("SET other 1 PX 50")
     world.hold = True
     if cause == "a wait":
@@ -321,9 +321,7 @@ def test_what_the_log_says_of_other_keys_while_a_watch_begins_does_not_spoil_it(
     assert client.replies() == [b"OK", b"OK", b"QUEUED", [b"OK"]]
 
 
-def test_a_client_s_own_pipelined_write_that_changes_nothing_does_not_spoil_its_watch(
-    world: World, client: Client
-) -> None:
+def test_a_pipelined_no_op_write_by_the_watching_client_keeps_the_watch_valid(world: World, client: Client) -> None:
     replies = client.pipeline("WATCH key", "EXPIRE key 10", "MULTI", "PING", "EXEC")
     assert replies == [b"OK", 0, b"OK", b"QUEUED", [b"PONG"]]
 
@@ -345,7 +343,7 @@ def test_a_watched_key_that_expires_has_changed(world: World, client: Client, ot
 def test_a_watched_key_that_expires_before_the_transaction_is_logged_has_changed(
     world: World, client: Client, other: Client, command: str, others: tuple[str, ...]
 ) -> None:
-    """The disk is slow: EXEC came in time, and its entry is of a later time."""
+    """The disk is slow: EXEC arrives before the expiry, but its entry has a later timestamp."""
     other("SET key 1 PX 50")
     client("WATCH key")
     world.hold = True
@@ -365,9 +363,7 @@ def test_a_watched_key_that_expires_before_the_transaction_is_logged_has_changed
     assert world.connect().pipeline("SELECT 1", "GET b") == [b"OK", b"2"]
 
 
-def test_a_key_that_was_over_when_the_watch_began_has_not_changed_when_it_is_removed(
-    world: World, client: Client, other: Client
-) -> None:
+def test_removing_a_key_that_expired_before_watch_is_not_a_change(world: World, client: Client, other: Client) -> None:
     other("DEBUG SET-ACTIVE-EXPIRE 0")
     other("SET key 1 PX 50")
     world.advance(60)
@@ -379,7 +375,7 @@ def test_a_key_that_was_over_when_the_watch_began_has_not_changed_when_it_is_rem
 
 
 @pytest.mark.parametrize("remover", ["GET key", "DEL key"])
-def test_a_key_that_was_over_when_the_watch_began_and_was_set_anew_has_changed(
+def test_setting_a_key_that_expired_before_watch_is_a_change(
     world: World, client: Client, other: Client, remover: str
 ) -> None:
     other("DEBUG SET-ACTIVE-EXPIRE 0")
@@ -391,9 +387,7 @@ def test_a_key_that_was_over_when_the_watch_began_and_was_set_anew_has_changed(
     assert execute(client, "PING") is None
 
 
-def test_a_key_that_was_over_set_anew_and_deleted_again_has_changed(
-    world: World, client: Client, other: Client
-) -> None:
+def test_setting_and_deleting_an_expired_key_is_a_change(world: World, client: Client, other: Client) -> None:
     other("DEBUG SET-ACTIVE-EXPIRE 0")
     other("SET key 1 PX 50")
     world.advance(60)
@@ -415,7 +409,7 @@ def test_watches_survive_a_reload(world: World, client: Client, other: Client) -
     assert execute(client, "PING") is None
 
 
-def test_a_watcher_that_leaves_is_forgotten(world: World, client: Client, other: Client) -> None:
+def test_disconnecting_removes_the_watches_of_a_client(world: World, client: Client, other: Client) -> None:
     client("WATCH a b")
     other("WATCH a")
     client.hang_up()
@@ -424,10 +418,8 @@ def test_a_watcher_that_leaves_is_forgotten(world: World, client: Client, other:
     assert not world.node.sides[0].shard.keyspace.observers, "a node without watchers pays nothing"
 
 
-def test_a_watched_list_has_changed_when_an_element_is_moved_there_for_who_waits_for_one(
-    world: World, client: Client, other: Client
-) -> None:
-    """The push that has it moved was under way when the watch began."""
+def test_a_blocking_move_into_a_watched_list_invalidates_the_watch(world: World, client: Client, other: Client) -> None:
+    """The push that triggers the move was pending when WATCH ran."""
     mover = world.connect()
     mover.ask("BLMOVE from to LEFT LEFT 0")
     world.settle()

@@ -1,4 +1,4 @@
-"""Mistakes in the midst of a pipeline: the commands between them go together, and all is answered in order."""
+"""Invalid commands in a pipeline: the valid ones are still batched, and replies stay in order."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ def new_fleet(shards: int) -> Fleet:
 
 
 def between(lines: list[str]) -> list[str]:
-    """Each of some commands with a mistake behind it."""
+    """Follow each command with an invalid one."""
     return [each for line in lines for each in (line, "NOSUCH")]
 
 
 @pytest.mark.parametrize("shards", [1, 4])
 @pytest.mark.parametrize("node", [1, 3], ids=["leader", "follower"])
-def test_replies_and_counts_are_those_of_commands_that_come_one_by_one(shards: int, node: int) -> None:
+def test_replies_and_statistics_match_unpipelined_execution(shards: int, node: int) -> None:
     random = Random(shards + node)
     kinds = random.choices([GOOD, MISTAKES, OTHERS], [10, 8, 1], k=240)
     lines = [random.choice(kind).format(f"key-{random.randrange(6)}") for kind in kinds]
@@ -51,7 +51,7 @@ def test_replies_and_counts_are_those_of_commands_that_come_one_by_one(shards: i
 
 @pytest.mark.parametrize("shards", [1, 4])
 @pytest.mark.parametrize(("line", "reply"), [("GET key-{}", None), ("INCR key-{}", 1)])
-def test_a_follower_asks_the_leader_a_few_times_and_not_for_each_command(shards: int, line: str, reply: object) -> None:
+def test_a_follower_batches_its_requests_to_the_leader(shards: int, line: str, reply: object) -> None:
     fleet = new_fleet(shards)
     client = fleet[3].connect()
     say(fleet, client, line.format("seen"))
@@ -63,13 +63,13 @@ def test_a_follower_asks_the_leader_a_few_times_and_not_for_each_command(shards:
     assert {str(each)[:28] for each in replies[1::2]} == {"ERR unknown command 'NOSUCH'"}
 
 
-def test_reads_between_mistakes_see_the_writes_before_them(fleet: Fleet) -> None:
+def test_reads_between_invalid_commands_see_earlier_writes(fleet: Fleet) -> None:
     client = fleet[2].connect()
     assert say(fleet, client, "SET k v", "PING", *between(["GET k"] * 3))[::2] == [b"OK", *[b"v"] * 3]
 
 
 @pytest.mark.parametrize("kind", [World, WorldOfFour])
-def test_a_leader_logs_short_stretches_of_writes_and_mistakes_in_one_go(kind: type[World]) -> None:
+def test_a_leader_batches_short_runs_of_writes_between_invalid_commands(kind: type[World]) -> None:
     world = kind()
     client = world.connect()
     client("SET", "seen", "before")
@@ -80,7 +80,7 @@ def test_a_leader_logs_short_stretches_of_writes_and_mistakes_in_one_go(kind: ty
     assert [side.shard.applied.index for side in world.node.sides] == [index + 1 for index in before]
 
 
-def test_a_leader_that_is_cut_off_answers_no_read_between_mistakes(fleet: Fleet) -> None:
+def test_a_partitioned_leader_serves_no_read_between_invalid_commands(fleet: Fleet) -> None:
     client = fleet[1].connect()
     fleet.cut(1)
     fleet.pass_time(3000, paused=(1,))
@@ -94,7 +94,7 @@ def test_a_leader_that_is_cut_off_answers_no_read_between_mistakes(fleet: Fleet)
 
 
 @pytest.mark.parametrize("wish", ["error", "close"])
-def test_writes_between_mistakes_whose_leader_dies(fleet: Fleet, wish: str) -> None:
+def test_writes_between_invalid_commands_are_resolved_when_the_leader_dies(fleet: Fleet, wish: str) -> None:
     client = fleet[2].connect()
     say(fleet, client, f"CLIENT ON-UNKNOWN-OUTCOME {wish}")
     client.ask("NOSUCH", *between(["INCR n"] * 2))
@@ -106,7 +106,7 @@ def test_writes_between_mistakes_whose_leader_dies(fleet: Fleet, wish: str) -> N
     assert client.closed == (wish == "close")
 
 
-def test_a_client_that_goes_leaves_nothing_behind(fleet: Fleet) -> None:
+def test_a_disconnected_client_leaks_no_state(fleet: Fleet) -> None:
     client = fleet[2].connect()
     client.ask("NOSUCH", *between(["INCR n"] * 2))
     fleet.tick_all()
@@ -117,7 +117,7 @@ def test_a_client_that_goes_leaves_nothing_behind(fleet: Fleet) -> None:
     assert not fleet[2].node.spreads.under_way
 
 
-def test_mistakes_do_not_lift_the_limit_of_a_clients_replies(fleet: Fleet) -> None:
+def test_invalid_commands_do_not_bypass_the_reply_limit(fleet: Fleet) -> None:
     client = fleet[2].connect()
     say(fleet, client, f"SET k {'x' * 100_000}")
     client("CONFIG", "SET", "client-output-buffer-limit", "normal 1mb 0 0")
@@ -127,7 +127,7 @@ def test_mistakes_do_not_lift_the_limit_of_a_clients_replies(fleet: Fleet) -> No
 
 
 @pytest.mark.parametrize("before", ["PING", "READONLY"])
-def test_a_client_that_is_sent_on_is_told_so_for_each_command(fleet: Fleet, before: str) -> None:
+def test_a_redirected_client_gets_a_redirect_for_each_command(fleet: Fleet, before: str) -> None:
     lines = [f"{name} key-{number}" for name in ("GET", "INCR") for number in range(100)]
     lines += ["INCR", "INCR a", "MGET a b", "MGET b a", "NOSUCH", *between(["INCR a", "GET b", "INCR c"])]
     client, other = fleet[2].connect(), fleet[2].connect()

@@ -1,4 +1,4 @@
-"""Reads at a node that does not lead: new enough, in order, by one clock; or old, where that was allowed."""
+"""Follower reads are linearizable, ordered and use the leader's clock, unless stale reads are enabled."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_a_follower_executes_reads_itself(fleet: Fleet) -> None:
     assert (calls(fleet, 1, b"get"), calls(fleet, FOLLOWER, b"get")) == (0, 2)
 
 
-def test_one_question_a_tick_whoever_reads(fleet: Fleet) -> None:
+def test_all_reads_of_a_tick_share_one_read_index_request(fleet: Fleet) -> None:
     clients = [fleet[FOLLOWER].connect() for _ in range(10)]
     for client in clients:
         client.ask("GET k")
@@ -51,7 +51,7 @@ def test_a_read_waits_until_its_node_has_applied_what_was_acknowledged(fleet: Fl
     assert calls(fleet, FOLLOWER, b"get") == 1
 
 
-def test_a_read_of_a_follower_that_hangs_behind_is_passed_on(fleet: Fleet) -> None:
+def test_a_lagging_follower_forwards_reads(fleet: Fleet) -> None:
     writer, reader = fleet[1].connect(), fleet[FOLLOWER].connect()
     fleet[FOLLOWER].hold = True
     say(fleet, writer, "SET k v")
@@ -62,7 +62,7 @@ def test_a_read_of_a_follower_that_hangs_behind_is_passed_on(fleet: Fleet) -> No
 
 
 @pytest.mark.parametrize("line", ["INFO keyspace", "MEMORY STATS", "CLUSTER COUNTKEYSINSLOT 866"])
-def test_what_a_node_tells_of_its_data_has_what_the_connection_has_written(fleet: Fleet, line: str) -> None:
+def test_local_data_statistics_include_the_writes_of_the_connection(fleet: Fleet, line: str) -> None:
     client = fleet[FOLLOWER].connect()
     [empty] = say(fleet, client, line)
     fleet[FOLLOWER].hold = True
@@ -74,8 +74,8 @@ def test_what_a_node_tells_of_its_data_has_what_the_connection_has_written(fleet
     assert [told] == say(fleet, client, line)
 
 
-def test_a_node_that_hangs_behind_tells_what_it_has_after_a_while(fleet: Fleet) -> None:
-    """INFO is asked to find out what is wrong."""
+def test_a_lagging_node_reports_its_local_state_after_a_timeout(fleet: Fleet) -> None:
+    """Operators need INFO to diagnose the lag."""
     client = fleet[FOLLOWER].connect()
     fleet[FOLLOWER].hold = True
     assert say(fleet, client, "SET k v", "INFO keyspace") == [b"OK"]
@@ -95,7 +95,7 @@ def test_reads_and_writes_of_a_connection_stay_in_order(fleet: Fleet) -> None:
     assert client.replies() == [b"2", 3, b"3"]
 
 
-def test_a_read_sees_what_another_node_was_answered(fleet: Fleet) -> None:
+def test_a_read_sees_writes_acknowledged_through_another_node(fleet: Fleet) -> None:
     writer, reader = fleet[3].connect(), fleet[FOLLOWER].connect()
     for number in range(20):
         writer.ask(f"SET k {number}")
@@ -105,14 +105,14 @@ def test_a_read_sees_what_another_node_was_answered(fleet: Fleet) -> None:
         assert say(fleet, reader, "GET k") == [b"%d" % number]
 
 
-def test_a_leader_without_a_lease_asks_a_majority_for_a_follower(fleet: Fleet) -> None:
+def test_a_leader_without_a_lease_confirms_a_read_index_with_a_quorum(fleet: Fleet) -> None:
     say(fleet, fleet[1].connect(), "SET k v")
     fleet[1].clock.ns += 450 * 1_000_000
     assert say(fleet, fleet[FOLLOWER].connect(), "GET k") == [b"v"]
     assert calls(fleet, FOLLOWER, b"get") == 1
 
 
-def test_reads_under_way_when_the_leader_is_lost_are_answered_by_the_next(fleet: Fleet) -> None:
+def test_reads_pending_at_failover_are_served_by_the_new_leader(fleet: Fleet) -> None:
     client = fleet[FOLLOWER].connect()
     say(fleet, client, "SET k v")
     client.ask("GET k", "GET k")
@@ -133,12 +133,12 @@ def test_an_isolated_follower_answers_no_stale_read(fleet: Fleet) -> None:
     assert str(reply).startswith("CLUSTERDOWN ")
 
 
-# Time.
+# Timeouts.
 
 
 @pytest.mark.parametrize("difference_ms", [-500, 500])
-def test_a_follower_reads_by_the_leaders_clock(fleet: Fleet, difference_ms: int) -> None:
-    """A clock that is behind shows no key again that the leader hides, and one that is ahead hides none."""
+def test_a_follower_read_uses_the_clock_of_the_leader(fleet: Fleet, difference_ms: int) -> None:
+    """A slow follower clock revives no expired key, and a fast one expires no key early."""
     leader, follower = fleet[1].connect(), fleet[FOLLOWER].connect()
     for node in (1, 2, 3):
         fleet[node].node.settings.active_expire = False
@@ -167,7 +167,7 @@ def cut_off(fleet: Fleet) -> Client:
     return reader
 
 
-def test_a_stale_read_is_answered_at_once_from_what_is_there(fleet: Fleet) -> None:
+def test_a_stale_read_is_served_immediately_from_local_data(fleet: Fleet) -> None:
     reader = cut_off(fleet)
     say(fleet, reader, "CONFIG SET read-consistency stale")
     assert say(fleet, reader, "GET k", "PING", "EXISTS k") == [b"old", b"PONG", 1]
@@ -201,7 +201,7 @@ def test_a_stale_read_sees_the_writes_of_its_own_connection(fleet: Fleet) -> Non
     ]  # fmt: skip
 
 
-def test_a_stale_read_goes_by_its_nodes_own_clock(fleet: Fleet) -> None:
+def test_a_stale_read_uses_the_local_clock(fleet: Fleet) -> None:
     client = fleet[FOLLOWER].connect()
     say(fleet, client, "SET k v PX 1000")
     fleet.pass_time(50)
@@ -217,7 +217,7 @@ def lag(fleet: Fleet, client: Client) -> tuple[int, int]:
     return int(fields["replica_lag_entries"]), int(fields["replica_lag_ms"])
 
 
-def test_the_lag_is_told(fleet: Fleet) -> None:
+def test_replication_lag_is_reported(fleet: Fleet) -> None:
     writer, reader = fleet[1].connect(), fleet[FOLLOWER].connect()
     fleet.pass_time(50)
     assert lag(fleet, writer) == lag(fleet, reader) == (0, 0)
@@ -238,7 +238,7 @@ def test_the_lag_is_told(fleet: Fleet) -> None:
     assert lag(fleet, reader)[1] == 300
 
 
-def test_an_error_is_answered_in_its_place(fleet: Fleet) -> None:
+def test_an_error_reply_keeps_its_position(fleet: Fleet) -> None:
     client = fleet[FOLLOWER].connect()
     say(fleet, client, "SET k v")
     assert say(fleet, client, "GET k", "LLEN k", "GET", "GET k") == [
@@ -249,7 +249,7 @@ def test_an_error_is_answered_in_its_place(fleet: Fleet) -> None:
     ]
 
 
-def test_a_client_is_not_told_busy_before_the_replies_to_what_it_has_sent_behind_its_reads() -> None:
+def test_busy_does_not_overtake_replies_to_commands_queued_behind_reads() -> None:
     """The script of another client waits for the same read index."""
     fleet = Fleet(busy_reply_threshold=1)
     fleet.elect()

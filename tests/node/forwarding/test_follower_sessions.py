@@ -1,8 +1,7 @@
-"""A client at a follower is served as one at the leader: the same replies, and its session ends up the same.
+"""A client gets the same replies and session state on a follower as on the leader.
 
-Each command of the table is sent alone, in a pipeline and in a transaction, by a client of the leader of one fleet and
-by one of a follower of another. What tells of the node itself, or draws by chance, is declared below: of that only must
-be the same whether it is an error, and what becomes of the session.
+Every command is sent alone, in a pipeline and in a transaction, to the leader of one cluster and a follower of another.
+For the node-specific and random commands listed below, only success or failure and the session state must match.
 """
 
 from __future__ import annotations
@@ -38,13 +37,13 @@ OF_THE_NODE = {
     "latency|histogram", "bgsave", "bgrewriteaof", "cluster|info", "cluster|myid", "cluster|nodes",
     "cluster|shards", "cluster|slots", "cluster|links", "hello", "object|freq", "object|idletime", "debug|sleep",
 }  # fmt: skip
-"""Commands whose replies tell of the node that is asked."""
+"""Commands with node-specific replies."""
 ONLY_OF_THE_NODE = {
     "shutdown", "redraft|join", "redraft|leave", "redraft|peer", "redraft|proof", "redraft|promote", "redraft|remove",
     "redraft|replace", "redraft|transfer", "redraft|digest", "cluster|failover", "client|pause", "save", "debug|reload",
     "debug|loadaof", "wait", "waitaof", "monitor", "quit",
 }  # fmt: skip
-"""Commands that are tried elsewhere: they stop, pause or change nodes, or wait for them."""
+"""Commands tested elsewhere, because they stop, pause, reconfigure or wait for nodes."""
 BY_CHANCE = {
     "randomkey", "srandmember", "hrandfield", "zrandmember", "spop", "scan", "hscan", "sscan", "zscan", "xautoclaim"
 }  # fmt: skip
@@ -68,11 +67,11 @@ SESSION_CALLS = {
     "script|exists": ["SCRIPT EXISTS x"], "select": ["SELECT 3", "SELECT 99", "SELECT x"], "watch": ["WATCH text"],
     "readonly": ["READONLY"], "readwrite": ["READWRITE"], "reset": ["RESET"], "multi": ["MULTI"], "exec": ["EXEC"],
 }  # fmt: skip
-"""Calls of session commands whose arguments must mean something."""
+"""Sample calls for session commands that need meaningful arguments."""
 
 
 def calls(command: Command) -> list[list[bytes]]:
-    """Calls of a command."""
+    """Return sample calls of a command."""
     if command.kind is not Kind.SESSION:
         random = Random(zlib.crc32(command.name.encode()))
         return [[word if len(word.split()) == 1 else b"x" for word in drawn(random, command)]]
@@ -86,7 +85,7 @@ def shown(reply: Any) -> Any:
 
 
 def seen(session: Session) -> dict[str, Any]:
-    """What CLIENT INFO and the next commands see of a session."""
+    """Return the session state visible to CLIENT INFO and later commands."""
     names = (
         "name", "library_name", "library_version", "user", "authenticated", "database", "protocol", "flags", "monitor",
         "reply_mode", "multi_failed", "reads_stale", "on_unknown_outcome", "plain", "close_after_reply", "killed",
@@ -100,7 +99,7 @@ def seen(session: Session) -> dict[str, Any]:
 
 
 class Both:
-    """The leader of one fleet, and a follower of another, with a client each."""
+    """The leader of one cluster and a follower of another, with one client each."""
 
     def __init__(self) -> None:
         self.fleets = [Fleet(), Fleet()]
@@ -114,12 +113,12 @@ class Both:
         self.clients = [fleet[node].connect() for fleet, node in zip(self.fleets, (1, 2), strict=True)]
 
     def ask(self, commands: list[list[bytes]]) -> list[list[Any]]:
-        """Both clients send the same in one go; what each was answered."""
+        """Send the same pipeline from both clients and return their replies."""
         lines = [b" ".join(argv).decode("latin-1") for argv in commands]
         answers = []
         for fleet, client in zip(self.fleets, self.clients, strict=True):
             found = [shown(reply) for reply in say(fleet, client, *lines)]
-            if len(found) < len(commands):  # what waits for a moment of time, or for word of a commit
+            if len(found) < len(commands):  # for commands that wait for a timer or a commit notification
                 fleet.pass_time(50)
                 found += map(shown, client.replies())
             answers.append(found)
@@ -143,7 +142,7 @@ TOGETHER = 12
 
 
 def chunks(argvs: list[list[bytes]]) -> list[list[list[bytes]]]:
-    """What is sent in one go each: calls in a pipeline, and in transactions; the session's state is compared after."""
+    """The pipelines and transactions to send before session state is compared."""
     pipeline, transaction, other = [[b"SET", b"text", b"1"]], [[b"WATCH", b"text"], [b"MULTI"]], [[b"MULTI"]]
     for argv in argvs:
         pipeline += [argv, [b"GET", b"text"], argv, [b"INCR", b"number"], [b"PING"], argv]
@@ -166,12 +165,12 @@ def compare(both: Both, command: Command, sent: list[list[bytes]]) -> None:
 
 
 def _kind(reply: Any) -> Any:
-    """All that must be the same of a reply that tells of the node, or of a transaction's with such ones in it."""
+    """Reduce a node-specific reply, or an EXEC reply that contains one, to its comparable part."""
     return [type(element) for element in reply][:12] if isinstance(reply, list) else type(reply)
 
 
 @pytest.mark.parametrize("command", of_sessions, ids=lambda command: command.name)
-def test_a_session_command_does_at_a_follower_what_it_does_at_the_leader(both: Both, command: Command) -> None:
+def test_session_commands_behave_the_same_on_follower_and_leader(both: Both, command: Command) -> None:
     for argv in calls(command):
         for sent in ([argv], *chunks([argv])):
             if sent == [argv] or sent[0] == [b"MULTI"]:
@@ -180,7 +179,7 @@ def test_a_session_command_does_at_a_follower_what_it_does_at_the_leader(both: B
 
 
 @pytest.mark.parametrize("first", range(0, len(of_data), TOGETHER))
-def test_data_commands_do_at_a_follower_what_they_do_at_the_leader(both: Both, first: int) -> None:
+def test_data_commands_behave_the_same_on_follower_and_leader(both: Both, first: int) -> None:
     commands = of_data[first : first + TOGETHER]
     both.connect()
     both.ask([line.encode().split() for line in ("FLUSHALL", *FIXTURES)])
@@ -191,10 +190,10 @@ def test_data_commands_do_at_a_follower_what_they_do_at_the_leader(both: Both, f
         compare(both, commands[0], sent)
 
 
-# Transactions that are passed on.
+# Forwarded transactions.
 
 
-def test_a_transaction_without_commands_is_answered_whether_its_watched_keys_were_changed_or_not(fleet: Fleet) -> None:
+def test_an_empty_transaction_reports_whether_its_watched_keys_changed(fleet: Fleet) -> None:
     client, other = fleet[2].connect(), fleet[3].connect()
     assert say(fleet, client, "WATCH k", "MULTI", "EXEC", "PING") == [b"OK", b"OK", [], b"PONG"]
     assert say(fleet, client, "WATCH k", "MULTI", "PING", "EXEC") == [b"OK", b"OK", b"QUEUED", [b"PONG"]]
@@ -203,7 +202,7 @@ def test_a_transaction_without_commands_is_answered_whether_its_watched_keys_wer
     assert say(fleet, client, "EXEC", "PING") == [None, b"PONG"]
 
 
-def test_nothing_of_a_transaction_is_done_whose_watched_keys_were_changed(fleet: Fleet) -> None:
+def test_a_transaction_with_changed_watched_keys_has_no_effect(fleet: Fleet) -> None:
     client, other = fleet[2].connect(), fleet[3].connect()
     say(fleet, client, "WATCH k", "MULTI", "SET k 1", "SELECT 3", "CLIENT SETNAME me", "HELLO 3", "SET k 1")
     say(fleet, other, "SET k 2")
@@ -212,7 +211,7 @@ def test_nothing_of_a_transaction_is_done_whose_watched_keys_were_changed(fleet:
     assert client.raw.count(b"*-1\r\n") == 1, "in the protocol that is still spoken"
 
 
-def test_a_transaction_acts_on_its_own_session_and_node_and_on_the_databases_that_it_selects(fleet: Fleet) -> None:
+def test_a_transaction_acts_on_its_own_session_node_and_selected_databases(fleet: Fleet) -> None:
     fleet[2].connect()
     client = fleet[2].connect()
     lines = (
@@ -244,7 +243,7 @@ def test_a_client_that_wants_no_replies_gets_none_from_a_transaction(fleet: Flee
     assert any(b"REPLY" in line for line in monitor.replies())
 
 
-def test_a_transaction_that_was_held_back_is_executed_whole_by_the_node_that_comes_to_lead(fleet: Fleet) -> None:
+def test_a_held_transaction_executes_whole_when_its_node_becomes_leader(fleet: Fleet) -> None:
     client = fleet[2].connect()
     fleet.kill(1)
     assert say(fleet, client, "MULTI", "SELECT 1", "INCR n", "CLIENT SETNAME me", "EXEC") == [b"OK", *[b"QUEUED"] * 3]
@@ -255,7 +254,7 @@ def test_a_transaction_that_was_held_back_is_executed_whole_by_the_node_that_com
     assert say(fleet, client, "GET n", "CLIENT GETNAME") == [b"1", b"me"]
 
 
-def test_an_answer_of_another_length_cuts_the_link(fleet: Fleet) -> None:
+def test_a_response_with_the_wrong_reply_count_closes_the_link(fleet: Fleet) -> None:
     client = fleet[2].connect()
     client.ask("MULTI", "INCR n", "CLIENT SETNAME me", "EXEC")
     fleet[2].tick()
@@ -264,8 +263,8 @@ def test_an_answer_of_another_length_cuts_the_link(fleet: Fleet) -> None:
         fleet[2].node.sides[0].forwarding.on_answer(NodeId(1), Answer(client.id, passed.number, b"*2\r\n:1\r\n:2\r\n"))
 
 
-def test_what_an_older_version_passes_on_for_its_session_does_nothing_to_the_leader(fleet: Fleet) -> None:
-    """It has all commands of a transaction executed by the leader."""
+def test_session_commands_forwarded_by_an_older_version_do_not_affect_the_leader(fleet: Fleet) -> None:
+    """Older versions forward every command of a transaction."""
     node = fleet[1].node
 
     def ask(request: Request) -> None:
@@ -275,7 +274,7 @@ def test_what_an_older_version_passes_on_for_its_session_does_nothing_to_the_lea
         commands = b"".join(pack(tuple(each.encode().split())) for each in ("INCR n", line))
         ask(Request(9, number, 0, 2, commands, transaction=True))
         assert node.desk.clients == {}
-        (guest,) = node.sides[0].guests._guests.values()
+        (guest,) = node.sides[0].proxies.sessions.values()
         assert b"".join(guest.out).startswith(b"-EXECABORT Transaction discarded because of: '"), line
         fleet.settle()
     commands = b"".join(pack(tuple(each.encode().split())) for each in ("INCR n", "CLIENT REPLY OFF", "SELECT 3"))
@@ -286,11 +285,11 @@ def test_what_an_older_version_passes_on_for_its_session_does_nothing_to_the_lea
     assert node.settings.slowlog_max_len == 128
 
 
-# Time, ends and errors.
+# Expiry, disconnects and errors.
 
 
-def test_keys_at_their_deadline_are_read_at_a_follower_by_many_at_once(fleet: Fleet) -> None:
-    """Whoever's read asks for a key that is due by the leader's clock has it executed there."""
+def test_many_clients_can_read_expiring_keys_on_a_follower(fleet: Fleet) -> None:
+    """A read of a key that has expired by the leader's clock is executed on the leader."""
     clients = [fleet[2].connect() for _ in range(4)]
     for shift_us in (0, 98_400, 99_900, 100_000, 100_100, 150_000):
         assert say(fleet, clients[0], "PSETEX k 100 v", "SET other v") == [b"OK", b"OK"]
@@ -311,7 +310,7 @@ def test_keys_at_their_deadline_are_read_at_a_follower_by_many_at_once(fleet: Fl
         fleet.pass_time(200)
 
 
-def test_who_ends_his_input_at_a_follower_is_owed_a_reply_until_he_has_it(fleet: Fleet) -> None:
+def test_a_half_closed_client_of_a_follower_still_gets_its_reply(fleet: Fleet) -> None:
     for line in ("INCR n", "GET n", "WATCH n"):
         client = fleet[2].connect()
         client.ask(line)
@@ -324,10 +323,10 @@ def test_who_ends_his_input_at_a_follower_is_owed_a_reply_until_he_has_it(fleet:
 
 @pytest.mark.parametrize("node", [1, 2])
 @pytest.mark.parametrize("elements", ["", " a"])
-def test_who_ends_his_input_while_he_waits_gets_what_is_there_or_nothing(
+def test_a_blocked_client_that_half_closes_gets_an_available_element_or_nothing(
     fleet: Fleet, node: int, elements: str
 ) -> None:
-    """What he has sent behind it is executed only if he got something. Nothing is taken for him later."""
+    """Its later commands run only if it got an element. Nothing is popped for it afterwards."""
     client, other = fleet[node].connect(), fleet[1].connect()
     if elements:
         say(fleet, other, "RPUSH q" + elements)
@@ -342,7 +341,7 @@ def test_who_ends_his_input_while_he_waits_gets_what_is_there_or_nothing(
 
 
 @pytest.mark.parametrize("node", [1, 2])
-def test_so_it_is_when_the_leader_is_lost_before_it_has_ended_the_wait(fleet: Fleet, node: int) -> None:
+def test_half_close_also_ends_a_block_if_the_leader_is_lost_first(fleet: Fleet, node: int) -> None:
     client = fleet[node].connect()
     say(fleet, client, "BLPOP q 0", "SET behind 1")
     fleet[node].node.desk.end_wait(client.session)
@@ -356,7 +355,7 @@ def test_so_it_is_when_the_leader_is_lost_before_it_has_ended_the_wait(fleet: Fl
 
 
 @pytest.mark.parametrize("node", [1, 2])
-def test_who_is_killed_while_he_waits_is_told_nothing(fleet: Fleet, node: int) -> None:
+def test_a_client_killed_while_blocked_gets_no_reply(fleet: Fleet, node: int) -> None:
     client, other = fleet[node].connect(), fleet[node].connect()
     say(fleet, client, "BLPOP q 0")
     assert say(fleet, other, f"CLIENT KILL ID {client.session.id}") == [1]
@@ -367,7 +366,7 @@ def test_who_is_killed_while_he_waits_is_told_nothing(fleet: Fleet, node: int) -
 
 
 @pytest.mark.parametrize("node", [1, 2])
-def test_who_ends_his_input_waits_for_no_disks(fleet: Fleet, node: int) -> None:
+def test_half_close_ends_a_durability_wait(fleet: Fleet, node: int) -> None:
     client = fleet[node].connect()
     say(fleet, client, "WAIT 9 0")
     fleet[node].node.desk.end_wait(client.session)
@@ -378,7 +377,7 @@ def test_who_ends_his_input_waits_for_no_disks(fleet: Fleet, node: int) -> None:
 
 @pytest.mark.parametrize("node", [1, 2])
 @pytest.mark.parametrize("line", ["XREAD BLOCK 0 STREAMS s 0", "WAIT 0 0", "BLPOP q 0", "DEBUG SLEEP 0", "GET a"])
-def test_a_protocol_error_comes_behind_all_that_was_sent_before_it(fleet: Fleet, node: int, line: str) -> None:
+def test_a_protocol_error_follows_all_earlier_replies(fleet: Fleet, node: int, line: str) -> None:
     client = fleet[node].connect()
     say(fleet, client, "XADD s 1-1 f v", "RPUSH q x y")
     packed = b"".join(
@@ -395,8 +394,8 @@ def test_a_protocol_error_comes_behind_all_that_was_sent_before_it(fleet: Fleet,
     assert client.closed
 
 
-def test_bytes_behind_a_read_that_needs_not_wait_are_taken_in_their_order(world: World) -> None:
-    """More bytes than are parsed in one go: none of them overtake what stands before them."""
+def test_input_after_an_immediate_read_is_processed_in_order(world: World) -> None:
+    """The input exceeds one parse step, and later bytes must not overtake earlier ones."""
     client = world.connect()
     client("XADD s 1-1 f v")
     values = [f"{n}" * 200 for n in range(200, 500)]
@@ -405,7 +404,7 @@ def test_bytes_behind_a_read_that_needs_not_wait_are_taken_in_their_order(world:
     assert replies[2::3] == [value.encode() for value in values]
 
 
-def test_a_node_counts_the_errors_that_its_own_clients_are_answered(fleet: Fleet) -> None:
+def test_a_node_counts_the_errors_of_its_own_clients(fleet: Fleet) -> None:
     client = fleet[2].connect()
     say(fleet, client, "SET a x", "INCR a", "GET a", "LPUSH a 1", "MULTI", "PING", "SET b -1", "INCR a", "EXEC")
     [told] = say(fleet, client, "INFO everything")
@@ -431,8 +430,8 @@ def test_a_node_counts_the_calls_of_its_own_clients(fleet: Fleet) -> None:
 
 
 @pytest.mark.parametrize("before", [40, 130])
-def test_a_leader_closes_nobody_who_is_owed_much_at_a_follower(fleet: Fleet, before: int) -> None:
-    """It would have fewer replies for the follower than there were commands."""
+def test_a_leader_does_not_close_a_proxy_session_with_large_pending_replies(fleet: Fleet, before: int) -> None:
+    """The follower would get fewer replies than it sent commands."""
     fleet[1].connect().send(
         hiredis.pack_command((b"CONFIG", b"SET", b"client-output-buffer-limit", b"normal 1000000 0 0"))
     )
@@ -443,7 +442,7 @@ def test_a_leader_closes_nobody_who_is_owed_much_at_a_follower(fleet: Fleet, bef
     assert isinstance(replies[before], ReplyError)
 
 
-def test_what_was_asked_while_the_leader_had_no_link_to_answer_over_is_asked_again(fleet: Fleet) -> None:
+def test_a_request_is_retried_if_the_leader_had_no_return_link(fleet: Fleet) -> None:
     leader, follower = fleet[1].node, fleet[2].node
     leader.on_link_lost(NodeId(2))
     follower.incoming.on_peer_lost(NodeId(1))
@@ -455,16 +454,16 @@ def test_what_was_asked_while_the_leader_had_no_link_to_answer_over_is_asked_aga
     assert client.replies() == [1]
 
 
-def test_a_watch_ends_also_where_its_leader_is_lost_in_the_tick_that_answers_it(fleet: Fleet) -> None:
-    """Else a later transaction that watches nothing would fail, once that node leads again."""
+def test_a_watch_is_released_even_if_leadership_is_lost_in_the_tick_of_its_reply(fleet: Fleet) -> None:
+    """Otherwise a later transaction without WATCH would abort once that node leads again."""
     client, leader = fleet[3].connect(), fleet[1].node
-    client.ask("WATCH key", "SET other 1")  # the old leader may yet tell what became of a write
+    client.ask("WATCH key", "SET other 1")  # the old leader may still report the outcome of a write
     fleet.tick_all()
     for sender, to, data in fleet.frames:
         if to == leader.id:
             leader.incoming.receive_frame(sender, decode_frame(data))
     fleet.frames.clear()
-    for node in (1, 3):  # the client's node hears of the other leader before it hears the answer
+    for node in (1, 3):  # the client's node learns of the new leader before the response arrives
         raft = fleet[node].node.sides[0].shard.raft
         heard = Append(NodeId(2), NodeId(node), Term(raft.term + 1), raft.last_index, raft.term, [], Index(0), 1)
         raft.step(heard)
@@ -478,8 +477,8 @@ def test_a_watch_ends_also_where_its_leader_is_lost_in_the_tick_that_answers_it(
     assert say(fleet, client, "MULTI", "SET key 2", "EXEC") == [b"OK", b"QUEUED", [b"OK"]]
 
 
-def test_a_transaction_that_watches_nothing_is_not_refused_for_what_one_before_it_watched(fleet: Fleet) -> None:
-    """That one was refused, since its slot was about to go to another shard."""
+def test_a_transaction_is_not_aborted_by_the_watches_of_an_earlier_one(fleet: Fleet) -> None:
+    """The earlier transaction was rejected because its slot was migrating."""
     client, other = fleet[2].connect(), fleet[1].connect()
     say(fleet, client, "WATCH k", "MULTI", "SET k 1")
     fleet[1].node.sides[0].shard.closed = frozenset({key_slot(b"k")})
@@ -489,8 +488,8 @@ def test_a_transaction_that_watches_nothing_is_not_refused_for_what_one_before_i
     assert say(fleet, client, "MULTI", "SET a 1", "EXEC") == [b"OK", b"QUEUED", [b"OK"]]
 
 
-def test_a_watch_ends_at_a_leader_that_the_follower_had_lost_for_a_moment(fleet: Fleet) -> None:
-    """It stayed there, and the next transaction was refused though it watched nothing."""
+def test_a_watch_is_released_on_a_leader_that_was_briefly_unreachable(fleet: Fleet) -> None:
+    """A leaked watch would abort the next transaction, even one without WATCH."""
     client = fleet[2].connect()
     client.ask("WATCH k", "SET k 1")
     fleet.tick_all()
@@ -501,7 +500,7 @@ def test_a_watch_ends_at_a_leader_that_the_follower_had_lost_for_a_moment(fleet:
     assert say(fleet, client, "MULTI", "INCR n", "EXEC")[-1] == [1]
 
 
-def test_a_watch_ends_with_a_transaction_that_the_leader_has_no_room_for(fleet: Fleet) -> None:
+def test_a_watch_is_released_when_the_leader_rejects_exec_over_quota(fleet: Fleet) -> None:
     client, other = fleet[2].connect(), fleet[1].connect()
     say(fleet, other, "SET k 1", "CONFIG SET maxmemory 1")
     assert str(say(fleet, client, "WATCH k", "MULTI", "INCR n", "EXEC")[-1]).startswith("EXECABORT")

@@ -1,4 +1,4 @@
-"""The leader's side of a session that is at another node."""
+"""Proxy sessions, in which a leader executes requests forwarded by other nodes."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from support.shards import fleet_of_four
 SECOND = NodeId(2)
 
 
-def test_a_request_that_was_given_up_answers_nobody() -> None:
-    """A broken network held it back until its node had told the client that the outcome is unknown; then it arrives,
-    right before the client's next."""
+def test_the_response_to_an_abandoned_request_is_dropped() -> None:
+    """The network delays the request until the client has been told that the outcome is unknown. It then arrives just
+    before the client's next request."""
     fleet = Fleet()
     fleet.elect()
     leader = fleet[1]
@@ -35,8 +35,8 @@ def test_a_request_that_was_given_up_answers_nobody() -> None:
     assert leader.connect()("GET n") == b"1"
 
 
-def test_a_leader_whose_links_are_all_lost_goes_on_when_a_guest_is_answered() -> None:
-    """It still hears the others: each direction has a connection of its own."""
+def test_a_leader_without_outbound_links_survives_replying_to_a_proxy_session() -> None:
+    """It still receives from its peers, since each direction has its own connection."""
     fleet = Fleet()
     fleet.elect()
     leader = fleet[1]
@@ -49,10 +49,10 @@ def test_a_leader_whose_links_are_all_lost_goes_on_when_a_guest_is_answered() ->
     assert leader.connect()("GET n") == b"1"
 
 
-def test_replies_that_are_too_large_for_a_frame_are_errors_one_for_each_command(
+def test_replies_too_large_for_a_frame_become_one_error_per_command(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("redraft.node.forwarding.request_handler.MOST_ANSWER_BYTES", 100)
+    monkeypatch.setattr("redraft.node.replica.proxy_sessions.MOST_ANSWER_BYTES", 100)
     fleet = Fleet()
     fleet.elect()
     client = fleet[2].connect()
@@ -65,16 +65,16 @@ def test_replies_that_are_too_large_for_a_frame_are_errors_one_for_each_command(
     assert say(fleet, client, "GET n") == [b"2"], "they were executed all the same"
 
 
-def test_a_node_lets_in_what_another_has_let_in() -> None:
+def test_the_local_bulk_length_limit_does_not_apply_to_forwarded_requests() -> None:
     fleet = Fleet(proto_max_bulk_len="1mb")
     fleet.elect()
-    parser = fleet[1].node.sides[0].guests._guest(SECOND, 1).parser
+    parser = fleet[1].node.sides[0].proxies.open(SECOND, 1).parser
     assert parser.feed(b"*2\r\n$3\r\nGET\r\n$%d\r\n" % (600 << 20)) == []
     assert parser.error is None
 
 
 @pytest.mark.parametrize("waits_for", ["turns", "a pause"])
-def test_a_guest_of_a_further_shard_is_answered_though_that_shard_has_nothing_else_to_do(waits_for: str) -> None:
+def test_a_proxy_session_on_an_idle_later_shard_gets_its_reply(waits_for: str) -> None:
     fleet = fleet_of_four()
     leader, follower = fleet[2], fleet[3]
     client = follower.connect()
@@ -119,7 +119,7 @@ def test_only_a_pause_of_all_holds_a_forwarded_transaction_that_reads(mode: str,
     assert say(fleet, fleet[2].connect(), "MULTI", "GET k", "EXEC") == [b"OK", b"QUEUED", *replies]
 
 
-def test_a_paused_transaction_fails_if_its_watched_key_is_changed_before_it_goes_on() -> None:
+def test_a_paused_transaction_aborts_if_a_watched_key_changes_during_the_pause() -> None:
     fleet = paused_fleet("WRITE")
     client, other = fleet[2].connect(), fleet[1].connect()
     assert say(fleet, client, "WATCH k") + say(fleet, other, "SET k theirs") == [b"OK"]
@@ -173,7 +173,7 @@ def test_a_client_is_unblocked_while_the_leaders_pause_holds_its_command() -> No
     assert say(fleet, other, "RPUSH list element", "LLEN list") == [1, 1]
 
 
-def test_a_client_that_goes_leaves_no_guest_at_any_shard() -> None:
+def test_a_disconnect_closes_the_proxy_sessions_on_all_shards() -> None:
     fleet = fleet_of_four()
     client = fleet[3].connect()
     for key in "abcd":  # one of each shard

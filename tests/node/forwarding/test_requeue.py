@@ -1,4 +1,4 @@
-"""What becomes of the writes that a leader has taken when it is lost, and lives: it hears that from the next one."""
+"""The pending writes of a leader that is deposed but keeps running."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from support.world import Client
 
 
 def gather(fleet: Fleet, *sent: tuple[Client, tuple[str, ...]]) -> Client:
-    """Have the first node gather what clients send while its disk holds up a write of another one, who is returned."""
+    """Stall node 1's disk on a write, so that later commands stay unproposed. Return the client of that write."""
     first = fleet[1].connect()
     fleet[1].hold = True
     first.ask("INCR first")
@@ -28,7 +28,7 @@ def gather(fleet: Fleet, *sent: tuple[Client, tuple[str, ...]]) -> Client:
 
 
 def lose(fleet: Fleet) -> None:
-    """The first node is held up until another one leads, and hears of it."""
+    """Stall node 1 until another node is elected, then let it learn of the new leader."""
     while not (fleet[2].node.sides[0].serves or fleet[3].node.sides[0].serves):
         fleet.pass_time(RAFT_TICK_MS, paused=(1,))
     fleet[1].release()
@@ -47,7 +47,7 @@ def lose(fleet: Fleet) -> None:
         (("SET n 1", "BLPOP list 0"), [b"OK"]),
     ],
 )
-def test_the_next_leader_does_what_was_gathered(
+def test_the_new_leader_executes_unproposed_writes(
     fleet: Fleet, place: int, commands: tuple[str, ...], replies: list[object]
 ) -> None:
     know_each_other(fleet)
@@ -60,7 +60,7 @@ def test_the_next_leader_does_what_was_gathered(
 
 
 @pytest.mark.parametrize("place", [1, 2])
-def test_it_does_no_transaction_that_relies_on_keys_which_the_last_one_has_watched(fleet: Fleet, place: int) -> None:
+def test_a_transaction_with_watches_on_the_old_leader_is_not_requeued(fleet: Fleet, place: int) -> None:
     client = fleet[place].connect()
     assert say(fleet, client, "WATCH n", "MULTI", "INCR n") == [b"OK", b"OK", b"QUEUED"]
     gather(fleet, (client, ("EXEC",)))
@@ -70,7 +70,7 @@ def test_it_does_no_transaction_that_relies_on_keys_which_the_last_one_has_watch
 
 
 @pytest.mark.parametrize("place", [1, 2])
-def test_who_was_about_to_wait_for_an_element_waits_at_the_next_leader(fleet: Fleet, place: int) -> None:
+def test_an_unproposed_blocking_pop_blocks_on_the_new_leader(fleet: Fleet, place: int) -> None:
     client, other = fleet[place].connect(), fleet[3].connect()
     gather(fleet, (client, ("BLPOP list 0",)))
     lose(fleet)
@@ -79,7 +79,7 @@ def test_who_was_about_to_wait_for_an_element_waits_at_the_next_leader(fleet: Fl
     assert client.replies() == [[b"list", b"a"]]
 
 
-def test_a_write_that_only_the_last_leader_has_logged_is_done_by_the_next_one(fleet: Fleet) -> None:
+def test_a_write_logged_only_by_the_old_leader_is_executed_by_the_new_one(fleet: Fleet) -> None:
     client = fleet[1].connect()
     fleet.cut(1)
     client.ask("INCR n", "INCR n")
@@ -94,7 +94,7 @@ def test_a_write_that_only_the_last_leader_has_logged_is_done_by_the_next_one(fl
 
 
 @pytest.mark.parametrize("command", ["INCR n", "BLPOP list 0"])
-def test_where_nobody_tells_in_time_the_outcome_is_not_known(fleet: Fleet, command: str) -> None:
+def test_the_outcome_is_unknown_if_it_is_not_resolved_in_time(fleet: Fleet, command: str) -> None:
     client = fleet[1].connect()
     fleet.cut(1)
     client.ask(command)
@@ -105,7 +105,7 @@ def test_where_nobody_tells_in_time_the_outcome_is_not_known(fleet: Fleet, comma
     assert client.replies() == [ReplyError(UNKNOWN_OUTCOME)]
 
 
-def test_what_a_client_has_sent_behind_a_write_that_is_under_way_is_refused(fleet: Fleet) -> None:
+def test_commands_queued_behind_an_in_flight_write_are_rejected(fleet: Fleet) -> None:
     first = gather(fleet)
     first.ask("INCR n")
     fleet.tick_all()
@@ -114,7 +114,7 @@ def test_what_a_client_has_sent_behind_a_write_that_is_under_way_is_refused(flee
     assert say(fleet, first, "GET n") == [None]
 
 
-def test_where_nobody_leads_in_time_it_is_refused(fleet: Fleet) -> None:
+def test_requeued_writes_are_rejected_if_no_leader_is_elected_in_time(fleet: Fleet) -> None:
     client = fleet[1].connect()
     gather(fleet, (client, ("INCR n",)))
     fleet.cut(1)
@@ -125,7 +125,7 @@ def test_where_nobody_leads_in_time_it_is_refused(fleet: Fleet) -> None:
     assert client.replies() == [ReplyError(NO_LEADER)]
 
 
-def test_the_next_leader_does_a_transaction_though_exec_was_renamed(fleet: Fleet) -> None:
+def test_a_transaction_is_requeued_even_if_exec_is_renamed(fleet: Fleet) -> None:
     know_each_other(fleet)
     fleet[1].node.table.rename((("exec", "commit"),))
     client = fleet[1].connect()

@@ -1,4 +1,4 @@
-"""Writes and reads that many clients of a follower send alike, in one tick: they go together, and nobody notices."""
+"""A follower transparently batches similar commands that many clients send in one tick."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ MANY = 20
 
 @pytest.fixture
 def clients(fleet: Fleet) -> list[Client]:
-    """Clients of a node that does not lead."""
+    """Clients of a follower."""
     return [fleet[2].connect() for _ in range(MANY)]
 
 
 def requests(fleet: Fleet) -> list[Request]:
-    """What nodes pass on in the frames that are under way."""
+    """Return the forwarded requests in the frames in flight."""
     return [request for _, _, data in fleet.frames for request in decode_frame(data).requests if request.commands]
 
 
@@ -35,7 +35,7 @@ def test_many_writes_are_one_request_and_each_client_gets_its_replies(fleet: Fle
         assert client.replies() == [number * time for time in range(1, 2 + number % 3)]
 
 
-def test_each_command_database_and_protocol_has_a_bundle_of_its_own(fleet: Fleet, clients: list[Client]) -> None:
+def test_batches_are_grouped_by_command_database_and_protocol(fleet: Fleet, clients: list[Client]) -> None:
     for place, client in enumerate(clients):
         client.ask(f"SELECT {place % 2}", f"HELLO {2 + place // 2 % 2}")
     fleet.settle()
@@ -48,7 +48,7 @@ def test_each_command_database_and_protocol_has_a_bundle_of_its_own(fleet: Fleet
     assert [client.replies()[0] for client in clients[:4]] == [b"OK"] * 4
 
 
-def test_an_error_is_only_for_who_made_it(fleet: Fleet, clients: list[Client]) -> None:
+def test_an_error_reaches_only_the_client_that_caused_it(fleet: Fleet, clients: list[Client]) -> None:
     assert say(fleet, clients[0], "SET text x") == [b"OK"]
     for place, client in enumerate(clients):
         client.ask("INCR text" if place == 7 else "INCR n")
@@ -60,7 +60,7 @@ def test_an_error_is_only_for_who_made_it(fleet: Fleet, clients: list[Client]) -
     assert all(second == b"PONG" for _, second in replies)
 
 
-def test_a_bundle_whose_leader_is_lost_is_unknown_to_all_and_not_sent_again(
+def test_a_batch_whose_leader_is_lost_has_an_unknown_outcome_and_is_not_retried(
     fleet: Fleet, clients: list[Client]
 ) -> None:
     for client in clients:
@@ -79,7 +79,7 @@ def test_a_bundle_whose_leader_is_lost_is_unknown_to_all_and_not_sent_again(
     assert clients[0].replies() in ([None], [b"%d" % MANY])
 
 
-def test_what_a_leader_refuses_is_executed_by_the_next(fleet: Fleet, clients: list[Client]) -> None:
+def test_a_batch_rejected_by_one_leader_is_executed_by_the_next(fleet: Fleet, clients: list[Client]) -> None:
     for client in clients:
         client.ask("INCR n")
     fleet.tick_all()
@@ -88,7 +88,7 @@ def test_what_a_leader_refuses_is_executed_by_the_next(fleet: Fleet, clients: li
     assert sorted(reply for client in clients for reply in client.replies()) == list(range(1, MANY + 1))
 
 
-def test_who_has_gone_misses_nothing_of_the_others(fleet: Fleet, clients: list[Client]) -> None:
+def test_a_disconnect_does_not_affect_the_rest_of_the_batch(fleet: Fleet, clients: list[Client]) -> None:
     for client in clients:
         client.ask("INCR n")
     fleet.tick_all()
@@ -115,7 +115,7 @@ def test_many_reads_are_executed_together(fleet: Fleet, clients: list[Client]) -
 
 
 @pytest.mark.parametrize("answer", [b"+OK\r\n", b"+OK\r\n" * (MANY + 1), b"$5\r\nx\r\n" * MANY, b"-ERR x\r\n-"])
-def test_an_answer_that_is_none_cuts_the_link_and_its_clients_are_told(
+def test_a_malformed_response_closes_the_link_and_fails_its_clients(
     fleet: Fleet, clients: list[Client], answer: bytes
 ) -> None:
     for client in clients:
@@ -132,8 +132,10 @@ def test_an_answer_that_is_none_cuts_the_link_and_its_clients_are_told(
 @pytest.mark.parametrize(
     "command", ["GETDEL k", "GETSET k v", "SET k v GET", "LPOP list", "SPOP set", "ZUNIONSTORE z 1 k"]
 )
-def test_what_may_be_answered_much_or_take_long_goes_alone(fleet: Fleet, clients: list[Client], command: str) -> None:
-    """The replies to one request have a limit, and what does not fit is lost."""
+def test_slow_commands_and_those_with_large_replies_are_not_batched(
+    fleet: Fleet, clients: list[Client], command: str
+) -> None:
+    """The response to one request has a size limit, and replies beyond it are lost."""
     for client in clients:
         client.ask(command)
     fleet.tick_all()

@@ -1,4 +1,4 @@
-"""Where the disks of most nodes are nearly full, writes that need room are refused, and nothing else."""
+"""When most nodes are low on disk space, only writes that need space are rejected."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from support.world import World
 
 
 class Disk(NoProcess):
-    """One that is nearly full when it is said to be."""
+    """A fake disk that can be set to nearly full."""
 
     is_full = False
     left_bytes = 50 << 20
-    """What is free then."""
+    """Free space when nearly full."""
 
     def disk_size(self) -> tuple[int, int]:
-        """Little or much is free."""
+        """Report low or ample free space."""
         return (self.left_bytes if self.is_full else 1 << 40), 1 << 40
 
 
@@ -31,12 +31,12 @@ def disks(fleet: Fleet) -> dict[int, Disk]:
 
 
 def refused(answers: list[object]) -> list[bool]:
-    """Which of the commands have found no room."""
+    """Return which commands were rejected for lack of space."""
     return [isinstance(each, ReplyError) and str(each).startswith("MISCONF the disks") for each in answers]
 
 
 @pytest.mark.parametrize("asked", [1, 2])
-def test_a_majority_must_have_room(asked: int) -> None:
+def test_a_majority_must_have_free_disk_space(asked: int) -> None:
     fleet = Fleet(3)
     fleet.elect(1)
     disk, client = disks(fleet), fleet[asked].connect()
@@ -56,7 +56,7 @@ def test_a_majority_must_have_room(asked: int) -> None:
     assert say(fleet, client, "SET a 5", "GET a") == [b"OK", b"5"]
 
 
-def test_who_is_not_there_has_no_room() -> None:
+def test_an_unreachable_node_counts_as_full() -> None:
     fleet = Fleet(3)
     fleet.elect(1)
     disk, client = disks(fleet), fleet[1].connect()
@@ -73,7 +73,7 @@ def test_who_is_not_there_has_no_room() -> None:
     assert say(fleet, fleet[fleet.leader()].connect(), "SET a 3") == [b"OK"]
 
 
-def test_a_node_alone() -> None:
+def test_the_disk_quota_applies_to_a_single_node() -> None:
     world = World()
     world.node.process = disk = Disk()
     client = world.connect()
@@ -86,7 +86,7 @@ def test_a_node_alone() -> None:
     assert client("SET a 1") == b"OK"
 
 
-def test_keys_are_evicted_also_while_the_disk_has_no_room() -> None:
+def test_eviction_continues_while_the_disk_is_full() -> None:
     world = World(maxmemory_policy="allkeys-random")
     world.node.process = disk = Disk()
     client = world.connect()
@@ -98,8 +98,8 @@ def test_keys_are_evicted_also_while_the_disk_has_no_room() -> None:
     assert client("EXISTS a") == 0
 
 
-def test_an_idle_node_whose_disk_fills_up_lets_go_of_the_log_that_it_keeps_for_others() -> None:
-    """Else there might be no room for ever: no more is written then, and the next flush never comes."""
+def test_an_idle_node_low_on_disk_drops_the_log_retained_for_followers() -> None:
+    """Otherwise it could stay full forever: writes are rejected, so no flush is triggered."""
     world = World()
     world.node.process = disk = Disk()
     client = world.connect()
@@ -115,8 +115,8 @@ def test_an_idle_node_whose_disk_fills_up_lets_go_of_the_log_that_it_keeps_for_o
     assert raft.first_index > raft.last_index
 
 
-def test_a_node_does_not_flush_when_there_may_be_no_room_for_that() -> None:
-    """It would stop, and might have gone on until somebody has made room."""
+def test_a_node_skips_a_flush_that_may_not_fit_on_disk() -> None:
+    """A failed flush would stop a node that could keep running until space is freed."""
     world = World()
     world.node.process = disk = Disk()
     client = world.connect()
@@ -130,8 +130,8 @@ def test_a_node_does_not_flush_when_there_may_be_no_room_for_that() -> None:
         disk.left_bytes += 30 << 20
 
 
-def test_a_transaction_that_is_passed_on_finds_no_room_either() -> None:
-    """Nor where memory is full."""
+def test_the_quota_applies_to_forwarded_transactions() -> None:
+    """This includes the memory quota."""
     fleet = Fleet(3)
     fleet.elect(1)
     say(fleet, fleet[1].connect(), "SET a 1", "CONFIG SET maxmemory 1")

@@ -1,4 +1,4 @@
-"""What a node does grows with its shards that are awake, not with those that rest. Work is counted in lines."""
+"""A node's work, measured in executed lines, grows with its active shards and not with its quiesced ones."""
 
 from __future__ import annotations
 
@@ -32,20 +32,20 @@ SOURCES = str(Path(redraft.__file__).parent)
 
 
 class SmallDisk(NoProcess):
-    """It has room, but not for all that so many shards might log."""
+    """A disk with free space, but less than all shards together could log."""
 
     def disk_size(self) -> tuple[int, int]:
         return 10 << 30, 20 << 30
 
 
 def founded(shards: int) -> Fleet:
-    """Three nodes whose shards were just given the leaders that they are to have."""
+    """Three nodes whose shards have just got their preferred leaders."""
     fleet = Fleet(world=type("World", (SplitWorld,), {"shards": shards, "copies": 3}))
     fleet.elect()
     know_each_other(fleet)
     for world in fleet.worlds.values():
         world.node.process = SmallDisk()
-        world.node.balance.homes()  # found once for each version of the table
+        world.node.balance.homes()  # computed once per metadata version
     for group, home in fleet[1].node.balance.homes().items():
         side = fleet[home].node.sides[group - FIRST_SHARD_GROUP]
         side.shard.raft.campaign()
@@ -55,7 +55,7 @@ def founded(shards: int) -> Fleet:
 
 
 def quiet(shards: int) -> Fleet:
-    """The same, once all but the first rest."""
+    """Three nodes with every shard but the first quiesced."""
     fleet = founded(shards)
     fleet.pass_time(2 * IDLE_TICKS * RAFT_TICK_MS)
     assert awake(fleet) == [1, 1, 1]
@@ -67,7 +67,7 @@ def awake(fleet: Fleet) -> list[int]:
 
 
 def lines_of(work: Callable[[], object]) -> int:
-    """How many lines of redraft something executes; the nodes' checks of themselves are left out."""
+    """Count the lines of redraft that an action executes, excluding invariant checks."""
     count = 0
 
     def trace(frame: FrameType, event: str, _: object) -> Any:
@@ -87,11 +87,11 @@ def lines_of(work: Callable[[], object]) -> int:
 
 @pytest.fixture(scope="module")
 def fleets() -> tuple[Fleet, Fleet]:
-    """With few shards and with many, which rest. Tests leave them so."""
+    """Shared clusters with few and with many quiesced shards. Tests must leave them quiesced."""
     return quiet(FEW), quiet(MANY)
 
 
-def test_time_passes_at_the_same_cost_however_many_shards_rest(fleets: tuple[Fleet, Fleet]) -> None:
+def test_idle_cost_is_independent_of_the_number_of_quiesced_shards(fleets: tuple[Fleet, Fleet]) -> None:
     def idle(fleet: Fleet) -> None:
         for _ in range(100):
             fleet.pass_time(RAFT_TICK_MS)
@@ -101,7 +101,7 @@ def test_time_passes_at_the_same_cost_however_many_shards_rest(fleets: tuple[Fle
     assert many == pytest.approx(few, rel=0.02)
 
 
-def test_a_shard_wakes_and_rests_at_the_same_cost_however_many_others_rest(fleets: tuple[Fleet, Fleet]) -> None:
+def test_wake_and_quiesce_cost_is_independent_of_the_number_of_quiesced_shards(fleets: tuple[Fleet, Fleet]) -> None:
     def write(fleet: Fleet) -> None:
         assert say(fleet, fleet[1].connect(), "SET key value") == [b"OK"]
         assert awake(fleet) == [2, 2, 2]
@@ -112,7 +112,7 @@ def test_a_shard_wakes_and_rests_at_the_same_cost_however_many_others_rest(fleet
     assert many == pytest.approx(few, rel=0.02)
 
 
-def test_a_client_goes_at_the_same_cost_however_many_shards_there_are(fleets: tuple[Fleet, Fleet]) -> None:
+def test_disconnect_cost_is_independent_of_the_shard_count(fleets: tuple[Fleet, Fleet]) -> None:
     def cost(fleet: Fleet) -> int:
         client = fleet[1].connect()
         return lines_of(lambda: fleet[1].node.desk.close(client.session))
@@ -121,7 +121,7 @@ def test_a_client_goes_at_the_same_cost_however_many_shards_there_are(fleets: tu
     assert many == few
 
 
-def test_writes_to_all_shards_take_as_many_frames_and_fsyncs_however_many_these_are() -> None:
+def test_writes_to_all_shards_take_a_constant_number_of_frames_and_fsyncs() -> None:
     def cost(shards: int) -> tuple[int, int]:
         fleet, frames = founded(shards), 0
         clients = [fleet[1].connect() for _ in range(4 * shards)]
@@ -137,13 +137,13 @@ def test_writes_to_all_shards_take_as_many_frames_and_fsyncs_however_many_these_
     assert cost(FEW) == cost(6)
 
 
-def test_many_shards_that_are_awake_at_once_rest_sooner() -> None:
+def test_shards_quiesce_sooner_when_many_are_active() -> None:
     fleet = founded(MANY)
     fleet.pass_time(IDLE_TICKS // 2 * RAFT_TICK_MS)
     assert max(awake(fleet)) < MANY // 2
 
 
-def test_a_raft_tick_visits_only_some_of_many_shards_that_are_awake_and_all_that_have_something_to_say() -> None:
+def test_a_raft_tick_visits_a_subset_of_active_shards_and_all_with_pending_output() -> None:
     fleet = founded(FEW)
     node = fleet[1].node
     led = {side for side in node.sides if side.shard.raft.leader is not None}
@@ -160,7 +160,7 @@ def test_a_raft_tick_visits_only_some_of_many_shards_that_are_awake_and_all_that
     assert had_turns == {*node.sides}
 
 
-def test_many_shards_whose_leader_is_lost_all_have_another_within_two_seconds() -> None:
+def test_many_shards_fail_over_within_two_seconds() -> None:
     fleet = quiet(MANY)
     fleet.kill(2)
     fleet.pass_time(2000)
@@ -170,12 +170,12 @@ def test_many_shards_whose_leader_is_lost_all_have_another_within_two_seconds() 
 def resting_soon() -> Fleet:
     """Three nodes, of which the first leads the shard of the key `a`."""
     fleet = fleet_of_two_shards()
-    for world in fleet.worlds.values():  # as where a thousand are awake
+    for world in fleet.worlds.values():  # as with a thousand active shards
         world.node.resting.patience_ticks, world.node.resting.many_awake = LEAST_IDLE_TICKS, 1
     return fleet
 
 
-def test_a_read_whose_question_is_lost_is_answered_although_its_shard_rests_soon() -> None:
+def test_a_read_with_a_lost_read_index_request_completes_despite_early_quiescence() -> None:
     fleet = resting_soon()
     client = fleet[2].connect()
     assert say(fleet, client, "SET a v") == [b"OK"]
@@ -186,7 +186,7 @@ def test_a_read_whose_question_is_lost_is_answered_although_its_shard_rests_soon
 
 
 @pytest.mark.parametrize("node", [2, 3])
-def test_a_write_that_went_to_a_silent_leader_is_answered_although_its_shard_rests_soon(node: int) -> None:
+def test_a_write_sent_to_a_silent_leader_gets_a_reply_despite_early_quiescence(node: int) -> None:
     fleet = resting_soon()
     client = fleet[node].connect()
     assert say(fleet, client, "SET a v") == [b"OK"]
@@ -197,12 +197,12 @@ def test_a_write_that_went_to_a_silent_leader_is_answered_although_its_shard_res
     assert fleet[node].node.sides[1].rests
 
 
-def test_a_read_that_is_held_after_its_shard_has_begun_to_rest_is_answered() -> None:
+def test_a_read_held_after_its_shard_starts_to_quiesce_completes() -> None:
     fleet = fleet_of_two_shards()
     client, side = fleet[2].connect(), fleet[2].node.sides[1]
     assert say(fleet, client, "SET a v") == [b"OK"]
     fleet.pass_time(1500)
-    fleet.cuts.add((fleet[2].id, fleet[1].id))  # the leader is still heard
+    fleet.cuts.add((fleet[2].id, fleet[1].id))  # the leader is still reachable
     client.ask("GET a")
     fleet.pass_time(1500)
     assert (side.rests, client.replies()) == (True, [])
@@ -211,7 +211,7 @@ def test_a_read_that_is_held_after_its_shard_has_begun_to_rest_is_answered() -> 
     assert [str(reply).split()[0] for reply in client.replies()] == ["CLUSTERDOWN"]
 
 
-def test_a_read_behind_the_question_of_a_client_that_has_gone_is_answered_although_its_shard_is_to_rest() -> None:
+def test_a_read_behind_the_request_of_a_closed_client_completes_despite_quiescence() -> None:
     fleet = fleet_of_two_shards()
     world = fleet[2]
     gone, client = world.connect(), world.connect()
@@ -224,12 +224,12 @@ def test_a_read_behind_the_question_of_a_client_that_has_gone_is_answered_althou
     fleet.pass_time(RAFT_TICK_MS)
     world.tick()
     assert world.node.sides[1].shard.raft.rests
-    fleet._break(world.id, fleet[1].id)  # the leader is still heard
+    fleet._break(world.id, fleet[1].id)  # the leader is still reachable
     fleet.pass_time(6000)
     assert [str(reply).split()[0] for reply in client.replies()] == ["CLUSTERDOWN"]
 
 
-def test_the_clocks_of_a_frame_cost_each_shard_the_same_however_many_are_awake() -> None:
+def test_the_clocks_in_a_frame_have_a_constant_cost_per_shard() -> None:
     def cost(shards: int) -> float:
         node = Fleet(world=type("World", (SplitWorld,), {"shards": shards}))[1].node
         states = [StateWord(side.shard.group, node.now_ms, 1) for side in node.sides[1:]]
@@ -239,7 +239,7 @@ def test_the_clocks_of_a_frame_cost_each_shard_the_same_however_many_are_awake()
     assert cost(FEW) <= cost(16)
 
 
-def test_a_start_of_another_node_is_saved_once_for_all_shards() -> None:
+def test_a_peer_restart_is_persisted_once_for_all_shards() -> None:
     fleet = founded(8)
     kept: list[bytes] = []
     fleet[1].node.memory.others.keep = kept.append
@@ -250,18 +250,18 @@ def test_a_start_of_another_node_is_saved_once_for_all_shards() -> None:
     assert kept[0].count(fleet[3].node.memory.token.encode()) == 1 + 8
 
 
-def test_a_split_costs_the_config_table_as_much_for_each_part_however_many_there_are() -> None:
+def test_the_metadata_cost_of_a_split_is_linear_in_its_parts() -> None:
     table = founded(1)[1].node.config.table
 
     def cost(parts: int) -> float:
         change = SplitShard(FIRST_SHARD_GROUP, tuple(((slot, slot),) for slot in range(parts)), 0)
-        in_ranges(table.shards[FIRST_SHARD_GROUP].slots)  # these are cached or not, by what other tests have done
+        in_ranges(table.shards[FIRST_SHARD_GROUP].slots)  # whether these are cached depends on earlier tests
         return lines_of(lambda: table.after(change)) / parts
 
     assert cost(200) <= 1.5 * cost(20)
 
 
-def test_of_pulses_that_are_read_at_once_only_the_newest_beliefs_are_gone_through() -> None:
+def test_only_the_newest_state_in_a_batch_of_keepalives_is_processed() -> None:
     node = founded(2)[1].node
     raft = node.sides[1].shard.raft
     pulses = [Pulse(1, 200, False, [Belief(GroupId(2), term, NodeId(2))]) for term in (7, 8, 9)]
@@ -270,7 +270,7 @@ def test_of_pulses_that_are_read_at_once_only_the_newest_beliefs_are_gone_throug
     heard.assert_called_once_with(2, 9, 2)
 
 
-def test_each_side_has_its_turn_and_those_that_are_awake_have_all() -> None:
+def test_round_robin_visits_every_shard_and_active_shards_every_time() -> None:
     rota, sides = Rota(), range(2 * AT_A_TIME + 1)
     for _ in range(2):
         turns = [rota.take(sides, [5]) for _ in range(3)]

@@ -1,4 +1,4 @@
-"""The first shard and the config group rest, too: then nothing is left but the beats of the nodes."""
+"""The first shard and the metadata group also quiesce, leaving only pings between nodes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ ALL_REST = (FIRST_IDLE_TICKS + IDLE_TICKS) * RAFT_TICK_MS
 
 @pytest.fixture
 def fleet() -> Fleet:
-    """Three nodes with one shard, at which all rests; the first leads."""
+    """Three fully quiesced nodes with one shard, led by the first."""
     fleet = Fleet()
     fleet.elect()
     know_each_other(fleet)
@@ -62,7 +62,7 @@ def test_a_shard_that_is_only_read_keeps_its_lease(fleet: Fleet) -> None:
         assert leader.sides[0].shard.raft.has_lease(leader.monotonic_ms())
 
 
-def test_operators_are_told_that_all_is_well(fleet: Fleet) -> None:
+def test_a_quiesced_cluster_reports_healthy(fleet: Fleet) -> None:
     live(fleet, 60 * SECOND)
     assert all_rest(fleet)
     assert 0 <= fleet[2].node.sides[0].reads.lag_ms() <= SECOND
@@ -71,7 +71,7 @@ def test_operators_are_told_that_all_is_well(fleet: Fleet) -> None:
     assert status[status.index(b"serves") + 1] == 1
 
 
-def test_a_key_is_removed_when_its_time_is_over(fleet: Fleet) -> None:
+def test_keys_expire_on_time(fleet: Fleet) -> None:
     assert say(fleet, fleet[2].connect(), "SET a 1 EX 60") == [b"OK"]
     fleet.pass_time(59 * SECOND)
     assert all_rest(fleet)
@@ -80,7 +80,7 @@ def test_a_key_is_removed_when_its_time_is_over(fleet: Fleet) -> None:
 
 
 @pytest.mark.parametrize("phase_ms", range(0, 500, 100))
-def test_a_leader_that_falls_silent_is_replaced_although_nobody_asks(fleet: Fleet, phase_ms: int) -> None:
+def test_a_silent_leader_is_replaced_without_client_traffic(fleet: Fleet, phase_ms: int) -> None:
     live(fleet, phase_ms)
     assert leaderless_ms(fleet) <= 1500
     live(fleet, SECOND)
@@ -100,7 +100,7 @@ def test_a_leader_that_is_killed_is_replaced_within_two_election_timeouts(fleet:
     assert fleet[1].node.config.raft.leader_id in (2, 3)
 
 
-def test_a_leader_that_is_cut_off_reads_nothing_and_gives_up(fleet: Fleet) -> None:
+def test_a_partitioned_leader_serves_no_reads_and_steps_down(fleet: Fleet) -> None:
     fleet.cuts |= {pair for other in (NodeId(2), NodeId(3)) for pair in ((NodeId(1), other), (other, NodeId(1)))}
     live(fleet, 3 * SECOND)
     assert fleet[1].node.sides[0].shard.raft.leader is None
@@ -110,7 +110,7 @@ def test_a_leader_that_is_cut_off_reads_nothing_and_gives_up(fleet: Fleet) -> No
 
 
 @pytest.mark.parametrize("node", [1, 2])
-def test_the_config_table_changes(fleet: Fleet, node: int) -> None:
+def test_metadata_can_change_on_a_quiesced_cluster(fleet: Fleet, node: int) -> None:
     client = fleet[node].connect()
     client.ask("REDRAFT REMOVE 3")
     fleet.settle()
@@ -119,7 +119,7 @@ def test_the_config_table_changes(fleet: Fleet, node: int) -> None:
     assert client.replies() == [b"OK"]
 
 
-def test_a_follower_whose_disk_keeps_it_from_resting_misses_a_silent_leader(
+def test_a_follower_kept_awake_by_its_disk_detects_a_silent_leader(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert say(fleet, fleet[1].connect(), "SET a 1") == [b"OK"]
@@ -135,7 +135,7 @@ def test_a_follower_whose_disk_keeps_it_from_resting_misses_a_silent_leader(
     assert fleet.leader() in (2, 3)
 
 
-def test_nothing_more_rests_beside_an_older_version() -> None:
+def test_an_older_peer_disables_node_quiescence() -> None:
     fleet = Fleet()
     fleet.kill(3)
     fleet[3].level = ALL_RESTING - 1
@@ -148,7 +148,7 @@ def test_nothing_more_rests_beside_an_older_version() -> None:
     )
 
 
-def test_the_pulse_takes_no_sleep_for_a_stall_and_excuses_a_stall_in_time(fleet: Fleet) -> None:
+def test_the_keepalive_distinguishes_sleep_from_a_stall_and_reports_a_stall_in_time(fleet: Fleet) -> None:
     node, clock = fleet[1].node, fleet[1].clock
     live(fleet, (node.raft_clock.next_ns - clock.ns) // MS)
     board = node.liveness.board
@@ -156,7 +156,7 @@ def test_the_pulse_takes_no_sleep_for_a_stall_and_excuses_a_stall_in_time(fleet:
     assert board.pulse_for(NodeId(2), clock.ns + 600 * MS).excuses
 
 
-def test_a_node_alone_takes_a_tick_a_second_and_removes_keys_in_time() -> None:
+def test_a_single_node_ticks_once_a_second_and_expires_keys_on_time() -> None:
     fleet = Fleet(1)
     fleet.elect()
     assert say(fleet, fleet[1].connect(), "SET a 1 PX 30700") == [b"OK"]
@@ -166,7 +166,7 @@ def test_a_node_alone_takes_a_tick_a_second_and_removes_keys_in_time() -> None:
     assert fleet[1].node.sides[0].shard.keyspace.database(0).size == 0
 
 
-def test_the_first_write_after_a_rest_is_refused_if_another_shard_has_filled_the_memory() -> None:
+def test_the_first_write_after_waking_is_rejected_if_another_shard_filled_memory() -> None:
     fleet = Fleet(world=WorldOfFour, maxmemory=20_000)
     fleet.elect()
     know_each_other(fleet)
@@ -183,7 +183,7 @@ def test_the_first_write_after_a_rest_is_refused_if_another_shard_has_filled_the
         assert "OOM" in str(reply)
 
 
-def test_the_ticks_that_a_node_has_slept_through_are_no_silence_of_the_config_leader(fleet: Fleet) -> None:
+def test_skipped_ticks_do_not_count_as_silence_of_the_metadata_leader(fleet: Fleet) -> None:
     """The server opens a link between two ticks."""
     world = fleet[2]
     node, raft = world.node, world.node.config.raft
@@ -191,24 +191,24 @@ def test_the_ticks_that_a_node_has_slept_through_are_no_silence_of_the_config_le
     world.clock.ns = node.raft_clock.next_ns - 2 * RAFT_TICK_MS * MS
     node.on_link_opened(NodeId(1))
     world.tick()
-    with mock.patch.object(raft, "_timeout_ticks", raft.election_ticks):  # the shortest wait that it may draw
+    with mock.patch.object(raft, "_timeout_ticks", raft.election_ticks):  # the minimum randomized timeout
         assert raft.ticks_to_due() >= raft.election_ticks - 1
 
 
-def test_a_leader_whose_wall_clock_goes_wrong_hands_over(fleet: Fleet) -> None:
+def test_a_leader_with_a_skewed_wall_clock_transfers_leadership(fleet: Fleet) -> None:
     fleet[1].clock.wall_ms += 60_000
     live(fleet, 4 * SECOND)
     assert fleet.leader() in (2, 3)
 
 
-def test_a_leader_that_hears_nobody_any_more_is_replaced(fleet: Fleet) -> None:
+def test_a_leader_that_receives_no_messages_is_replaced(fleet: Fleet) -> None:
     fleet.cuts |= {(NodeId(other), NodeId(1)) for other in (2, 3)}
     live(fleet, 4 * SECOND)
     assert fleet.leader() in (2, 3)
     assert config_leaders(fleet) in ([2], [3])
 
 
-def test_a_watch_outlasts_a_rest(fleet: Fleet) -> None:
+def test_a_watch_survives_quiescence(fleet: Fleet) -> None:
     clients = [fleet[node].connect() for node in (1, 2)]
     for client, key in zip(clients, "ab", strict=True):
         assert say(fleet, client, f"WATCH {key}", "MULTI", f"INCR {key}") == [b"OK", b"OK", b"QUEUED"]
@@ -218,8 +218,8 @@ def test_a_watch_outlasts_a_rest(fleet: Fleet) -> None:
         assert say(fleet, client, "EXEC") == [[1]]
 
 
-def test_followers_that_miss_their_leader_tell_it_that_they_are_awake(fleet: Fleet) -> None:
-    """It may only be slow to be heard, and would else go on resting while they elect another one."""
+def test_followers_that_time_out_notify_their_leader_that_they_are_awake(fleet: Fleet) -> None:
+    """The leader may only be slow, and would otherwise stay quiesced while they elect another."""
     fleet.cuts |= {(NodeId(1), NodeId(2)), (NodeId(1), NodeId(3))}
     while fleet[2].node.sides[0].rests:
         fleet.pass_time(RAFT_TICK_MS)
@@ -227,8 +227,8 @@ def test_followers_that_miss_their_leader_tell_it_that_they_are_awake(fleet: Fle
     assert not fleet[1].node.config.raft.rests
 
 
-def test_a_leader_that_becomes_the_only_voter_as_it_begins_to_rest_wakes() -> None:
-    """Else it would send its learners nothing, for ever."""
+def test_a_leader_that_becomes_the_sole_voter_while_quiescing_wakes() -> None:
+    """Otherwise it would never replicate to its learners."""
     fleet = Fleet(2)
     fleet.elect()
     know_each_other(fleet)

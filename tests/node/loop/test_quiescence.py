@@ -1,4 +1,4 @@
-"""Shards in which nothing happens rest: nobody says anything about them, and they are there when they are needed."""
+"""Idle shards quiesce: they exchange no messages, and wake on demand."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.shards import WorldOfFour, know_each_other
 
 PATIENCE_TICKS = 10
-"""Raft ticks without work after which a shard rests here."""
+"""The number of idle Raft ticks before a shard quiesces in these tests."""
 ALL_REST = (PATIENCE_TICKS + 10) * RAFT_TICK_MS
 KEYS = [f"key:{place}" for place in range(4)]
 
 
 def impatient(fleet: Fleet) -> Fleet:
-    """The same, whose first node leads all and whose shards rest soon."""
+    """Make a cluster's first node lead every shard, with a short quiescence delay."""
     for world in fleet.worlds.values():
         world.node.resting.patience_ticks = PATIENCE_TICKS
     fleet.elect()
@@ -30,7 +30,7 @@ def impatient(fleet: Fleet) -> Fleet:
 
 
 def lead(fleet: Fleet, *nodes: int) -> None:
-    """Have these nodes lead the shards, one each."""
+    """Assign the given leaders to the shards, in order."""
     for place, node in enumerate(nodes):
         side = fleet[node].node.sides[place]
         if not side.serves:
@@ -41,7 +41,7 @@ def lead(fleet: Fleet, *nodes: int) -> None:
 
 @pytest.fixture
 def fleet() -> Fleet:
-    """Three nodes and four shards, whose leaders are on all of them; all but the first shard rest."""
+    """Three nodes that share the leadership of four shards; all but the first shard are quiesced."""
     fleet = impatient(Fleet(world=WorldOfFour))
     lead(fleet, 1, 2, 3, 2)
     know_each_other(fleet)
@@ -51,7 +51,7 @@ def fleet() -> Fleet:
 
 
 def resting(fleet: Fleet) -> dict[int, list[int]]:
-    """The places of the shards that rest at each node that runs."""
+    """Return the indexes of the quiesced shards on each running node."""
     return {
         node: [side.place for side in world.node.sides if side.rests]
         for node, world in fleet.worlds.items()
@@ -60,7 +60,7 @@ def resting(fleet: Fleet) -> dict[int, list[int]]:
 
 
 def leaders(fleet: Fleet) -> list[int]:
-    """Who serves each shard."""
+    """Return the leaseholder of each shard."""
     return [
         next(
             (node for node, world in fleet.worlds.items() if node not in fleet.down and world.node.sides[place].serves),
@@ -70,14 +70,14 @@ def leaders(fleet: Fleet) -> list[int]:
     ]
 
 
-def test_keys_are_in_all_shards() -> None:
+def test_the_test_keys_cover_all_shards() -> None:
     assert {key_slot(key.encode()) // 4096 for key in KEYS} == {0, 1, 2, 3}
 
 
-def test_who_leads_a_shard_late_and_rests_at_once_lets_the_leaver_go(
+def test_a_new_leader_that_quiesces_at_once_still_removes_a_departing_member(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """When the leader that leaves hands over, its successor has looked at all shards by this table before."""
+    """The transferee has already reconciled all shards with this metadata version when it becomes leader."""
     for world in fleet.worlds.values():
         world.node.resting.patience_ticks = 0
     client = fleet[1].connect()
@@ -90,7 +90,7 @@ def test_who_leads_a_shard_late_and_rests_at_once_lets_the_leaver_go(
     assert all(side.shard.raft.conf.voters == (1, 3) for side in fleet[1].node.sides)
 
 
-def test_a_resting_shard_is_written_and_read_at_every_node(fleet: Fleet) -> None:
+def test_a_quiesced_shard_is_writable_and_readable_from_every_node(fleet: Fleet) -> None:
     for node in (1, 2, 3):
         client = fleet[node].connect()
         assert say(fleet, client, *[f"INCR {key}" for key in KEYS]) == [node] * 4
@@ -100,7 +100,7 @@ def test_a_resting_shard_is_written_and_read_at_every_node(fleet: Fleet) -> None
         assert resting(fleet)[1] == [1, 2, 3]
 
 
-def test_nothing_is_said_of_shards_that_rest(fleet: Fleet) -> None:
+def test_quiesced_shards_send_no_messages(fleet: Fleet) -> None:
     said = set()
     for _ in range(40):
         for world in fleet.worlds.values():
@@ -130,16 +130,16 @@ def test_one_frame_each_way_renews_the_leases_of_all_shards_that_are_awake() -> 
     assert None not in [side.leadership.permission() for side in leader.sides]
 
 
-def test_when_a_leaders_node_dies_others_lead_its_shards(fleet: Fleet) -> None:
-    """Nobody asks for anything meanwhile."""
+def test_quiesced_shards_fail_over_when_their_leader_dies(fleet: Fleet) -> None:
+    """There is no client traffic."""
     fleet.kill(2)
     fleet.pass_time(700)
     assert 0 not in leaders(fleet)
     assert 2 not in leaders(fleet)
 
 
-def test_when_a_leaders_node_falls_silent_others_lead_its_shards(fleet: Fleet) -> None:
-    """The links are there, and nothing comes over them."""
+def test_quiesced_shards_fail_over_when_their_leader_falls_silent(fleet: Fleet) -> None:
+    """The links stay open but deliver nothing."""
     fleet.frames.clear()
     fleet.down.add(fleet[2].id)
     fleet.pass_time(2000)
@@ -147,8 +147,8 @@ def test_when_a_leaders_node_falls_silent_others_lead_its_shards(fleet: Fleet) -
     assert 0 not in leaders(fleet)
 
 
-def test_a_request_does_not_put_off_the_election(fleet: Fleet) -> None:
-    """A follower that it wakes holds on to its leader only until that one's node has been silent for long enough."""
+def test_a_request_does_not_delay_the_election(fleet: Fleet) -> None:
+    """A woken follower measures its timeout from when the leader's node fell silent."""
     for node in (1, 3):
         fleet[node].node.resting.on_frame(NodeId(2))
     fleet.frames.clear()
@@ -160,8 +160,8 @@ def test_a_request_does_not_put_off_the_election(fleet: Fleet) -> None:
     assert leaders(fleet)[1] in (1, 3)
 
 
-def test_a_candidate_that_misses_the_leader_first_need_not_ask_twice(fleet: Fleet) -> None:
-    """The other follower has heard the dead node later, and answers as soon as it misses that one, too."""
+def test_the_first_candidate_to_time_out_need_not_campaign_twice(fleet: Fleet) -> None:
+    """The other follower heard from the dead node more recently, and responds as soon as it also times out."""
     fleet.frames.clear()
     fleet.down.add(fleet[2].id)
     first = fleet[1].node.sides[1].shard.raft.successor
@@ -171,7 +171,7 @@ def test_a_candidate_that_misses_the_leader_first_need_not_ask_twice(fleet: Flee
     assert leaders(fleet)[1] == first
 
 
-def test_a_leader_that_starts_again_is_not_waited_for(fleet: Fleet) -> None:
+def test_followers_do_not_wait_for_a_restarted_leader(fleet: Fleet) -> None:
     fleet.kill(2)
     fleet.start(2)
     fleet.pass_time(2000)
@@ -179,7 +179,7 @@ def test_a_leader_that_starts_again_is_not_waited_for(fleet: Fleet) -> None:
     assert say(fleet, fleet[1].connect(), *[f"INCR {key}" for key in KEYS]) == [1] * 4
 
 
-def test_who_is_cut_off_neither_keeps_a_lead_nor_takes_one(fleet: Fleet) -> None:
+def test_a_partitioned_node_neither_keeps_nor_gains_leadership(fleet: Fleet) -> None:
     client = fleet[2].connect()
     assert say(fleet, client, *[f"SET {key} old" for key in KEYS]) == [b"OK"] * 4
     fleet.pass_time(ALL_REST)
@@ -196,7 +196,7 @@ def test_who_is_cut_off_neither_keeps_a_lead_nor_takes_one(fleet: Fleet) -> None
     assert client.replies() == [b"new"] * 4
 
 
-def test_the_slots_of_a_shard_that_rests_move(fleet: Fleet) -> None:
+def test_slots_can_migrate_from_a_quiesced_shard(fleet: Fleet) -> None:
     client, leader = fleet[1].connect(), fleet[2].node.sides[1]
     assert say(fleet, client, *[f"SET {key} v" for key in KEYS]) == [b"OK"] * 4
     fleet.pass_time(ALL_REST)
@@ -211,7 +211,7 @@ def test_the_slots_of_a_shard_that_rests_move(fleet: Fleet) -> None:
     assert resting(fleet)[1] == [1, 2, 3]
 
 
-def test_a_shard_wakes_for_a_key_whose_time_is_over(fleet: Fleet) -> None:
+def test_a_shard_wakes_to_expire_a_key(fleet: Fleet) -> None:
     client = fleet[1].connect()
     assert say(fleet, client, *[f"SET {key} v EX 14" for key in KEYS]) == [b"OK"] * 4
     fleet.pass_time(ALL_REST)
@@ -226,7 +226,7 @@ def configure(fleet: Fleet, line: str) -> None:
 
 
 @pytest.mark.parametrize("on", ["CONFIG SET active-expire yes", "DEBUG SET-ACTIVE-EXPIRE 1"])
-def test_a_shard_rests_with_expired_keys_until_they_are_to_be_removed(fleet: Fleet, on: str) -> None:
+def test_a_shard_with_expired_keys_stays_quiesced_until_they_are_to_be_removed(fleet: Fleet, on: str) -> None:
     configure(fleet, "CONFIG SET active-expire no")
     assert say(fleet, fleet[1].connect(), *[f"SET {key} v PX 100" for key in KEYS]) == [b"OK"] * 4
     fleet.pass_time(ALL_REST)
@@ -238,7 +238,7 @@ def test_a_shard_rests_with_expired_keys_until_they_are_to_be_removed(fleet: Fle
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_a_key_that_expires_during_a_rest_is_hidden_although_nothing_removes_it(size: int) -> None:
+def test_a_key_that_expires_during_quiescence_is_hidden_without_being_removed(size: int) -> None:
     fleet = impatient(Fleet(size, world=WorldOfFour, active_expire=False))
     lead(fleet, 1, 1, 1, 1)
     know_each_other(fleet)
@@ -250,7 +250,7 @@ def test_a_key_that_expires_during_a_rest_is_hidden_although_nothing_removes_it(
     assert [say(fleet, client, f"GET {key}") for key in KEYS] == [[None]] * 4
 
 
-def test_a_shard_wakes_for_a_receipt_whose_time_is_over_where_active_expire_is_off(fleet: Fleet) -> None:
+def test_a_shard_wakes_to_expire_an_idempotency_record_with_active_expiry_off(fleet: Fleet) -> None:
     configure(fleet, "CONFIG SET active-expire no once-window 12")
     assert say(fleet, fleet[1].connect(), f"REDRAFT ONCE name INCR {KEYS[1]}") == [1]
     fleet.pass_time(ALL_REST)
@@ -260,7 +260,7 @@ def test_a_shard_wakes_for_a_receipt_whose_time_is_over_where_active_expire_is_o
     assert len(side.shard.keyspace.receipts) == 0
 
 
-def test_a_blocked_client_is_served_and_told_in_time(fleet: Fleet) -> None:
+def test_a_blocked_client_is_served_or_times_out_on_time(fleet: Fleet) -> None:
     key = KEYS[1]
     waiting, late, other = fleet[1].connect(), fleet[3].connect(), fleet[3].connect()
     waiting.ask(f"BLPOP {key} 0")
@@ -272,8 +272,8 @@ def test_a_blocked_client_is_served_and_told_in_time(fleet: Fleet) -> None:
     assert late.replies() == [None]
 
 
-def test_a_leader_that_was_replaced_while_it_rested_vouches_for_nothing(fleet: Fleet) -> None:
-    """It was paused, and what it reads first is a question of a node that has not heard of its successor either."""
+def test_a_leader_deposed_while_quiesced_grants_no_read_index(fleet: Fleet) -> None:
+    """After a pause, its first input is a request from a node that is also unaware of the new leader."""
     group = fleet[2].node.sides[1].shard.group
     fleet.frames.clear()
     fleet.down.add(fleet[2].id)
@@ -286,8 +286,8 @@ def test_a_leader_that_was_replaced_while_it_rested_vouches_for_nothing(fleet: F
     assert [each for each in answers if not each.refused] == []
 
 
-def test_a_leader_is_not_called_silent_for_the_time_that_its_shard_rested(fleet: Fleet) -> None:
-    """It hands over, and what it says arrives behind what its successor says."""
+def test_time_spent_quiesced_does_not_count_as_leader_silence(fleet: Fleet) -> None:
+    """The leader transfers leadership, and its messages arrive after the new leader's."""
     fleet.pass_time(10 * ALL_REST)
     side = fleet[2].node.sides[1]
     side.leadership.hand_over(side.shard.raft, NodeId(3))
@@ -295,10 +295,10 @@ def test_a_leader_is_not_called_silent_for_the_time_that_its_shard_rested(fleet:
     fleet.cuts.add((NodeId(2), NodeId(1)))
     fleet.pass_time(RAFT_TICK_MS)
     change = fleet[1].node.sides[1].leadership.changes.kept[-1]
-    assert (change.leader, change.reason) == (3, "node 2 gave it up, or others did not hear it")
+    assert (change.leader, change.reason) == (3, "node 2 stepped down or lost its quorum")
 
 
-def test_a_shard_in_which_nothing_happens_makes_room_for_the_others() -> None:
+def test_a_quiesced_shard_evicts_keys_for_other_shards() -> None:
     fleet = impatient(Fleet(world=WorldOfFour, maxmemory=100_000, maxmemory_policy="allkeys-lru"))
     lead(fleet, 1, 2, 3, 1)
     client, value = fleet[1].connect(), "x" * 1000
@@ -311,8 +311,8 @@ def test_a_shard_in_which_nothing_happens_makes_room_for_the_others() -> None:
     assert len(fleet[1].node.sides[1].shard.keyspace.databases[0]) < 70
 
 
-def test_a_key_goes_in_time_though_its_shard_has_rested_before(fleet: Fleet) -> None:
-    """It was read meanwhile, which leaves the shard's log as it was; and nothing is left of the first rest."""
+def test_a_key_expires_on_time_after_its_shard_quiesces_again(fleet: Fleet) -> None:
+    """A read woke the shard without changing its log, and no state remains from the first quiescence."""
     client, side = fleet[1].connect(), fleet[2].node.sides[1]
     assert say(fleet, client, f"SET {KEYS[1]} v EX 14") == [b"OK"]
     timers = set()
@@ -326,8 +326,8 @@ def test_a_key_goes_in_time_though_its_shard_has_rested_before(fleet: Fleet) -> 
     assert len(side.shard.keyspace.databases[0]) == 0
 
 
-def test_who_hands_over_just_before_it_rests_stays_awake_to_give_that_up(fleet: Fleet) -> None:
-    """The successor never hears of it."""
+def test_a_leader_stays_awake_to_abort_a_pending_leadership_transfer(fleet: Fleet) -> None:
+    """The transferee never receives the request."""
     side = fleet[2].node.sides[1]
     assert say(fleet, fleet[2].connect(), f"SET {KEYS[1]} v") == [b"OK"]
     for _ in range(PATIENCE_TICKS + 10):
@@ -341,9 +341,9 @@ def test_who_hands_over_just_before_it_rests_stays_awake_to_give_that_up(fleet: 
     assert leaders(fleet)[1] != 0
 
 
-def test_a_shard_that_rests_is_exported_by_its_leader_and_by_nobody_else(fleet: Fleet) -> None:
+def test_only_the_leader_exports_a_quiesced_shard(fleet: Fleet) -> None:
     leader = leaders(fleet)[1]
-    for node, text in ((leader, "cannot send a copy"), (leader % 3 + 1, "another node leads shard 2")):
+    for node, text in ((leader, "cannot export its data"), (leader % 3 + 1, "another node leads shard 2")):
         client = fleet[node].connect()
         client.ask("REDRAFT EXPORT 2")
         fleet.pass_time(500)
@@ -351,15 +351,15 @@ def test_a_shard_that_rests_is_exported_by_its_leader_and_by_nobody_else(fleet: 
         assert text in str(reply)
 
 
-def test_a_node_whose_wall_clock_goes_wrong_gives_up_the_shards_that_rest(fleet: Fleet) -> None:
+def test_a_node_with_a_skewed_wall_clock_gives_up_leading_quiesced_shards(fleet: Fleet) -> None:
     fleet[2].clock.wall_ms += 60_000
     fleet.pass_time(6000)
     assert not any(side.shard.raft.leader for side in fleet[2].node.sides)
     assert resting(fleet) == {1: [1, 2, 3], 2: [1, 2, 3], 3: [1, 2, 3]}
 
 
-def test_a_flush_that_waits_for_another_begins_though_the_shard_rests_by_then(fleet: Fleet) -> None:
-    """The repair of a damaged log waits for such a flush, and the node acknowledges nothing meanwhile."""
+def test_a_queued_flush_starts_even_if_its_shard_has_quiesced(fleet: Fleet) -> None:
+    """Log repair waits for such a flush, and the node acknowledges nothing until then."""
     world = fleet[2]
     side = world.node.sides[1]
     side.stir()
@@ -374,8 +374,8 @@ def test_a_flush_that_waits_for_another_begins_though_the_shard_rests_by_then(fl
     assert side.flusher.flushes == 2
 
 
-def test_a_follower_that_wakes_just_as_its_leader_begins_to_rest_has_the_leader_wake(fleet: Fleet) -> None:
-    """The leader has announced the rest, and ticks skip its side only from the next one on. (Seed 454125.)"""
+def test_a_follower_that_wakes_as_its_leader_quiesces_wakes_the_leader(fleet: Fleet) -> None:
+    """The leader has announced quiescence, but its shard is skipped only from the next tick on."""
     leader, followers = fleet[2].node.sides[1], [fleet[node].node.sides[1] for node in (1, 3)]
     leader.stir()
     while leader.rests or not leader.shard.raft.rests:
@@ -391,13 +391,13 @@ def test_a_follower_that_wakes_just_as_its_leader_begins_to_rest_has_the_leader_
 
 
 def fall_silent(fleet: Fleet, node: int) -> None:
-    """Its links are there, and nothing comes over them."""
+    """The node's links stay open but deliver nothing."""
     fleet.frames.clear()
     fleet.down.add(NodeId(node))
 
 
 def test_only_the_shards_that_a_dead_node_led_wake(fleet: Fleet) -> None:
-    """They do so only when their election is near: a thousand would else fill a core while they wait."""
+    """They wake only shortly before their election; a thousand waiting shards would saturate a core."""
     fleet.kill(3)
     seen = []
     for _ in range(15):
@@ -409,10 +409,8 @@ def test_only_the_shards_that_a_dead_node_led_wake(fleet: Fleet) -> None:
 
 
 @pytest.mark.parametrize("is_silent", [False, True])
-def test_shards_rest_without_a_node_and_it_gets_what_it_has_missed_when_it_is_back(
-    fleet: Fleet, is_silent: bool
-) -> None:
-    """Nobody asks for anything once it is back."""
+def test_shards_quiesce_while_a_node_is_down_and_it_catches_up_on_return(fleet: Fleet, is_silent: bool) -> None:
+    """There is no client traffic after it returns."""
     fall_silent(fleet, 3) if is_silent else fleet.kill(3)
     fleet.pass_time(2000)
     assert say(fleet, fleet[1].connect(), *[f"SET {key} new" for key in KEYS]) == [b"OK"] * 4
@@ -424,7 +422,7 @@ def test_shards_rest_without_a_node_and_it_gets_what_it_has_missed_when_it_is_ba
 
 
 @pytest.mark.parametrize("is_silent", [False, True])
-def test_a_leader_that_rests_without_one_node_gives_up_when_the_other_goes(fleet: Fleet, is_silent: bool) -> None:
+def test_a_quiesced_leader_steps_down_when_it_loses_its_second_follower(fleet: Fleet, is_silent: bool) -> None:
     fleet.kill(3)
     fleet.pass_time(2000 + ALL_REST)
     assert resting(fleet)[2] == [1, 2, 3]
@@ -434,8 +432,8 @@ def test_a_leader_that_rests_without_one_node_gives_up_when_the_other_goes(fleet
     assert resting(fleet) == {2: []}
 
 
-def test_a_node_that_is_back_just_as_a_shard_begins_to_rest_gets_what_it_has_missed(fleet: Fleet) -> None:
-    """The leader has announced the rest, and ticks skip its side only from the next one on."""
+def test_a_node_that_returns_as_a_shard_quiesces_catches_up(fleet: Fleet) -> None:
+    """The leader has announced quiescence, but its shard is skipped only from the next tick on."""
     fall_silent(fleet, 3)
     fleet.pass_time(2000)
     assert say(fleet, fleet[2].connect(), f"SET {KEYS[1]} new") == [b"OK"]
@@ -451,10 +449,8 @@ def test_a_node_that_is_back_just_as_a_shard_begins_to_rest_gets_what_it_has_mis
 
 
 @pytest.mark.parametrize(("delay_ticks", "patience_ticks"), [(2, PATIENCE_TICKS), (3, LEAST_IDLE_TICKS)])
-def test_shards_come_to_rest_though_frames_take_several_ticks(
-    fleet: Fleet, delay_ticks: int, patience_ticks: int
-) -> None:
-    """So it is between regions, and among nodes that have too many shards awake."""
+def test_shards_quiesce_even_if_frames_take_several_ticks(fleet: Fleet, delay_ticks: int, patience_ticks: int) -> None:
+    """Such delays occur between regions, and on nodes with too many active shards."""
     for world in fleet.worlds.values():
         world.node.resting.patience_ticks = patience_ticks
     for place, node in enumerate(leaders(fleet)):
@@ -475,9 +471,9 @@ def test_shards_come_to_rest_though_frames_take_several_ticks(
 
 
 @pytest.mark.parametrize("cuts", ["21 23", "12 32", "21 32", "13 31", "31 32 21", "31 32 13 23 12"])
-def test_no_shard_is_left_without_a_leader_behind_a_cut(fleet: Fleet, cuts: str) -> None:
-    """Frames are lost one way or both, from the first digit's node to the second's, and nobody asks for anything. Where
-    two nodes hear each other, each shard is led by one that hears another. (tikv#16429.)"""
+def test_no_shard_stays_leaderless_in_a_partial_partition(fleet: Fleet, cuts: str) -> None:
+    """Each digit pair drops frames from the first node to the second. Without client traffic, if two nodes are
+    connected, every shard gets a leader that is connected to a peer (tikv#16429)."""
     lost = {(NodeId(int(sender)), NodeId(int(to))) for sender, to in cuts.split()}
     paired = {node for node, to in permutations(fleet.worlds, 2) if not {(node, to), (to, node)} & lost}
     fleet.cuts |= lost
@@ -489,8 +485,8 @@ def test_no_shard_is_left_without_a_leader_behind_a_cut(fleet: Fleet, cuts: str)
     assert resting(fleet) == {1: [1, 2, 3], 2: [1, 2, 3], 3: [1, 2, 3]}
 
 
-def test_a_shard_that_is_woken_in_the_tick_in_which_it_begins_to_rest_has_one_tick_at_a_time(fleet: Fleet) -> None:
-    """With two, what its member has promised a leader would run out in half the time."""
+def test_a_shard_woken_in_the_tick_in_which_it_quiesces_is_not_ticked_twice(fleet: Fleet) -> None:
+    """Double ticks would halve the duration of the follower's lease promise."""
     node = fleet[2].node
     side = node.sides[1]
     say(fleet, fleet[2].connect(), f"SET {KEYS[1]} v")
@@ -502,9 +498,9 @@ def test_a_shard_that_is_woken_in_the_tick_in_which_it_begins_to_rest_has_one_ti
     assert node.awake.count(side) == 1
 
 
-def test_a_node_that_does_not_answer_a_waking_follower_is_missed_after_an_election_timeout(fleet: Fleet) -> None:
-    """Nobody asks for the last shard, which that node leads, too."""
-    fleet[2].node.door.on_lost(NodeId(9))  # it beats now
+def test_a_node_that_ignores_a_waking_follower_is_suspected_after_an_election_timeout(fleet: Fleet) -> None:
+    """The last shard, which that node also leads, gets no requests."""
+    fleet[2].node.door.on_lost(NodeId(9))  # it sends a ping now
     fleet.settle()
     fall_silent(fleet, 2)
     for node in (1, 3):
@@ -513,7 +509,7 @@ def test_a_node_that_does_not_answer_a_waking_follower_is_missed_after_an_electi
     assert all(3 not in places for places in resting(fleet).values())
 
 
-def test_a_move_wakes_only_its_own_shards(fleet: Fleet) -> None:
+def test_a_migration_wakes_only_its_own_shards(fleet: Fleet) -> None:
     fleet[1].node.changes.ask(MoveSlots(((0, 9),), GroupId(2)), lambda _: None)
     for _ in range(20):
         fleet.pass_time(RAFT_TICK_MS)
@@ -521,11 +517,9 @@ def test_a_move_wakes_only_its_own_shards(fleet: Fleet) -> None:
     assert fleet[1].node.slot_map.places[0] == 1
 
 
-def test_a_read_that_waits_at_a_resting_follower_follows_its_slot(
-    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The leader's frames are late: first the one that announces the rest, then those with the read index and with the
-    move. The follower hears of the move from the config group meanwhile."""
+def test_a_read_pending_on_a_quiesced_follower_follows_its_slot(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The leader's frames are delayed: first the quiescence announcement, then the read index and the migration.
+    Meanwhile the follower learns of the migration from the metadata group."""
     key, staying, *_ = [key for key in map(str, range(20)) if key_slot(key.encode()) // 4096 == 1]
     slot = key_slot(key.encode())
     writer, reader = fleet[2].connect(), fleet[3].connect()

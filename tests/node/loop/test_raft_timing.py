@@ -1,4 +1,4 @@
-"""Raft's times come from each node's settings, which may differ, and change while the node runs."""
+"""Raft timing comes from each node's settings, which may differ between nodes and change at run time."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def lease_left_ms(fleet: Fleet, node: int = 1) -> int:
 
 
 def test_a_lease_is_as_long_as_its_followers_promise(fleet: Fleet) -> None:
-    """The leader would keep to one for three seconds, the others for half of one."""
+    """The leader is configured for three seconds and the followers for half a second."""
     client, other = fleet[1].connect(), fleet[3].connect()
     say(fleet, client, "SET k old")
     assert say(fleet, client, "CONFIG SET election-timeout 3000") == [b"OK"]
@@ -45,14 +45,14 @@ def test_a_lease_is_as_long_as_its_followers_promise(fleet: Fleet) -> None:
     assert say(fleet, client, "GET k") == []
 
 
-def test_what_a_leader_promises_less_than_its_followers_counts(fleet: Fleet) -> None:
+def test_a_shorter_timeout_on_the_leader_limits_the_lease(fleet: Fleet) -> None:
     for node in (2, 3):
         say(fleet, fleet[node].connect(), "CONFIG SET election-timeout 3000")
     fleet.pass_time(RAFT_TICK_MS)
     assert lease_left_ms(fleet) == 9 * RAFT_TICK_MS - 100
 
 
-def test_the_drift_of_clocks_is_live_and_the_largest_counts(fleet: Fleet) -> None:
+def test_clock_drift_can_be_set_at_run_time_and_the_maximum_applies(fleet: Fleet) -> None:
     say(fleet, fleet[1].connect(), "CONFIG SET max-clock-drift 200")
     fleet.pass_time(RAFT_TICK_MS)
     assert lease_left_ms(fleet) == 9 * RAFT_TICK_MS - 200
@@ -64,7 +64,7 @@ def test_the_drift_of_clocks_is_live_and_the_largest_counts(fleet: Fleet) -> Non
     assert say(fleet, client, "SET k v", "GET k") == [b"OK", b"v"], "by way of a majority"
 
 
-def test_the_times_of_both_groups_follow_the_settings() -> None:
+def test_the_timing_of_both_groups_follows_the_settings() -> None:
     world = World()
     client = world.connect()
     assert client("CONFIG SET heartbeat-interval 20 election-timeout 300 max-clock-drift 7") == b"OK"
@@ -76,13 +76,13 @@ def test_the_times_of_both_groups_follow_the_settings() -> None:
     assert {raft.config.promise_ms for raft in groups(world)} == {280}
 
 
-def test_what_is_no_setting_stays_as_it_was(fleet: Fleet) -> None:
+def test_parameters_without_a_setting_are_unchanged(fleet: Fleet) -> None:
     before = fleet[2].node.sides[0].shard.raft.config
     say(fleet, fleet[2].connect(), "CONFIG SET election-timeout 1000", "CONFIG SET election-timeout 500")
     assert fleet[2].node.sides[0].shard.raft.config == before
 
 
-def test_a_leader_says_once_that_nodes_differ(fleet: Fleet, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_leader_logs_a_timing_mismatch_once(fleet: Fleet, caplog: pytest.LogCaptureFixture) -> None:
     def told() -> list[str]:
         found = [record.getMessage() for record in caplog.records if "same election-timeout" in record.getMessage()]
         caplog.clear()
@@ -95,7 +95,7 @@ def test_a_leader_says_once_that_nodes_differ(fleet: Fleet, caplog: pytest.LogCa
     say(fleet, client, "CONFIG SET election-timeout 1000")
     fleet.pass_time(500)
     (line,) = told()
-    assert line.startswith("node 2 keeps to its leader for 950 ms, this node for 450")
+    assert line.startswith("node 2 has different Raft timing (lease promise 950 ms, here 450")
     say(fleet, client, "CONFIG SET election-timeout 500")
     fleet.pass_time(500)
     assert told() == []

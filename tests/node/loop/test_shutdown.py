@@ -1,4 +1,4 @@
-"""A node that is to stop hands over first."""
+"""Graceful shutdown transfers leadership first."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from support.processes import ReplyError
 from support.world import World
 
 
-def test_a_node_alone_stops_at_once() -> None:
+def test_a_single_node_stops_immediately() -> None:
     assert World().node.stopping.may_stop()
 
 
-def test_a_leader_hands_both_groups_over_and_lingers() -> None:
+def test_a_leader_transfers_both_groups_and_lingers() -> None:
     fleet = Fleet()
     fleet.elect()
     fleet.pass_time(1000)
@@ -38,15 +38,15 @@ def test_a_leader_hands_both_groups_over_and_lingers() -> None:
 
 
 def stop(fleet: Fleet, node: int) -> Stopping:
-    """Have a node stop, up to where it hears its clients no more."""
+    """Run a node's shutdown until it stops reading from clients."""
     stopping = fleet[node].node.stopping
     assert not stopping.may_stop()
     fleet.pass_time(LINGER_MS)
     return stopping
 
 
-def test_a_node_stops_when_its_clients_have_the_answers_to_what_others_have_executed() -> None:
-    """Else they would send it again to another node, and it would be done twice."""
+def test_shutdown_waits_for_the_replies_to_forwarded_commands() -> None:
+    """Otherwise clients would retry on another node and apply the command twice."""
     fleet = Fleet()
     fleet.elect()
     client = fleet[2].connect()
@@ -59,7 +59,7 @@ def test_a_node_stops_when_its_clients_have_the_answers_to_what_others_have_exec
     assert stopping.may_stop()
 
 
-def test_who_waits_at_a_node_that_stops_takes_no_element_that_he_does_not_get() -> None:
+def test_shutdown_loses_no_element_popped_for_a_blocked_client() -> None:
     fleet = Fleet()
     fleet.elect()
     lucky, late, other = fleet[2].connect(), fleet[2].connect(), fleet[1].connect()
@@ -78,7 +78,7 @@ def test_who_waits_at_a_node_that_stops_takes_no_element_that_he_does_not_get() 
     assert say(fleet, other, "RPUSH b 2", "LLEN b") == [1, 1]
 
 
-def test_a_node_waits_for_answers_that_do_not_come_for_a_while_only() -> None:
+def test_shutdown_waits_for_replies_only_until_a_timeout() -> None:
     fleet = Fleet()
     fleet.elect()
     client = fleet[2].connect()
@@ -92,10 +92,10 @@ def test_a_node_waits_for_answers_that_do_not_come_for_a_while_only() -> None:
 
 
 @pytest.mark.parametrize("command", ["INCR n", "BLPOP list 0", "MSET a 1"])
-def test_who_gets_no_answer_in_time_is_told_that_the_outcome_is_not_known(
+def test_a_command_unanswered_at_shutdown_gets_an_unknown_outcome_error(
     fleet: Fleet, command: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A library takes a connection that ends without an answer for a command that was not executed. This one was."""
+    """Client libraries treat a close without a reply as not executed, but this command was executed."""
     client = fleet[2].connect()
     say(fleet, fleet[3].connect(), "RPUSH list a")
     stopping = stop(fleet, 2)
@@ -111,7 +111,7 @@ def test_who_gets_no_answer_in_time_is_told_that_the_outcome_is_not_known(
     assert client.closed
 
 
-def test_so_is_who_waits_at_a_leader_that_is_lost_as_it_stops(fleet: Fleet) -> None:
+def test_a_client_blocked_on_an_isolated_leader_gets_an_unknown_outcome_at_shutdown(fleet: Fleet) -> None:
     client = fleet[1].connect()
     say(fleet, client, "BLPOP list 0")
     fleet.cut(1)
@@ -124,8 +124,8 @@ def test_so_is_who_waits_at_a_leader_that_is_lost_as_it_stops(fleet: Fleet) -> N
     assert client.closed
 
 
-def test_a_node_stops_when_it_has_answered_the_writes_that_other_nodes_passed_on(fleet: Fleet) -> None:
-    """It hears late that the write is committed."""
+def test_shutdown_waits_until_writes_forwarded_by_peers_are_answered(fleet: Fleet) -> None:
+    """The node learns late that the write is committed."""
     fleet.pass_time(1000)
     client, stopping, raft = fleet[2].connect(), fleet[1].node.stopping, fleet[1].node.sides[0].shard.raft
     fleet[2].hold = fleet[3].hold = True
@@ -143,7 +143,7 @@ def test_a_node_stops_when_it_has_answered_the_writes_that_other_nodes_passed_on
     assert stopping.may_stop()
 
 
-def test_a_leader_whom_nobody_can_follow_stops_all_the_same() -> None:
+def test_a_leader_without_a_transfer_candidate_still_stops() -> None:
     fleet = Fleet()
     fleet.elect()
     fleet.cut(1)
@@ -153,7 +153,7 @@ def test_a_leader_whom_nobody_can_follow_stops_all_the_same() -> None:
     assert stopping.may_stop()
 
 
-def test_two_that_stop_at_once_do_not_send_leadership_to_and_fro() -> None:
+def test_two_stopping_nodes_do_not_pass_leadership_back_and_forth() -> None:
     fleet = Fleet(2)
     fleet.elect()
     fleet.pass_time(1000)
@@ -166,7 +166,7 @@ def test_two_that_stop_at_once_do_not_send_leadership_to_and_fro() -> None:
     assert fleet[1].node.sides[0].shard.raft.term <= first_term + 2
 
 
-def test_a_leader_does_not_hand_over_to_who_has_forgotten_what_it_promised() -> None:
+def test_leadership_is_not_transferred_to_an_amnesiac_node() -> None:
     fleet = Fleet()
     fleet.elect()
     raft = fleet[1].node.sides[0].shard.raft

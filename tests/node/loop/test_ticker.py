@@ -1,4 +1,4 @@
-"""An idle node sleeps through most ticks of Raft's clock, and nothing that others count on becomes less or later."""
+"""An idle node skips most Raft ticks without shortening leases or delaying failover."""
 
 from __future__ import annotations
 
@@ -18,22 +18,22 @@ MS = 1_000_000
 
 @pytest.fixture
 def fleet() -> Fleet:
-    """Three nodes at which nothing has happened for a while; the first leads."""
+    """Three idle nodes, led by the first."""
     return idle_fleet()
 
 
 def idle_fleet() -> Fleet:
     fleet = Fleet()
     for world in fleet.worlds.values():
-        world.node.resting.first_patience_ticks = 1 << 30  # what comes then: `test_all_resting`
+        world.node.resting.first_patience_ticks = 1 << 30  # `test_node_quiescence` covers what follows
     fleet.elect()
     fleet.pass_time((IDLE_TICKS + 2) * RAFT_TICK_MS)
     return fleet
 
 
 def live(fleet: Fleet, milliseconds: int, *, until_led: bool = False) -> Counter[int]:
-    """Let time pass as the server does, which wakes a node when its clock says so or a frame comes: how many ticks each
-    has taken. With `until_led` only until somebody serves."""
+    """Advance time, waking nodes on timers and frames as the server does, and return each node's tick count. With
+    `until_led`, stop once a node holds the lease."""
     taken: Counter[int] = Counter()
     running = {node: world for node, world in fleet.worlds.items() if node not in fleet.down}
     now_ns = next(iter(running.values())).clock.ns
@@ -73,7 +73,7 @@ def test_an_idle_leader_has_a_lease_at_every_moment(fleet: Fleet) -> None:
 
 
 def leaderless_ms(fleet: Fleet) -> int:
-    """The leader's machine is gone, and nobody is told of it: how long until another node serves."""
+    """Fail the leader's host silently, and return the time until another node holds the lease."""
     for other in (2, 3):
         fleet.cuts.add((NodeId(1), NodeId(other)))
     fleet.down.add(NodeId(1))
@@ -94,13 +94,13 @@ def test_an_idle_leader_that_dies_is_replaced_as_soon_as_a_busy_one(phase_ms: in
 
 
 def heartbeat(fleet: Fleet) -> Heartbeat:
-    """The leader's next one to node 2."""
+    """The leader's next heartbeat to node 2."""
     raft = fleet[1].node.sides[0].shard.raft
     return Heartbeat(NodeId(1), NodeId(2), raft.term, raft.commit_index, 1000, raft.commit_index)
 
 
 def promises(fleet: Fleet) -> bool:
-    """Whether node 2 votes for nobody who was not told to stand."""
+    """Whether node 2 refuses votes, except in a leadership transfer."""
     raft = fleet[2].node.sides[0].shard.raft
     term = raft.term
     raft.step(Vote(NodeId(3), NodeId(2), Term(term + 1), Index(1 << 30), term))
@@ -108,8 +108,8 @@ def promises(fleet: Fleet) -> bool:
 
 
 @pytest.mark.parametrize("works_ms", [0, 30, 240, 5000])
-def test_a_promise_begins_when_the_leader_is_heard_however_long_the_node_slept(fleet: Fleet, works_ms: int) -> None:
-    """It wakes in the middle of a sleep, and may have something else to do before it reads what its leader says."""
+def test_a_lease_promise_starts_at_the_heartbeat_however_long_the_node_slept(fleet: Fleet, works_ms: int) -> None:
+    """The node wakes early, and may do other work before it reads the leader's message."""
     node, clock = fleet[2].node, fleet[2].clock
     raft = node.sides[0].shard.raft
     live(fleet, SECOND)
@@ -120,7 +120,7 @@ def test_a_promise_begins_when_the_leader_is_heard_however_long_the_node_slept(f
     clock.ns += works_ms * MS
     raft.step(heartbeat(fleet))
     heard_ns = clock.ns
-    node.raft_clock.wake()  # a shard that rests has risen
+    node.raft_clock.wake()  # a quiesced shard has woken
     assert node.drive_raft() == []  # the leader is answered
     node.raft_clock.sleep()
     while promises(fleet):
@@ -132,8 +132,8 @@ def test_a_promise_begins_when_the_leader_is_heard_however_long_the_node_slept(f
     assert raft.config.promise_ms * MS <= clock.ns - heard_ns <= (raft.config.promise_ms + 3 * RAFT_TICK_MS) * MS
 
 
-def test_a_paused_node_does_not_make_up_for_what_it_has_missed(fleet: Fleet) -> None:
-    """What the leader has sent meanwhile is read before the next tick, so it is not given up."""
+def test_a_paused_node_does_not_replay_missed_ticks(fleet: Fleet) -> None:
+    """Queued leader messages are read before the next tick, so no election starts."""
     raft = fleet[2].node.sides[0].shard.raft
     fleet[2].clock.ns += 60 * SECOND * MS
     fleet[2].node.begin_tick()
@@ -144,8 +144,8 @@ def test_a_paused_node_does_not_make_up_for_what_it_has_missed(fleet: Fleet) -> 
 
 
 @pytest.mark.parametrize("line", ["heartbeat-interval 200 election-timeout 2000", "election-timeout 5000"])
-def test_an_idle_leader_that_is_more_patient_than_the_others_goes_by_them(fleet: Fleet, line: str) -> None:
-    """As while somebody changes the setting of one node after the other."""
+def test_an_idle_leader_adapts_to_the_shorter_timeout_of_its_followers(fleet: Fleet, line: str) -> None:
+    """This happens during a rolling change of the setting."""
     assert say(fleet, fleet[1].connect(), f"CONFIG SET {line}") == [b"OK"]
     live(fleet, SECOND)
     leader = fleet[1].node
@@ -154,7 +154,7 @@ def test_an_idle_leader_that_is_more_patient_than_the_others_goes_by_them(fleet:
         assert leader.sides[0].shard.raft.has_lease(leader.monotonic_ms())
 
 
-def test_a_node_whose_leader_is_excused_takes_all_ticks(fleet: Fleet) -> None:
+def test_a_node_with_a_stalled_leader_skips_no_ticks(fleet: Fleet) -> None:
     follower = fleet[2].node
     assert follower.resting.ticks_to_due() > 1
     follower.liveness.on_pulse(NodeId(1), Pulse(1, 120, receiving=False, beliefs=[]))
@@ -162,10 +162,10 @@ def test_a_node_whose_leader_is_excused_takes_all_ticks(fleet: Fleet) -> None:
 
 
 @pytest.mark.parametrize(("takes_ms", "next_ms"), [(0, 50), (20, 50), (25, 50), (80, 105)])
-def test_what_a_tick_takes_is_part_of_its_interval(
+def test_tick_duration_counts_towards_the_tick_interval(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch, takes_ms: int, next_ms: int
 ) -> None:
-    """Else all timeouts would be longer by as much at a node with many shards. Half an interval is left for clients."""
+    """Otherwise timeouts would stretch on a node with many shards. Half an interval is reserved for clients."""
     clock, node = fleet[2].clock, fleet[2].node
     began_ns = clock.ns
     monkeypatch.setattr(node, "raft_tick", lambda: setattr(clock, "ns", began_ns + takes_ms * MS))

@@ -1,4 +1,4 @@
-"""Slots move from one shard to another, and no client notices (node/moving)."""
+"""Slot migration is transparent to clients (`node.migration.manager`)."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def keys_at(fleet: Fleet, place: int) -> list[str]:
 
 
 def ask_to_move(fleet: Fleet, keys: list[str], to: int) -> None:
-    """Have the slots of some keys moved to a shard."""
+    """Migrate the slots of the given keys to a shard."""
     errors: list[CommandError | None] = []
     slots = ranges_of({key_slot(key.encode()) for key in keys})
     fleet[3].node.changes.ask(MoveSlots(slots, GroupId(to + 1)), errors.append)
@@ -40,13 +40,13 @@ def ask_to_move(fleet: Fleet, keys: list[str], to: int) -> None:
 
 
 def holders(fleet: Fleet, node: int, key: str) -> list[int]:
-    """The places of the shards whose replica at a node has a key."""
+    """Return the indexes of a node's shards that contain a key."""
     sides = fleet[node].node.sides
     return [side.place for side in sides if side.shard.keyspace.databases[0].peek(key.encode()) is not None]
 
 
 @pytest.mark.parametrize(("source", "to"), [(0, 2), (1, 0), (1, 3)])
-def test_keys_go_where_their_slots_go(fleet: Fleet, source: int, to: int) -> None:
+def test_keys_migrate_with_their_slots(fleet: Fleet, source: int, to: int) -> None:
     client = fleet[3].connect()
     assert say(fleet, client, *[f"SET {key} v" for key in KEYS]) == [b"OK"] * len(KEYS)
     moved = keys_at(fleet, source)
@@ -62,7 +62,7 @@ def test_keys_go_where_their_slots_go(fleet: Fleet, source: int, to: int) -> Non
 
 
 def move_while(fleet: Fleet, source: int, to: int, *lines: str) -> list[list[object]]:
-    """Move a shard's slots while clients of all nodes say the same lines in each round; what each was answered."""
+    """Migrate a shard's slots while clients of all nodes repeat the same commands; return each client's replies."""
     clients = {node: fleet[node].connect() for node in (1, 2, 3)}
     ask_to_move(fleet, keys_at(fleet, source), to)
     replies: list[list[object]] = []
@@ -80,7 +80,7 @@ def move_while(fleet: Fleet, source: int, to: int, *lines: str) -> list[list[obj
     return replies
 
 
-def test_clients_notice_nothing_while_they_write(fleet: Fleet) -> None:
+def test_migration_is_transparent_to_writing_clients(fleet: Fleet) -> None:
     moved = keys_at(fleet, 1)
     replies = move_while(fleet, 1, 2, *[f"INCR {key}" for key in moved])
     assert [len(each) for each in replies] == [40 * len(moved)] * 3
@@ -90,7 +90,7 @@ def test_clients_notice_nothing_while_they_write(fleet: Fleet) -> None:
         assert sorted(told) == list(range(1, 121)), key  # type: ignore[type-var]
 
 
-def test_transactions_and_commands_over_all_shards_go_on(fleet: Fleet) -> None:
+def test_transactions_and_all_shard_commands_work_during_a_migration(fleet: Fleet) -> None:
     one = keys_at(fleet, 1)[0]
     all_keys = " ".join(KEYS)
     assert say(fleet, fleet[1].connect(), f"MSET {' '.join(f'{key} v' for key in KEYS)}") == [b"OK"]
@@ -100,7 +100,7 @@ def test_transactions_and_commands_over_all_shards_go_on(fleet: Fleet) -> None:
         assert set(map(str, each[5::7])) <= {str(len(KEYS)), str(len(KEYS) + 1)}
 
 
-def test_who_waits_for_a_key_goes_with_it(fleet: Fleet) -> None:
+def test_a_blocked_client_follows_its_key(fleet: Fleet) -> None:
     key = keys_at(fleet, 1)[0]
     waiting = [fleet[node].connect() for node in (1, 2, 3)]
     for client in waiting:
@@ -124,7 +124,7 @@ def test_a_watched_key_that_moves_makes_the_transaction_fail(fleet: Fleet) -> No
         assert say(fleet, client, "MULTI", f"SET {key} 1", "EXEC", f"GET {key}") == [b"OK", b"QUEUED", None, None]
 
 
-def test_what_is_left_of_a_time_to_live_moves_and_a_write_is_done_once(fleet: Fleet) -> None:
+def test_ttls_and_idempotency_records_migrate(fleet: Fleet) -> None:
     key, other = keys_at(fleet, 1)[:2]
     client = fleet[3].connect()
     assert say(fleet, client, f"SET {key} v PX 60000", f"REDRAFT ONCE a-name INCR {other}") == [b"OK", 1]
@@ -138,7 +138,7 @@ def test_what_is_left_of_a_time_to_live_moves_and_a_write_is_done_once(fleet: Fl
 
 @pytest.mark.parametrize("redirect", ["proxy", "moved"])
 @pytest.mark.parametrize("killed", [(1,), (2,), (1, 3)])
-def test_a_move_goes_on_when_leaders_are_gone(fleet: Fleet, killed: tuple[int, ...], redirect: str) -> None:
+def test_a_migration_survives_leader_failures(fleet: Fleet, killed: tuple[int, ...], redirect: str) -> None:
     moved = keys_at(fleet, 1)
     client = fleet[3].connect()
     assert say(fleet, client, *[f"SET {key} v" for key in KEYS]) == [b"OK"] * len(KEYS)
@@ -164,7 +164,7 @@ def test_a_move_goes_on_when_leaders_are_gone(fleet: Fleet, killed: tuple[int, .
     assert [holders(fleet, 3, key) for key in moved] == [[0]] * len(moved)
 
 
-def test_a_cancelled_move_leaves_all_as_it_was(fleet: Fleet) -> None:
+def test_a_cancelled_migration_changes_nothing(fleet: Fleet) -> None:
     moved = keys_at(fleet, 1)
     client = fleet[3].connect()
     assert say(fleet, client, *[f"SET {key} v" for key in KEYS]) == [b"OK"] * len(KEYS)
@@ -178,7 +178,7 @@ def test_a_cancelled_move_leaves_all_as_it_was(fleet: Fleet) -> None:
     assert [holders(fleet, 3, key) for key in moved] == [[1]] * len(moved)
 
 
-def test_a_scan_sees_all_keys_that_are_there_throughout(fleet: Fleet) -> None:
+def test_a_scan_returns_every_key_that_exists_throughout(fleet: Fleet) -> None:
     client = fleet[3].connect()
     assert say(fleet, client, *[f"SET {key} v" for key in KEYS]) == [b"OK"] * len(KEYS)
     ask_to_move(fleet, keys_at(fleet, 1), 3)
@@ -194,7 +194,7 @@ def test_a_scan_sees_all_keys_that_are_there_throughout(fleet: Fleet) -> None:
     assert seen == {key.encode() for key in KEYS}
 
 
-def test_what_two_shards_tell_the_node_itself_is_sent_to_nobody(fleet: Fleet) -> None:
+def test_internal_replies_from_two_shards_are_not_sent_to_a_socket(fleet: Fleet) -> None:
     slots = ranges_of({key_slot(key.encode()) for key in keys_at(fleet, 1)})
     fleet[2].node.changes.ask(MoveSlots(slots, GroupId(1)), lambda _: None)
     desk, most = fleet[2].node.desk, 0
@@ -210,8 +210,8 @@ def test_what_two_shards_tell_the_node_itself_is_sent_to_nobody(fleet: Fleet) ->
     assert not fleet[2].node.config.table.moves
 
 
-def test_a_tick_of_a_node_that_leads_both_shards_is_not_the_whole_move() -> None:
-    """Each word is answered at once there."""
+def test_a_migration_spans_several_ticks_when_one_node_leads_both_shards() -> None:
+    """On such a node every internal command completes immediately."""
     fleet = Fleet(1, world=WorldOfFour)
     fleet.elect()
     for side in fleet[1].node.sides[1:]:
@@ -230,8 +230,8 @@ def test_a_tick_of_a_node_that_leads_both_shards_is_not_the_whole_move() -> None
     assert max(later - now for now, later in pairwise(brought)) <= 4
 
 
-def test_a_node_alone_sends_what_it_answers_itself_to_nobody() -> None:
-    """What is ready is sent also while a tick goes on, as soon as entries wait for the disk."""
+def test_a_single_node_does_not_send_internal_replies_to_a_socket() -> None:
+    """Ready replies are also sent mid-tick, as soon as entries wait for the disk."""
     fleet = Fleet(size=1, world=WorldOfFour)
     fleet.elect()
     fleet.pass_time(RAFT_TICK_MS)
@@ -250,8 +250,8 @@ def test_a_node_alone_sends_what_it_answers_itself_to_nobody() -> None:
         node.on_persisted(persists)
 
 
-def test_keys_that_have_moved_are_evicted_as_any_others(fleet: Fleet) -> None:
-    """They were not asked for since, so they go before those that came later."""
+def test_migrated_keys_are_evicted_like_any_others(fleet: Fleet) -> None:
+    """They have not been accessed since, so they are evicted before newer keys."""
     client = fleet[1].connect()
     moved, later = ("{" + next(iter(keys_at(fleet, place))) + "}" for place in (1, 0))
     for node in (1, 2, 3):
@@ -267,10 +267,8 @@ def test_keys_that_have_moved_are_evicted_as_any_others(fleet: Fleet) -> None:
     assert left[1] > 180
 
 
-def test_keys_that_are_left_behind_are_not_counted_nor_gone_through(
-    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """To go through a million for each DBSIZE would hold the node up for half a second."""
+def test_leftover_source_keys_are_neither_counted_nor_iterated(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Iterating over a million keys would stall each DBSIZE for half a second."""
     monkeypatch.setattr("redraft.commands.slot_moves.CLEARED_KEYS", 1)
     monkeypatch.setattr("redraft.node.migration.throttle.BUSY_A_SECOND", 0)
     client, tag = fleet[2].connect(), "{" + keys_at(fleet, 1)[0] + "}"
@@ -286,8 +284,8 @@ def test_keys_that_are_left_behind_are_not_counted_nor_gone_through(
     assert [each[each.index(b"keys") + 1] for each in cast(list[list[object]], shards)] == [0, 0, 60, 0]
 
 
-def test_nobody_hears_that_keys_are_gone_which_have_only_moved(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Their old shard deletes them little by little. Some are over there by the time to live that they had."""
+def test_source_cleanup_emits_no_keyspace_events(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The source deletes the keys incrementally, and some reach their old expiry time first."""
     monkeypatch.setattr("redraft.commands.slot_moves.CLEARED_KEYS", 1)
     monkeypatch.setattr("redraft.node.migration.throttle.BUSY_A_SECOND", 0)
     listener, client = fleet[2].connect(), fleet[3].connect()
@@ -306,10 +304,10 @@ def test_nobody_hears_that_keys_are_gone_which_have_only_moved(fleet: Fleet, mon
     assert [event[3] for event in listener.replies()] == [b"del"]
 
 
-def test_a_read_that_comes_back_from_a_lost_leader_goes_where_its_slot_is(
+def test_a_read_retried_after_failover_is_routed_to_the_new_slot_owner(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The old leader of the shard that had the slot answers nothing, and the node that was asked succeeds it."""
+    """The source's old leader does not respond, and the client's node replaces it."""
     key = keys_at(fleet, 1)[0]
     client = fleet[3].connect()
     assert say(fleet, client, f"SET {key} v") == [b"OK"]
@@ -327,8 +325,8 @@ def test_a_read_that_comes_back_from_a_lost_leader_goes_where_its_slot_is(
     assert client.replies() == [b"v"]
 
 
-def test_slots_go_back_as_soon_as_what_they_left_behind_is_deleted(fleet: Fleet) -> None:
-    """That takes some ten entries, which nobody else would hurry for."""
+def test_slots_can_migrate_back_as_soon_as_cleanup_finishes(fleet: Fleet) -> None:
+    """Cleanup takes about ten entries, and normally has low priority."""
     key = keys_at(fleet, 1)[0]
     pairs = " ".join(f"{{{key}}}{number} v" for number in range(3000))
     assert say(fleet, fleet[2].connect(), f"MSET {pairs}") == [b"OK"]
@@ -342,8 +340,8 @@ def test_slots_go_back_as_soon_as_what_they_left_behind_is_deleted(fleet: Fleet)
     assert max(times_ms) <= 400
 
 
-def test_who_has_shards_and_no_table_yet_takes_no_commands_for_their_first_slots(fleet: Fleet) -> None:
-    """A node that has just joined may lead a shard before it has heard whose the slots are by now."""
+def test_a_node_without_metadata_serves_no_commands_for_the_initial_slots(fleet: Fleet) -> None:
+    """A newly joined node may lead a shard before it knows the current slot owners."""
     ask_to_move(fleet, keys_at(fleet, 1), 2)
     finish_moves(fleet)
     node = fleet[2].node
@@ -353,8 +351,8 @@ def test_who_has_shards_and_no_table_yet_takes_no_commands_for_their_first_slots
     assert slot_map.places == [SHUT] * SLOT_COUNT
 
 
-def test_a_leader_without_a_table_lets_scripts_have_the_slots_that_its_shard_began_with(fleet: Fleet) -> None:
-    """Else half of a transaction is done (seed 473805)."""
+def test_a_leader_without_metadata_lets_scripts_use_the_initial_slots_of_its_shard(fleet: Fleet) -> None:
+    """Otherwise a transaction would be partly applied."""
     ask_to_move(fleet, keys_at(fleet, 1), 2)
     finish_moves(fleet)
     node, key, other = fleet[2].node, keys_at(fleet, 3)[0], keys_at(fleet, 0)[0]
@@ -366,8 +364,8 @@ def test_a_leader_without_a_table_lets_scripts_have_the_slots_that_its_shard_beg
     assert not node.config.table.shards
 
 
-def test_slots_that_were_given_to_a_shard_that_is_not_here_yet_are_shut(fleet: Fleet) -> None:
-    """A node that has been away makes new shards one by one."""
+def test_slots_transferred_to_a_shard_that_does_not_exist_locally_are_frozen(fleet: Fleet) -> None:
+    """After downtime, a node creates new shards one at a time."""
     keys = keys_at(fleet, 0)
     ask_to_move(fleet, keys, 3)
     node = fleet[2].node
@@ -379,7 +377,7 @@ def test_slots_that_were_given_to_a_shard_that_is_not_here_yet_are_shut(fleet: F
 
 
 @pytest.mark.parametrize("pattern", ["*", "key-*"])
-def test_a_scan_tells_each_key_once_though_its_shard_has_slots_here_and_there(fleet: Fleet, pattern: str) -> None:
+def test_a_scan_returns_each_key_once_with_non_contiguous_slots(fleet: Fleet, pattern: str) -> None:
     client = fleet[3].connect()
     say(fleet, client, *[f"SET {key} v" for key in KEYS])
     ask_to_move(fleet, keys_at(fleet, 0)[::2], 2)
@@ -395,7 +393,7 @@ def test_a_scan_tells_each_key_once_though_its_shard_has_slots_here_and_there(fl
         assert sorted(found) == sorted(key.encode() for key in KEYS)
 
 
-def test_to_wait_until_the_destination_has_deleted_old_keys_is_no_attempt(
+def test_waiting_for_destination_cleanup_does_not_count_as_an_attempt(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     moved = keys_at(fleet, 0)
@@ -411,10 +409,10 @@ def test_to_wait_until_the_destination_has_deleted_old_keys_is_no_attempt(
 
 
 @pytest.mark.parametrize("is_source", [True, False])
-def test_leaders_are_not_spread_at_the_cost_of_a_move(
+def test_leader_balancing_does_not_interrupt_a_migration(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch, *, is_source: bool
 ) -> None:
-    """All keys would be copied again, and a leader whose clock is wrong now and then would never finish."""
+    """The copy would restart, and would never finish if a leader's clock is intermittently skewed."""
     node = fleet[2].node
     side = next(side for side in node.sides[1:] if node.balance.homes()[side.shard.group] != node.id)
     with monkeypatch.context() as slow:

@@ -1,4 +1,4 @@
-"""Keys that are to expire live as long as they were to, also if their slots move meanwhile."""
+"""Slot migration preserves the lifetime of keys with a TTL."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def fleet() -> Fleet:
 
 
 def begin_move(fleet: Fleet) -> None:
-    """Have all slots of the second shard moved to the first, and go on until keys are on their way."""
+    """Start migrating all slots of the second shard to the first, and run until keys are in flight."""
     fleet[3].node.changes.ask(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
     fleet.settle()
     source = fleet[2].node
@@ -35,7 +35,7 @@ def begin_move(fleet: Fleet) -> None:
     assert source.moving.progress[1].keys
 
 
-def test_a_deadline_stays_where_it_is_though_a_part_takes_long(fleet: Fleet) -> None:
+def test_a_slow_chunk_does_not_shift_expiry_times(fleet: Fleet) -> None:
     client = fleet[3].connect()
     deadline_ms = fleet[1].node.sides[0].state_ms + 60_000
     assert say(fleet, client, *[f"SET {key} v PXAT {deadline_ms}" for key in KEYS]) == [b"OK"] * len(KEYS)
@@ -47,7 +47,7 @@ def test_a_deadline_stays_where_it_is_though_a_part_takes_long(fleet: Fleet) -> 
 
 
 @pytest.mark.parametrize("ahead_ms", [-5000, 5000])
-def test_a_key_lives_as_long_in_a_shard_whose_time_is_another(fleet: Fleet, ahead_ms: int) -> None:
+def test_a_ttl_is_preserved_between_shards_with_different_clocks(fleet: Fleet, ahead_ms: int) -> None:
     client, clocks = fleet[3].connect(), fleet[1].node.sides[0].clocks
     for world in fleet.worlds.values():
         side = world.node.sides[1 if ahead_ms < 0 else 0]
@@ -61,8 +61,8 @@ def test_a_key_lives_as_long_in_a_shard_whose_time_is_another(fleet: Fleet, ahea
         assert 58_000 < left_ms <= 60_000
 
 
-def test_the_last_deadline_that_there_is_stays_so_at_a_shard_whose_time_is_ahead() -> None:
-    """A later one fits into no record, and stopped each replica at its next flush."""
+def test_the_maximum_expiry_time_is_clamped_on_a_shard_whose_clock_is_ahead() -> None:
+    """A later time does not fit in a record, and would crash every replica at its next flush."""
     context, last_ms = Context(Keyspace()), 2**63 - 1
     slot_moves.receive(context, [b"REDRAFT", b"RECEIVE", b"1", b"1", b"0-16383", b""])
     slot_moves.bring(

@@ -1,4 +1,4 @@
-"""Libraries of functions are on all shards, also where one is loaded or deleted while slots move."""
+"""Function libraries stay consistent across shards, even if loaded or deleted during a migration."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def load(fleet: Fleet, client: Client) -> None:
 
 
 def libraries(fleet: Fleet) -> list[set[str]]:
-    """The names of those that each shard has, at the node that leads it."""
+    """Return the library names on each shard's leader."""
     return [
         {name for side in (fleet[1].node.sides[place],) for name in side.shard.keyspace.library.functions}
         for place in range(4)
@@ -35,7 +35,7 @@ def libraries(fleet: Fleet) -> list[set[str]]:
 @pytest.mark.parametrize("source_is_late", [False, True])
 @pytest.mark.parametrize("is_deleted", [False, True])
 def test_a_library_is_on_all_shards_or_on_none(fleet: Fleet, is_deleted: bool, source_is_late: bool) -> None:
-    """One of the two shards of a move hears of it only when the move is done."""
+    """One of the two shards receives the command only after the migration finishes."""
     client, late = fleet[3].connect(), 2 if source_is_late else 1
     if is_deleted:
         load(fleet, client)

@@ -1,4 +1,4 @@
-"""Clients that go by slots, and those that do not, while slots move: who is told what (`redirect moved`)."""
+"""Replies to cluster-aware and standalone clients during a migration, with `redirect moved`."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ def keys_at(place: int) -> list[str]:
     return [key for key in KEYS if key_slot(key.encode()) // 4096 == place]
 
 
-def test_what_a_node_passes_on_is_not_refused_by_the_settings_of_who_leads(fleet: Fleet) -> None:
-    """Slots begin to move while the leader, which has no lease, finds out whether it leads still."""
+def test_a_forwarded_command_ignores_the_redirect_setting_of_the_leader(fleet: Fleet) -> None:
+    """The migration starts while the leader, which has no lease, confirms its leadership."""
     one, other = keys_at(1)[:2]
     client, leader = fleet[3].connect(), fleet[2].node
     leader.settings.redirect = "moved"
@@ -47,7 +47,7 @@ def test_what_a_node_passes_on_is_not_refused_by_the_settings_of_who_leads(fleet
     assert client.replies() == [b"OK"]
 
 
-def test_who_watches_a_key_here_is_told_where_another_one_is(fleet: Fleet) -> None:
+def test_a_client_watching_a_local_key_is_redirected_for_a_remote_one(fleet: Fleet) -> None:
     fleet[1].node.settings.redirect = "moved"
     here, elsewhere = keys_at(0)[0], keys_at(1)[0]
     watched, moved = say(fleet, fleet[1].connect(), f"WATCH {here}", f"WATCH {elsewhere}")
@@ -56,10 +56,10 @@ def test_who_watches_a_key_here_is_told_where_another_one_is(fleet: Fleet) -> No
 
 
 @pytest.mark.parametrize("asking", [[], ["ASKING"]])
-def test_no_command_finds_some_of_its_keys_here_and_some_there(
+def test_no_command_sees_a_partly_migrated_slot(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch, asking: list[str]
 ) -> None:
-    """Redis answers TRYAGAIN then, and ASK for one key. Here all keys of a slot change their shard in one instant."""
+    """Redis replies TRYAGAIN in that state, or ASK for one key. In redraft a slot changes owner atomically."""
     monkeypatch.setattr(chunks, "PART_KEYS", 1)
     monkeypatch.setattr(chunks, "QUIET_FACTOR", 1)
     tag = keys_at(1)[0]
@@ -74,7 +74,7 @@ def test_no_command_finds_some_of_its_keys_here_and_some_there(
     told: dict[int, list[object]] = {node: [] for node in clients}
     asked = dict.fromkeys(clients, 0)
     parted = rounds_after = 0
-    while rounds_after < 100:  # until all have heard of the move, however long that takes
+    while rounds_after < 100:  # until every node knows of the migration
         rounds_after += not any(world.node.config.table.moves for world in fleet.worlds.values()) and parted > 0
         parted += 0 < sum(there.peek(key.encode()) is not None for key in keys) < len(keys)
         for node, client in clients.items():
@@ -97,8 +97,8 @@ def test_no_command_finds_some_of_its_keys_here_and_some_there(
             assert in_turn == {1: [before, done], 2: [done, after], 3: [before, after]}
 
 
-def test_what_an_operator_asks_one_node_is_about_all_shards(fleet: Fleet) -> None:
-    """Redis Cluster's clients ask each leader for its part (DBSIZE). People do not, nor does `redraft rebalance`."""
+def test_operator_queries_cover_all_shards(fleet: Fleet) -> None:
+    """Cluster clients sum DBSIZE over the leaders, but operators and `redraft rebalance` query one node."""
     say(fleet, fleet[3].connect(), *[f"SET {key} v" for key in KEYS])
     slots = ranges_of({key_slot(key.encode()) for key in keys_at(1)})
     fleet[3].node.changes.ask(MoveSlots(slots, GroupId(3)), lambda _: None)
@@ -112,10 +112,8 @@ def test_what_an_operator_asks_one_node_is_about_all_shards(fleet: Fleet) -> Non
         assert say(fleet, client, "CLIENT REDIRECT PROXY", "DBSIZE") == [b"OK", len(KEYS)]
 
 
-def test_who_asks_the_node_that_had_some_slots_is_told_their_keys(
-    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """It may not know yet that another one leads their shard (see `own_part`)."""
+def test_the_former_owner_of_slots_still_reports_their_keys(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The client may not know yet that another node leads their shard (see `local_shards`)."""
     monkeypatch.setattr(leader_balancer, "SETTLED_NS", 1 << 62)
     say(fleet, fleet[3].connect(), *[f"SET {key} v" for key in KEYS])
     for world in fleet.worlds.values():

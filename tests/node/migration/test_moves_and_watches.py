@@ -1,4 +1,4 @@
-"""Transactions that rely on keys whose slots have moved, at nodes that have not heard of it."""
+"""Transactions that watch migrated keys, on nodes unaware of the migration."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def test_a_watched_key_that_was_changed_elsewhere_makes_the_transaction_fail(fle
     late: list[tuple[int, int, bytes]] = []
 
     def tick() -> None:
-        """What is sent to the third node is on its way for long."""
+        """Frames to the third node are delayed."""
         fleet.tick_all()
         late.extend(each for each in fleet.frames if each[1] == 3)
         fleet.frames = [each for each in fleet.frames if each[1] != 3]

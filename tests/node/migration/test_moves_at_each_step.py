@@ -1,6 +1,6 @@
-"""A move is disturbed at each of its steps; and the ways in which moves have gone wrong in other databases.
+"""Faults at each step of a migration, and migration bugs known from other databases.
 
-Three nodes lead one group each: the first the config group, the second the source, the third the destination.
+Node 1 leads the metadata group, node 2 the source and node 3 the destination.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
 from support.shards import finish_moves, fleet_of_four
 
 CONFIG, SOURCE, DESTINATION = 1, 2, 3
-"""The nodes; the source and the destination are the shards of the same numbers."""
+"""Node IDs; the source and destination shards have the same numbers as their leaders."""
 SLOT = key_slot(b"k")
 KEYS = ["k", *(f"{{k}}{number}" for number in range(5))]
 
@@ -37,7 +37,7 @@ def fleet() -> Fleet:
 
 
 def side(fleet: Fleet, shard: int, node: int = 0) -> Side:
-    """A node's side of a shard; by default that of the node which leads it at first."""
+    """Return a node's context for a shard, by default on the shard's initial leader."""
     return fleet[node or shard].node.sides[shard - 1]
 
 
@@ -68,7 +68,7 @@ STEPS: dict[str, Callable[[Fleet], object]] = {
     "given": lambda fleet: getattr(leaving(fleet), "is_given", False),
     "ended": lambda fleet: fleet[CONFIG].node.config.table.ended,
 }
-"""Whether the move has come to each step."""
+"""For each step, a predicate for whether the migration has reached it."""
 
 
 def ask_to_move(fleet: Fleet, slot: int = SLOT, to: int = DESTINATION) -> None:
@@ -88,20 +88,20 @@ def move_until(fleet: Fleet, step: str, meanwhile: Callable[[], None] = lambda: 
 
 
 def owners(fleet: Fleet, node: int) -> list[int]:
-    """The shards that own the slot by their logs at a node."""
+    """Return the shards that own the slot according to their logs on a node."""
     owned = {shard: side(fleet, shard, node).shard.keyspace.ownership for shard in (SOURCE, DESTINATION)}
     return [shard for shard, each in owned.items() if (shard == SOURCE if each is None else each.owns(SLOT))]
 
 
 def assert_only_in(fleet: Fleet, shard: int) -> None:
-    """At every node that runs, this shard owns the slot and has all keys, and the other one has none."""
+    """Assert on every running node that only this shard owns the slot and has its keys."""
     for node in fleet.worlds.keys() - fleet.down:
         sizes = {each: side(fleet, each, node).shard.keyspace.databases[0].size for each in (SOURCE, DESTINATION)}
         assert (owners(fleet, node), sizes) == ([shard], {SOURCE: 0, DESTINATION: 0, shard: len(KEYS)})
 
 
 def put(fleet: Fleet, argv: list[bytes]) -> None:
-    """A word reaches the destination's leader, however late."""
+    """Deliver an internal command, possibly stale, to the destination's leader."""
     led = side(fleet, DESTINATION)
     led.shard.add_write(None, led._node.table.lookup_logged(argv), argv, 0)
     led.stir()
@@ -127,7 +127,7 @@ def test_a_leader_may_die_at_any_step(fleet: Fleet, step: str, killed: int) -> N
 
 
 @pytest.mark.parametrize("step", STEPS)
-def test_a_move_may_be_cancelled_at_any_step_and_is_undone_or_completed(fleet: Fleet, step: str) -> None:
+def test_a_migration_cancelled_at_any_step_is_rolled_back_or_completed(fleet: Fleet, step: str) -> None:
     client = fleet[CONFIG].connect()
     move_until(fleet, step, lambda: client.ask("INCR k"))
     fleet[CONFIG].node.changes.ask(CancelMove(1), lambda _: None)
@@ -140,7 +140,7 @@ def test_a_move_may_be_cancelled_at_any_step_and_is_undone_or_completed(fleet: F
     assert replies == list(range(1, len(replies) + 1))
 
 
-def test_a_hand_over_that_arrives_after_the_pause_is_over_makes_no_owner(fleet: Fleet) -> None:
+def test_a_transfer_that_arrives_after_the_pause_grants_no_ownership(fleet: Fleet) -> None:
     """redis#15629."""
     late: list[list[bytes]] = []
     say_word = Line.say
@@ -165,7 +165,7 @@ def test_a_hand_over_that_arrives_after_the_pause_is_over_makes_no_owner(fleet: 
     assert say(fleet, client, "INCR k") == [2]
 
 
-def test_a_source_that_never_hears_of_the_success_does_not_take_the_slots_back(fleet: Fleet) -> None:
+def test_a_source_that_misses_the_acknowledgement_does_not_reclaim_the_slots(fleet: Fleet) -> None:
     """kvrocks#3576."""
     move_until(fleet, "owned")
     fleet.cut_between(SOURCE, DESTINATION)
@@ -184,7 +184,7 @@ def test_a_source_that_never_hears_of_the_success_does_not_take_the_slots_back(f
 
 
 @pytest.mark.parametrize("step", ["closed", "ended"])
-def test_the_clean_up_of_a_cancelled_move_deletes_nothing_of_the_next_one(fleet: Fleet, step: str) -> None:
+def test_cleanup_of_a_cancelled_migration_does_not_affect_the_next_one(fleet: Fleet, step: str) -> None:
     """dragonfly#7333."""
     move_until(fleet, "received")
     fleet[CONFIG].node.changes.ask(CancelMove(1), lambda _: None)
@@ -201,7 +201,7 @@ def test_the_clean_up_of_a_cancelled_move_deletes_nothing_of_the_next_one(fleet:
     assert_only_in(fleet, DESTINATION)
 
 
-def test_a_move_is_done_only_when_most_replicas_of_the_destination_have_it(fleet: Fleet) -> None:
+def test_a_migration_completes_only_once_a_destination_quorum_has_it(fleet: Fleet) -> None:
     """valkey#3222."""
     client = fleet[CONFIG].connect()
     move_until(fleet, "closed", lambda: client.ask("INCR k"))
@@ -215,8 +215,8 @@ def test_a_move_is_done_only_when_most_replicas_of_the_destination_have_it(fleet
     assert replies == list(range(1, len(replies) + 1))
 
 
-def test_the_pause_does_not_run_out_however_long_the_destination_is_silent(fleet: Fleet) -> None:
-    """dragonfly#4577 and #8240: writes are refused in the end, and none is executed where it would be lost."""
+def test_slots_stay_frozen_however_long_the_destination_is_silent(fleet: Fleet) -> None:
+    """dragonfly#4577 and #8240: writes are eventually rejected, and never applied where they would be lost."""
     move_until(fleet, "closed")
     clients = [fleet[node].connect() for node in (CONFIG, SOURCE)]
     with mock.patch.object(Line, "say"):

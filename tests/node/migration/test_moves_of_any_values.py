@@ -1,4 +1,4 @@
-"""Whatever becomes of values while they move: when the other shard owns their slots, it has what this one has."""
+"""Under arbitrary writes during a migration, the destination matches the source when it takes ownership."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ CHANGES = [
 
 
 def contents(keyspace: Keyspace, now_ms: int) -> dict[bytes, Any]:
-    """The keys that moved, less those whose time is about over: the two shards have times of their own."""
+    """Return the migrated keys, except those about to expire, since the shards' clocks differ."""
     found: dict[bytes, Any] = {}
     database = keyspace.databases[0]
     for key in database.keys_from(TAG.encode()):
@@ -42,7 +42,7 @@ def contents(keyspace: Keyspace, now_ms: int) -> dict[bytes, Any]:
         if key.startswith(TAG.encode()) and (deadline_ms is None or deadline_ms > now_ms + 1000):
             if isinstance(value, bytearray):
                 found[key] = bytes(value)
-            elif isinstance(value, Members):  # (they are drawn from in the order in which they stand)
+            elif isinstance(value, Members):  # random selection depends on their order
                 found[key] = type(value), value.compact, sorted(value.members), len(codec.encode(value, None))
             else:
                 found[key] = value if isinstance(value, bytes) else codec.encode(value, None)
@@ -50,7 +50,7 @@ def contents(keyspace: Keyspace, now_ms: int) -> dict[bytes, Any]:
 
 
 @pytest.mark.parametrize("seed", range(tries(3)))
-def test_the_other_shard_has_the_same_when_it_owns_them(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_destination_matches_the_source_at_ownership_transfer(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     random = Random(seed)
     monkeypatch.setattr("redraft.node.migration.chunks.PART_KEYS", random.choice((1, 3, 250)))
     monkeypatch.setattr("redraft.node.migration.chunks.PART_BYTES", random.choice((60, 300)))

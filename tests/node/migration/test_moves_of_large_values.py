@@ -1,4 +1,4 @@
-"""Large values move in portions, so that nobody waits for one."""
+"""Large values migrate in chunks, so that they block no client."""
 
 from __future__ import annotations
 
@@ -43,14 +43,14 @@ def move(fleet: Fleet) -> None:
 
 
 def pass_a_moment(fleet: Fleet) -> None:
-    """Raft's clocks tick, and nobody waits until the nodes come to rest."""
+    """Tick Raft without waiting for the nodes to become idle."""
     for world in fleet.worlds.values():
         world.clock.ns += RAFT_TICK_MS * 250_000
         world.node.raft_tick()
     fleet.tick_all()
 
 
-def test_a_large_collection_is_the_same_at_the_other_shard(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_large_collection_arrives_unchanged(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
     client = fleet[3].connect()
     sizes, join = [], Hash.join
     monkeypatch.setattr(Hash, "join", lambda self, other: sizes.append(len(other)) or join(self, other))
@@ -67,10 +67,10 @@ def test_a_large_collection_is_the_same_at_the_other_shard(fleet: Fleet, monkeyp
         world.node.sides[0].shard.keyspace.check()
 
 
-def test_a_value_that_is_touched_between_two_portions_when_its_slots_are_sealed_is_whole(
+def test_a_value_touched_between_chunks_after_the_seal_arrives_intact(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As by an eviction: no client can ask for it any more."""
+    """Eviction can do this; clients can no longer access the key."""
     client, source, touched = fleet[3].connect(), fleet[2].node.sides[1].shard.keyspace, []
     say(fleet, client, *BUILT)
     portion_of = Hash.portion
@@ -90,7 +90,7 @@ def test_a_value_that_is_touched_between_two_portions_when_its_slots_are_sealed_
     assert say(fleet, fleet[1].connect(), f"HLEN {TAG}hash") == [COUNT]
 
 
-def test_what_changes_while_its_portions_are_on_their_way_is_brought_anew(fleet: Fleet) -> None:
+def test_a_value_that_changes_between_chunks_is_resent(fleet: Fleet) -> None:
     client = fleet[3].connect()
     say(fleet, client, *BUILT)
     move(fleet)
@@ -112,8 +112,8 @@ def test_what_changes_while_its_portions_are_on_their_way_is_brought_anew(fleet:
     assert pairs[-2:] == [b"m0", b"100"]  # type: ignore[index]
 
 
-def test_a_large_receipt_moves_as_well(fleet: Fleet) -> None:
-    """Who asks again gets the answer of before, from the other shard."""
+def test_a_large_idempotency_record_migrates(fleet: Fleet) -> None:
+    """A retry gets the original reply from the destination."""
     client = fleet[3].connect()
     say(fleet, client, BUILT[4])
     (answer,) = say(fleet, client, f"REDRAFT ONCE name GETDEL {TAG}string")

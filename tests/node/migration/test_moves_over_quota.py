@@ -1,6 +1,6 @@
-"""Moves that cannot be carried out: the other shard has no memory for the keys, or a key is too large for an entry.
+"""Migrations blocked by the destination's memory quota, or by a key too large for a log entry.
 
-They say so, harm nobody, and end when they are cancelled or there is room.
+They report the cause, affect no client, and end when cancelled or when memory is available.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def fleet(monkeypatch: pytest.MonkeyPatch) -> Fleet:
 
 
 def begin_move(fleet: Fleet) -> dict[str, Any]:
-    """Have all slots of the second shard moved to the first; how far that is after a while."""
+    """Start migrating all slots of the second shard to the first, and return the status after a while."""
     fleet[3].node.changes.ask(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
     fleet.pass_time(20 * RAFT_TICK_MS)
     (((*words,),),) = say(fleet, fleet[3].connect(), "REDRAFT MOVES")
@@ -38,14 +38,14 @@ def begin_move(fleet: Fleet) -> dict[str, Any]:
 
 
 def keys_here(fleet: Fleet) -> int:
-    """How many keys the first shard has, hidden ones too."""
+    """Return the first shard's key count, including hidden keys."""
     return fleet[1].node.sides[0].shard.keyspace.databases[0].size
 
 
-def test_keys_stay_where_they_are_while_the_other_shard_has_no_memory_for_them(fleet: Fleet) -> None:
+def test_keys_stay_at_the_source_while_the_destination_is_out_of_memory(fleet: Fleet) -> None:
     client, leader = fleet[3].connect(), fleet[1].node
     assert say(fleet, client, *[f"SET {key} {'v' * 500}" for key in KEYS]) == [b"OK"] * len(KEYS)
-    leader.settings.maxmemory = 100_000  # the keys take 65,000, and are here twice while they move
+    leader.settings.maxmemory = 100_000  # the keys take 65,000 bytes, twice that during the migration
     told = begin_move(fleet)
     assert told["state"] == b"is stuck"
     assert b"'maxmemory'" in told["problem"]
@@ -59,23 +59,23 @@ def test_keys_stay_where_they_are_while_the_other_shard_has_no_memory_for_them(f
     assert say(fleet, client, f"GET {KEYS[0]}") == [b"new"]
 
 
-def test_keys_come_where_others_can_be_evicted(fleet: Fleet) -> None:
+def test_a_migration_proceeds_if_the_destination_can_evict(fleet: Fleet) -> None:
     client, leader = fleet[3].connect(), fleet[1].node
     assert say(fleet, client, *[f"SET {key} {'v' * 500}" for key in KEYS]) == [b"OK"] * len(KEYS)
     assert say(fleet, client, "SET a v") == [b"OK"]
-    leader.settings.maxmemory = 100_000  # the keys take 65,000, and are here twice while they move
+    leader.settings.maxmemory = 100_000  # the keys take 65,000 bytes, twice that during the migration
     leader.settings.maxmemory_policy = "allkeys-lru"
     leader.sides[0].evictor.follow_policy()
     begin_move(fleet)
     assert not leader.config.table.moves
 
 
-def test_a_key_that_is_too_large_is_named_and_the_move_can_be_cancelled(
+def test_an_oversized_key_is_reported_and_the_migration_can_be_cancelled(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
         "redraft.node.migration.internal_client.MOST_UNANSWERED", 1
-    )  # parts that share an entry are refused with it
+    )  # chunks in the same entry are rejected together
     client, raft = fleet[3].connect(), fleet[1].node.sides[0].shard.raft
     assert say(fleet, client, *[f"SET {key} v" for key in KEYS[:30]], f"SET {KEYS[30]} {'v' * 5000}")[-1] == b"OK"
     assert raft.leader is not None
@@ -91,7 +91,7 @@ def test_a_key_that_is_too_large_is_named_and_the_move_can_be_cancelled(
     assert say(fleet, client, f"STRLEN {KEYS[30]}") == [5000]
 
 
-def test_a_move_whose_keys_are_refused_for_any_reason_says_which(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_migration_reports_why_its_keys_were_rejected(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
     client = fleet[3].connect()
     assert say(fleet, client, *[f"SET {key} v" for key in KEYS[:30]])[-1] == b"OK"
     with monkeypatch.context() as patched:

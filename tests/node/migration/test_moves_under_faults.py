@@ -1,4 +1,4 @@
-"""Moves of slots when leaders change, and nodes know old tables, at the worst moments."""
+"""Slot migration with badly timed leader changes and stale metadata."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def ask_to_move(fleet: Fleet, key: str, to: int) -> None:
     fleet.settle()
 
 
-def test_a_leader_that_hands_over_while_it_moves_loses_no_write(fleet: Fleet) -> None:
+def test_a_leadership_transfer_during_a_migration_loses_no_write(fleet: Fleet) -> None:
     key, client = key_of_second_shard(), fleet[3].connect()
     assert say(fleet, client, f"SET {key} 0") == [b"OK"]
     ask_to_move(fleet, key, 1)
@@ -50,12 +50,12 @@ def test_a_leader_that_hands_over_while_it_moves_loses_no_write(fleet: Fleet) ->
     assert say(fleet, client, f"GET {key}") == [b"30"]
 
 
-def test_who_reads_what_a_node_has_sees_what_it_wrote_itself(fleet: Fleet) -> None:
+def test_stale_reads_see_the_writes_of_their_own_connection(fleet: Fleet) -> None:
     key = key_of_second_shard()
     client = fleet[3].connect()
     assert say(fleet, client, "READONLY", f"SET {key} v") == [b"OK", b"OK"]
     ask_to_move(fleet, key, 1)
-    fleet.cut_between(1, 3)  # the third node does not hear what the first shard gets
+    fleet.cut_between(1, 3)  # the third node misses the first shard's entries
     fleet[2].node.raft_tick()
     for _ in range(60):
         client.ask(f"GET {key}")
@@ -66,7 +66,7 @@ def test_who_reads_what_a_node_has_sees_what_it_wrote_itself(fleet: Fleet) -> No
     assert set(client.replies()) <= {b"v"}
 
 
-def test_a_write_with_a_name_is_done_once_whenever_its_slot_moves(
+def test_an_idempotent_write_is_applied_once_whenever_its_slot_migrates(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("redraft.node.migration.chunks.PART_KEYS", 1)
@@ -96,8 +96,8 @@ def test_a_library_is_loaded_once_while_slots_move(fleet: Fleet) -> None:
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
-def test_a_source_that_has_lost_its_seal_gives_what_the_other_shard_owns(fleet: Fleet, is_cancelled: bool) -> None:
-    """As after `redraft recover` on a node that had less of one shard's log than of the other's."""
+def test_a_source_that_lost_its_seal_gives_up_slots_that_the_destination_owns(fleet: Fleet, is_cancelled: bool) -> None:
+    """As after `redraft recover` on a node where one shard's log lagged the other's."""
     key, client = key_of_second_shard(), fleet[1].connect()
     assert say(fleet, client, f"SET {key} old") == [b"OK"]
     slot, leader = key_slot(key.encode()), fleet[1].node
@@ -116,7 +116,7 @@ def test_a_source_that_has_lost_its_seal_gives_what_the_other_shard_owns(fleet: 
     assert say(fleet, client, f"GET {key}", f"SET {key} new", f"GET {key}", "DBSIZE") == [None, b"OK", b"new", 1]
 
 
-def test_what_a_script_writes_without_naming_the_key_is_not_lost(fleet: Fleet) -> None:
+def test_script_writes_to_undeclared_keys_are_not_lost(fleet: Fleet) -> None:
     key = next(key for key in (f"key-{number}" for number in range(100)) if key_slot(key.encode()) < 4096)
     client = fleet[1].connect()
     ask_to_move(fleet, key, 2)
@@ -130,7 +130,7 @@ def test_what_a_script_writes_without_naming_the_key_is_not_lost(fleet: Fleet) -
     assert say(fleet, client, f"GET {key}") == [b"%d" % done[-1]]
 
 
-def test_a_transaction_whose_slot_moves_for_too_long_is_over(fleet: Fleet) -> None:
+def test_a_transaction_is_discarded_if_its_slot_stays_frozen_too_long(fleet: Fleet) -> None:
     key, client, other = key_of_second_shard(), fleet[2].connect(), fleet[2].connect()
     assert say(fleet, client, "MULTI", f"SET {key} 1") == [b"OK", b"QUEUED"]
     assert say(fleet, other, "MULTI") == [b"OK"]
@@ -149,7 +149,7 @@ def test_a_transaction_whose_slot_moves_for_too_long_is_over(fleet: Fleet) -> No
 
 
 @pytest.mark.parametrize("line", ["INCR {key}", "MULTI|INCR {key}|EXEC", "MGET {key} other"])
-def test_who_wants_to_notice_no_answer_of_the_cluster_is_hung_up_on(fleet: Fleet, line: str) -> None:
+def test_a_timeout_on_a_frozen_slot_disconnects_a_client_in_close_mode(fleet: Fleet, line: str) -> None:
     key, client = key_of_second_shard(), fleet[2].connect()
     assert say(fleet, client, "CLIENT ON-UNKNOWN-OUTCOME close") == [b"OK"]
     fleet[2].node.sides[1].shard.closed = frozenset({key_slot(key.encode())})
@@ -159,7 +159,7 @@ def test_who_wants_to_notice_no_answer_of_the_cluster_is_hung_up_on(fleet: Fleet
     assert client.closed
 
 
-def test_a_transaction_that_cannot_be_passed_on_stays_open_while_its_slot_moves(fleet: Fleet) -> None:
+def test_a_transaction_that_cannot_be_forwarded_stays_open_during_a_migration(fleet: Fleet) -> None:
     """Its slot begins to move while its node cannot reach the leader."""
     key, client, node = key_of_second_shard(), fleet[1].connect(), fleet[1].node
     fleet.cut_between(1, 2)
@@ -173,7 +173,7 @@ def test_a_transaction_that_cannot_be_passed_on_stays_open_while_its_slot_moves(
 
 
 @pytest.mark.parametrize(("is_cut", "said"), [(False, "is on its way to another shard"), (True, "no leader was found")])
-def test_who_waits_for_slots_in_vain_is_told_what_is_missing(fleet: Fleet, is_cut: bool, said: str) -> None:
+def test_a_timeout_on_frozen_slots_reports_the_cause(fleet: Fleet, is_cut: bool, said: str) -> None:
     key, client = key_of_second_shard(), fleet[1].connect()
     ask_to_move(fleet, key, 3)
     fleet[2].node.raft_tick()
@@ -194,9 +194,9 @@ def test_who_waits_for_slots_in_vain_is_told_what_is_missing(fleet: Fleet, is_cu
     assert said in str(error)
 
 
-def test_a_leader_whose_table_still_has_a_move_takes_no_write_for_slots_that_have_moved_on(fleet: Fleet) -> None:
-    """The second node brings a slot to the first shard, and hears nothing of the config group from then on. When it
-    comes to lead that shard, the slot is the third one's."""
+def test_a_leader_with_stale_metadata_rejects_writes_to_slots_that_migrated_again(fleet: Fleet) -> None:
+    """Node 2 migrates a slot to shard 1 and then loses contact with the metadata group. By the time it leads shard 1,
+    shard 3 owns the slot."""
     key, behind = key_of_second_shard(), fleet[2].node
     ask_to_move(fleet, key, 1)
     assert behind.config.table.moves

@@ -1,4 +1,4 @@
-"""Nodes that hold both shards of a move are not sent its keys, and their logs have them all the same."""
+"""A node that holds both shards of a migration fills its log from local data instead of receiving the keys."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def _small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
 def listen(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch, on_round: Callable[[], None] = lambda: None
 ) -> dict[int, int]:
-    """How often each node is sent the text from now on."""
+    """Start counting how often the text is sent to each node."""
     sent, tick_all = dict.fromkeys(map(int, fleet.worlds), 0), fleet.tick_all
 
     def count() -> None:
@@ -61,7 +61,7 @@ def log_of(fleet: Fleet, node: int, group: int = 1) -> list[Entry]:
 
 
 def expect_moved_at_once(fleet: Fleet) -> None:
-    """The first attempt has brought all keys to all replicas of the first shard."""
+    """Assert that the first attempt delivered all keys to every replica of the first shard."""
     assert fleet[1].node.config.table.ended[-1].end.attempts == 1
     assert log_of(fleet, 1) == log_of(fleet, 2) == log_of(fleet, 3)
     for world in fleet.worlds.values():
@@ -97,7 +97,7 @@ def test_neither_a_split_nor_a_merge_sends_a_value_of_any_kind(monkeypatch: pyte
         assert say(fleet, client, *seen) == before
 
 
-def test_strings_take_no_memory_twice_while_two_shards_of_a_node_have_them() -> None:
+def test_two_local_shards_share_the_memory_of_migrating_strings() -> None:
     fleet, key = filled(fleet_of_four()), KEYS[0].encode()
     before = [world.node.sides[1].shard.keyspace.databases[0].peek(key) for world in fleet.worlds.values()]
     move(fleet)
@@ -106,7 +106,7 @@ def test_strings_take_no_memory_twice_while_two_shards_of_a_node_have_them() -> 
         assert world.node.sides[0].shard.keyspace.databases[0].peek(key) is value
 
 
-def test_a_start_needs_nothing_of_the_source_whose_keys_are_gone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_restart_does_not_depend_on_deleted_source_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     fleet = filled(fleet_of_four())
     sent = listen(fleet, monkeypatch)
     move(fleet)
@@ -121,7 +121,7 @@ def test_a_start_needs_nothing_of_the_source_whose_keys_are_gone(monkeypatch: py
     expect_moved_at_once(fleet)
 
 
-def test_a_follower_that_has_other_keys_is_sent_them_without_waiting_for_a_heartbeat(
+def test_a_follower_with_different_keys_gets_the_payload_before_the_next_heartbeat(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     fleet = filled(fleet_of_four())
@@ -136,7 +136,7 @@ def test_a_follower_that_has_other_keys_is_sent_them_without_waiting_for_a_heart
     assert sent[1] == sent[2] == 0 < sent[3] < len(KEYS)
 
 
-def test_keys_that_the_leader_of_the_destination_cannot_make_follow(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_keys_that_the_destination_leader_cannot_rebuild_are_sent_afterwards(monkeypatch: pytest.MonkeyPatch) -> None:
     fleet = filled(fleet_of_four())
     fleet[1].node.sides[1].shard.keyspace.databases[0].delete(KEYS[7].encode())
     sent = listen(fleet, monkeypatch)
@@ -146,7 +146,7 @@ def test_keys_that_the_leader_of_the_destination_cannot_make_follow(monkeypatch:
     assert 0 < sent[1] <= chunks.QUIET_FACTOR
 
 
-def test_a_leader_that_has_none_of_the_keys_is_soon_sent_them_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_elision_stops_for_a_leader_that_has_none_of_the_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chunks, "QUIET_FACTOR", 1)
     fleet = filled(fleet_of_four())
     fleet[1].node.sides[1].shard.keyspace.flush_all()
@@ -156,7 +156,7 @@ def test_a_leader_that_has_none_of_the_keys_is_soon_sent_them_at_once(monkeypatc
     assert task.MOST_MISSES <= fleet[1].node.abridging.misses < len(KEYS) // 3
 
 
-def test_a_large_value_of_which_one_portion_is_missed_is_whole() -> None:
+def test_a_large_value_with_one_missed_chunk_arrives_intact() -> None:
     fleet, key = fleet_of_four(), KEYS[0]
     say(fleet, fleet[3].connect(), f"SET {key} {TEXT * 600}")
     fleet.pass_time(RAFT_TICK_MS)
@@ -184,7 +184,7 @@ def test_only_a_node_that_does_not_hold_the_source_is_sent_the_keys(monkeypatch:
     assert say(fleet, fleet[3].connect(), f"MGET {' '.join(KEYS)}") == [[TEXT.encode()] * len(KEYS)]
 
 
-def test_writes_of_clients_to_the_destination_do_not_stand_in_the_way(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_writes_to_the_destination_do_not_prevent_elision(monkeypatch: pytest.MonkeyPatch) -> None:
     fleet = filled(fleet_of_four())
     client, carrying, congested = fleet[1].connect(), fleet[2].node.moving.progress, []
 
@@ -207,7 +207,7 @@ def test_writes_of_clients_to_the_destination_do_not_stand_in_the_way(monkeypatc
     assert {*congested} == {False}
 
 
-def test_what_changes_before_the_copy_has_come_to_it_is_brought_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_key_changed_before_the_copy_reaches_it_is_sent_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chunks, "QUIET_FACTOR", 1)
     fleet = filled(fleet_of_four())
     client, carrying = fleet[2].connect(), fleet[2].node.moving.progress
@@ -225,7 +225,7 @@ def test_what_changes_before_the_copy_has_come_to_it_is_brought_once(monkeypatch
     assert fleet[1].node.config.table.ended[-1].end.keys == len(KEYS)
 
 
-def test_a_cluster_with_an_older_version_moves_keys_as_that_does() -> None:
+def test_a_cluster_with_an_older_node_uses_the_old_migration_format() -> None:
     class Older(WorldOfOne):
         def _open(self) -> None:
             self.level = BULKS - 1
@@ -242,7 +242,7 @@ def test_a_cluster_with_an_older_version_moves_keys_as_that_does() -> None:
     assert say(fleet, fleet[3].connect(), f"MGET {' '.join(KEYS)}") == [[TEXT.encode()] * len(KEYS)]
 
 
-def test_a_quiet_node_deletes_what_has_left_it_without_waiting_for_its_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_idle_node_deletes_migrated_keys_without_waiting_for_raft_ticks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("redraft.commands.slot_moves.CLEARED_KEYS", 1)
     fleet = filled(fleet_of_four())
     move(fleet)
@@ -251,7 +251,7 @@ def test_a_quiet_node_deletes_what_has_left_it_without_waiting_for_its_clock(mon
     assert [world.node.sides[1].shard.keyspace.databases[0].size for world in fleet.worlds.values()] == [0] * 3
 
 
-def test_an_origin_that_cannot_be_read_cuts_the_link() -> None:
+def test_a_malformed_origin_closes_the_link() -> None:
     fleet = fleet_of_four()
     command = b"*8\r\n$7\r\nREDRAFT\r\n$4\r\nBULK\r\n" + b"$1\r\n1\r\n" * 4 + b"$4\r\nnone\r\n"
     request = Request(9, 1, 0, 2, command, group=FIRST_SHARD_GROUP, is_internal=True)
@@ -259,8 +259,8 @@ def test_an_origin_that_cannot_be_read_cuts_the_link() -> None:
         fleet[1].node.incoming.receive_frame(NodeId(2), Frame(requests=[request], is_abridged=True))
 
 
-def test_values_that_are_longer_than_they_seem_do_not_make_a_long_entry(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What a collection takes is estimated from some of its members."""
+def test_underestimated_values_do_not_produce_an_oversized_entry(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A collection's size is estimated from a sample of its members."""
     monkeypatch.setattr(chunks, "PART_KEYS", 250)
     monkeypatch.setattr(chunks, "PART_BYTES", 20_000)
     fleet, long_bytes = fleet_of_four(), 50_000
@@ -273,8 +273,8 @@ def test_values_that_are_longer_than_they_seem_do_not_make_a_long_entry(monkeypa
     assert long_bytes < longest < chunks.QUIET_FACTOR * chunks.PART_BYTES + long_bytes
 
 
-def test_a_node_that_has_read_the_source_from_its_image_misses_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Values that have grown take more memory than the same values that were read at once."""
+def test_elision_works_on_a_node_that_loaded_the_source_from_its_image(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Values built incrementally take more memory than the same values loaded from disk."""
     monkeypatch.setattr(chunks, "PART_KEYS", 250)
     fleet = fleet_of_four()
     say(fleet, fleet[2].connect(), *[f"SADD {key} m{number}" for key in KEYS for number in range(10)])

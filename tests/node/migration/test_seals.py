@@ -1,4 +1,4 @@
-"""Commands that a leader has taken, or is asked for, around the entry that seals slots (`keyspace.ownership`)."""
+"""Commands that race with the log entry that seals slots (`keyspace.ownership`)."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def applying_nothing(side: Side) -> Iterator[None]:
 
 
 def answer_of_a_late_heir(*commands: tuple[bytes, ...]) -> Answer:
-    """What a new leader answers to a request of an old epoch, which it takes before it has applied a seal."""
+    """Return a new leader's response to a stale-epoch request accepted before it applied a seal."""
     fleet = fleet_of_four()
     heir = fleet[3].node
     with applying_nothing(heir):
@@ -77,12 +77,13 @@ def answer_of_a_late_heir(*commands: tuple[bytes, ...]) -> Answer:
 
 
 @pytest.mark.parametrize("name", [b"DBSIZE", b"FLUSHALL"])
-def test_a_new_leader_refuses_a_share_for_all_slots_that_it_took_before_it_had_applied_a_seal(name: bytes) -> None:
-    """The other shard may have done its share before it had the slot, and the sender knows nothing of the move."""
+def test_a_new_leader_rejects_an_all_slots_sub_request_accepted_before_a_seal(name: bytes) -> None:
+    """The destination may have run its sub-request before it owned the slot, and the sender is unaware of the
+    migration."""
     assert answer_of_a_late_heir((name,)).refused
 
 
-def test_a_command_for_all_slots_fails_where_those_before_it_in_its_request_are_done() -> None:
+def test_an_all_slots_command_fails_if_earlier_commands_of_its_request_have_run() -> None:
     answer = answer_of_a_late_heir((b"INCR", OTHER.encode()), (b"FLUSHALL",), (b"INCR", OTHER.encode()))
     first, error, last = answer.data.splitlines()
     assert (first, error.split()[0], last) == (b":1", b"-CLUSTERDOWN", b":2")
@@ -100,7 +101,7 @@ def test_a_transaction_does_not_flush_one_half_of_a_shard_that_was_split_before_
     assert (str(error).split()[0], value) == ("CROSSSLOT", b"v")
 
 
-def test_a_key_stays_watched_when_a_seal_that_is_undone_ends_a_wait_of_its_guest(apart: Fleet) -> None:
+def test_a_watch_survives_when_a_reverted_seal_unblocks_its_proxy_session(apart: Fleet) -> None:
     """The client's node has no replica of the shard, so its map of slots never changes."""
     client, leader = apart[3].connect(), apart[1].node
     assert say(apart, client, f"WATCH {OTHER}") + say(apart, client, f"BLPOP {KEY} 0") == [b"OK"]
@@ -113,7 +114,7 @@ def test_a_key_stays_watched_when_a_seal_that_is_undone_ends_a_wait_of_its_guest
     assert say(apart, client, "MULTI", f"SET {OTHER} mine", "EXEC") == [b"OK", b"QUEUED", None]
 
 
-def test_a_source_that_repeats_a_lost_seal_logs_no_write_behind_it(apart: Fleet) -> None:
+def test_a_source_that_repeats_a_lost_seal_logs_no_write_after_it(apart: Fleet) -> None:
     source, destination = apart[1].node, apart[3].node.sides[1]
     put(destination, b"RECEIVE", b"1", b"1", SLOTS, b"4096-8191")
     put(destination, b"OWN", b"1", b"1", b"0", b"0", library.encode(library.EMPTY))
@@ -129,8 +130,8 @@ def test_a_source_that_repeats_a_lost_seal_logs_no_write_behind_it(apart: Fleet)
     assert client.replies() + say(apart, client, f"GET {KEY}") == [b"OK", b"v"]
 
 
-def test_slots_are_shut_until_the_seal_of_a_move_that_is_over_is_undone() -> None:
-    """A former leader has ended the move as cancelled, while its successor sealed. The write behind the seal stays."""
+def test_slots_stay_frozen_until_the_seal_of_an_ended_migration_is_reverted() -> None:
+    """The old leader cancelled the migration while the new one sealed. The write after the seal is kept."""
     fleet = fleet_of_four()
     source, client = fleet[1].node, fleet[1].connect()
     source.changes.ask(MOVE, lambda _: None)
@@ -147,7 +148,7 @@ def test_slots_are_shut_until_the_seal_of_a_move_that_is_over_is_undone() -> Non
 
 
 def move_during_a_pause(fleet: Fleet, *asked: tuple[Client, str], moves: Sequence[MoveSlots] = (MOVE,)) -> None:
-    """Clients send pipelines, with commas between the commands. Their guests wait at node 1 while slots move."""
+    """Send comma-separated pipelines, whose proxy sessions wait on node 1 while slots migrate."""
     fleet[1].node.pause.begin(60_000, writes_only=False)
     for client, pipeline in asked:
         assert say(fleet, client, *pipeline.split(",")) == []
@@ -158,14 +159,14 @@ def move_during_a_pause(fleet: Fleet, *asked: tuple[Client, str], moves: Sequenc
     fleet.pass_time(2 * RAFT_TICK_MS)
 
 
-def test_the_commands_of_a_guest_follow_their_keys_behind_a_watch_too() -> None:
+def test_proxied_commands_follow_their_keys_even_after_a_watch() -> None:
     fleet = fleet_of_four()
     client = fleet[3].connect()
     move_during_a_pause(fleet, (client, f"WATCH {OTHER},INCR {KEY},INCR {OTHER},INCR {KEY}"))
     assert client.replies() + say(fleet, client, f"GET {KEY}") == [b"OK", 1, 1, 2, b"2"]
 
 
-def test_a_guest_stays_with_its_shard_when_it_watches_a_key_that_has_left() -> None:
+def test_a_proxy_session_stays_on_its_shard_when_it_watches_a_migrated_key() -> None:
     fleet = fleet_of_four()
     client = fleet[3].connect()
     move_during_a_pause(fleet, (client, f"WATCH {KEY},INCR {OTHER}"))
@@ -180,7 +181,7 @@ def test_a_guest_stays_with_its_shard_when_it_watches_a_key_that_has_left() -> N
         (f"MULTI,INCR {KEY},INCR {OTHER},EXEC", "CROSSSLOT", None),
     ],
 )
-def test_a_paused_transaction_of_a_guest_follows_its_keys(pipeline: str, outcome: str, value: bytes | None) -> None:
+def test_a_paused_proxied_transaction_follows_its_keys(pipeline: str, outcome: str, value: bytes | None) -> None:
     fleet = fleet_of_four()
     client = fleet[3].connect()
     *queued, last = pipeline.split(",")
@@ -190,7 +191,7 @@ def test_a_paused_transaction_of_a_guest_follows_its_keys(pipeline: str, outcome
     assert say(fleet, client, f"GET {KEY}") == [value]
 
 
-def test_a_paused_transaction_of_a_guest_fails_when_its_watched_key_has_left() -> None:
+def test_a_paused_proxied_transaction_aborts_if_its_watched_key_migrated() -> None:
     fleet = fleet_of_four()
     client = fleet[3].connect()
     say(fleet, client, f"WATCH {KEY}", "MULTI", f"INCR {KEY}")
@@ -198,7 +199,7 @@ def test_a_paused_transaction_of_a_guest_fails_when_its_watched_key_has_left() -
     assert client.replies() + say(fleet, client, f"GET {KEY}") == [None, None]
 
 
-def test_guests_of_two_shards_are_both_answered_when_their_keys_have_gone_to_a_third() -> None:
+def test_proxy_sessions_of_two_shards_get_replies_when_their_keys_move_to_a_third() -> None:
     fleet = fleet_of_four()
     last = fleet[2].node.sides[3]
     last.leadership.hand_over(last.shard.raft, NodeId(1))
@@ -212,7 +213,7 @@ def test_guests_of_two_shards_are_both_answered_when_their_keys_have_gone_to_a_t
 
 
 @pytest.mark.parametrize("node", [1, 3])
-def test_a_wait_ends_with_the_seal_of_the_slot_that_its_element_would_go_to(node: int) -> None:
+def test_a_blocking_move_ends_when_its_destination_slot_is_sealed(node: int) -> None:
     fleet = fleet_of_four()
     waiting, client = fleet[node].connect(), fleet[1].connect()
     assert say(fleet, waiting, f"BLMOVE {OTHER} {KEY} LEFT LEFT 0") == []
@@ -222,7 +223,7 @@ def test_a_wait_ends_with_the_seal_of_the_slot_that_its_element_would_go_to(node
     assert str(*waiting.replies()).startswith("CROSSSLOT")
 
 
-def test_a_client_may_watch_a_key_that_has_left_while_its_old_copy_is_not_deleted_yet() -> None:
+def test_a_client_can_watch_a_migrated_key_before_source_cleanup() -> None:
     """It has watched another key before the move, so its node asks the same shard again."""
     fleet = fleet_of_four()
     client = fleet[3].connect()
@@ -233,8 +234,8 @@ def test_a_client_may_watch_a_key_that_has_left_while_its_old_copy_is_not_delete
         assert say(fleet, client, f"WATCH {KEY}", "MULTI", f"SET {KEY} v", "EXEC") == [b"OK", b"OK", b"QUEUED", None]
 
 
-def test_no_element_is_lost_when_a_pop_has_waited_for_a_move_and_the_source_gets_another_leader() -> None:
-    """The client's node reads in the source's log what has become of a wait, so the wait must begin in no other."""
+def test_a_pop_delayed_by_a_migration_loses_no_element_in_a_source_failover() -> None:
+    """The client's node finds the outcome in the source's log, so the pop must not block on another shard."""
     fleet = fleet_of_four()
     source, waiting, pushing = fleet[1].node, fleet[3].connect(), fleet[2].connect()
     move_during_a_pause(fleet, (waiting, f"BLPOP {KEY} 0"))
@@ -246,8 +247,8 @@ def test_no_element_is_lost_when_a_pop_has_waited_for_a_move_and_the_source_gets
     assert waiting.replies() == [[KEY.encode(), b"element"]]
 
 
-def test_a_client_is_cut_off_for_a_lost_write_while_its_next_command_waits_for_a_slot() -> None:
-    """A timer gives the write up as a tick begins, and Raft's clock ticks before the connection is closed."""
+def test_a_lost_write_disconnects_a_client_whose_next_command_waits_for_a_slot() -> None:
+    """The write times out at the start of a tick, and Raft ticks before the connection closes."""
     fleet = fleet_of_four()
     node, client = fleet[1].node, fleet[1].connect()
     node.settings.on_unknown_outcome = "close"
@@ -266,7 +267,7 @@ def test_a_client_is_cut_off_for_a_lost_write_while_its_next_command_waits_for_a
 
 
 @pytest.mark.parametrize("node", [2, 4])
-def test_a_read_that_waits_misses_no_entry_when_its_stream_moves(apart: Fleet, node: int) -> None:
+def test_a_blocked_read_misses_no_entry_when_its_stream_migrates(apart: Fleet, node: int) -> None:
     """Node 4 has no replica of the source. The entry comes before the source's leader can begin the wait again."""
     waiting, adding = apart[node].connect(), apart[3].connect()
     say(apart, adding, f"XADD {KEY} 1-1 old v")
@@ -308,7 +309,7 @@ def test_a_readonly_client_sees_its_write_that_has_followed_its_key(pipeline: st
     assert client.replies() == [b"new"]
 
 
-def test_a_sort_by_way_of_a_node_that_knows_of_no_split_takes_no_key_that_has_left_for_missing() -> None:
+def test_sort_through_a_node_unaware_of_a_split_does_not_miss_migrated_keys() -> None:
     fleet = Fleet(world=WorldOfOne)
     fleet.elect()
     know_each_other(fleet)
@@ -327,7 +328,7 @@ UNBLOCKED = ReplyError("UNBLOCKED client unblocked via CLIENT UNBLOCK")
 
 
 def seal(fleet: Fleet) -> None:
-    """The first shard's leader shuts the slot, and puts the seal into its batch. The move goes no further."""
+    """Freeze the slot on the first shard's leader and batch the seal, without continuing the migration."""
     source = fleet[1].node
     source.sides[0].shard.closed |= {SLOT}
     source.follow_slots()
@@ -345,7 +346,7 @@ def unseal(fleet: Fleet) -> None:
 @pytest.mark.parametrize("node", [1, 3])
 @pytest.mark.parametrize("line", [f"BLPOP {KEY} 0", f"XREAD BLOCK 0 STREAMS {KEY} $"])
 @pytest.mark.parametrize(("reason", "reply"), [("TIMEOUT", None), ("ERROR", UNBLOCKED)])
-def test_a_client_is_unblocked_while_its_slot_is_shut(node: int, line: str, reason: str, reply: object) -> None:
+def test_a_client_can_be_unblocked_while_its_slot_is_frozen(node: int, line: str, reason: str, reply: object) -> None:
     fleet = fleet_of_four()
     waiting, other = fleet[node].connect(), fleet[node].connect()
     assert say(fleet, waiting, line, "PING") == []
@@ -358,8 +359,8 @@ def test_a_client_is_unblocked_while_its_slot_is_shut(node: int, line: str, reas
     assert waiting.replies() == []
 
 
-def test_a_client_is_unblocked_while_the_seal_of_its_slot_is_on_its_way() -> None:
-    """An entry behind the seal would find no wait to end."""
+def test_a_client_can_be_unblocked_while_the_seal_of_its_slot_is_pending() -> None:
+    """An entry after the seal would find no waiter to unblock."""
     fleet = fleet_of_four()
     waiting, other = fleet[1].connect(), fleet[1].connect()
     assert say(fleet, waiting, f"BLPOP {KEY} 0") == []
@@ -368,7 +369,7 @@ def test_a_client_is_unblocked_while_the_seal_of_its_slot_is_on_its_way() -> Non
     assert waiting.replies() == [None]
 
 
-def test_an_xread_is_unblocked_at_the_leader_for_a_node_without_the_shard_while_its_slot_is_shut(apart: Fleet) -> None:
+def test_xread_from_a_node_without_the_shard_can_be_unblocked_on_a_frozen_slot(apart: Fleet) -> None:
     waiting, other = apart[4].connect(), apart[4].connect()
     assert say(apart, waiting, f"XREAD BLOCK 0 STREAMS {KEY} $") == []
     seal(apart)
@@ -378,7 +379,7 @@ def test_an_xread_is_unblocked_at_the_leader_for_a_node_without_the_shard_while_
 
 
 @pytest.mark.parametrize("lines", [[f"GET {KEY}"], ["MULTI", f"BLPOP {KEY} 0"]])
-def test_there_is_nothing_to_unblock_in_a_client_that_only_waits_for_a_slot(lines: list[str]) -> None:
+def test_unblock_ignores_a_client_that_only_waits_for_a_slot(lines: list[str]) -> None:
     fleet = fleet_of_four()
     waiting, other = fleet[1].connect(), fleet[1].connect()
     seal(fleet)

@@ -1,4 +1,4 @@
-"""Who goes on alone with the logs of several shards, each up to another entry, has one owner for each slot."""
+"""Recovery gives each slot one owner, even if the survivor's shard logs end at different times."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ from support.tries import tries
 ONE, TWO, THREE = (GroupId(FIRST_SHARD_GROUP + place) for place in range(3))
 KEYS = [f"key-{number}" for number in range(12)]
 BEHIND = 25
-"""The logs of a survivor end within so many ticks of each other."""
+"""The maximum distance in ticks between the ends of a survivor's logs."""
 
 
 def decided(held: dict[GroupId, Ownership], slot: int = 7, **told: GroupId) -> GroupId:
-    """Who shall have a slot, where the first shard has ten keys, the second twenty."""
+    """Decide a slot's owner when the first shard has ten keys and the second twenty."""
     found = owners(held, {told.get("told", THREE): ((slot, slot),)}, lambda group, slots: 10 * group)
     (owner,) = (group for group, slots in found.items() if slot in in_ranges(slots))
     return owner
@@ -54,12 +54,12 @@ HAS = Ownership(MOVED, coming={1: Coming(MOVED, 1, -1, is_owned=True)})
         (Ownership((), over=1), Ownership(()), THREE),
     ],
 )
-def test_who_has_a_slot_whose_move_is_not_wholly_known(source: Ownership, to: Ownership, owner: GroupId) -> None:
+def test_a_partly_logged_migration_resolves_to_one_owner(source: Ownership, to: Ownership, owner: GroupId) -> None:
     assert decided({ONE: source, TWO: to, THREE: Ownership(())}) == owner
 
 
 class Held:
-    """How far the logs of the first node went at each moment."""
+    """The first node's last log indexes at each point in time."""
 
     def __init__(self, fleet: Fleet) -> None:
         world = fleet[1]
@@ -71,7 +71,7 @@ class Held:
         self.ends.append({group: log.last_index() for group, log in self.logs.items()})
 
     def survive(self, random: Random) -> int:
-        """All others are lost, and each log ends at a moment of its own; the earliest of them."""
+        """Drop all other nodes and truncate each log at a different time; return the earliest."""
         moments = {}
         first = random.randrange(len(self.ends) - BEHIND)
         for group, log in self.logs.items():
@@ -93,7 +93,7 @@ def take_over(node: NodeId, group: GroupId, log: MemoryStorage) -> None:
     log.write(update.hard_state, update.entries)
 
 
-def test_a_survivor_that_never_heard_of_a_second_shard_serves_the_slots_that_its_log_has_given_away() -> None:
+def test_a_survivor_unaware_of_the_destination_shard_serves_the_transferred_slots() -> None:
     fleet = Fleet(world=WorldOfOne)
     fleet.elect()
     know_each_other(fleet)
@@ -114,7 +114,7 @@ def test_a_survivor_that_never_heard_of_a_second_shard_serves_the_slots_that_its
     assert say(fleet, fleet[3].connect(), "MULTI", "DBSIZE", "EXEC")[-1] == [len(KEYS)]
 
 
-def test_a_survivor_settles_a_slot_with_two_owners_where_the_settings_allow_no_lease() -> None:
+def test_a_survivor_resolves_a_slot_with_two_owners_when_leases_are_disabled() -> None:
     fleet = fleet_of_two_shards()
     for world in fleet.worlds.values():
         drift = f"CONFIG SET max-clock-drift {world.settings.election_timeout}"
@@ -141,9 +141,9 @@ def test_a_survivor_settles_a_slot_with_two_owners_where_the_settings_allow_no_l
 
 
 @pytest.mark.parametrize("seed", range(tries(4)))
-def test_what_was_written_before_the_logs_end_is_there(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Slots move while clients count; then one node is left. Nothing is deleted meanwhile: who has deleted its keys
-    cannot give them back."""
+def test_writes_before_the_earliest_log_end_survive(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Slots migrate under load, then one node survives. Cleanup is off, because a source cannot recover keys that it
+    has deleted."""
     monkeypatch.setattr(Moving, "_clear", lambda self: None)
     random, fleet = Random(seed), Fleet(world=WorldOfFour)
     fleet.elect()

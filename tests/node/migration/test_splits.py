@@ -1,4 +1,4 @@
-"""Shards are divided and merged while clients use them: a cluster of one shard becomes one of many, and one again."""
+"""Online shard splits and merges, from one shard to many and back."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ LOOK_TICKS = 20
 
 @pytest.fixture
 def fleet(monkeypatch: pytest.MonkeyPatch) -> Fleet:
-    """Three nodes that look at the load every two seconds."""
+    """Three nodes that sample load every two seconds."""
     monkeypatch.setattr(auto_split, "LOOK_TICKS", LOOK_TICKS)
     fleet = Fleet(world=WorldOfOne)
     fleet.elect()
@@ -38,7 +38,7 @@ def fleet(monkeypatch: pytest.MonkeyPatch) -> Fleet:
 
 
 def finish(fleet: Fleet) -> None:
-    """Until no slot is on its way, and nothing is left to be deleted."""
+    """Run until all migrations and their cleanup have finished."""
     for _ in range(200):
         fleet.pass_time(RAFT_TICK_MS)
         hidden = [side.shard.keyspace.hidden() for world in fleet.worlds.values() for side in world.node.sides]
@@ -67,13 +67,13 @@ def test_one_shard_becomes_four_and_one_again(fleet: Fleet, caplog: pytest.LogCa
     finish(fleet)
     assert owners(fleet) == [16384, 0, 0, 0]
     assert say(fleet, client, *[f"INCR {key}-n" for key in KEYS], "DBSIZE") == [1] * 40 + [80]
-    assert say(fleet, client, "REDRAFT SPLIT 1") != [[]]  # who has no slots gets them
+    assert say(fleet, client, "REDRAFT SPLIT 1") != [[]]  # a shard without slots is reused
     finish(fleet)
     assert owners(fleet) == [8192, 8192, 0, 0]
     assert [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING] == []
 
 
-def test_who_was_away_and_who_starts_again_has_the_new_shards(fleet: Fleet) -> None:
+def test_returning_and_restarted_nodes_create_the_new_shards(fleet: Fleet) -> None:
     client = fleet[1].connect()
     assert say(fleet, client, *[f"SET {key} v" for key in KEYS]) == [b"OK"] * len(KEYS)
     fleet.kill(3)
@@ -91,8 +91,8 @@ def test_who_was_away_and_who_starts_again_has_the_new_shards(fleet: Fleet) -> N
         assert say(fleet, fleet[node].connect(), *[f"GET {key}" for key in KEYS]) == [b"v"] * len(KEYS)
 
 
-def test_who_was_away_when_a_shard_was_made_keeps_it_going_though_another_is_gone_for_good(fleet: Fleet) -> None:
-    """Node 1 alone could say whether node 3 has ever had a log of the new shard, and will never say anything."""
+def test_a_node_that_missed_a_split_counts_for_quorum_after_another_is_lost(fleet: Fleet) -> None:
+    """Only node 1 could confirm that node 3 never had a log of the new shard, and node 1 is permanently down."""
     client = fleet[2].connect()
     assert say(fleet, client, *[f"SET {key} v" for key in KEYS]) == [b"OK"] * len(KEYS)
     fleet.kill(3)
@@ -105,7 +105,7 @@ def test_who_was_away_when_a_shard_was_made_keeps_it_going_though_another_is_gon
     assert say(fleet, fleet[3].connect(), *[f"GET {key}" for key in KEYS]) == [b"v"] * len(KEYS)
 
 
-def test_a_node_that_has_caught_up_after_a_restore_does_not_doubt_shards_that_are_made_later(fleet: Fleet) -> None:
+def test_a_node_that_recovered_from_a_rollback_is_not_amnesiac_in_later_shards(fleet: Fleet) -> None:
     fleet[3].born_ns = 1
     for _ in range(2):  # at its second start its directory is a copy
         fleet.kill(3)
@@ -123,8 +123,8 @@ def test_a_node_that_has_caught_up_after_a_restore_does_not_doubt_shards_that_ar
     assert say(fleet, fleet[3].connect(), *[f"GET {key}" for key in KEYS]) == [b"v"] * len(KEYS)
 
 
-def test_a_split_that_is_asked_for_again_and_again_is_logged_once(fleet: Fleet) -> None:
-    """A node asks until it sees the entry itself, also of the next leader."""
+def test_a_retried_split_is_logged_once(fleet: Fleet) -> None:
+    """A node retries its proposal, even across leaders, until it sees the entry."""
     fleet[3].connect().ask("REDRAFT SPLIT 1")
     fleet.tick_all()
     (asked,) = fleet[3].node.changes._undecided.values()
@@ -141,7 +141,7 @@ def test_a_split_that_is_asked_for_again_and_again_is_logged_once(fleet: Fleet) 
 
 
 @pytest.mark.parametrize("line", ["GET", "INCR"])
-def test_what_a_node_was_asked_before_it_hears_of_new_shards_goes_where_the_keys_are(fleet: Fleet, line: str) -> None:
+def test_commands_received_before_a_node_learns_of_a_split_are_routed_correctly(fleet: Fleet, line: str) -> None:
     client = fleet[1].connect()
     assert say(fleet, client, *[f"SET {key} 5" for key in KEYS]) == [b"OK"] * len(KEYS)
     fleet.cut(3)
@@ -174,8 +174,8 @@ def test_scripts_and_functions_are_known_to_new_shards(fleet: Fleet) -> None:
     assert say(fleet, client, *[f"EVALSHA {name.decode()} 1 {key}" for key in KEYS]) == [1] * len(KEYS)
 
 
-def test_commands_of_new_shards_are_treated_as_those_of_the_first(fleet: Fleet) -> None:
-    """What DEBUG and CONFIG SET have said before there were others holds for them, too."""
+def test_new_shards_handle_commands_like_the_first_shard(fleet: Fleet) -> None:
+    """Earlier DEBUG and CONFIG SET changes also apply to new shards."""
     clients = [fleet[node].connect() for node in (1, 2, 3)]
     for client in clients:
         settings = "slowlog-log-slower-than 0 cluster-slot-stats-enabled yes"
@@ -196,8 +196,8 @@ def test_commands_of_new_shards_are_treated_as_those_of_the_first(fleet: Fleet) 
     assert counted >= {key_slot(key.encode()) for key in KEYS}
 
 
-def test_a_split_that_is_said_twice_is_made_once(fleet: Fleet) -> None:
-    """Whoever was not answered says it again, to another node."""
+def test_a_split_requested_twice_happens_once(fleet: Fleet) -> None:
+    """A client that got no reply retries on another node."""
     assert say(fleet, fleet[2].connect(), "REDRAFT SPLIT 1 AFTER 0") == [[1]]
     finish(fleet)
     for node in (1, 3):
@@ -211,15 +211,15 @@ def test_a_split_that_is_said_twice_is_made_once(fleet: Fleet) -> None:
     assert owners(fleet) == [4096, 8192, 4096]
 
 
-def test_what_cannot_be_divided_is_refused_in_words(fleet: Fleet) -> None:
+def test_an_impossible_split_is_rejected_with_a_reason(fleet: Fleet) -> None:
     client = fleet[1].connect()
     for line, text in {
         "REDRAFT SPLIT 7": "there is no shard 7",
-        "REDRAFT SPLIT 1 INTO 1": "a shard is divided into 2 parts or more",
+        "REDRAFT SPLIT 1 INTO 1": "the number of parts must be between 2",
         "REDRAFT SPLIT 7 INTO 4": "there is no shard 7",
         "REDRAFT SPLIT 7 AT 9": "there is no shard 7",
-        "REDRAFT SPLIT 1 AT 0": "slot 0 does not divide the slots of shard 1",
-        "REDRAFT SPLIT 1 IN 3": "say REDRAFT SPLIT",
+        "REDRAFT SPLIT 1 AT 0": "cannot split shard 1 at slot 0",
+        "REDRAFT SPLIT 1 IN 3": "usage: REDRAFT SPLIT",
         "REDRAFT MERGE 1 1": "shard 1 cannot be merged into itself",
         "REDRAFT MERGE 1 9": "there is no shard 9",
     }.items():
@@ -228,8 +228,8 @@ def test_what_cannot_be_divided_is_refused_in_words(fleet: Fleet) -> None:
     assert fleet[1].node.sides[0].shard.raft.leader_id != NO_NODE
 
 
-def test_the_last_node_of_a_cluster_begins_a_new_shard_alone(fleet: Fleet) -> None:
-    """As after `redraft recover` on a node that had heard of a shard, and not made it yet."""
+def test_the_last_node_of_a_cluster_bootstraps_a_new_shard_alone(fleet: Fleet) -> None:
+    """As after `redraft recover` on a node that knew of a shard but had not created it."""
     fleet.kill(2)
     fleet.kill(3)
     node = fleet[1].node
@@ -240,13 +240,13 @@ def test_the_last_node_of_a_cluster_begins_a_new_shard_alone(fleet: Fleet) -> No
     assert node.sides[1].shard.raft.leader is not None
 
 
-def test_a_shard_that_has_grown_too_large_is_divided_until_all_are_small(fleet: Fleet) -> None:
+def test_an_oversized_shard_is_split_until_all_parts_are_small_enough(fleet: Fleet) -> None:
     client = fleet[1].connect()
     assert say(fleet, client, *[f"SET {key} {'v' * 5000}" for key in KEYS]) == [b"OK"] * len(KEYS)
     fleet.pass_time(2 * LOOK_TICKS * RAFT_TICK_MS)
     assert owners(fleet) == [16384]
     for world in fleet.worlds.values():
-        world.node.settings.auto_split = 120_000  # the keys take 200,000
+        world.node.settings.auto_split = 120_000  # the keys take 200,000 bytes
     fleet.pass_time(4 * LOOK_TICKS * RAFT_TICK_MS)
     assert owners(fleet) == [8192, 8192]
     fleet.pass_time(4 * LOOK_TICKS * RAFT_TICK_MS)
@@ -254,9 +254,7 @@ def test_a_shard_that_has_grown_too_large_is_divided_until_all_are_small(fleet: 
     assert say(fleet, client, "DBSIZE") == [len(KEYS)]
 
 
-def test_a_shard_is_not_divided_again_for_the_keys_that_have_left_and_are_not_deleted_yet(
-    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_keys_awaiting_cleanup_do_not_trigger_another_split(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("redraft.node.migration.manager.Moving._clear", lambda _: None)  # as if there were very many
     say(fleet, fleet[1].connect(), "MSET " + " ".join(f"key-{number} {'v' * 500}" for number in range(400)))
     for world in fleet.worlds.values():
@@ -267,7 +265,7 @@ def test_a_shard_is_not_divided_again_for_the_keys_that_have_left_and_are_not_de
 
 
 def ask_for(fleet: Fleet, keys: list[str], looks: int) -> None:
-    """Have clients ask for keys again and again, for so many looks at the load. Each command takes some time."""
+    """Generate requests for the given number of load samples. Each command advances the clock."""
     for world in fleet.worlds.values():
         world.clock.look_ns = 1000
     client = fleet[1].connect()
@@ -276,9 +274,9 @@ def ask_for(fleet: Fleet, keys: list[str], looks: int) -> None:
         fleet.pass_time(RAFT_TICK_MS)
 
 
-def test_a_shard_that_has_too_much_to_do_is_divided_where_half_of_it_is_on_either_side(fleet: Fleet) -> None:
+def test_an_overloaded_shard_is_split_at_its_load_median(fleet: Fleet) -> None:
     for world in fleet.worlds.values():
-        world.node.settings.auto_split_load = 10 * len(KEYS)  # half of what is asked for
+        world.node.settings.auto_split_load = 10 * len(KEYS)  # half of the requests
     keys = [key for key in KEYS if key_slot(key.encode()) < 6000]
     ask_for(fleet, KEYS, BUSY_LOOKS - 2)
     assert owners(fleet) == [16384], "it does not last yet"
@@ -294,22 +292,22 @@ def test_a_shard_that_has_too_much_to_do_is_divided_where_half_of_it_is_on_eithe
     assert len(owners(fleet)) == 2
 
 
-def test_a_shard_whose_load_is_one_slots_is_left_as_it_is(fleet: Fleet, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_shard_with_a_single_hot_slot_is_not_split(fleet: Fleet, caplog: pytest.LogCaptureFixture) -> None:
     for world in fleet.worlds.values():
         world.node.settings.auto_split_load = 10
     ask_for(fleet, ["one"] * 5, BUSY_LOOKS + 2)
     assert owners(fleet) == [16384]
-    assert "most of them for one slot" in caplog.text
+    assert "one slot has most of the load" in caplog.text
 
 
 def table_of_two() -> Table:
-    """A table whose first shard has the slots up to 8191."""
+    """Metadata in which the first shard owns slots 0 to 8191."""
     table = Table().after(Found({NodeId(1): NodeRecord("10.0.0.1:7000")}, 2))
     return structs.replace(table, level=MOVES)
 
 
 def test_a_part_whose_ranges_overlap_moves_just_their_slots() -> None:
-    """Nodes of all versions apply one log, so they must agree also on an entry that none of them would propose."""
+    """All versions apply the same log, so they must agree even on entries that none would propose."""
     table = table_of_two().after(SplitShard(GroupId(1), (((0, 4), (0, 1)),), 0))
     assert [move.slots for move in table.moves.values()] == [((0, 4),)]
 
@@ -320,7 +318,7 @@ def test_a_part_that_names_no_slots_is_refused_and_stops_no_node(part: SlotRange
         table_of_two().after(SplitShard(GroupId(1), (part,), 0))
 
 
-def test_what_older_versions_would_not_read_of_a_merge_or_a_split_counts_only_when_none_of_them_is_left() -> None:
+def test_new_merge_and_split_fields_take_effect_only_when_no_older_node_remains() -> None:
     old, new = table_of_two(), structs.replace(table_of_two(), level=FRESH_PLANS)
     merge = MoveSlots(((9000, 9000),), GroupId(1), emptied=GroupId(2))
     assert [table.after(merge).moves[1].slots for table in (old, new)] == [((9000, 9000),), ((8192, 16383),)]

@@ -1,4 +1,4 @@
-"""Moves rest between their pieces of work while a node is busy, and only then."""
+"""Migrations are throttled only while a node is busy."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from support.shards import fleet_of_four
 from support.world import World
 
 
-def test_a_busy_node_rests_as_long_as_it_is_told_and_goes_on_at_once_when_its_clients_are_gone() -> None:
+def test_a_busy_node_throttles_as_configured_and_resumes_when_load_stops() -> None:
     pace = MovePace(World(move_rest=40).node.settings)
     pace.look(5000, 1000)
     assert not pace.is_quiet()
@@ -27,10 +27,10 @@ def test_a_busy_node_rests_as_long_as_it_is_told_and_goes_on_at_once_when_its_cl
     assert all(map(pace.take_turn, range(3000, 3100)))
 
 
-def test_a_move_hurries_until_it_is_faster_than_the_clients_that_change_its_keys(
+def test_a_migration_speeds_up_until_it_outpaces_client_writes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """They change three keys in the time of one part, which has one."""
+    """Clients change three keys for each one-key chunk."""
     monkeypatch.setattr(chunks, "PART_KEYS", 1)
     monkeypatch.setattr(throttle, "BUSY_A_SECOND", 0)
     monkeypatch.setattr(task, "FEW_CHANGES", 4)
@@ -53,7 +53,7 @@ def test_a_move_hurries_until_it_is_faster_than_the_clients_that_change_its_keys
         if fleet[2].node.config.table.ended:
             break
     assert hastes >= {0, 1, 2}
-    assert fleet[2].node.config.table.ended[-1].end.keys < 8 * len(keys)  # without haste, 20 times all
+    assert fleet[2].node.config.table.ended[-1].end.keys < 8 * len(keys)  # without the speed-up, 20 times the key count
 
 
 def test_a_node_that_was_idle_for_an_hour_is_busy_as_soon_as_clients_come() -> None:
@@ -64,8 +64,8 @@ def test_a_node_that_was_idle_for_an_hour_is_busy_as_soon_as_clients_come() -> N
     assert pace.is_quiet()
 
 
-def test_a_node_that_only_follows_is_busy_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    """While it works for a move in long pieces, the leaders wait for its acknowledgements."""
+def test_follower_traffic_also_counts_as_busy(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Long migration steps on a follower delay its acknowledgements to the leaders."""
     fleet = fleet_of_four()
     say(fleet, fleet[2].connect(), *[f"SET key-{number} v" for number in range(1000)])
     fleet.pass_time(RAFT_TICK_MS)
@@ -79,13 +79,14 @@ def test_a_node_that_only_follows_is_busy_too(monkeypatch: pytest.MonkeyPatch) -
 
 
 @pytest.mark.parametrize("is_sealed", [False, True])
-def test_a_move_that_is_sealed_or_cancelled_waits_for_no_count(
+def test_a_sealed_or_cancelled_migration_does_not_wait_for_the_key_count(
     monkeypatch: pytest.MonkeyPatch, is_sealed: bool
 ) -> None:
-    """After a start, to count takes seconds, for which the slots would stay shut."""
+    """Counting takes seconds after a restart, and the slots would stay frozen meanwhile."""
     fleet = fleet_of_four()
     monkeypatch.setattr(Keyspace, "count_slots", lambda *_: True)
-    monkeypatch.setattr("redraft.node.migration.throttle.MovePace.is_quiet", lambda _: False)  # else it never rests
+    # otherwise it never pauses
+    monkeypatch.setattr("redraft.node.migration.throttle.MovePace.is_quiet", lambda _: False)
     fleet[3].node.changes.ask(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
     fleet.pass_time(10 * RAFT_TICK_MS)
     assert not fleet[2].node.moving.progress

@@ -1,5 +1,5 @@
-"""A node whose disk was put back to an older copy is recognised by what the others remember of it, does not vote or
-count until it has caught up, and is an ordinary member then. Nothing that was acknowledged is lost."""
+"""Peers detect a rolled-back disk by their watermarks. The amnesiac node neither votes nor counts towards a quorum
+until it has caught up, and no acknowledged write is lost."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from support.shards import know_each_other
 
 
 def write(fleet: Fleet, name: str, count: int) -> None:
-    """So many writes, each acknowledged."""
+    """Make the given number of acknowledged writes."""
     client = fleet[fleet.leader()].connect()
     for number in range(count):
         assert say(fleet, client, f"SET {name}{number} {number}") == [b"OK"]
@@ -32,7 +32,7 @@ def write(fleet: Fleet, name: str, count: int) -> None:
 
 
 def read_all(fleet: Fleet, name: str, count: int) -> None:
-    """They are all there."""
+    """Assert that all the writes are present."""
     client = fleet[fleet.leader()].connect()
     for number in range(count):
         assert say(fleet, client, f"GET {name}{number}") == [b"%d" % number]
@@ -40,7 +40,7 @@ def read_all(fleet: Fleet, name: str, count: int) -> None:
 
 
 def states(fleet: Fleet) -> list[tuple[int, bool]]:
-    """Of each node that is up: what it has applied, and whether it is forgetful."""
+    """Return each running node's applied index and whether it is amnesiac."""
     up = [world.node for node, world in fleet.worlds.items() if node not in fleet.down]
     return [(node.sides[0].shard.applied.index, bool(node.memory.forgotten())) for node in up]
 
@@ -51,12 +51,12 @@ def forgetful_members(fleet: Fleet, of: int) -> list[int]:
 
 
 def all_alike(fleet: Fleet) -> None:
-    """All nodes are ordinary members that have applied the same."""
+    """Check that no node is amnesiac and all have applied the same entries."""
     assert len(set(states(fleet))) == 1, states(fleet)
     assert not states(fleet)[0][1]
 
 
-def test_a_node_that_is_put_back_beside_its_leader_catches_up_and_counts_again(
+def test_a_rolled_back_follower_catches_up_and_counts_again(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.WARNING)
@@ -71,8 +71,8 @@ def test_a_node_that_is_put_back_beside_its_leader_catches_up_and_counts_again(
     fleet.start(3)
     fleet.pass_time(50)
     said = [record.message for record in caplog.records]
-    assert sum("this node has forgotten" in each and "shard 1" in each for each in said) == 1
-    assert any("node 3 has forgotten" in each for each in said)
+    assert sum("this node has lost acknowledged state" in each and "shard 1" in each for each in said) == 1
+    assert any("node 3 has lost acknowledged state" in each for each in said)
     fleet.pass_time(1000)
     all_alike(fleet)
     assert any("node 3 has caught up in shard 1" in each for each in [record.message for record in caplog.records])
@@ -82,8 +82,8 @@ def test_a_node_that_is_put_back_beside_its_leader_catches_up_and_counts_again(
     read_all(fleet, "c", 10)
 
 
-def test_a_node_that_was_started_since_the_copy_is_known_by_that(caplog: pytest.LogCaptureFixture) -> None:
-    """Node 2 was down while nodes 1 and 3 acknowledged, and knows only that node 3 was started once more."""
+def test_a_rollback_is_detected_by_the_boot_epoch(caplog: pytest.LogCaptureFixture) -> None:
+    """Node 2 was down while nodes 1 and 3 committed writes, and knows only that node 3 restarted."""
     fleet = Fleet(3)
     fleet.elect(1)
     write(fleet, "a", 10)
@@ -101,7 +101,7 @@ def test_a_node_that_was_started_since_the_copy_is_known_by_that(caplog: pytest.
     fleet.pass_time(10_000)
     assert not any(world.node.sides[0].serves for world in fleet.worlds.values() if world.node.id != 1)
     assert forgetful_members(fleet, 2) == [3] == forgetful_members(fleet, 3)
-    assert "waits for node 1, which may know more" in fleet[3].node.memory.status()
+    assert "is waiting for node 1, which may have newer data" in fleet[3].node.memory.status()
     fleet.start(1)
     fleet.pass_time(5000)
     read_all(fleet, "b", 20)
@@ -112,7 +112,7 @@ def test_a_node_that_was_started_since_the_copy_is_known_by_that(caplog: pytest.
     assert fleet[3].node.memory.status() == ""
 
 
-def test_a_copy_knows_by_itself_that_it_is_one(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_node_detects_that_its_directory_is_a_copy(caplog: pytest.LogCaptureFixture) -> None:
     """Node 1 alone knows what node 3 acknowledged after the copy was made, and is down."""
     fleet = Fleet(3)
     for node in fleet.worlds:
@@ -131,7 +131,7 @@ def test_a_copy_knows_by_itself_that_it_is_one(caplog: pytest.LogCaptureFixture)
     fleet.start(2)
     fleet.start(3)
     fleet.pass_time(10_000)
-    assert "is a copy of this node's" in caplog.text
+    assert "the data directory is a copy" in caplog.text
     assert not any(fleet[node].node.sides[0].serves for node in (2, 3))
     fleet.start(1)
     fleet.pass_time(5000)
@@ -145,7 +145,7 @@ def test_a_copy_knows_by_itself_that_it_is_one(caplog: pytest.LogCaptureFixture)
     assert not fleet[3].node.memory.forgotten()
 
 
-def test_a_cluster_whose_disks_were_all_copied_goes_on() -> None:
+def test_a_cluster_recovers_when_all_its_disks_are_copies() -> None:
     fleet = Fleet(3)
     for node in fleet.worlds:
         fleet[node].born_ns = node
@@ -164,8 +164,8 @@ def test_a_cluster_whose_disks_were_all_copied_goes_on() -> None:
     all_alike(fleet)
 
 
-def test_a_vote_of_a_node_that_is_put_back_while_it_ran_does_not_elect_who_lacks_what_it_acknowledged() -> None:
-    """Node 2 had heard of what node 3 acknowledged, and does not have it."""
+def test_a_rolled_back_node_cannot_elect_a_candidate_that_lacks_its_lost_entries() -> None:
+    """Node 2 knows node 3's watermark but lacks the entries."""
     fleet = Fleet(3)
     fleet.elect(1)
     write(fleet, "a", 10)
@@ -190,7 +190,7 @@ def test_a_vote_of_a_node_that_is_put_back_while_it_ran_does_not_elect_who_lacks
     all_alike(fleet)
 
 
-def test_a_forgetful_node_that_is_started_again_has_not_forgotten_that_it_is_one() -> None:
+def test_the_amnesiac_state_survives_a_restart() -> None:
     fleet = Fleet(3)
     fleet.elect(1)
     write(fleet, "a", 10)
@@ -217,7 +217,7 @@ def test_a_forgetful_node_that_is_started_again_has_not_forgotten_that_it_is_one
     all_alike(fleet)
 
 
-def test_nodes_that_lost_nothing_are_not_taken_for_forgetful() -> None:
+def test_nodes_that_lost_nothing_are_not_marked_amnesiac() -> None:
     fleet = Fleet(3)
     fleet.elect(1)
     for turn in range(6):
@@ -233,7 +233,7 @@ def test_nodes_that_lost_nothing_are_not_taken_for_forgetful() -> None:
     all_alike(fleet)
 
 
-def test_of_two_nodes_the_one_that_forgot_votes_for_the_one_that_did_not() -> None:
+def test_in_a_two_node_cluster_the_amnesiac_votes_for_the_intact_node() -> None:
     fleet = Fleet(2)
     fleet.elect(1)
     write(fleet, "a", 10)
@@ -253,7 +253,7 @@ def test_of_two_nodes_the_one_that_forgot_votes_for_the_one_that_did_not() -> No
     all_alike(fleet)
 
 
-def test_a_leader_that_is_put_back_does_not_lead_by_its_old_log() -> None:
+def test_a_rolled_back_leader_does_not_lead_with_its_old_log() -> None:
     fleet = Fleet(2)
     fleet.elect(1)
     write(fleet, "a", 10)
@@ -270,7 +270,7 @@ def test_a_leader_that_is_put_back_does_not_lead_by_its_old_log() -> None:
     all_alike(fleet)
 
 
-def test_where_most_have_forgotten_the_best_log_goes_on_and_it_is_said(caplog: pytest.LogCaptureFixture) -> None:
+def test_an_amnesiac_majority_continues_with_the_best_log_and_reports_it(caplog: pytest.LogCaptureFixture) -> None:
     """As after a power cut of all nodes with appendfsync everysec; one of them does not come back."""
     fleet = Fleet(3, appendfsync="everysec")
     fleet.elect(1)
@@ -295,13 +295,12 @@ def test_where_most_have_forgotten_the_best_log_goes_on_and_it_is_said(caplog: p
     write(fleet, "d", 1)
     fleet.pass_time(1000)
     all_alike(fleet)
-    assert "is lost" in fleet[1].node.memory.status()
-    assert any("most voters of shard 1 may have forgotten" in record.message for record in caplog.records)
+    assert "writes are lost" in fleet[1].node.memory.status()
+    assert any("voters of shard 1 may have lost" in record.message for record in caplog.records)
 
 
-def test_those_whose_disks_were_put_back_wait_for_who_is_being_restarted() -> None:
-    """Most have forgotten something, and not just the last second: the third has it all, and its machine takes a
-    minute."""
+def test_rolled_back_nodes_wait_for_a_restarting_node() -> None:
+    """A majority lost more than the last second. The third node has everything, but takes a minute to restart."""
     fleet = Fleet(3, node_gone_after=600)
     for node in (1, 2, 3):
         fleet.kill(node)
@@ -320,7 +319,7 @@ def test_those_whose_disks_were_put_back_wait_for_who_is_being_restarted() -> No
         fleet.start(node)
     fleet.pass_time(60_000)
     assert not any(fleet[node].node.sides[0].serves for node in (1, 2))
-    assert "waits for node 3, which may know more" in fleet[1].node.memory.status()
+    assert "is waiting for node 3, which may have newer data" in fleet[1].node.memory.status()
     remembered = fleet[3].copy()
     fleet.start(3)
     fleet.pass_time(10_000)
@@ -337,10 +336,10 @@ def test_those_whose_disks_were_put_back_wait_for_who_is_being_restarted() -> No
     remembered()
     fleet.pass_time(602_000)
     write(fleet, "c", 1)
-    assert "is lost" in fleet[1].node.memory.status(), "it is gone for good"
+    assert "writes are lost" in fleet[1].node.memory.status(), "it is gone for good"
 
 
-def test_where_all_have_forgotten_a_little_all_go_on_with_the_best_log() -> None:
+def test_the_best_log_wins_when_every_node_lost_a_little() -> None:
     fleet = Fleet(3)
     fleet.elect(1)
     write(fleet, "a", 10)
@@ -366,8 +365,8 @@ def test_where_all_have_forgotten_a_little_all_go_on_with_the_best_log() -> None
     all_alike(fleet)
 
 
-def test_nodes_that_tell_nothing_of_themselves_are_believed_as_before(monkeypatch: pytest.MonkeyPatch) -> None:
-    """They are of an older version."""
+def test_nodes_that_send_no_watermarks_are_trusted(monkeypatch: pytest.MonkeyPatch) -> None:
+    """They run an older version."""
     take_frames = Peers.take_frames
 
     def without_standings(self: Peers, word: Callable[[], ClockWord]) -> list[tuple[NodeId, bytes]]:
@@ -389,8 +388,8 @@ def test_nodes_that_tell_nothing_of_themselves_are_believed_as_before(monkeypatc
     read_all(fleet, "b", 5)
 
 
-def test_most_of_one_half_do_not_go_on_without_those_who_remember_in_the_other() -> None:
-    """Node 4 is being added. Two of the three voters before that have forgotten, but no majority of the four."""
+def test_an_amnesiac_majority_of_one_joint_config_half_waits_for_the_other_half() -> None:
+    """Node 4 is being added. Two of the three old voters are amnesiac, which is not a majority of four."""
     fleet = Fleet(4, outgoing=(1, 2, 3))
     fleet.elect(1)
     write(fleet, "a", 10)
@@ -419,9 +418,9 @@ def test_most_of_one_half_do_not_go_on_without_those_who_remember_in_the_other()
     all_alike(fleet)
 
 
-def test_who_is_being_removed_is_heard_as_long_as_that_is_not_committed() -> None:
-    """Node 2 led after node 1, which has not noticed, with the vote that node 3 has forgotten; and has what node 3
-    acknowledged to it. Then people have node 1 remove it."""
+def test_a_node_stays_in_the_recovery_quorum_until_its_removal_commits() -> None:
+    """Unnoticed by node 1, node 2 was elected with a vote that node 3 has lost, and holds entries that node 3
+    acknowledged. An operator then asks node 1 to remove node 2."""
     fleet = Fleet(3)
     fleet.elect(1)
     write(fleet, "a", 10)
@@ -449,8 +448,8 @@ def test_who_is_being_removed_is_heard_as_long_as_that_is_not_committed() -> Non
     assert say(fleet, fleet[fleet.leader()].connect(), "GET b") == [b"1"]
 
 
-def test_nobody_waits_for_who_was_removed_since_the_copy() -> None:
-    """The one that was put back knows of that only from the other that is left."""
+def test_recovery_does_not_wait_for_a_node_removed_since_the_copy() -> None:
+    """The rolled-back node can learn of the removal only from its remaining peer."""
     fleet = Fleet(3)
     fleet.elect(2)
     write(fleet, "a", 10)
@@ -475,8 +474,8 @@ def test_nobody_waits_for_who_was_removed_since_the_copy() -> None:
     all_alike(fleet)
 
 
-def test_a_leader_that_is_put_back_right_after_it_has_removed_a_node_does_not_wait_for_that_one() -> None:
-    """The only other node has the entry that strikes it out, and has not heard that this is committed."""
+def test_a_leader_rolled_back_just_after_a_removal_does_not_wait_for_that_node() -> None:
+    """The only other node has the removal entry, but does not know that it is committed."""
     fleet = Fleet()
     fleet.elect(1)
     fleet.pass_time(1000)
@@ -499,8 +498,8 @@ def test_a_leader_that_is_put_back_right_after_it_has_removed_a_node_does_not_wa
     all_alike(fleet)
 
 
-def test_a_node_that_is_started_again_while_it_catches_up_does_so_in_an_idle_group() -> None:
-    """Its leader has its acknowledgement of everything already, from the process before, and would send no more."""
+def test_a_node_restarted_during_catch_up_finishes_it_in_an_idle_group() -> None:
+    """The previous process acknowledged everything, so the leader would send nothing more."""
     fleet = Fleet(3)
     fleet.elect(1)
     put_back = fleet[3].copy()
@@ -512,7 +511,7 @@ def test_a_node_that_is_started_again_while_it_catches_up_does_so_in_an_idle_gro
     fleet.start(3)
     fleet.pass_time(300)
     assert fleet[3].node.sides[0].shard.raft.forgetful
-    fleet[3].restart()  # the leader does not hear that the link has ended before it has a new one
+    fleet[3].restart()  # the leader sees the new link before it sees the old one close
     fleet.heal()
     fleet[1].node.memory.on_link_opened(NodeId(3))
     fleet[3].node.on_link_opened(NodeId(1))
@@ -520,7 +519,7 @@ def test_a_node_that_is_started_again_while_it_catches_up_does_so_in_an_idle_gro
     all_alike(fleet)
 
 
-def test_a_lease_does_not_rest_on_a_node_that_has_forgotten_its_promise() -> None:
+def test_a_lease_does_not_rely_on_an_amnesiac_node() -> None:
     fleet = Fleet(3, election_timeout=300)
     fleet.elect(1)
     write(fleet, "a", 1)
@@ -546,15 +545,15 @@ def test_a_lease_does_not_rest_on_a_node_that_has_forgotten_its_promise() -> Non
 
 
 def damage_unapplied(fleet: Fleet, node: int) -> None:
-    """A node's store tells it that its first unapplied entry cannot be read."""
+    """Make a node's log store report its first unapplied entry as unreadable."""
     index = Index(fleet[node].node.sides[0].shard.applied.index + 1)
     assert index <= fleet[node].node.sides[0].shard.raft.last_index
-    fleet[node].node.log_repair.on_damaged("the data is damaged", {FIRST_SHARD_GROUP: Gap(index, index)})
+    fleet[node].node.log_repair.on_damaged("the data is corrupt", {FIRST_SHARD_GROUP: Gap(index, index)})
     fleet[node].node.log_repair.on_replaced()
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_node_that_drops_an_acknowledged_entry_elects_nobody_who_lacks_it(*, restarts: bool) -> None:
+def test_a_node_that_drops_an_acknowledged_entry_elects_no_candidate_without_it(*, restarts: bool) -> None:
     fleet = Fleet(3)
     fleet.elect(1)
     fleet.pass_time(200)
@@ -578,7 +577,7 @@ def test_a_node_that_drops_an_acknowledged_entry_elects_nobody_who_lacks_it(*, r
     read_all(fleet, "a", 1)
 
 
-def test_a_leader_that_drops_an_entry_leads_no_more_and_gets_it_from_the_next() -> None:
+def test_a_leader_that_drops_an_entry_steps_down_and_gets_it_from_the_new_leader() -> None:
     fleet = Fleet(3)
     fleet.elect(1)
     client = fleet[1].connect()
@@ -594,7 +593,7 @@ def test_a_leader_that_drops_an_entry_leads_no_more_and_gets_it_from_the_next() 
 
 
 def two_voters_and_a_learner() -> tuple[Fleet, Callable[[], None]]:
-    """Node 1 leads and node 3 learns; and what puts the disk of node 1 back to before some writes named `a`."""
+    """Set up leader 1 and learner 3, and a function that rolls node 1's disk back to before the writes named `a`."""
     fleet = Fleet(3, auto_rebalance=False)
     fleet.elect(1)
     know_each_other(fleet)
@@ -610,8 +609,8 @@ def two_voters_and_a_learner() -> tuple[Fleet, Callable[[], None]]:
     return fleet, put_back
 
 
-def test_one_of_two_voters_commits_nothing_with_a_third_of_whom_the_other_has_not_heard() -> None:
-    """If it forgot that, nobody would ask the third (seed 460986)."""
+def test_one_of_two_voters_cannot_commit_with_a_third_unknown_to_the_other() -> None:
+    """If that voter lost its state, recovery would not consult the third."""
     fleet, put_back = two_voters_and_a_learner()
     fleet.cut(2)
     fleet[1].node.placing.look_soon()
@@ -628,7 +627,7 @@ def test_one_of_two_voters_commits_nothing_with_a_third_of_whom_the_other_has_no
     assert fleet[3].node.sides[0].shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
 
 
-def test_a_voter_is_added_at_once_while_a_node_is_of_a_version_that_knows_no_other_way() -> None:
+def test_a_voter_is_added_in_one_step_while_an_older_node_requires_it() -> None:
     with mock.patch("redraft.node.placement.reconciler.WITNESSES", NEWEST + 1):
         fleet, _ = two_voters_and_a_learner()
         with mock.patch.object(Placing, "_place"):
@@ -640,8 +639,8 @@ def test_a_voter_is_added_at_once_while_a_node_is_of_a_version_that_knows_no_oth
     assert fleet[3].node.sides[0].shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
 
 
-def test_a_new_cluster_adds_no_voter_without_witnesses_while_a_founder_has_not_announced_its_version() -> None:
-    """It is below the feature level for that only because it does not know better yet (seed 468636)."""
+def test_adding_a_voter_needs_witnesses_while_an_initial_member_version_is_unknown() -> None:
+    """The cluster is below the required feature level only because a member has not announced its version."""
     fleet = Fleet(3, auto_rebalance=False)
     raft = fleet[1].node.sides[0].shard.raft
     with deaf(fleet[2].node.config.raft):
@@ -678,7 +677,7 @@ def admit(fleet: Fleet, node: int) -> None:
     fleet.pass_time(5000)
 
 
-def test_no_removal_waits_behind_a_voter_that_waits_for_a_founder() -> None:
+def test_a_promotion_waiting_for_an_initial_member_does_not_block_removals() -> None:
     fleet = fleet_without_a_founder()
     admit(fleet, 4)
     admit(fleet, 5)
@@ -688,7 +687,7 @@ def test_no_removal_waits_behind_a_voter_that_waits_for_a_founder() -> None:
     assert fleet[1].node.config.raft.conf.voters == (1, 3, 4, 5)
 
 
-def test_a_node_that_joins_right_after_the_removal_of_an_absent_founder_becomes_a_voter() -> None:
+def test_a_node_joining_just_after_an_absent_initial_member_is_removed_is_promoted() -> None:
     fleet = fleet_without_a_founder()
     change_table(fleet, Retire(NodeId(3)))
     while 3 in fleet[1].node.config.table.nodes:
@@ -698,8 +697,8 @@ def test_a_node_that_joins_right_after_the_removal_of_an_absent_founder_becomes_
     assert fleet[1].node.config.table.level == NEWEST
 
 
-def test_who_has_forgotten_a_vote_for_a_voter_of_whom_nobody_else_knows_gives_none_in_that_term() -> None:
-    """Seeds 468971 and 469557."""
+def test_a_node_that_lost_its_vote_for_an_unknown_voter_does_not_vote_in_that_term() -> None:
+    """Regression test for a failure found in simulation."""
     fleet, _ = two_voters_and_a_learner()
     put_back = fleet[1].copy()
     write(fleet, "b", 10)
@@ -733,7 +732,7 @@ def test_a_promotion_is_answered_when_the_next_change_can_be_made() -> None:
     assert fleet[1].node.sides[0].shard.raft.applied_conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
 
 
-def test_two_that_have_forgotten_are_no_majority_if_a_better_log_has_five_voters() -> None:
+def test_two_amnesiacs_are_not_a_majority_if_a_better_log_has_five_voters() -> None:
     """Their own logs have three. Node 3 knows of all five, and lacks a write that nodes 4 and 5 have."""
     fleet = Fleet(5, auto_rebalance=False, node_gone_after=2)
     fleet.elect(1)
@@ -761,7 +760,7 @@ def test_two_that_have_forgotten_are_no_majority_if_a_better_log_has_five_voters
     read_all(fleet, "a", 1)
 
 
-def test_who_has_forgotten_that_a_voter_became_a_learner_does_not_wait_for_a_log_like_that_one_s() -> None:
+def test_an_amnesiac_that_lost_a_demotion_need_not_match_the_log_of_the_learner() -> None:
     """The learner has an entry more than the other voter, and cannot be elected."""
     fleet = Fleet(3, auto_rebalance=False)
     fleet.elect(1)

@@ -1,4 +1,5 @@
-"""Founding by a list: who has forgotten what it promised founds nothing, who has not met all others does nothing."""
+"""Bootstrap from a member list: a wiped node cannot bootstrap again, and no node starts before contacting all
+others."""
 
 from __future__ import annotations
 
@@ -15,7 +16,7 @@ from support.world import World
 
 
 class Founders:
-    """Three nodes that begin with one list; their links are made by greetings."""
+    """Three nodes with the same member list, linked by real handshakes."""
 
     def __init__(self) -> None:
         self.fleet = Fleet()
@@ -32,7 +33,7 @@ class Founders:
         node.founding.begin(others, lambda: self.founded.append(number))
 
     def wipe(self, number: int) -> None:
-        """Its directory is emptied, and it is started by its old command."""
+        """Wipe a node's directory and restart it with its original command line."""
         world = self.fleet[number]
         fresh = Fleet()[number]
         world.log, world.config_log, world.image = fresh.log, fresh.config_log, fresh.image
@@ -62,7 +63,7 @@ def roles(fleet: Fleet) -> list[Role]:
     return [fleet[number].node.sides[0].shard.raft.role for number in (1, 2, 3) if NodeId(number) not in fleet.down]
 
 
-def test_founders_that_have_all_met_elect_a_leader() -> None:
+def test_initial_members_elect_a_leader_once_all_have_connected() -> None:
     founders = Founders()
     fleet = founders.fleet
     fleet.pass_time(3000)
@@ -73,8 +74,8 @@ def test_founders_that_have_all_met_elect_a_leader() -> None:
     assert fleet.leader() in (1, 2, 3)
 
 
-def test_two_of_three_founders_do_nothing() -> None:
-    """A majority of the list would do for an election; but the third may know better."""
+def test_two_of_three_initial_members_do_not_bootstrap() -> None:
+    """Two would suffice for an election, but the third may know that the cluster already exists."""
     founders = Founders()
     fleet = founders.fleet
     fleet.kill(3)
@@ -91,9 +92,9 @@ def test_two_of_three_founders_do_nothing() -> None:
     assert fleet.leader()
 
 
-def test_a_founder_that_another_has_come_to_is_known_to_it() -> None:
-    """Node 3 cannot reach node 1, and need not: else it would stand still for ever once node 1 is gone, beside one that
-    has what was acknowledged."""
+def test_an_inbound_connection_counts_as_contact() -> None:
+    """Node 3 cannot dial node 1. If that were required, losing node 1 would block it forever, although its other peer
+    has all acknowledged writes."""
     founders = Founders()
     fleet = founders.fleet
     for caller, answerer in ((1, 2), (1, 3), (2, 3)):
@@ -106,7 +107,7 @@ def test_a_founder_that_another_has_come_to_is_known_to_it() -> None:
     assert say(fleet, fleet[fleet.leader()].connect(), "GET k") == [b"v"]
 
 
-def test_two_founders_that_were_emptied_elect_nobody_and_the_third_tells_them() -> None:
+def test_two_wiped_members_elect_no_leader_and_the_third_rejects_them() -> None:
     founders = Founders()
     fleet = founders.fleet
     founders.meet(1, 2, 3)
@@ -121,12 +122,12 @@ def test_two_founders_that_were_emptied_elect_nobody_and_the_third_tells_them() 
     assert roles(fleet) == [Role.FOLLOWER] * 2
     fleet.start(1)
     for number in (2, 3):
-        with pytest.raises(OutcastError, match=f"node 1 says: node {number} has other data than it had"):
+        with pytest.raises(OutcastError, match=f"node 1 says: node {number} has a different data directory"):
             founders.greet(number, 1)
 
 
-def test_an_emptied_founder_shows_nobody_that_it_has_nothing() -> None:
-    """Not even where old data would do."""
+def test_a_wiped_member_serves_no_empty_reads() -> None:
+    """This includes stale reads."""
     founders = Founders()
     reader = founders.fleet[1].connect()
     assert reader("READONLY") == b"OK"
@@ -138,8 +139,8 @@ def test_an_emptied_founder_shows_nobody_that_it_has_nothing() -> None:
     assert reader.replies() == [None]
 
 
-def test_one_founder_that_was_emptied_takes_no_part_before_all_have_let_it_in() -> None:
-    """Not even for a leader that it hears, and that does not know it: one of the list does."""
+def test_a_wiped_member_stays_inactive_until_all_peers_accept_it() -> None:
+    """It even ignores a leader that does not recognize it, because another listed member does."""
     founders = Founders()
     fleet = founders.fleet
     founders.meet(1, 2, 3)
@@ -153,8 +154,8 @@ def test_one_founder_that_was_emptied_takes_no_part_before_all_have_let_it_in() 
         founders.greet(3, 2)
 
 
-def test_who_takes_part_later_than_the_others_has_heard_what_they_were_then(caplog: pytest.LogCaptureFixture) -> None:
-    """It would else know their promises by their votes alone, and take those of their first lives for forgotten."""
+def test_a_member_that_starts_late_has_the_current_watermarks_of_its_peers(caplog: pytest.LogCaptureFixture) -> None:
+    """Otherwise it would know only their votes, and treat the state from their first boot as lost."""
     fleet = Fleet()
     third = fleet[3].node
     third.founding.begin([NodeId(1)], lambda: None)
@@ -163,27 +164,27 @@ def test_who_takes_part_later_than_the_others_has_heard_what_they_were_then(capl
     fleet.elect(3)
     fleet.pass_time(200)
     assert not any(fleet[node].node.memory.is_forgetful(NodeId(other)) for node in (1, 2, 3) for other in (1, 2, 3))
-    assert "has forgotten" not in caplog.text
+    assert "has lost acknowledged state" not in caplog.text
 
 
-def test_who_was_told_of_nodes_that_cannot_be_met_says_what_to_do() -> None:
+def test_unreachable_initial_members_are_reported_with_advice() -> None:
     world = World()
     client = world.connect()
     command = "REDRAFT FOUND 1 1=a:1,2=b:1 1 1"
     [error] = client.pipeline(command)
-    assert "this node is of another cluster" in str(error)
+    assert "this node belongs to another cluster" in str(error)
     world.node.founding.begin([NodeId(2)], lambda: None)
     [error] = client.pipeline(command)
-    assert "waits for those: start it anew on an empty directory if that was a mistake" in str(error)
+    assert "already bootstrapping with different members or shards" in str(error)
 
 
-def test_who_is_of_a_cluster_joins_no_other() -> None:
+def test_a_cluster_member_does_not_join_another_cluster() -> None:
     [error] = World().connect().pipeline("REDRAFT INVITE 10.0.0.1:6379")
-    assert str(error).startswith("ERR this is node 1 of a cluster already: who joins was started with --await-cluster")
+    assert str(error).startswith("ERR this is already node 1 of a cluster: start a new node with --await-cluster")
 
 
-def test_a_founder_that_has_not_noted_the_founding_does_not_wait_for_one_that_was_removed_since() -> None:
-    """Its disk was put back to before it had met all, or it had stopped just then."""
+def test_a_member_with_no_bootstrap_record_does_not_wait_for_a_removed_node() -> None:
+    """Its disk was rolled back to before it had contacted all members, or it stopped at that point."""
     fleet = Fleet()
     fleet.elect(1)
     fleet.pass_time(1000)

@@ -1,5 +1,4 @@
-"""Who is let in as another node: not a second copy of a directory, not who nobody has admitted, not who is older than
-the cluster, not who only knows what anybody can know."""
+"""Fencing rejects cloned directories, non-members, outdated versions and peers without the secret."""
 
 from __future__ import annotations
 
@@ -27,7 +26,7 @@ TWO, THREE = NodeId(2), NodeId(3)
 
 @pytest.fixture
 def fleet() -> Fleet:
-    """Three nodes, the first of which leads both groups; the cluster is founded."""
+    """A bootstrapped three-node cluster whose first node leads both groups."""
     fleet = Fleet()
     fleet.elect()
     fleet.pass_time(1000)
@@ -35,8 +34,9 @@ def fleet() -> Fleet:
 
 
 def node(number: int, run_id: str, incarnation: str = "same", **settings: object) -> World:
-    """A process that is that node, by its directory."""
-    members = SnapshotMeta(conf=ConfState(voters=(NodeId(1), TWO, THREE)))  # else it would found a cluster of its own
+    """A process whose directory identifies it as the given node."""
+    # otherwise it would bootstrap its own cluster
+    members = SnapshotMeta(conf=ConfState(voters=(NodeId(1), TWO, THREE)))
     world = World(node_id=number, start=members, **settings)
     world.node.door.introduction = Introduction(run_id)
     world.node.members.incarnation = incarnation
@@ -45,7 +45,7 @@ def node(number: int, run_id: str, incarnation: str = "same", **settings: object
 
 
 def pass_ticks(world: World, milliseconds: int, *speaking: Client, run_ids: dict[NodeId, str] | None = None) -> None:
-    """Time passes; those who speak are there: they echo beats, and say whom they hear."""
+    """Advance time while the given peers answer pings and report their connections."""
     for ticks in range(milliseconds // TICK_MS):
         world.clock.ns += TICK_MS * 1_000_000
         world.node.raft_tick()
@@ -57,7 +57,7 @@ def pass_ticks(world: World, milliseconds: int, *speaking: Client, run_ids: dict
 
 
 def answer_of(client: Client) -> str:
-    """What came, if one reply did."""
+    """Return the single reply, if there is one."""
     replies = client.replies()
     assert len(replies) <= 1
     return str(replies[0]) if replies else ""
@@ -66,7 +66,7 @@ def answer_of(client: Client) -> str:
 # Two copies of one directory.
 
 
-def test_the_second_copy_of_a_directory_is_told_to_stop_and_the_first_keeps_its_place(fleet: Fleet) -> None:
+def test_a_clone_is_told_to_stop_and_the_original_stays_connected(fleet: Fleet) -> None:
     here = fleet[1]
     first = greet(node(2, "first"), here)
     assert answer_of(first) == "b'OK'"
@@ -74,12 +74,12 @@ def test_the_second_copy_of_a_directory_is_told_to_stop_and_the_first_keeps_its_
     assert answer_of(second) == "", "it waits: the first may be gone without a word"
     pass_ticks(here, 2000, first)
     told = answer_of(second)
-    assert told.startswith(f"{OUTCAST}node 2 runs already, at 10.0.0.2:7000: of two copies of a directory only one may")
+    assert told.startswith(f"{OUTCAST}node 2 is already running at 10.0.0.2:7000; only one copy of a data directory")
     assert not first.closed
     assert here.node.inbound.link_of(TWO).run_id == "first"
 
 
-def test_an_outcast_stops_only_when_the_other_has_proved_who_it_is(fleet: Fleet) -> None:
+def test_a_rejected_node_stops_only_if_the_peer_has_authenticated(fleet: Fleet) -> None:
     call = Call(node(2, "second").node.caller, NodeId(1), b"FRAMES", b"n" * NONCE_BYTES)
     with pytest.raises(GreetingError):
         call.on_refused(f"{OUTCAST}says who it likes")
@@ -88,8 +88,8 @@ def test_an_outcast_stops_only_when_the_other_has_proved_who_it_is(fleet: Fleet)
         call.on_refused(f"{OUTCAST}it runs already")
 
 
-def test_who_is_silent_gives_way_to_a_later_life_and_is_refused_when_it_comes_back(fleet: Fleet) -> None:
-    """A machine that lost its power has left its connections open. Or it slept, and a copy was started meanwhile."""
+def test_a_silent_process_is_replaced_by_a_later_boot_and_rejected_on_return(fleet: Fleet) -> None:
+    """The host lost power and left its connections open, or a clone started while it was suspended."""
     here = fleet[1]
     silent = greet(node(2, "first"), here)
     second = greet(node(2, "second"), here)
@@ -102,14 +102,14 @@ def test_who_is_silent_gives_way_to_a_later_life_and_is_refused_when_it_comes_ba
     assert not second.closed
 
 
-def test_a_node_that_was_started_again_need_not_wait(fleet: Fleet) -> None:
+def test_a_restarted_node_is_admitted_immediately(fleet: Fleet) -> None:
     here = fleet[1]
     first = greet(node(2, "first"), here)
     first.hang_up()
     assert answer_of(greet(node(2, "second"), here)) == "b'OK'"
 
 
-def test_who_waits_is_let_in_as_soon_as_the_other_is_gone(fleet: Fleet) -> None:
+def test_a_waiting_process_is_admitted_once_the_old_one_disconnects(fleet: Fleet) -> None:
     here = fleet[1]
     first = greet(node(2, "first"), here)
     answer_of(first)
@@ -121,7 +121,7 @@ def test_who_waits_is_let_in_as_soon_as_the_other_is_gone(fleet: Fleet) -> None:
     here.node.check()
 
 
-def test_who_gives_up_waiting_leaves_nothing_behind(fleet: Fleet) -> None:
+def test_a_process_that_stops_waiting_leaks_no_state(fleet: Fleet) -> None:
     here = fleet[1]
     first = greet(node(2, "first"), here)
     greet(node(2, "second"), here).hang_up()
@@ -129,8 +129,8 @@ def test_who_gives_up_waiting_leaves_nothing_behind(fleet: Fleet) -> None:
     assert here.node.inbound.link_of(TWO).run_id == "first"
 
 
-def test_what_was_sent_while_this_node_slept_counts(fleet: Fleet) -> None:
-    """Time that passed for others alone is no silence: ticks are counted, and what has come is read between them."""
+def test_frames_received_during_a_local_pause_prove_liveness(fleet: Fleet) -> None:
+    """A local pause is not peer silence: silence is counted in ticks, and input is read between them."""
     here = fleet[1]
     first = greet(node(2, "first"), here)
     second = greet(node(2, "second"), here)
@@ -141,8 +141,8 @@ def test_what_was_sent_while_this_node_slept_counts(fleet: Fleet) -> None:
     assert answer_of(second).startswith(OUTCAST)
 
 
-def test_what_was_on_its_way_for_long_is_no_sign_of_life(fleet: Fleet) -> None:
-    """A node was started again, and what its last process has sent still comes: frames, and echoes of old beats."""
+def test_long_delayed_frames_do_not_prove_liveness(fleet: Fleet) -> None:
+    """After a node restarts, frames and old pongs from its previous process still arrive."""
     here = fleet[1]
     first = greet(node(2, "first"), here)
     pass_ticks(here, 1000, first)
@@ -154,7 +154,7 @@ def test_what_was_on_its_way_for_long_is_no_sign_of_life(fleet: Fleet) -> None:
     assert answer_of(second) == "b'OK'"
 
 
-def test_who_echoes_late_is_not_taken_for_silent_and_keeps_its_place(fleet: Fleet) -> None:
+def test_a_peer_with_slow_pongs_is_not_replaced(fleet: Fleet) -> None:
     here = fleet[1]
     first = greet(node(2, "first"), here)
     beats: list[int] = []
@@ -169,7 +169,7 @@ def test_who_echoes_late_is_not_taken_for_silent_and_keeps_its_place(fleet: Flee
     assert not first.closed
 
 
-def test_an_echo_of_an_earlier_process_s_beat_is_none(fleet: Fleet) -> None:
+def test_a_pong_for_an_earlier_process_is_ignored(fleet: Fleet) -> None:
     here = fleet[1]
     first = greet(node(2, "first"), here)
     second = greet(node(2, "second"), here)
@@ -181,7 +181,7 @@ def test_an_echo_of_an_earlier_process_s_beat_is_none(fleet: Fleet) -> None:
     assert answer_of(second) == "b'OK'"
 
 
-def test_a_link_that_gave_way_says_nothing_more(fleet: Fleet) -> None:
+def test_a_replaced_link_delivers_nothing_more(fleet: Fleet) -> None:
     here = fleet[1]
     first = greet(node(2, "first"), here)
     old = here.node.inbound.link_of(TWO)
@@ -191,31 +191,31 @@ def test_a_link_that_gave_way_says_nothing_more(fleet: Fleet) -> None:
     assert here.node.inbound.link_of(TWO).beat == 0
 
 
-def test_the_same_life_may_link_anew_at_once(fleet: Fleet) -> None:
+def test_the_same_process_can_reconnect_immediately(fleet: Fleet) -> None:
     here, there = fleet[1], node(2, "first")
     first = greet(there, here)
     assert answer_of(greet(there, here)) == "b'OK'"
     assert first.closed
 
 
-def test_a_second_copy_sends_no_snapshot(fleet: Fleet) -> None:
+def test_a_clone_cannot_send_a_snapshot(fleet: Fleet) -> None:
     here = fleet[1]
     here.node.door.receive_snapshot = lambda session, peer: pytest.fail("it was let in")
     speak(greet(node(2, "first"), here))
     told = answer_of(greet(node(2, "second"), here, b"SNAPSHOT"))
-    assert told == f"{REFUSED}node 2 runs twice: another process that is node 2 has a link to here"
+    assert told == f"{REFUSED}duplicate node 2: another process with id 2 is connected to this node"
 
 
-def test_who_dials_another_copy_than_that_which_has_a_link_does_not_speak_to_it(fleet: Fleet) -> None:
+def test_an_outbound_link_to_a_clone_of_the_connected_peer_is_not_used(fleet: Fleet) -> None:
     here = fleet[1]
     here.node.door.introduction = Introduction("one")
     speak(greet(node(2, "first"), here))
-    with pytest.raises(GreetingError, match="node 2 runs twice"):
+    with pytest.raises(GreetingError, match="duplicate node 2"):
         greet(here, node(2, "second"))
     greet(here, node(2, "first"))
 
 
-# Copies that are heard by different nodes.
+# Clones connected to different nodes.
 
 
 @pytest.fixture
@@ -226,17 +226,17 @@ def third(fleet: Fleet) -> Client:
     return link
 
 
-def test_a_copy_is_refused_also_by_who_does_not_hear_the_first(fleet: Fleet, third: Client) -> None:
+def test_a_clone_is_rejected_even_by_a_node_not_connected_to_the_original(fleet: Fleet, third: Client) -> None:
     here = fleet[1]
     speak(third, {TWO: "first"})
     second = greet(node(2, "second"), here)
     pass_ticks(here, 2400, third, run_ids={TWO: "first"})
     assert answer_of(second) == "", "what the third says may be of before"
     pass_ticks(here, 1000, third, run_ids={TWO: "first"})
-    assert answer_of(second).startswith(f"{OUTCAST}node 2 runs already")
+    assert answer_of(second).startswith(f"{OUTCAST}node 2 is already running")
 
 
-def test_who_is_heard_elsewhere_no_more_gives_way_at_once(fleet: Fleet, third: Client) -> None:
+def test_a_process_that_no_peer_reports_any_more_is_replaced_immediately(fleet: Fleet, third: Client) -> None:
     speak(third, {TWO: "first"})
     second = greet(node(2, "second"), fleet[1])
     assert answer_of(second) == ""
@@ -247,15 +247,15 @@ def test_who_is_heard_elsewhere_no_more_gives_way_at_once(fleet: Fleet, third: C
     assert THREE not in fleet[1].node.door._reports
 
 
-def test_what_who_is_silent_has_said_counts_no_more(fleet: Fleet, third: Client) -> None:
-    """The third may sleep, and the first be gone meanwhile."""
+def test_reports_from_a_silent_peer_are_ignored(fleet: Fleet, third: Client) -> None:
+    """The third node may be suspended, and the original may have exited since."""
     speak(third, {TWO: "first"})
     second = greet(node(2, "second"), fleet[1])
     pass_ticks(fleet[1], 2100)
     assert answer_of(second) == "b'OK'"
 
 
-def test_what_was_said_counts_no_more_when_who_said_it_is_gone(fleet: Fleet, third: Client) -> None:
+def test_reports_from_a_disconnected_peer_are_ignored(fleet: Fleet, third: Client) -> None:
     speak(third, {TWO: "first"})
     second = greet(node(2, "second"), fleet[1])
     third.hang_up()
@@ -264,7 +264,7 @@ def test_what_was_said_counts_no_more_when_who_said_it_is_gone(fleet: Fleet, thi
 
 
 @pytest.mark.parametrize(("here", "there", "stays"), [("a", "b", True), ("b", "a", False)])
-def test_of_two_copies_that_are_heard_by_one_node_each_one_is_cut_and_it_is_the_same_for_both(
+def test_both_peers_break_a_tie_between_two_clones_the_same_way(
     fleet: Fleet, third: Client, here: str, there: str, *, stays: bool
 ) -> None:
     link = greet(node(2, here), fleet[1])
@@ -284,7 +284,7 @@ def test_of_two_copies_that_are_heard_by_one_node_each_one_is_cut_and_it_is_the_
     assert answer_of(other).startswith(OUTCAST) is stays
 
 
-def test_a_copy_that_more_nodes_hear_takes_the_place_of_one_that_fewer_hear(fleet: Fleet, third: Client) -> None:
+def test_the_clone_with_more_connected_peers_wins(fleet: Fleet, third: Client) -> None:
     here = fleet[1]
     first = greet(node(2, "a"), here)
     answer_of(first)
@@ -302,7 +302,7 @@ def test_a_copy_that_more_nodes_hear_takes_the_place_of_one_that_fewer_hear(flee
     assert first.closed
 
 
-def test_whom_a_node_hears_is_said_when_it_changes(fleet: Fleet) -> None:
+def test_a_node_reports_changes_in_its_connected_peers(fleet: Fleet) -> None:
     def said() -> dict[NodeId, str] | None:
         frames = [decode_frame(data) for to, data in fleet[1].frames if to == THREE]
         fleet[1].frames.clear()
@@ -317,8 +317,8 @@ def test_whom_a_node_hears_is_said_when_it_changes(fleet: Fleet) -> None:
     assert said() == {}
 
 
-def test_nodes_that_have_nothing_to_say_say_so(fleet: Fleet) -> None:
-    """Two followers have nothing to say to each other; they are heard all the same."""
+def test_idle_links_carry_pings(fleet: Fleet) -> None:
+    """Two followers exchange no Raft messages, but still see each other as live."""
     said = []
     for _ in range(20):
         fleet.pass_time(50)
@@ -327,17 +327,17 @@ def test_nodes_that_have_nothing_to_say_say_so(fleet: Fleet) -> None:
     assert said.count(NodeId(3)) >= 2
 
 
-# Who is no member.
+# Non-members.
 
 
-def test_a_stranger_is_not_let_in(fleet: Fleet) -> None:
+def test_an_unknown_peer_is_rejected(fleet: Fleet) -> None:
     with_id = [answer_of(greet(node(number, "x", f"of {number}"), fleet[1])) for number in (4, 1000)]
-    assert with_id == [f"{REFUSED}node {n} is no member, as far as this node has heard" for n in (4, 1000)]
+    assert with_id == [f"{REFUSED}node {peer} is not a known member" for n in (4, 1000)]
     assert not fleet[1].node.members.met.keys() & {4, 1000}, "and what it says of itself is not kept"
     assert not fleet[1].node.members.announced_addresses
 
 
-def test_a_node_alone_that_meets_one_which_came_later_is_an_old_copy_and_stops() -> None:
+def test_a_single_node_contacted_by_a_later_member_stops_as_a_stale_copy() -> None:
     alone = World()
     kept = []
     alone.node.members.keep_outdated = lambda: kept.append(True)
@@ -350,21 +350,21 @@ def test_a_node_alone_that_meets_one_which_came_later_is_an_old_copy_and_stops()
     assert kept == [True]
 
 
-def test_who_hears_no_leader_listens_to_those_that_it_does_not_know() -> None:
-    """All that it knows may have left while it was down."""
+def test_a_node_without_a_leader_accepts_unknown_peers() -> None:
+    """All the members that it knows may have left while it was down."""
     fleet = Fleet()
     assert answer_of(greet(node(4, "x"), fleet[1])) == "b'OK'"
 
 
-def test_who_has_lost_its_leader_listens_to_those_that_it_does_not_know(fleet: Fleet) -> None:
-    """They may be all that are left, and a learner never hears that there is another leader."""
+def test_a_node_that_lost_its_leader_accepts_unknown_peers(fleet: Fleet) -> None:
+    """They may be the only members left, and a learner would never learn of the new leader."""
     assert answer_of(greet(node(4, "x"), fleet[3])).startswith(REFUSED)
     fleet.cut_between(1, 3)
     assert fleet[3].node.config.raft.leader_id == 1
     assert answer_of(greet(node(4, "x"), fleet[3])) == "b'OK'"
 
 
-def test_who_leads_is_no_stranger_to_a_node_that_is_behind() -> None:
+def test_a_lagging_node_accepts_an_unknown_leader() -> None:
     fleet = Fleet()
     behind = fleet[3].node
     behind.config.raft.step(Heartbeat(sender=NodeId(9), to=THREE, term=Term(7), commit=Index(0), round=1))
@@ -374,8 +374,8 @@ def test_who_leads_is_no_stranger_to_a_node_that_is_behind() -> None:
     assert behind.members.is_stranger(NodeId(8))
 
 
-def test_a_learner_listens_to_a_leader_that_it_does_not_know_though_the_node_of_the_last_one_is_still_there() -> None:
-    """It stands for no election, so it would take that node for the leader for ever."""
+def test_a_learner_accepts_an_unknown_leader_while_the_old_leader_is_still_up() -> None:
+    """A learner never campaigns, so it would follow the old leader forever."""
     fleet = Fleet()
     fleet.add(NodeId(4))
     new = fleet[4].node
@@ -387,7 +387,7 @@ def test_a_learner_listens_to_a_leader_that_it_does_not_know_though_the_node_of_
     assert not new.members.is_stranger(NodeId(9))
 
 
-def test_who_was_let_in_while_nobody_knew_and_is_no_member_is_cut() -> None:
+def test_a_provisionally_admitted_non_member_is_disconnected() -> None:
     fleet = Fleet()
     stranger = greet(node(4, "x"), fleet[1])
     assert answer_of(stranger) == "b'OK'"
@@ -396,7 +396,7 @@ def test_who_was_let_in_while_nobody_knew_and_is_no_member_is_cut() -> None:
     assert stranger.closed
 
 
-def test_a_node_that_was_removed_is_answered_until_it_has_had_time_to_stop(fleet: Fleet) -> None:
+def test_a_removed_node_is_served_for_a_grace_period(fleet: Fleet) -> None:
     link = greet(node(3, "x"), fleet[1])
     assert answer_of(link) == "b'OK'"
     client = fleet[1].connect()
@@ -412,18 +412,16 @@ def test_a_node_that_was_removed_is_answered_until_it_has_had_time_to_stop(fleet
     assert THREE not in members.others()
 
 
-def test_who_takes_this_node_for_one_of_another_cluster_is_told_of_once(
-    fleet: Fleet, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_cluster_id_mismatch_is_logged_once(fleet: Fleet, caplog: pytest.LogCaptureFixture) -> None:
     for _ in range(3):
         words = peer_words(b"2")
         words[3] = b"another\n"
-        assert "it is of another cluster" in str(ask(fleet[1].connect(), words))
-    [line] = [line for line in caplog.messages if "takes this one for one of its own" in line]
+        assert "it belongs to another cluster" in str(ask(fleet[1].connect(), words))
+    [line] = [line for line in caplog.messages if "considers this node a member" in line]
     assert "\n" not in line
 
 
-def test_a_node_that_is_silent_for_two_seconds_is_told_of_once_and_not_reachable(
+def test_a_node_silent_for_two_seconds_is_logged_once_and_marked_unreachable(
     fleet: Fleet, caplog: pytest.LogCaptureFixture
 ) -> None:
     world = fleet[1]
@@ -442,12 +440,12 @@ def test_a_node_that_is_silent_for_two_seconds_is_told_of_once_and_not_reachable
     assert world.node.members.is_heard(TWO)
     assert caplog.messages == [
         "node 2 at 10.0.0.2:7000 has been silent for 2 s",
-        "node 2 at 10.0.0.2:7000 is heard again",
+        "node 2 at 10.0.0.2:7000 is responding again",
     ]
 
 
-def test_an_id_below_one_is_none(fleet: Fleet) -> None:
-    assert "greeting cannot be read" in str(ask(fleet[1].connect(), peer_words(b"0")))
+def test_a_node_id_below_one_is_invalid(fleet: Fleet) -> None:
+    assert "malformed handshake" in str(ask(fleet[1].connect(), peer_words(b"0")))
 
 
 def peer_words(sender: bytes, *introduction: bytes) -> list[bytes]:
@@ -457,7 +455,7 @@ def peer_words(sender: bytes, *introduction: bytes) -> list[bytes]:
 # Versions.
 
 
-def test_an_older_version_is_greeted_and_let_in_until_all_know_better(fleet: Fleet) -> None:
+def test_an_older_version_is_admitted_until_the_feature_level_rises(fleet: Fleet) -> None:
     reply = ask(fleet[1].connect(), peer_words(b"2"))
     assert isinstance(reply, ReplyError), "the cluster is at level 2"
     assert "its version is older than the cluster's" in str(reply)
@@ -465,7 +463,7 @@ def test_an_older_version_is_greeted_and_let_in_until_all_know_better(fleet: Fle
     assert len(ask(young[1].connect(), peer_words(b"2"))) == 3
 
 
-def test_who_is_not_understood_greets_as_an_older_version_does() -> None:
+def test_a_dialer_falls_back_to_the_old_handshake() -> None:
     fleet, caller = Fleet(), node(2, "first")
     caller.node.config.tables[:] = caller.node.config.tables[:1]
     call = Call(caller.node.caller, NodeId(1), b"FRAMES", b"n" * NONCE_BYTES)
@@ -477,14 +475,14 @@ def test_who_is_not_understood_greets_as_an_older_version_does() -> None:
         call.on_refused("ERR wrong number of arguments for 'redraft|peer' command")
 
 
-def test_what_a_newer_version_adds_to_its_introduction_is_passed_over(fleet: Fleet) -> None:
+def test_unknown_handshake_fields_are_ignored(fleet: Fleet) -> None:
     longer = msgspec.msgpack.encode(["life", "of a newer version", 7])
     assert len(ask(fleet[1].connect(), peer_words(b"2", longer))) == 4
     for garbage in (b"", b"\xff", b"\xc0", b"\x91\x01"):
-        assert "cannot be read" in str(ask(fleet[1].connect(), peer_words(b"2", garbage)))
+        assert "malformed handshake" in str(ask(fleet[1].connect(), peer_words(b"2", garbage)))
 
 
-# Who knows the secret.
+# Authentication.
 
 
 def pair(one: dict[str, bytes], other: dict[str, bytes]) -> tuple[World, World]:
@@ -522,19 +520,19 @@ def test_without_a_secret_the_password_is_the_secret(
     assert is_let_in(first, second) is is_let_in(second, first) is same
 
 
-def test_who_proves_nothing_is_not_let_in(fleet: Fleet) -> None:
-    """It need not look at the proof that it is answered with."""
+def test_a_peer_without_a_valid_proof_is_rejected(fleet: Fleet) -> None:
+    """Such a peer can simply ignore the proof that it receives."""
     client = fleet[1].connect()
     words = Call(node(2, "x").node.caller, NodeId(1), b"FRAMES", b"n" * NONCE_BYTES)
     made_up = words.on_answered(ask(client, words.greeting()))
     made_up[3] = b"0" * 64
-    assert "does not know the cluster's secret" in str(ask(client, made_up))
+    assert "wrong cluster secret" in str(ask(client, made_up))
     assert client.session.link is None
 
 
 @pytest.mark.parametrize("more", [{}, {"cluster_secret": b"p"}])
-def test_a_secret_that_changes_counts_for_links_that_are_made_from_then_on(more: dict[str, bytes]) -> None:
-    """Without a cluster-secret the password is it."""
+def test_a_changed_secret_applies_to_new_links(more: dict[str, bytes]) -> None:
+    """Without `cluster-secret`, the password is the secret."""
     first, second = pair({"requirepass": b"p", **more}, {"requirepass": b"p", **more})
     change = f"CONFIG SET {'cluster-secret' if more else 'requirepass'} q"
     link = greet(first, second)
@@ -549,8 +547,8 @@ def test_a_secret_that_changes_counts_for_links_that_are_made_from_then_on(more:
     assert is_let_in(first, second)
 
 
-def test_nothing_but_a_greeting_is_taken_from_who_is_not_known() -> None:
-    """Of all commands these are executed without AUTH."""
+def test_an_unauthenticated_peer_can_only_send_a_handshake() -> None:
+    """The only commands that run without AUTH."""
     every = [each for command in TABLE for each in (command, *(command.subcommands or {}).values())]
     open_to_all = sorted(command.name for command in every if "no_auth" in command.flags)
     assert open_to_all == ["auth", "hello", "quit", "redraft|peer", "redraft|proof", "reset"]

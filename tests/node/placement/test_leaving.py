@@ -1,4 +1,4 @@
-"""A node that leaves its cluster answers its clients until it stops, though it or others are slow for a while."""
+"""A departing node serves its clients until it stops, even if it or its peers are slow."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def leave(world: type[World] = World, **settings: object) -> tuple[Fleet, Client
 
 
 def wait_removed(fleet: Fleet) -> None:
-    """Until the first node has struck the third out of the table."""
+    """Run until the first node has removed the third from the metadata."""
     for _ in range(400):
         if fleet[1].node.members.is_gone(THREE):
             return
@@ -42,8 +42,8 @@ def wait_removed(fleet: Fleet) -> None:
 
 
 @pytest.mark.parametrize("world", [World, WorldOfFour, WorldOfFew])
-def test_a_node_that_leaves_knows_who_leads_until_it_has_had_time_to_stop(world: type[World]) -> None:
-    """Its groups do not tell it that it was taken out, and it hears no heartbeats any more."""
+def test_a_departing_node_knows_the_leader_throughout_its_grace_period(world: type[World]) -> None:
+    """Its Raft groups do not notify it of the removal, and it gets no more heartbeats."""
     fleet, _ = leave(world)
     client = fleet[3].connect()
     wait_removed(fleet)
@@ -52,7 +52,7 @@ def test_a_node_that_leaves_knows_who_leads_until_it_has_had_time_to_stop(world:
         assert say(fleet, client, "INCR b") == [count]
 
 
-def test_a_write_at_a_node_that_leaves_waits_for_a_slow_disk_as_at_any_other() -> None:
+def test_a_write_on_a_departing_node_waits_for_a_slow_disk_as_usual() -> None:
     fleet, _ = leave()
     client = fleet[3].connect()
     wait_removed(fleet)
@@ -67,8 +67,8 @@ def test_a_write_at_a_node_that_leaves_waits_for_a_slow_disk_as_at_any_other() -
     assert client.replies() == [1]
 
 
-def test_a_node_that_is_behind_when_it_is_removed_hears_of_it() -> None:
-    """Else it would serve until its links are cut, and not stop in order."""
+def test_a_lagging_node_learns_of_its_removal() -> None:
+    """Otherwise it would serve until its links close, and not shut down gracefully."""
     fleet, link = leave()
     with deaf(fleet[3].node.config.raft), mock.patch.object(fleet[3].node.config.raft, "campaign"):
         wait_removed(fleet)
@@ -80,7 +80,7 @@ def test_a_node_that_is_behind_when_it_is_removed_hears_of_it() -> None:
     assert not fleet[1].node.config.raft.conf.has(THREE)
 
 
-def test_a_removed_node_that_does_not_stop_is_no_member_for_long() -> None:
+def test_a_removed_node_that_keeps_running_is_eventually_dropped() -> None:
     fleet, _ = leave(WorldOfFew)
     wait_removed(fleet)
     assert [member.id for member in member_statuses(fleet[1].node)] == [1, 2]
@@ -88,7 +88,7 @@ def test_a_removed_node_that_does_not_stop_is_no_member_for_long() -> None:
     assert not fleet[1].node.config.raft.conf.has(THREE)
 
 
-def test_changes_of_the_table_do_not_shorten_the_time_that_a_removed_node_has_to_stop() -> None:
+def test_metadata_changes_do_not_shorten_the_grace_period() -> None:
     fleet, link = leave()
     wait_removed(fleet)
     for _ in range(2000 // RAFT_TICK_MS):
@@ -97,7 +97,7 @@ def test_changes_of_the_table_do_not_shorten_the_time_that_a_removed_node_has_to
     assert not link.closed
 
 
-def test_nor_do_frequent_heartbeats() -> None:
+def test_frequent_heartbeats_do_not_shorten_the_grace_period() -> None:
     fleet, link = leave(heartbeat_interval=10, election_timeout=200)
     wait_removed(fleet)
     for _ in range(2000 // 10):
@@ -107,8 +107,8 @@ def test_nor_do_frequent_heartbeats() -> None:
     assert not link.closed
 
 
-def test_the_level_does_not_rise_beyond_what_a_node_knows_that_has_left_and_is_still_told() -> None:
-    """It would stop at once, with an error, and not answer its clients. (Seed 454409.)"""
+def test_a_removed_node_limits_the_feature_level_during_its_grace_period() -> None:
+    """A higher level would stop it at once with an error, leaving its clients unanswered."""
     fleet = Fleet()
     for node in (1, 2):
         fleet.kill(node)

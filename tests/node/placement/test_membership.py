@@ -1,4 +1,4 @@
-"""Changes of the config table from any node, in virtual time."""
+"""Metadata changes requested from any node, in virtual time."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from support.world import Client, World
 
 @pytest.fixture
 def fleet() -> Fleet:
-    """Three nodes, the first of which leads both groups; the cluster is founded."""
+    """A bootstrapped three-node cluster whose first node leads both groups."""
     fleet = Fleet()
     fleet.elect()
     fleet.pass_time(1000)
@@ -39,7 +39,7 @@ def nodes_known_to(fleet: Fleet, node: int) -> list[int]:
     return sorted(fleet[node].node.config.table.nodes)
 
 
-def test_all_nodes_have_the_same_table(fleet: Fleet) -> None:
+def test_all_nodes_have_the_same_metadata(fleet: Fleet) -> None:
     fleet.pass_time(1000)
     first, *others = [fleet[n].node.config.table for n in (1, 2, 3)]
     assert first.version
@@ -47,7 +47,7 @@ def test_all_nodes_have_the_same_table(fleet: Fleet) -> None:
     assert nodes_known_to(fleet, 3) == [1, 2, 3]
 
 
-def test_a_follower_changes_the_table_and_the_groups_follow(fleet: Fleet) -> None:
+def test_a_follower_changes_the_metadata_and_the_groups_converge(fleet: Fleet) -> None:
     assert say(fleet, fleet[2].connect(), "REDRAFT REMOVE 3", wait_ms=2000) == b"OK"
     for node in (1, 2):
         assert nodes_known_to(fleet, node) == [1, 2]
@@ -56,7 +56,7 @@ def test_a_follower_changes_the_table_and_the_groups_follow(fleet: Fleet) -> Non
     assert fleet[3].node.members.was_removed()
 
 
-def test_a_change_survives_the_loss_of_the_config_leader(fleet: Fleet) -> None:
+def test_a_change_survives_the_loss_of_the_metadata_leader(fleet: Fleet) -> None:
     client = fleet[2].connect()
     client.ask("REDRAFT REMOVE 1")
     fleet[2].tick()
@@ -66,8 +66,8 @@ def test_a_change_survives_the_loss_of_the_config_leader(fleet: Fleet) -> None:
     assert nodes_known_to(fleet, 3) == [2, 3]
 
 
-def test_who_does_not_reach_the_config_leader_is_known_to_it_by_way_of_others(fleet: Fleet) -> None:
-    """Else two nodes that came back under other addresses would never find each other."""
+def test_peers_relay_the_address_of_a_node_that_cannot_reach_the_metadata_leader(fleet: Fleet) -> None:
+    """Otherwise two nodes that restarted with new addresses would never find each other."""
     fleet.cut_between(1, 3)
     fleet.pass_time(1000)
     members = fleet[3].node.members
@@ -77,7 +77,7 @@ def test_who_does_not_reach_the_config_leader_is_known_to_it_by_way_of_others(fl
     assert fleet[1].node.config.table.nodes[NodeId(3)].address == members.address_here
 
 
-def test_who_listens_at_every_address_and_knows_none_for_others_stays_where_it_was(fleet: Fleet) -> None:
+def test_a_wildcard_bind_without_an_advertised_address_keeps_the_old_address(fleet: Fleet) -> None:
     before = fleet[1].node.config.table
     members = fleet[3].node.members
     members.configured, members.address_here = {}, "0.0.0.0:7000"
@@ -87,7 +87,7 @@ def test_who_listens_at_every_address_and_knows_none_for_others_stays_where_it_w
     assert members.address(NodeId(3)) == "10.0.0.3:7000"
 
 
-def test_who_has_no_address_for_others_takes_none_in() -> None:
+def test_a_node_without_an_advertised_address_accepts_no_joins() -> None:
     world = World()
     world.node.members.address_here = "[::]:7000"
     client = world.connect()
@@ -96,8 +96,8 @@ def test_who_has_no_address_for_others_takes_none_in() -> None:
     assert client("CLUSTER SLOTS")[0][2][:2] == [b"", 7000]
 
 
-def test_who_is_out_of_the_table_has_no_vote_any_more_that_others_could_need(fleet: Fleet) -> None:
-    """It stops at once; of two voters of the config group the other could then commit nothing more."""
+def test_a_node_is_dropped_from_the_metadata_only_after_it_stops_voting(fleet: Fleet) -> None:
+    """It stops immediately, which would leave a two-voter metadata group without quorum."""
     assert say(fleet, fleet[1].connect(), "REDRAFT REMOVE 3", wait_ms=2000) == b"OK"
     client = fleet[1].connect()
     client.ask("REDRAFT REMOVE 2")
@@ -108,27 +108,27 @@ def test_who_is_out_of_the_table_has_no_vote_any_more_that_others_could_need(fle
     assert fleet[1].node.config.raft.conf.voters == (1,)
 
 
-def test_a_new_node_knows_whom_to_answer_when_no_founder_is_left() -> None:
+def test_a_new_node_knows_its_peers_when_no_initial_member_remains() -> None:
     members = Fleet()[3].node.members
     members.configured = {}
     members.first_known = {NodeId(7): "10.0.0.7:7000", NodeId(8): "10.0.0.8:7000"}
     assert members.others() == members.first_known
 
 
-def test_without_a_majority_nothing_changes_and_the_client_is_told(fleet: Fleet) -> None:
+def test_a_change_without_quorum_fails_with_an_error(fleet: Fleet) -> None:
     client = fleet[1].connect()
     fleet.cut(1)
     assert str(say(fleet, client, "REDRAFT REMOVE 2")) == (
-        "ERR without node 2 there would be no majority, since these do not answer: 3"
+        "ERR without node 2 there would be no majority; unreachable nodes: 3"
     )
     client.ask("REDRAFT REPLACE 2 3")
     fleet.pass_time(6000)
     [reply] = client.replies()
-    assert str(reply).startswith("UNKNOWN the config group did not answer in time")
+    assert str(reply).startswith("UNKNOWN the metadata group timed out")
     assert nodes_known_to(fleet, 2) == [1, 2, 3]
 
 
-def test_who_has_just_joined_can_leave_by_a_node_that_does_not_know_it_yet(fleet: Fleet) -> None:
+def test_a_new_node_can_be_removed_through_a_node_that_does_not_know_it_yet(fleet: Fleet) -> None:
     client = fleet[3].connect()
     fleet.cut(3)
     node = fleet[1].node
@@ -153,8 +153,8 @@ def test_two_nodes_do_not_leave_at_once(fleet: Fleet) -> None:
     assert sorted(map(str, replies)) == ["ERR a change is under way: node 3 is leaving", "b'OK'"]
 
 
-def test_who_is_to_take_a_place_and_is_gone_can_be_given_up() -> None:
-    """Else no member could be changed any more."""
+def test_a_dead_replacement_node_can_be_abandoned() -> None:
+    """Otherwise it would block all membership changes."""
     fleet = Fleet(5)
     fleet.elect()
     fleet.pass_time(1000)
@@ -170,32 +170,31 @@ def test_who_is_to_take_a_place_and_is_gone_can_be_given_up() -> None:
     assert nodes_known_to(fleet, 1) == [1, 3, 4]
 
 
-def test_who_was_met_is_known_again_and_an_impostor_is_not_listened_to(fleet: Fleet) -> None:
+def test_a_known_peer_is_recognized_and_an_impostor_is_rejected(fleet: Fleet) -> None:
     members = fleet[1].node.members
     kept: list[tuple[int, str]] = []
     members.remember = lambda node, incarnation: kept.append((node, incarnation))
     assert members.refusal(NodeId(2), "first") == ""
     assert members.refusal(NodeId(2), "first") == ""
     assert kept == [(2, "first")]
-    assert "has other data than it had" in members.refusal(NodeId(2), "second")
-    # Not met yet, and not in the table yet: it has joined a moment ago.
+    assert "has a different data directory" in members.refusal(NodeId(2), "second")
+    # A node that has just joined is neither a known peer nor in the metadata.
     assert members.refusal(NodeId(4), "fourth") == ""
 
 
-def test_the_table_of_an_earlier_version(fleet: Fleet) -> None:
+def test_earlier_metadata_versions_can_be_queried(fleet: Fleet) -> None:
     client = fleet[2].connect()
     nothing = [b"nodes", [], b"shards", [], b"moves", [], b"last-move", 0]
     assert say(fleet, client, "REDRAFT TABLE 0") == [b"version", 0, b"level", 1, *nothing]
     newest = fleet[2].node.config.table.version
     assert str(say(fleet, client, f"REDRAFT TABLE {newest}")) != str(say(fleet, client, "REDRAFT TABLE 0"))
-    assert str(say(fleet, client, f"REDRAFT TABLE {newest + 1}")) == f"ERR this node knows the versions 0 to {newest}"
+    assert str(say(fleet, client, f"REDRAFT TABLE {newest + 1}")) == f"ERR version must be between 0 and {version}"
 
 
-def test_nobody_is_struck_out_before_the_shard_s_leader_says_that_it_has_left(
+def test_a_node_is_dropped_only_after_the_shard_leader_confirms_that_it_left(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The config group's leader may have a replica of the shard that is behind: one that was made when others were
-    members, and has nothing yet."""
+    """The metadata leader's own replica may be stale: still empty, and created under an earlier membership."""
     fleet[1].node.config.raft.transfer_leader(NodeId(2))
     fleet.pass_time(100)
     assert fleet[2].node.config.leads()
@@ -214,8 +213,8 @@ def test_nobody_is_struck_out_before_the_shard_s_leader_says_that_it_has_left(
     assert fleet[1].node.sides[0].shard.raft.conf.voters == (1, 2)
 
 
-def test_a_leader_whose_table_is_old_changes_no_members(fleet: Fleet) -> None:
-    """It would put back what an earlier leader has done by a newer one, and who has left would vote again."""
+def test_a_leader_with_stale_metadata_changes_no_members(fleet: Fleet) -> None:
+    """It would undo an earlier leader's change, and a removed node would vote again."""
     shard = fleet[1].node.sides[0].shard
     newer = fleet[1].node.config.table.version + 2
     shard.applied = structs.replace(shard.applied, table_version=newer)
@@ -230,7 +229,7 @@ def test_a_leader_whose_table_is_old_changes_no_members(fleet: Fleet) -> None:
     assert client.replies() == [b"OK"]
 
 
-def test_every_replica_knows_by_which_table_the_members_were_changed_last(fleet: Fleet) -> None:
+def test_every_replica_knows_the_metadata_version_of_the_last_membership_change(fleet: Fleet) -> None:
     before = fleet[1].node.config.table.version
     assert fleet[1].node.sides[0].shard.applied.table_version == 0
     say(fleet, fleet[1].connect(), "REDRAFT REMOVE 3", wait_ms=2000)
@@ -238,18 +237,18 @@ def test_every_replica_knows_by_which_table_the_members_were_changed_last(fleet:
     assert applied[0].table_version == applied[1].table_version == before + 1
 
 
-def test_without_a_majority_a_removal_is_refused_at_once_and_says_what_there_is_to_do(fleet: Fleet) -> None:
+def test_a_removal_without_quorum_fails_immediately_with_advice(fleet: Fleet) -> None:
     fleet.kill(1)
     fleet.kill(2)
     fleet.pass_time(3000)
     for line in ("REDRAFT REMOVE 2", "REDRAFT REPLACE 2 3"):
         assert str(say(fleet, fleet[3].connect(), line)) == (
-            "CLUSTERDOWN there is no majority, since these do not answer: 1, 2. Start them again; if they are gone for"
-            " good, see redraft recover"
+            "CLUSTERDOWN there is no majority; unreachable nodes: 1, 2. Restart them; if they are permanently"
+            " lost, see redraft recover"
         )
 
 
-def test_a_node_tells_what_it_knows_of_the_others_also_while_nobody_leads(fleet: Fleet) -> None:
+def test_a_node_reports_its_view_of_peers_without_a_leader(fleet: Fleet) -> None:
     client = fleet[3].connect()
     assert say(fleet, client, "SET k v") == b"OK"
     fleet.pass_time(1000)
@@ -266,7 +265,7 @@ def test_a_node_tells_what_it_knows_of_the_others_also_while_nobody_leads(fleet:
     assert [each[b"match-index"] for each in view] == [last, last, last]
 
 
-def test_help_names_what_people_say_with_its_arguments(fleet: Fleet) -> None:
+def test_help_lists_operator_subcommands_with_their_arguments(fleet: Fleet) -> None:
     found = say(fleet, fleet[1].connect(), "REDRAFT HELP")
     assert isinstance(found, list)
     names = [line.decode() for line in found[1::2]]
@@ -278,15 +277,15 @@ def test_help_names_what_people_say_with_its_arguments(fleet: Fleet) -> None:
     assert public - {name.split()[0] for name in names} == {"JOIN", "PEER", "PROOF", *of_tools}
 
 
-def test_who_leaves_has_forgotten_nothing(fleet: Fleet, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_departing_node_is_not_marked_amnesiac(fleet: Fleet, caplog: pytest.LogCaptureFixture) -> None:
     assert say(fleet, fleet[3].connect(), "SET k v") == b"OK"
     fleet.pass_time(1000)
     say(fleet, fleet[3].connect(), "REDRAFT LEAVE", wait_ms=3000)
     assert fleet[3].node.members.was_removed()
-    assert [line for line in caplog.messages if "forgotten" in line] == []
+    assert [line for line in caplog.messages if "lost acknowledged state" in line] == []
 
 
-def test_a_node_that_was_held_up_hears_at_once_that_a_new_one_was_taken_in_and_out(fleet: Fleet) -> None:
+def test_a_stalled_node_handles_a_join_and_a_removal_learned_together(fleet: Fleet) -> None:
     joining, held_up = fleet[3].connect(), fleet[3].node
     held_up.membership.join(joining.session, "10.0.0.4:7000", "new", NEWEST)
     fleet.tick_all()
@@ -299,13 +298,13 @@ def test_a_node_that_was_held_up_hears_at_once_that_a_new_one_was_taken_in_and_o
     assert [*fleet[1].node.config.table.nodes] == [1, 2, 3]
     fleet.down.clear()
     fleet.pass_time(1000, paused=(3,))
-    assert str(joining.replies()[0]).startswith("ERR this node was taken out")
+    assert str(joining.replies()[0]).startswith("ERR the new node was removed")
 
 
 @pytest.mark.parametrize("size", [2, 3])
 @pytest.mark.parametrize("times", ["max-clock-drift 500", "election-timeout 200"])
-def test_a_node_is_removed_where_leases_are_short_or_none(size: int, times: str) -> None:
-    """A drift as large as the election timeout is allowed, and gives no lease. A short one ends before each tick."""
+def test_removal_works_with_short_or_disabled_leases(size: int, times: str) -> None:
+    """A drift equal to the election timeout is valid and disables leases. A short lease expires before each tick."""
     fleet = Fleet(size)
     fleet.elect()
     for world in fleet.worlds.values():
@@ -315,7 +314,7 @@ def test_a_node_is_removed_where_leases_are_short_or_none(size: int, times: str)
     assert nodes_known_to(fleet, 1) == [*range(1, size)]
 
 
-def test_a_leader_whose_table_is_old_makes_no_voter_of_a_node_that_was_removed(fleet: Fleet) -> None:
+def test_a_leader_with_stale_metadata_does_not_promote_a_removed_node(fleet: Fleet) -> None:
     """The fourth node joins and leaves before the shard's leader has taken a step, so no member changes. The next
     leader knows only that it has joined."""
     first, behind, fourth = fleet[1].node, fleet[2].node, NodeId(4)

@@ -1,4 +1,4 @@
-"""Shards that are not on every node: each node takes every command all the same, and replicas move while it does."""
+"""Partial replication: every node accepts every command, even while replicas move."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def fleet() -> Fleet:
 
 
 def run(fleet: Fleet, milliseconds: int) -> None:
-    """Time passes, and what nodes do in threads is done."""
+    """Advance time and run background jobs."""
     for _ in range(milliseconds // RAFT_TICK_MS):
         fleet.pass_time(RAFT_TICK_MS)
         for node, world in fleet.worlds.items():
@@ -58,8 +58,8 @@ def run(fleet: Fleet, milliseconds: int) -> None:
                 world.run_jobs()
 
 
-def test_who_asks_for_the_slots_is_told_what_is_known_where_a_shard_stays_without_a_leader(fleet: Fleet) -> None:
-    """Libraries connect by that: nobody new could ask for the keys of the other shards."""
+def test_the_slot_map_is_returned_even_if_a_shard_stays_leaderless(fleet: Fleet) -> None:
+    """Clients need the slot map to connect, so new clients could not reach the healthy shards without it."""
     client = fleet[1].connect()
     fleet.kill(3)
     assert say(fleet, client, "CLUSTER SLOTS", "CLUSTER SHARDS", "PING") == []
@@ -76,8 +76,8 @@ def test_who_asks_for_the_slots_is_told_what_is_known_where_a_shard_stays_withou
     assert say(fleet, client, f"SET {key} v") == [b"OK"]
 
 
-def test_who_asks_for_the_slots_in_a_transaction_is_told_so_when_that_is_executed(fleet: Fleet) -> None:
-    """MULTI was not executed yet when the next command was looked at."""
+def test_a_slot_map_query_in_a_transaction_is_answered_at_exec(fleet: Fleet) -> None:
+    """The query is routed before MULTI has executed."""
     client = fleet[1].connect()
     fleet.kill(3)
     say(fleet, client, "MULTI", "CLUSTER SHARDS")
@@ -87,7 +87,7 @@ def test_who_asks_for_the_slots_in_a_transaction_is_told_so_when_that_is_execute
 
 
 def answers(fleet: Fleet, client: Client, count: int = 1) -> list[Any]:
-    """What a client is answered, when so many answers have come, or it is closed."""
+    """Return a client's replies once the given number has arrived or it is closed."""
     found: list[Any] = []
     for _ in range(12_000 // RAFT_TICK_MS):
         run(fleet, RAFT_TICK_MS)
@@ -107,7 +107,7 @@ def place(fleet: Fleet, key: str) -> int:
 
 
 @pytest.mark.parametrize("asked", [1, 2, 3, 4])
-def test_any_node_takes_any_command_and_holds_what_it_should(fleet: Fleet, asked: int) -> None:
+def test_any_node_accepts_any_command_and_holds_only_its_assigned_shards(fleet: Fleet, asked: int) -> None:
     client = fleet[asked].connect()
     pipeline = [line for key in KEYS for line in (f"SET {key} 1", f"INCR {key}", f"GET {key}")]
     assert say(fleet, client, *pipeline) == [b"OK", 2, b"2"] * len(KEYS)
@@ -120,7 +120,7 @@ def test_any_node_takes_any_command_and_holds_what_it_should(fleet: Fleet, asked
     assert [holders(fleet, number) for number in range(4)] == [[1, 2], [3, 4], [1, 2], [3, 4]]
 
 
-def test_who_waits_at_a_node_without_the_shard_is_served(fleet: Fleet) -> None:
+def test_a_client_blocked_on_a_non_member_is_served(fleet: Fleet) -> None:
     key = next(key for key in KEYS if place(fleet, key) == 1)
     waiting, reading = fleet[1].connect(), fleet[2].connect()
     assert say(fleet, waiting, f"BLPOP {key} 0") == say(fleet, reading, f"XREAD BLOCK 0 STREAMS s{{{key}}} $") == []
@@ -130,8 +130,8 @@ def test_who_waits_at_a_node_without_the_shard_is_served(fleet: Fleet) -> None:
     assert reading.replies() == [[[f"s{{{key}}}".encode(), [[b"1-1", [b"a", b"b"]]]]]]
 
 
-def test_who_waits_at_a_node_without_the_shard_goes_on_when_its_lead_is_handed_over(fleet: Fleet) -> None:
-    """The node that has led follows the log for it."""
+def test_a_client_blocked_on_a_non_member_survives_a_leadership_transfer(fleet: Fleet) -> None:
+    """The former leader follows the log on the client's behalf."""
     key = next(key for key in KEYS if place(fleet, key) == 1)
     lucky, patient, hasty = (fleet[1].connect() for _ in range(3))
     assert say(fleet, lucky, f"BLPOP {key} 0") == []
@@ -158,7 +158,7 @@ def move(fleet: Fleet, shard: int, *nodes: int) -> Any:
     return answer
 
 
-def test_a_shard_that_rests_between_two_steps_of_a_move_takes_them_all(fleet: Fleet) -> None:
+def test_a_replica_move_completes_if_the_shard_quiesces_between_steps(fleet: Fleet) -> None:
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
         world.node.resting.patience_ticks = 1
@@ -167,8 +167,8 @@ def test_a_shard_that_rests_between_two_steps_of_a_move_takes_them_all(fleet: Fl
     assert move(fleet, 2, 1, 2) == b"OK"
 
 
-def test_who_leads_a_shard_next_and_rests_at_once_takes_the_last_step(fleet: Fleet) -> None:
-    """The leader is to go, so it hands over; and the successor has looked at all shards by this table before."""
+def test_a_new_leader_that_quiesces_at_once_completes_the_replica_move(fleet: Fleet) -> None:
+    """The departing leader transfers to a node that has already reconciled all shards with this metadata version."""
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
         world.node.resting.patience_ticks = 0
@@ -177,10 +177,10 @@ def test_who_leads_a_shard_next_and_rests_at_once_takes_the_last_step(fleet: Fle
     assert fleet[4].node.sides[1].shard.raft.conf.voters == (4,)
 
 
-def test_reads_that_wait_at_a_node_which_lets_go_of_their_shard_are_answered_although_it_rests_soon(
+def test_reads_pending_on_a_dropped_replica_complete_despite_early_quiescence(
     fleet: Fleet,
 ) -> None:
-    """They wait for entries that are not sent there any more."""
+    """They wait for entries that the node no longer receives."""
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
     key = next(key for key in KEYS if place(fleet, key) == 1)
@@ -189,7 +189,7 @@ def test_reads_that_wait_at_a_node_which_lets_go_of_their_shard_are_answered_alt
     side._node.resting.patience_ticks, side._node.resting.many_awake = (
         LEAST_IDLE_TICKS,
         1,
-    )  # as where a thousand are awake
+    )  # as with a thousand active shards
     fleet[2].connect().ask("REDRAFT REPLICAS 2 3")
     readers: list[Client] = []
     while side.shard.is_held:
@@ -202,8 +202,8 @@ def test_reads_that_wait_at_a_node_which_lets_go_of_their_shard_are_answered_alt
     assert side.rests
 
 
-def test_who_lets_go_of_a_shard_knows_how_far_its_log_went_also_when_it_starts_again(fleet: Fleet) -> None:
-    """Some nodes may not have heard that it was taken out, and count on it (`raft.member`)."""
+def test_the_last_log_position_of_a_dropped_replica_survives_a_restart(fleet: Fleet) -> None:
+    """Nodes unaware of its removal may still rely on it (`raft.member`)."""
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
     raft = fleet[3].node.sides[1].shard.raft
@@ -219,13 +219,13 @@ def test_who_lets_go_of_a_shard_knows_how_far_its_log_went_also_when_it_starts_a
 
 
 class WorldOfThree(SplitWorld):
-    """One with two shards, each of which three nodes hold."""
+    """A cluster with two shards of three replicas each."""
 
     copies = 3
 
 
-def test_who_has_forgotten_hears_from_who_left_that_there_is_another_to_be_heard() -> None:
-    """The first node has forgotten that the fourth came in the place of the second, and the third never heard of it."""
+def test_an_amnesiac_learns_of_a_new_member_from_the_departed_one() -> None:
+    """Node 1 has lost the change that replaced node 2 with node 4, and node 3 never received it."""
     fleet = Fleet(4, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS)
     fleet[4].node.config.raft.campaign()
     fleet[1].node.sides[0].shard.raft.campaign()
@@ -252,9 +252,9 @@ def test_who_has_forgotten_hears_from_who_left_that_there_is_another_to_be_heard
 
 
 @pytest.mark.parametrize("is_new_to_second", [False, True])
-def test_who_has_lost_a_new_shard_with_its_disk_waits_for_all_who_may_know_what_it_had(is_new_to_second: bool) -> None:
-    """The third node had acknowledged what the first has written. The second lacks that, and has never heard of it:
-    those who do not hold the shard have. If the shard is new to the second, both count as forgetful (seed 454552)."""
+def test_a_node_that_lost_a_new_shard_waits_for_all_peers_that_may_have_watermarks(is_new_to_second: bool) -> None:
+    """Node 3 acknowledged node 1's write. Node 2 has neither the write nor the watermark, which only non-members know.
+    If the shard is new to node 2, both count as amnesiac."""
     fleet = Fleet(5, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet[4].node.config.raft.campaign()
     fleet[1].node.sides[0].shard.raft.campaign()
@@ -283,8 +283,8 @@ def test_who_has_lost_a_new_shard_with_its_disk_waits_for_all_who_may_know_what_
     assert say(fleet, fleet[4].connect(), f"GET {key}") == [b"v"]
 
 
-def test_who_syncs_every_write_and_has_forgotten_some_waits_though_the_config_table_shows_nothing() -> None:
-    """No power cut has done that, so the absent voter may have days that are missing here."""
+def test_an_amnesiac_with_fsync_always_waits_even_if_its_metadata_is_intact() -> None:
+    """A power failure cannot explain the loss, so the absent voter may have days of missing writes."""
     fleet = Fleet(5, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet[4].node.config.raft.campaign()
     fleet[1].node.sides[0].shard.raft.campaign()
@@ -308,8 +308,8 @@ def test_who_syncs_every_write_and_has_forgotten_some_waits_though_the_config_ta
     assert say(fleet, fleet[4].connect(), f"GET {key}") == [b"v"]
 
 
-def test_who_had_forgotten_something_when_it_let_go_waits_for_the_others_when_it_is_back() -> None:
-    """What it had acknowledged may count where an old snapshot lets it in again; meanwhile it keeps nobody awake."""
+def test_a_node_that_dropped_a_replica_while_amnesiac_waits_when_it_is_added_back() -> None:
+    """Its old acknowledgements may count if an old snapshot readmits it. Until then it does not prevent quiescence."""
     fleet = Fleet(4, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS)
     fleet[4].node.config.raft.campaign()
     fleet[1].node.sides[0].shard.raft.campaign()
@@ -344,9 +344,8 @@ def test_who_had_forgotten_something_when_it_let_go_waits_for_the_others_when_it
     assert say(fleet, fleet[3].connect(), f"GET {key}") == [b"v"]
 
 
-def test_a_node_that_is_put_back_to_when_it_had_a_shard_lets_go_of_it_again(fleet: Fleet) -> None:
-    """The table says no more that it has anything of it; so nobody brings it up to date, and it would lie there for
-    ever."""
+def test_a_rolled_back_node_drops_its_stale_replica_again(fleet: Fleet) -> None:
+    """The metadata no longer lists the replica, so it would never be updated or deleted."""
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
     assert say(fleet, fleet[1].connect(), *[f"SET {key} 1" for key in KEYS]) == [b"OK"] * len(KEYS)
@@ -366,8 +365,8 @@ def test_a_node_that_is_put_back_to_when_it_had_a_shard_lets_go_of_it_again(flee
     assert say(fleet, fleet[3].connect(), *[f"GET {key}" for key in KEYS]) == [b"1"] * len(KEYS)
 
 
-def test_who_has_lost_a_new_shard_with_its_disk_elects_nobody_of_those_who_held_it_first() -> None:
-    """The second node has not heard that the shard is on others now, nor that the third had ever begun it."""
+def test_a_node_that_lost_a_new_shard_does_not_elect_one_of_its_initial_members() -> None:
+    """Node 2 knows neither that the shard has moved nor that node 3 ever had a log of it."""
     fleet = Fleet(7, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet[6].node.config.raft.campaign()
     fleet[1].node.sides[0].shard.raft.campaign()
@@ -401,7 +400,7 @@ def test_who_has_lost_a_new_shard_with_its_disk_elects_nobody_of_those_who_held_
     assert fleet[2].node.sides[2].shard.raft.conf.is_unknown
 
 
-def test_a_shard_moves_to_other_nodes_and_those_that_had_it_let_go(fleet: Fleet) -> None:
+def test_a_shard_moves_to_other_nodes_and_the_old_replicas_are_dropped(fleet: Fleet) -> None:
     client = fleet[4].connect()
     assert say(fleet, client, *[f"SET {key} 1" for key in KEYS]) == [b"OK"] * len(KEYS)
     for world in fleet.worlds.values():
@@ -423,8 +422,8 @@ def test_a_shard_moves_to_other_nodes_and_those_that_had_it_let_go(fleet: Fleet)
     assert holders(fleet, 0) == [3, 4]
 
 
-def test_a_shard_is_not_let_go_of_while_a_thread_reads_a_snapshot_of_it(fleet: Fleet) -> None:
-    """Its files would be gone, and the node would say all the same that they can be installed."""
+def test_a_replica_is_not_dropped_while_a_thread_reads_its_snapshot(fleet: Fleet) -> None:
+    """Otherwise the node would report deleted files as ready to install."""
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
     side = fleet[1].node.sides[0]
@@ -438,7 +437,7 @@ def test_a_shard_is_not_let_go_of_while_a_thread_reads_a_snapshot_of_it(fleet: F
     assert fleet[1].node.config.table.shards[FIRST_SHARD_GROUP].left == ()
 
 
-def test_who_waits_at_a_node_that_lets_a_shard_go_waits_on(fleet: Fleet) -> None:
+def test_a_client_stays_blocked_when_its_node_drops_the_replica(fleet: Fleet) -> None:
     """For a moment that node does not know who leads the shard."""
     key = next(key for key in KEYS if place(fleet, key) == 1)
     client = fleet[4].connect()
@@ -452,9 +451,9 @@ def test_who_waits_at_a_node_that_lets_a_shard_go_waits_on(fleet: Fleet) -> None
     assert client.replies() == [[key.encode(), b"element"]]
 
 
-def test_a_node_whose_table_is_old_keeps_a_shard_that_it_was_given_again(fleet: Fleet) -> None:
-    """It has a snapshot and the log behind it, is started again, and hears nobody. Of what was committed since it knows
-    nothing yet: by its table it was taken out of the shard, and has yet to let go."""
+def test_a_node_with_stale_metadata_keeps_a_reassigned_replica(fleet: Fleet) -> None:
+    """The node has a snapshot and later entries, and restarts in isolation. Its stale metadata says that it was removed
+    from the shard and must still drop the replica."""
     client = fleet[4].connect()
     assert say(fleet, client, *[f"SET {key} 1" for key in KEYS]) == [b"OK"] * len(KEYS)
     for world in fleet.worlds.values():
@@ -485,9 +484,9 @@ def test_a_node_whose_table_is_old_keeps_a_shard_that_it_was_given_again(fleet: 
     assert holders(fleet, 0) == [1, 4]
 
 
-def test_a_leader_whose_table_is_old_adds_no_node_that_is_said_to_have_left(fleet: Fleet) -> None:
-    """The third node is given a shard and loses it again before the leader has taken a step, so no member changes. The
-    next leader knows only that it was given the shard. It would make a voter of a node that is about to let go."""
+def test_a_leader_with_stale_metadata_does_not_add_a_node_that_has_left(fleet: Fleet) -> None:
+    """Node 3 is assigned a shard and unassigned before any membership change. The next leader knows only of the
+    assignment, and would promote a node that is about to drop its replica."""
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
     run(fleet, 20 * RAFT_TICK_MS)
@@ -509,8 +508,8 @@ def test_a_leader_whose_table_is_old_adds_no_node_that_is_said_to_have_left(flee
         assert behind.sides[0].shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2)))
 
 
-def test_a_leader_that_was_held_up_does_not_make_itself_the_only_voter_unheard(fleet: Fleet) -> None:
-    """A copy of its directory may have taken its place meanwhile, and have elected a leader with the other voter."""
+def test_a_stalled_leader_does_not_become_sole_voter_without_confirmation(fleet: Fleet) -> None:
+    """A clone may have replaced it meanwhile and elected a leader with the other voter."""
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
     run(fleet, 20 * RAFT_TICK_MS)
@@ -530,10 +529,10 @@ def test_a_leader_that_was_held_up_does_not_make_itself_the_only_voter_unheard(f
     assert raft.conf == ConfState(voters=(NodeId(1),))
 
 
-def test_what_a_node_acknowledges_is_of_its_process_also_where_that_had_nothing_of_the_shard_before(
+def test_acknowledgements_for_a_new_replica_belong_to_the_current_boot_epoch(
     fleet: Fleet,
 ) -> None:
-    """Else it would be taken for one that has forgotten it."""
+    """Otherwise the node would be considered amnesiac."""
     node = fleet[1].node
     assert node.memory.others.known(NodeId(3), FIRST_SHARD_GROUP) == Remembered()
     node.config.tables.append(node.config.table.after(Place(FIRST_SHARD_GROUP, (NodeId(1), NodeId(3)))))
@@ -546,7 +545,7 @@ def forget_commits(log: MemoryStorage, commit: int) -> None:
 
 
 def index_of_table(log: MemoryStorage, version: int) -> int:
-    """The entry that made a version of the config table."""
+    """The entry that created a metadata version."""
     table = Table()
     for entry in log.entries(log.first_index(), Index(log.last_index() + 1), 1 << 30):
         if entry.kind is EntryKind.NORMAL:
@@ -556,7 +555,7 @@ def index_of_table(log: MemoryStorage, version: int) -> int:
     raise AssertionError(f"there is no version {version}")
 
 
-def test_a_node_that_is_taken_out_hands_over_all_that_it_has_before(fleet: Fleet) -> None:
+def test_a_node_transfers_all_its_replicas_before_removal(fleet: Fleet) -> None:
     client = fleet[4].connect()
     assert say(fleet, client, *[f"SET {key} 1" for key in KEYS]) == [b"OK"] * len(KEYS)
     leaving = fleet[3].connect()
@@ -569,7 +568,7 @@ def test_a_node_that_is_taken_out_hands_over_all_that_it_has_before(fleet: Fleet
     assert say(fleet, client, "DBSIZE", *[f"INCR {key}" for key in KEYS]) == [len(KEYS), *[2] * len(KEYS)]
 
 
-def test_replicas_and_leaders_are_spread_when_it_is_asked_for(fleet: Fleet) -> None:
+def test_replicas_and_leaders_are_rebalanced_on_request(fleet: Fleet) -> None:
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
     assert move(fleet, 1, 2, 3) == b"OK"
@@ -585,7 +584,7 @@ def test_replicas_and_leaders_are_spread_when_it_is_asked_for(fleet: Fleet) -> N
 
 
 def test_shards_that_cannot_move_do_not_hold_up_those_that_can(fleet: Fleet) -> None:
-    """Two are on their way to a node that is gone by now, and two have lost a majority with it."""
+    """Two shards are moving to a node that has died, and two lost quorum with it."""
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
     fleet.kill(4)
@@ -608,26 +607,26 @@ def test_shards_that_cannot_move_do_not_hold_up_those_that_can(fleet: Fleet) -> 
     [
         ("1 9", "ERR node 9 is not a member"),
         ("7 1", "ERR there is no shard 7"),
-        ("x 1", "ERR shards and nodes are whole numbers from 1 on"),
+        ("x 1", "ERR shard and node ids must be positive integers"),
     ],
 )
-def test_what_cannot_be_is_refused(fleet: Fleet, words: str, error: str) -> None:
+def test_invalid_requests_are_rejected(fleet: Fleet, words: str, error: str) -> None:
     assert str(say(fleet, fleet[2].connect(), f"REDRAFT REPLICAS {words}")[0]) == error
 
 
-def test_nobody_hands_over_to_who_is_to_be_taken_out(fleet: Fleet) -> None:
+def test_leadership_is_not_transferred_to_a_departing_member(fleet: Fleet) -> None:
     node = fleet[1].node
     assert [heir for _, heir in node.sides[0].leadership.heirs(node.sides[0].shard.raft)] == [2]
     node.config.tables.append(node.config.table.after(Place(FIRST_SHARD_GROUP, (NodeId(1), NodeId(3)))))
     assert node.sides[0].leadership.heirs(node.sides[0].shard.raft) == []
 
 
-def test_a_pipeline_leaves_for_all_of_its_shards_in_one_tick(fleet: Fleet) -> None:
+def test_a_pipeline_is_sent_to_all_its_shards_in_one_tick(fleet: Fleet) -> None:
     client = fleet[1].connect()
     assert say(fleet, client, "SET first 1", "GET first") == [
         b"OK",
         b"1",
-    ]  # from here on it is known where their keys stand
+    ]  # caches the commands' key positions
     client.ask(*[line for key in KEYS for line in (f"SET {key} {key}", f"GET {key}", "SET too many words")], "PING")
     fleet.tick_all()
     requests = [request for _, _, data in fleet.frames for request in decode_frame(data).requests]
@@ -639,8 +638,8 @@ def test_a_pipeline_leaves_for_all_of_its_shards_in_one_tick(fleet: Fleet) -> No
 
 
 @pytest.mark.parametrize("policy", ["error", "close"])
-def test_a_pipeline_of_which_a_shard_has_lost_its_leader(fleet: Fleet, policy: str) -> None:
-    """With `close` the connection ends in place of the first answer that only tells of that."""
+def test_a_pipeline_partly_fails_when_one_shard_loses_its_leader(fleet: Fleet, policy: str) -> None:
+    """With `close`, the connection ends in place of the first such error."""
     there, lost = (next(key for key in KEYS if place(fleet, key) == number) for number in (0, 1))
     client = fleet[2].connect()
     assert say(fleet, client, f"SET {there} 1", f"CLIENT ON-UNKNOWN-OUTCOME {policy}") == [b"OK", b"OK"]
@@ -658,8 +657,8 @@ def test_a_pipeline_of_which_a_shard_has_lost_its_leader(fleet: Fleet, policy: s
         )
 
 
-def test_who_waits_for_a_stream_elsewhere_hears_nothing_of_other_slots_that_move(fleet: Fleet) -> None:
-    run(fleet, 20 * RAFT_TICK_MS)  # until the cluster may use what its nodes know
+def test_a_remote_blocked_stream_read_is_unaffected_by_other_slots_migrating(fleet: Fleet) -> None:
+    run(fleet, 20 * RAFT_TICK_MS)  # until the feature level has risen
     stream, moved = (next(key for key in KEYS if key_slot(key.encode()) // 4096 == place) for place in (0, 1))
     client = fleet[4].connect()
     assert say(fleet, client, f"XREAD BLOCK 0 STREAMS {stream} $") == []
@@ -672,8 +671,8 @@ def test_who_waits_for_a_stream_elsewhere_hears_nothing_of_other_slots_that_move
     assert client.replies() == [[[stream.encode(), [[b"1-1", [b"f", b"v"]]]]]]
 
 
-def test_a_guest_that_has_a_guest_elsewhere_outlives_the_loss_of_that_node(fleet: Fleet) -> None:
-    """What another node has passed on is passed on once more where its slots have gone to another shard meanwhile."""
+def test_a_proxy_session_that_forwarded_again_survives_the_loss_of_the_target(fleet: Fleet) -> None:
+    """A forwarded request is forwarded again if its slots have migrated meanwhile."""
     key = next(key for key in KEYS if place(fleet, key) == 0)
     assert say(fleet, fleet[4].connect(), f"SET {key} 1") == [b"OK"]
     node = fleet[1].node
@@ -687,8 +686,8 @@ def test_a_guest_that_has_a_guest_elsewhere_outlives_the_loss_of_that_node(fleet
     assert not forwarding._known
 
 
-def test_who_has_nothing_of_a_shard_does_not_call_its_leader_silent(fleet: Fleet) -> None:
-    """It hears who leads, and else nothing of the shard since it has let go of it."""
+def test_a_non_member_does_not_report_the_leader_as_silent(fleet: Fleet) -> None:
+    """After dropping its replica, it receives only leader announcements."""
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
     assert move(fleet, 1, 3, 4) == b"OK"
@@ -699,10 +698,10 @@ def test_who_has_nothing_of_a_shard_does_not_call_its_leader_silent(fleet: Fleet
     run(fleet, 1000)
     for node in (1, 2):
         change = fleet[node].node.sides[0].leadership.changes.kept[-1]
-        assert (change.leader, change.reason) == (new, f"node {old} gave it up, or others did not hear it")
+        assert (change.leader, change.reason) == (new, f"node {leader} stepped down or lost its quorum")
 
 
-def test_shards_rest_also_at_nodes_that_have_nothing_of_them(fleet: Fleet) -> None:
+def test_shards_also_quiesce_on_non_members(fleet: Fleet) -> None:
     run(fleet, 5000)
     assert [len(world.node.awake) for world in fleet.worlds.values()] == [1] * 4
     key = next(key for key in KEYS if place(fleet, key) == 3)
@@ -724,8 +723,8 @@ def test_shards_rest_also_at_nodes_that_have_nothing_of_them(fleet: Fleet) -> No
     assert say(fleet, fleet[1].connect(), f"INCR {key}") == [4]
 
 
-def test_a_leader_of_an_older_version_keeps_no_shard_awake_where_nothing_is_of_it(fleet: Fleet) -> None:
-    """It says in every tick that it leads."""
+def test_an_older_leader_does_not_keep_a_shard_awake_on_non_members(fleet: Fleet) -> None:
+    """Older versions announce their leadership in every tick."""
     for _ in range(50):
         for world in fleet.worlds.values():
             for peer in world.node.peers.linked_to():
@@ -734,10 +733,10 @@ def test_a_leader_of_an_older_version_keeps_no_shard_awake_where_nothing_is_of_i
     assert [len(world.node.awake) for world in fleet.worlds.values()] == [1] * 4
 
 
-def test_a_node_of_an_older_version_hears_who_leads_a_shard_that_it_did_not_know_yet(
+def test_an_older_node_learns_the_leader_of_a_previously_unknown_shard(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It does not keep what it is told of such a shard."""
+    """It discards announcements for unknown shards."""
     fleet = Fleet(5, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet[4].node.config.raft.campaign()
     fleet[1].node.sides[0].shard.raft.campaign()
@@ -753,8 +752,8 @@ def test_a_node_of_an_older_version_hears_who_leads_a_shard_that_it_did_not_know
     assert say(fleet, fleet[5].connect(), f"SET {key} v") == [b"OK"]
 
 
-def test_who_has_nothing_of_a_shard_hears_who_leads_it_also_where_there_are_no_more_nodes_than_replicas() -> None:
-    """People may have a shard on fewer of them."""
+def test_a_non_member_learns_the_leader_even_with_no_more_nodes_than_replicas() -> None:
+    """An operator may place a shard on fewer nodes."""
     fleet = Fleet(3, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet[1].node.config.raft.campaign()
     fleet[1].node.sides[0].shard.raft.campaign()
@@ -767,8 +766,8 @@ def test_who_has_nothing_of_a_shard_hears_who_leads_it_also_where_there_are_no_m
     assert say(fleet, fleet[2].connect(), f"SET {key} v") == [b"OK"]
 
 
-def test_a_script_that_only_reads_is_known_to_the_next_leader_as_well(fleet: Fleet) -> None:
-    """The log says nothing of it."""
+def test_a_read_only_script_is_also_known_to_the_next_leader(fleet: Fleet) -> None:
+    """The script is not in the log."""
     key = next(key for key in KEYS if place(fleet, key) == 3)
     client, sha = fleet[1].connect(), sha1(b"return(KEYS[1])")
     assert say(fleet, client, f"EVAL_RO return(KEYS[1]) 1 {key}", f"EVALSHA_RO {sha} 1 {key}") == [key.encode()] * 2
@@ -780,8 +779,8 @@ def test_a_script_that_only_reads_is_known_to_the_next_leader_as_well(fleet: Fle
     assert say(fleet, client, f"EVALSHA_RO {sha} 1 {key}") == [key.encode()]
 
 
-def test_who_takes_out_a_node_without_which_a_shard_has_no_leader_is_told_that(fleet: Fleet) -> None:
-    """Each of its shards has two replicas, so the other one cannot go on alone."""
+def test_removing_a_node_that_a_shard_needs_for_quorum_is_reported(fleet: Fleet) -> None:
+    """Each of its shards has two replicas, so the other one has no quorum."""
     fleet.kill(1)
     run(fleet, 3000)
     client = fleet[3].connect()
@@ -790,7 +789,7 @@ def test_who_takes_out_a_node_without_which_a_shard_has_no_leader_is_told_that(f
     assert "UNKNOWN it was not done in time: node 1 at 10.0.0.1:7000 is leaving, but nobody leads shard 1" in str(error)
 
 
-def test_who_has_left_is_told_of_when_the_config_group_is_back_though_the_shard_rests(fleet: Fleet) -> None:
+def test_a_quiesced_shard_reports_a_departure_once_the_metadata_group_is_back(fleet: Fleet) -> None:
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
     run(fleet, 2000)
@@ -808,11 +807,11 @@ def test_who_has_left_is_told_of_when_the_config_group_is_back_though_the_shard_
     assert (tables[-1].shards[side.shard.group].leaving, tables[-1].shards[side.shard.group].left) == ((), ())
 
 
-def test_who_gets_a_shard_while_its_table_is_old_takes_no_write_for_slots_that_have_left(fleet: Fleet) -> None:
+def test_a_new_replica_with_stale_metadata_rejects_writes_to_migrated_slots(fleet: Fleet) -> None:
     """The third node has the first shard's slots by a snapshot, and becomes a member only by a later entry."""
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
-    run(fleet, 20 * RAFT_TICK_MS)  # until the cluster may use what its nodes know
+    run(fleet, 20 * RAFT_TICK_MS)  # until the feature level has risen
     key, behind = next(key for key in KEYS if place(fleet, key) == 0), fleet[3].node
     slot = key_slot(key.encode())
     with deaf(behind.config.raft):
@@ -834,8 +833,8 @@ def test_who_gets_a_shard_while_its_table_is_old_takes_no_write_for_slots_that_h
     assert say(fleet, fleet[4].connect(), f"GET {key}") == [b"v"]
 
 
-def test_a_leader_whose_table_is_old_lets_scripts_have_the_slots_that_its_log_has_got(fleet: Fleet) -> None:
-    """Else half of a transaction is done: the third node's map has the slot at the first shard still."""
+def test_a_leader_with_stale_metadata_lets_scripts_use_slots_that_its_log_owns(fleet: Fleet) -> None:
+    """Otherwise a transaction would be partly applied: node 3's slot map still names the first shard."""
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
     run(fleet, 20 * RAFT_TICK_MS)
@@ -851,7 +850,7 @@ def test_a_leader_whose_table_is_old_lets_scripts_have_the_slots_that_its_log_ha
         assert "non local key" in str(say(fleet, client, f"{call} 1 {key} INCR {other}"))
 
 
-def test_a_new_leader_looks_again_at_a_write_that_it_took_before_it_had_applied_a_seal() -> None:
+def test_a_new_leader_rechecks_a_write_accepted_before_it_applied_a_seal() -> None:
     """The third node's map has the slot at its new shard already, so the seal changes nothing in that map."""
     fleet = fleet_of_four()
     key, heir = next(key for key in KEYS if place(fleet, key) == 0), fleet[3].node
@@ -876,7 +875,7 @@ def test_a_new_leader_looks_again_at_a_write_that_it_took_before_it_had_applied_
     assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"v"]
 
 
-def test_a_leader_whose_table_has_one_shard_still_takes_no_write_for_slots_that_have_left() -> None:
+def test_a_leader_with_single_shard_metadata_rejects_writes_to_migrated_slots() -> None:
     fleet = Fleet(world=WorldOfOne)
     fleet.elect()
     know_each_other(fleet)
@@ -895,9 +894,8 @@ def test_a_leader_whose_table_has_one_shard_still_takes_no_write_for_slots_that_
     assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"v"]
 
 
-def test_who_led_a_new_shard_and_stopped_before_it_had_noted_that_elects_nobody_who_lacks_its_entries() -> None:
-    """It still takes its log for new when it is back, and the only other node that has the write is down (seed
-    461895)."""
+def test_a_first_leader_that_crashed_early_elects_no_candidate_without_its_entries() -> None:
+    """After the restart its log is still marked as new, and the only other node with the write is down."""
     fleet = Fleet(3, world=WorldOfOne, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet.elect()
     know_each_other(fleet)
@@ -918,7 +916,7 @@ def test_who_led_a_new_shard_and_stopped_before_it_had_noted_that_elects_nobody_
 
 
 def test_the_first_leader_of_a_shard_sets_its_time_by_the_clocks_of_all_nodes() -> None:
-    """Two of the shard's three nodes have wrong clocks, and the cluster has no table yet (seed 462101)."""
+    """Two of the shard's three nodes have skewed clocks, and the cluster has no metadata yet."""
     fleet = Fleet(5, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS)
     for node in (1, 3):
         fleet[node].clock.wall_ms -= 60_000
@@ -931,7 +929,7 @@ def test_the_first_leader_of_a_shard_sets_its_time_by_the_clocks_of_all_nodes() 
     assert side.clocks.now_ms() == fleet[2].clock.now_ms()
 
 
-def test_who_has_forgotten_hears_who_took_the_place_of_a_node_that_has_left_the_cluster() -> None:
+def test_an_amnesiac_consults_the_replacement_of_a_removed_node() -> None:
     """Node 3 was down meanwhile, and node 2, which could name its successor, is gone."""
     fleet = Fleet(5, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet.elect()
@@ -962,7 +960,7 @@ def test_who_has_forgotten_hears_who_took_the_place_of_a_node_that_has_left_the_
 
 
 def fleet_that_knows_copies(*, node_gone_after: int) -> Fleet:
-    """Three nodes with one shard; the second has noted when its directory was made, so it would recognise a copy."""
+    """Three nodes with one shard. Node 2 has recorded its directory's creation time, so it can detect a copy."""
     fleet = Fleet(
         3, world=WorldOfOne, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False, node_gone_after=node_gone_after
     )
@@ -974,8 +972,8 @@ def fleet_that_knows_copies(*, node_gone_after: int) -> Fleet:
     return fleet
 
 
-def test_a_copy_that_was_made_while_a_log_was_new_does_not_take_that_log_for_the_first() -> None:
-    """Node 2 has acknowledged a write since, which only node 3 has, and that is down for longer than a node may be."""
+def test_a_copy_made_while_a_log_was_new_does_not_treat_it_as_new() -> None:
+    """Node 2 has since acknowledged a write that only node 3 has, and node 3 is down for longer than the timeout."""
     fleet = fleet_that_knows_copies(node_gone_after=5)
     with mock.patch.object(fleet[2].node.memory, "_become_whole"):
         assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
@@ -1005,8 +1003,8 @@ def begin_second_shard(fleet: Fleet) -> None:
         run(fleet, RAFT_TICK_MS)
 
 
-def test_who_has_forgotten_does_not_go_on_with_one_whose_log_is_merely_new() -> None:
-    """Node 3 has begun the shard and got nothing of it, node 2 has forgotten a write, and node 1 has that."""
+def test_an_amnesiac_does_not_recover_with_a_peer_whose_log_is_merely_new() -> None:
+    """Node 3 has an empty log of the shard, and node 2 has lost a write that node 1 has."""
     fleet = fleet_that_knows_copies(node_gone_after=2)
     begin_second_shard(fleet)
     with deaf(fleet[3].node.sides[1].shard.raft):
@@ -1028,8 +1026,8 @@ def test_who_has_forgotten_does_not_go_on_with_one_whose_log_is_merely_new() -> 
     assert [world.node.memory.status() for world in fleet.worlds.values()] == ["", "", ""]
 
 
-def test_the_first_leader_of_a_shard_that_is_deposed_at_once_elects_nobody_who_lacks_its_entries() -> None:
-    """Neither a tick nor a standing comes between its first commit and the end of its term."""
+def test_a_first_leader_deposed_at_once_elects_no_candidate_without_its_entries() -> None:
+    """No tick or watermark exchange occurs between its first commit and the end of its term."""
     fleet = Fleet(3, world=WorldOfOne, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet.elect()
     know_each_other(fleet)
@@ -1049,7 +1047,7 @@ def test_the_first_leader_of_a_shard_that_is_deposed_at_once_elects_nobody_who_l
     assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"v"]
 
 
-def test_two_whose_logs_are_new_begin_a_shard_without_the_third() -> None:
+def test_two_nodes_with_new_logs_start_a_shard_without_the_third() -> None:
     fleet = Fleet(3, world=WorldOfOne, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet.elect()
     know_each_other(fleet)
@@ -1060,7 +1058,7 @@ def test_two_whose_logs_are_new_begin_a_shard_without_the_third() -> None:
 
 
 class WorldOfSingles(SplitWorld):
-    """One with two shards, each of which one node holds."""
+    """A cluster with two shards of one replica each."""
 
     copies = 1
 
@@ -1078,8 +1076,8 @@ def fleet_of_singles(size: int = 3) -> Fleet:
     return fleet
 
 
-def test_who_has_nothing_of_a_shard_is_served_though_its_only_node_was_put_back_to_an_earlier_term() -> None:
-    """A leader takes a command that may wait only in the term that the sender knows, and a term never goes back."""
+def test_a_non_member_is_served_after_the_sole_replica_rolls_back_its_term() -> None:
+    """A leader accepts a blocking command only in the term that the sender knows, and terms never decrease."""
     fleet = fleet_of_singles()
     assert say(fleet, fleet[3].connect(), "RPUSH {a}list x") == [1]
     put_back = fleet[2].copy()
@@ -1096,7 +1094,7 @@ def test_who_has_nothing_of_a_shard_is_served_though_its_only_node_was_put_back_
     assert answers(fleet, client) == [[b"{a}list", b"x"]]
 
 
-def test_who_has_nothing_of_a_shard_learns_its_leader_though_its_nodes_were_put_back_to_an_earlier_term() -> None:
+def test_a_non_member_learns_the_leader_after_the_replicas_roll_back_their_term() -> None:
     fleet = Fleet(5, world=WorldOfFew, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet[1].node.config.raft.campaign()
     run(fleet, 3000)
@@ -1116,7 +1114,7 @@ def test_who_has_nothing_of_a_shard_learns_its_leader_though_its_nodes_were_put_
         put_back()
     for node in holding:
         fleet.start(node)
-    with mock.patch.object(Balance, "hand_over"):  # else the lead might go back to the last leader
+    with mock.patch.object(Balance, "hand_over"):  # otherwise leadership might return to the previous leader
         with mock.patch.object(fleet[last].node.sides[1].shard.raft, "campaign"):  # the other one is elected
             run(fleet, 3000)
         run(fleet, 5000)
@@ -1125,8 +1123,8 @@ def test_who_has_nothing_of_a_shard_learns_its_leader_though_its_nodes_were_put_
         assert answers(fleet, client) == [b"1"]
 
 
-def test_a_node_that_is_put_back_to_when_it_alone_had_a_shard_lets_go_of_it_if_its_term_is_an_earlier_one() -> None:
-    """Were it told the term by those who have nothing of the shard, it would elect itself in the next one."""
+def test_a_rolled_back_former_sole_replica_with_an_old_term_is_dropped() -> None:
+    """If non-members sent it the current term, it would elect itself in the next one."""
     fleet = fleet_of_singles()
     put_back = fleet[2].copy()
     assert move(fleet, 2, 3) == b"OK"
@@ -1144,7 +1142,7 @@ def test_a_node_that_is_put_back_to_when_it_alone_had_a_shard_lets_go_of_it_if_i
 
 
 def forget_a_move(fleet: Fleet, put_back: Callable[[], None], *, is_copy: bool) -> None:
-    """The second shard goes from node 2 to node 3, which writes to it; then node 2 is stopped and put back."""
+    """Move the second shard from node 2 to node 3 and write to it, then stop and roll back node 2."""
     assert move(fleet, 2, 3) == b"OK"
     assert say(fleet, fleet[3].connect(), "SET a 2") == [b"OK"]
     run(fleet, 2000)
@@ -1154,7 +1152,7 @@ def forget_a_move(fleet: Fleet, put_back: Callable[[], None], *, is_copy: bool) 
 
 
 @pytest.mark.parametrize("is_copy", [False, True], ids=["whole disk", "copy of the directory"])
-def test_a_node_that_is_put_back_to_when_it_alone_had_a_shard_does_not_lead_it(is_copy: bool) -> None:
+def test_a_rolled_back_former_sole_replica_does_not_lead(is_copy: bool) -> None:
     fleet = fleet_of_singles()
     forget_a_move(fleet, fleet[2].copy(), is_copy=is_copy)
     fleet.start(2)
@@ -1168,7 +1166,7 @@ def test_a_node_that_is_put_back_to_when_it_alone_had_a_shard_does_not_lead_it(i
 
 
 @pytest.mark.parametrize("is_copy", [False, True], ids=["whole disk", "copy of the directory"])
-def test_a_node_that_is_put_back_to_when_it_alone_had_a_shard_waits_for_who_may_have_it_now(is_copy: bool) -> None:
+def test_a_rolled_back_former_sole_replica_waits_for_possible_current_holders(is_copy: bool) -> None:
     fleet = fleet_of_singles()
     forget_a_move(fleet, fleet[2].copy(), is_copy=is_copy)
     fleet.kill(3)
@@ -1181,7 +1179,7 @@ def test_a_node_that_is_put_back_to_when_it_alone_had_a_shard_waits_for_who_may_
     assert say(fleet, fleet[2].connect(), "GET a") == [b"2"]
 
 
-def test_a_node_that_is_put_back_to_before_a_shard_began_there_does_not_lead_it_empty() -> None:
+def test_a_node_rolled_back_to_before_a_shard_existed_does_not_lead_it_empty() -> None:
     fleet = fleet_of_singles()
     put_back = fleet[2].copy()
     assert say(fleet, fleet[2].connect(), "REDRAFT SPLIT 2") == [[1]]
@@ -1199,7 +1197,7 @@ def test_a_node_that_is_put_back_to_before_a_shard_began_there_does_not_lead_it_
     assert fleet[2].node.sides[-1].shard.raft.conf.is_unknown
 
 
-def test_the_only_node_of_a_shard_goes_on_with_a_copy_of_its_directory_when_it_has_heard_all() -> None:
+def test_a_sole_replica_resumes_from_a_copy_after_hearing_from_all_nodes() -> None:
     fleet = fleet_of_singles()
     fleet.kill(2)
     fleet[2].born_ns += 1
@@ -1210,7 +1208,7 @@ def test_the_only_node_of_a_shard_goes_on_with_a_copy_of_its_directory_when_it_h
 
 
 @pytest.mark.parametrize(("down", "most_ms"), [((), 100), ((1, 3), 2500)], ids=["all are up", "all others are down"])
-def test_the_only_node_of_a_shard_leads_it_soon_after_a_start(down: tuple[int, ...], most_ms: int) -> None:
+def test_a_sole_replica_leads_soon_after_startup(down: tuple[int, ...], most_ms: int) -> None:
     fleet = fleet_of_singles()
     for node in (2, *down):
         fleet.kill(node)
@@ -1219,8 +1217,8 @@ def test_the_only_node_of_a_shard_leads_it_soon_after_a_start(down: tuple[int, .
     assert say(fleet, fleet[2].connect(), "INCR a") == [2]
 
 
-def test_a_copy_from_before_the_first_election_does_not_lead_a_shard_that_has_gone_elsewhere() -> None:
-    """Its config table is empty, so only its config group says who else there is."""
+def test_a_copy_from_before_the_first_election_does_not_lead_a_moved_shard() -> None:
+    """Its metadata is empty, so it knows its peers only from the metadata group's membership."""
     fleet = Fleet(3, world=WorldOfSingles, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet[2].born_ns = 1
     fleet.kill(2)
@@ -1236,9 +1234,7 @@ def test_a_copy_from_before_the_first_election_does_not_lead_a_shard_that_has_go
 
 
 @pytest.mark.parametrize("is_copy", [False, True], ids=["whole disk", "copy of the directory"])
-def test_one_of_two_voters_that_is_put_back_to_before_it_had_the_shard_elects_the_other(
-    fleet: Fleet, is_copy: bool
-) -> None:
+def test_one_of_two_voters_rolled_back_to_before_its_replica_elects_the_other(fleet: Fleet, is_copy: bool) -> None:
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
     fleet[1].born_ns = 1
@@ -1264,7 +1260,7 @@ def test_one_of_two_voters_that_is_put_back_to_before_it_had_the_shard_elects_th
     assert holders(fleet, 1) == [1, 3]
 
 
-def test_a_shard_that_was_held_back_at_a_start_is_handed_over_at_once_later() -> None:
+def test_a_shard_held_back_at_startup_later_transfers_leadership_without_delay() -> None:
     fleet = fleet_of_singles()
     fleet.kill(2)
     fleet.start(2)
@@ -1279,7 +1275,7 @@ def test_a_shard_that_was_held_back_at_a_start_is_handed_over_at_once_later() ->
 
 
 @pytest.mark.parametrize("at_once", [False, True], ids=["one by one", "all at once"])
-def test_copies_of_all_directories_are_said_to_lose_something_only_if_nobody_remembers(at_once: bool) -> None:
+def test_copying_all_directories_reports_data_loss_only_if_no_node_is_intact(at_once: bool) -> None:
     fleet = fleet_of_singles()
     for node in (1, 3):
         fleet[node].born_ns = 1
@@ -1294,11 +1290,11 @@ def test_copies_of_all_directories_are_said_to_lose_something_only_if_nobody_rem
             fleet.start(node)
         run(fleet, 4000)
     assert say(fleet, fleet[1].connect(), "INCR a") == [2]
-    assert ("most voters of shard 2 may have forgotten" in fleet[2].node.memory.status()) is at_once
+    assert ("voters of shard 2 may have lost" in fleet[2].node.memory.status()) is at_once
 
 
-def test_a_node_that_is_given_a_shard_while_it_waits_to_let_go_of_it_keeps_what_it_acknowledges(fleet: Fleet) -> None:
-    """It was put back to when it had the shard, and a flush of that takes long."""
+def test_a_replica_reassigned_while_awaiting_its_drop_keeps_acknowledged_entries(fleet: Fleet) -> None:
+    """The node was rolled back to when it held the shard, and a flush of that replica is slow."""
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
     run(fleet, 1000)
@@ -1313,7 +1309,7 @@ def test_a_node_that_is_given_a_shard_while_it_waits_to_let_go_of_it_keeps_what_
         run(fleet, 10_000)
         assert side.replica.is_deaf
         client = fleet[1].connect()
-        with deaf(fleet[3].node.config.raft):  # it asks for the newest table once more, behind this change
+        with deaf(fleet[3].node.config.raft):  # it requests the latest metadata again, after this change
             client.ask("REDRAFT REPLICAS 2 3")
             run(fleet, 2 * LOOK_TICKS * RAFT_TICK_MS)
         run(fleet, 3000)
@@ -1326,7 +1322,7 @@ def test_a_node_that_is_given_a_shard_while_it_waits_to_let_go_of_it_keeps_what_
     assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"acknowledged"]
 
 
-def test_a_digest_that_finds_damage_when_its_shard_has_come_to_rest_is_answered() -> None:
+def test_a_digest_that_finds_corruption_in_a_quiesced_shard_gets_a_reply() -> None:
     fleet = fleet_of_singles()
     world, side = fleet[2], fleet[2].node.sides[1]
     run(fleet, 1000)
@@ -1346,8 +1342,8 @@ def test_a_digest_that_finds_damage_when_its_shard_has_come_to_rest_is_answered(
     assert [reply[0] for reply in client.replies()] == [b"applied-index"]
 
 
-def test_the_only_node_of_a_shard_ends_the_waits_that_it_finds_in_its_log_at_a_start() -> None:
-    """Else the next element would be popped for a client that is gone (seed 467141)."""
+def test_a_sole_replica_cancels_the_waiters_in_its_log_at_startup() -> None:
+    """Otherwise the next element would be popped for a disconnected client."""
     fleet = fleet_of_singles()
     committed = fleet[2].node.sides[1].shard.raft.commit_index
     assert say(fleet, fleet[2].connect(), "BLPOP {a}queue 0") == []
@@ -1364,8 +1360,8 @@ def test_the_only_node_of_a_shard_ends_the_waits_that_it_finds_in_its_log_at_a_s
     assert say(fleet, fleet[2].connect(), "RPUSH {a}queue e", "LPOP {a}queue") == [1, b"e"]
 
 
-def test_one_of_two_voters_that_has_forgotten_nothing_but_its_shard_elects_the_other(fleet: Fleet) -> None:
-    """Its config log is as it was, so only what the other voter remembers of the shard tells it (seed 469969)."""
+def test_one_of_two_voters_that_lost_only_its_shard_elects_the_other(fleet: Fleet) -> None:
+    """Its metadata log is intact, so only the other voter's watermark for the shard reveals the loss."""
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
     run(fleet, 2000)
@@ -1387,8 +1383,8 @@ def test_one_of_two_voters_that_has_forgotten_nothing_but_its_shard_elects_the_o
     assert answers(fleet, client) == [2]
 
 
-def test_a_new_voter_that_leads_and_rests_before_its_next_look_tells_who_has_left(fleet: Fleet) -> None:
-    """Seed 467996."""
+def test_a_new_leader_that_quiesces_before_reconciling_still_reports_departures(fleet: Fleet) -> None:
+    """Regression test for a failure found in simulation."""
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
         world.node.resting.patience_ticks = 0
@@ -1410,7 +1406,7 @@ def test_a_new_voter_that_leads_and_rests_before_its_next_look_tells_who_has_lef
 
 
 def name_a_second_voter_unheard(fleet: Fleet) -> None:
-    """The second shard is to go from node 2 to node 3, which does not get the entry that makes it a voter."""
+    """Start moving the second shard from node 2 to node 3, which misses its promotion entry."""
     leader, learner = (fleet[node].node.sides[1].shard.raft for node in (2, 3))
     say(fleet, fleet[1].connect(), "REDRAFT REPLICAS 2 3")
     step = learner.step
@@ -1425,8 +1421,8 @@ def name_a_second_voter_unheard(fleet: Fleet) -> None:
 
 
 @pytest.mark.parametrize("comes_back", [True, False], ids=["the absent node comes", "it counts as gone"])
-def test_the_only_voter_that_has_named_a_second_one_and_is_put_back_hears_all_nodes(comes_back: bool) -> None:
-    """In a life that it has forgotten, it may have given the shard to any of them."""
+def test_a_sole_voter_rolled_back_during_a_promotion_consults_all_nodes(comes_back: bool) -> None:
+    """In the history that it lost, it may have moved the shard to any of them."""
     fleet = fleet_of_singles(5)
     name_a_second_voter_unheard(fleet)
     fleet.kill(2)
@@ -1443,12 +1439,12 @@ def test_the_only_voter_that_has_named_a_second_one_and_is_put_back_hears_all_no
     assert say(fleet, fleet[1].connect(), "GET a") == [b"1"]
 
 
-def test_the_only_voter_that_has_named_a_second_one_takes_no_former_voter_for_a_candidate() -> None:
+def test_a_sole_voter_that_is_promoting_a_second_ignores_former_voters_as_candidates() -> None:
     fleet = fleet_of_singles(5)
     client = fleet[1].connect()
     say(fleet, client, "REDRAFT REPLICAS 2 2 4 5")
     run(fleet, 3000)
-    fleet.kill(4)  # so it lets go with a log by which it votes
+    fleet.kill(4)  # so it drops the replica while its log still lists it as a voter
     say(fleet, client, "REDRAFT REPLICAS 2 2")
     run(fleet, 4000)
     fleet.start(4)
@@ -1461,7 +1457,7 @@ def test_the_only_voter_that_has_named_a_second_one_takes_no_former_voter_for_a_
     assert say(fleet, fleet[1].connect(), "GET a") == [b"1"]
 
 
-def test_a_former_holder_whose_other_voter_has_left_waits_for_who_has_the_shard_now() -> None:
+def test_a_former_holder_whose_other_voter_left_waits_for_the_current_holder() -> None:
     fleet = fleet_of_singles(5)
 
     def hold_at(*nodes: int) -> None:
@@ -1483,7 +1479,7 @@ def test_a_former_holder_whose_other_voter_has_left_waits_for_who_has_the_shard_
     assert not fleet[2].node.memory.lost
 
 
-def test_a_former_holder_does_not_go_on_without_the_only_voter_that_is_to_get_two_more() -> None:
+def test_a_former_holder_waits_for_a_sole_voter_that_is_gaining_two_more() -> None:
     fleet = fleet_of_singles(5)
     forget_a_move(fleet, fleet[2].copy(), is_copy=True)
     fleet.cut(3)
@@ -1496,8 +1492,8 @@ def test_a_former_holder_does_not_go_on_without_the_only_voter_that_is_to_get_tw
     assert fleet[2].node.sides[1].shard.raft.leader is None
 
 
-def test_the_only_voter_that_has_named_a_second_one_and_is_put_back_leads_again() -> None:
-    """The second is a learner by its own log, so nobody else could (seed 471858)."""
+def test_a_sole_voter_rolled_back_during_a_promotion_leads_again() -> None:
+    """The other node is a learner according to its own log, so it cannot lead."""
     fleet = fleet_of_singles()
     name_a_second_voter_unheard(fleet)
     fleet.kill(2)
@@ -1508,8 +1504,8 @@ def test_the_only_voter_that_has_named_a_second_one_and_is_put_back_leads_again(
     assert say(fleet, fleet[1].connect(), "GET a") == [b"1"]
 
 
-def test_a_former_holder_that_is_put_back_and_cut_off_for_long_does_not_lead_the_shard() -> None:
-    """To it the others count as gone, but they serve the shard (seed 472131)."""
+def test_a_rolled_back_former_holder_does_not_lead_after_a_long_partition() -> None:
+    """It considers its peers dead, but they are serving the shard."""
     fleet = fleet_of_singles()
     forget_a_move(fleet, fleet[2].copy(), is_copy=True)
     fleet.cut(2)
@@ -1522,7 +1518,7 @@ def test_a_former_holder_that_is_put_back_and_cut_off_for_long_does_not_lead_the
     assert say(fleet, fleet[2].connect(), "GET a") == [b"2"]
 
 
-def test_a_former_holder_that_has_waited_long_does_not_go_by_its_old_table_when_it_hears_the_config_leader() -> None:
+def test_a_former_holder_ignores_its_stale_metadata_once_it_reaches_the_metadata_leader() -> None:
     fleet = fleet_of_singles(5)
     forget_a_move(fleet, fleet[2].copy(), is_copy=True)
     fleet.cut(2)
@@ -1537,7 +1533,7 @@ def test_a_former_holder_that_has_waited_long_does_not_go_by_its_old_table_when_
 
 
 @pytest.mark.parametrize("is_given_back", [False, True], ids=["it is to leave", "its heir is to leave"])
-def test_a_former_holder_does_not_go_on_without_an_heir_that_has_not_told_the_table_yet(is_given_back: bool) -> None:
+def test_a_former_holder_waits_for_a_successor_not_yet_recorded_in_the_metadata(is_given_back: bool) -> None:
     fleet = fleet_of_singles(5)
     put_back = fleet[2].copy()
     say(fleet, fleet[1].connect(), "REDRAFT REPLICAS 2 3")
@@ -1560,7 +1556,7 @@ def test_a_former_holder_does_not_go_on_without_an_heir_that_has_not_told_the_ta
 
 
 @pytest.mark.parametrize(("has_moved", "leads"), [(False, True), (True, False)], ids=["still its own", "moved away"])
-def test_the_only_voter_that_is_put_back_goes_on_without_a_node_only_if_the_table_names_it(
+def test_a_rolled_back_sole_voter_leads_without_a_dead_peer_only_if_still_assigned(
     has_moved: bool, leads: bool
 ) -> None:
     fleet = fleet_of_singles(5)
@@ -1578,8 +1574,8 @@ def test_the_only_voter_that_is_put_back_goes_on_without_a_node_only_if_the_tabl
     assert (fleet[2].node.sides[1].shard.raft.leader is not None) == leads
 
 
-def test_the_only_voter_that_has_lost_all_of_a_shard_with_its_disk_says_so() -> None:
-    """Nothing is left of its log, and others remember that it had one (seed 471955)."""
+def test_a_sole_voter_that_lost_a_whole_shard_reports_the_loss() -> None:
+    """Its log is gone, but its peers' watermarks show that it had one."""
     fleet = fleet_of_singles()
     put_back = fleet[2].copy()
     assert say(fleet, fleet[2].connect(), "REDRAFT SPLIT 2") == [[1]]
@@ -1589,4 +1585,4 @@ def test_the_only_voter_that_has_lost_all_of_a_shard_with_its_disk_says_so() -> 
     put_back()
     fleet.start(2)
     run(fleet, 8000)
-    assert f"most voters of shard {group} may have forgotten" in fleet[2].node.memory.status()
+    assert f"voters of shard {group} may have lost" in fleet[2].node.memory.status()

@@ -1,4 +1,4 @@
-"""Blocked clients of a node: who is served, by which entry, and everything that may come between."""
+"""Blocking commands: which client is served, by which entry, and what can interrupt the wait."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def blocked(world: World, *commands: str) -> Client:
 # Serving.
 
 
-def test_a_push_serves_who_waits_and_keeps_nothing(world: World, client: Client) -> None:
+def test_a_push_goes_to_the_blocked_client_and_leaves_no_element(world: World, client: Client) -> None:
     waiting = blocked(world, "BLPOP list 0")
     assert client("RPUSH list a") == 1
     assert waiting.replies() == [[b"list", b"a"]]
@@ -28,7 +28,7 @@ def test_a_push_serves_who_waits_and_keeps_nothing(world: World, client: Client)
     assert world.node.sides[0].shard.keyspace.waiters.by_token == {}
 
 
-def test_those_who_wait_are_served_in_order_of_arrival(world: World, client: Client) -> None:
+def test_blocked_clients_are_served_in_arrival_order(world: World, client: Client) -> None:
     waiting = [blocked(world, f"BLPOP other{n} list 0") for n in range(4)]
     assert client("RPUSH list a b c") == 3
     assert [each.replies() for each in waiting] == [[[b"list", b"a"]], [[b"list", b"b"]], [[b"list", b"c"]], []]
@@ -49,7 +49,7 @@ def test_a_wait_and_the_push_may_be_in_one_entry(world: World) -> None:
     assert world.node.sides[0].shard.raft.last_index == before + 1
 
 
-def test_a_transaction_is_over_before_anybody_is_served(world: World, client: Client) -> None:
+def test_a_transaction_completes_before_blocked_clients_are_served(world: World, client: Client) -> None:
     waiting = blocked(world, "BLPOP list 0")
     client.pipeline("MULTI", "RPUSH list a", "DEL list", "EXEC")
     assert waiting.replies() == []
@@ -57,14 +57,14 @@ def test_a_transaction_is_over_before_anybody_is_served(world: World, client: Cl
     assert waiting.replies() == [[b"list", b"b"]]
 
 
-def test_the_key_that_was_ready_first_is_looked_at_first(world: World, client: Client) -> None:
+def test_the_key_that_became_ready_first_is_served_first(world: World, client: Client) -> None:
     waiting = blocked(world, "BLPOP one two 0")
     client.pipeline("MULTI", "RPUSH two b", "RPUSH one a", "EXEC")
     assert waiting.replies() == [[b"two", b"b"]]
     assert client("LRANGE one 0 -1") == [b"a"]
 
 
-def test_moves_are_linked(world: World, client: Client) -> None:
+def test_blocking_moves_cascade(world: World, client: Client) -> None:
     last = blocked(world, "BLPOP c 0")
     second = blocked(world, "BRPOPLPUSH b c 0")
     first = blocked(world, "BLMOVE a b LEFT LEFT 0")
@@ -73,7 +73,7 @@ def test_moves_are_linked(world: World, client: Client) -> None:
     assert client("DBSIZE") == 0
 
 
-def test_a_move_onto_itself_ends(world: World, client: Client) -> None:
+def test_a_move_onto_the_same_key_terminates(world: World, client: Client) -> None:
     waiting = blocked(world, "BRPOPLPUSH a a 0")
     client("RPUSH a x y")
     assert waiting.replies() == [b"y"]
@@ -91,7 +91,7 @@ def test_a_move_to_a_key_of_another_type_is_refused_and_takes_nothing(world: Wor
 @pytest.mark.parametrize(
     "ready", ["SET list 1", "ZADD list 1 a", "DEL list", "EXPIRE list 100", "SADD other x"], ids=lambda line: line
 )
-def test_what_is_no_list_wakes_nobody(world: World, client: Client, ready: str) -> None:
+def test_a_non_list_value_wakes_no_client(world: World, client: Client, ready: str) -> None:
     waiting = blocked(world, "BLPOP list 0")
     client(ready)
     assert waiting.replies() == []
@@ -107,14 +107,14 @@ def test_what_is_no_list_wakes_nobody(world: World, client: Client, ready: str) 
         ["SELECT 1", "RPUSH list a", "SWAPDB 0 1"], ["LMOVE source list LEFT LEFT"],
     ],
 )  # fmt: skip
-def test_whatever_brings_a_list_wakes(world: World, client: Client, ready: list[str]) -> None:
+def test_any_command_that_creates_a_list_wakes_a_client(world: World, client: Client, ready: list[str]) -> None:
     client("RPUSH source a")
     waiting = blocked(world, "BLPOP list 0")
     client.pipeline(*ready)
     assert waiting.replies() == [[b"list", b"a"]]
 
 
-def test_a_restored_list_wakes(world: World, client: Client) -> None:
+def test_a_restored_list_wakes_a_client(world: World, client: Client) -> None:
     client("RPUSH source a")
     payload = client("DUMP source")
     waiting = blocked(world, "BLPOP list 0")
@@ -122,7 +122,7 @@ def test_a_restored_list_wakes(world: World, client: Client) -> None:
     assert waiting.replies() == [[b"list", b"a"]]
 
 
-def test_sorted_sets_and_lists_are_told_apart(world: World, client: Client) -> None:
+def test_sorted_set_and_list_waiters_are_separate(world: World, client: Client) -> None:
     of_set, of_list = blocked(world, "BZPOPMIN key 0"), blocked(world, "BLPOP key 0")
     client("ZADD key 1.5 a 2 b")
     assert of_set.replies() == [[b"key", b"a", b"1.5"]]
@@ -132,7 +132,7 @@ def test_sorted_sets_and_lists_are_told_apart(world: World, client: Client) -> N
     assert of_most.replies() == [[b"nothing", [[b"z", b"3"], [b"y", b"2"]]]]
 
 
-def test_databases_are_told_apart(world: World, client: Client) -> None:
+def test_waiters_are_separate_per_database(world: World, client: Client) -> None:
     waiting = blocked(world, "BLPOP list 0")
     client.pipeline("SELECT 1", "RPUSH list a")
     assert waiting.replies() == []
@@ -141,13 +141,13 @@ def test_databases_are_told_apart(world: World, client: Client) -> None:
 # What a blocked client does.
 
 
-def test_what_is_sent_behind_a_wait_is_done_after_it(world: World, client: Client) -> None:
+def test_commands_after_a_blocking_command_run_after_it(world: World, client: Client) -> None:
     waiting = blocked(world, "BLPOP list 0", "RPUSH list b", "LRANGE list 0 -1", "PING")
     client("RPUSH list a")
     assert waiting.replies() == [[b"list", b"a"], 1, [b"b"], b"PONG"]
 
 
-def test_what_was_sent_before_a_wait_is_done_first(world: World, client: Client) -> None:
+def test_commands_before_a_blocking_command_run_first(world: World, client: Client) -> None:
     world.hold = True
     waiting = world.connect()
     waiting.ask("SET key 1", "BLPOP list 0")
@@ -175,10 +175,10 @@ def test_a_client_that_wants_no_replies_blocks_too(world: World, client: Client)
     assert waiting.replies() == []
 
 
-# Time.
+# Timeouts.
 
 
-def test_a_wait_ends_with_its_time(world: World, client: Client) -> None:
+def test_a_blocking_command_times_out(world: World, client: Client) -> None:
     waiting = blocked(world, "BLPOP list 0.1", "PING")
     world.advance(99)
     world.settle()
@@ -190,7 +190,7 @@ def test_a_wait_ends_with_its_time(world: World, client: Client) -> None:
     assert client("LLEN list") == 1
 
 
-def test_a_push_before_the_end_of_time_in_the_log_wins(world: World, client: Client) -> None:
+def test_a_push_logged_before_the_timeout_wins(world: World, client: Client) -> None:
     waiting = blocked(world, "BLPOP list 1")
     world.hold = True
     client.ask("RPUSH list a")
@@ -203,10 +203,10 @@ def test_a_push_before_the_end_of_time_in_the_log_wins(world: World, client: Cli
     assert waiting.replies() == [[b"list", b"a"]]
 
 
-# Ends from outside.
+# Cancellation.
 
 
-def test_client_unblock(world: World, client: Client) -> None:
+def test_client_unblock_ends_a_wait(world: World, client: Client) -> None:
     first, second = blocked(world, "BLPOP list 0"), blocked(world, "BLPOP list 0")
     assert client(f"CLIENT UNBLOCK {first.id}") == 1
     assert client(f"CLIENT UNBLOCK {second.id} ERROR") == 1
@@ -223,7 +223,7 @@ def test_client_unblock_ends_no_wait_that_the_same_client_has_just_served(world:
     assert waiting.replies() == [[b"list", b"a"]]
 
 
-def test_client_unblock_tells_what_the_log_says(world: World, client: Client) -> None:
+def test_the_reply_of_client_unblock_follows_log_order(world: World, client: Client) -> None:
     first, second, other = blocked(world, "BLPOP list 0"), blocked(world, "BLPOP list 0"), world.connect()
     client.ask("RPUSH list a")
     other.ask(f"CLIENT UNBLOCK {first.id}", f"CLIENT UNBLOCK {second.id}", f"CLIENT UNBLOCK {second.id}", "PING")
@@ -233,7 +233,7 @@ def test_client_unblock_tells_what_the_log_says(world: World, client: Client) ->
     assert other.replies() == [0, 1, 0, b"PONG"]
 
 
-def test_a_client_that_is_gone_takes_nothing(world: World, client: Client) -> None:
+def test_a_disconnected_client_pops_nothing(world: World, client: Client) -> None:
     blocked(world, "BLPOP list 0").hang_up()
     killed, behind = blocked(world, "BLPOP list 0"), blocked(world, "BLPOP list 0")
     assert client(f"CLIENT KILL ID {killed.id}") == 1
@@ -242,7 +242,7 @@ def test_a_client_that_is_gone_takes_nothing(world: World, client: Client) -> No
     assert world.node.sides[0].shard.keyspace.waiters.by_token == {}
 
 
-def test_a_client_that_goes_while_its_wait_is_on_its_way_takes_nothing(world: World, client: Client) -> None:
+def test_a_client_that_disconnects_before_its_wait_commits_pops_nothing(world: World, client: Client) -> None:
     world.hold = True
     waiting = world.connect()
     waiting.ask("BLPOP list 0")
@@ -257,7 +257,7 @@ def test_a_client_that_goes_while_its_wait_is_on_its_way_takes_nothing(world: Wo
     assert len(world.node.sides[0].blocking) == 0
 
 
-def test_waits_end_with_the_life_of_the_node(world: World) -> None:
+def test_waiters_do_not_survive_a_restart(world: World) -> None:
     blocked(world, "BLPOP list 0")
     world.restart()
     client = world.connect()
@@ -265,7 +265,7 @@ def test_waits_end_with_the_life_of_the_node(world: World) -> None:
     assert client("LRANGE list 0 -1") == [b"a"]
 
 
-def test_waits_in_the_image_are_those_of_the_log(world: World, client: Client) -> None:
+def test_waiters_in_the_image_match_the_log(world: World, client: Client) -> None:
     client("SET key 1")
     blocked(world, "BLPOP list 0")
     client.ask("SAVE")
@@ -281,7 +281,7 @@ def test_waits_in_the_image_are_those_of_the_log(world: World, client: Client) -
     assert again("LLEN list") == 1
 
 
-def test_a_reload_keeps_who_waits(world: World, client: Client) -> None:
+def test_a_reload_keeps_blocked_clients(world: World, client: Client) -> None:
     waiting = blocked(world, "BLPOP list 0")
     client.ask("DEBUG RELOAD")
     world.finish()
@@ -290,7 +290,7 @@ def test_a_reload_keeps_who_waits(world: World, client: Client) -> None:
     assert waiting.replies() == [[b"list", b"a"]]
 
 
-# What is seen of it.
+# Observability.
 
 
 def test_blocked_clients_are_counted_and_shown(world: World, client: Client) -> None:
@@ -301,7 +301,7 @@ def test_blocked_clients_are_counted_and_shown(world: World, client: Client) -> 
     assert b" cmd=blpop " in line
 
 
-def test_a_watched_key_that_a_blocked_move_changes_spoils_the_transaction(world: World, client: Client) -> None:
+def test_a_blocked_move_that_changes_a_watched_key_aborts_the_transaction(world: World, client: Client) -> None:
     blocked(world, "BRPOPLPUSH a b 0")
     watcher = world.connect()
     assert watcher.pipeline("WATCH b", "MULTI", "PING") == [b"OK", b"OK", b"QUEUED"]
@@ -316,7 +316,7 @@ def test_a_watched_key_that_a_blocked_move_changes_spoils_the_transaction(world:
 # Streams.
 
 
-def test_a_reader_that_waits_takes_nothing_and_all_are_served(world: World, client: Client) -> None:
+def test_blocked_stream_readers_consume_nothing_and_are_all_served(world: World, client: Client) -> None:
     client("XADD s 1-1 f v")
     before = world.node.sides[0].shard.raft.last_index
     readers = [blocked(world, "XREAD BLOCK 0 STREAMS s $") for _ in range(3)]
@@ -325,7 +325,7 @@ def test_a_reader_that_waits_takes_nothing_and_all_are_served(world: World, clie
     assert [each.replies() for each in readers] == [[[[b"s", [[b"1-2", [b"f", b"w"]]]]]]] * 3
 
 
-def test_a_reader_gets_the_stream_that_is_ready_whatever_became_of_the_others(world: World, client: Client) -> None:
+def test_a_reader_gets_the_ready_stream_regardless_of_the_others(world: World, client: Client) -> None:
     reader = blocked(world, "XREAD BLOCK 0 STREAMS s other $ $")
     for name in ("s", "other"):
         client(f"XGROUP CREATE {name} g $ MKSTREAM")
@@ -352,7 +352,7 @@ def test_a_deleted_stream_does_not_end_a_reader_s_wait(world: World, client: Cli
     assert len(reader.replies()) == 1
 
 
-def test_entries_of_a_group_go_to_who_waits_first(world: World, client: Client) -> None:
+def test_group_entries_go_to_the_first_blocked_consumer(world: World, client: Client) -> None:
     client("XGROUP CREATE s g $ MKSTREAM")
     first, second = (blocked(world, f"XREADGROUP GROUP g {name} BLOCK 0 STREAMS s >") for name in "ab")
     client("XADD s 1-1 f v")
@@ -375,14 +375,14 @@ def test_entries_of_a_group_go_to_who_waits_first(world: World, client: Client) 
         ("XGROUP DESTROY s g", "NOGROUP the consumer group this client was blocked on no longer exists"),
     ],
 )
-def test_a_group_s_wait_ends_with_its_stream(world: World, client: Client, command: str, error: str) -> None:
+def test_deleting_a_stream_unblocks_its_group_readers(world: World, client: Client, command: str, error: str) -> None:
     client("XGROUP CREATE s g $ MKSTREAM")
     waiting = blocked(world, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >")
     client(command)
     assert waiting.replies() == [ReplyError(error)]
 
 
-def test_a_reader_s_wait_ends_with_its_time_or_its_client(world: World, client: Client) -> None:
+def test_a_blocked_read_ends_on_timeout_or_disconnect(world: World, client: Client) -> None:
     timed, unblocked = blocked(world, "XREAD BLOCK 100 STREAMS s $"), blocked(world, "XREAD BLOCK 0 STREAMS s $")
     assert client(f"CLIENT UNBLOCK {unblocked.id} ERROR") == 1
     assert unblocked.replies() == [UNBLOCKED]
@@ -393,7 +393,7 @@ def test_a_reader_s_wait_ends_with_its_time_or_its_client(world: World, client: 
     assert world.node.sides[0].shard.keyspace.waiters.by_token == {}
 
 
-def test_what_does_not_wait_goes_with_the_others(world: World) -> None:
+def test_non_blocking_reads_are_batched_with_other_commands(world: World) -> None:
     client = world.connect()
     assert client.pipeline("XADD s 1-1 f v", "XREAD STREAMS s 0", "XGROUP CREATE s g 0", "PING") == [
         b"1-1", [[b"s", [[b"1-1", [b"f", b"v"]]]]], b"OK", b"PONG",

@@ -1,4 +1,4 @@
-"""Eviction: who goes when `maxmemory` is reached, the same on every node."""
+"""Eviction at `maxmemory` removes the same keys on every node."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def info(client: Client, section: str) -> dict[str, str]:
 
 
 def used(client: Client) -> int:
-    """What `maxmemory` is of."""
+    """Return the memory usage that `maxmemory` limits."""
     told = info(client, "memory")
     return int(told["used_memory"]) - int(told["mem_not_counted_for_evict"])
 
@@ -36,7 +36,7 @@ def fill(client: Client, keys: int, *, name: str = "key", rest: str = "") -> lis
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-def test_keys_go_until_the_others_fit(policy: str) -> None:
+def test_keys_are_evicted_until_the_rest_fit(policy: str) -> None:
     client = World(maxmemory=LIMIT, maxmemory_policy=policy).connect()
     rest = " EX 1000" if policy.startswith("volatile") else ""
     for part in range(10):
@@ -49,7 +49,7 @@ def test_keys_go_until_the_others_fit(policy: str) -> None:
 
 
 @pytest.mark.parametrize("policy", ["volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl"])
-def test_keys_without_a_deadline_stay_and_then_memory_is_full(policy: str) -> None:
+def test_volatile_policies_keep_keys_without_a_ttl_and_report_oom(policy: str) -> None:
     client = World(maxmemory=LIMIT, maxmemory_policy=policy).connect()
     client.pipeline(*(f"SET due:{number} {'x' * 100} EX 1000" for number in range(100)))
     replies = fill(client, 1000)
@@ -59,7 +59,7 @@ def test_keys_without_a_deadline_stay_and_then_memory_is_full(policy: str) -> No
 
 
 @pytest.mark.parametrize("policy", [policy for policy in POLICIES if policy.startswith("volatile")])
-def test_a_key_whose_deadline_is_being_taken_away_stays(policy: str) -> None:
+def test_a_key_whose_ttl_is_being_removed_is_not_evicted(policy: str) -> None:
     world = World(maxmemory=LIMIT, maxmemory_policy=policy)
     client, other = world.connect(), world.connect()
     fill(client, 150, rest=" EX 1000")
@@ -76,7 +76,7 @@ def test_a_key_whose_deadline_is_being_taken_away_stays(policy: str) -> None:
 
 
 @pytest.mark.parametrize("policy", ["allkeys-lru", "volatile-lru"])
-def test_a_shard_that_is_not_written_to_makes_room_for_another(policy: str) -> None:
+def test_an_idle_shard_evicts_for_another_shard(policy: str) -> None:
     client = SplitWorld(maxmemory=3 * LIMIT, maxmemory_policy=policy).connect()
     first, second = ([f"key:{n}" for n in range(900) if key_slot(b"key:%d" % n) // 8192 == part] for part in (0, 1))
     client.pipeline(*(f"SET {key} {'x' * 1000} EX 1000" for key in first[:300]))
@@ -86,7 +86,7 @@ def test_a_shard_that_is_not_written_to_makes_room_for_another(policy: str) -> N
     assert used(client) < 3.1 * LIMIT
 
 
-def test_a_policy_that_was_changed_counts_at_once_for_shards_that_rest() -> None:
+def test_a_policy_change_applies_immediately_to_quiesced_shards() -> None:
     world = SplitWorld(maxmemory=LIMIT, maxmemory_policy="allkeys-lru")
     client = world.connect()
     first, second = ({place_of(b"%d" % n, world): str(n) for n in range(20)}[place] for place in (0, 1))
@@ -100,7 +100,7 @@ def test_a_policy_that_was_changed_counts_at_once_for_shards_that_rest() -> None
     assert told == ["20000", "40000", "60000", OOM]
 
 
-def test_nothing_goes_while_clients_are_paused() -> None:
+def test_nothing_is_evicted_while_clients_are_paused() -> None:
     world = World(maxmemory_policy="allkeys-lru")
     client = world.connect()
     fill(client, 100)
@@ -111,7 +111,7 @@ def test_nothing_goes_while_clients_are_paused() -> None:
     assert client("DBSIZE") == 0
 
 
-def test_what_expires_next_goes_first() -> None:
+def test_the_key_closest_to_expiry_is_evicted_first() -> None:
     client = World(maxmemory=LIMIT, maxmemory_policy="volatile-ttl").connect()
     numbers = list(range(1000))
     Random(1).shuffle(numbers)
@@ -119,11 +119,11 @@ def test_what_expires_next_goes_first() -> None:
         client.pipeline(*(f"SET {number} {'x' * 100} EX {1000 + number}" for number in numbers[first : first + 20]))
     kept = sorted(int(key) for key in client("KEYS *"))
     assert 150 < len(kept) < 300
-    # A few more go than have to, and who came later has their place.
+    # Eviction overshoots slightly, and later keys use the space.
     assert kept[20] > 1000 - 1.2 * len(kept)
 
 
-def test_who_was_read_stays() -> None:
+def test_lru_keeps_recently_read_keys() -> None:
     world = World(maxmemory=LIMIT, maxmemory_policy="allkeys-lru")
     client = world.connect()
     for _ in range(20):
@@ -138,7 +138,7 @@ def test_who_was_read_stays() -> None:
     assert int(info(client, "stats")["evicted_keys"]) > 1000
 
 
-def test_who_is_read_often_stays_though_others_were_read_last() -> None:
+def test_lfu_keeps_frequently_read_keys_over_recently_read_ones() -> None:
     world = World(maxmemory=LIMIT, maxmemory_policy="allkeys-lfu")
     client = world.connect()
     client.pipeline(*(f"SET loved:{number} x" for number in range(50)))
@@ -149,7 +149,7 @@ def test_who_is_read_often_stays_though_others_were_read_last() -> None:
     assert client.pipeline(*(f"GET loved:{number}" for number in range(50))).count(b"x") >= 48
 
 
-def test_idle_time_and_frequency_are_true_where_keys_may_be_evicted() -> None:
+def test_idle_time_and_frequency_are_accurate_when_eviction_is_enabled() -> None:
     world = World(maxmemory_policy="allkeys-lru")
     client = world.connect()
     client("SET a 1")
@@ -179,7 +179,7 @@ def test_idle_time_and_frequency_are_true_where_keys_may_be_evicted() -> None:
     "read", ["EVAL return{redis.call('GET',KEYS[1])} 1 a", "EVAL_RO return{redis.call('GET',KEYS[1])} 1 a"]
 )
 @pytest.mark.parametrize("within", [[], ["MULTI"]])
-def test_who_is_read_by_a_script_is_used(read: str, within: list[str]) -> None:
+def test_a_script_read_counts_as_an_access(read: str, within: list[str]) -> None:
     client = World(maxmemory_policy="allkeys-lru").connect()
     client("SET a 1")
     client.world.advance(5000)
@@ -187,7 +187,7 @@ def test_who_is_read_by_a_script_is_used(read: str, within: list[str]) -> None:
     assert client("OBJECT IDLETIME a") == 0
 
 
-def test_a_watched_key_that_is_evicted_spoils_the_transaction() -> None:
+def test_evicting_a_watched_key_aborts_the_transaction() -> None:
     world = World(maxmemory_policy="allkeys-lru")
     client, other = world.connect(), world.connect()
     client.pipeline("SET a 1", "WATCH a", "MULTI", "GET a")
@@ -196,7 +196,7 @@ def test_a_watched_key_that_is_evicted_spoils_the_transaction() -> None:
     assert other("DBSIZE") == 0
 
 
-def test_keys_of_all_databases_go() -> None:
+def test_keys_are_evicted_from_all_databases() -> None:
     client = World(maxmemory_policy="allkeys-random").connect()
     for number in range(3):
         client(f"SELECT {number}")
@@ -208,7 +208,7 @@ def test_keys_of_all_databases_go() -> None:
     assert client("SET a 1") == b"OK"
 
 
-def test_what_was_there_before_the_start_can_go() -> None:
+def test_keys_loaded_at_startup_can_be_evicted() -> None:
     world = World()
     fill(world.connect(), 1000)
     world.restart()
@@ -219,10 +219,10 @@ def test_what_was_there_before_the_start_can_go() -> None:
 
 
 @pytest.mark.parametrize("policy", ["allkeys-lru", "volatile-lfu", "volatile-ttl"])
-def test_replicas_agree_and_a_new_leader_goes_on(policy: str) -> None:
+def test_replicas_agree_and_a_new_leader_continues_evicting(policy: str) -> None:
     fleet = Fleet(maxmemory=LIMIT, maxmemory_policy=policy)
     fleet.elect(1)
-    fleet.pass_time(500)  # Nothing is evicted until the config table exists.
+    fleet.pass_time(500)  # Nothing is evicted until the cluster metadata exists.
     random = Random(1)
     for leader in (1, 2):
         clients = [fleet[node].connect() for node in (1, 2, 3)]
@@ -245,7 +245,7 @@ def test_replicas_agree_and_a_new_leader_goes_on(policy: str) -> None:
 
 
 @pytest.mark.parametrize(("policy", "question"), [("allkeys-lru", "IDLETIME"), ("allkeys-lfu", "FREQ")])
-def test_the_leader_hears_what_others_have_read(policy: str, question: str) -> None:
+def test_follower_reads_are_reported_to_the_leader(policy: str, question: str) -> None:
     fleet = Fleet(maxmemory_policy=policy)
     fleet.elect(1)
     here, there = fleet[1].connect(), fleet[3].connect()
@@ -259,8 +259,8 @@ def test_the_leader_hears_what_others_have_read(policy: str, question: str) -> N
     assert (before, after) == ([5], [0]) if question == "IDLETIME" else after > before
 
 
-def test_a_tick_does_not_evict_all_that_a_lower_limit_asks_for() -> None:
-    """What a node evicts that is alone is gone at once; then it looks again, within the same tick."""
+def test_eviction_after_lowering_the_limit_spans_several_ticks() -> None:
+    """On a single node an eviction applies immediately, and the check repeats within the same tick."""
     world = World(maxmemory_policy="allkeys-lru")
     client = world.connect()
     fill(client, 3000)
@@ -274,8 +274,8 @@ def test_a_tick_does_not_evict_all_that_a_lower_limit_asks_for() -> None:
     assert max(before - now for before, now in pairwise(keys)) <= 500
 
 
-def test_what_removes_long_keys_asks_for_no_room_itself() -> None:
-    """An entry that removes keys names them: while it is on its way, it is no reason to remove more."""
+def test_eviction_entries_for_long_keys_need_no_quota() -> None:
+    """A pending eviction entry contains the key names, and its size must not trigger more eviction."""
     world = World(maxmemory_policy="allkeys-lru")
     client = world.connect()
     client.pipeline(*(f"SET {'k' * 2000}{number} v" for number in range(1000)))
@@ -290,8 +290,8 @@ def test_what_removes_long_keys_asks_for_no_room_itself() -> None:
 
 
 @pytest.mark.parametrize("policy", ["allkeys-lru", "volatile-ttl"])
-def test_where_only_receipts_are_left_memory_is_full_and_the_node_rests(policy: str) -> None:
-    """What a write with a name was answered cannot go before its time."""
+def test_with_only_idempotency_records_left_the_node_reports_oom_and_idles(policy: str) -> None:
+    """Idempotency records cannot be evicted before they expire."""
     world = World(maxmemory_policy=policy)
     client = world.connect()
     client(f"SET a {'x' * 50_000} EX 1000")
@@ -300,7 +300,7 @@ def test_where_only_receipts_are_left_memory_is_full_and_the_node_rests(policy: 
     assert client("SET b 1").args == (OOM,)
 
 
-def test_a_tick_does_not_evict_all_that_a_large_value_asks_for(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_eviction_for_a_large_value_spans_several_ticks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("redraft.node.replica.eviction.GROWN_NS", 2_000_000)
     world = World(maxmemory_policy="allkeys-lru")
     client, database = world.connect(), world.node.sides[0].shard.keyspace.databases[0]

@@ -100,6 +100,6 @@ def test_a_cluster_that_has_evicted_under_an_earlier_version_keeps_evicting(flee
     assert not fleet[1].node.eviction_hold.is_active
 
 
-def test_a_node_does_not_evict_before_it_has_the_config_table(fleet: Fleet) -> None:
+def test_a_node_does_not_evict_before_it_has_the_metadata(fleet: Fleet) -> None:
     fleet.add(NodeId(4))
     assert fleet[4].node.eviction_hold.is_active

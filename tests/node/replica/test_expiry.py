@@ -1,4 +1,4 @@
-"""Keys whose time is over go away although nobody asks for them, and by the log only."""
+"""Active expiry removes keys without client access, and only through the log."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def logged(world: World) -> list[tuple[int, list[bytes]]]:
     return [tuple(command) for each in entries if each.data for command in entry.commands(each.data)]
 
 
-def test_a_due_key_is_removed_by_an_entry_of_the_log(world: World, client: Client) -> None:
+def test_an_expired_key_is_removed_by_a_log_entry(world: World, client: Client) -> None:
     client.pipeline("SET a 1 PX 50", "SELECT 3", "SET b 1 PX 70", "SET c 1", "SELECT 0")
     world.advance(49)
     assert len(logged(world)) == 3
@@ -28,7 +28,7 @@ def test_a_due_key_is_removed_by_an_entry_of_the_log(world: World, client: Clien
     assert client.pipeline("SELECT 3", "DBSIZE") == [b"OK", 1]
 
 
-def test_the_entry_s_time_is_the_leader_s_clock(world: World, client: Client) -> None:
+def test_the_entry_timestamp_comes_from_the_leader_clock(world: World, client: Client) -> None:
     client("SET a 1 PX 50")
     world.advance(50)
     world.settle()
@@ -41,9 +41,7 @@ GONE = [None, 0, -2, [], [b"0", []], None, [None, None]]
 
 
 @pytest.mark.parametrize("number", range(len(READS)))
-def test_a_read_of_a_due_key_waits_for_the_log_to_say_that_it_is_gone(
-    world: World, client: Client, number: int
-) -> None:
+def test_a_read_of_an_expired_key_waits_until_the_expiry_is_logged(world: World, client: Client, number: int) -> None:
     client("SET a 1 PX 50")
     world.hold = True
     world.advance(50)
@@ -65,21 +63,21 @@ def test_a_transaction_of_reads_waits_for_the_log_too(world: World, client: Clie
     assert client.replies() == [[b"OK", None]]
 
 
-def test_other_reads_do_not_wait_for_a_due_key(world: World, client: Client) -> None:
+def test_other_reads_do_not_wait_for_an_expired_key(world: World, client: Client) -> None:
     client.pipeline("SET a 1 PX 50", "SET b 2", "SET c 3 PX 100")
     world.hold = True
     world.advance(50)
     assert client.pipeline("GET b", "GET c", "MGET b c", "DBSIZE") == [b"2", b"3", [b"2", b"3"], 3]
 
 
-def test_a_run_of_reads_is_in_order_where_one_is_due(world: World, client: Client) -> None:
+def test_a_run_of_reads_stays_in_order_around_an_expired_key(world: World, client: Client) -> None:
     client.pipeline("SET a 1 PX 50", "SET b 2")
     client("DEBUG SET-ACTIVE-EXPIRE 0")
     world.advance(50)
     assert client.pipeline("GET b", "GET a", "GET b", "SET a 3", "GET a") == [b"2", None, b"2", b"OK", b"3"]
 
 
-def test_a_write_removes_a_due_key_that_it_meets(world: World, client: Client) -> None:
+def test_a_write_removes_an_expired_key_that_it_accesses(world: World, client: Client) -> None:
     client("DEBUG SET-ACTIVE-EXPIRE 0")
     client("SET a 41 PX 50")
     world.advance(60)
@@ -87,7 +85,7 @@ def test_a_write_removes_a_due_key_that_it_meets(world: World, client: Client) -
     assert client("TTL a") == -1
 
 
-def test_many_due_keys_are_removed_in_slices_one_after_the_other(world: World, client: Client) -> None:
+def test_many_expired_keys_are_removed_in_successive_batches(world: World, client: Client) -> None:
     count = 2 * MOST_KEYS + 100
     for start in range(0, count, 100):
         client.pipeline(*(f"SET key{number} 1 PX 10" for number in range(start, start + 100)))
@@ -102,7 +100,7 @@ def test_many_due_keys_are_removed_in_slices_one_after_the_other(world: World, c
     assert len(world.node.sides[0].shard.keyspace.databases[0]) == 0
 
 
-def test_slices_are_smaller_where_they_take_long(world: World, client: Client) -> None:
+def test_expiry_batches_shrink_when_they_are_slow(world: World, client: Client) -> None:
     for start in range(0, 3 * MOST_KEYS, 100):
         client.pipeline(*(f"SET key{number} 1 PX 10" for number in range(start, start + 100)))
     world.clock.ns += 10_000_000
@@ -118,7 +116,7 @@ def test_slices_are_smaller_where_they_take_long(world: World, client: Client) -
     assert logged(world)[-1][1][-1] == b"%d" % FEW_KEYS
 
 
-def test_keys_are_removed_at_the_pace_at_which_they_fall_due(world: World, client: Client) -> None:
+def test_removal_keeps_up_with_the_expiry_rate(world: World, client: Client) -> None:
     # 60,000 keys a second, each for 100 ms: 6,000 are alive at a time.
     sizes = []
     check, world.node.check = world.node.check, lambda: None  # it looks at all keys, and there are 250 ticks
@@ -131,9 +129,7 @@ def test_keys_are_removed_at_the_pace_at_which_they_fall_due(world: World, clien
     assert max(sizes) < 6000 + MOST_KEYS
 
 
-def test_keys_are_removed_at_that_pace_too_where_more_come_in_a_tick_than_a_slice_holds(
-    world: World, client: Client
-) -> None:
+def test_removal_keeps_up_when_more_keys_expire_per_tick_than_fit_in_a_batch(world: World, client: Client) -> None:
     # Four clients with pipelines of 500: a tick of 20 ms, in which 2,000 keys come for 100 ms each.
     sizes = []
     check, world.node.check = world.node.check, lambda: None
@@ -146,7 +142,7 @@ def test_keys_are_removed_at_that_pace_too_where_more_come_in_a_tick_than_a_slic
     assert max(sizes) < 15_000
 
 
-def test_a_slice_follows_when_the_last_one_is_applied(world: World, client: Client) -> None:
+def test_the_next_batch_follows_when_the_previous_one_is_applied(world: World, client: Client) -> None:
     client.pipeline(*(f"SET key{number} 1 PX 10" for number in range(3 * FEW_KEYS)))
     world.hold = True
     before = len(logged(world))
@@ -156,7 +152,7 @@ def test_a_slice_follows_when_the_last_one_is_applied(world: World, client: Clie
     assert len(logged(world)) == before + 1
 
 
-def test_nothing_is_proposed_while_nothing_is_due(world: World, client: Client) -> None:
+def test_nothing_is_proposed_while_no_key_has_expired(world: World, client: Client) -> None:
     client("SET a 1 PX 1000")
     before = world.node.sides[0].shard.raft.last_index
     for _ in range(99):
@@ -164,7 +160,7 @@ def test_nothing_is_proposed_while_nothing_is_due(world: World, client: Client) 
     assert world.node.sides[0].shard.raft.last_index == before
 
 
-def test_a_restart_removes_what_became_due_meanwhile(world: World, client: Client) -> None:
+def test_keys_that_expired_during_downtime_are_removed_after_restart(world: World, client: Client) -> None:
     client("SET a 1 PX 50")
     client("SET b 1 PX 100000")
     world.clock.ns += 1_000_000_000
@@ -189,7 +185,7 @@ def test_a_replay_hides_and_removes_exactly_what_the_first_run_did(world: World,
     assert world.connect()("DEBUG DIGEST") == digest
 
 
-def test_a_wall_clock_that_goes_back_brings_no_key_back_and_stops_no_time(world: World, client: Client) -> None:
+def test_a_backward_clock_jump_neither_revives_keys_nor_stops_time(world: World, client: Client) -> None:
     client("SET a 1 PX 50")
     world.advance(60)
     world.settle()
@@ -203,7 +199,7 @@ def test_a_wall_clock_that_goes_back_brings_no_key_back_and_stops_no_time(world:
     assert client("GET b") is None
 
 
-def test_maxmemory_refuses_what_would_grow_and_nothing_else(world: World, client: Client) -> None:
+def test_maxmemory_rejects_only_writes_that_add_data(world: World, client: Client) -> None:
     oom = "OOM command not allowed when used memory > 'maxmemory'."
     client.pipeline("SET a 1", "SET b 2")
     client("CONFIG SET maxmemory 1")

@@ -9,7 +9,7 @@ from support.shards import SplitWorld
 
 
 class WorldOfTen(SplitWorld):
-    """One with more shards than may flush at a time."""
+    """A cluster with more shards than may flush at a time."""
 
     shards = 10
 

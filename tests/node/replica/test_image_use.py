@@ -1,4 +1,4 @@
-"""What works on the image beside flushes: digests, and snapshots that take its place."""
+"""Users of the image other than flushes: digests and snapshot installation."""
 
 from __future__ import annotations
 
@@ -39,8 +39,8 @@ def test_replicas_have_the_same_digest_as_of_the_same_entry(fleet: Fleet) -> Non
     assert int(str(after[b"applied-index"])) > int(str(before[b"applied-index"]))
 
 
-def test_a_snapshot_in_the_older_form_is_taken_and_written_anew_in_the_newer_one() -> None:
-    """Not all nodes may know yet that all know the newer one."""
+def test_an_old_format_snapshot_is_accepted_and_rewritten_in_the_new_format() -> None:
+    """The sender may not know yet that the feature level has risen."""
     fleet = Fleet(log_retain_entries=1)
     fleet.pass_time(1000)
     fleet.kill(3)
@@ -62,7 +62,7 @@ def test_a_snapshot_in_the_older_form_is_taken_and_written_anew_in_the_newer_one
 
 
 def brought(fleet: Fleet, node: int) -> Frame:
-    """A snapshot is at a node, and the leader says that it shall be installed."""
+    """Stage a snapshot on a node, and deliver the leader's request to install it."""
     world = fleet[node]
     term = world.node.sides[0].shard.raft.term
     meta = SnapshotMeta(Index(world.node.sides[0].shard.applied.index + 1000), term, ConfState(voters=VOTERS))
@@ -90,7 +90,7 @@ def test_no_snapshot_is_installed_while_a_thread_works_on_the_image(fleet: Fleet
     assert world.node.sides[0].shard.raft.installs
 
 
-def test_nothing_begins_to_use_the_image_when_a_snapshot_is_about_to_take_its_place(fleet: Fleet) -> None:
+def test_no_image_job_starts_while_a_snapshot_install_is_pending(fleet: Fleet) -> None:
     fleet[1].connect().ask("SET k v")
     fleet.pass_time(1000)
     world = fleet[2]
@@ -101,8 +101,8 @@ def test_nothing_begins_to_use_the_image_when_a_snapshot_is_about_to_take_its_pl
     assert not world.node.sides[0].flusher.uses_image()
 
 
-def test_who_has_a_snapshot_says_so_again(fleet: Fleet) -> None:
-    """The leader asks again when an answer was lost, and sends nothing more before it has one."""
+def test_an_installed_snapshot_is_acknowledged_again(fleet: Fleet) -> None:
+    """If the acknowledgement is lost, the leader retries and pauses replication until it gets one."""
     fleet[1].connect().ask("SET k v")
     fleet.pass_time(1000)
     world = fleet[2]
@@ -117,7 +117,7 @@ def test_who_has_a_snapshot_says_so_again(fleet: Fleet) -> None:
     ]
 
 
-def test_who_finds_its_image_damaged_gives_up_leading_and_makes_it_anew(fleet: Fleet) -> None:
+def test_a_leader_with_a_corrupt_image_steps_down_and_rebuilds_it(fleet: Fleet) -> None:
     client = fleet[1].connect()
     client.ask("SET k v", "SADD s x y z")
     fleet.pass_time(1000)
@@ -126,7 +126,7 @@ def test_who_finds_its_image_damaged_gives_up_leading_and_makes_it_anew(fleet: F
     storage = fleet[1].node.sides[0].flusher._storage
     assert isinstance(storage, DictStorage)
     storage.records.clear()
-    fleet[1].node.sides[0].flusher.on_image_damaged(DamagedDataError("the data is damaged"))
+    fleet[1].node.sides[0].flusher.on_image_damaged(DamagedDataError("the data is corrupt"))
     fleet.pass_time(1000)
     fleet[1].finish()
     assert fleet[1].node.sides[0].shard.raft.leader is None
@@ -136,16 +136,16 @@ def test_who_finds_its_image_damaged_gives_up_leading_and_makes_it_anew(fleet: F
     assert not fleet[1].node.sides[0].flusher.makes_anew
 
 
-def test_who_finds_its_log_damaged_gives_up_leading(fleet: Fleet) -> None:
+def test_a_leader_with_a_corrupt_log_steps_down(fleet: Fleet) -> None:
     fleet.pass_time(1000)
-    fleet[1].node.log_repair.on_damaged("the data is damaged", {})
+    fleet[1].node.log_repair.on_damaged("the data is corrupt", {})
     fleet[1].node.log_repair.on_replaced()
     fleet.pass_time(1000)
     assert fleet.leader() != 1
     assert fleet[1].node.config.raft.leader is None
 
 
-def test_who_asked_for_a_flush_is_answered_though_a_snapshot_broke_off_the_one_before_it(fleet: Fleet) -> None:
+def test_a_flush_request_completes_even_if_a_snapshot_aborted_the_previous_flush(fleet: Fleet) -> None:
     world, leader = fleet[2], fleet[1]
     leader.connect().ask(*(f"SET key{number} v" for number in range(1000)))
     fleet.pass_time(1000)
@@ -167,8 +167,8 @@ def test_who_asked_for_a_flush_is_answered_though_a_snapshot_broke_off_the_one_b
     assert client.replies() == [b"OK"]
 
 
-def test_a_snapshot_that_another_has_taken_the_place_of_is_brought_again() -> None:
-    """One that led before has brought an older one, just before the leader's was to be installed."""
+def test_a_displaced_snapshot_is_sent_again() -> None:
+    """A former leader delivers an older snapshot just before the current leader's is installed."""
     fleet = Fleet(log_retain_entries=1)
     fleet.elect()
     fleet.kill(3)

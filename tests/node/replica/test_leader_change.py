@@ -1,4 +1,4 @@
-"""What clients that wait, watch or look on see when the leader changes; and what is known of sessions elsewhere."""
+"""How a leader change affects blocked, watching and monitoring clients, and proxy sessions."""
 
 from __future__ import annotations
 
@@ -15,27 +15,27 @@ UNBLOCKED = ReplyError("UNBLOCKED client unblocked via CLIENT UNBLOCK")
 
 
 def hand_over(fleet: Fleet, to: int) -> None:
-    """A planned change of the leader: nobody is cut off."""
+    """Transfer leadership without a partition."""
     fleet[fleet.leader()].node.sides[0].shard.raft.transfer_leader(fleet[to].node.id)
     fleet.pass_time(150)
     assert fleet.leader() == to
 
 
-# Why another node leads.
+# Leader history.
 
 
 def reasons(fleet: Fleet, node: int) -> list[tuple[int, str]]:
-    """Who has led the shard, the last one first, as a node has seen it."""
+    """Return a node's leader history for the shard, newest first."""
     (changes,) = say(fleet, fleet[node].connect(), "REDRAFT LEADERS")
     rows = [dict(zip(each[::2], each[1::2], strict=True)) for each in changes]  # type: ignore[attr-defined]
     return [(row[b"leader-id"], row[b"reason"].decode()) for row in rows]
 
 
-def test_nodes_remember_why_another_one_leads(fleet: Fleet) -> None:
+def test_nodes_record_the_reason_for_each_leader_change(fleet: Fleet) -> None:
     fleet[1].node.sides[0].leadership.hand_over(fleet[1].node.sides[0].shard.raft, fleet[2].node.id)
     fleet.pass_time(150)
-    assert reasons(fleet, 1) == [(2, "node 1 handed it over"), (1, "no other was known")]
-    assert reasons(fleet, 3)[0] == (2, "node 1 gave it up, or others did not hear it")
+    assert reasons(fleet, 1) == [(2, "node 1 transferred leadership"), (1, "no previous leader known")]
+    assert reasons(fleet, 3)[0] == (2, "node 1 stepped down or lost its quorum")
     fleet.cut(2)
     fleet.pass_time(3000)
     leader = fleet.leader()
@@ -45,7 +45,7 @@ def test_nodes_remember_why_another_one_leads(fleet: Fleet) -> None:
     assert reason.startswith("node 2 was silent for ")
     fleet.heal()
     fleet.pass_time(1000)
-    assert reasons(fleet, 2)[0] == (leader, "a majority did not hear node 2")
+    assert reasons(fleet, 2)[0] == (leader, "node 2 lost its quorum")
 
 
 # WATCH.
@@ -71,8 +71,8 @@ def test_exec_fails_when_the_same_node_leads_again_in_another_term(fleet: Fleet,
 
 
 @pytest.mark.parametrize("place", [1, 2])
-def test_a_leader_that_has_slept_looks_at_watched_keys_when_it_executes(fleet: Fleet, place: int) -> None:
-    """It holds both transactions until a majority says that it still leads, and only one of them may be executed."""
+def test_a_resumed_leader_checks_watched_keys_at_execution_time(fleet: Fleet, place: int) -> None:
+    """It holds both transactions until a quorum confirms its leadership, and only one may succeed."""
     clients = [fleet[place].connect() for _ in range(2)]
     for client in clients:
         say(fleet, client, "WATCH k", "GET k")
@@ -88,8 +88,8 @@ def test_a_leader_that_has_slept_looks_at_watched_keys_when_it_executes(fleet: F
 
 
 @pytest.mark.parametrize("place", [1, 2])
-def test_what_is_watched_while_a_leader_asks_a_majority_is_watched(fleet: Fleet, place: int) -> None:
-    """WATCH was held back as for another node, and is executed here: so is the looking at it."""
+def test_a_watch_set_during_a_quorum_check_is_enforced(fleet: Fleet, place: int) -> None:
+    """WATCH was held as if for forwarding but ran locally, so EXEC must check it locally."""
     clients = [fleet[place].connect() for _ in range(2)]
     fleet[1].clock.ns += 450_000_000
     for client in clients:
@@ -109,7 +109,7 @@ def test_what_is_watched_while_a_leader_asks_a_majority_is_watched(fleet: Fleet,
 
 @pytest.mark.parametrize("place", [1, 3])
 def test_a_transaction_held_for_the_successor_fails_if_it_watches(fleet: Fleet, place: int) -> None:
-    """What was watched at the node that hands over is not known to the next leader."""
+    """The new leader does not know the old leader's watches."""
     client, other = fleet[place].connect(), fleet[1].connect()
     say(fleet, client, "WATCH k", "GET k")
     fleet[1].clock.ns += 450_000_000
@@ -123,7 +123,7 @@ def test_a_transaction_held_for_the_successor_fails_if_it_watches(fleet: Fleet, 
 
 
 def test_exec_that_meets_a_leader_which_has_just_stepped_down_fails(fleet: Fleet) -> None:
-    """The watch was there; nobody else may execute the transaction without it."""
+    """The watch was on that leader, and no other node may run the transaction without it."""
     client = fleet[3].connect()
     say(fleet, client, "WATCH k", "MULTI", "SET k v")
     fleet[1].node.sides[0].shard.raft.transfer_leader(fleet[2].node.id)
@@ -145,7 +145,7 @@ def test_exec_that_meets_a_leader_which_has_just_stepped_down_fails(fleet: Fleet
     assert say(fleet, client, "GET k") == [None]
 
 
-def test_a_dirty_watch_can_be_given_up(fleet: Fleet) -> None:
+def test_an_invalidated_watch_can_be_cleared(fleet: Fleet) -> None:
     for node in (1, 3):
         client = fleet[node].connect()
         say(fleet, client, "WATCH k")
@@ -167,7 +167,7 @@ def test_a_queued_transaction_is_executed_by_the_next_leader(fleet: Fleet) -> No
         hand_over(fleet, 1)
 
 
-def test_discard_and_what_follows_in_one_pipeline(fleet: Fleet) -> None:
+def test_commands_pipelined_after_discard_are_executed(fleet: Fleet) -> None:
     client = fleet[2].connect()
     assert say(fleet, client, "WATCH k", "MULTI", "DISCARD", "SET k v", "GET k") == [b"OK", b"OK", b"OK", b"OK", b"v"]
 
@@ -180,11 +180,11 @@ def test_a_watch_at_the_leader_ends_with_its_transaction(fleet: Fleet, end: str)
     assert say(fleet, client, "WATCH j", "MULTI", "SET j v", "EXEC")[-1] == [b"OK"]
 
 
-# A planned change.
+# Leadership transfer.
 
 
-def test_no_command_fails_when_leadership_is_handed_over(fleet: Fleet) -> None:
-    """What comes in meanwhile is held, and goes to the successor; what was proposed before is answered."""
+def test_no_command_fails_during_a_leadership_transfer(fleet: Fleet) -> None:
+    """New commands are held and forwarded to the transferee; those already proposed get their replies."""
     clients = [fleet[node].connect() for node in (1, 2, 3)]
     counts = dict.fromkeys(range(3), 0)
     for to in (2, 3, 1, 2):
@@ -204,7 +204,7 @@ def test_no_command_fails_when_leadership_is_handed_over(fleet: Fleet) -> None:
             counts[number] += 30
 
 
-def test_a_hand_over_that_fails_leaves_everything_as_it_was(fleet: Fleet) -> None:
+def test_a_failed_leadership_transfer_changes_nothing(fleet: Fleet) -> None:
     client = fleet[1].connect()
     fleet[3].hold = True
     say(fleet, client, "SET k v")
@@ -219,7 +219,7 @@ def test_a_hand_over_that_fails_leaves_everything_as_it_was(fleet: Fleet) -> Non
 
 @pytest.mark.parametrize("node", [1, 2, 3])
 @pytest.mark.parametrize("command", ["BLPOP l 0", "BLMPOP 0 1 l LEFT"])
-def test_a_blocked_pop_goes_on_at_the_next_leader_and_at_the_one_after(fleet: Fleet, node: int, command: str) -> None:
+def test_a_blocked_pop_survives_two_leader_changes(fleet: Fleet, node: int, command: str) -> None:
     client = fleet[node].connect()
     assert say(fleet, client, command, "PING") == []
     hand_over(fleet, 2)
@@ -230,7 +230,7 @@ def test_a_blocked_pop_goes_on_at_the_next_leader_and_at_the_one_after(fleet: Fl
 
 
 @pytest.mark.parametrize("leader", [2, 3])
-def test_who_has_waited_longest_is_served_first_by_the_next_leader_too(fleet: Fleet, leader: int) -> None:
+def test_the_new_leader_serves_the_longest_blocked_client_first(fleet: Fleet, leader: int) -> None:
     for node in (1, 2, 3):
         fleet[node].node.table.allow(OLD_PLACES)
     hand_over(fleet, 2)
@@ -248,7 +248,7 @@ def test_who_has_waited_longest_is_served_first_by_the_next_leader_too(fleet: Fl
 
 
 @pytest.mark.parametrize("node", [1, 2, 3])
-def test_a_blocked_pop_has_what_is_left_of_its_time_at_the_next_leader(fleet: Fleet, node: int) -> None:
+def test_a_blocked_pop_keeps_its_remaining_timeout_on_the_new_leader(fleet: Fleet, node: int) -> None:
     client = fleet[node].connect()
     say(fleet, client, "BLPOP l 3")
     fleet.pass_time(2000)
@@ -298,7 +298,7 @@ def test_an_element_that_was_popped_at_once_reaches_its_client_though_the_answer
 
 
 def test_a_blocked_pop_is_never_lost_whenever_the_leader_dies() -> None:
-    """At every tick of a push that serves a waiting client of another node."""
+    """The leader dies at each tick of a push that serves another node's blocked client."""
     outcomes = set()
     for ticks in range(8):
         fleet = Fleet()
@@ -320,7 +320,7 @@ def test_a_blocked_pop_is_never_lost_whenever_the_leader_dies() -> None:
     assert outcomes == {True, False}, "both ends were seen"
 
 
-def test_a_wait_that_no_leader_has_heard_of_is_held_and_begins_at_the_next(fleet: Fleet) -> None:
+def test_a_wait_that_reached_no_leader_starts_on_the_next_one(fleet: Fleet) -> None:
     client = fleet[2].connect()
     fleet.kill(1)
     assert say(fleet, client, "BLPOP l 0") == []
@@ -332,7 +332,7 @@ def test_a_wait_that_no_leader_has_heard_of_is_held_and_begins_at_the_next(fleet
 @pytest.mark.parametrize("line", [
     "XREADGROUP GROUP g c BLOCK x STREAMS s >", "XREADGROUP GROUP g c s s BLOCK", "BLPOP l x", "BLMPOP x 1 l LEFT",
 ])  # fmt: skip
-def test_a_wait_that_says_no_time_is_refused_by_the_next_leader(fleet: Fleet, line: str) -> None:
+def test_a_wait_with_an_invalid_timeout_is_rejected_by_the_next_leader(fleet: Fleet, line: str) -> None:
     client = fleet[2].connect()
     client.ask(line)
     fleet.tick_all()
@@ -342,7 +342,7 @@ def test_a_wait_that_says_no_time_is_refused_by_the_next_leader(fleet: Fleet, li
     assert str(reply).startswith("ERR ")
 
 
-def test_a_wait_of_which_nothing_is_heard_is_of_unknown_outcome(fleet: Fleet) -> None:
+def test_a_wait_without_any_response_has_an_unknown_outcome(fleet: Fleet) -> None:
     client = fleet[1].connect()
     say(fleet, client, "BLPOP l 0")
     fleet.cut(1)
@@ -352,7 +352,7 @@ def test_a_wait_of_which_nothing_is_heard_is_of_unknown_outcome(fleet: Fleet) ->
 
 
 def test_a_leader_takes_a_wait_only_in_the_term_that_the_clients_node_knows(fleet: Fleet) -> None:
-    """Later the waits of that term are over, says the log, and the client's node would not look for this one."""
+    """Once the log has ended that term's waits, the client's node would no longer track this one."""
     node = fleet[1].node
     for term, refused in ((node.sides[0].shard.raft.term + 1, True), (node.sides[0].shard.raft.term, False)):
         commands = pack((b"BLPOP", b"l", b"0"))
@@ -363,7 +363,7 @@ def test_a_leader_takes_a_wait_only_in_the_term_that_the_clients_node_knows(flee
         fleet[1].frames.clear()
 
 
-def test_a_stream_reader_of_the_leader_misses_nothing_when_that_changes(fleet: Fleet) -> None:
+def test_a_stream_reader_on_the_leader_misses_nothing_in_a_leader_change(fleet: Fleet) -> None:
     client = fleet[1].connect()
     say(fleet, client, "XADD s 1-1 a 1")
     assert say(fleet, client, "XREAD BLOCK 0 STREAMS s $") == []
@@ -373,7 +373,7 @@ def test_a_stream_reader_of_the_leader_misses_nothing_when_that_changes(fleet: F
     assert client.replies() == [[[b"s", [[b"2-1", [b"b", b"2"]]]]]]
 
 
-def test_a_stream_reader_of_another_node_waits_there_whoever_leads(fleet: Fleet) -> None:
+def test_a_stream_reader_on_a_follower_blocks_locally_under_any_leader(fleet: Fleet) -> None:
     clients = [fleet[2].connect() for _ in range(4)]
     say(fleet, clients[0], "XADD s 1-1 a 1")
     say(fleet, clients[0], "XREAD BLOCK 0 STREAMS s $")
@@ -393,8 +393,8 @@ def test_a_stream_reader_of_another_node_waits_there_whoever_leads(fleet: Fleet)
     assert clients[2].replies() == [None]
 
 
-def test_a_stream_reader_does_not_ask_a_deposed_leader_again_and_again(fleet: Fleet) -> None:
-    """The third node does not hear of the change. If it asked at each refusal, the nodes would never come to rest."""
+def test_a_stream_reader_does_not_spin_on_a_deposed_leader(fleet: Fleet) -> None:
+    """Node 3 does not learn of the change. Retrying after every rejection would loop forever."""
     client = fleet[3].connect()
     with deaf(fleet[3].node.sides[0].shard.raft):
         hand_over(fleet, 2)
@@ -519,7 +519,7 @@ def test_a_client_that_is_served_while_it_is_killed_gets_the_element_before_it_i
     assert client.replies() == [[b"l", b"x"]]
 
 
-def test_sessions_of_other_nodes_are_no_clients_of_the_leader(fleet: Fleet) -> None:
+def test_proxy_sessions_are_not_listed_as_clients_of_the_leader(fleet: Fleet) -> None:
     local, remote = fleet[1].connect(), fleet[2].connect()
     say(fleet, remote, "SET k v", "WATCH k", "CLIENT SETNAME far")
     say(fleet, fleet[2].connect(), "BLPOP l 0")
@@ -533,9 +533,7 @@ def test_sessions_of_other_nodes_are_no_clients_of_the_leader(fleet: Fleet) -> N
 
 
 @pytest.mark.parametrize("node", [1, 2])
-def test_monitor_shows_what_its_own_nodes_clients_send_and_goes_on_when_the_leader_changes(
-    fleet: Fleet, node: int
-) -> None:
+def test_monitor_shows_local_clients_and_survives_a_leader_change(fleet: Fleet, node: int) -> None:
     monitor, client = fleet[node].connect(), fleet[node].connect()
     assert say(fleet, monitor, "MONITOR") == [b"OK"]
     say(fleet, client, "SET k v", "GET k", "MULTI", "INCR n", "EXEC")
@@ -547,7 +545,7 @@ def test_monitor_shows_what_its_own_nodes_clients_send_and_goes_on_when_the_lead
 
 
 @pytest.mark.parametrize("node", [1, 2])
-def test_what_belongs_to_a_session_outlives_a_leader(fleet: Fleet, node: int) -> None:
+def test_session_state_survives_a_leader_change(fleet: Fleet, node: int) -> None:
     client = fleet[node].connect()
     say(fleet, client, "SELECT 2", "CLIENT SETNAME me", "CLIENT NO-TOUCH ON")
     hand_over(fleet, 3)
@@ -560,8 +558,8 @@ def test_what_belongs_to_a_session_outlives_a_leader(fleet: Fleet, node: int) ->
 # Links.
 
 
-def test_an_answer_that_is_lost_with_its_link_alone_does_not_leave_a_client_waiting(fleet: Fleet) -> None:
-    """The leader's link to the client's node breaks and is back before anybody stands for election."""
+def test_a_response_lost_to_a_link_failure_does_not_hang_the_client(fleet: Fleet) -> None:
+    """The leader's link to the client's node breaks and recovers before any election."""
     reader, writer = fleet[2].connect(), fleet[2].connect()
     say(fleet, writer, "SET k v")
     reader.ask("GET k")
@@ -580,7 +578,7 @@ def test_an_answer_that_is_lost_with_its_link_alone_does_not_leave_a_client_wait
 
 
 def test_no_request_is_sent_while_its_answer_could_be_lost_unnoticed(fleet: Fleet) -> None:
-    """The client's node has seen the leader's link end, and the leader still writes into it (seed 472286)."""
+    """The client's node has seen the leader's link close, but the leader still writes to it."""
     client = fleet[2].connect()
     fleet.cuts.add((fleet[1].id, fleet[2].id))
     fleet[2].node.incoming.on_peer_lost(fleet[1].id)
@@ -591,11 +589,11 @@ def test_no_request_is_sent_while_its_answer_could_be_lost_unnoticed(fleet: Flee
     assert client.replies() == [1]
 
 
-# A node that is of the cluster no more.
+# Removed nodes.
 
 
-def test_a_node_that_was_removed_while_it_was_cut_off_disturbs_nobody(fleet: Fleet) -> None:
-    """It stands for election again and again, and nobody would vote for it."""
+def test_a_node_removed_during_a_partition_does_not_disrupt_the_cluster(fleet: Fleet) -> None:
+    """It campaigns repeatedly and gets no votes."""
     fleet.pass_time(1000)
     inside, outside = fleet[3].connect(), fleet[1].connect()
     fleet.cut(3)
@@ -613,8 +611,8 @@ def test_a_node_that_was_removed_while_it_was_cut_off_disturbs_nobody(fleet: Fle
     assert str(inside.replies()[0]).startswith("CLUSTERDOWN ")
 
 
-def test_what_is_held_behind_a_hand_over_is_held_for_the_successor(fleet: Fleet) -> None:
-    """A leader that has slept holds all until a majority says that it still leads; the first of it has it hand over."""
+def test_commands_held_behind_a_leadership_transfer_go_to_the_transferee(fleet: Fleet) -> None:
+    """A resumed leader holds commands until a quorum confirms it; the first of them starts a transfer."""
     first, second, third = (fleet[1].connect() for _ in range(3))
     say(fleet, first, "SET k 1")
     fleet[1].clock.ns += 450_000_000

@@ -1,4 +1,4 @@
-"""`maxmemory` is what the keys take, at the moment: writes are refused when it is reached, and no longer than that."""
+"""`maxmemory` limits the current size of the data set: writes are rejected only while the limit is reached."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def client(world: World) -> Client:
 
 
 def _used(client: Client) -> int:
-    """What `maxmemory` is of."""
+    """Return the memory usage that `maxmemory` limits."""
     return _info(client, "used_memory") - _info(client, "mem_not_counted_for_evict")
 
 
@@ -32,12 +32,12 @@ def _info(client: Client, field: str) -> int:
     return int(lines[field])
 
 
-def test_the_write_after_the_one_that_fills_memory_is_refused_in_one_pipeline_too(client: Client) -> None:
+def test_maxmemory_is_enforced_within_a_pipeline(client: Client) -> None:
     large = "x" * 60 * KB
     assert client.pipeline(f"SET a {large}", f"SET b {large}", "SET c 1", "GET c") == [b"OK", b"OK", OOM, None]
 
 
-def test_what_frees_memory_makes_room_for_the_next_command(client: Client) -> None:
+def test_freed_memory_is_available_to_the_next_command(client: Client) -> None:
     client("SET", "a", b"x" * 200 * KB)
     assert client("SET b 1") == OOM
     assert client.pipeline("DEL a", "SET b 1") == [1, b"OK"]
@@ -59,7 +59,7 @@ def test_small_writes_fill_memory_to_the_limit_and_not_beyond(client: Client) ->
 @pytest.mark.parametrize(
     "command", ["RPUSH key{n} a b", "HSET all field{n} value", "ZADD all {n} member{n}", "APPEND a {n:0100}"]
 )
-def test_collections_fill_it_as_well(client: Client, command: str) -> None:
+def test_collections_count_towards_maxmemory(client: Client, command: str) -> None:
     replies = client.pipeline(*(command.format(n=n) for n in range(2000)))
     assert OOM in replies
     assert 100 * KB < _used(client) < 130 * KB
@@ -78,7 +78,7 @@ def test_an_emptied_node_takes_writes(client: Client) -> None:
     assert client("SET a 1") == b"OK"
 
 
-def test_others_are_not_held_up_by_who_fills_memory(world: World, client: Client) -> None:
+def test_a_client_that_fills_memory_does_not_delay_others(world: World, client: Client) -> None:
     other = world.connect()
     client.ask(*(f"SET key:{number} value" for number in range(2000)))
     other.ask("GET a", "SET a 1", "GET a")
@@ -87,7 +87,7 @@ def test_others_are_not_held_up_by_who_fills_memory(world: World, client: Client
     assert len(client.replies()) == 2000
 
 
-def test_the_leader_alone_says_whether_memory_is_full() -> None:
+def test_only_the_leader_decides_whether_memory_is_full() -> None:
     fleet = Fleet()
     fleet.elect(1)
     here, there = fleet[1].connect(), fleet[2].connect()
@@ -98,8 +98,8 @@ def test_the_leader_alone_says_whether_memory_is_full() -> None:
     assert say(fleet, there, "SET a 3", "GET a") == [OOM, b"2"]
 
 
-def test_the_counts_by_slot_are_used_memory_but_bring_no_node_nearer_to_its_limit() -> None:
-    """Only the replicas that were asked have them."""
+def test_slot_counts_add_to_used_memory_but_not_to_the_quota() -> None:
+    """Only replicas that were queried keep these counts."""
     client = World().connect()
     client("MSET", *(word for number in range(5000) for word in (f"key:{number}", "v")))
     of_keys, before = _used(client), _info(client, "used_memory")

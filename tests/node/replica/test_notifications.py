@@ -1,5 +1,5 @@
-"""Keyspace notifications: at which node, when, and of what. Which events each command has is compared with Redis in
-`oracle.test_events_against_redis`."""
+"""Where and when keyspace notifications are emitted. `oracle.test_events_against_redis` compares each command's events
+with Redis."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ ALL = "CONFIG SET notify-keyspace-events"
 
 @pytest.fixture
 def listener(world: World) -> Client:
-    """A client that hears of all events."""
+    """A client subscribed to all events."""
     one = world.connect()
     assert one(f"{ALL} KEAmn") == b"OK"
     one("PSUBSCRIBE __keyspace*")
@@ -29,11 +29,11 @@ def listener(world: World) -> Client:
 
 
 def heard(client: Client) -> list[str]:
-    """What a client has heard since it was asked last: `key event`."""
+    """Return the events received since the last call, as `key event`."""
     return [f"{channel.partition(b':')[2].decode()} {name.decode()}" for _, _, channel, name in client.replies()]
 
 
-def test_what_is_told_is_chosen_by_class(client: Client, other: Client) -> None:
+def test_events_are_filtered_by_class(client: Client, other: Client) -> None:
     other("PSUBSCRIBE *")
     for chosen, events in {
         "": [], "g$": [], "K": [], "KA": ["__keyspace@0__:k"] * 3, "E$": ["__keyevent@0__:set"],
@@ -45,7 +45,7 @@ def test_what_is_told_is_chosen_by_class(client: Client, other: Client) -> None:
         assert [channel.decode() for _, _, channel, _ in other.replies()] == events
 
 
-def test_events_of_a_transaction_and_of_who_waits_come_in_the_order_of_execution(
+def test_events_of_transactions_and_blocked_clients_follow_execution_order(
     world: World, client: Client, listener: Client
 ) -> None:
     waiting = world.connect()
@@ -58,9 +58,7 @@ def test_events_of_a_transaction_and_of_who_waits_come_in_the_order_of_execution
     ]  # fmt: skip
 
 
-def test_a_key_is_told_to_have_expired_when_its_time_is_over_though_nobody_asks(
-    world: World, client: Client, listener: Client
-) -> None:
+def test_active_expiry_emits_an_expired_event(world: World, client: Client, listener: Client) -> None:
     client("SET k 1 PX 100")
     assert heard(listener) == ["k new", "k set", "k expire"]
     world.advance(99)
@@ -71,7 +69,7 @@ def test_a_key_is_told_to_have_expired_when_its_time_is_over_though_nobody_asks(
     assert heard(listener) == ["k expired"]
 
 
-def test_a_write_that_finds_a_key_over_its_time_tells_that_first(
+def test_a_write_to_an_expired_key_emits_the_expired_event_first(
     world: World, client: Client, listener: Client
 ) -> None:
     client.pipeline("DEBUG SET-ACTIVE-EXPIRE 0", "SET k 1 PX 10", "SET l 1 PX 10")
@@ -86,16 +84,14 @@ def test_a_member_that_has_the_name_of_an_option_changes_no_event(client: Client
     assert heard(listener) == ["z new", "z zadd", "z zincr"]
 
 
-def test_a_write_that_answers_what_was_there_may_miss_it(client: Client, listener: Client) -> None:
+def test_a_write_that_returns_the_old_value_can_emit_keymiss(client: Client, listener: Client) -> None:
     client.pipeline("SET a 1 GET", "SET b 1", "SET b 2 GET", "BITFIELD c GET u8 0", "BITFIELD d SET u8 0 1")
     told = ["a keymiss", "a new", "a set", "b new", "b set", "b set", "c keymiss", "d new", "d setbit"]
     assert heard(listener) == told
 
 
 @pytest.mark.parametrize("policy", ["allkeys-lru", "volatile-ttl"])
-def test_keys_that_make_room_are_told_to_be_evicted(
-    world: World, client: Client, listener: Client, policy: str
-) -> None:
+def test_eviction_emits_evicted_events(world: World, client: Client, listener: Client, policy: str) -> None:
     world.node.table.allow(EVICTIONS)
     client.pipeline(*[f"SET key:{number} {'x' * 1000} EX 100" for number in range(100)])
     heard(listener)
@@ -106,7 +102,9 @@ def test_keys_that_make_room_are_told_to_be_evicted(
     assert {event.split()[1] for event in found} == {"evicted"}
 
 
-def test_among_older_nodes_keys_that_make_room_are_deleted(world: World, client: Client, listener: Client) -> None:
+def test_eviction_emits_del_events_in_a_cluster_with_older_nodes(
+    world: World, client: Client, listener: Client
+) -> None:
     world.node.table.allow(EVICTIONS - 1)
     client.pipeline(*[f"SET key:{number} {'x' * 1000}" for number in range(100)])
     heard(listener)
@@ -115,7 +113,7 @@ def test_among_older_nodes_keys_that_make_room_are_deleted(world: World, client:
     assert {event.split()[1] for event in heard(listener)} == {"del"}
 
 
-def test_each_node_tells_its_own_clients_once(fleet: Fleet) -> None:
+def test_each_node_notifies_its_own_clients_once(fleet: Fleet) -> None:
     listeners = [fleet[node].connect() for node in (1, 2, 3)]
     for client in listeners:
         say(fleet, client, f"{ALL} KA", "PSUBSCRIBE __key*")
@@ -127,7 +125,7 @@ def test_each_node_tells_its_own_clients_once(fleet: Fleet) -> None:
         assert heard(client) == ["k set", "k incrby", "l lpush", "l rpop", "l del"]
 
 
-def test_a_node_where_nothing_is_chosen_tells_nothing(fleet: Fleet) -> None:
+def test_a_node_with_notifications_disabled_emits_nothing(fleet: Fleet) -> None:
     deaf, listener = fleet[2].connect(), fleet[3].connect()
     say(fleet, listener, f"{ALL} KA", "PSUBSCRIBE __key*")
     say(fleet, deaf, "PSUBSCRIBE __key*")
@@ -138,7 +136,7 @@ def test_a_node_where_nothing_is_chosen_tells_nothing(fleet: Fleet) -> None:
     assert fleet[2].node.sides[0].shard.executor.witness is None
 
 
-def test_what_a_script_wrote_is_told_once_and_not_when_it_was_tried(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_script_writes_emit_events_once_and_not_during_speculation(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(worlds, "commands_of", lambda level: table_with_try())
     fleet = Fleet()
     fleet.elect()
@@ -154,7 +152,7 @@ def test_what_a_script_wrote_is_told_once_and_not_when_it_was_tried(monkeypatch:
         assert heard(client) == ["k set", "k del", "s sadd"]
 
 
-def test_events_go_on_after_the_keyspace_was_read_anew(world: World, client: Client, listener: Client) -> None:
+def test_events_continue_after_a_keyspace_reload(world: World, client: Client, listener: Client) -> None:
     client("SET k 1")
     client.ask("DEBUG RELOAD", "INCR k")
     world.finish()
@@ -162,7 +160,7 @@ def test_events_go_on_after_the_keyspace_was_read_anew(world: World, client: Cli
     assert heard(listener) == ["k new", "k set", "k incrby"]
 
 
-def test_a_rule_that_fails_spoils_no_command(
+def test_a_failing_event_rule_does_not_fail_the_command(
     world: World, client: Client, listener: Client, caplog: pytest.LogCaptureFixture
 ) -> None:
     def fails(call: Call) -> None:
@@ -174,10 +172,10 @@ def test_a_rule_that_fails_spoils_no_command(
     with caplog.at_level(logging.ERROR):
         assert client.pipeline("INCR k", "INCR k", "DEL k") == [1, 2, 1]
     assert heard(listener) == ["k del"]
-    assert "the events of incr with 1 arguments are not told" in caplog.text
+    assert "failed to generate keyspace events for incr with 1 arguments" in caplog.text
 
 
 @pytest.mark.parametrize("text", ["lpush", "q lpush", "l lpush|gone"])
-def test_a_declaration_that_says_no_event_is_refused(text: str) -> None:
-    with pytest.raises(ValueError, match="is no event"):
+def test_an_invalid_event_declaration_is_rejected(text: str) -> None:
+    with pytest.raises(ValueError, match="invalid event declaration"):
         Command("x", len, 1, frozenset(), "server", "1.0.0", "Do", events=text)

@@ -1,4 +1,4 @@
-"""Wall clocks may jump: the time of the state goes on at the pace of real time, led by what a majority's clocks say."""
+"""The replicated clock advances in real time despite wall clock jumps, and slews towards the majority's clocks."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def one(fleet: Fleet, client: Client, line: str) -> object:
 
 
 def wall(fleet: Fleet, node: int, off_ms: int) -> None:
-    """Set the wall clock of a node to so much off the true time."""
+    """Offset a node's wall clock from the true time."""
     fleet[node].clock.wall_ms = START_MS + off_ms
 
 
@@ -45,7 +45,7 @@ def last_stamp_ms(fleet: Fleet, node: int) -> int:
 
 @pytest.fixture
 def settled(fleet: Fleet) -> Fleet:
-    """Three nodes that have told each other of their clocks; node 1 leads."""
+    """Three nodes that have exchanged clock readings; node 1 leads."""
     fleet.pass_time(20 * RAFT_TICK_MS)
     return fleet
 
@@ -72,9 +72,7 @@ def test_a_jump_of_the_leaders_wall_clock_changes_no_time_to_live(settled: Fleet
 
 
 @pytest.mark.parametrize("off_ms", [HOUR_MS, -HOUR_MS])
-def test_who_leads_next_goes_on_where_the_last_leader_stood_whatever_its_own_clock_says(
-    settled: Fleet, off_ms: int
-) -> None:
+def test_a_new_leader_continues_the_replicated_clock_regardless_of_its_own(settled: Fleet, off_ms: int) -> None:
     wall(settled, 2, off_ms)
     settled.cut(3)
     client = settled[1].connect()
@@ -94,7 +92,7 @@ def test_who_leads_next_goes_on_where_the_last_leader_stood_whatever_its_own_clo
     assert last_stamp_ms(settled, 2) == true_ms(settled)
 
 
-def test_an_expectation_outlives_a_leader_that_nobody_hears_for_a_minute(settled: Fleet) -> None:
+def test_the_clock_estimate_survives_a_minute_of_leader_silence(settled: Fleet) -> None:
     say(settled, settled[1].connect(), "SET k v EX 100")
     settled.kill(1)
     settled.cut(2)
@@ -106,7 +104,7 @@ def test_an_expectation_outlives_a_leader_that_nobody_hears_for_a_minute(settled
     assert one(settled, client, "PTTL k") == 36_000
 
 
-def test_every_command_that_tells_or_takes_time_goes_by_the_states(settled: Fleet) -> None:
+def test_all_time_related_commands_use_the_replicated_clock(settled: Fleet) -> None:
     client = settled[1].connect()
     wall(settled, 1, HOUR_MS)
     now_ms = true_ms(settled)
@@ -132,7 +130,7 @@ def test_every_command_that_tells_or_takes_time_goes_by_the_states(settled: Flee
 
 
 @pytest.mark.parametrize("node", [1, 2, 3])
-def test_a_watched_key_and_a_stale_read_go_by_the_states_time_on_every_node(settled: Fleet, node: int) -> None:
+def test_watches_and_stale_reads_use_the_replicated_clock_on_every_node(settled: Fleet, node: int) -> None:
     client = settled[node].connect()
     assert say(settled, client, "SET k v PX 5000", "WATCH k") == [b"OK", b"OK"]
     settled.pass_time(100)
@@ -147,7 +145,7 @@ def test_a_watched_key_and_a_stale_read_go_by_the_states_time_on_every_node(sett
 # A majority's clocks.
 
 
-def test_time_is_drawn_to_what_a_majority_says_a_second_in_a_thousand(settled: Fleet) -> None:
+def test_the_clock_slews_towards_the_majority_by_one_part_in_a_thousand(settled: Fleet) -> None:
     client = settled[1].connect()
     say(settled, client, "SET k v EX 100")
     for node in (2, 3):
@@ -161,7 +159,7 @@ def test_time_is_drawn_to_what_a_majority_says_a_second_in_a_thousand(settled: F
     assert -14 <= leader.node.sides[0].clocks.now_ms() - true_ms(settled) <= -8
 
 
-def test_a_time_that_is_drawn_back_never_goes_back(settled: Fleet) -> None:
+def test_slewing_backwards_keeps_the_clock_monotonic(settled: Fleet) -> None:
     client = settled[1].connect()
     for node in (1, 2, 3):
         wall(settled, node, -HOUR_MS)
@@ -175,7 +173,7 @@ def test_a_time_that_is_drawn_back_never_goes_back(settled: Fleet) -> None:
         last = found
 
 
-def test_a_majority_of_four_is_three_and_what_lies_between_two_halves_is_let_be() -> None:
+def test_an_even_split_of_four_clocks_causes_no_slewing() -> None:
     fleet = Fleet(4)
     fleet.elect()
     for node in (3, 4):
@@ -190,7 +188,7 @@ def test_a_majority_of_four_is_three_and_what_lies_between_two_halves_is_let_be(
     assert 4 <= state_ms(fleet, leader) - true_ms(fleet) <= 8
 
 
-def test_a_late_word_moves_no_time_and_one_that_is_ahead_does(settled: Fleet) -> None:
+def test_a_clock_message_advances_the_time_only_if_it_is_ahead(settled: Fleet) -> None:
     clocks = settled[2].node.sides[0].clocks
     before = clocks.now_ms()
     word = settled[1].node.clock_word()
@@ -200,11 +198,11 @@ def test_a_late_word_moves_no_time_and_one_that_is_ahead_does(settled: Fleet) ->
     assert clocks.now_ms() == word.state_ms + 7
 
 
-# Leaps.
+# Clock steps.
 
 
 def restart_all(fleet: Fleet, after_ms: int) -> None:
-    """The cluster is down as a whole for a time."""
+    """Stop the whole cluster for the given time."""
     for node in (1, 2, 3):
         fleet.kill(node)
     for node in (1, 2, 3):
@@ -216,9 +214,7 @@ def restart_all(fleet: Fleet, after_ms: int) -> None:
 
 @pytest.mark.parametrize("wrong", [0, 1, 2, 3])
 @pytest.mark.parametrize("off_ms", [HOUR_MS, -HOUR_MS])
-def test_a_cluster_that_was_down_as_a_whole_leaps_to_what_a_majority_says(
-    settled: Fleet, wrong: int, off_ms: int
-) -> None:
+def test_the_clock_steps_to_the_majority_time_after_a_full_outage(settled: Fleet, wrong: int, off_ms: int) -> None:
     say(settled, settled[1].connect(), "SET k v EX 100", "SET gone v EX 50")
     if wrong:
         wall(settled, wrong, off_ms)
@@ -227,7 +223,7 @@ def test_a_cluster_that_was_down_as_a_whole_leaps_to_what_a_majority_says(
     assert say(settled, client, "PTTL k", "GET gone") == [100_000 - 64_000, None]
 
 
-def test_a_cluster_of_which_one_node_stayed_up_does_not_leap(settled: Fleet) -> None:
+def test_the_clock_does_not_step_if_one_node_stayed_up(settled: Fleet) -> None:
     say(settled, settled[1].connect(), "SET k v EX 100")
     for node in (1, 2):
         settled.kill(node)
@@ -241,7 +237,7 @@ def test_a_cluster_of_which_one_node_stayed_up_does_not_leap(settled: Fleet) -> 
     assert 86_000 - 10 <= one(settled, client, "PTTL k") <= 86_000  # type: ignore[operator]
 
 
-def test_of_two_that_come_back_the_earlier_clock_counts_until_a_third_decides(settled: Fleet) -> None:
+def test_the_earlier_of_two_restarted_clocks_applies_until_a_third_decides(settled: Fleet) -> None:
     say(settled, settled[1].connect(), "SET k v EX 100")
     for node in (1, 2, 3):
         settled.kill(node)
@@ -266,7 +262,7 @@ def test_of_two_that_come_back_the_earlier_clock_counts_until_a_third_decides(se
 
 
 def leap_without_the_first(fleet: Fleet) -> None:
-    """The others forget the state's time while node 1 is cut off for a minute, and set it to that of the log."""
+    """Partition node 1 for a minute while its peers lose the replicated clock and reset it from the log."""
     say(fleet, fleet[1].connect(), "SET k v EX 100")
     fleet.cut(1)
     for node in (2, 3):
@@ -280,7 +276,7 @@ def leap_without_the_first(fleet: Fleet) -> None:
     fleet.pass_time(4000)
 
 
-def test_who_was_away_while_the_others_set_the_time_leads_by_theirs(settled: Fleet) -> None:
+def test_a_node_that_missed_a_clock_reset_leads_with_the_new_time(settled: Fleet) -> None:
     leap_without_the_first(settled)
     client = settled[settled.leader()].connect()
     assert one(settled, client, "SET short v PX 5000") == b"OK"
@@ -292,7 +288,7 @@ def test_who_was_away_while_the_others_set_the_time_leads_by_theirs(settled: Fle
     assert abs(one(settled, settled[1].connect(), "PTTL short") - 3900) <= 10  # type: ignore[operator]
 
 
-def test_who_sets_the_time_tells_of_it_with_its_first_entry(settled: Fleet) -> None:
+def test_a_clock_reset_is_announced_with_the_first_entry(settled: Fleet) -> None:
     for node in (1, 2, 3):
         settled.kill(node)
     for node in (1, 2, 3):
@@ -303,7 +299,7 @@ def test_who_sets_the_time_tells_of_it_with_its_first_entry(settled: Fleet) -> N
     assert [settled[node].node.sides[0].clocks.epoch for node in (1, 2, 3)] == [term] * 3
 
 
-def test_who_has_just_started_goes_by_those_who_know_of_the_last_leap(settled: Fleet) -> None:
+def test_a_restarted_node_follows_peers_that_know_the_latest_clock_step(settled: Fleet) -> None:
     settled.kill(3)
     settled.cut(3)
     settled.start(3)
@@ -319,8 +315,8 @@ def test_who_has_just_started_goes_by_those_who_know_of_the_last_leap(settled: F
     assert clocks.now_ms() == now_ms + 7
 
 
-def test_what_may_have_been_said_long_ago_is_no_time_to_begin_with(settled: Fleet) -> None:
-    """Bytes that waited for a cut to heal come from a node that may have stopped since; all others have, too."""
+def test_a_possibly_stale_message_does_not_initialize_the_clock(settled: Fleet) -> None:
+    """Messages delayed by a partition come from a node that may have stopped since, like all the others."""
     settled.cut(3)
     settled.kill(3)
     settled.start(3)
@@ -336,8 +332,8 @@ def test_what_may_have_been_said_long_ago_is_no_time_to_begin_with(settled: Flee
     assert node.sides[0].clocks.now_ms() == true_ms(settled) + HOUR_MS
 
 
-def test_a_leader_s_word_that_may_be_old_is_not_the_last_word_on_the_time(settled: Fleet) -> None:
-    """A node that was held up reads what its leader said seconds ago, and then the leader is gone."""
+def test_a_possibly_stale_leader_message_does_not_fix_the_clock(settled: Fleet) -> None:
+    """A stalled node reads a message that is seconds old, and then the leader dies."""
     clocks, word = settled[3].node.sides[0].clocks, settled[1].node.clock_word()
     old = ClockWord(word.wall_ms - 2400, word.steady_ms - 2400, word.state_ms - 2400, epoch=word.epoch)
     clocks.state.is_set = False
@@ -351,21 +347,21 @@ def test_a_leader_s_word_that_may_be_old_is_not_the_last_word_on_the_time(settle
 
 
 def alone(world: World, milliseconds: int) -> None:
-    """Time passes for a node alone, with its Raft clock."""
+    """Advance time and tick Raft on a single node."""
     for _ in range(milliseconds // RAFT_TICK_MS):
         world.advance(RAFT_TICK_MS)
         world.node.raft_tick()
     world.settle()
 
 
-def test_a_node_alone_leaps_over_the_time_that_it_was_down(world: World, client: Client) -> None:
+def test_a_single_node_steps_its_clock_over_its_downtime(world: World, client: Client) -> None:
     client("SET k v EX 100")
     world.clock.ns += 60_000 * MS
     world.restart()
     assert world.connect()("PTTL k") == 40_000
 
 
-def test_a_node_alone_does_not_follow_a_jump_of_half_a_second(world: World, client: Client) -> None:
+def test_a_single_node_ignores_a_half_second_jump(world: World, client: Client) -> None:
     client("SET k v EX 100")
     for off_ms in (HOUR_MS, -HOUR_MS):
         world.clock.wall_ms = START_MS + off_ms
@@ -379,7 +375,7 @@ def test_a_node_alone_does_not_follow_a_jump_of_half_a_second(world: World, clie
     assert abs(client("PTTL k") - 97_000) <= 3
 
 
-def test_a_node_alone_follows_a_clock_that_was_set_forward_and_stays(world: World, client: Client) -> None:
+def test_a_single_node_follows_a_lasting_forward_jump(world: World, client: Client) -> None:
     alone(world, 1000)
     world.clock.wall_ms += HOUR_MS
     alone(world, 9000)
@@ -388,7 +384,7 @@ def test_a_node_alone_follows_a_clock_that_was_set_forward_and_stays(world: Worl
     assert abs(int(client("TIME")[0]) - (START_MS + HOUR_MS) // 1000 - 12) <= 1
 
 
-def test_with_nodes_of_a_version_that_tells_no_clocks_a_first_leader_goes_by_its_own(fleet: Fleet) -> None:
+def test_a_first_leader_uses_its_own_clock_if_older_peers_report_none(fleet: Fleet) -> None:
     fleet[1].clock.wall_ms += HOUR_MS
     clocks = fleet[1].node.sides[0].clocks
     clocks.state.is_set = False
@@ -407,14 +403,16 @@ def test_with_nodes_of_a_version_that_tells_no_clocks_a_first_leader_goes_by_its
 # A node whose clock is wrong.
 
 
-def test_a_leader_whose_clock_is_wrong_says_so_and_hands_over(settled: Fleet, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_leader_with_a_skewed_clock_warns_and_transfers_leadership(
+    settled: Fleet, caplog: pytest.LogCaptureFixture
+) -> None:
     wall(settled, 1, 1500)
     with caplog.at_level(logging.INFO, "redraft.node"):
         settled.pass_time(1500)
         assert settled.leader() == 1, "it may be a moment's error"
         settled.pass_time(2000)
     assert settled.leader() != 1
-    assert "the wall clock of this node is 1500 ms ahead of a majority's" in caplog.text
+    assert "this node's wall clock is 1500 ms ahead of the majority" in caplog.text
     client = settled[1].connect()
     [text] = say(settled, client, "INFO raft")
     assert b"\r\nclock_offset_ms:1500\r\nclock_is_wrong:1\r\n" in text  # type: ignore[operator]
@@ -422,10 +420,10 @@ def test_a_leader_whose_clock_is_wrong_says_so_and_hands_over(settled: Fleet, ca
     wall(settled, 1, 0)
     settled.pass_time(3000)
     assert not settled[1].node.wall_clocks.is_wrong
-    assert "agrees with a majority's again" in caplog.text
+    assert "agrees with the majority again" in caplog.text
 
 
-def test_a_leader_whose_clock_is_a_little_off_goes_on(settled: Fleet) -> None:
+def test_a_leader_with_slight_clock_skew_keeps_leading(settled: Fleet) -> None:
     wall(settled, 1, -900)
     settled.pass_time(5000)
     assert settled.leader() == 1
@@ -446,7 +444,7 @@ def test_a_node_whose_clock_is_wrong_leads_while_nobody_else_can(settled: Fleet)
     assert one(settled, settled[settled.leader()].connect(), "SET k v") == b"OK"
 
 
-def test_where_two_of_three_are_wrong_in_different_ways_the_third_leads(settled: Fleet) -> None:
+def test_if_two_of_three_clocks_are_skewed_differently_the_third_node_leads(settled: Fleet) -> None:
     wall(settled, 1, HOUR_MS)
     wall(settled, 2, -HOUR_MS)
     settled.pass_time(6000)
@@ -470,7 +468,7 @@ def test_a_node_whose_clock_is_wrong_stands_for_election_later_than_others(settl
         settled.pass_time(3000)
 
 
-def test_a_lead_that_is_handed_to_a_node_with_a_wrong_clock_does_not_stay_there(settled: Fleet) -> None:
+def test_leadership_transferred_to_a_node_with_a_skewed_clock_moves_on(settled: Fleet) -> None:
     wall(settled, 2, HOUR_MS)
     settled.pass_time(4000)
     assert one(settled, settled[1].connect(), "REDRAFT TRANSFER 2") == b"OK"
@@ -479,10 +477,10 @@ def test_a_lead_that_is_handed_to_a_node_with_a_wrong_clock_does_not_stay_there(
     assert settled.leader() != 2
 
 
-# Words.
+# Clock messages.
 
 
-def test_the_clocks_are_told_with_frames_that_leave_anyway(settled: Fleet) -> None:
+def test_clock_readings_piggyback_on_other_frames(settled: Fleet) -> None:
     told = 0
     for _ in range(20):
         for node in (1, 2, 3):
@@ -496,8 +494,8 @@ def test_the_clocks_are_told_with_frames_that_leave_anyway(settled: Fleet) -> No
     assert told == 2
 
 
-def test_another_clock_that_stood_still_is_known_for_it_in_the_end(settled: Fleet) -> None:
-    settled[3].clock.ns -= 20_000 * MS  # it did not run on while its machine was paused ...
+def test_a_paused_peer_clock_is_eventually_detected(settled: Fleet) -> None:
+    settled[3].clock.ns -= 20_000 * MS  # the clock stopped while its machine was paused ...
     wall(settled, 3, 20_000)  # ... and its wall clock was set
     settled.pass_time(70 * RAFT_TICK_MS)
     span = settled[1].node.wall_clocks.maybe_span(settled[1].clock.ns)
@@ -509,7 +507,7 @@ def test_another_clock_that_stood_still_is_known_for_it_in_the_end(settled: Flee
     assert span.low_ns == span.high_ns
 
 
-def test_nothing_is_known_of_a_node_that_was_not_heard_for_long(settled: Fleet) -> None:
+def test_the_clock_offset_of_a_long_silent_node_expires(settled: Fleet) -> None:
     settled.cut(3)
     settled.pass_time(15_000)
     wall(settled, 1, 5000)
@@ -521,10 +519,10 @@ def test_nothing_is_known_of_a_node_that_was_not_heard_for_long(settled: Fleet) 
     assert settled[3].node.wall_clocks.maybe_span(settled[3].clock.ns) is None
 
 
-# What only lasts.
+# Durations.
 
 
-def test_idle_time_and_the_removal_of_due_keys_do_not_go_by_the_wall_clock(world: World, client: Client) -> None:
+def test_idle_time_and_active_expiry_do_not_use_the_wall_clock(world: World, client: Client) -> None:
     world.clock.wall_ms += HOUR_MS
     alone(world, 100)
     client("SET k v PX 100")

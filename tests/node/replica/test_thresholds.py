@@ -1,5 +1,4 @@
-"""The thresholds of encodings and of a stream's nodes are the leader's, and part of what is replicated: each replica
-answers the same."""
+"""The leader's encoding thresholds and stream node sizes are replicated, so all replicas reply alike."""
 
 from __future__ import annotations
 
@@ -21,13 +20,13 @@ def records(fleet: Fleet, place: int) -> list[bytes]:
     return [codec.encode(value, None) for value in values if value is not None]
 
 
-def test_a_setting_holds_from_the_next_command_on(fleet: Fleet) -> None:
+def test_a_setting_applies_from_the_next_command(fleet: Fleet) -> None:
     client = fleet[1].connect()
     replies = say(fleet, client, *MEMBERS, LOWER, *ENCODINGS, "DEL h s z", *MEMBERS, *ENCODINGS)
     assert [reply for reply in replies if isinstance(reply, bytes)] == [b"OK", *SMALL, *LARGE]
 
 
-def test_the_leaders_setting_counts_at_every_node(fleet: Fleet) -> None:
+def test_the_setting_of_the_leader_applies_on_every_node(fleet: Fleet) -> None:
     leader, other = fleet[1].connect(), fleet[2].connect()
     assert say(fleet, other, LOWER) == [b"OK"]
     assert say(fleet, other, *MEMBERS, *ENCODINGS)[3:] == SMALL
@@ -38,7 +37,7 @@ def test_the_leaders_setting_counts_at_every_node(fleet: Fleet) -> None:
     assert len(records(fleet, 1)) == 3
 
 
-def test_a_new_leader_brings_its_own(fleet: Fleet) -> None:
+def test_a_new_leader_applies_its_own_thresholds(fleet: Fleet) -> None:
     client = fleet[2].connect()
     say(fleet, client, LOWER)
     fleet[1].node.sides[0].shard.raft.transfer_leader(fleet[2].node.id)
@@ -50,7 +49,7 @@ def test_a_new_leader_brings_its_own(fleet: Fleet) -> None:
     assert thresholds[0].hash_max_listpack_entries == 2
 
 
-def test_what_was_small_stays_small_through_an_image_whatever_is_in_force(fleet: Fleet) -> None:
+def test_compact_encodings_survive_an_image_reload_under_any_threshold(fleet: Fleet) -> None:
     client = fleet[1].connect()
     say(fleet, client, *MEMBERS, LOWER)
     before = records(fleet, 1)
@@ -63,8 +62,8 @@ def sizes(fleet: Fleet) -> list[int]:
     return [fleet[place].node.sides[0].shard.keyspace.thresholds.stream_node_max_entries for place in (1, 2, 3)]
 
 
-def test_every_replica_trims_a_stream_by_the_leaders_nodes(fleet: Fleet) -> None:
-    fleet.pass_time(3000)  # all have told which versions they are
+def test_every_replica_trims_a_stream_by_the_node_size_of_the_leader(fleet: Fleet) -> None:
+    fleet.pass_time(3000)  # all nodes have announced their versions
     leader, other = fleet[1].connect(), fleet[2].connect()
     say(fleet, other, "CONFIG SET stream-node-max-entries 3")
     say(fleet, leader, "CONFIG SET stream-node-max-entries 10")
@@ -76,7 +75,7 @@ def test_every_replica_trims_a_stream_by_the_leaders_nodes(fleet: Fleet) -> None
     assert sizes(fleet) == [10] * 3
 
 
-def test_the_size_of_a_streams_nodes_is_replicated_once_all_versions_know_it() -> None:
+def test_stream_node_size_is_replicated_once_all_versions_support_it() -> None:
     fleet = Fleet()
 
     def restart(place: int, level: int) -> None:
@@ -101,7 +100,7 @@ def test_the_size_of_a_streams_nodes_is_replicated_once_all_versions_know_it() -
     assert sizes(fleet) == [10] * 3
 
 
-def test_a_new_leader_goes_by_its_own_thresholds_though_it_had_not_applied_those_of_the_last_one() -> None:
+def test_a_new_leader_uses_its_own_thresholds_even_with_the_old_ones_unapplied() -> None:
     fleet = Fleet(3, auto_rebalance=False)
     fleet.elect(1)
     fleet.pass_time(2000)

@@ -1,4 +1,4 @@
-"""A leader does its own work also where `max-clock-drift` leaves it no lease; reads then wait for a majority."""
+"""A leader does its background work even if `max-clock-drift` disables leases; reads then wait for a quorum."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def keys_held(fleet: Fleet) -> list[int]:
     return [side.shard.keyspace.database(0).size for side in fleet[3].node.sides]
 
 
-def test_a_command_that_has_waited_for_a_write_asks_a_majority_before_any_time_passes() -> None:
+def test_a_command_that_waited_for_a_write_starts_its_quorum_check_immediately() -> None:
     fleet = without_leases()
     configure(fleet, "maxmemory 100000")  # where memory may be full, each write waits for the one before it
     assert say(fleet, fleet[1].connect(), *[f"SET {key} {'v' * 5000}" for key in KEYS[:10]]) == [b"OK"] * 10
@@ -71,7 +71,7 @@ def test_a_leader_without_a_lease_refuses_writes_when_memory_is_full(node: int) 
 
 
 @pytest.mark.parametrize("life_ms", [500, 15_000])
-def test_a_leader_without_a_lease_deletes_expired_keys_also_after_a_rest(life_ms: int) -> None:
+def test_a_leader_without_a_lease_expires_keys_even_after_quiescence(life_ms: int) -> None:
     fleet = without_leases()
     fill(fleet, f"PX {life_ms}")
     fleet.pass_time(life_ms - 200)
@@ -80,7 +80,7 @@ def test_a_leader_without_a_lease_deletes_expired_keys_also_after_a_rest(life_ms
     assert keys_held(fleet) == [0]
 
 
-def test_a_leader_without_a_lease_moves_slots_and_deletes_what_they_leave_behind() -> None:
+def test_a_leader_without_a_lease_migrates_slots_and_cleans_up() -> None:
     fleet = without_leases(SplitWorld)
     fill(fleet)
     client = fleet[2].connect()
@@ -107,17 +107,17 @@ def test_a_leader_without_a_lease_splits_its_shard(limit: str, monkeypatch: pyte
     assert 0 < first < first + second == len(KEYS)
 
 
-def test_leaders_without_leases_are_spread(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_leaders_without_leases_are_balanced(monkeypatch: pytest.MonkeyPatch) -> None:
     fleet = without_leases(SplitWorld)
     monkeypatch.setattr(leader_balancer, "SETTLED_NS", 2_000_000_000)
     client = fleet[1].connect()
-    for _ in range(40):  # no shard rests
+    for _ in range(40):  # no shard quiesces
         say(fleet, client, *[f"SET {key} v" for key in KEYS[:8]])
         fleet.pass_time(100)
     assert [side.shard.raft.leader_id for side in fleet[3].node.sides] == [1, 2]
 
 
-def test_a_leader_without_a_lease_says_that_it_serves_while_a_majority_answers_it() -> None:
+def test_a_leader_without_a_lease_reports_serving_while_it_has_a_quorum() -> None:
     fleet = without_leases()
 
     def says_it_serves() -> object:
@@ -137,10 +137,10 @@ def test_a_leader_without_a_lease_exports_its_shard() -> None:
     client = fleet[1].connect()
     client.ask("REDRAFT EXPORT 1")
     fleet.pass_time(200)
-    assert "cannot send a copy" in str(client.replies()), "it has come as far as the network, which is not there"
+    assert "cannot export its data" in str(client.replies()), "it has come as far as the network, which is not there"
 
 
-def test_a_leader_that_was_replaced_without_knowing_it_reads_nothing_and_removes_nothing() -> None:
+def test_an_unknowingly_deposed_leader_neither_reads_nor_deletes() -> None:
     fleet = without_leases()
     fill(fleet, "PX 4000")
     assert say(fleet, fleet[1].connect(), "STRLEN key-0") == [5000]

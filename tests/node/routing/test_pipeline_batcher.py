@@ -1,4 +1,4 @@
-"""Pipelines over several shards are answered as by one shard, and clients share their runs (node/pools)."""
+"""Multi-shard pipelines reply as with one shard, and are batched across clients (`node.routing.pipeline_batcher`)."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ OK = [b"OK"]
 
 @pytest.fixture
 def world() -> WorldOfFour:
-    """A node alone, which leads its four shards."""
+    """A single node with four shards."""
     return WorldOfFour()
 
 
 @pytest.fixture
 def runs(monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """How many calls each run has that a shard executes for clients."""
+    """Record the length of each run that a shard executes for clients."""
     found: list[int] = []
     run = Executor._run
 
@@ -48,7 +48,7 @@ def runs(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
 
 def introduce(world: World, settle: Callable[[], None], *commands: str) -> None:
-    """Have a node learn where some commands have their keys."""
+    """Warm a node's cache of key positions for the given commands."""
     client = world.connect()
     for command in commands:
         client.ask(command.format("other"))
@@ -63,7 +63,7 @@ def key_of(place: int, number: int = 0) -> str:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_replies_are_those_of_one_shard(world: WorldOfFour, seed: int) -> None:
+def test_replies_match_those_of_a_single_shard(world: WorldOfFour, seed: int) -> None:
     random = Random(seed)
     worlds = (World(), world)
     pairs = [[each.connect() for each in worlds] for _ in range(4)]
@@ -71,7 +71,7 @@ def test_replies_are_those_of_one_shard(world: WorldOfFour, seed: int) -> None:
         for client in pair:
             client.pipeline(f"HELLO {2 + number // 3}", f"SELECT {int(number == 2)}")
     for _ in range(100):
-        for _ in range(random.randint(1, 3)):  # those behind the first find it under way
+        for _ in range(random.randint(1, 3)):  # later ones arrive while the first is in flight
             command = random.choice(COMMANDS)
             for number, pair in enumerate(pairs):
                 run = [command.format(f"{random.choice(KEYS)}-{number}") for _ in range(random.randint(1, 20))]
@@ -97,7 +97,7 @@ def test_a_shard_executes_one_run_for_all_clients(world: WorldOfFour, runs: list
     assert runs == [5] * 4
 
 
-def test_large_writes_are_not_pooled_with_others(world: WorldOfFour, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_writes_are_not_batched_with_others(world: WorldOfFour, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pipeline_batcher, "MOST_BYTES", 1000)
     introduce(world, world.settle, "SET {} v")
     for size in (10, 10, 1000, 10, 10, 10):
@@ -120,7 +120,7 @@ def test_a_client_does_not_wait_for_a_shard_that_only_others_have_asked_for() ->
     assert set(other.session.written) == {1, 3, 4}
 
 
-def test_only_who_has_asked_for_a_lost_leader_hears_of_it() -> None:
+def test_a_lost_leader_affects_only_the_clients_of_its_shard() -> None:
     fleet = fleet_of_four()
     introduce(fleet[2], fleet.settle, "SET {} v")
     lucky, told, cut_off = [fleet[2].connect() for _ in range(3)]
@@ -137,7 +137,7 @@ def test_only_who_has_asked_for_a_lost_leader_hears_of_it() -> None:
     assert cut_off.session.closed
 
 
-def test_a_client_that_goes_takes_nothing_from_the_others(world: WorldOfFour) -> None:
+def test_a_disconnect_does_not_affect_the_rest_of_the_batch(world: WorldOfFour) -> None:
     introduce(world, world.settle, "INCR {}")
     gone, other = world.connect(), world.connect()
     world.hold = True
@@ -151,7 +151,7 @@ def test_a_client_that_goes_takes_nothing_from_the_others(world: WorldOfFour) ->
     assert not world.node.desk.parts
 
 
-def test_a_pause_that_begins_in_the_same_tick_holds_what_is_pooled(world: WorldOfFour) -> None:
+def test_a_pause_in_the_same_tick_holds_batched_commands(world: WorldOfFour) -> None:
     introduce(world, world.settle, "INCR {}")
     client, operator = world.connect(), world.connect()
     client.ask(f"INCR {key_of(0)}", f"INCR {key_of(1)}")
@@ -162,7 +162,7 @@ def test_a_pause_that_begins_in_the_same_tick_holds_what_is_pooled(world: WorldO
 
 
 @pytest.mark.parametrize("name", ["STRLEN", "INCR"])
-def test_a_slow_call_is_told_with_the_client_that_has_sent_it(
+def test_a_slow_call_is_attributed_to_its_client(
     world: WorldOfFour, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
     introduce(world, world.settle, name + " {}")
@@ -191,7 +191,7 @@ def few() -> tuple[Fleet, str]:
     return fleet, key_of(place)
 
 
-def test_single_reads_of_a_shard_that_others_hold_go_there_together(few: tuple[Fleet, str], runs: list[int]) -> None:
+def test_single_reads_of_a_remote_shard_are_forwarded_together(few: tuple[Fleet, str], runs: list[int]) -> None:
     fleet, key = few
     clients = [fleet[1].connect() for _ in range(5)]
     for client in clients:
@@ -213,7 +213,7 @@ def test_replies_that_are_too_large_together_are_asked_for_one_by_one(
     assert [client.replies() for client in clients] == [[b"v" * 100]] * 5
 
 
-def test_only_who_is_owed_too_much_is_closed(world: WorldOfFour) -> None:
+def test_only_the_client_over_its_output_limit_is_closed(world: WorldOfFour) -> None:
     greedy, modest = world.connect(), world.connect()
     assert modest.pipeline(f"SET {key_of(0)} {'v' * 100}", "GET other") == [b"OK", None]
     assert modest("CONFIG", "SET", "client-output-buffer-limit", "normal 1000 0 0") == b"OK"
@@ -224,7 +224,7 @@ def test_only_who_is_owed_too_much_is_closed(world: WorldOfFour) -> None:
     assert modest.replies() == [b"v" * 100, None]
 
 
-def test_what_stands_behind_waits_for_all_shares(world: WorldOfFour) -> None:
+def test_later_commands_wait_for_all_sub_requests(world: WorldOfFour) -> None:
     client = world.connect()
     assert client(f"SET {KEYS[0]} v") == b"OK"
     world.hold = True
@@ -239,15 +239,15 @@ def test_what_stands_behind_waits_for_all_shares(world: WorldOfFour) -> None:
     assert client.replies() == [*OK * len(KEYS), b"PONG", *[b"v"] * len(KEYS)]
 
 
-def test_a_watched_key_is_noticed(world: WorldOfFour) -> None:
+def test_a_batched_write_invalidates_a_watch(world: WorldOfFour) -> None:
     client = world.connect()
-    assert client(f"SET {KEYS[0]} v") == b"OK"  # so it is known where SET has its key
+    assert client(f"SET {KEYS[0]} v") == b"OK"  # caches the key position of SET
     assert client.pipeline(f"WATCH {KEYS[3]}", "MULTI", "PING") == [b"OK", b"OK", b"QUEUED"]
     assert world.connect().pipeline(*[f"SET {key} v" for key in KEYS]) == OK * len(KEYS)
     assert client("EXEC") is None
 
 
-def test_what_changes_nothing_is_not_logged(world: WorldOfFour) -> None:
+def test_no_op_writes_are_not_logged(world: WorldOfFour) -> None:
     client = world.connect()
     run = [f"SREM {key} a" for key in KEYS]
     assert client.pipeline(*run) == [0] * len(KEYS)
@@ -256,7 +256,7 @@ def test_what_changes_nothing_is_not_logged(world: WorldOfFour) -> None:
     assert [side.shard.raft.last_index for side in world.node.sides] == ends
 
 
-def test_what_waits_for_a_leader_is_dropped_with_its_client() -> None:
+def test_commands_waiting_for_a_leader_are_dropped_on_disconnect() -> None:
     fleet = fleet_of_four()
     introduce(fleet[2], fleet.settle, "INCR {}", "DECR {}")
     killed, other, operator = [fleet[2].connect() for _ in range(3)]
@@ -279,10 +279,10 @@ def test_what_waits_for_a_leader_is_dropped_with_its_client() -> None:
         (["MSET {0} v {1} v"], ["UNKNOWN"]),
     ],
 )
-def test_a_node_that_stops_tells_what_was_done_though_a_share_has_no_leader(
+def test_a_stopping_node_reports_completed_writes_even_if_a_shard_has_no_leader(
     commands: list[str], expected: list[str]
 ) -> None:
-    """A client that loses its connection without an answer takes it that nothing was executed."""
+    """A client that is disconnected without a reply assumes that nothing was executed."""
     fleet = fleet_of_four()
     introduce(fleet[3], fleet.settle, "SET {} v", "GET {}")
     client = fleet[3].connect()
@@ -294,7 +294,7 @@ def test_a_node_that_stops_tells_what_was_done_though_a_share_has_no_leader(
     assert [str(reply)[:7] for reply in client.replies()] == expected
 
 
-def test_a_key_that_is_due_is_gone_for_pooled_reads(world: WorldOfFour) -> None:
+def test_an_expired_key_is_hidden_from_batched_reads(world: WorldOfFour) -> None:
     client = world.connect()
     assert client.pipeline(f"SET {key_of(1)} v PX 40", f"SET {key_of(2)} v", "GET other") == [*OK * 2, None]
     world.clock.ns += 41_000_000

@@ -1,4 +1,4 @@
-"""A scan through all nodes of a cluster: its cursor holds at each of them, after restarts, and whoever leads."""
+"""A SCAN cursor is valid on every node, across restarts and leader changes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from support.fleet import Fleet, say
 from support.tries import tries
 
 
-def test_a_cursor_holds_at_every_node(fleet: Fleet) -> None:
+def test_a_cursor_is_valid_on_every_node(fleet: Fleet) -> None:
     say(fleet, fleet[1].connect(), *[f"SET key:{number} x" for number in range(60)])
     clients = [fleet[node].connect() for node in (1, 2, 3)]
     [[cursor, first]] = say(fleet, clients[0], "SCAN 0 COUNT 20")  # type: ignore[misc]
@@ -40,7 +40,7 @@ def test_a_scan_outlives_leaders_restarts_and_other_scans(fleet: Fleet, seed: in
         if rng.random() < 0.2:
             node = rng.randrange(1, 4)
             fleet.kill(node)
-            fleet.pass_time(3000)  # the others elect a leader, if it was
+            fleet.pass_time(3000)  # the others elect a new leader if this node led
             fleet.start(node)
             fleet.pass_time(200)
     assert cursor == "0"

@@ -1,4 +1,4 @@
-"""Several shards in one node: each key is in its own, whoever leads that, and clients see one server."""
+"""With several shards, each key lives in one shard and clients see a single server."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def test_a_client_of_any_node_reads_and_writes_all_keys(fleet: Fleet, asked: int
     assert say(fleet, client, *[f"GET {key}" for key in KEYS]) == [b"2"] * len(KEYS)
 
 
-def test_each_key_is_in_its_shard_alone_at_every_node_also_when_one_starts_again(fleet: Fleet) -> None:
+def test_each_key_is_only_in_its_own_shard_on_every_node_even_after_a_restart(fleet: Fleet) -> None:
     assert {place(fleet, key) for key in KEYS} == set(range(len(fleet[1].node.sides)))
     assert say(fleet, fleet[3].connect(), *[f"SET {key} v" for key in KEYS]) == [b"OK"] * len(KEYS)
     fleet.kill(3)
@@ -63,7 +63,7 @@ def test_each_key_is_in_its_shard_alone_at_every_node_also_when_one_starts_again
             assert found.count(None) == len(found) - 1
 
 
-def test_a_client_that_waits_for_a_key_is_served_by_that_of_another_node(fleet: Fleet) -> None:
+def test_a_blocked_client_is_served_by_a_push_through_another_node(fleet: Fleet) -> None:
     key = next(key for key in KEYS if place(fleet, key) == len(fleet[1].node.sides) - 1)
     waiting = fleet[1].connect()
     assert say(fleet, waiting, f"BLPOP {key} 0", "PING") == []
@@ -71,13 +71,13 @@ def test_a_client_that_waits_for_a_key_is_served_by_that_of_another_node(fleet: 
     assert waiting.replies() == [[key.encode(), b"element"], b"PONG"]
 
 
-def test_who_loses_the_leader_of_one_shard_goes_on_with_the_other(fleet: Fleet) -> None:
+def test_other_shards_stay_available_when_one_loses_its_leader(fleet: Fleet) -> None:
     client = fleet[3].connect()
     first, other = (next(key for key in KEYS if place(fleet, key) == number) for number in (0, 1))
     assert say(fleet, client, f"SET {first} 1", f"SET {other} 1") == [b"OK", b"OK"]
     fleet.kill(2)
     assert say(fleet, client, f"INCR {first}", f"INCR {other}") == [2]
-    fleet.pass_time(60 * RAFT_TICK_MS)  # whoever stands for election first
+    fleet.pass_time(60 * RAFT_TICK_MS)  # whichever node campaigns first
     assert client.replies() == [2]
 
 
@@ -88,7 +88,7 @@ def two_of(fleet: Fleet, number: int) -> tuple[str, str]:
 
 
 @pytest.mark.parametrize("asked", [1, 2, 3])
-def test_a_transaction_and_what_it_watches_are_of_one_shard_whichever(fleet: Fleet, asked: int) -> None:
+def test_a_transaction_and_its_watches_can_use_any_single_shard(fleet: Fleet, asked: int) -> None:
     client = fleet[asked].connect()
     for number in (0, 1):
         key, other = two_of(fleet, number)
@@ -100,7 +100,7 @@ def test_a_transaction_and_what_it_watches_are_of_one_shard_whichever(fleet: Fle
         assert say(fleet, client, "MULTI", f"SET {key} 3", "EXEC", f"GET {key}") == [b"OK", b"QUEUED", None, b"2"]
 
 
-def test_what_lies_in_several_shards_is_refused_where_it_must_be_done_at_once(fleet: Fleet) -> None:
+def test_atomic_cross_shard_commands_are_rejected(fleet: Fleet) -> None:
     client = fleet[3].connect()
     (here, _), (there, _) = two_of(fleet, 0), two_of(fleet, 1)
     refused = "CROSSSLOT Keys in request don't hash to the same slot"
@@ -115,7 +115,7 @@ def test_what_lies_in_several_shards_is_refused_where_it_must_be_done_at_once(fl
 
 
 @pytest.mark.parametrize("asked", [1, 2, 3])
-def test_sort_is_refused_where_it_goes_by_keys_that_may_be_of_other_shards(fleet: Fleet, asked: int) -> None:
+def test_sort_rejects_patterns_that_may_refer_to_other_shards(fleet: Fleet, asked: int) -> None:
     client = fleet[asked].connect()
     assert say(fleet, client, "RPUSH {t}l 1 2", "MSET {t}w-1 b {t}w-2 a") == [2, b"OK"]
     for words in ("BY w-*", "GET # GET w-*", "BY {u}w-*", "BY {}w-* GET #", "BY *{t}", "BY w-*->{t}"):
@@ -130,7 +130,7 @@ def test_sort_is_refused_where_it_goes_by_keys_that_may_be_of_other_shards(fleet
     assert found == [[b"2", b"a", b"1", b"b"], [b"1", b"2"]]
 
 
-def test_sort_with_a_word_that_is_wrong_stands_in_the_log_of_no_other_shard(fleet: Fleet) -> None:
+def test_sort_with_an_invalid_argument_is_not_logged_on_another_shard(fleet: Fleet) -> None:
     sides = fleet[1].node.sides
     for key in KEYS:
         place = fleet[1].node.slot_map.places[key_slot(key.encode())]
@@ -141,7 +141,7 @@ def test_sort_with_a_word_that_is_wrong_stands_in_the_log_of_no_other_shard(flee
 
 
 @pytest.mark.parametrize("words", ["SORT {key} STORE store ALPHA", "GEORADIUS {key} 1 1 9 m STORE store ASC"])
-def test_what_is_stored_under_the_name_of_an_option_is_in_the_shard_of_that(fleet: Fleet, words: str) -> None:
+def test_a_destination_key_named_like_an_option_is_routed_correctly(fleet: Fleet, words: str) -> None:
     client = fleet[3].connect()
     for key in KEYS:
         (answer,) = say(fleet, client, f"GEOADD {key} 1 1 1") and say(fleet, client, words.format(key=key))
@@ -153,26 +153,26 @@ def test_what_is_stored_under_the_name_of_an_option_is_in_the_shard_of_that(flee
 
 
 @pytest.mark.parametrize("call", ["FLUSHALL", "FLUSHDB", "SWAPDB 0 1", "DBSIZE", "KEYS *", "SCAN 0"])
-def test_a_script_does_not_do_for_one_shard_what_concerns_all(fleet: Fleet, call: str) -> None:
+def test_a_script_cannot_run_an_all_shard_command_on_one_shard(fleet: Fleet, call: str) -> None:
     client, words = fleet[3].connect(), call.split()
     assert say(fleet, client, f"MSET {' v '.join(KEYS)} v") == [b"OK"]
     client.send(hiredis.pack_command(("EVAL", "return redis.call(unpack(ARGV))", 0, *words)))
     fleet.settle()
     (refused,) = client.replies()
-    assert f"'{words[0].lower()}' concerns all shards" in str(refused)
+    assert f"'{words[0].lower()}' affects all shards" in str(refused)
     assert say(fleet, client, "DBSIZE") == [len(KEYS)]
 
 
 @pytest.mark.parametrize("call", ["FLUSHALL", "SWAPDB 0 1"])
-def test_a_write_with_a_name_is_not_done_for_one_shard_where_it_concerns_all(fleet: Fleet, call: str) -> None:
+def test_an_idempotent_write_cannot_run_an_all_shard_command_on_one_shard(fleet: Fleet, call: str) -> None:
     know_each_other(fleet)
     pairs = " ".join(f"{key} v" for key in KEYS)
     _, refused, count = say(fleet, fleet[3].connect(), f"MSET {pairs}", f"REDRAFT ONCE name {call}", "DBSIZE")
-    assert "concerns all shards" in str(refused)
+    assert "affects all shards" in str(refused)
     assert count == len(KEYS)
 
 
-def test_a_script_reaches_the_keys_of_its_shard_alone(fleet: Fleet) -> None:
+def test_a_script_accesses_only_keys_of_its_own_shard(fleet: Fleet) -> None:
     client = fleet[3].connect()
     (here, also_here), (there, _) = two_of(fleet, 1), two_of(fleet, 0)
     call = hiredis.pack_command(("EVAL", "return redis.call('SET', ARGV[1], 'v')", 1, here, also_here))
@@ -185,7 +185,7 @@ def test_a_script_reaches_the_keys_of_its_shard_alone(fleet: Fleet) -> None:
     assert "non local key" in str(refused)
 
 
-def test_a_script_of_one_shard_does_not_take_a_key_that_is_on_its_way_for_missing(fleet: Fleet) -> None:
+def test_a_script_does_not_see_a_migrating_key_as_missing(fleet: Fleet) -> None:
     client, key = fleet[3].connect(), two_of(fleet, 1)[0]
     know_each_other(fleet)
     assert say(fleet, client, f"SET {key} v") == [b"OK"]
@@ -198,7 +198,7 @@ def test_a_script_of_one_shard_does_not_take_a_key_that_is_on_its_way_for_missin
     assert "non local key" in str(refused)
 
 
-def test_who_watches_a_key_of_a_shard_is_forgotten_with_its_connection(fleet: Fleet) -> None:
+def test_disconnecting_removes_the_watches_on_any_shard(fleet: Fleet) -> None:
     for number in (0, 1):
         client = fleet[1].connect()
         assert say(fleet, client, f"WATCH {two_of(fleet, number)[0]}") == [b"OK"]
@@ -208,7 +208,7 @@ def test_who_watches_a_key_of_a_shard_is_forgotten_with_its_connection(fleet: Fl
 
 
 @pytest.mark.parametrize("asked", [1, 2, 3])
-def test_what_can_be_divided_is_done_by_each_shard_and_answered_as_one(fleet: Fleet, asked: int) -> None:
+def test_splittable_commands_are_scattered_and_their_replies_merged(fleet: Fleet, asked: int) -> None:
     client = fleet[asked].connect()
     pairs = " ".join(f"{key} {key}" for key in KEYS)
     assert say(fleet, client, f"MSET {pairs}", "DBSIZE") == [b"OK", len(KEYS)]
@@ -227,7 +227,7 @@ def test_what_can_be_divided_is_done_by_each_shard_and_answered_as_one(fleet: Fl
 
 
 @pytest.mark.parametrize("asked", [1, 2, 3])
-def test_no_shard_does_its_share_of_a_command_that_lacks_a_word(fleet: Fleet, asked: int) -> None:
+def test_no_shard_executes_part_of_a_command_with_a_missing_argument(fleet: Fleet, asked: int) -> None:
     pairs = " ".join(f"{key} v" for key in KEYS)
     logged = [side.shard.applied.index for side in fleet[1].node.sides]
     (refused, count) = say(fleet, fleet[asked].connect(), f"MSET {pairs} last", "DBSIZE")
@@ -236,7 +236,7 @@ def test_no_shard_does_its_share_of_a_command_that_lacks_a_word(fleet: Fleet, as
     assert [side.shard.applied.index for side in fleet[1].node.sides] == logged
 
 
-def test_a_write_that_some_shards_have_done_is_not_called_not_executed() -> None:
+def test_a_partly_applied_write_is_not_reported_as_not_executed() -> None:
     fleet = Fleet(world=WorldOfFew)
     fleet.elect()
     know_each_other(fleet)
@@ -265,11 +265,11 @@ def test_a_scan_goes_from_shard_to_shard_by_its_cursor_on_any_node(fleet: Fleet)
     assert sorted(found) == sorted(name.encode() for name in names)
 
 
-def test_what_all_shards_must_do_at_once_is_refused_in_words(fleet: Fleet) -> None:
+def test_atomic_all_shard_commands_are_rejected_with_a_reason(fleet: Fleet) -> None:
     client = fleet[1].connect()
     swapped, multi, queued, answer = say(fleet, client, "SWAPDB 0 1", "MULTI", "DBSIZE", "EXEC")
     assert str(swapped) == str(queued).replace("dbsize", "swapdb")
-    assert str(swapped).startswith("ERR 'swapdb' concerns all shards")
+    assert str(swapped).startswith("ERR 'swapdb' affects all shards")
     assert (multi, str(answer)) == (b"OK", "EXECABORT Transaction discarded because of previous errors.")
     refused, after = say(fleet, client, f"MSETNX {' '.join(f'{key} v' for key in KEYS)}", "DBSIZE")
     assert str(refused).startswith("CROSSSLOT")
@@ -288,11 +288,9 @@ def test_scripts_are_known_to_all_shards(fleet: Fleet) -> None:
 
 @pytest.mark.parametrize("call", ["EVAL", "EVAL_RO"])
 @pytest.mark.parametrize("asked", [2, 3])
-def test_a_script_that_a_node_was_sent_can_be_called_there_for_keys_of_any_shard(
-    fleet: Fleet, asked: int, call: str
-) -> None:
-    """As at a Redis. Libraries send the source once over a connection, and ioredis tells its user of a second
-    NOSCRIPT."""
+def test_a_script_sent_to_a_node_can_be_called_there_for_any_shard(fleet: Fleet, asked: int, call: str) -> None:
+    """As in Redis. Clients send the source once per connection, and ioredis surfaces a second NOSCRIPT to the
+    application."""
     client, by_sha = fleet[asked].connect(), call.replace("EVAL", "EVALSHA")
     source = "return(KEYS[1])"
     sha = sha1(source.encode())
@@ -309,7 +307,7 @@ def test_a_script_that_a_node_was_sent_can_be_called_there_for_keys_of_any_shard
     ]  # fmt: skip
 
 
-def test_a_client_that_goes_while_shards_are_at_work_leaves_nothing_behind(fleet: Fleet) -> None:
+def test_a_disconnect_during_scatter_gather_leaks_no_state(fleet: Fleet) -> None:
     fleet.kill(2)
     client = fleet[3].connect()
     assert say(fleet, client, f"MGET {' '.join(KEYS)}") == []
@@ -318,7 +316,7 @@ def test_a_client_that_goes_while_shards_are_at_work_leaves_nothing_behind(fleet
     assert not fleet[3].node.desk.parts
 
 
-def test_a_shard_without_a_leader_answers_for_all_in_time(fleet: Fleet) -> None:
+def test_a_leaderless_shard_fails_the_whole_command_in_time(fleet: Fleet) -> None:
     fleet.kill(1)
     fleet.kill(2)
     client = fleet[3].connect()
@@ -329,7 +327,7 @@ def test_a_shard_without_a_leader_answers_for_all_in_time(fleet: Fleet) -> None:
     assert after == b"PONG"
 
 
-def test_leaders_are_spread_over_the_nodes_and_stay_there(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_leaders_are_balanced_across_nodes_and_stay_put(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leader_balancer, "SETTLED_NS", 2_000_000_000)
     fleet.pass_time(4000)
     shards = len(fleet[1].node.sides)
@@ -340,25 +338,25 @@ def test_leaders_are_spread_over_the_nodes_and_stay_there(fleet: Fleet, monkeypa
     assert [side.shard.raft.term for side in fleet[1].node.sides] == terms
 
 
-def test_who_asks_for_the_slots_is_answered_when_each_shard_has_a_leader() -> None:
+def test_a_slot_map_query_waits_until_each_shard_has_a_leader() -> None:
     fleet = led_by_two(WorldOfFour)
     client = fleet[3].connect()
-    fleet[3].node.sides[3].shard.raft.leader_id = NO_NODE  # until it is heard again
+    fleet[3].node.sides[3].shard.raft.leader_id = NO_NODE  # until it is reachable again
     assert say(fleet, client, "CLUSTER SLOTS") == []
     fleet.pass_time(1000)
     (ranges,) = cast(list[list[list[Any]]], client.replies())
     assert [leader[0] for _, _, leader, *_ in ranges] == [b"10.0.0.1", b"10.0.0.2", b"10.0.0.2", b"10.0.0.2"]
 
 
-def test_slots_are_told_by_the_node_that_is_asked_once_it_knows_who_leads_each_shard() -> None:
-    """Not by the first leader that it finds, which may know of no other."""
+def test_the_slot_map_is_served_locally_once_all_leaders_are_known() -> None:
+    """It is not forwarded to the first leader found, which may know no other leader."""
     fleet = led_by_two(WorldOfFour, redirect="moved")
     fleet.cut_between(1, 2)
     fleet.pass_time(3000)
     assert [side.redirect.leader() for side in fleet[1].node.sides] == [1, NO_NODE, NO_NODE, NO_NODE]
     client = fleet[3].connect()
     for place in (0, 2):
-        fleet[3].node.sides[place].shard.raft.leader_id = NO_NODE  # until it is heard again
+        fleet[3].node.sides[place].shard.raft.leader_id = NO_NODE  # until it is reachable again
     assert say(fleet, client, "CLUSTER SLOTS") == []
     fleet.pass_time(1000)
     (ranges,) = cast(list[list[list[Any]]], client.replies())
@@ -386,12 +384,12 @@ def test_with_redirect_moved_clients_go_to_the_leader_of_each_slot() -> None:
 
 
 class WorldOfMany(SplitWorld):
-    """One with many shards."""
+    """A cluster with many shards."""
 
     shards = 24
 
 
-def test_all_shards_of_a_lost_leader_have_another_at_once_and_the_nodes_left_share_them() -> None:
+def test_all_shards_of_a_lost_leader_fail_over_promptly_and_evenly() -> None:
     fleet = led_by_two(WorldOfMany)
     fleet.kill(2)
     fleet.pass_time(fleet[1].settings.election_timeout + 3 * RAFT_TICK_MS)
@@ -399,7 +397,7 @@ def test_all_shards_of_a_lost_leader_have_another_at_once_and_the_nodes_left_sha
     assert sorted(led.values()) == [12, 12]
 
 
-def test_a_key_of_a_shard_that_nobody_has_asked_for_a_while_is_gone_when_its_time_is_over() -> None:
+def test_keys_of_an_idle_shard_expire_on_time() -> None:
     world = SplitWorld()
     client = world.connect()
     key = next(key for key in KEYS if place_of(key.encode(), world) == 1)
@@ -422,13 +420,13 @@ def test_a_tick_visits_no_shard_for_a_read_that_is_answered_at_once() -> None:
     assert client("GET k") is None
 
 
-def test_what_stands_behind_a_command_of_several_shards_waits_for_no_clock() -> None:
-    """Each is answered when the tick's replies leave: the next one needs another tick, which nothing else asks for."""
+def test_commands_after_a_multi_shard_command_do_not_wait_for_a_timer() -> None:
+    """Each command completes as the tick's replies are sent, so the next needs a tick that nothing else schedules."""
     client = WorldOfFour().connect()
     assert client.pipeline(f"DEL {' '.join(KEYS)}", *[f"EXISTS {' '.join(KEYS)}"] * 5, "PING") == [0] * 6 + [b"PONG"]
 
 
-def test_figures_are_those_of_all_shards_together() -> None:
+def test_statistics_are_summed_over_all_shards() -> None:
     client = WorldOfFour().connect()
     assert client.pipeline(*[f"RPUSH {key} {' '.join(['v'] * 100)}" for key in KEYS]) == [100] * len(KEYS)
     client.pipeline(*[f"EVAL return{{{number}}} 1 {key}" for number, key in enumerate(KEYS)])
@@ -467,19 +465,19 @@ def led_by_two_for_long(monkeypatch: pytest.MonkeyPatch) -> Fleet:
 
 
 def told_of_all(fleet: Fleet, clients: list[Client]) -> list[int]:
-    """How many keys each client is told."""
+    """Return the key count that each client sees."""
     return [len(cast(list[bytes], say(fleet, client, "KEYS *")[0])) for client in clients]
 
 
-def test_who_asks_each_leader_and_does_not_know_them_all_is_told_all_keys(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else the keys of a leader that a library leaves out are nowhere, for as long as it asks for none of them. And the
-    connection lasts: what else the process has sent over it would fail."""
+def test_a_client_that_queries_an_incomplete_set_of_leaders_sees_all_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise the keys of an omitted leader stay invisible until the client accesses one. The connection stays open,
+    since closing it would fail other requests."""
     fleet = led_by_two_for_long(monkeypatch)
     clients = [fleet[node].connect() for node in (1, 2)]
     here = told_of_all(fleet, clients)
     assert sum(here) == len(KEYS)
     hand_over(fleet, 3, to=3)
-    late = fleet[2].connect()  # its process has looked before that, perhaps
+    late = fleet[2].connect()  # the client may have fetched its slot map earlier
     assert told_of_all(fleet, [*clients, late]) == [len(KEYS)] * 3
     fleet.pass_time(NEWS_MS + RAFT_TICK_MS)
     assert told_of_all(fleet, [*clients, late]) == [here[0], here[1], here[1]]
@@ -491,21 +489,21 @@ def test_who_asks_each_leader_and_does_not_know_them_all_is_told_all_keys(monkey
     assert told_of_all(fleet, [fleet[3].connect()]) == [0]
 
 
-def test_keys_are_counted_once_by_who_asks_each_leader(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Who may not know them all loses the connection that it asks by, and looks again."""
+def test_a_client_that_queries_each_leader_counts_every_key_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A client whose slot map may be stale is disconnected, so that it refreshes the map."""
     fleet = led_by_two_for_long(monkeypatch)
     clients = [fleet[node].connect() for node in (1, 2)]
     counts = [int(cast(int, say(fleet, client, "DBSIZE")[0])) for client in clients]
     assert sum(counts) == len(KEYS)
     hand_over(fleet, 3, to=3)
-    assert say(fleet, clients[0], "DBSIZE") == [counts[0]]  # this node has led it never
+    assert say(fleet, clients[0], "DBSIZE") == [counts[0]]  # this node has never led the shard
     assert say(fleet, clients[1], "PING", "DBSIZE", "PING") == [b"PONG"]
     assert clients[1].closed
     clients = [fleet[node].connect() for node in (1, 2, 3)]
     assert sum(int(cast(int, say(fleet, client, "DBSIZE")[0])) for client in clients) == len(KEYS)
 
 
-def test_a_scan_of_each_leader_finds_all_keys_though_others_lead_by_then(
+def test_scanning_each_leader_finds_all_keys_across_leader_changes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     fleet = led_by_two_for_long(monkeypatch)
@@ -532,7 +530,7 @@ def test_a_scan_of_each_leader_finds_all_keys_though_others_lead_by_then(
     assert found == {key.encode() for key in KEYS}
 
 
-def test_a_client_without_the_password_is_not_told_the_slots_while_a_shard_has_no_leader() -> None:
+def test_the_slot_map_requires_auth_even_while_a_shard_has_no_leader() -> None:
     fleet = Fleet(world=WorldOfFour, requirepass="secret")
     client = fleet[1].connect()
     client.ask("CLUSTER SLOTS")

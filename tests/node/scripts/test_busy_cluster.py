@@ -22,7 +22,7 @@ LOOP = "for i = 1, 1e5 do end"
 
 
 class Blocked:
-    """Runs the rest of a fleet from within a script at one node."""
+    """Runs the other nodes from within a script on one node."""
 
     def __init__(self, fleet: Fleet, busy: int) -> None:
         know_each_other(fleet)

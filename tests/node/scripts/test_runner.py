@@ -1,4 +1,4 @@
-"""EVAL and its kin on three nodes."""
+"""EVAL and related commands on three nodes."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def risen(fleet: Fleet) -> Fleet:
     return fleet
 
 
-def test_a_script_that_one_node_has_seen_all_know_also_after_the_loss_of_the_leader(fleet: Fleet) -> None:
+def test_a_script_loaded_on_one_node_is_known_to_all_even_after_failover(fleet: Fleet) -> None:
     risen(fleet)
     client = fleet[2].connect()
     sha = ask(fleet, client, "SCRIPT", "LOAD", INCR)
@@ -43,7 +43,7 @@ def test_a_script_that_one_node_has_seen_all_know_also_after_the_loss_of_the_lea
     assert str(ask(fleet, fleet[2].connect(), "EVALSHA", sha, 1, "k")).startswith("NOSCRIPT ")
 
 
-def test_a_follower_runs_what_only_reads(fleet: Fleet) -> None:
+def test_a_follower_runs_read_only_scripts(fleet: Fleet) -> None:
     risen(fleet)
     client = fleet[2].connect()
     ask(fleet, client, "SET", "k", "v")
@@ -57,7 +57,7 @@ def test_a_follower_runs_what_only_reads(fleet: Fleet) -> None:
     assert calls.calls == 0
 
 
-def test_what_a_script_publishes_is_heard_when_its_writes_can_be_seen(fleet: Fleet) -> None:
+def test_script_messages_are_delivered_once_its_writes_are_visible(fleet: Fleet) -> None:
     risen(fleet)
     listener, client = fleet[3].connect(), fleet[1].connect()
     listener.ask("SUBSCRIBE news")
@@ -73,14 +73,14 @@ def test_what_a_script_publishes_is_heard_when_its_writes_can_be_seen(fleet: Fle
     assert client.replies() == [0]
 
 
-def test_time_is_another_one_for_each_script_and_stands_still_in_it(client: Client) -> None:
+def test_time_is_frozen_within_a_script_and_advances_between_scripts(client: Client) -> None:
     twice = "local a, b = redis.call('TIME'), redis.call('TIME') return {a[1] .. a[2], b[1] .. b[2]}"
     times = [client("EVAL", twice, 0) for _ in range(5)]
     assert all(first == second for first, second in times)
     assert len({first for first, _ in times}) == 5
 
 
-def test_a_database_that_a_script_selects_is_its_own(client: Client) -> None:
+def test_select_in_a_script_does_not_affect_the_caller(client: Client) -> None:
     script = "redis.call('SELECT', 3) redis.call('SET', 'k', 'three') return redis.call('GET', 'k')"
     assert client("EVAL", script, 0) == b"three"
     assert client("GET k") is None
@@ -88,7 +88,7 @@ def test_a_database_that_a_script_selects_is_its_own(client: Client) -> None:
     assert client("EVAL_RO", "return redis.call('GET', 'k')", 0) is None
 
 
-def test_no_script_writes_where_there_is_no_room() -> None:
+def test_scripts_cannot_write_over_quota() -> None:
     client = World(maxmemory=1).connect()
     text = "OOM command not allowed when used memory > 'maxmemory'."
     client("SET a b")
@@ -97,7 +97,7 @@ def test_no_script_writes_where_there_is_no_room() -> None:
     assert client("EVAL", "redis.call('DEL', 'k') return redis.call('SET', 'k', 'v')", 0) == b"OK"
 
 
-def test_a_script_with_flags_does_not_begin_where_it_may_not_write() -> None:
+def test_a_script_with_flags_does_not_start_if_it_may_not_write() -> None:
     client = World(maxmemory=1).connect()
     code = "#!lua name=lib\nredis.register_function('f', function() return 1 end)"
     assert client("FUNCTION", "LOAD", code) == b"lib"
@@ -109,7 +109,7 @@ def test_a_script_with_flags_does_not_begin_where_it_may_not_write() -> None:
     assert str(client("FCALL f 0")) == str(client("FCALL_RO f 0")) == text
 
 
-def test_a_transaction_holds_scripts(client: Client) -> None:
+def test_scripts_run_inside_a_transaction(client: Client) -> None:
     client("SET n 1")
     client("WATCH n")
     client("MULTI")
@@ -124,7 +124,7 @@ def test_the_keys_of_a_call_are_known(client: Client) -> None:
     assert client("COMMAND GETKEYS EVAL x 0 a") == []
 
 
-def test_scripts_last_through_a_restart(world: World) -> None:
+def test_scripts_survive_a_restart(world: World) -> None:
     sha = world.connect()("SCRIPT", "LOAD", INCR)
     world.restart()
     assert world.connect()("EVALSHA", sha, 1, "k") == 1
@@ -143,7 +143,7 @@ redis.register_function{function_name='read', callback=function(keys, args) retu
 """
 
 
-def test_functions_are_data_of_all_nodes(fleet: Fleet) -> None:
+def test_functions_are_replicated_to_all_nodes(fleet: Fleet) -> None:
     risen(fleet)
     assert ask(fleet, fleet[2].connect(), "FUNCTION", "LOAD", LIBRARY) == b"lib"
     assert ask(fleet, fleet[3].connect(), "FCALL", "write", 1, "k") == 1
@@ -156,7 +156,7 @@ def test_functions_are_data_of_all_nodes(fleet: Fleet) -> None:
     assert str(ask(fleet, fleet[3].connect(), "FCALL", "write", 1, "k")) == "ERR Function not found"
 
 
-def test_functions_last_through_a_restart_and_flushall(world: World) -> None:
+def test_functions_survive_a_restart_and_flushall(world: World) -> None:
     client = world.connect()
     client("FUNCTION", "LOAD", LIBRARY)
     client("FLUSHALL")
@@ -205,7 +205,7 @@ def test_scripts_that_fail_and_those_of_transactions_are_counted(client: Client)
     assert [entry[4] for entry in inside] == [client.session.address.encode()]
 
 
-def test_scripts_are_shown_to_who_monitors(client: Client, other: Client) -> None:
+def test_monitor_shows_scripts(client: Client, other: Client) -> None:
     other.ask("MONITOR")
     client("EVAL", INCR, 1, "k")
     client("EVAL", "redis.call('SELECT', 3) redis.pcall('GET') redis.pcall('NONE') return redis.call('GET', 'a')", 0)
@@ -251,7 +251,7 @@ LONG_LIBRARY = "#!lua name=l\nfor i = 1, 1e5 do end redis.register_function('f',
 
 
 @pytest.mark.parametrize("end", ["SCRIPT KILL", "a signal"])
-def test_what_ends_a_script_ends_no_library_that_is_loaded_later(end: str) -> None:
+def test_killing_a_script_does_not_abort_a_later_library_load(end: str) -> None:
     world = World(busy_reply_threshold=1)
     client, other = world.connect(), world.connect()
     world.clock.look_ns = 1_000_000
@@ -269,14 +269,14 @@ def test_what_ends_a_script_ends_no_library_that_is_loaded_later(end: str) -> No
 
 
 LONG = "redis.call('INCR', KEYS[1]) for i = 1, 1e5 do end return redis.call('INCR', KEYS[2])"
-"""It writes before it is asked whether it may go on, and once more after that."""
+"""A script that writes both before and after the interrupt check."""
 
 
 def eval_long(client: Client) -> None:
     client.send(hiredis.pack_command(("EVAL", LONG, 2, "a", "b")))
 
 
-def test_a_node_that_is_to_stop_lets_scripts_come_to_their_end(world: World, client: Client) -> None:
+def test_shutdown_lets_running_scripts_finish(world: World, client: Client) -> None:
     world.node.busy.stop()
     eval_long(client)
     world.settle()
@@ -284,7 +284,7 @@ def test_a_node_that_is_to_stop_lets_scripts_come_to_their_end(world: World, cli
     assert client("MGET a b") == [b"1", b"1"]
 
 
-def test_nothing_is_done_of_a_script_that_a_stopping_node_does_not_wait_for(world: World, client: Client) -> None:
+def test_a_script_aborted_by_shutdown_has_no_effect(world: World, client: Client) -> None:
     client("SET c 1")
     world.clock.look_ns = PATIENCE_NS
     world.node.busy.stop()
@@ -296,7 +296,7 @@ def test_nothing_is_done_of_a_script_that_a_stopping_node_does_not_wait_for(worl
     assert client("MGET a b c") == [None, None, b"1"]
 
 
-def test_nothing_is_done_of_a_script_during_which_a_client_stops_the_node() -> None:
+def test_a_script_interrupted_by_a_shutdown_command_has_no_effect() -> None:
     world = World(busy_reply_threshold=1)
     client, other = world.connect(), world.connect()
     world.clock.look_ns = 1_000_000

@@ -19,7 +19,7 @@ STALE = "ERR Can not execute the command on a stale replica"
 
 
 def answers(world: World, command: str, flag: str, *calls: str) -> list[str]:
-    """What a pipeline of calls is answered, of a script with a flag that reads the keys among its arguments."""
+    """Return the replies to pipelined calls of a flagged script that reads the keys in its arguments."""
     client, name = world.connect(), "f"
     if command.startswith("EVAL"):
         name = client("SCRIPT", "LOAD", f"#!lua flags=no-writes,{flag}\n{READS}").decode()
@@ -30,7 +30,7 @@ def answers(world: World, command: str, flag: str, *calls: str) -> list[str]:
 
 
 @pytest.mark.parametrize("command", CALLS)
-def test_no_cluster_is_refused_where_clients_are_told_of_a_cluster(command: str) -> None:
+def test_the_no_cluster_flag_is_rejected_in_cluster_mode(command: str) -> None:
     calls = ["1 b"] * 3
     assert answers(World(), command, "no-cluster", *calls) == ["1"] * 3
     for world in (World(redirect="moved"), SplitWorld()):
@@ -39,7 +39,7 @@ def test_no_cluster_is_refused_where_clients_are_told_of_a_cluster(command: str)
 
 
 @pytest.mark.parametrize("command", CALLS)
-def test_a_script_keeps_to_one_slot_where_clients_go_by_slots(command: str) -> None:
+def test_a_script_is_limited_to_one_slot_in_cluster_mode(command: str) -> None:
     calls = ["1 b {b}x", "1 b b", "1 c c", "1 b c", "1 b b", "0 b c", "0 c c"]
     no = "ERR Script attempted to access keys that do not hash to the same slot"
     assert answers(SplitWorld(redirect="moved"), command, "allow-oom", *calls) == ["1", "1", "1", no, "1", no, "1"]
@@ -52,7 +52,7 @@ def test_a_script_without_a_shebang_may_cross_slots() -> None:
     assert SplitWorld(redirect="moved").connect()("EVAL", READS, 1, "b", "b", "c") == 1
 
 
-def test_without_a_leader_a_script_reads_only_for_who_reads_stale_data() -> None:
+def test_without_a_leader_a_script_can_read_only_with_stale_reads_enabled() -> None:
     fleet = Fleet()
     fleet.elect()
     fleet.pass_time(500)
@@ -69,7 +69,7 @@ def test_without_a_leader_a_script_reads_only_for_who_reads_stale_data() -> None
 
 
 def left_alone(fleet: Fleet, node: int) -> Client:
-    """A client of a node whose peers are gone, and which knows the script and the function that call their words."""
+    """A client of an isolated node, which has a script and a function that run their arguments as a command."""
     fleet.pass_time(500)
     client = fleet[node].connect()
     function = f"function_name='f', flags={{'no-writes', 'allow-stale'}}, callback=function(_, ARGV) {CALL} end"

@@ -1,4 +1,4 @@
-"""How the names of functions, and of the commands that scripts ask for, are looked up."""
+"""Name lookup for functions and for the commands that scripts call."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ def library(name: str, function: str) -> bytes:
     return f"#!lua name={name}\nredis.register_function('{function}', function() return '{name}' end)".encode()
 
 
-def test_the_case_of_a_function_s_name_does_not_matter(client: Client) -> None:
+def test_function_names_are_case_insensitive(client: Client) -> None:
     client("FUNCTION", "LOAD", library("Lib", "Foo"))
     assert client.pipeline("FCALL foo 0", "FCALL FOO 0", "FCALL FOO 0") == [b"Lib"] * 3
     other = library("other", "FOO")
@@ -23,18 +23,18 @@ def test_libraries_are_listed_whatever_the_case_of_the_pattern(client: Client) -
     assert [each[1] for each in client("FUNCTION LIST LIBRARYNAME lI*")] == [b"Lib"]
 
 
-def test_functions_that_an_older_version_told_apart_by_case_stay(world: World, client: Client) -> None:
+def test_functions_from_an_older_version_that_differ_only_in_case_are_kept(world: World, client: Client) -> None:
     keyspace = world.node.sides[0].shard.keyspace
     keyspace.library.functions = {"a": library("a", "Fo"), "b": library("b", "fo")}
     assert client("FUNCTION", "RESTORE", payloads.dump([library("c", "bar")])) == b"OK"
     assert client.pipeline("FCALL Fo 0", "FCALL fo 0") == [b"a", b"b"]
 
 
-def test_a_script_that_only_reads_may_look_at_channels_but_not_publish(client: Client) -> None:
+def test_a_read_only_script_can_inspect_channels_but_not_publish(client: Client) -> None:
     assert client("EVAL_RO", "return redis.call('PUBSUB', 'NUMPAT')", 0) == 0
     assert "Write commands are not allowed" in str(client("EVAL_RO", "return redis.call('PUBLISH', 'c', 1)", 0))
 
 
-def test_acl_check_cmd_looks_at_the_name_alone(client: Client) -> None:
+def test_acl_check_cmd_checks_only_the_command_name(client: Client) -> None:
     for words in ("'get'", "'xread', 'block', 0, 'streams', 'a', 0"):
         assert client("EVAL", f"return redis.acl_check_cmd({words})", 0) == 1

@@ -1,4 +1,4 @@
-"""Calls of one script in a row run as a series, and blind writes are put off: no client can tell."""
+"""Running consecutive script calls as a series and deferring blind writes is invisible to clients."""
 
 from __future__ import annotations
 
@@ -52,13 +52,13 @@ def together(client: Client, calls: list[tuple[Any, ...]]) -> list[Any]:
 
 
 def known(client: Client, source: str) -> tuple[Any, ...]:
-    """How a script is called that the node has loaded."""
+    """Load a script and return the command that calls it."""
     return "EVALSHA", client("SCRIPT", "LOAD", source)
 
 
 @pytest.fixture
 def lengths(monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """How many calls each series has had."""
+    """Record the length of each series."""
     found: list[int] = []
     run_series = State.run_series
 
@@ -71,7 +71,7 @@ def lengths(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_calls_in_a_row_do_and_answer_what_they_do_one_by_one(seed: int, lengths: list[int]) -> None:
+def test_a_series_has_the_same_effects_and_replies_as_single_calls(seed: int, lengths: list[int]) -> None:
     random, one, other = Random(seed), World().connect(), World().connect()
     for client in (one, other):
         client("FUNCTION", "LOAD", LIBRARY)
@@ -97,7 +97,7 @@ def test_a_transaction_sees_the_blind_writes_of_its_scripts_in_order(client: Cli
     assert together(client, [("MULTI",), ("EVAL", SET, 1, "k", 1), ("INCR", "k"), get, ("EXEC",)])[-1][-1] == b"2"
 
 
-def test_a_blind_write_that_is_under_way_spoils_a_watch(world: World, client: Client) -> None:
+def test_a_pending_blind_write_invalidates_a_watch(world: World, client: Client) -> None:
     writer = world.connect()
     client("WATCH k")
     world.hold = True
@@ -110,7 +110,9 @@ def test_a_blind_write_that_is_under_way_spoils_a_watch(world: World, client: Cl
     assert client.replies()[-1] is None
 
 
-def test_who_waits_is_served_between_two_calls_of_a_series(world: World, client: Client, lengths: list[int]) -> None:
+def test_a_blocked_client_is_served_between_two_calls_of_a_series(
+    world: World, client: Client, lengths: list[int]
+) -> None:
     push = known(client, "return redis.call('RPUSH', 'list', ARGV[1])")
     waiting = [world.connect() for _ in range(3)]
     for each in waiting:
@@ -124,13 +126,13 @@ def test_each_call_of_a_series_has_a_time_of_its_own(client: Client) -> None:
     assert len({*map(tuple, together(client, [(*known(client, "return redis.call('TIME')"), 0)] * 9))}) == 9
 
 
-def test_answers_that_fit_into_memory_one_by_one_are_given_in_a_row(client: Client) -> None:
+def test_a_series_returns_replies_that_fit_in_memory_only_individually(client: Client) -> None:
     client("CONFIG SET lua-memory-limit 16mb")
     large = known(client, "return string.rep(ARGV[1], 500000)")
     assert [*map(len, together(client, [(*large, 0, number) for number in range(10, 40)]))] == [1_000_000] * 30
 
 
-def test_a_call_that_runs_out_of_memory_costs_its_neighbours_nothing(client: Client) -> None:
+def test_a_call_that_runs_out_of_memory_does_not_affect_the_others(client: Client) -> None:
     client("CONFIG SET lua-memory-limit 16mb")
     greedy = known(client, "local t = {} while ARGV[1] == 'x' do t = {t} end return {redis.call('INCR', 'n')}")
     replies = together(client, [(*greedy, 0, word) for word in "aaaxaaa"])
@@ -138,7 +140,7 @@ def test_a_call_that_runs_out_of_memory_costs_its_neighbours_nothing(client: Cli
     assert replies == [[number] for number in range(1, 7)]
 
 
-def test_a_call_is_killed_alone_though_earlier_ones_have_written(
+def test_one_call_can_be_killed_even_if_earlier_calls_wrote(
     world: World, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     busy, step = world.node.busy, world.node.busy.step
@@ -156,7 +158,7 @@ def test_a_call_is_killed_alone_though_earlier_ones_have_written(
     assert client("SLOWLOG GET")[0][3][-1] == b"x"
 
 
-def test_a_fault_of_the_node_ends_one_call_of_a_series(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_internal_error_fails_only_one_call_of_a_series(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(WritingCall, "log", lambda *_: 1 // 0)
     logs = known(client, "if ARGV[1] == 'x' then redis.log(0, 'x') end return redis.call('INCR', 'n')")
     replies = together(client, [(*logs, 0, word) for word in "aaaxa"])
@@ -164,8 +166,8 @@ def test_a_fault_of_the_node_ends_one_call_of_a_series(client: Client, monkeypat
     assert replies == [1, 2, 3, 4]
 
 
-def test_a_script_that_is_stopped_fails_alone_wherever_the_hook_falls(client: Client) -> None:
-    """The hook is called after so many instructions, also of what stands around a script."""
+def test_only_the_stopped_script_fails_wherever_the_hook_fires(client: Client) -> None:
+    """The hook fires on an instruction count that includes the wrapper code around a script."""
     stops = known(client, "for i = 1, tonumber(ARGV[1]) do end pcall(error, 'not enough memory', 0)")
     random, innocent = Random(1), (*known(client, "return 1"), 0)
     for _ in range(30):
@@ -199,7 +201,7 @@ def test_scripts_that_run_out_of_memory_stop_none_of_three_nodes(asked: int) -> 
         assert say(fleet, fleet[node].connect(), "EVAL return(redis.call('GET','n')) 0") == [b"3"]
 
 
-def test_each_blind_write_is_done_once_and_in_its_place_wherever_the_hook_falls(client: Client) -> None:
+def test_blind_writes_apply_once_and_in_order_wherever_the_hook_fires(client: Client) -> None:
     source = """for i = 1, tonumber(ARGV[1]) do end
         redis.call('SET', KEYS[1], ARGV[1])
         if ARGV[1] % 2 == 0 then return redis.call('INCR', KEYS[1]) end"""
@@ -213,7 +215,7 @@ def test_each_blind_write_is_done_once_and_in_its_place_wherever_the_hook_falls(
 
 
 @pytest.mark.parametrize("deed", ["return 1", SET, "return redis.call('INCR', KEYS[1])"])
-def test_slowlog_names_the_call_that_was_slow_before_it_asked_anything(
+def test_slowlog_names_a_call_that_was_slow_before_its_first_command(
     world: World, client: Client, monkeypatch: pytest.MonkeyPatch, deed: str
 ) -> None:
     def take_long(*_: object) -> None:

@@ -1,4 +1,4 @@
-"""Scripts on three nodes: any node takes them, the leader tries them, and a lost leader loses nothing."""
+"""Scripts on three nodes: any node accepts them, the leader runs them speculatively, and failover loses nothing."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_a_pipeline_keeps_its_order(fleet: Fleet) -> None:
 
 
 def test_scripts_and_writes_of_others_do_not_starve_each_other(fleet: Fleet) -> None:
-    """Each client sends its next command with its last reply, so that something is always under way."""
+    """Each client sends its next command on receiving a reply, so a request is always in flight."""
     writers, scripters = [[fleet[1].connect() for _ in range(5)] for _ in range(2)]
     answered = dict.fromkeys((*writers, *scripters), 0)
     for _ in range(60):
@@ -68,7 +68,7 @@ def test_scripts_and_writes_of_others_do_not_starve_each_other(fleet: Fleet) -> 
     assert min(answered.values()) >= 10, answered.values()
 
 
-def test_a_script_under_way_when_the_leader_dies_is_answered_as_unknown(fleet: Fleet) -> None:
+def test_a_script_in_flight_when_the_leader_dies_has_an_unknown_outcome(fleet: Fleet) -> None:
     client = fleet[2].connect()
     ask(client, ("INCR", "n"), ("INCR", "n"))
     fleet.tick_all()
@@ -81,8 +81,8 @@ def test_a_script_under_way_when_the_leader_dies_is_answered_as_unknown(fleet: F
     assert run(fleet, client, ("SET", "n", 7), ("INCR", "n")) == [[b"OK", 8]]
 
 
-def test_nothing_of_a_script_is_left_that_was_never_committed(fleet: Fleet) -> None:
-    """The leader is alone: it has tried the script and hears of no majority. The next one knows nothing of it."""
+def test_an_uncommitted_script_leaves_no_effects(fleet: Fleet) -> None:
+    """An isolated leader runs the script speculatively, and the next leader never sees it."""
     client = fleet[1].connect()
     say(fleet, client, "RPUSH l a b")
     fleet.cut(1)
@@ -106,7 +106,7 @@ def test_scripts_that_only_read_are_answered_without_an_entry(fleet: Fleet) -> N
     assert fleet[1].node.sides[0].shard.raft.last_index == last
 
 
-def test_what_is_due_is_gone_for_scripts_and_stays_gone(fleet: Fleet) -> None:
+def test_expired_keys_are_hidden_from_scripts_and_stay_expired(fleet: Fleet) -> None:
     client = fleet[1].connect()
     say(fleet, client, "SET k v PX 100")
     fleet[1].advance(101)
@@ -118,11 +118,9 @@ def test_what_is_due_is_gone_for_scripts_and_stays_gone(fleet: Fleet) -> None:
 
 @pytest.mark.parametrize("falls_behind", [False, True])
 @pytest.mark.parametrize("node", [1, 2])
-def test_scripts_of_others_fail_no_transaction_that_watches_other_keys(
-    fleet: Fleet, node: int, falls_behind: bool
-) -> None:
-    """There is always a script under way, and one that waits for its turn. `falls_behind`: there were two batches of
-    them that waited, once."""
+def test_scripts_do_not_abort_transactions_that_watch_other_keys(fleet: Fleet, node: int, falls_behind: bool) -> None:
+    """One script is always in flight and another queued. With `falls_behind`, two batches of scripts are queued at one
+    point."""
     client, others = fleet[node].connect(), [fleet[1].connect() for _ in range(3)]
 
     def go_on() -> None:
@@ -175,7 +173,7 @@ def test_a_transaction_fails_when_a_script_has_changed_what_it_watches(fleet: Fl
 
 
 @pytest.mark.parametrize("ticks", range(6))
-def test_a_write_behind_a_script_in_its_batch_fails_who_has_watched_before_it(fleet: Fleet, ticks: int) -> None:
+def test_a_write_batched_after_a_script_invalidates_earlier_watches(fleet: Fleet, ticks: int) -> None:
     watcher, other = fleet[1].connect(), fleet[1].connect()
     say(fleet, watcher, "SET k 1")
     ask(other, ("SET", "else", 5))
@@ -192,7 +190,7 @@ def test_a_write_behind_a_script_in_its_batch_fails_who_has_watched_before_it(fl
 
 
 @pytest.mark.parametrize("ticks", range(4))
-def test_no_script_fails_when_the_lead_is_handed_over(fleet: Fleet, ticks: int) -> None:
+def test_no_script_fails_during_a_leadership_transfer(fleet: Fleet, ticks: int) -> None:
     clients = [fleet[node].connect() for node in (1, 1, 1, 2, 3)]
     answered = dict.fromkeys(clients, 0)
     for client in clients:

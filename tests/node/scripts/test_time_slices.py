@@ -1,4 +1,4 @@
-"""Scripts have turns by what they take, whatever their command has taken on average."""
+"""Scripts are time-sliced by their actual duration, not by their command's average."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from support.shards import SplitWorld
 from support.world import Client, World
 
 COUNT = "for _ = 1, ARGV[1] do redis.log(0, '') end return redis.call('INCR', KEYS[1])"
-"""It takes as many milliseconds as its argument says."""
+"""A script that runs for the number of milliseconds in its argument."""
 
 
 @pytest.fixture(autouse=True)
@@ -50,7 +50,9 @@ def tick_ms(world: World) -> int:
 
 @pytest.mark.parametrize("behind_each", [[], [("GET", "n")]])
 @pytest.mark.parametrize("kind", [World, SplitWorld])
-def test_expensive_calls_behind_cheap_ones_hold_a_tick_for_a_turn(kind: type[World], behind_each: list[Any]) -> None:
+def test_expensive_calls_after_cheap_ones_take_at_most_one_time_slice_per_tick(
+    kind: type[World], behind_each: list[Any]
+) -> None:
     world = kind()
     client, other = after_cheap_calls(world), world.connect()
     send(client, [count(0)] * 50 + [count(2), *behind_each] * 30)
@@ -62,11 +64,11 @@ def test_expensive_calls_behind_cheap_ones_hold_a_tick_for_a_turn(kind: type[Wor
     assert [*map(int, client.replies())] == numbers
 
 
-def test_a_pipeline_that_is_more_than_a_batch_has_turns_too(world: World) -> None:
+def test_a_pipeline_larger_than_a_batch_is_time_sliced(world: World) -> None:
     client = after_cheap_calls(world)
     command = world.node.table.find(b"eval")
     assert command is not None
-    command.nanoseconds *= 1000  # five calls are a turn, and fifty a batch
+    command.nanoseconds *= 1000  # five calls fill a time slice, and fifty a batch
     world.hold = True
     client.ask("SET k v")
     world.tick()
@@ -78,7 +80,7 @@ def test_a_pipeline_that_is_more_than_a_batch_has_turns_too(world: World) -> Non
     assert client.replies() == [b"OK", *range(1, 81)]
 
 
-def test_what_a_follower_passes_on_has_such_turns(fleet: Fleet) -> None:
+def test_forwarded_scripts_are_time_sliced(fleet: Fleet) -> None:
     fleet.pass_time(500)
     after_cheap_calls(fleet[1])
     client, clock = fleet[2].connect(), fleet[1].clock
@@ -91,7 +93,7 @@ def test_what_a_follower_passes_on_has_such_turns(fleet: Fleet) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_turns_of_scripts_change_no_reply(seed: int) -> None:
+def test_time_slicing_does_not_change_script_replies(seed: int) -> None:
     random, world = Random(seed), SplitWorld() if seed % 2 else World()
     clients, patient = [after_cheap_calls(world) for _ in range(3)], World().connect()
 

@@ -1,4 +1,4 @@
-"""A node that was away has clients too, and other nodes that listen for it."""
+"""A node stays responsive to clients and peers while it catches up."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ WRITES = 20
 
 
 def without_the_third() -> Fleet:
-    """Three nodes, of which the last was cut off while the others wrote much."""
+    """Three nodes, of which the last missed many writes during a partition."""
     fleet = Fleet()
     fleet.elect()
     fleet.cut(3)
@@ -22,7 +22,7 @@ def without_the_third() -> Fleet:
     return fleet
 
 
-def test_a_tick_of_a_node_that_was_away_does_not_apply_all_that_it_missed() -> None:
+def test_a_follower_applies_its_backlog_over_several_ticks() -> None:
     fleet = without_the_third()
     behind = fleet[3].node
     fleet[3].clock.look_ns = 2_000_000
@@ -40,8 +40,8 @@ def test_a_tick_of_a_node_that_was_away_does_not_apply_all_that_it_missed() -> N
     assert max(later - now for now, later in pairwise(has)) <= 4
 
 
-def test_who_leads_next_applies_what_it_has_missed_over_many_ticks_as_well() -> None:
-    """The others hear it meanwhile, and it takes commands when it has all."""
+def test_a_new_leader_applies_its_backlog_over_several_ticks() -> None:
+    """It keeps sending heartbeats, and accepts commands once it has caught up."""
     fleet = without_the_third()
     behind, raft = fleet[3].node, fleet[3].node.sides[0].shard.raft
     fleet[3].clock.look_ns = 5_000_000
@@ -62,8 +62,8 @@ def test_who_leads_next_applies_what_it_has_missed_over_many_ticks_as_well() -> 
     assert raft.term == fleet[1].node.sides[0].shard.raft.term == 2
 
 
-def test_a_snapshot_may_wait_for_its_turn_for_minutes() -> None:
-    """Nobody stands for election meanwhile, the log is let go, and the leader goes on asking for the snapshot."""
+def test_a_snapshot_can_stay_queued_for_minutes() -> None:
+    """Meanwhile no election starts, the log is compacted, and the leader keeps requesting the snapshot."""
     fleet = Fleet(log_retain_entries=0)
     fleet.elect()
     leader, client = fleet[1].node, fleet[1].connect()

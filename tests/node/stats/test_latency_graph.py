@@ -1,4 +1,4 @@
-"""LATENCY GRAPH, as a redis-server drew it of the same samples."""
+"""LATENCY GRAPH matches redis-server's output for the same samples."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def test_a_graph_is_drawn_as_redis_draws_it() -> None:
     )
 
 
-def test_equal_samples_lie_low_and_ages_are_told_in_their_unit() -> None:
+def test_equal_samples_are_drawn_low_and_ages_have_units() -> None:
     lines = graph("tick", event([7, 7, 7], every_s=3600), 0).splitlines()
     assert lines[2:] == ["   ", "   ", "   ", "___", "   ", "210", "hhs"]
 

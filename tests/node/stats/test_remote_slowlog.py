@@ -23,13 +23,13 @@ def fleet() -> Fleet:
 
 
 def slow(fleet: Fleet, *nodes: int) -> None:
-    """On these nodes, and no others, each look at the clock takes 20 ms, and so every command seems to."""
+    """Make each clock read take 20 ms on the given nodes, so that their commands appear slow."""
     for node, world in fleet.worlds.items():
         world.clock.look_ns = 20 * MS if node in nodes else 0
 
 
 def entries(fleet: Fleet, node: int) -> list[Any]:
-    """What SLOWLOG has, newest first: duration, words, address and name."""
+    """Return the slow log, newest first: duration, arguments, address and name."""
     slow(fleet)
     [found] = say(fleet, fleet[node].connect(), "SLOWLOG GET -1")
     return [entry[2:] for entry in found]
@@ -46,9 +46,7 @@ def ask(fleet: Fleet, client: Client, *words: str) -> Any:
     [("SET", "k", "v"), ("EVAL", SCRIPT, "1", "k", "v"), ("SET", "k", "x" * 1000), ("SPOP", "k", "10")],
     ids=["write", "script", "long", "spop"],
 )
-def test_a_slow_command_that_was_passed_on_is_shown_as_it_was_sent_by_both_nodes(
-    fleet: Fleet, words: tuple[str, ...]
-) -> None:
+def test_both_nodes_log_a_slow_forwarded_command_as_it_was_sent(fleet: Fleet, words: tuple[str, ...]) -> None:
     client = fleet[2].connect()
     say(fleet, client, "CLIENT SETNAME me")
     slow(fleet, 1)
@@ -61,7 +59,7 @@ def test_a_slow_command_that_was_passed_on_is_shown_as_it_was_sent_by_both_nodes
     assert entries(fleet, 3) == []
 
 
-def test_of_commands_that_went_together_each_is_its_clients(fleet: Fleet) -> None:
+def test_batched_commands_are_attributed_to_their_own_clients(fleet: Fleet) -> None:
     clients = [fleet[2].connect() for _ in range(4)]
     slow(fleet, 1)
     for client, line in zip(clients, ("LPUSH l x", "LPUSH l y", "LPUSH l x", "LPUSH l z"), strict=True):
@@ -75,7 +73,7 @@ def test_of_commands_that_went_together_each_is_its_clients(fleet: Fleet) -> Non
     assert [(entry[1][2], entry[2].decode()) for entry in reversed(entries(fleet, 1))] == told
 
 
-def test_what_is_slow_for_a_nodes_clients_its_own_setting_says(fleet: Fleet) -> None:
+def test_the_threshold_of_the_forwarding_node_applies_to_its_clients(fleet: Fleet) -> None:
     clients = {node: fleet[node].connect() for node in (1, 2, 3)}
     say(fleet, clients[2], "CONFIG SET slowlog-log-slower-than 0")
     say(fleet, clients[3], "CONFIG SET slowlog-log-slower-than 30000")
@@ -89,7 +87,7 @@ def test_what_is_slow_for_a_nodes_clients_its_own_setting_says(fleet: Fleet) -> 
     ]
 
 
-def test_a_node_whose_link_was_lost_tells_again_what_is_slow_and_one_that_is_gone_counts_no_more(fleet: Fleet) -> None:
+def test_a_threshold_is_resent_on_reconnect_and_dropped_when_its_node_is_gone(fleet: Fleet) -> None:
     client = fleet[2].connect()
     say(fleet, client, "CONFIG SET slowlog-log-slower-than 0")
     assert fleet[1].node.observer.slow_ns == 0
@@ -100,7 +98,7 @@ def test_a_node_whose_link_was_lost_tells_again_what_is_slow_and_one_that_is_gon
     assert [entry[1] for entry in entries(fleet, 2)][:-1] == [[b"SET", b"a", b"1"]]
 
 
-def test_a_reset_in_a_transaction_takes_its_place_in_it(fleet: Fleet) -> None:
+def test_a_reset_in_a_transaction_runs_in_order(fleet: Fleet) -> None:
     client, waiting = fleet[2].connect(), fleet[2].connect()
     waiting.ask("BLPOP l 0")
     fleet.settle()
@@ -111,8 +109,8 @@ def test_a_reset_in_a_transaction_takes_its_place_in_it(fleet: Fleet) -> None:
     ]  # fmt: skip
 
 
-def test_what_a_node_executes_of_the_log_nobody_has_sent(fleet: Fleet) -> None:
-    """It is an event of LATENCY's."""
+def test_applying_log_entries_adds_nothing_to_the_slow_log(fleet: Fleet) -> None:
+    """A slow apply is recorded as a LATENCY event."""
     say(fleet, fleet[2].connect(), "CONFIG SET latency-monitor-threshold 1")
     slow(fleet, 2)
     say(fleet, fleet[1].connect(), "SET k v")
@@ -120,7 +118,7 @@ def test_what_a_node_executes_of_the_log_nobody_has_sent(fleet: Fleet) -> None:
     assert say(fleet, fleet[2].connect(), "LATENCY HISTORY command") != [[]]
 
 
-def test_a_client_that_is_gone_before_its_command_is_executed_harms_nobody(fleet: Fleet) -> None:
+def test_a_disconnect_before_execution_is_harmless(fleet: Fleet) -> None:
     client = fleet[2].connect()
     slow(fleet, 1)
     client.ask("SET k v")
@@ -131,7 +129,7 @@ def test_a_client_that_is_gone_before_its_command_is_executed_harms_nobody(fleet
     assert say(fleet, fleet[1].connect(), "GET k") == [b"v"]
 
 
-def test_what_several_shards_have_done_is_shown_by_its_shares() -> None:
+def test_a_multi_shard_command_is_logged_as_its_sub_requests() -> None:
     fleet = Fleet(world=SplitWorld)
     fleet.elect()
     fleet[2].node.sides[1].shard.raft.campaign()

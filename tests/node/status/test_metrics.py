@@ -1,4 +1,4 @@
-"""What a node tells Prometheus."""
+"""A node's Prometheus metrics."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def value(world: World, name: str, *labels: str) -> float:
 
 
 @pytest.mark.parametrize("metric", METRICS, ids=lambda metric: metric.name)
-def test_names_are_by_the_rules_of_prometheus(metric: Metric) -> None:
+def test_names_follow_prometheus_conventions(metric: Metric) -> None:
     assert re.fullmatch(r"(redraft|process)_[a-z]+(_[a-z]+)*", metric.name)
     assert metric.name.endswith("_total") is (metric.kind == COUNTER)
     assert not re.search(r"_(ms|us|milliseconds|kb|mb|percent)\b", metric.name)
@@ -44,11 +44,11 @@ def test_the_documentation_has_all_metrics() -> None:
     assert re.findall(r"^\| `.*$", PAGE.read_text(), re.MULTILINE) == rows
 
 
-def test_a_scrape_tells_all_that_is_declared_in_its_order(world: World) -> None:
+def test_a_scrape_returns_all_declared_metrics_in_order(world: World) -> None:
     assert tuple(family.metric for family in scrape(world.node) if family is not None) == METRICS
 
 
-def test_the_figures_are_those_of_info() -> None:
+def test_metric_values_match_info() -> None:
     world = WorldOfFour()
     client = world.connect()
     client("MSET", "a", 1, "b", 2, "c", 3)
@@ -66,14 +66,14 @@ def test_the_figures_are_those_of_info() -> None:
     assert sum(slots for _, slots in found["redraft_shard_slots"].samples) == 16384
 
 
-def test_the_time_of_the_start_stays_whatever_the_clocks_do(world: World) -> None:
+def test_the_start_time_is_unaffected_by_clock_changes(world: World) -> None:
     started = value(world, "process_start_time_seconds")
     world.clock.ns += 1_000
-    world.clock.wall_ms += 60_000  # it was wrong, and is set right
+    world.clock.wall_ms += 60_000  # the clock is corrected
     assert value(world, "process_start_time_seconds") == started
 
 
-def test_what_has_expired_stays_counted_when_a_snapshot_is_installed(world: World) -> None:
+def test_the_expired_key_count_survives_a_snapshot_install(world: World) -> None:
     client = world.connect()
     client("SET", "key", "value", "PX", 1)
     world.advance(2)
@@ -83,7 +83,7 @@ def test_what_has_expired_stays_counted_when_a_snapshot_is_installed(world: Worl
     assert value(world, "redraft_shard_expired_keys_total", "1") == 1
 
 
-def test_clients_have_their_turn_between_shards() -> None:
+def test_a_scrape_yields_to_clients_between_shards() -> None:
     class WorldOfMany(SplitWorld):
         shards = 2 * SIDES_AT_ONCE + 1
 
@@ -92,12 +92,12 @@ def test_clients_have_their_turn_between_shards() -> None:
     assert len(told[-1].samples) == WorldOfMany.shards  # type: ignore[union-attr]
 
 
-def test_a_histogram_counts_what_took_no_longer() -> None:
+def test_histogram_buckets_are_cumulative() -> None:
     found = histogram([1, 0, 2, 4, 0, 8], range(1, 5, 2), 0.5, 100.0)
     assert found.buckets == [(1.0, 1), (4.0, 7)]
     assert (found.calls, found.total_seconds) == (15, 100.0)
 
 
-def test_commands_that_were_only_passed_on_are_counted(fleet: Fleet) -> None:
+def test_forwarded_commands_are_counted(fleet: Fleet) -> None:
     assert say(fleet, fleet[2].connect(), "RPUSH list a") == [1]
     assert value(fleet[2], "redraft_commands_total", "rpush") == 1

@@ -1,4 +1,4 @@
-"""When clients should go to another node, and why."""
+"""When a node reports that it is not ready, and why."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from support.world import World
 def test_a_node_that_stops_is_not_ready(world: World) -> None:
     assert why_not_ready(world.node) == ""
     world.node.shutdown_requested = ShutdownRequest(flush=True)
-    assert why_not_ready(world.node) == "the node is about to stop"
+    assert why_not_ready(world.node) == "the node is shutting down"
 
 
 def test_a_node_that_loads_is_not_ready(world: World) -> None:

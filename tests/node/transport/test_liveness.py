@@ -1,4 +1,4 @@
-"""Whom a node's pulse excuses, and what is on a node's own board."""
+"""When keepalives suppress failure detection, and what a node publishes to its keepalive process."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ def leading() -> Fleet:
 
 
 def pulse(fleet: Fleet, progress: int, stalled_ms: int, *, receiving: bool = False) -> Pulse:
-    """One of node 1's."""
+    """A keepalive from node 1."""
     raft = fleet[1].node.sides[0].shard.raft
     belief = Belief(FIRST_SHARD_GROUP, raft.term, raft.leader_id)
     return Pulse(progress, stalled_ms, receiving, [belief])
 
 
 def follows(fleet: Fleet, pulses: list[Pulse]) -> bool:
-    """Whether node 2 believes in node 1 yet when those have come in place of everything else."""
+    """Whether node 2 still follows node 1 after receiving only these keepalives."""
     fleet.cut(1)
     for each in pulses:
         fleet.pass_time(RAFT_TICK_MS, paused=(1, 3))
@@ -37,23 +37,23 @@ def follows(fleet: Fleet, pulses: list[Pulse]) -> bool:
     return fleet[2].node.sides[0].shard.raft.leader_id == ONE
 
 
-def test_a_leader_that_is_held_up_is_excused() -> None:
+def test_keepalives_prevent_the_replacement_of_a_stalled_leader() -> None:
     fleet = leading()
     assert follows(fleet, [pulse(fleet, 1, 100 + 50 * n) for n in range(60)])
 
 
-def test_one_that_comes_round_is_to_be_heard_through_raft() -> None:
+def test_a_leader_that_is_not_stalled_must_send_raft_heartbeats() -> None:
     fleet = leading()
     assert not follows(fleet, [pulse(fleet, n, 0) for n in range(60)])
 
 
-def test_one_that_is_held_up_again_and_again_and_is_never_heard_is_not_excused_for_ever() -> None:
+def test_repeated_stalls_without_heartbeats_are_not_tolerated_forever() -> None:
     fleet = leading()
     assert not follows(fleet, [pulse(fleet, n // 2, 150) for n in range(60)])
 
 
-def test_many_pulses_that_are_read_at_once_count_as_one_round() -> None:
-    """A node that was held up itself finds them in its sockets, behind Raft's messages of the same time."""
+def test_keepalives_read_together_count_as_one_round() -> None:
+    """A node that was itself stalled reads them after the Raft messages from the same period."""
     fleet = leading()
     liveness = fleet[2].node.liveness
     liveness.on_frame(ONE)
@@ -62,12 +62,12 @@ def test_many_pulses_that_are_read_at_once_count_as_one_round() -> None:
     assert follows(fleet, [pulse(fleet, 100, 150) for _ in range(60)])
 
 
-def test_one_that_is_held_up_for_too_long_is_not_excused() -> None:
+def test_a_stall_beyond_the_timeout_is_not_tolerated() -> None:
     fleet = leading()
     assert not follows(fleet, [pulse(fleet, 1, 30_000) for n in range(60)])
 
 
-def test_a_node_excuses_who_sends_it_a_large_frame_and_tells_that_node_so() -> None:
+def test_receiving_a_large_frame_proves_liveness_in_both_directions() -> None:
     fleet = leading()
     fleet.cut(1)
     node = fleet[2].node
@@ -81,8 +81,8 @@ def test_a_node_excuses_who_sends_it_a_large_frame_and_tells_that_node_so() -> N
     assert not node.liveness.board.pulse_for(ONE, now_ns + 1000 * MS).receiving
 
 
-def test_a_follower_that_has_received_for_long_and_is_held_up_then_is_excused() -> None:
-    """It says nothing, since nothing comes but pieces of a large frame."""
+def test_a_follower_that_stalls_after_a_long_receive_is_considered_live() -> None:
+    """It sends nothing, because it receives only fragments of a large frame."""
     fleet = leading()
     fleet.cut(1)
     raft = fleet[1].node.sides[0].shard.raft
@@ -95,7 +95,7 @@ def test_a_follower_that_has_received_for_long_and_is_held_up_then_is_excused() 
     assert raft.leader is not None
 
 
-def test_a_board_says_who_leads_and_for_how_long_its_writer_is_held_up() -> None:
+def test_shared_memory_holds_the_leaders_and_the_stall_duration() -> None:
     fleet = leading()
     node = fleet[1].node
     board = node.liveness.board = Board([0] * WORDS)
@@ -108,7 +108,7 @@ def test_a_board_says_who_leads_and_for_how_long_its_writer_is_held_up() -> None
     assert held_up.beliefs == [Belief(CONFIG_GROUP, term, ONE), Belief(FIRST_SHARD_GROUP, term, ONE)]
 
 
-def test_a_belief_that_does_not_fit_into_its_word_is_left_out() -> None:
+def test_a_leader_record_too_large_for_its_field_is_omitted() -> None:
     board = Board([0] * WORDS)
     board.believes(FIRST_SHARD_GROUP, Term(1), NodeId(1 << 20))
     assert board.pulse_for(TWO, 1000 * MS).beliefs == []
@@ -118,7 +118,7 @@ def test_a_belief_that_does_not_fit_into_its_word_is_left_out() -> None:
     ]
 
 
-def test_a_board_tells_of_so_many_senders_and_no_more() -> None:
+def test_shared_memory_lists_a_limited_number_of_senders() -> None:
     board = Board([0] * WORDS)
     for sender in range(1, MOST_SENDERS + 10):
         board.receives(NodeId(sender), 1)
@@ -126,7 +126,7 @@ def test_a_board_tells_of_so_many_senders_and_no_more() -> None:
     assert not board.pulse_for(NodeId(MOST_SENDERS + 1), 1).receiving
 
 
-def test_what_is_no_pulse_is_a_broken_frame() -> None:
+def test_an_invalid_keepalive_is_a_malformed_frame() -> None:
     link = keepalive_link(leading()[2].node, ONE)
     whole = framed(encode_pulse(Pulse(1, 0, receiving=False, beliefs=[])))
     for byte in whole:
@@ -137,7 +137,7 @@ def test_what_is_no_pulse_is_a_broken_frame() -> None:
         keepalive_link(leading()[2].node, ONE).receive(b"\xff\xff\xff\xff")
 
 
-def test_small_frames_that_come_in_pieces_keep_no_leader_whom_nobody_answers() -> None:
+def test_fragmented_small_frames_do_not_sustain_a_leader_without_quorum() -> None:
     fleet = Fleet()
     fleet.elect(1)
     fleet.cuts |= {(NodeId(2), NodeId(1)), (NodeId(1), NodeId(3))}
@@ -148,8 +148,8 @@ def test_small_frames_that_come_in_pieces_keep_no_leader_whom_nobody_answers() -
     assert fleet.leader() != 1
 
 
-def test_frames_in_pieces_from_a_leader_that_was_put_back_keep_nobody_from_an_election() -> None:
-    """It leads no more, and may not ask for votes, by which the others would know that."""
+def test_fragmented_frames_from_a_rolled_back_leader_do_not_delay_an_election() -> None:
+    """It no longer leads, and may not send the vote requests that would reveal this."""
     fleet = Fleet()
     fleet.elect(1)
     put_back = fleet[1].copy()
@@ -165,7 +165,7 @@ def test_frames_in_pieces_from_a_leader_that_was_put_back_keep_nobody_from_an_el
     assert fleet.leader() != 1
 
 
-def test_a_frame_that_was_unfinished_when_a_link_ended_excuses_nothing_on_the_next() -> None:
+def test_a_partial_frame_on_a_closed_link_does_not_prove_liveness_on_the_next() -> None:
     fleet = leading()
     fleet.cut(1)
     for _ in range(8):

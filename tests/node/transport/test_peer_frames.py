@@ -1,4 +1,4 @@
-"""A peer that knows the secret and sends garbage is cut, and harms nobody."""
+"""An authenticated peer that sends garbage is disconnected without side effects."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from support.shards import know_each_other
 
 
 def real_frames(fleet: Fleet) -> list[bytes]:
-    """What the leader says to the second node while clients write."""
+    """The frames that the leader sends to node 2 while clients write."""
     found = []
     client = fleet[2].connect()
     for number in range(5):
@@ -34,7 +34,7 @@ def real_frames(fleet: Fleet) -> list[bytes]:
     return found
 
 
-def test_the_fuzz_begins_with_frames_that_are_taken(fleet: Fleet) -> None:
+def test_the_fuzz_corpus_consists_of_valid_frames(fleet: Fleet) -> None:
     link = frame_link(fleet[2].node, NodeId(1))
     link.receive(b"".join(framed(msgspec.msgpack.encode(decode_frame(data))) for data in real_frames(fleet)))
     fleet.settle()
@@ -42,7 +42,7 @@ def test_the_fuzz_begins_with_frames_that_are_taken(fleet: Fleet) -> None:
 
 
 @pytest.mark.parametrize("seed", range(200))
-def test_bytes_that_are_no_frame_are_refused(seed: int) -> None:
+def test_malformed_frames_are_rejected(seed: int) -> None:
     random_ = Random(seed)
     data = random_.randbytes(random_.randint(1, 200))
     try:
@@ -54,7 +54,7 @@ def test_bytes_that_are_no_frame_are_refused(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(8))
 def test_a_frame_with_changed_or_missing_bytes_is_refused_or_is_another_frame(fleet: Fleet, seed: int) -> None:
-    """Decoding never fails otherwise; whatever it gives can be said again."""
+    """Decoding raises no other error, and its result can be encoded again."""
     random_ = Random(seed)
     refused = 0
     for data in real_frames(fleet):
@@ -85,7 +85,7 @@ def test_a_frame_with_changed_or_missing_bytes_is_refused_or_is_another_frame(fl
     ],
     ids=["a frame of 4 GB", "no msgpack", "a message that is none", "nothing", "no text", "very deep"],
 )
-def test_a_link_that_carries_garbage_is_cut(fleet: Fleet, data: bytes) -> None:
+def test_a_link_that_carries_garbage_is_closed(fleet: Fleet, data: bytes) -> None:
     link = frame_link(fleet[2].node, NodeId(1))
     with pytest.raises(FrameError):
         link.receive(data)
@@ -100,18 +100,18 @@ def test_a_link_that_carries_garbage_is_cut(fleet: Fleet, data: bytes) -> None:
     ],
     ids=["half a command", "a number", "an empty command", "one and a half", "an array in a command", "a long line"],
 )  # fmt: skip
-def test_a_request_that_holds_no_commands_cuts_the_link(fleet: Fleet, commands: bytes) -> None:
+def test_a_request_without_valid_commands_closes_the_link(fleet: Fleet, commands: bytes) -> None:
     """Nothing of it is executed, whatever it begins with."""
     link = frame_link(fleet[1].node, NodeId(2))
     applied = fleet[1].node.sides[0].shard.applied.index
-    with pytest.raises(FrameError, match="does not hold commands"):
+    with pytest.raises(FrameError, match="empty or not valid RESP"):
         link.receive(framed(msgspec.msgpack.encode(Frame(requests=[Request(1, 1, 0, 2, commands)]))))
     fleet.settle()
     assert fleet[1].node.sides[0].shard.applied.index == applied
     assert fleet[1].connect()("PING") == b"PONG"
 
 
-def test_what_is_asked_of_a_shard_that_is_not_here_is_refused_and_the_link_stays(fleet: Fleet) -> None:
+def test_a_request_for_an_unknown_shard_is_rejected_without_closing_the_link(fleet: Fleet) -> None:
     leader, unknown = fleet[1].node, GroupId(7)
     commands = pack((b"SET", b"k", b"v"))
     asked = Frame(requests=[Request(9, 1, 0, 2, commands, group=unknown)], asks=[5], asked_groups=[unknown])
@@ -125,30 +125,30 @@ def test_what_is_asked_of_a_shard_that_is_not_here_is_refused_and_the_link_stays
     assert fleet[1].connect()("GET k") is None
 
 
-def test_frames_name_the_version_of_their_senders_table(fleet: Fleet) -> None:
+def test_frames_carry_the_metadata_version_of_their_sender(fleet: Fleet) -> None:
     know_each_other(fleet)
     versions = {decode_frame(data).table_version for data in real_frames(fleet)}
     assert versions == {fleet[1].node.config.table.version} != {0}
 
 
 @pytest.mark.parametrize("is_later", [False, True])
-def test_a_message_for_a_shard_of_a_later_table_is_no_cause_for_a_warning(
+def test_a_message_for_a_shard_in_newer_metadata_logs_no_warning(
     fleet: Fleet, caplog: pytest.LogCaptureFixture, is_later: bool
 ) -> None:
     node, heartbeat = fleet[1].node, Heartbeat(NodeId(2), NodeId(1), Term(9), Index(0), 1)
     frame = Frame(raft=[(7, heartbeat)], table_version=node.config.table.version + is_later)
     node.incoming.receive_frame(NodeId(2), frame)
-    assert ("shard 7, which is not here" in caplog.text) != is_later
+    assert ("unknown shard 7" in caplog.text) != is_later
 
 
-def test_what_an_older_version_asks_is_meant_for_the_first_shard(fleet: Fleet) -> None:
+def test_requests_from_an_older_version_target_the_first_shard(fleet: Fleet) -> None:
     leader = fleet[1].node
     frame_link(leader, NodeId(2)).receive(framed(encode_frame(Frame(asks=[5]))))
     told = [decode_frame(data) for peer, data in leader.take_frames() if peer == 2]
     assert [(answer.number, answer.refused) for frame in told for answer in frame.read_indexes] == [(5, False)]
 
 
-def test_who_asks_by_an_earlier_epoch_for_slots_that_have_left_is_refused_and_the_link_stays(fleet: Fleet) -> None:
+def test_a_stale_epoch_request_for_migrated_slots_is_rejected_and_keeps_the_link(fleet: Fleet) -> None:
     leader = fleet[1].node
     leader.sides[0].shard.keyspace.ownership = Ownership(((0, key_slot(b"k") - 1),), epoch=3)
     table = leader.config.table
@@ -168,14 +168,14 @@ def test_who_asks_by_an_earlier_epoch_for_slots_that_have_left_is_refused_and_th
     assert [answer.number for frame in told for answer in frame.answers if answer.refused] == [2, 0]
 
 
-def test_a_message_of_another_sender_is_refused(fleet: Fleet) -> None:
-    """Who has proved to be node 3 speaks for node 3 only."""
+def test_a_message_with_a_different_sender_id_is_rejected(fleet: Fleet) -> None:
+    """A peer authenticated as node 3 may send only as node 3."""
     data = next(data for data in real_frames(fleet) if decode_frame(data).raft)
-    with pytest.raises(FrameError, match="not from here"):
+    with pytest.raises(FrameError, match="wrong sender or recipient"):
         fleet[2].node.incoming.receive_frame(NodeId(3), decode_frame(data))
 
 
-def test_a_frame_is_not_filled_with_more_than_it_should_hold_unless_one_thing_is_larger(
+def test_a_frame_exceeds_its_size_limit_only_for_a_single_large_item(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("redraft.node.transport.outbox.FULL_BYTES", 100)
@@ -194,7 +194,7 @@ def test_a_frame_is_not_filled_with_more_than_it_should_hold_unless_one_thing_is
 
 
 @pytest.mark.parametrize("wrong", [-(1 << 60), 1 << 60])
-def test_a_clock_that_shows_no_time_is_no_word_of_a_clock(wrong: int) -> None:
+def test_a_clock_message_with_an_invalid_time_is_rejected(wrong: int) -> None:
     good = Frame(clocks=ClockWord(1, 2, 3))
     assert decode_frame(encode_frame(good)) == good
     for place in range(3):

@@ -1,4 +1,4 @@
-"""Who has forgotten something, by the starts that it tells of and by what is remembered of it."""
+"""Detecting state loss from a node's boot history and its peers' watermarks."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ KNOWN = Remembered("a", 5, at(4, 300))
 @pytest.mark.parametrize(
     ("starts", "forgot"),
     [
-        ([start(5, "a", 3, 10)], False),  # the same life
+        ([start(5, "a", 3, 10)], False),  # the same boot epoch
         ([start(5, "a", 3, 10), start(6, "b", 4, 300)], False),
         ([start(5, "a", 3, 10), start(6, "b", 5, 200)], False),  # a later term's leader has replaced what it had
         ([start(5, "a", 3, 10), start(6, "b", 4, 299)], True),
@@ -39,33 +39,33 @@ KNOWN = Remembered("a", 5, at(4, 300))
         ([start(4, "w", 1, 9), start(5, "x", 4, 300), start(6, "y", 4, 300)], True),
         ([start(4, "w", 1, 9), start(5, "x", 4, 300, whole=5), start(6, "y", 4, 300)], False),
         ([start(3, "v", 9, 900)], True),  # a copy from before
-        ([start(3, "v", 9, 900, whole=3)], True),  # which had caught up in another matter
+        ([start(3, "v", 9, 900, whole=3)], True),  # which had recovered from a different loss
         ([start(3, "v", 9, 900, whole=5)], False),
-        ([start(29, "m", 4, 300), start(30, "n", 4, 310)], False),  # more starts since than are told
+        ([start(29, "m", 4, 300), start(30, "n", 4, 310)], False),  # more restarts since than the history holds
         ([start(29, "m", 4, 200), start(30, "n", 4, 310)], True),
     ],
 )
-def test_a_node_that_comes_back_with_less_is_known(starts: list[Start], forgot: bool) -> None:
+def test_a_node_that_restarts_with_less_state_is_detected(starts: list[Start], forgot: bool) -> None:
     assert has_forgotten(starts, GROUP, KNOWN) is forgot
 
 
-def test_of_a_node_of_which_only_messages_are_known_its_first_start_tells() -> None:
-    """It was of a version that told of no starts."""
+def test_the_first_reported_boot_decides_for_a_node_known_only_by_its_messages() -> None:
+    """Its previous version reported no boot history."""
     known = Remembered(position=at(4, 300))
     assert not has_forgotten([start(1, "a", 4, 300)], GROUP, known)
     assert has_forgotten([start(1, "a", 4, 299)], GROUP, known)
     assert not has_forgotten([start(1, "a", 4, 299)], GROUP, Remembered())
 
 
-def test_what_is_kept_of_others_may_be_damaged(caplog: pytest.LogCaptureFixture) -> None:
+def test_corrupt_peer_watermarks_are_handled(caplog: pytest.LogCaptureFixture) -> None:
     node = World().node
     memory = Memory(node, node.members, node.peers)
     memory.read(None, b'{"2": [tor')
-    assert "cannot be read" in caplog.text
+    assert "ignoring corrupt peer watermarks" in caplog.text
 
 
-def test_a_node_alone_has_forgotten_nothing_that_anybody_counts_on() -> None:
-    """It was made a cluster of its own while it was forgetful."""
+def test_a_single_node_is_never_amnesiac() -> None:
+    """It was forced into a new cluster while amnesiac."""
     world = World()
     assert world.lives is not None
     world.lives = world.lives.replace(b'"forgotten":{}', b'"forgotten":{"1":["t",1,[4,300]]}')

@@ -1,4 +1,4 @@
-"""What the log says of a node that is not reached."""
+"""Log messages about unreachable peers."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PEER = NodeId(2)
 
 
 class Reactor:
-    """What a link needs of the reactor."""
+    """A stub with the parts of the reactor that a link uses."""
 
     def __init__(self) -> None:
         self.links = self
@@ -29,11 +29,11 @@ class Reactor:
         """There is no TLS."""
 
     def add(self, link: OutgoingLink) -> None:
-        """A link is there."""
+        """Accept an established link."""
         self.there = link
 
 
-def test_a_node_is_told_of_each_time_that_it_is_gone_for_two_seconds(
+def test_every_peer_outage_of_two_seconds_is_logged(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO)
@@ -62,13 +62,13 @@ def test_a_node_is_told_of_each_time_that_it_is_gone_for_two_seconds(
     here, there = socket.socketpair()
     with here, there:
         trio.run(go, clock=MockClock(autojump_threshold=0))
-    refused = "node 2 at h:1 is not reached: Connection refused"
-    reached, lost = "node 2 at h:1 is reached", "the connection to node 2 is lost"
+    refused = "node 2 at h:1 is unreachable: Connection refused"
+    reached, lost = "connected to node 2 at h:1", "lost connection to node 2"
     assert caplog.messages[:-1] == [reached, lost, refused, reached, lost, reached, lost, refused, reached]
 
 
-def test_a_connection_hears_soon_that_the_machine_at_its_other_end_is_gone() -> None:
-    """The kernel asks; no process can bring about here what a lost machine does not say."""
+def test_tcp_keepalive_is_set_to_detect_a_dead_host_quickly() -> None:
+    """The kernel sends the probes, and a test cannot simulate a dead host."""
 
     async def go() -> tuple[int, int]:
         with socket.create_server(("127.0.0.1", 0)) as listener:

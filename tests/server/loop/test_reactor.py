@@ -1,4 +1,4 @@
-"""The reactor in this process, with real sockets and a disk that the test holds back."""
+"""The reactor in-process, with real sockets and test-controlled fsyncs."""
 
 from __future__ import annotations
 
@@ -68,11 +68,11 @@ class SlowDisk:
         return persists
 
     def waiting(self) -> bool:
-        """Whether an fsync is under way."""
+        """Whether an fsync is in progress."""
         return bool(self._pending)
 
     def release(self) -> None:
-        """The fsync under way ends; later ones are instant."""
+        """Complete the pending fsync; later ones complete immediately."""
         self.held = False
         self._done = True
         self._wake()
@@ -92,7 +92,7 @@ class House:
         return await trio.open_tcp_stream(*self.address)
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        """Wait for what the reactor is to bring about."""
+        """Wait until a condition holds while the reactor runs."""
         with trio.fail_after(REPLY_SECONDS):
             while not condition():
                 await trio.sleep(0.001)
@@ -106,7 +106,7 @@ def house() -> Iterator[House]:
 
 
 async def read(stream: trio.SocketStream, size: int) -> bytes:
-    """So many bytes, or fewer when the stream ends before."""
+    """Read the given number of bytes, or fewer at EOF."""
     data = b""
     with trio.fail_after(REPLY_SECONDS):
         while len(data) < size and (more := await stream.receive_some(size - len(data))):
@@ -114,7 +114,7 @@ async def read(stream: trio.SocketStream, size: int) -> bytes:
     return data
 
 
-async def test_reads_are_served_while_an_fsync_is_under_way(house: House, nursery: trio.Nursery) -> None:
+async def test_reads_are_served_during_an_fsync(house: House, nursery: trio.Nursery) -> None:
     nursery.start_soon(house.reactor.run)
     writer, reader = await house.connect(), await house.connect()
     house.disk.held = True
@@ -129,7 +129,7 @@ async def test_reads_are_served_while_an_fsync_is_under_way(house: House, nurser
     house.reactor.wake()
 
 
-async def test_clients_that_came_while_the_node_listened_for_members_are_served(
+async def test_clients_that_connected_during_the_member_probe_are_served(
     nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(member_probe, "LISTEN_SECONDS", 0)
@@ -147,8 +147,8 @@ async def test_clients_that_came_while_the_node_listened_for_members_are_served(
     house.reactor.dispose()
 
 
-async def test_nothing_is_left_of_a_connection_that_is_closed(house: House, nursery: trio.Nursery) -> None:
-    """Old garbage is not collected in a server, so it must not come to be."""
+async def test_a_closed_connection_is_freed(house: House, nursery: trio.Nursery) -> None:
+    """The server does not collect old objects, so connections must not leave reference cycles."""
     nursery.start_soon(house.reactor.run)
 
     def there() -> int:
@@ -173,7 +173,7 @@ async def test_nothing_is_left_of_a_connection_that_is_closed(house: House, nurs
     house.reactor.wake()
 
 
-async def test_what_was_proposed_before_the_end_is_answered(house: House) -> None:
+async def test_writes_proposed_before_shutdown_are_answered(house: House) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(house.reactor.run)
         first, second = await house.connect(), await house.connect()
@@ -192,7 +192,7 @@ async def test_what_was_proposed_before_the_end_is_answered(house: House) -> Non
         assert await read(second, 100) == b"+OK\r\n"
 
 
-async def test_a_client_that_stops_sending_gets_what_it_is_owed(house: House, nursery: trio.Nursery) -> None:
+async def test_a_half_closed_client_gets_its_pending_replies(house: House, nursery: trio.Nursery) -> None:
     nursery.start_soon(house.reactor.run)
     house.disk.held = True
     client = await house.connect()
@@ -244,7 +244,7 @@ async def test_a_node_that_stops_reads_nothing_new_and_answers_what_it_has_read(
     assert house.world.connect()("GET key") == b"1"
 
 
-async def test_who_has_stopped_sending_before_the_node_stops_is_answered_as_well(house: House) -> None:
+async def test_a_client_that_half_closed_before_shutdown_gets_its_replies(house: House) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(house.reactor.run)
         client = await house.connect()
@@ -260,7 +260,7 @@ async def test_who_has_stopped_sending_before_the_node_stops_is_answered_as_well
         house.reactor.wake()
 
 
-async def test_a_large_reply_is_sent_whole_before_the_node_ends(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_large_reply_is_fully_sent_before_exit(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("redraft.server.loop.reactor.LAST_WORD_SECONDS", REPLY_SECONDS)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(house.reactor.run)
@@ -273,7 +273,7 @@ async def test_a_large_reply_is_sent_whole_before_the_node_ends(house: House, mo
         assert len(await read(client, 100_000_000)) == len(b":30000000\r\n$30000000\r\n") + 30_000_000 + len(b"\r\n")
 
 
-async def test_a_node_that_ends_does_not_wait_for_ever_for_who_reads_nothing(
+async def test_shutdown_does_not_wait_forever_for_a_client_that_does_not_read(
     house: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("redraft.server.loop.reactor.LAST_WORD_SECONDS", 0.01)
@@ -293,7 +293,7 @@ def readable(house: House) -> bool:
     return bool(select.select([house.reactor._epoll.fileno()], [], [], 0)[0])
 
 
-async def test_a_client_whose_commands_must_wait_is_not_read_without_end(house: House, nursery: trio.Nursery) -> None:
+async def test_input_from_a_blocked_client_is_bounded(house: House, nursery: trio.Nursery) -> None:
     nursery.start_soon(house.reactor.run)
     client, other = await house.connect(), await house.connect()
     await other.send_all(b"CLIENT PAUSE 1000000\r\n")
@@ -318,7 +318,7 @@ async def test_a_client_whose_commands_must_wait_is_not_read_without_end(house: 
     house.reactor.wake()
 
 
-async def test_clients_are_not_read_while_too_much_waits_for_the_disk(house: House, nursery: trio.Nursery) -> None:
+async def test_clients_are_not_read_while_the_disk_backlog_is_too_large(house: House, nursery: trio.Nursery) -> None:
     nursery.start_soon(house.reactor.run)
     house.disk.held = True
     client = await house.connect()
@@ -358,8 +358,8 @@ class Listening:
         pass
 
 
-async def test_other_nodes_are_read_while_too_much_waits_for_the_disk(house: House, nursery: trio.Nursery) -> None:
-    # What they send, acknowledgements among it, is what makes less wait.
+async def test_peers_are_read_despite_a_disk_backlog(house: House, nursery: trio.Nursery) -> None:
+    # Their messages, including acknowledgements, are what drains the backlog.
     nursery.start_soon(house.reactor.run)
     peer, client = await house.connect(), await house.connect()
     await peer.send_all(b"PING\r\n")
@@ -381,9 +381,7 @@ async def test_other_nodes_are_read_while_too_much_waits_for_the_disk(house: Hou
     house.reactor.wake()
 
 
-async def test_a_client_that_sends_a_flood_and_stops_gets_all_that_it_is_owed(
-    house: House, nursery: trio.Nursery
-) -> None:
+async def test_a_client_that_floods_and_half_closes_gets_all_its_replies(house: House, nursery: trio.Nursery) -> None:
     nursery.start_soon(house.reactor.run)
     house.world.clock.look_ns = 1_000_000
     client = await house.connect()
@@ -399,7 +397,7 @@ def test_a_client_that_stops_sending_as_its_last_command_is_executed_gets_the_re
     here.setblocking(False)
     house.reactor._epoll.register(here, select.EPOLLIN)
     house.reactor.acceptor.open(here, ("a", "b"), unix=False)
-    house.world.clock.look_ns = 10_000_000  # a turn is over after each command
+    house.world.clock.look_ns = 10_000_000  # the time slice ends after each command
     there.sendall(b"SELECT 1\r\nPING\r\n")
     house.reactor.tick(house.reactor._epoll.poll(0))
     assert there.recv(100) == b"+OK\r\n"
@@ -409,7 +407,7 @@ def test_a_client_that_stops_sending_as_its_last_command_is_executed_gets_the_re
     there.close()
 
 
-async def test_a_client_that_hangs_up_while_it_waits_takes_nothing_later(house: House, nursery: trio.Nursery) -> None:
+async def test_a_client_that_disconnects_while_blocked_pops_nothing(house: House, nursery: trio.Nursery) -> None:
     nursery.start_soon(house.reactor.run)
     client, other = await house.connect(), await house.connect()
     clients = house.world.node.desk.clients
@@ -424,7 +422,9 @@ async def test_a_client_that_hangs_up_while_it_waits_takes_nothing_later(house: 
     house.reactor.wake()
 
 
-async def test_so_does_one_that_has_sent_more_than_is_read_meanwhile(house: House, nursery: trio.Nursery) -> None:
+async def test_a_blocked_client_that_disconnects_with_unread_input_pops_nothing(
+    house: House, nursery: trio.Nursery
+) -> None:
     nursery.start_soon(house.reactor.run)
     client, other = await house.connect(), await house.connect()
     clients = house.world.node.desk.clients
@@ -438,7 +438,7 @@ async def test_so_does_one_that_has_sent_more_than_is_read_meanwhile(house: Hous
     house.reactor.wake()
 
 
-async def test_a_client_that_stops_sending_waits_for_nothing_behind_what_it_is_owed(
+async def test_a_half_closed_client_does_not_block_after_its_pending_replies(
     house: House, nursery: trio.Nursery
 ) -> None:
     nursery.start_soon(house.reactor.run)
@@ -454,7 +454,7 @@ async def test_a_client_that_stops_sending_waits_for_nothing_behind_what_it_is_o
     house.reactor.wake()
 
 
-async def test_a_link_that_is_made_as_the_node_stops_is_lost_at_once(house: House) -> None:
+async def test_a_link_opened_during_shutdown_is_closed_immediately(house: House) -> None:
     house.reactor.stopping = True
     await house.reactor.run()
     ours, theirs = socket.socketpair()
@@ -476,8 +476,8 @@ async def test_a_link_is_lost_when_the_node_stops(house: House) -> None:
     theirs.close()
 
 
-def test_raft_hears_that_time_has_passed_after_all_that_others_have_sent(house: House) -> None:
-    """Many events are ready, and the link is not among those that this tick was told of."""
+def test_raft_ticks_only_after_all_peer_input_is_read(house: House) -> None:
+    """Many sockets are ready, and this tick's poll did not return the link."""
     here, there = socket.socketpair()
     here.setblocking(False)
     node = house.world.node
@@ -504,10 +504,8 @@ def test_raft_hears_that_time_has_passed_after_all_that_others_have_sent(house: 
     here.close()
 
 
-def test_clients_are_read_also_in_a_tick_whose_time_other_nodes_have_used_up(
-    house: House, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Else they would wait for as long as large frames come: while slots move, or a thousand shards elect."""
+def test_clients_are_read_even_if_peers_used_up_the_tick(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise large frames would starve them, as during a migration or a thousand elections."""
     monkeypatch.setattr("redraft.server.loop.reactor.INPUT_NS", 0)
     with ExitStack() as stack:
         pairs = [[*map(stack.enter_context, socket.socketpair())] for _ in range(3)]
@@ -519,7 +517,7 @@ def test_clients_are_read_also_in_a_tick_whose_time_other_nodes_have_used_up(
         assert (bool(first.session.out), bool(second.session.out)) == (True, False)
 
 
-def test_what_does_not_wait_for_an_fsync_is_said_while_one_is_under_way(house: House) -> None:
+def test_messages_that_need_no_fsync_are_sent_during_one(house: House) -> None:
     said: list[str] = []
     node = house.world.node
     node.speak = lambda: said.append("spoken")  # type: ignore[method-assign]
@@ -571,7 +569,7 @@ class Exchange:
         (True, 0, True, []),
     ],
 )
-async def test_only_a_node_that_exchanges_entries_and_has_begun_no_job_waits_for_the_next_on_its_own_epoll(
+async def test_a_node_polls_its_own_epoll_only_while_replicating_with_no_job_started(
     house: House, monkeypatch: pytest.MonkeyPatch, *, has_links: bool, gap_ns: int, has_job: bool, polls: list[float]
 ) -> None:
     exchange, node = Exchange(house, monkeypatch), house.world.node
@@ -584,16 +582,14 @@ async def test_only_a_node_that_exchanges_entries_and_has_begun_no_job_waits_for
     assert exchange.polls == polls
 
 
-async def test_turns_are_short_while_another_task_has_work_under_way(
-    house: House, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_time_slices_are_short_while_another_task_is_busy(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
     reactor, now_ns, turns_ns = house.reactor, [0], list[int]()
     monkeypatch.setattr("redraft.server.loop.reactor.time", SimpleNamespace(monotonic_ns=lambda: now_ns[0]))
     monkeypatch.setattr(reactor, "_has_work", lambda: True)
     monkeypatch.setattr(reactor, "tick", lambda events: now_ns.__setitem__(0, now_ns[0] + 1_000_000))
 
     async def watch() -> None:
-        """Note how long the reactor's next turns are."""
+        """Record the length of the reactor's next time slices."""
         turns_ns.clear()
         while len(turns_ns) < 3:
             before_ns = now_ns[0]
@@ -604,13 +600,13 @@ async def test_turns_are_short_while_another_task_has_work_under_way(
     async with trio.open_nursery() as nursery:
         nursery.start_soon(reactor.run)
         await reactor.share_with(watch)()
-        assert max(turns_ns) <= 2 * SHARED_NS  # trio may let the reactor go twice in a row
+        assert max(turns_ns) <= 2 * SHARED_NS  # trio may schedule the reactor twice in a row
         await watch()
         assert min(turns_ns) >= SCHEDULE_NS
         nursery.cancel_scope.cancel()
 
 
-def test_a_link_is_cut_when_it_holds_much_and_nothing_leaves_for_long(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_link_with_a_large_stalled_backlog_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     ours, theirs = socket.socketpair()
     ours.setblocking(False)
     now = [100.0]
@@ -625,7 +621,7 @@ def test_a_link_is_cut_when_it_holds_much_and_nothing_leaves_for_long(monkeypatc
     now[0] += STUCK_SECONDS - 1
     link.send(b"heartbeat")
     now[0] += 2
-    with pytest.raises(OSError, match="it does not read what is sent"):
+    with pytest.raises(OSError, match="the peer has stopped reading"):
         link.send(b"heartbeat")
     ours.close()
     theirs.close()
@@ -650,8 +646,8 @@ async def test_frames_arrive_as_they_were_sent_whatever_their_size() -> None:
     theirs.close()
 
 
-def test_the_next_tick_of_rafts_clock_is_counted_from_when_the_last_was_taken(house: House) -> None:
-    """A promise to a leader is so many ticks long; two that come at once, behind a long tick, would shorten it."""
+def test_the_next_raft_tick_is_scheduled_from_when_the_last_one_ran(house: House) -> None:
+    """A lease promise is counted in ticks, so two back-to-back ticks after a slow one would shorten it."""
     taken: list[int] = []
     node, clock = house.world.node, house.world.clock
     node.raft_tick = lambda: taken.append(clock.ns)  # type: ignore[method-assign]
@@ -665,7 +661,7 @@ def test_the_next_tick_of_rafts_clock_is_counted_from_when_the_last_was_taken(ho
 
 
 class TiredSocket:
-    """A listening socket at which nobody can be accepted."""
+    """A listening socket whose accept fails."""
 
     def __init__(self, sock: socket.socket) -> None:
         self._socket = sock
@@ -685,7 +681,7 @@ class TiredSocket:
         self._socket.close()
 
 
-async def test_where_no_connection_can_be_accepted_that_is_said_once_and_tried_again_later(
+async def test_an_accept_failure_is_logged_once_and_retried(
     house: House, nursery: trio.Nursery, caplog: pytest.LogCaptureFixture
 ) -> None:
     (fd, listener) = next(iter(house.reactor.acceptor._listeners.items()))
@@ -701,8 +697,8 @@ async def test_where_no_connection_can_be_accepted_that_is_said_once_and_tried_a
     assert tired.asked == 1
     house.reactor.close_idle()
     await house.until(lambda: tired.asked == 2)
-    assert [record.getMessage() for record in caplog.records if "connections wait" in record.getMessage()] == [
-        "connections wait, since none can be accepted now: Too many open files"
+    assert [record.getMessage() for record in caplog.records if "cannot accept" in record.getMessage()] == [
+        "cannot accept connections for now: Too many open files"
     ]
     tired.is_tired = False
     house.reactor.close_idle()
@@ -714,7 +710,7 @@ async def test_where_no_connection_can_be_accepted_that_is_said_once_and_tried_a
 TOO_MANY = b"-ERR max number of clients reached\r\n"
 
 
-async def test_a_node_that_is_full_of_clients_still_lets_other_nodes_in(
+async def test_a_node_at_maxclients_still_accepts_peers(
     house: House, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = house.world
@@ -742,7 +738,7 @@ async def test_a_node_that_is_full_of_clients_still_lets_other_nodes_in(
     house.reactor.wake()
 
 
-async def test_an_operator_is_told_once_that_clients_are_refused(
+async def test_rejecting_clients_is_logged_once(
     house: House, nursery: trio.Nursery, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     house.world.settings.maxclients = 0
@@ -754,14 +750,14 @@ async def test_an_operator_is_told_once_that_clients_are_refused(
     for _ in range(3):
         assert (await read(await house.connect(), 7)) == b"-DENIED"
     assert [record.getMessage() for record in caplog.records if "refused" in record.getMessage()] == [
-        "clients are refused: there are as many as maxclients lets in, 0",
-        "a client at 127.0.0.1 is refused: there is no password, and protected-mode is on",
+        "rejecting new clients: maxclients (0) reached",
+        "rejected client 127.0.0.1: protected-mode is on and no password is set",
     ]
     house.reactor.stopping = True
     house.reactor.wake()
 
 
-async def test_links_of_other_nodes_are_no_clients(
+async def test_peer_links_do_not_count_as_clients(
     house: House, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     house.world.settings.maxclients = 2

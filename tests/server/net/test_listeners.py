@@ -1,4 +1,4 @@
-"""Where clients may connect."""
+"""The addresses on which a server listens."""
 
 from __future__ import annotations
 

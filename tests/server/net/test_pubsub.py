@@ -1,4 +1,4 @@
-"""Channels over real sockets: who does not read, who is silent."""
+"""Pub/sub over real sockets with slow and idle subscribers."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from support.processes import Connection, Server
 TEXT = b"x" * 100_000
 
 
-def test_a_listener_that_does_not_read_is_closed_and_costs_the_others_nothing(start: Callable[..., Server]) -> None:
+def test_a_subscriber_that_does_not_read_is_closed_without_affecting_others(start: Callable[..., Server]) -> None:
     server = start("--client-output-buffer-limit", "normal 0 0 0 pubsub 2mb 0 0")
     lazy, reader, publisher = (Connection(server.port) for _ in range(3))
     for listener in (lazy, reader):
@@ -20,12 +20,12 @@ def test_a_listener_that_does_not_read_is_closed_and_costs_the_others_nothing(st
         published += 1
         assert published < 1000, "the lazy one is never closed"
     assert reader.read() == [b"message", b"x", TEXT]
-    server.wait_printed("is closed")
+    server.wait_printed("disconnected client")
     assert lazy.closed_by_server()
     assert publisher("PUBSUB", "NUMSUB", "x") == [b"x", 1]
 
 
-def test_who_listens_may_be_silent_for_longer_than_others(start: Callable[..., Server]) -> None:
+def test_subscribers_are_exempt_from_the_idle_timeout(start: Callable[..., Server]) -> None:
     server = start("--timeout", "1")
     listener, silent = Connection(server.port), Connection(server.port)
     assert listener("SUBSCRIBE", "x") == [b"subscribe", b"x", 1]

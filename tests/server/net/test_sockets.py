@@ -1,4 +1,4 @@
-"""Real sockets: bytes cut anywhere, long pipelines, telnet, broken protocol, values of 100 MB, clients that leave."""
+"""Real sockets: fragmented input, long pipelines, telnet, protocol errors, 100 MB values and disconnects."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def client(shared: Server) -> Iterator[Connection]:
 
 
 def cpu_seconds(server: Server) -> float:
-    """The CPU time that the server has had; it says how much there was to do on a machine however busy."""
+    """Return the server's CPU time, which measures work regardless of machine load."""
     with open(f"/proc/{server.process.pid}/stat", encoding="ascii") as file:
         fields = file.read().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
@@ -54,11 +54,11 @@ def rss_bytes(server: Server) -> int:
 # Bytes.
 
 
-def test_a_request_may_be_cut_at_any_byte(client: Connection) -> None:
+def test_a_request_may_be_split_at_any_byte(client: Connection) -> None:
     data = hiredis.pack_command((b"SET", b"key", b"a\r\nb")) + b"GET key\r\n" + hiredis.pack_command((b"PING",))
     for cut in range(1, len(data)):
         client.send(data[:cut])
-        # A round trip on another road makes sure that the first part was read alone.
+        # A round trip on another connection ensures that the first part was read separately.
         time.sleep(0.001)
         client.send(data[cut:])
         assert [client.read() for _ in range(3)] == [b"OK", b"a\r\nb", b"PONG"], cut
@@ -92,7 +92,7 @@ def test_many_clients_at_once_each_get_their_own_replies(shared: Server, client:
         each.close()
 
 
-def test_a_value_of_100_mb_goes_in_and_out(shared: Server, client: Connection) -> None:
+def test_a_100_mb_value_round_trips(shared: Server, client: Connection) -> None:
     value = random.Random(20261124).randbytes(MEGABYTE) * 100
     assert client(b"SET", b"large", value) == b"OK"
     before = cpu_seconds(shared)
@@ -103,7 +103,7 @@ def test_a_value_of_100_mb_goes_in_and_out(shared: Server, client: Connection) -
     assert client(b"DEL", b"large") == 1
 
 
-def test_others_are_served_while_a_large_value_is_on_its_way(shared: Server, client: Connection) -> None:
+def test_other_clients_are_served_during_a_large_transfer(shared: Server, client: Connection) -> None:
     client.send(b"*3\r\n$3\r\nSET\r\n$5\r\nlarge\r\n$20000000\r\n" + b"x" * 10_000_000)
     other = Connection(shared.port)
     assert other("SET", "key", "1") == b"OK"
@@ -116,7 +116,7 @@ def test_others_are_served_while_a_large_value_is_on_its_way(shared: Server, cli
 # Telnet.
 
 
-def test_inline_commands_are_taken_as_people_type_them(client: Connection) -> None:
+def test_inline_commands_are_accepted(client: Connection) -> None:
     client.send(b"PING\r\n")
     assert client.read() == b"PONG"
     client.send(b"set \"a key\" 'single' \n")
@@ -159,7 +159,9 @@ def answers(port: int, data: bytes) -> list[object]:
 
 
 @pytest.mark.parametrize("data", BROKEN, ids=lambda data: repr(data[:30]))
-def test_a_broken_request_is_answered_in_words_and_closed(client: Connection, shared: Server, data: bytes) -> None:
+def test_a_malformed_request_gets_an_error_and_closes_the_connection(
+    client: Connection, shared: Server, data: bytes
+) -> None:
     replies = answers(shared.port, b"PING\r\n" + data)
     assert replies[0] == b"PONG"
     assert len(replies) == 2
@@ -168,12 +170,14 @@ def test_a_broken_request_is_answered_in_words_and_closed(client: Connection, sh
 
 @pytest.mark.redis_server
 @pytest.mark.parametrize("data", BROKEN, ids=lambda data: repr(data[:30]))
-def test_the_words_are_redis_s(client: Connection, shared: Server, redis_server: RedisServer, data: bytes) -> None:
+def test_protocol_errors_match_redis(
+    client: Connection, shared: Server, redis_server: RedisServer, data: bytes
+) -> None:
     assert answers(shared.port, b"PING\r\n" + data) == answers(redis_server.port, b"PING\r\n" + data)
 
 
 def noise(source: random.Random) -> bytes:
-    """Bytes that look like requests to begin with, more or less."""
+    """Bytes that start out resembling requests."""
     pieces = [
         b"*1\r\n$4\r\nPING\r\n", b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n", b"*2\r\n$3\r\nGET\r\n", b"*-1\r\n",
         b"*0\r\n", b"$-1\r\n", b"GET k\r\n", b"\r\n", b"\n", b"\x00", b"*3\r\n", b"$5\r\nhello\r\n", b"*1000000\r\n",
@@ -208,7 +212,7 @@ def test_no_bytes_crash_or_hang_the_server(client: Connection, shared: Server, s
             except (BrokenPipeError, ConnectionResetError):
                 pass
             except OSError as error:
-                if error.errno != errno.ENOTCONN:  # closed before this end could say that it sends no more
+                if error.errno != errno.ENOTCONN:  # the server closed before the half-close
                     raise
         assert client("PING") == b"PONG", f"seed {seed}, round {round_}: {data!r}"
 
@@ -216,7 +220,7 @@ def test_no_bytes_crash_or_hang_the_server(client: Connection, shared: Server, s
 # Clients that leave.
 
 
-def test_who_stops_sending_still_gets_the_replies(client: Connection, shared: Server) -> None:
+def test_a_half_closed_client_still_gets_its_replies(client: Connection, shared: Server) -> None:
     """As `printf 'INCR n\\r\\n' | nc` does."""
     for number in range(1, 51):
         with socket.create_connection(("127.0.0.1", shared.port), timeout=START_SECONDS) as sock:
@@ -229,7 +233,7 @@ def test_who_stops_sending_still_gets_the_replies(client: Connection, shared: Se
         assert received == b":%s\r\n$%d\r\n%s\r\n+PONG\r\n" % (text, len(text), text)
 
 
-def test_who_resets_the_connection_harms_nobody(client: Connection, shared: Server) -> None:
+def test_a_connection_reset_is_harmless(client: Connection, shared: Server) -> None:
     for number in range(50):
         sock = socket.create_connection(("127.0.0.1", shared.port))
         # With this option close() sends RST.
@@ -259,25 +263,25 @@ def test_a_client_that_does_not_read_is_closed_and_takes_no_more_memory(start: C
     before = rss_bytes(server)
     greedy = Connection(server.port)
     greedy.send(b"GET key\r\n" * 20_000)
-    server.wait_printed("is closed")  # it reads nothing until then
+    server.wait_printed("disconnected client")  # it reads nothing until then
     assert greedy.closed_by_server()
     assert client("PING") == b"PONG"
     assert rss_bytes(server) - before < 200 * MEGABYTE
 
 
-def test_a_client_that_is_not_in_and_does_not_read_is_closed_at_once(start: Callable[..., Server]) -> None:
+def test_an_unauthenticated_client_that_does_not_read_is_closed_immediately(start: Callable[..., Server]) -> None:
     server = start("--requirepass", "secret")
     with socket.create_connection(("127.0.0.1", server.port)) as client:
         client.settimeout(START_SECONDS)
         with pytest.raises((ConnectionResetError, BrokenPipeError)):
             client.sendall(b"PING\r\n" * 10_000_000)
-    server.wait_printed("is closed")
+    server.wait_printed("disconnected client")
     other = Connection(server.port)
     assert other("AUTH", "secret") == b"OK"
     assert other("PING") == b"PONG"
 
 
-def test_a_soft_limit_closes_only_after_its_time(start: Callable[..., Server]) -> None:
+def test_the_soft_limit_closes_a_client_only_after_its_duration(start: Callable[..., Server]) -> None:
     server = start("--client-output-buffer-limit", "normal 0 1mb 1")
     client = Connection(server.port)
     client(b"SET", b"key", b"x" * MEGABYTE)
@@ -328,8 +332,8 @@ def test_an_argument_longer_than_proto_max_bulk_len_is_refused(start: Callable[.
 # Idle.
 
 
-def test_keys_are_removed_in_time_though_nobody_calls(client: Connection) -> None:
-    for _ in range(3):  # after the first key there is still work that makes ticks
+def test_keys_expire_on_time_without_client_traffic(client: Connection) -> None:
+    for _ in range(3):  # remaining work still triggers ticks after the first key
         # A busy machine may take longer.
         for patience in (0.3, 1.0, 5.0, 20.0):
             client("SET", "key", "value", "PX", "20")

@@ -1,5 +1,4 @@
-"""TLS over sockets in this process: every byte of a handshake alone, ends and refusals, full sockets, a reactor that
-nobody shakes hands with."""
+"""In-process TLS: byte-by-byte handshakes, shutdown, rejections, full buffers and stalled handshakes."""
 
 from __future__ import annotations
 
@@ -44,7 +43,7 @@ def certificates(authority: Authority) -> Certificates:
 
 
 def settings_of(authority: Authority, tls_port: int, **more: object) -> Settings:
-    """Those of a node with a TLS port, and links by TLS."""
+    """For a node with a TLS port and TLS peer links."""
     words = ["--port", "0", "--tls-port", str(tls_port), "--tls-cluster", "yes", *authority.options("node")]
     more = {"bind": HOST, "tls-auth-clients": "no", **more}
     return Settings.from_command_line([*words, *(f"--{key}={value}" for key, value in more.items())])
@@ -64,7 +63,7 @@ class Pair:
         self.client = TlsSocket(other, certificates.peer, server_side=False)
 
     def shake(self) -> Pair:
-        """The whole handshake."""
+        """Complete the handshake."""
         ends = [self.client, self.server]
         while ends:
             for end in list(ends):
@@ -77,7 +76,7 @@ class Pair:
 
 
 def received(end: TlsSocket) -> bytes:
-    """All that has come."""
+    """Read all available data."""
     data = b""
     while True:
         try:
@@ -103,7 +102,7 @@ def test_a_handshake_and_what_follows_may_come_byte_by_byte(certificates: Certif
     while not shaken:
         try:
             client.do_handshake()
-            # What is said at once comes in the same segment as the end of the handshake.
+            # Data sent immediately shares a segment with the end of the handshake.
             client.write(b"PING\r\n")
         except ssl.SSLWantReadError:
             pass
@@ -125,7 +124,7 @@ def test_a_handshake_and_what_follows_may_come_byte_by_byte(certificates: Certif
     server.close()
 
 
-def test_what_comes_with_the_end_of_the_handshake_is_there_although_the_socket_is_empty(
+def test_data_buffered_with_the_handshake_is_readable_from_an_empty_socket(
     certificates: Certificates,
 ) -> None:
     pair = Pair(certificates)
@@ -142,7 +141,7 @@ def test_what_comes_with_the_end_of_the_handshake_is_there_although_the_socket_i
         pair.server.recv(1)
 
 
-def test_all_that_came_is_decrypted_at_once(certificates: Certificates) -> None:
+def test_all_received_data_is_decrypted_at_once(certificates: Certificates) -> None:
     pair = Pair(certificates).shake()
     for number in range(100):
         assert pair.client.send(b"%d," % number)
@@ -151,7 +150,7 @@ def test_all_that_came_is_decrypted_at_once(certificates: Certificates) -> None:
         pair.server.recv(1)
 
 
-def test_after_a_full_socket_the_same_bytes_go_on_and_each_is_counted_once(certificates: Certificates) -> None:
+def test_a_write_resumes_after_a_full_buffer_and_counts_each_byte_once(certificates: Certificates) -> None:
     pair = Pair(certificates, buffer_bytes=8192).shake()
     source = random.Random(seed := random.randrange(1 << 32))
     data = source.randbytes(3_000_000)
@@ -193,13 +192,13 @@ def test_sendmsg_sends_pieces_in_order_and_none_twice(certificates: Certificates
     assert arrived == whole, f"seed {seed}"
 
 
-def test_a_goodbye_is_an_end_also_behind_data_and_with_the_socket_still_open(certificates: Certificates) -> None:
+def test_close_notify_is_eof_even_after_data_and_with_the_socket_open(certificates: Certificates) -> None:
     pair = Pair(certificates).shake()
     other = pair.client.socket.dup()
     pair.client.send(b"last words")
     pair.client.close()
     assert pair.server.recv(1) == b"last words"
-    # The descriptor is open in another place, so no end of the stream is to come; epoll must report one all the same.
+    # A duplicate descriptor keeps the TCP stream open, but epoll must still report EOF.
     with select.epoll() as epoll:
         epoll.register(pair.server.fileno(), select.EPOLLIN)
         assert epoll.poll(PATIENCE_SECONDS)
@@ -207,7 +206,7 @@ def test_a_goodbye_is_an_end_also_behind_data_and_with_the_socket_still_open(cer
     other.close()
 
 
-def test_whoever_hangs_up_says_goodbye_also_after_the_other(certificates: Certificates) -> None:
+def test_closing_sends_close_notify_even_after_the_peer_has(certificates: Certificates) -> None:
     pair = Pair(certificates).shake()
     assert received(pair.client) == b""
     with pytest.raises(ssl.SSLWantReadError):
@@ -219,9 +218,9 @@ def test_whoever_hangs_up_says_goodbye_also_after_the_other(certificates: Certif
     pair.client._object.unwrap()
 
 
-def test_an_end_without_a_goodbye_is_an_end(certificates: Certificates) -> None:
+def test_a_close_without_close_notify_is_eof(certificates: Certificates) -> None:
     pair = Pair(certificates).shake()
-    # A socket that is closed with something unread in it tells of an error, not of an end.
+    # Closing a socket with unread data causes a reset instead of EOF.
     assert received(pair.client) == b""
     pair.client.send(b"x")
     pair.client.socket.close()
@@ -229,12 +228,12 @@ def test_an_end_without_a_goodbye_is_an_end(certificates: Certificates) -> None:
     assert pair.server.recv(1) == b""
 
 
-def test_a_record_that_was_changed_on_its_way_is_an_error_of_its_own_kind(certificates: Certificates) -> None:
+def test_a_tampered_record_raises_a_distinct_error(certificates: Certificates) -> None:
     pair = Pair(certificates).shake()
     pair.client.socket.send(struct.pack(">BHH", 23, 0x0303, 32) + bytes(32))
     with pytest.raises(TlsError) as caught:
         pair.server.recv(1)
-    # Its number is none of those after which a socket is tried again.
+    # Its errno is not a retryable one.
     assert caught.value.errno == errno.EPROTO
     assert str(caught.value).startswith("TLS: ")
     with pytest.raises(TlsError, match="TLS: "):
@@ -244,7 +243,7 @@ def test_a_record_that_was_changed_on_its_way_is_an_error_of_its_own_kind(certif
 def test_a_hang_up_in_the_handshake_is_an_error(certificates: Certificates) -> None:
     pair = Pair(certificates)
     pair.client.socket.close()
-    with pytest.raises(ConnectionResetError, match="hung up in the middle of the handshake"):
+    with pytest.raises(ConnectionResetError, match="closed during the TLS handshake"):
         pair.server.shake()
 
 
@@ -270,14 +269,14 @@ def test_a_link_carries_large_frames_over_tls(certificates: Certificates) -> Non
 
 
 def shown_to_nodes(authority: Authority, **more: object) -> int:
-    """The serial number of the certificate that a node shows to one that it dials."""
+    """Return the serial number of the certificate that a node presents when dialing."""
     pair = Pair(Certificates(settings_of(authority, 1, **{"tls-auth-clients": "yes", **more}))).shake()
     shown = pair.server._object.getpeercert()
     assert shown is not None
     return int(str(shown["serialNumber"]), 16)
 
 
-def test_nodes_are_shown_the_certificate_for_them_where_there_is_one(authority: Authority) -> None:
+def test_peer_links_use_their_own_certificate_if_configured(authority: Authority) -> None:
     certificate, key = authority.issue("for-nodes")
     more = {"tls-client-cert-file": certificate, "tls-client-key-file": key}
     serial = x509.load_pem_x509_certificates(certificate.read_bytes())[0].serial_number
@@ -285,7 +284,7 @@ def test_nodes_are_shown_the_certificate_for_them_where_there_is_one(authority: 
     assert shown_to_nodes(authority) != serial
 
 
-def test_cas_may_stand_in_a_directory(authority: Authority, tmp_path: Path) -> None:
+def test_ca_certificates_can_be_loaded_from_a_directory(authority: Authority, tmp_path: Path) -> None:
     (tmp_path / "ca.pem").write_bytes(authority.path.read_bytes())
     subprocess.run(["openssl", "rehash", str(tmp_path)], check=True)
     words = {"tls-auth-clients": "yes", "tls-ca-cert-file": "", "tls-ca-cert-dir": tmp_path}
@@ -300,7 +299,7 @@ def test_cas_may_stand_in_a_directory(authority: Authority, tmp_path: Path) -> N
 
 
 class NoDisk:
-    """A `server.store.log_writer.Persistence` that forgets."""
+    """A `server.store.log_writer.Persistence` that stores nothing."""
 
     threaded = False
 
@@ -345,13 +344,13 @@ def house(authority: Authority) -> Iterator[House]:
 
 
 async def until(condition: Callable[[], bool]) -> None:
-    """Wait for what the reactor is to bring about."""
+    """Wait until a condition holds while the reactor runs."""
     with trio.fail_after(PATIENCE_SECONDS):
         while not condition():
             await trio.sleep(0.001)
 
 
-async def test_commands_over_tls_and_beside_it(house: House, authority: Authority, nursery: trio.Nursery) -> None:
+async def test_commands_work_over_tls_and_plaintext(house: House, authority: Authority, nursery: trio.Nursery) -> None:
     nursery.start_soon(house.reactor.run)
     over_tls, plain = await house.connect(authority), await trio.open_tcp_stream(*house.plain_address)
     with trio.fail_after(PATIENCE_SECONDS):
@@ -365,15 +364,13 @@ async def test_commands_over_tls_and_beside_it(house: House, authority: Authorit
     house.stop()
 
 
-async def test_another_node_is_not_let_in_without_tls(
-    house: House, authority: Authority, nursery: trio.Nursery
-) -> None:
+async def test_a_peer_without_tls_is_rejected(house: House, authority: Authority, nursery: trio.Nursery) -> None:
     house.world.node.settings.tls_cluster = True
     nursery.start_soon(house.reactor.run)
     greeting = b"REDRAFT PEER " + VERSION + b" another 2 1 00\r\n"
     for stream, said in (
-        (await trio.open_tcp_stream(*house.plain_address), b"it takes none but by TLS"),
-        (await house.connect(authority), b"it is of another cluster"),
+        (await trio.open_tcp_stream(*house.plain_address), b"it requires TLS"),
+        (await house.connect(authority), b"it belongs to another cluster"),
     ):
         with trio.fail_after(PATIENCE_SECONDS):
             await stream.send_all(greeting)
@@ -381,11 +378,11 @@ async def test_another_node_is_not_let_in_without_tls(
     plain = await trio.open_tcp_stream(*house.plain_address)
     with trio.fail_after(PATIENCE_SECONDS):
         await plain.send_all(b"REDRAFT JOIN 127.0.0.1:1 x x\r\n")
-        assert b"by TLS only" in await plain.receive_some()
+        assert b"requires TLS" in await plain.receive_some()
     house.stop()
 
 
-async def test_who_never_finishes_a_handshake_is_cut_after_a_time(
+async def test_an_unfinished_handshake_times_out(
     house: House, authority: Authority, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tls_handshakes, "HANDSHAKE_SECONDS", 0.05)
@@ -393,7 +390,7 @@ async def test_who_never_finishes_a_handshake_is_cut_after_a_time(
     streams = [await trio.open_tcp_stream(*house.address) for _ in range(20)]
     for number, stream in enumerate(streams):
         if number % 2:
-            # The head of a record that never comes.
+            # A record header without its body.
             await stream.send_all(b"\x16\x03\x01\x02\x00\x01")
     with trio.fail_after(PATIENCE_SECONDS):
         await until(lambda: len(house.reactor.acceptor.handshakes) == 20)
@@ -406,7 +403,7 @@ async def test_who_never_finishes_a_handshake_is_cut_after_a_time(
     house.stop()
 
 
-async def test_many_handshakes_at_once_are_all_done(house: House, authority: Authority, nursery: trio.Nursery) -> None:
+async def test_many_concurrent_handshakes_complete(house: House, authority: Authority, nursery: trio.Nursery) -> None:
     nursery.start_soon(house.reactor.run)
     answers: list[bytes] = []
 
@@ -422,12 +419,12 @@ async def test_many_handshakes_at_once_are_all_done(house: House, authority: Aut
     house.stop()
 
 
-async def test_a_client_too_many_is_closed_before_its_handshake(
+async def test_a_client_over_maxclients_is_closed_before_its_handshake(
     house: House, authority: Authority, nursery: trio.Nursery
 ) -> None:
     house.world.node.settings.maxclients = 2
     nursery.start_soon(house.reactor.run)
-    # Those that are not done yet count.
+    # Unfinished handshakes count towards the limit.
     first = await house.connect(authority)
     unfinished = await trio.open_tcp_stream(*house.address)
     await until(lambda: len(house.reactor.acceptor.handshakes) == len(house.reactor._connections) == 1)
@@ -440,7 +437,7 @@ async def test_a_client_too_many_is_closed_before_its_handshake(
     house.stop()
 
 
-async def test_a_refusal_is_told_behind_the_handshake(
+async def test_a_rejection_is_sent_after_the_handshake(
     house: House, authority: Authority, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     nursery.start_soon(house.reactor.run)
@@ -463,7 +460,7 @@ async def test_a_refusal_is_told_behind_the_handshake(
 
 
 @pytest.mark.parametrize(("plain", "tls"), [(False, True), (True, True), (True, False)])
-def test_which_ports_are_bound(authority: Authority, plain: bool, tls: bool, tmp_path: Path) -> None:
+def test_only_the_configured_ports_are_bound(authority: Authority, plain: bool, tls: bool, tmp_path: Path) -> None:
     ports = {"port": free_port() if plain else 0, "tls-port": free_port() if tls else 0}
     settings = settings_of(authority, 0, bind="127.0.0.1 -::1", **{"tls-cluster": "no"}, **ports)
     listeners = bind_listeners(settings)

@@ -1,4 +1,4 @@
-"""The soft limit of what a client leaves unread, by a clock that the test sets."""
+"""The soft output buffer limit, with a test-controlled clock."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from support.world import World
 
 
 @pytest.mark.parametrize("has_read", [False, True])
-def test_the_time_over_the_soft_limit_begins_anew_when_a_client_has_read(has_read: bool) -> None:
+def test_the_soft_limit_timer_resets_when_the_client_reads(has_read: bool) -> None:
     world, socket, close = World(), mock.Mock(), mock.Mock()
     client = world.connect()
     assert client("CONFIG", "SET", "client-output-buffer-limit", "normal 0 100 10") == b"OK"

@@ -1,4 +1,4 @@
-"""A survivor becomes a cluster of its own: with all of its log, whenever the power fails meanwhile."""
+"""Forcing a new cluster keeps the survivor's whole log, even if power fails at any step."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def path(tmp_path: Path) -> Path:
 
 
 def started(path: Path) -> tuple[NodeIdentity, RaftNode, list[Entry]]:
-    """What a start makes of the directory, as `server.app` does it: who it is, its member, the entries it applies."""
+    """Start from the directory like `server.app`; return the identity, the Raft member and the applied entries."""
     opened = Opened(path)
     complete_recovery(*opened.parts)
     log = opened.store.group(GROUP)
@@ -86,7 +86,7 @@ def started(path: Path) -> tuple[NodeIdentity, RaftNode, list[Entry]]:
     return opened.directory.identity, raft, committed
 
 
-def test_without_recovery_it_waits_for_the_others(path: Path) -> None:
+def test_without_recovery_a_survivor_waits_for_its_peers(path: Path) -> None:
     identity, raft, committed = started(path)
     assert identity.cluster_id == "old"
     assert not raft.is_alone
@@ -104,7 +104,7 @@ def assert_recovered(path: Path) -> None:
     assert [entry.data for entry in committed if entry.kind is EntryKind.NORMAL] == [b"1", b"2", b"3", b"4", b"5", b"6"]
 
 
-def test_everything_in_the_log_counts_and_nobody_else_is_needed(path: Path) -> None:
+def test_recovery_commits_the_whole_log_without_peers(path: Path) -> None:
     opened = Opened(path)
     recover(*opened.parts)
     assert look(*opened.parts).is_alone
@@ -139,7 +139,7 @@ def test_a_shard_that_other_nodes_held_is_empty_afterwards(path: Path, flushed: 
 
 
 class PowerCut(BaseException):
-    """The power is gone."""
+    """A simulated power failure."""
 
 
 STEPS = ["the new identity", "the log is written", "the log is synced", "the mark is gone"]
@@ -147,8 +147,10 @@ STEPS = ["the new identity", "the log is written", "the log is synced", "the mar
 
 @pytest.mark.parametrize("step", STEPS)
 @pytest.mark.parametrize("before", [True, False])
-def test_a_power_cut_at_any_step(path: Path, step: str, before: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Just before a step nothing of it is there, just behind it all of it."""
+def test_recovery_survives_a_power_failure_at_any_step(
+    path: Path, step: str, before: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Power fails either just before or just after each step."""
 
     def cutting(name: str, do: Callable[..., Any]) -> Callable[..., Any]:
         def cut(*arguments: Any) -> Any:
@@ -176,8 +178,10 @@ def test_a_power_cut_at_any_step(path: Path, step: str, before: bool, monkeypatc
         assert_recovered(path)
 
 
-def test_the_old_membership_is_never_under_the_new_id_alone(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Between the steps the node has the new id and its old fellows, whom it cannot reach: it elects nobody."""
+def test_the_old_membership_elects_no_leader_under_the_new_cluster_id(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Between steps the node has the new ID and its old peers, which it cannot reach."""
     opened = Opened(path)
     monkeypatch.setattr(force_new_cluster, "complete_recovery", lambda *parts: None)
     recover(*opened.parts)
@@ -202,7 +206,7 @@ def survivor(conf: ConfState, node: NodeId = ONE) -> Survivor:
         ConfState(voters=(TWO, THREE), outgoing=(ONE, TWO), learners_next=(ONE,), learners=(FOUR,), auto_leave=True),
     ],
 )
-def test_any_configuration_becomes_one_of_the_survivor(conf: ConfState) -> None:
+def test_any_membership_is_reduced_to_the_survivor(conf: ConfState) -> None:
     for change in removals(survivor(conf)):
         conf = changed(conf, change)
         assert not conf.outgoing
@@ -210,7 +214,7 @@ def test_any_configuration_becomes_one_of_the_survivor(conf: ConfState) -> None:
     assert removals(survivor(conf)) == []
 
 
-def test_changes_in_the_log_and_members_in_the_image_are_seen(path: Path) -> None:
+def test_membership_is_read_from_both_the_log_and_the_image(path: Path) -> None:
     opened = Opened(path)
     storage = DiskShardStorage(opened.image, opened.store, GROUP)
     image_conf = ConfState(voters=(ONE, TWO, THREE), learners=(FOUR,))
@@ -230,16 +234,16 @@ def test_changes_in_the_log_and_members_in_the_image_are_seen(path: Path) -> Non
     assert [entry.data for entry in committed if entry.kind is EntryKind.NORMAL] == [b"6"]
 
 
-def test_a_change_that_cannot_be_read_is_damage(path: Path) -> None:
+def test_an_unreadable_membership_change_is_corruption(path: Path) -> None:
     opened = Opened(path)
     opened.store.write([GroupUpdate(GROUP, None, [Entry(Index(7), Term(4), EntryKind.CHANGE, b"\xc1")])])
-    with pytest.raises(DamagedDataError, match="entry 7 is a membership change that is none"):
+    with pytest.raises(DamagedDataError, match="entry 7 is an invalid membership change"):
         look(*opened.parts)
     opened.close()
 
 
-def test_nobody_counts_on_what_the_survivor_had_in_shards_that_it_left(path: Path) -> None:
-    """Else it could never lead one that it has less of now (`RaftNode.had`)."""
+def test_recovery_clears_the_log_positions_of_dropped_replicas(path: Path) -> None:
+    """Otherwise the survivor could never lead a shard whose log is now shorter (`RaftNode.had`)."""
     opened = Opened(path)
     opened.directory.keep_lives(
         msgspec.json.encode(Lives(number=7, left={2: Had(Position(Term(3), Index(100)), (ONE,))}))
@@ -251,7 +255,7 @@ def test_nobody_counts_on_what_the_survivor_had_in_shards_that_it_left(path: Pat
     assert msgspec.json.decode(lives, type=Lives) == Lives(number=7)
 
 
-def test_the_mark_outlives_the_process(path: Path) -> None:
+def test_the_recovery_marker_survives_a_restart(path: Path) -> None:
     opened = Opened(path)
     assert not complete_recovery(*opened.parts), "there was none"
     opened.directory.become(structs.replace(opened.directory.identity, recovering=True))

@@ -1,4 +1,4 @@
-"""What several survivors have together becomes a cluster of one node."""
+"""Merging several survivors into a single-node cluster."""
 
 from __future__ import annotations
 
@@ -51,8 +51,8 @@ def survivor(path: Path, node: int, ends: dict[GroupId, tuple[int, int]], cluste
     return path
 
 
-def test_of_each_shard_the_survivor_counts_that_has_most_of_it(tmp_path: Path) -> None:
-    """A later term counts more than a later entry, as in an election."""
+def test_each_shard_comes_from_the_most_up_to_date_survivor(tmp_path: Path) -> None:
+    """A higher term beats a higher index, as in an election."""
     one = survivor(tmp_path / "n1", 1, {FIRST: (9, 2), SECOND: (9, 2)})
     two = survivor(tmp_path / "n2", 2, {FIRST: (8, 2), SECOND: (7, 3)})
     with opened(one) as first, opened(two) as second:
@@ -66,14 +66,14 @@ def test_of_each_shard_the_survivor_counts_that_has_most_of_it(tmp_path: Path) -
             assert {entry.kind for entry in found[last:]} == {EntryKind.CHANGE}, "those take the other nodes out"
 
 
-def test_survivors_of_different_clusters_are_not_put_together(tmp_path: Path) -> None:
+def test_survivors_of_different_clusters_are_not_merged(tmp_path: Path) -> None:
     one, two = (survivor(tmp_path / name, 1, {FIRST: (1, 1), SECOND: (1, 1)}, name) for name in ("a", "b"))
-    with opened(one) as first, opened(two) as second, pytest.raises(UserError, match="are of different clusters"):
+    with opened(one) as first, opened(two) as second, pytest.raises(UserError, match="to different clusters"):
         choose([first, second])
 
 
-def test_no_node_starts_on_half_of_what_was_to_be_put_together(tmp_path: Path) -> None:
-    """The power fails, or somebody ends it, while it is copied."""
+def test_a_node_does_not_start_from_an_incomplete_merge(tmp_path: Path) -> None:
+    """The copy is interrupted by a power failure or a signal."""
 
     def cut_off() -> Iterator[Entry]:
         yield from entries(SECOND, 1, 1)
@@ -103,36 +103,34 @@ def with_image(path: Path, index: int, *, log_start: int = 0, is_damaged: bool =
 
 
 @pytest.mark.parametrize(("index", "last"), [(2, 9), (2, 6), (5, 5), (7, 8)])
-def test_a_whole_image_takes_the_place_of_a_damaged_one_and_the_best_log_still_counts(
-    tmp_path: Path, index: int, last: int
-) -> None:
+def test_an_intact_image_replaces_a_corrupt_one_and_the_best_log_is_kept(tmp_path: Path, index: int, last: int) -> None:
     ends = {FIRST: (9, 1), SECOND: (1, 1)}
     one = with_image(survivor(tmp_path / "n1", 1, ends), 6, log_start=5, is_damaged=True)
     two = with_image(survivor(tmp_path / "n2", 2, ends | {FIRST: (last, 1)}), index)
     status, said = redraft("recover", "--dir", one, "--dir", two, "--to", tmp_path / "new", "--yes")
-    assert (status, f"that of {two} takes its place" in said) == (0, True), said
+    assert (status, f"the one in {two} is used" in said) == (0, True), said
     with opened(tmp_path / "new") as new:
         assert len([*new.images[FIRST].items()]) == 1
         assert [*new.entries(FIRST, Index(index))][: 9 - index] == entries(FIRST, 9, 1)[index:]
 
 
 @pytest.mark.parametrize("end", [(4, 1), (5, 2)], ids=["too short", "of another term"])
-def test_an_image_is_of_no_use_whose_log_does_not_lead_to_the_best_one(tmp_path: Path, end: tuple[int, int]) -> None:
+def test_an_image_is_unusable_if_its_log_does_not_connect_to_the_best_log(tmp_path: Path, end: tuple[int, int]) -> None:
     one = with_image(survivor(tmp_path / "n1", 1, {FIRST: (9, 3), SECOND: (1, 1)}), 6, log_start=5, is_damaged=True)
     two = with_image(survivor(tmp_path / "n2", 2, {FIRST: end, SECOND: (1, 1)}), 2)
     status, said = redraft("recover", "--dir", one, "--dir", two, "--to", tmp_path / "new", "--yes")
-    assert (status, "no other can take its place" in said) == (0, True), said
+    assert (status, "has no replacement" in said) == (0, True), said
     assert f"redraft repair {tmp_path / 'new'}" in said
 
 
-def test_a_single_survivor_with_a_damaged_image_is_warned(tmp_path: Path) -> None:
+def test_a_single_survivor_with_a_corrupt_image_gets_a_warning(tmp_path: Path) -> None:
     one = with_image(survivor(tmp_path / "n1", 1, {FIRST: (9, 1), SECOND: (1, 1)}), 6, is_damaged=True)
     status, said = redraft("recover", "--dir", one, "--yes")
-    assert (status, "Its image of shard 1 is damaged" in said) == (0, True), said
+    assert (status, "Its image of shard 1 is corrupt" in said) == (0, True), said
     assert f"redraft repair {one}" in said
 
 
-def test_a_log_that_has_all_from_its_first_entry_needs_no_image(tmp_path: Path) -> None:
+def test_a_log_that_is_complete_from_its_first_entry_needs_no_image(tmp_path: Path) -> None:
     one = with_image(survivor(tmp_path / "n1", 1, {FIRST: (9, 1), SECOND: (1, 1)}), 6, is_damaged=True)
     two = with_image(survivor(tmp_path / "n2", 2, {FIRST: (8, 1), SECOND: (1, 1)}), 6, is_damaged=True)
     status, said = redraft("recover", "--dir", one, "--dir", two, "--to", tmp_path / "new", "--yes")
@@ -142,7 +140,7 @@ def test_a_log_that_has_all_from_its_first_entry_needs_no_image(tmp_path: Path) 
 
 
 @pytest.mark.parametrize("broken", [(1,), (2,), (1, 2)])
-def test_an_image_that_cannot_be_opened_is_damaged_like_any(tmp_path: Path, broken: tuple[int, ...]) -> None:
+def test_an_image_that_cannot_be_opened_counts_as_corrupt(tmp_path: Path, broken: tuple[int, ...]) -> None:
     ends = {FIRST: (9, 1), SECOND: (1, 1)}
     one, two = (with_image(survivor(tmp_path / f"n{node}", node, ends), 6, log_start=5) for node in (1, 2))
     for node in broken:
@@ -154,5 +152,5 @@ def test_an_image_that_cannot_be_opened_is_damaged_like_any(tmp_path: Path, brok
         with opened(tmp_path / "new") as new:
             assert len([*new.images[FIRST].items()]) == 1
     else:
-        assert (status, "cannot be opened, and no other can take its place" in said) == (1, True), said
+        assert (status, "cannot be opened, and no other survivor has a substitute" in said) == (1, True), said
         assert not (tmp_path / "new").exists()

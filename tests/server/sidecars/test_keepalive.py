@@ -1,4 +1,4 @@
-"""The node's end of its pulse, where the system lacks what it would rather use."""
+"""Keepalive fallbacks on systems that lack the preferred facilities."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from redraft.server.sidecars.keepalive import _memory_file
 
 
 @pytest.mark.parametrize("has_memfd", [True, False])
-def test_the_board_needs_no_new_c_library(monkeypatch: pytest.MonkeyPatch, has_memfd: bool) -> None:
+def test_shared_memory_works_with_an_old_c_library(monkeypatch: pytest.MonkeyPatch, has_memfd: bool) -> None:
     if not has_memfd:
         monkeypatch.delattr(os, "memfd_create", raising=False)
     descriptor = _memory_file()

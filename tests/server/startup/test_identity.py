@@ -1,4 +1,4 @@
-"""Who a node is on an empty directory: it founds nothing by mistake, and what founded nothing yet may be begun anew."""
+"""Node identity on an empty directory: no accidental bootstrap, and an unfinished one can be redone."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ LIST = "1=127.0.0.1:7001,2=127.0.0.1:7002,3=127.0.0.1:7003"
 
 
 def opened(path: Path, *words: str) -> DataDirectory:
-    """As `server.app` does it."""
+    """Determine the identity as `server.app` does."""
     settings = Settings.from_command_line(["--dir", str(path), *words])
     return open_directory(settings, members_to_found(settings), "127.0.0.1:7001", Certificates(settings))
 
@@ -45,7 +45,7 @@ def path(tmp_path: Path) -> Path:
 
 def test_require_bootstrap_refuses_an_implicit_bootstrap(path: Path) -> None:
     strict = ("--cluster-secret", "s", "--require-bootstrap", "yes")
-    with pytest.raises(UserError, match="has no data: with --bootstrap this node is the first of a new cluster"):
+    with pytest.raises(UserError, match="has no data: use --bootstrap to start a new cluster"):
         identity(path, *strict)
     assert not path.exists(), "a refusal leaves nothing behind"
     founded = identity(path, *strict, "--bootstrap")
@@ -62,16 +62,16 @@ def test_an_implicit_bootstrap_with_a_secret_probes_and_warns_once(
     assert caplog.text.count("starting a new cluster") == 1
 
 
-def test_without_a_secret_a_node_alone_need_say_nothing(path: Path) -> None:
+def test_a_single_node_without_a_secret_needs_no_bootstrap_option(path: Path) -> None:
     assert identity(path, "--require-bootstrap", "yes").node_id == 1
     assert identity(path.parent / "other", "--requirepass", "p").node_id == 1
 
 
-def test_a_bootstrap_that_is_left_in_the_command_is_told_of(path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_leftover_bootstrap_option_is_reported(path: Path, caplog: pytest.LogCaptureFixture) -> None:
     first = identity(path, "--cluster-secret", "s", "--bootstrap")
     assert "--bootstrap" not in caplog.text
     assert identity(path, "--cluster-secret", "s", "--bootstrap", "yes") == first
-    assert "--bootstrap says nothing; leave it out" in caplog.text
+    assert "ignoring --bootstrap. Remove the flag" in caplog.text
 
 
 @pytest.mark.parametrize(
@@ -81,12 +81,12 @@ def test_a_bootstrap_that_is_left_in_the_command_is_told_of(path: Path, caplog: 
         ["--join", "h:1", "--initial-cluster", LIST],
     ],
 )  # fmt: skip
-def test_a_node_founds_or_joins_in_one_way(path: Path, words: list[str]) -> None:
+def test_bootstrap_and_join_options_are_mutually_exclusive(path: Path, words: list[str]) -> None:
     with pytest.raises(UserError, match="only one of them"):
         identity(path, *words)
 
 
-def test_founders_wait_for_each_other_and_one_alone_does_not(path: Path) -> None:
+def test_initial_members_wait_for_each_other_unless_there_is_only_one(path: Path) -> None:
     first = identity(path, "--cluster-secret", "s", "--initial-cluster", LIST)
     assert (first.node_id, first.first_voters, first.founding) == (1, [1, 2, 3], True)
     assert identity(path, "--initial-cluster", LIST) == first, "it goes on waiting"
@@ -94,7 +94,7 @@ def test_founders_wait_for_each_other_and_one_alone_does_not(path: Path) -> None
     assert not identity(path.parent / "one", "--initial-cluster", "1=127.0.0.1:7001").founding
 
 
-def test_who_founded_nothing_yet_may_found_by_another_list(path: Path) -> None:
+def test_an_unfinished_bootstrap_can_use_another_member_list(path: Path) -> None:
     first = identity(path, "--initial-cluster", LIST)
     with opened(path, "--initial-cluster", LIST) as directory:
         directory.remember(NodeId(2), "met")
@@ -109,8 +109,8 @@ def test_who_founded_nothing_yet_may_found_by_another_list(path: Path) -> None:
     assert identity(path, "--initial-cluster", LIST).cluster_id == "founded", "and from then on it may not"
 
 
-def test_who_founded_nothing_yet_may_join(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """So a wiped founder that the others have refused comes back, without another look into its directory."""
+def test_a_node_with_an_unfinished_bootstrap_can_join_instead(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """This lets a wiped and rejected initial member rejoin without clearing its directory again."""
     identity(path, "--initial-cluster", LIST)
 
     async def admitted(*_: Any) -> NodeIdentity:
@@ -121,14 +121,12 @@ def test_who_founded_nothing_yet_may_join(path: Path, monkeypatch: pytest.Monkey
     assert identity(path, "--join", "127.0.0.1:7002").node_id == 7
 
 
-def test_who_was_removed_from_its_cluster_does_not_run_unless_it_is_to_join_anew(
-    path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """It would take clients until it is told once more. Whoever looks after its process does not start it again."""
+def test_a_removed_node_starts_only_to_rejoin(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise it would serve clients until rejected again. Its supervisor does not restart it."""
     with opened(path) as directory:
         directory.become(structs.replace(directory.identity, removed=True))
     for words in ([], ["--join", "127.0.0.1:7002"]):
-        with pytest.raises(UserError, match="is of node 1, which was removed from its cluster: with --rejoin") as told:
+        with pytest.raises(UserError, match="node 1, which was removed from its cluster: use --rejoin") as told:
             identity(path, *words)
         assert told.value.exit_code == 0
 
@@ -151,10 +149,10 @@ def test_a_node_does_not_join_itself(path: Path) -> None:
     assert not path.exists()
 
 
-def test_a_node_that_is_asked_to_take_one_in_and_is_silent_is_asked_anew(
+def test_a_join_request_without_a_response_is_retried(
     path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Its machine may hang, or be cut off. The name of the new node is the same, so it is not taken in twice."""
+    """The target may be hung or partitioned. The retry uses the same name, so the node is admitted once."""
     asked: list[bytes] = []
 
     async def ask(_: object, *words: bytes) -> object:
@@ -173,18 +171,18 @@ def test_a_node_that_is_asked_to_take_one_in_and_is_silent_is_asked_anew(
     joined = trio.run(join.ask_to_join, settings, "10.0.0.4:1", None, clock=clock)
     assert (joined.node_id, joined.incarnation) == (4, asked[0].decode())
     assert asked == asked[:1] * 2
-    assert "10.0.0.1:1 does not answer yet: it is silent" in caplog.text
+    assert "cannot reach 10.0.0.1:1 yet: timed out" in caplog.text
 
 
 @pytest.mark.parametrize(
     ("own", "asked", "said"),
     [
         ("127.0.0.1:6379", b"10.0.0.1:6379", "this node at 127.0.0.1:6379"),
-        ("10.0.0.4:6379", b"[::1]:6379", r"the node that was asked at \[::1\]:6379"),
+        ("10.0.0.4:6379", b"[::1]:6379", r"the --join target at \[::1\]:6379"),
         ("10.0.0.4:6379", b"10.0.0.1:6379", ""),
     ],
 )
-def test_nodes_on_two_machines_are_not_looked_for_on_one(
+def test_loopback_addresses_are_rejected_in_a_multi_host_cluster(
     path: Path, monkeypatch: pytest.MonkeyPatch, own: str, asked: bytes, said: str
 ) -> None:
     """Each machine would take 127.0.0.1 for itself."""
@@ -199,14 +197,14 @@ def test_nodes_on_two_machines_are_not_looked_for_on_one(
     monkeypatch.setattr(join, "connect", connect)
     settings = Settings.from_command_line(["--dir", str(path), "--join", "10.0.0.1:6379"])
     if said:
-        with pytest.raises(UserError, match=f"other machines do not reach {said}: start it with another"):
+        with pytest.raises(UserError, match=f"other machines cannot reach {said}: list a reachable address"):
             trio.run(join.ask_to_join, settings, own, None)
     else:
         assert trio.run(join.ask_to_join, settings, own, None).node_id == 4
 
 
-def test_who_is_ended_while_it_joins_is_taken_in_once(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The cluster may have heard of it: by another name it would be refused, since its address is taken."""
+def test_a_node_killed_while_joining_is_admitted_once(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The cluster may have admitted it already, and would reject a new name for the same address."""
     asked: list[bytes] = []
     answers: list[object] = [
         KeyboardInterrupt(), GreetingError("it says: NOAUTH"), KeyboardInterrupt(), [4, b"theirs", [1], [1, b"h:1"]],
@@ -236,12 +234,12 @@ def test_who_is_ended_while_it_joins_is_taken_in_once(path: Path, monkeypatch: p
     assert not (path / "joining.json").exists(), "who has lost its data has lost its name, too"
 
 
-def test_who_gives_up_joining_says_what_it_heard_last(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_join_reports_the_last_error(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def connect(*_: object) -> Stream:
         raise ConnectionRefusedError(111, "Connection refused")
 
     monkeypatch.setattr(join, "connect", connect)
     settings = Settings.from_command_line(["--dir", str(path), "--join", "10.0.0.1:1"])
-    with pytest.raises(UserError, match=r"redraft: 10\.0\.0\.1:1 does not answer: Connection refused"):
+    with pytest.raises(UserError, match=r"redraft: cannot reach 10\.0\.0\.1:1: Connection refused"):
         trio.run(join.ask_to_join, settings, "10.0.0.4:1", None, clock=MockClock(autojump_threshold=0))
     assert not path.exists()

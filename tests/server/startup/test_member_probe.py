@@ -1,4 +1,4 @@
-"""A node that is about to found a cluster listens for members, however many clients come meanwhile."""
+"""Before bootstrapping, a node listens for existing members, however many clients connect meanwhile."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ CROWD = 300
 
 @pytest.fixture
 def listener(monkeypatch: pytest.MonkeyPatch) -> Iterator[Listener]:
-    """A port at which the node looks at all who have come, and waits for nobody."""
+    """A port whose probe checks pending connections without waiting for more."""
     monkeypatch.setattr(member_probe, "LISTEN_SECONDS", 0)
     monkeypatch.setattr(member_probe, "OVERTIME_SECONDS", 120)
     with socket.create_server(("127.0.0.1", 0), backlog=2 * CROWD) as sock:
@@ -35,28 +35,28 @@ def greeting(sender: int) -> bytes:
     return pack((b"REDRAFT", b"PEER", VERSION, b"cluster", b"%d" % sender, b"1", b"00" * 16, b"\r\n"))
 
 
-def test_other_founders_wait_and_who_has_joined_since_is_heard(listener: Listener) -> None:
+def test_initial_members_are_kept_waiting_and_later_members_are_detected(listener: Listener) -> None:
     with ExitStack() as stack:
         call(listener, stack).sendall(greeting(2))
         (heard,) = member_probe.listen_for_members([listener], 16, founders=[1, 2])
         ((founder, _),) = heard.early
         assert stack.enter_context(founder).recv(1000) == greeting(2)
         call(listener, stack).sendall(greeting(3))
-        with pytest.raises(UserError, match=r"no second cluster is founded here.*stop the nodes of the old one"):
+        with pytest.raises(UserError, match=r"refusing to bootstrap.*stop the old cluster's nodes"):
             member_probe.listen_for_members([listener], 16, founders=[1, 2])
 
 
 @pytest.mark.parametrize("maxclients", [1, 10_000])
-def test_a_member_is_heard_behind_a_crowd_of_clients(listener: Listener, maxclients: int) -> None:
+def test_a_member_is_detected_behind_many_clients(listener: Listener, maxclients: int) -> None:
     with ExitStack() as stack:
         for _ in range(CROWD):
             call(listener, stack)
         call(listener, stack).sendall(greeting(4))
-        with pytest.raises(UserError, match="no second cluster is founded here"):
+        with pytest.raises(UserError, match="refusing to bootstrap"):
             member_probe.listen_for_members([listener], maxclients)
 
 
-def test_a_crowd_leaves_the_descriptors_that_the_start_needs_and_the_first_clients_stay(listener: Listener) -> None:
+def test_the_probe_reserves_descriptors_for_startup_and_keeps_the_first_clients(listener: Listener) -> None:
     with ExitStack() as stack:
         crowd = [call(listener, stack).getsockname() for _ in range(CROWD)]
         (heard,) = member_probe.listen_for_members([listener], maxclients=16)
@@ -65,7 +65,7 @@ def test_a_crowd_leaves_the_descriptors_that_the_start_needs_and_the_first_clien
     assert [peer for _, peer in heard.early] == crowd[:16] + crowd[-member_probe.SURPLUS_CALLERS :]
 
 
-def test_callers_that_keep_coming_do_not_hold_the_start_up(listener: Listener, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_stream_of_connections_does_not_delay_startup(listener: Listener, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(member_probe, "OVERTIME_SECONDS", 0)
     with ExitStack() as stack:
         call(listener, stack)

@@ -1,4 +1,4 @@
-"""A node lets go of a shard that others hold: wholly or not at all, whenever the power fails meanwhile."""
+"""Dropping a replica is atomic under power failure."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ VOTERS = ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
 
 
 class PowerCut(BaseException):
-    """The power is gone."""
+    """A simulated power failure."""
 
 
 class Opened:
@@ -60,7 +60,7 @@ def path(tmp_path: Path) -> Path:
 
 
 def found(path: Path) -> tuple[int, int, int, ConfState, HardState]:
-    """What a start finds: the keys, what they are as of, and the log."""
+    """Return what a restart finds: the keys, the image's index and the log."""
     opened = Opened(path)
     keyspace, applied = opened.storage.load()
     log = opened.store.group(GROUP)
@@ -73,7 +73,7 @@ WHOLE = (1, 4, 6, VOTERS, HardState(Term(4), NodeId(2), Index(5)))
 GONE = (0, 0, 0, OUTSIDE, HardState(Term(4), NodeId(2), Index(0)))
 
 
-def test_its_vote_is_all_that_stays(path: Path) -> None:
+def test_only_the_vote_is_kept(path: Path) -> None:
     assert found(path) == WHOLE
     opened = Opened(path)
     opened.storage.clear()
@@ -87,10 +87,10 @@ STEPS = [("_mark", shard_storage), ("restore", LogStore), ("sync", LogStore), ("
 
 @pytest.mark.parametrize(("step", "owner"), STEPS, ids=[step for step, _ in STEPS])
 @pytest.mark.parametrize("before", [True, False])
-def test_a_power_cut_at_any_step(
+def test_a_drop_is_atomic_under_a_power_failure_at_any_step(
     path: Path, step: str, owner: Any, before: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Just before a step nothing of it is there, just behind it all of it."""
+    """Power fails either just before or just after each step."""
     do: Callable[..., Any] = getattr(owner, step)
 
     def cut(*arguments: Any, **options: Any) -> None:
@@ -109,7 +109,7 @@ def test_a_power_cut_at_any_step(
     assert found(path) == (WHOLE if step == "_mark" and before else GONE)
 
 
-def test_a_power_cut_while_the_marker_is_written(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_power_failure_while_writing_the_marker_is_safe(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The name of a new file may be durable before its bytes are."""
 
     def cut(descriptor: int) -> None:
@@ -129,7 +129,7 @@ def test_a_power_cut_while_the_marker_is_written(path: Path, monkeypatch: pytest
     assert found(path) == WHOLE
 
 
-def test_it_can_be_given_the_shard_again(path: Path) -> None:
+def test_a_dropped_replica_can_be_added_again(path: Path) -> None:
     opened = Opened(path)
     storage: DiskShardStorage = opened.storage
     storage.clear()

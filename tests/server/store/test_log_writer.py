@@ -1,4 +1,4 @@
-"""What is fsynced before anything is said of it: all by `appendfsync always`, term and vote by any."""
+"""What is fsynced before it is acknowledged: term and vote in every mode, entries with `appendfsync always`."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Member:
         self.raft = RaftNode(RaftConfig(ONE, pre_vote=False), self.store.group(FIRST_SHARD_GROUP), Index(0))
 
     def fsyncs_of_a_ready(self) -> int:
-        """Persist what is to be persisted; how many fsyncs came before it was said to be durable."""
+        """Persist pending state; return the number of fsyncs before it was reported durable."""
         before = self.persistence.fsyncs
         ready = self.raft.ready()
         self.persistence.expect_us(0)  # on a slow disk a thread does it
@@ -49,13 +49,13 @@ def member(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Member]:
     member.store.close()
 
 
-def test_a_vote_that_is_given_is_durable(member: Member) -> None:
+def test_a_granted_vote_is_durable(member: Member) -> None:
     member.raft.step(Vote(TWO, ONE, Term(5), Index(0), Term(0)))
     assert member.fsyncs_of_a_ready() == 1
     assert member.store.group(FIRST_SHARD_GROUP).hard_state.vote == TWO
 
 
-def test_a_candidacy_is_durable_and_entries_are_by_always(member: Member) -> None:
+def test_a_candidacy_is_always_synced_and_entries_only_with_fsync_always(member: Member) -> None:
     member.raft.campaign()
     assert member.fsyncs_of_a_ready() == 1
     member.raft.step(VoteReply(TWO, ONE, member.raft.term, granted=True))
@@ -66,7 +66,7 @@ def test_a_candidacy_is_durable_and_entries_are_by_always(member: Member) -> Non
     assert member.fsyncs_of_a_ready() == by_always
 
 
-def test_what_is_written_while_an_fsync_ends_is_left_to_the_next(tmp_path: Path) -> None:
+def test_a_write_during_an_fsync_waits_for_the_next_fsync(tmp_path: Path) -> None:
     member = Member(tmp_path / "log", "everysec")
     persistence, sync = member.persistence, member.store.sync
 
@@ -111,7 +111,7 @@ def test_everysec_syncs_a_second_after_a_write_although_the_node_sleeps_again(tm
     ("appendfsync", "fsync_us", "write_ms", "files"),
     [("always", 0, 0, [1]), ("everysec", 0, 0, []), ("always", 50_000, 0, []), ("always", 0, 1000, [])],
 )
-def test_a_large_entry_is_sideloaded_only_where_its_own_fsync_holds_the_node_up_little(
+def test_a_large_entry_is_sideloaded_only_if_the_extra_fsync_is_cheap(
     tmp_path: Path, appendfsync: str, fsync_us: int, write_ms: int, files: list[int]
 ) -> None:
     member = Member(tmp_path, appendfsync)

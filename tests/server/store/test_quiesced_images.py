@@ -1,4 +1,4 @@
-"""What happens to a shard whose image is closed, since the node has more of them than it keeps open."""
+"""Shards whose image is closed because of the limit on open images."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ RESTING = GroupId(FIRST_SHARD_GROUP + 1)
 
 @pytest.fixture
 def storages(tmp_path: Path) -> Iterator[list[DiskShardStorage]]:
-    """Two new shards of a node that has just started, and keeps one image open: the second one rests."""
+    """Two new shards on a fresh node that keeps one image open; the second shard's is closed."""
     directory = DataDirectory(tmp_path / "n1")
     store = LogStore(directory.log_path)
     opened = OpenImages(threading.RLock(), 1)
@@ -39,7 +39,7 @@ def storages(tmp_path: Path) -> Iterator[list[DiskShardStorage]]:
 
 
 def flush(storage: DiskShardStorage, index: int) -> None:
-    """Have a key in the image, which is of the entry `index` then."""
+    """Flush a key to the image as of entry `index`."""
     keyspace = Keyspace()
     keyspace.databases[0].put(b"k", b"%d" % index)
     writer = storage.writer()
@@ -50,7 +50,7 @@ def flush(storage: DiskShardStorage, index: int) -> None:
 
 
 def bring(storage: DiskShardStorage, source: DiskShardStorage) -> SnapshotMeta:
-    """A snapshot comes from another node, and is prepared."""
+    """Receive and prepare a snapshot."""
     IncomingFiles(storage.incoming, []).close()
     meta = source.copy_to(storage.incoming)
     storage.prepare(meta)
@@ -71,15 +71,15 @@ def test_a_snapshot_that_waits_to_be_installed_holds_no_file_open(storages: list
     assert not [file for file in Path("/proc/self/fd").iterdir() if resting.incoming in file.resolve().parents]
 
 
-def test_a_shard_that_never_had_an_image_is_let_go(storages: list[DiskShardStorage]) -> None:
+def test_a_shard_that_never_had_an_image_can_be_dropped(storages: list[DiskShardStorage]) -> None:
     storages[1].clear()
     assert storages[1].load()[1] == AppliedPoint()
 
 
-def test_a_snapshot_takes_its_place_only_once_no_copy_is_being_made(
+def test_a_snapshot_install_waits_for_a_running_copy(
     storages: list[DiskShardStorage], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A thread that copies the image for another node would open it in the middle of the exchange."""
+    """A thread that copies the image for a peer would otherwise open it during the swap."""
     source, resting = storages
     flush(resting, 3)
     flush(source, 7)

@@ -1,4 +1,4 @@
-"""What is kept of a snapshot's files: no other bytes than they have, and none of a whole file is asked for twice."""
+"""Resumed snapshot transfers produce exact files and never request a complete file twice."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def missing_of(contents: dict[str, bytes], held: list[int]) -> bytes:
 
 
 @given(attempts=st.lists(st.tuples(CONTENTS, st.integers(0, 300)), max_size=5), last=CONTENTS, piece=st.integers(1, 50))
-def test_any_attempts_that_broke_off_end_in_the_files_that_are_sent_last(
+def test_interrupted_transfers_converge_on_the_files_sent_last(
     attempts: list[tuple[dict[str, bytes], int]], last: dict[str, bytes], piece: int
 ) -> None:
     with tempfile.TemporaryDirectory() as place:
@@ -48,7 +48,7 @@ def test_any_attempts_that_broke_off_end_in_the_files_that_are_sent_last(
         assert list_files(directory) == files_of(last)
 
 
-def test_a_later_checkpoint_brings_only_what_is_new(tmp_path: Path) -> None:
+def test_a_later_checkpoint_transfers_only_new_files(tmp_path: Path) -> None:
     first = {"1.sst": b"x" * 100, "2.sst": b"y" * 100, "MANIFEST": b"old"}
     incoming = IncomingFiles(tmp_path / "incoming", files_of(first))
     incoming.write(memoryview(missing_of(first, incoming.held)[:150]))
@@ -60,7 +60,7 @@ def test_a_later_checkpoint_brings_only_what_is_new(tmp_path: Path) -> None:
     assert incoming.is_whole()
 
 
-def test_what_a_crash_left_torn_or_of_another_node_is_not_taken_for_the_file(tmp_path: Path) -> None:
+def test_torn_files_and_files_from_another_node_are_not_reused(tmp_path: Path) -> None:
     directory = tmp_path / "incoming"
     sent = {"1.sst": b"x" * 100, "2.sst": b"y" * 100}
     incoming = IncomingFiles(directory, files_of(sent))
@@ -71,7 +71,7 @@ def test_what_a_crash_left_torn_or_of_another_node_is_not_taken_for_the_file(tmp
     assert IncomingFiles(directory, files_of(of_another)).held == [0, 0]
 
 
-def test_a_beginning_that_a_crash_has_changed_is_found_out_in_the_end(tmp_path: Path) -> None:
+def test_a_prefix_corrupted_by_a_crash_is_detected_on_completion(tmp_path: Path) -> None:
     directory = tmp_path / "incoming"
     sent = {"1.sst": b"x" * 100}
     incoming = IncomingFiles(directory, files_of(sent))
@@ -80,6 +80,6 @@ def test_a_beginning_that_a_crash_has_changed_is_found_out_in_the_end(tmp_path: 
     (directory / "1.sst").write_bytes(b"\0" * 60)
     incoming = IncomingFiles(directory, files_of(sent))
     assert incoming.held == [60]
-    with pytest.raises(DamagedDataError, match="changed on its way"):
+    with pytest.raises(DamagedDataError, match="checksum mismatch"):
         incoming.write(memoryview(b"x" * 40))
     assert IncomingFiles(directory, files_of(sent)).held == [0]

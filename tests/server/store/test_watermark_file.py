@@ -1,4 +1,4 @@
-"""What is remembered of other nodes is kept by several threads, and what is kept last is the newest."""
+"""When several threads persist peer watermarks, the newest version wins."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from redraft.server.store.watermark_file import PromisesFile
 from redraft.storage.directory import DataDirectory
 
 
-def test_a_thread_that_comes_late_writes_nothing_older(tmp_path: Path) -> None:
+def test_a_late_thread_does_not_overwrite_newer_watermarks(tmp_path: Path) -> None:
     with DataDirectory(tmp_path / "data") as directory:
         file = PromisesFile(directory)
         file.newest = b"known when the thread was asked"

@@ -1,4 +1,4 @@
-"""A disk that is nearly full is told of before it stops the node."""
+"""Low disk space is reported before it stops the node."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from redraft.server.system.disk_space import DiskRoom
 
 
-def test_a_disk_that_fills_is_told_of_at_a_tenth_and_each_time_that_half_of_it_is_gone(
+def test_a_warning_is_logged_at_ten_percent_free_and_at_each_halving(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     free = 0.0
@@ -25,17 +25,17 @@ def test_a_disk_that_fills_is_told_of_at_a_tenth_and_each_time_that_half_of_it_i
         room.look()
         assert room.free_percent == free
         told += [(free, message) for message in caplog.messages]
-    nearly_full = "the disk of /data is nearly full: %s %% (%d MB) are free; a node that cannot write stops"
+    nearly_full = "the disk of /data is nearly full: %s%% (%d MB) free; the node stops if a write fails"
     assert told == [
         (9.9, nearly_full % ("9.9", 9900)),
         (4.9, nearly_full % ("4.9", 4900)),
         (2.4, nearly_full % ("2.4", 2400)),
-        (13, "the disk of /data has room again: 13.0 % are free"),
+        (13, "the disk of /data has enough space again: 13.0% free"),
         (9.9, nearly_full % ("9.9", 9900)),
     ]
 
 
-def test_a_disk_that_will_be_full_in_a_moment_is_told_of_whatever_is_free(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_rapidly_filling_disk_is_reported_regardless_of_free_space(caplog: pytest.LogCaptureFixture) -> None:
     free = [140, 120, 90, 70, 60, 60]
     left = iter(free)
 
@@ -45,11 +45,11 @@ def test_a_disk_that_will_be_full_in_a_moment_is_told_of_whatever_is_free(caplog
     room = DiskRoom("/data", stat)
     for _ in free:
         room.look()
-    soon_full = "the disk of /data will soon be full: 60.0 % (90 MB) are free; a node that cannot write stops"
-    assert caplog.messages == [soon_full, "the disk of /data has room again: 40.0 % are free"]
+    soon_full = "the disk of /data will soon be full: 60.0% (90 MB) free; the node stops if a write fails"
+    assert caplog.messages == [soon_full, "the disk of /data has enough space again: 40.0% free"]
 
 
-def test_a_disk_that_cannot_be_looked_at_is_no_reason_to_worry(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_failed_disk_query_is_ignored(caplog: pytest.LogCaptureFixture) -> None:
     def stat(_: str) -> Any:
         raise OSError(5, "Input/output error")
 

@@ -1,4 +1,4 @@
-"""A process with few file descriptors keeps what it needs of them for itself, and goes on where one is missing."""
+"""With a low file descriptor limit, the server reserves what it needs and tolerates exhaustion."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from redraft.storage.sizes import bytes_of_files
 
 
 class Limit:
-    """The process's limit of descriptors, which the test makes up."""
+    """A fake file descriptor limit."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, soft: int, hard: int) -> None:
         self.soft, self.hard = soft, hard
@@ -52,15 +52,15 @@ def test_the_soft_limit_is_raised_to_what_the_clients_need(monkeypatch: pytest.M
 
 
 @pytest.mark.parametrize("limit", [64, 256, 1024, 4096])
-def test_where_it_cannot_be_raised_maxclients_is_lowered_in_one_line(
+def test_maxclients_is_lowered_and_logged_if_the_limit_cannot_be_raised(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, limit: int
 ) -> None:
     made, settings = Limit(monkeypatch, limit, limit), Settings()
     make_room(settings, OpenImages())
     (line,) = [record.getMessage() for record in caplog.records]
     assert line == (
-        f"the limit of {limit} file descriptors (ulimit -n) leaves room for {settings.maxclients} clients:"
-        " maxclients is lowered from 10000 to that"
+        f"the limit of {limit} file descriptors (ulimit -n) allows only {settings.maxclients} clients:"
+        " maxclients is lowered from 10000"
     )
     left = limit - settings.maxclients
     assert left >= min(limit * 3 // 4, fd_limits.RESERVED + files_of_databases(made))
@@ -71,7 +71,7 @@ def test_an_http_port_has_descriptors_of_its_own() -> None:
     assert listener.MOST_CONNECTIONS + 2 * node_view.MOST_AT_ONCE < fd_limits.HTTP
 
 
-def test_maxclients_is_not_set_to_more_than_fits(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_maxclients_cannot_exceed_the_descriptor_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     limit, settings = Limit(monkeypatch, 1024, 4096), Settings(maxclients=100)
     make_room(settings, OpenImages())
     settings.set_many([(b"maxclients", b"1000")])
@@ -87,7 +87,7 @@ def test_maxclients_is_not_set_to_more_than_fits(monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.parametrize("hard", [1024, 4096, 12_000, 1 << 20])
-def test_open_images_take_only_what_clients_leave(monkeypatch: pytest.MonkeyPatch, hard: int) -> None:
+def test_open_images_use_only_descriptors_not_needed_for_clients(monkeypatch: pytest.MonkeyPatch, hard: int) -> None:
     limit, settings, images = Limit(monkeypatch, 1024, hard), Settings(), OpenImages()
     make_room(settings, images)
     others = settings.maxclients + fd_limits.RESERVED + most_open_files(limit.soft)
@@ -104,7 +104,7 @@ def test_fewer_clients_leave_room_for_more_images(monkeypatch: pytest.MonkeyPatc
     assert images.most == few + 50
 
 
-def test_memory_is_looked_at_without_a_descriptor_more(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reading_memory_usage_needs_no_new_descriptor(monkeypatch: pytest.MonkeyPatch) -> None:
     none: Any = None
     process = SystemProcess(Settings(), [], none, none, 0)
 
@@ -118,7 +118,7 @@ def test_memory_is_looked_at_without_a_descriptor_more(monkeypatch: pytest.Monke
     assert process.rss_bytes() == before
 
 
-def test_sizes_of_files_that_are_gone_are_nobodys_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_measuring_deleted_files_does_not_crash(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("a", "b"):
         (tmp_path / name).write_bytes(b"12345")
     assert bytes_of_files(tmp_path) == 10
@@ -129,7 +129,7 @@ def test_sizes_of_files_that_are_gone_are_nobodys_end(tmp_path: Path, monkeypatc
     assert bytes_of_files(tmp_path) == 5
 
 
-def test_a_log_that_cannot_be_rotated_goes_on_in_the_file_that_there_is(
+def test_logging_continues_in_the_current_file_if_rotation_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: object) -> None:
@@ -143,8 +143,8 @@ def test_a_log_that_cannot_be_rotated_goes_on_in_the_file_that_there_is(
             log.warning("line %d, long enough for several files", number)
     lines = path.read_text().splitlines()
     assert [line for line in lines if "long enough" in line] == [
-        line for line in lines if "cannot be begun" not in line
+        line for line in lines if "could not rotate" not in line
     ]
     assert sum("long enough" in line for line in lines) >= 9
-    assert sum("a new log file cannot be begun" in line for line in lines) <= 1
+    assert sum("could not rotate the log file" in line for line in lines) <= 1
     assert logging.getLogger("redraft").propagate, "what is logged afterwards goes where it went before"

@@ -1,4 +1,4 @@
-"""What is young is collected, but while data are read (see `redraft.server.system.gc_control`)."""
+"""Young objects are collected, except while data is loading (see `redraft.server.system.gc_control`)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from redraft.server.system import gc_control
 
 
 class Cycle:
-    """Holds itself."""
+    """An object in a reference cycle."""
 
     def __init__(self) -> None:
         self.itself = self
@@ -33,7 +33,7 @@ def test_young_garbage_is_collected() -> None:
     assert found() is None
 
 
-def test_nothing_is_looked_at_while_data_are_read_nor_are_they_later() -> None:
+def test_loaded_data_is_not_scanned_during_or_after_loading() -> None:
     with gc_control.none_collected():
         read = weakref.ref(Cycle())
         with gc_control.none_collected():

@@ -1,4 +1,4 @@
-"""systemd is told when a server is ready, that it lives, and that it stops."""
+"""Readiness, watchdog and stopping notifications to systemd."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from redraft.server.system import sd_notify
 PATIENCE_SECONDS = 60
 
 
-def test_a_server_tells_how_it_is(tmp_path: Path) -> None:
+def test_a_server_notifies_systemd_of_its_state(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify:
         notify.bind(str(tmp_path / "notify"))
         notify.settimeout(PATIENCE_SECONDS)
@@ -29,7 +29,7 @@ def test_a_server_tells_how_it_is(tmp_path: Path) -> None:
         assert server.wait(PATIENCE_SECONDS) == 0
 
 
-def test_nobody_is_told_where_nobody_listens(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_notifications_are_skipped_without_a_listener(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "nothing"))
     sd_notify.tell("READY=1")
     monkeypatch.delenv("NOTIFY_SOCKET")

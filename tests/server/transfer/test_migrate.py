@@ -1,4 +1,4 @@
-"""MIGRATE's carrier: what clients do while keys are on their way, and connections that are kept for a while."""
+"""The MIGRATE worker: concurrent client writes and connection reuse."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def asked(client: world.Client, commands: Sequence[Words]) -> list[Any]:
 
 
 class Source(Client):
-    """The carrier's connection to its own node."""
+    """The worker's connection to its own node."""
 
     def __init__(self, client: world.Client) -> None:
         self._client = client
@@ -38,7 +38,7 @@ class Source(Client):
 
 
 class Carrier(Migrations):
-    """It brings keys to another world; behind the first, `meanwhile` is executed here."""
+    """Migrates keys to another test node, and runs `meanwhile` on the source after the first."""
 
     def __init__(self, here: world.Client, there: world.Client, meanwhile: str, *, breaks: bool) -> None:
         super().__init__(cast(Reactor, None), lambda task: None)
@@ -60,7 +60,7 @@ class Carrier(Migrations):
     ["SET text new", "EXPIRE text 1000", "XADD stream 2-1 a b", "XGROUP CREATE stream other 0", "XACK stream group 1-1",
      "XSETID stream 9-9", "XCLAIM stream group new 0 1-1"],
 )  # fmt: skip
-def test_what_clients_write_while_keys_are_moved_is_not_lost(write: str, breaks: bool) -> None:
+def test_writes_during_migrate_are_not_lost(write: str, breaks: bool) -> None:
     here, there = world.World(), world.World()
     other, target = here.connect(), there.connect()
     made = "SET text old", "XADD stream 1-1 a b", "XGROUP CREATE stream group 0"
@@ -82,7 +82,7 @@ def test_what_clients_write_while_keys_are_moved_is_not_lost(write: str, breaks:
     assert holder(f"TTL {key}") == expected(f"TTL {key}")
 
 
-def test_a_connection_is_used_again_and_goes_when_nobody_uses_it() -> None:
+def test_a_connection_is_reused_and_closed_when_idle() -> None:
     async def keep_for_a_while() -> None:
         kept, place = KeptClients(), ("target", 1)
         ends = [socket.socketpair() for _ in range(2)]

@@ -1,4 +1,4 @@
-"""SYNC and REDRAFT EXPORT: copies leave nothing behind, whoever breaks off, and hold up nobody."""
+"""SYNC and REDRAFT EXPORT block no client and leave no temporary files, even if interrupted."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ PATIENCE_SECONDS = 30
 
 
 def copies(server: Server) -> list[str]:
-    """The directories of copies that are there."""
+    """Return the temporary directories of RDB transfers."""
     return [path.name for path in server.directory.glob("**/copy-*")]
 
 
 def asking(server: Server, *, filter_only: bytes | None = None) -> socket.socket:
-    """A client that has said SYNC, perhaps after it has said what it wants, and is sent a copy."""
+    """A client that has sent SYNC, optionally after a filter, and is receiving an RDB file."""
     client = socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS)
     if filter_only is not None:
         client.sendall(b'REPLCONF rdb-filter-only "%s"\r\n' % filter_only)
@@ -32,7 +32,7 @@ def asking(server: Server, *, filter_only: bytes | None = None) -> socket.socket
 
 
 def received(client: socket.socket) -> bytes:
-    """A whole copy."""
+    """Read a complete RDB transfer."""
     data = b""
     while not (b"\r\n" in data and data.count(data[: data.index(b"\r\n")]) > 1):
         data += client.recv(1 << 16)
@@ -42,11 +42,11 @@ def received(client: socket.socket) -> bytes:
 
 
 def names(copy: bytes) -> list[bytes]:
-    """The keys of a file of RDB."""
+    """Return the keys in an RDB file."""
     return sorted(record.name for record in FileReader(io.BytesIO(copy).read, 0).records() if isinstance(record, Key))
 
 
-def test_who_says_sync_is_sent_everything_and_may_go_on(server: Server) -> None:
+def test_sync_sends_all_data_and_leaves_the_connection_usable(server: Server) -> None:
     connection = Connection(server.port)
     connection("MSET", "a", 1, "b", 2)
     connection("SELECT", 1)
@@ -60,7 +60,7 @@ def test_who_says_sync_is_sent_everything_and_may_go_on(server: Server) -> None:
 
 
 @pytest.mark.parametrize(("wanted", "count"), [(b"functions", 1), (b"", 0)])
-def test_a_copy_has_what_was_asked_for(server: Server, wanted: bytes, count: int) -> None:
+def test_the_rdb_contains_only_what_was_requested(server: Server, wanted: bytes, count: int) -> None:
     """`redis-cli --functions-rdb` wants functions, `redis-cli --replica` nothing."""
     connection = Connection(server.port)
     connection("SET", "k", "v")
@@ -70,8 +70,8 @@ def test_a_copy_has_what_was_asked_for(server: Server, wanted: bytes, count: int
     assert copy.count(b"name=lib") == count
 
 
-def test_tools_that_say_psync_are_sent_a_copy_and_replicas_nothing(server: Server) -> None:
-    """A Redis that got one would take it for the present, for ever."""
+def test_psync_serves_tools_and_rejects_replicas(server: Server) -> None:
+    """A Redis replica would treat the snapshot as current forever."""
     connection = Connection(server.port)
     connection("SET", "k", "v")
     assert connection("REPLCONF", "listening-port", 1, "capa", "eof") == b"OK"
@@ -87,10 +87,10 @@ def test_tools_that_say_psync_are_sent_a_copy_and_replicas_nothing(server: Serve
         assert b"k" in names(copy.removesuffix(mark))
     assert connection("REPLCONF", "capa", "eof", "capa", "psync2") == b"OK"
     for words in (("PSYNC", "?", "-1"), ("SYNC",)):
-        assert str(connection(*words)).startswith("NOMASTERLINK a copy can be had here, but no changes follow it")
+        assert str(connection(*words)).startswith("NOMASTERLINK Redis replicas are not supported")
 
 
-def test_a_client_that_hangs_up_leaves_no_copy_behind(server: Server) -> None:
+def test_a_disconnect_leaves_no_temporary_files(server: Server) -> None:
     connection = Connection(server.port)
     connection.pipeline([(b"SET", b"key:%d" % number, b"x" * 10_000) for number in range(3000)])
     leaving = asking(server)
@@ -103,7 +103,7 @@ def test_a_client_that_hangs_up_leaves_no_copy_behind(server: Server) -> None:
         time.sleep(0.01)
 
 
-def test_what_a_killed_node_was_sending_goes_at_its_next_start(start: Callable[..., Server]) -> None:
+def test_transfer_files_left_by_a_crash_are_removed_at_startup(start: Callable[..., Server]) -> None:
     server = start()
     connection = Connection(server.port)
     connection.pipeline([(b"SET", b"key:%d" % number, b"x" * 10_000) for number in range(3000)])
@@ -114,10 +114,10 @@ def test_what_a_killed_node_was_sending_goes_at_its_next_start(start: Callable[.
     assert copies(start()) == []
 
 
-def test_what_is_no_copy_is_refused(server: Server) -> None:
+def test_invalid_requests_are_rejected(server: Server) -> None:
     connection = Connection(server.port)
     for words, sentence in (
-        (("REDRAFT", "EXPORT", 2), "the shards are 1 to 1"),
+        (("REDRAFT", "EXPORT", 2), "shard must be between 1 and 1"),
         (("REPLCONF", "ack", 5), "Unrecognized REPLCONF option: ack"),
         (("REPLCONF", "rdb-filter-only", "keys"), "Unsupported rdb-filter-only option: keys"),
         (("REPLCONF", "capa"), "syntax error"),

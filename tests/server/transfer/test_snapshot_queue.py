@@ -1,4 +1,4 @@
-"""A node sends a few snapshots at a time. The others wait, fairly, and hold nothing meanwhile."""
+"""A node sends a few snapshots at a time. The rest queue fairly and hold no resources."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from redraft.server.transfer import snapshots
 from redraft.server.transfer.snapshot_queue import AGAIN_SECONDS, INSTALL_SECONDS, MOST_AT_ONCE, SnapshotQueue
 
 SECONDS = 10
-"""How long it takes to bring a snapshot."""
+"""The duration of a snapshot transfer."""
 
 
 class Sender:
@@ -77,7 +77,7 @@ async def test_a_node_that_lacks_400_shards_gets_them_one_after_the_other(autoju
     assert not any(side.flusher.needed_behind for side in sender.sides)
 
 
-async def test_many_nodes_take_turns_at_a_few_places(autojump_clock: MockClock) -> None:
+async def test_many_nodes_share_a_few_concurrent_transfers_fairly(autojump_clock: MockClock) -> None:
     sender = Sender(5, 2 * MOST_AT_ONCE)
     async with trio.open_nursery() as nursery:
         await sender.want_all(nursery)
@@ -94,7 +94,7 @@ async def test_nodes_that_stall_do_not_hold_up_the_others(autojump_clock: MockCl
     assert sender.begun == [(1, peer) for peer in stalled] + [(group, well) for group in range(1, 21)]
 
 
-async def test_no_image_is_copied_for_a_node_that_is_not_reached(autojump_clock: MockClock) -> None:
+async def test_no_image_is_copied_for_an_unreachable_node(autojump_clock: MockClock) -> None:
     sender = Sender(20, 1)
     sender.unlinked = {2}
     async with trio.open_nursery() as nursery:
@@ -103,7 +103,7 @@ async def test_no_image_is_copied_for_a_node_that_is_not_reached(autojump_clock:
     assert trio.current_time() < 2 * AGAIN_SECONDS
 
 
-async def test_raft_hears_of_a_snapshot_that_failed_and_the_next_goes_on(autojump_clock: MockClock) -> None:
+async def test_a_failed_snapshot_is_reported_to_raft_and_the_next_one_starts(autojump_clock: MockClock) -> None:
     sender = Sender(2, 1)
     sender.refusing = {2}
     async with trio.open_nursery() as nursery:
@@ -120,7 +120,7 @@ async def test_raft_hears_of_a_snapshot_that_failed_and_the_next_goes_on(autojum
     ],
     ids=["another leads", "the member is removed", "the link broke"],
 )
-async def test_a_snapshot_that_is_not_wanted_when_its_turn_comes_is_dropped(
+async def test_a_queued_snapshot_that_is_no_longer_needed_is_dropped(
     autojump_clock: MockClock, change: Callable[[Any], None]
 ) -> None:
     sender = Sender(3, 1)
@@ -130,7 +130,7 @@ async def test_a_snapshot_that_is_not_wanted_when_its_turn_comes_is_dropped(
     assert (sender.begun, sender.failed) == ([(1, 2), (3, 2)], [])
 
 
-async def test_a_node_that_takes_no_bytes_any_more_loses_its_place(autojump_clock: MockClock, tmp_path: Path) -> None:
+async def test_a_stalled_receiver_loses_its_transfer_slot(autojump_clock: MockClock, tmp_path: Path) -> None:
     class Stalling:
         async def send_all(self, data: bytes) -> None:
             if data == b"records":

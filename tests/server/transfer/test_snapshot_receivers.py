@@ -1,4 +1,4 @@
-"""Snapshots that come in: files of two nodes never mix, and what came before a link broke is not sent again."""
+"""Receiving snapshots: files from two senders never mix, and a transfer resumes after a link failure."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from redraft.server.transfer.snapshots import Contents, Place, SnapshotReceiver
 
 
 class Disk:
-    """Stands in for the shard's storage: a directory, and what was prepared from it."""
+    """Fake shard storage: a directory and the snapshots prepared from it."""
 
     def __init__(self, directory: Path) -> None:
         self.incoming = directory
@@ -50,7 +50,7 @@ class Session:
 
 
 class Receiver:
-    """A node that receives, and the jobs that it was to run in a thread."""
+    """A receiving node and its queued background jobs."""
 
     def __init__(self, directory: Path) -> None:
         self.jobs: list[tuple[Callable[[], None], Callable[[], None]]] = []
@@ -92,7 +92,7 @@ def begin(receiver: Receiver, node: int, first: bytes) -> tuple[SnapshotReceiver
     return link, session
 
 
-def test_the_newest_snapshot_takes_the_place_of_one_that_is_on_its_way(receiver: Receiver) -> None:
+def test_the_newest_snapshot_replaces_one_in_transit(receiver: Receiver) -> None:
     old, _ = begin(receiver, 1, head(10, b"x" * 100))
     receiver.run_jobs()
     old.receive(b"x" * 50)
@@ -100,7 +100,7 @@ def test_the_newest_snapshot_takes_the_place_of_one_that_is_on_its_way(receiver:
     receiver.run_jobs()
     assert session.answers == [[0]]
     new.receive(b"y" * 50)
-    with pytest.raises(FrameError, match="another snapshot has taken its place"):
+    with pytest.raises(FrameError, match="superseded by a newer snapshot"):
         old.receive(b"x" * 50)
     new.receive(b"y" * 50)
     receiver.run_jobs()
@@ -108,24 +108,24 @@ def test_the_newest_snapshot_takes_the_place_of_one_that_is_on_its_way(receiver:
     assert receiver.node.prepared_snapshot == 20
 
 
-def test_a_snapshot_of_another_shard_is_refused_and_takes_no_place(receiver: Receiver) -> None:
+def test_a_snapshot_of_another_shard_is_rejected_and_replaces_nothing(receiver: Receiver) -> None:
     first, session = begin(receiver, 1, head(10, b"x" * 100))
     receiver.run_jobs()
     _, refused = begin(receiver, 2, head(20, b"y" * 100, GroupId(7)))
-    assert [*map(str, refused.answers)] == ["ERR shard 7 is not here"]
+    assert [*map(str, refused.answers)] == ["ERR shard 7 is unknown on this node"]
     first.receive(b"x" * 100)
     receiver.run_jobs()
     assert session.answers == [[0], OK]
 
 
-def test_what_is_being_read_or_installed_is_not_replaced(receiver: Receiver) -> None:
+def test_a_snapshot_being_read_or_installed_is_not_replaced(receiver: Receiver) -> None:
     first, session = begin(receiver, 1, head(10, b"x" * 100))
     with pytest.raises(FrameError, match="another snapshot is being read"):
         begin(receiver, 2, head(20, b"y" * 100))
     receiver.run_jobs()
     assert not receiver.node.reads_snapshot
     first.receive(b"x" * 100)
-    assert receiver.node.reads_snapshot  # so that the shard is not let go of meanwhile
+    assert receiver.node.reads_snapshot  # so that the replica is not dropped meanwhile
     with pytest.raises(FrameError, match="another snapshot is being read"):
         begin(receiver, 2, head(20, b"y" * 100))
     receiver.run_jobs()
@@ -143,7 +143,7 @@ def test_what_is_being_read_or_installed_is_not_replaced(receiver: Receiver) -> 
     assert receiver.node.prepared_snapshot == 20
 
 
-def test_a_link_that_broke_is_followed_by_one_that_brings_the_rest(receiver: Receiver) -> None:
+def test_a_transfer_resumes_on_a_new_link(receiver: Receiver) -> None:
     data = bytes(range(100))
     first, _ = begin(receiver, 1, head(10, data))
     receiver.run_jobs()
@@ -161,7 +161,7 @@ def test_a_link_that_broke_is_followed_by_one_that_brings_the_rest(receiver: Rec
     assert receiver.place.prepared == [(10, data), (11, data)]
 
 
-def test_a_snapshot_whose_sender_has_gone_while_it_was_read_takes_no_memory(receiver: Receiver) -> None:
+def test_a_snapshot_is_freed_if_its_sender_disconnects_during_loading(receiver: Receiver) -> None:
     link, session = begin(receiver, 1, head(10, b"x" * 100))
     receiver.run_jobs()
     link.receive(b"x" * 100)
@@ -172,13 +172,13 @@ def test_a_snapshot_whose_sender_has_gone_while_it_was_read_takes_no_memory(rece
     assert receiver.place.let_go_of == [(10, b"x" * 100)]
 
 
-def test_what_is_left_of_a_snapshot_goes_when_the_node_follows_by_its_log(receiver: Receiver) -> None:
+def test_a_partial_snapshot_is_deleted_once_the_node_catches_up_from_the_log(receiver: Receiver) -> None:
     link, session = begin(receiver, 1, head(10, b"x" * 100))
     receiver.run_jobs()
     link.receive(b"x" * 50)
     receiver.beside.tidy()
     receiver.run_jobs()
-    assert (receiver.place.incoming / "a").exists()  # it is still coming
+    assert (receiver.place.incoming / "a").exists()  # still in transit
     session.closed = True
     link.close()
     receiver.beside.tidy()
@@ -186,7 +186,7 @@ def test_what_is_left_of_a_snapshot_goes_when_the_node_follows_by_its_log(receiv
     assert [path.name for path in receiver.place.incoming.parent.iterdir()] == ["incoming.files"]  # a few bytes
 
 
-def test_a_snapshot_that_was_not_installed_goes_when_its_entry_was_applied(receiver: Receiver) -> None:
+def test_an_uninstalled_snapshot_is_deleted_once_its_index_is_applied(receiver: Receiver) -> None:
     link, _ = begin(receiver, 1, head(10, b"x" * 100))
     receiver.run_jobs()
     link.receive(b"x" * 100)
@@ -203,23 +203,23 @@ def test_a_snapshot_that_was_not_installed_goes_when_its_entry_was_applied(recei
 
 
 def test_bytes_that_were_not_asked_for_are_refused(receiver: Receiver) -> None:
-    with pytest.raises(FrameError, match="bytes that were not asked for"):
+    with pytest.raises(FrameError, match="unexpected snapshot data"):
         begin(receiver, 1, head(10, b"x" * 100) + b"x" * 10)
     link, _ = begin(receiver, 1, head(10, b"x" * 100))
-    with pytest.raises(FrameError, match="bytes that were not asked for"):
+    with pytest.raises(FrameError, match="unexpected snapshot data"):
         link.receive(b"x")
     receiver.run_jobs()
     link, _ = begin(receiver, 1, head(10, b"x" * 100))
     receiver.run_jobs()
-    with pytest.raises(FrameError, match="more bytes than the snapshot has"):
+    with pytest.raises(FrameError, match="received more bytes than the snapshot has"):
         link.receive(b"x" * 101)
 
 
-def test_files_that_were_changed_on_their_way_are_sent_anew(receiver: Receiver) -> None:
+def test_files_corrupted_in_transit_are_resent(receiver: Receiver) -> None:
     data = bytes(range(100))
     first, _ = begin(receiver, 1, head(10, data))
     receiver.run_jobs()
-    with pytest.raises(FrameError, match="the file a was changed on its way"):
+    with pytest.raises(FrameError, match="checksum mismatch in the received file a"):
         first.receive(b"?" * 100)
     _, session = begin(receiver, 1, head(10, data))
     receiver.run_jobs()

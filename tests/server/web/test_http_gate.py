@@ -1,4 +1,4 @@
-"""Who is let in at the HTTP port."""
+"""Access control on the HTTP port."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ BASIC = "Basic " + base64.b64encode(b"default:secret").decode()
 
 
 class Door:
-    """What the gate asks of the node."""
+    """A stub with the parts of the node that access control uses."""
 
     def __init__(self, password: bytes, protected_mode: bool = True) -> None:
         self._password = password
@@ -34,7 +34,7 @@ class Door:
 async def status(
     door: Door, method: str = "GET", path: str = "/status", host: str = NEAR, name: str = "127.0.0.1:80", **headers: str
 ) -> int:
-    """What a request is answered, 200 if it comes through. `name` is how its client calls the node."""
+    """Return a request's status, 200 if it is admitted. `name` is the host name that the client uses."""
     found = []
 
     async def send(message: Any) -> None:
@@ -47,7 +47,7 @@ async def status(
     return int(found[0])
 
 
-async def test_without_a_password_only_this_machine_is_let_in() -> None:
+async def test_without_a_password_only_loopback_clients_are_admitted() -> None:
     assert await status(Door(b"")) == 200
     assert await status(Door(b""), host=FAR) == 403
     assert await status(Door(b""), host=FAR, path="/livez") == 403
@@ -70,7 +70,7 @@ async def test_without_a_password_only_this_machine_is_let_in() -> None:
         ("", 401),
     ],
 )
-async def test_a_password_is_asked_for(header: str, answer: int) -> None:
+async def test_a_configured_password_is_required(header: str, answer: int) -> None:
     assert await status(Door(b"secret"), host=FAR, authorization=header) == answer
 
 
@@ -84,12 +84,12 @@ async def test_a_load_balancer_needs_no_password() -> None:
     ("name", "answer"),
     [("localhost", 200), ("localhost:8080", 200), ("[::1]:8080", 200), ("evil.example", 403), ("", 403), ("[", 403)],
 )
-async def test_a_name_that_was_made_to_lead_here_does_not_help_a_web_page(name: str, answer: int) -> None:
+async def test_dns_rebinding_is_rejected(name: str, answer: int) -> None:
     assert await status(Door(b""), name=name) == answer
     assert await status(Door(b"", protected_mode=False), name=name) == 200
 
 
-async def test_a_page_of_another_site_changes_nothing() -> None:
+async def test_cross_origin_writes_are_rejected() -> None:
     assert await status(Door(b""), "PUT", origin="http://127.0.0.1:80") == 200
     assert await status(Door(b""), "PUT") == 200
     for origin in ("http://evil.example", "http://127.0.0.1:81", "null", "http://["):

@@ -1,4 +1,4 @@
-"""Keys by HTTP."""
+"""The HTTP key API."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ async def house(request: pytest.FixtureRequest, nursery: trio.Nursery) -> HttpHo
     return house
 
 
-async def test_keys_and_values_are_any_bytes(house: HttpHouse) -> None:
+async def test_keys_and_values_are_binary_safe(house: HttpHouse) -> None:
     path = "/kv/" + quote(BINARY, safe="")
     assert (await house.ask("GET", path)).status == 404
     assert (await house.ask("PUT", path, BINARY)).status == 204
@@ -52,7 +52,7 @@ async def test_only_an_absent_key_is_written_with_nx(house: HttpHouse) -> None:
     assert (await house.ask("GET", "/kv/a")).body == b"1"
 
 
-async def test_a_write_may_depend_on_the_value(house: HttpHouse) -> None:
+async def test_a_write_can_be_conditional_on_the_value(house: HttpHouse) -> None:
     etag = (await house.ask("PUT", "/kv/a", b"1")).headers["etag"]
     assert (await house.ask("GET", "/kv/a")).headers["etag"] == etag
     assert (await house.ask("GET", "/kv/a", If_None_Match=etag)).status == 304
@@ -72,7 +72,7 @@ async def test_a_key_of_another_type_is_a_conflict(house: HttpHouse) -> None:
 
 
 async def listed(house: HttpHouse, query: str) -> list[bytes]:
-    """All keys of a list, page by page."""
+    """Collect all keys of a paginated listing."""
     found: list[bytes] = []
     start = 0
     while start is not None:
@@ -117,7 +117,7 @@ async def test_a_batch_is_written_in_order(house: HttpHouse) -> None:
     assert client("EXISTS", "a") == 1
 
 
-async def test_a_body_that_is_too_large_is_refused_in_words(house: HttpHouse, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_oversized_body_is_rejected_with_a_reason(house: HttpHouse, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node_view, "MOST_BODY_BYTES", 1 << 20)
     assert (await house.ask("PUT", "/kv/a", bytes(1 << 20))).status == 204
     assert (await house.ask("PUT", "/kv/a", bytes(8 << 20))).status == 413
@@ -126,14 +126,14 @@ async def test_a_body_that_is_too_large_is_refused_in_words(house: HttpHouse, mo
     assert (await house.ask("GET", "/kv/a")).status == 422
 
 
-async def test_members_are_told_and_removed(house: HttpHouse) -> None:
+async def test_members_can_be_listed_and_removed(house: HttpHouse) -> None:
     assert [member["id"] for member in (await house.ask("GET", "/members")).json] == [1]
     assert (await house.ask("DELETE", "/members/x")).status == 404
     answer = await house.ask("DELETE", "/members/7")
     assert (answer.status, answer.json["detail"]) == (409, "node 7 is not a member")
 
 
-async def test_a_client_may_be_sent_to_the_leader(house: HttpHouse, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_client_can_be_redirected_to_the_leader(house: HttpHouse, monkeypatch: pytest.MonkeyPatch) -> None:
     port, members = house.http.port, house.world.node.members
     assert (await house.ask("PUT", "/kv/a?redirect=1", b"v")).status == 204
     for side in house.world.node.sides:

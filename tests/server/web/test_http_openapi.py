@@ -1,4 +1,4 @@
-"""The description of the HTTP port for programs."""
+"""The OpenAPI description of the HTTP API."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from redraft.http.application import routes
 from redraft.http.openapi import PATHS
 
 
-def test_it_has_all_routes_and_no_others() -> None:
+def test_the_description_lists_exactly_the_existing_routes() -> None:
     there = set()
     for route in routes(None):  # type: ignore[arg-type]
         assert isinstance(route, Route)
         if not route.include_in_schema:
-            continue  # a page for people
+            continue  # an HTML page
         path = route.path.replace("{key:key}", "{key}")
         there |= {(path, method.lower()) for method in route.methods or () if method != "HEAD"}
     there |= {("/kv/batch", method) for method in ("get", "put", "delete")}  # a key's route

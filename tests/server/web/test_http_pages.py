@@ -62,7 +62,7 @@ async def test_overview_shows_health_clients_and_errors(house: HttpHouse) -> Non
     page = Page(await house.ask("GET", "/"))
     assert "Healthy: single node; all 4 shards have a leader." in page.text
     assert "leads 4 of 4" in page.text
-    assert "no other was known" in page.text
+    assert "no previous leader known" in page.text
     assert "No error replies." in page.text
     client = house.world.connect()
     client("HSET", "odd")
@@ -71,7 +71,7 @@ async def test_overview_shows_health_clients_and_errors(house: HttpHouse) -> Non
     assert "ERR 1" in shown
     assert "<worker> client|setname" in shown
     house.world.node.wall_clocks.is_wrong = True
-    assert "the clock of this node is wrong" in Page(await house.ask("GET", "/")).text
+    assert "this node's clock is out of sync" in Page(await house.ask("GET", "/")).text
 
 
 async def test_event_stream_sends_panels_named_after_page_elements(house: HttpHouse) -> None:

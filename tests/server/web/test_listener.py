@@ -38,7 +38,7 @@ async def house(nursery: trio.Nursery) -> HttpHouse:
     return house
 
 
-async def test_a_node_says_whether_it_is_ready(house: HttpHouse) -> None:
+async def test_a_node_reports_its_readiness(house: HttpHouse) -> None:
     assert (await house.ask("GET", "/livez")).body == b"ok\n"
     assert (await house.ask("GET", "/readyz")).body == b"ok\n"
     house.world.node.loading = True
@@ -48,7 +48,7 @@ async def test_a_node_says_whether_it_is_ready(house: HttpHouse) -> None:
     assert (await house.ask("GET", "/livez")).status == 200
 
 
-async def test_the_status_is_what_the_commands_tell(house: HttpHouse) -> None:
+async def test_the_status_matches_the_command_replies(house: HttpHouse) -> None:
     found = (await house.ask("GET", "/status")).json
     assert found["ready"] is True
     assert found["node"]["role"] == "leader"
@@ -84,7 +84,7 @@ async def test_prometheus_reads_the_metrics(
     assert [each.value for each in took if each.name.endswith("_count") or each.labels.get("le") == "+Inf"] == [2, 2]
 
 
-async def test_errors_are_problems(house: HttpHouse) -> None:
+async def test_errors_are_returned_as_problem_details(house: HttpHouse) -> None:
     for method, path, status in (("GET", "/nothing", 404), ("POST", "/status", 405)):
         answer = await house.ask(method, path)
         assert (answer.status, answer.json["status"]) == (status, status)
@@ -92,7 +92,7 @@ async def test_errors_are_problems(house: HttpHouse) -> None:
     assert {*(await house.ask("POST", "/kv/a")).headers["allow"].split(", ")} == {"GET", "HEAD", "PUT", "DELETE"}
 
 
-async def test_the_password_is_that_of_redis_clients(house: HttpHouse) -> None:
+async def test_http_uses_the_redis_password(house: HttpHouse) -> None:
     node = house.world.node
     node.settings.set_many([(b"requirepass", b"secret")])
     assert (await house.ask("GET", "/status")).status == 401
@@ -102,7 +102,7 @@ async def test_the_password_is_that_of_redis_clients(house: HttpHouse) -> None:
 
 
 async def ask_by_http_2(house: HttpHouse) -> None:
-    """Get `/livez`; nothing is left of the client either."""
+    """Request `/livez` without leaving client objects behind."""
     stream, client = await silent(house), H2Connection()
     client.initiate_connection()
     names = {":method": "GET", ":path": "/livez", ":scheme": "http", ":authority": "localhost"}
@@ -116,9 +116,9 @@ async def ask_by_http_2(house: HttpHouse) -> None:
     vars(client).clear()
 
 
-async def test_nothing_is_left_of_a_connection_that_is_closed(house: HttpHouse) -> None:
-    """Old garbage is not collected in a server, so it must not come to be."""
-    house.http._config.keep_alive_timeout = 2.0  # a connection that is closed may be noticed no sooner
+async def test_a_closed_connection_is_freed(house: HttpHouse) -> None:
+    """The server does not collect old objects, so connections must not leave reference cycles."""
+    house.http._config.keep_alive_timeout = 2.0  # detecting a closed connection may take this long
     await house.ask("GET", "/")
     await ask_by_http_2(house)
     await house.until(lambda: not house.http.connections)
@@ -141,11 +141,11 @@ async def test_nothing_is_left_of_a_connection_that_is_closed(house: HttpHouse) 
 
 @pytest.fixture(autouse=True)
 def often(monkeypatch: pytest.MonkeyPatch) -> None:
-    """No test has told of a fault yet."""
+    """Reset the throttle on error logging."""
     monkeypatch.setattr(listener, "_often", Often(time.monotonic_ns))
 
 
-async def test_a_fault_is_told_and_the_next_request_is_served(
+async def test_an_internal_error_is_reported_and_the_next_request_is_served(
     house: HttpHouse, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def fail(view: NodeView) -> str:
@@ -160,7 +160,7 @@ async def test_a_fault_is_told_and_the_next_request_is_served(
     assert caplog.text.count("RuntimeError: a bug") == 1
 
 
-async def test_nothing_is_left_of_a_connection_by_https(nursery: trio.Nursery, tmp_path: Path) -> None:
+async def test_a_closed_https_connection_is_freed(nursery: trio.Nursery, tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     certificate, key = authority.issue("node")
     house = HttpHouse(World(), http_tls=True, tls_auth_clients="no", tls_cert_file=certificate, tls_key_file=key)
@@ -187,7 +187,7 @@ async def test_nothing_is_left_of_a_connection_by_https(nursery: trio.Nursery, t
         gc.enable()
 
 
-async def test_the_node_goes_on_whatever_fails(
+async def test_the_node_survives_any_http_failure(
     monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, caplog: pytest.LogCaptureFixture
 ) -> None:
     faults = ["a bug"]
@@ -208,8 +208,8 @@ async def silent(house: HttpHouse) -> trio.SocketStream:
     return await trio.open_tcp_stream("127.0.0.1", house.http.port)
 
 
-async def test_who_comes_last_has_room(monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery) -> None:
-    """Nobody keeps others out by connections that ask nothing; one that has a request under way stays."""
+async def test_a_new_connection_displaces_an_idle_one(monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery) -> None:
+    """Idle connections cannot lock others out; a connection with an active request is kept."""
     monkeypatch.setattr(listener, "MOST_CONNECTIONS", 3)
     house = HttpHouse(World())
     await nursery.start(house.run)
@@ -224,8 +224,8 @@ async def test_who_comes_last_has_room(monkeypatch: pytest.MonkeyPatch, nursery:
     assert (await asking.receive_some()).startswith(b"HTTP/1.1 204")
 
 
-async def test_clients_of_redis_have_their_turn_between_requests(house: HttpHouse) -> None:
-    """However many requests have come, one is looked at, and then the node does what is there for it."""
+async def test_redis_clients_are_served_between_http_requests(house: HttpHouse) -> None:
+    """The node runs its pending work after each request, however many are queued."""
     client = Client(await connect(f"127.0.0.1:{house.address[1]}"))
     many = [await silent(house) for _ in range(20)]
     await house.until(lambda: len(house.http.connections) == 20)
@@ -244,17 +244,17 @@ async def test_clients_of_redis_have_their_turn_between_requests(house: HttpHous
         assert len(seen) < 20
 
 
-async def test_who_sends_no_request_is_cut(nursery: trio.Nursery) -> None:
+async def test_a_connection_without_a_request_times_out(nursery: trio.Nursery) -> None:
     house = HttpHouse(World(), idle_seconds=0.01)
     await nursery.start(house.run)
     slow = await silent(house)
     await slow.send_all(b"GET /livez HTTP/1.1\r\nHost: ")
-    with trio.fail_after(60), suppress(trio.BrokenResourceError):  # a reset, if it is cut before its bytes are read
+    with trio.fail_after(60), suppress(trio.BrokenResourceError):  # a reset, if it is closed before its bytes are read
         while await slow.receive_some():
             pass
 
 
-async def test_a_connection_is_gone_as_soon_as_its_client_is(nursery: trio.Nursery) -> None:
+async def test_a_connection_is_released_as_soon_as_its_client_disconnects(nursery: trio.Nursery) -> None:
     house = HttpHouse(World(), idle_seconds=1e6)
     await nursery.start(house.run)
     stream = await silent(house)
