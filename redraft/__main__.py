@@ -13,14 +13,14 @@ def main() -> int:
     if not sys.platform.startswith("linux"):  # Before the imports that would fail with a traceback.
         print("redraft: Linux is required; on other systems use a Linux container or virtual machine", file=sys.stderr)
         return 1
-    heeds_interrupts = signal.getsignal(signal.SIGINT) is signal.default_int_handler
-    if heeds_interrupts:  # A shell without job control starts `&` jobs with SIGINT ignored.
+    handles_sigint = signal.getsignal(signal.SIGINT) is signal.default_int_handler
+    if handles_sigint:  # A shell without job control starts `&` jobs with SIGINT ignored.
         signal.signal(signal.SIGINT, signal.SIG_DFL)
     from redraft.cli.main import load
     from redraft.cli.main import main as run
 
     load(sys.argv[1:])
-    if not heeds_interrupts:
+    if not handles_sigint:
         return run()
     signal.signal(signal.SIGINT, signal.default_int_handler)
     try:

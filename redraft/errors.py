@@ -33,15 +33,15 @@ class StorageError(RedraftError):
     """A disk or operating system failure that must stop the node."""
 
 
-class DamagedDataError(StorageError):
+class CorruptDataError(StorageError):
     """Stored data is invalid: a bad checksum, a hole in a log or an unknown format."""
 
 
-DAMAGE_ADVICE = (
+CORRUPTION_ADVICE = (
     "replace a cluster node that has corrupt files (redraft replace OLD NEW); repair a standalone node (redraft "
     "repair DIR)"
 )
-"""Advice printed when a `DamagedDataError` stops a node."""
+"""Advice printed when a `CorruptDataError` stops a node."""
 
 
 class DiskFullError(StorageError):

@@ -14,7 +14,7 @@ Term = NewType("Term", int)
 Slot = NewType("Slot", int)
 
 NO_NODE = NodeId(0)
-CONFIG_GROUP = GroupId(0)
+METADATA_GROUP = GroupId(0)
 """The Raft group that replicates the cluster metadata."""
 FIRST_SHARD_GROUP = GroupId(1)
 """The first data shard, and the only one in an unsharded cluster."""
@@ -25,8 +25,8 @@ SLOT_COUNT = 16384
 
 def group_name(group: int) -> str:
     """Return a group's name for messages."""
-    return "the metadata group" if group == CONFIG_GROUP else f"shard {group}"
+    return "the metadata group" if group == METADATA_GROUP else f"shard {group}"
 
 
-MOST_SHARDS = 1024
+MAX_SHARDS = 1024
 """The largest number of shards in a cluster."""

@@ -2,7 +2,7 @@
 
 During a rolling upgrade two versions apply the same log. Each new command, entry format, peer message or metadata
 change therefore gets a new level and is rejected until the cluster reaches it. The level rises automatically once every
-node has announced support (`cluster.changes.Rise`), and never falls. Older versions then cannot join, and exit with an
+node has announced support (`cluster.changes.RaiseLevel`), and never falls. Older versions then cannot join, and exit with an
 error if restarted on their data directory.
 
 | Level | Adds                                                       | Module                         |
@@ -38,21 +38,21 @@ INTRODUCTIONS = 2
 STREAM_NODES = 3
 SCRIPTS = 4
 EVICTIONS = 5
-OLD_PLACES = 5
+WAITER_ORDER = 5
 SHARDS = 6
-RECEIPTS = 7
+IDEMPOTENT_WRITES = 7
 SLOTS_IN_IMAGES = 8
 REPLICAS = 9
 MOVES = 10
-SETTLING = 11
-RESTING = 11
+SLOT_RECOVERY = 11
+QUIESCENCE = 11
 ASKING = 12
-PORTIONS = 12
+CHUNKED_VALUES = 12
 INCARNATIONS = 13
 LOG_CHECKSUMS = 14
-BULKS = 15
-ALL_RESTING = 16
-WITNESSES = 17
+BULK_MIGRATION = 15
+FULL_QUIESCENCE = 16
+JOINT_PROMOTION = 17
 FRESH_PLANS = 17
 CHECKPOINTS = 18
 SIDELOADING = 18

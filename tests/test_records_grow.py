@@ -10,19 +10,19 @@ from redraft.cluster import changes, metadata_group, records, table
 from redraft.cluster.changes import (
     Admit,
     Announce,
-    Cleared,
+    BootstrapCluster,
     ConfirmEviction,
     Drop,
-    Found,
+    ForceNewCluster,
     Left,
     Place,
+    RaiseLevel,
+    ReplicaDeleted,
     Retire,
-    Rise,
-    Survive,
 )
 from redraft.cluster.metadata_group import Proposal
 from redraft.cluster.records import NodeRecord, ShardRecord
-from redraft.cluster.table import Table
+from redraft.cluster.table import ClusterMetadata
 from redraft.ids import FIRST_SHARD_GROUP, Index, NodeId, Term
 from redraft.keyspace import bulk, keyspace, waiters
 from redraft.keyspace.bulk import Bulk, Portion, Span
@@ -31,11 +31,11 @@ from redraft.keyspace.waiters import Waiter
 from redraft.node.migration import payload_elision
 from redraft.node.migration.payload_elision import Origin
 from redraft.node.transport import clock_messages, handshake, outbox, slowlog_messages, watermarks
-from redraft.node.transport.clock_messages import ClockWord, StateWord
+from redraft.node.transport.clock_messages import ClockReport, ShardClockReport
 from redraft.node.transport.handshake import Introduction
 from redraft.node.transport.outbox import Answer, Frame, Interrupt, KeyUses, Published, ReadIndex, Request
-from redraft.node.transport.slowlog_messages import SlowClient, SlowCommand, SlowFrom
-from redraft.node.transport.watermarks import GroupStanding, Had, Remembered, Standing, Start
+from redraft.node.transport.slowlog_messages import SlowClient, SlowCommand, SlowThreshold
+from redraft.node.transport.watermarks import Boot, FormerReplica, GroupWatermark, RecordedWatermark, Watermark
 from redraft.raft import membership, messages
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
 from redraft.raft.messages import (
@@ -56,7 +56,7 @@ from redraft.raft.messages import (
 from redraft.server.store import snapshot_files
 from redraft.server.store.snapshot_files import File
 from redraft.server.transfer import snapshots
-from redraft.server.transfer.snapshots import Contents
+from redraft.server.transfer.snapshots import SnapshotManifest
 from redraft.shard import shard
 from redraft.shard.shard import AppliedPoint, FlushPoint
 from redraft.storage import image_records
@@ -68,7 +68,7 @@ MODULES = (
     messages, membership, handshake, outbox, changes, records, table, metadata_group, keyspace, waiters, thresholds,
     shard, image_records, snapshots, snapshot_files, watermarks, clock_messages, slowlog_messages, bulk, payload_elision,
 )  # fmt: skip
-NOT_SENT = {messages.Message, metadata_group.Decided}
+NOT_SENT = {messages.Message, metadata_group.ProposalResult}
 """One is only the base of others, one never leaves its process."""
 
 ONE, TWO, TERM, AT = NodeId(1), NodeId(2), Term(3), Index(4)
@@ -86,17 +86,17 @@ RECORDS: list[msgspec.Struct] = [
     ConfState((ONE, TWO)), SnapshotMeta(AT, TERM), CHANGE, ConfChange((CHANGE,)),
     Introduction("life"),
     Frame(), Request(1, 2, 0, 3, b"*1\r\n$4\r\nPING\r\n"), Answer(1, 2, b"+OK\r\n"), Interrupt(1, 2, True),
-    ReadIndex(1, AT), ClockWord(1, 2), StateWord(FIRST_SHARD_GROUP, 1, 2), KeyUses(0, [b"key"], [1]),
-    Published(False, b"x", b"y"), SlowFrom(1), SlowCommand(1, [b"GET", b"k"], 2, 3), SlowClient(1, b"a:1", b"me"),
+    ReadIndex(1, AT), ClockReport(1, 2), ShardClockReport(FIRST_SHARD_GROUP, 1, 2), KeyUses(0, [b"key"], [1]),
+    Published(False, b"x", b"y"), SlowThreshold(1), SlowCommand(1, [b"GET", b"k"], 2, 3), SlowClient(1, b"a:1", b"me"),
     Proposal(ONE, 1, Drop(ONE)),
-    Found({ONE: NODE}), Announce(ONE, "a:1", "i"), Admit("a:1", "i"), Retire(ONE), Left(FIRST_SHARD_GROUP, ONE),
-    Place(FIRST_SHARD_GROUP, (ONE,)), Cleared(FIRST_SHARD_GROUP, ONE), ConfirmEviction(),
-    Drop(ONE), Survive(ONE), Rise(2), Table(1, {ONE: NODE}, {FIRST_SHARD_GROUP: SHARD}, ONE), NODE, SHARD,
+    BootstrapCluster({ONE: NODE}), Announce(ONE, "a:1", "i"), Admit("a:1", "i"), Retire(ONE), Left(FIRST_SHARD_GROUP, ONE),
+    Place(FIRST_SHARD_GROUP, (ONE,)), ReplicaDeleted(FIRST_SHARD_GROUP, ONE), ConfirmEviction(),
+    Drop(ONE), ForceNewCluster(ONE), RaiseLevel(2), ClusterMetadata(1, {ONE: NODE}, {FIRST_SHARD_GROUP: SHARD}, ONE), NODE, SHARD,
     META, Waiter(1, 0, [b"key"], [b"BLPOP", b"key", b"0"], b"list", 0), Thresholds(), AppliedPoint(AT, TERM),
-    FlushPoint(AppliedPoint(AT, TERM), META), ImageMeta(1, 4, b"state"), Contents(SnapshotMeta(AT, TERM), []),
-    File("name", 1, 2), Position(TERM, AT), Start("t", {1: Position(TERM, AT)}), Remembered("t", 1, Position(TERM, AT)),
-    GroupStanding(1, TERM, Position(TERM, AT), Position(TERM, AT), (ONE,)), Standing((Start("t"),), "t", ()),
-    Had(Position(TERM, AT), (ONE,)), Bulk(b"0", [b"k"], [b"v"], [], []), SPAN, Portion(b"0", b"k", 0, 1),
+    FlushPoint(AppliedPoint(AT, TERM), META), ImageMeta(1, 4, b"state"), SnapshotManifest(SnapshotMeta(AT, TERM), []),
+    File("name", 1, 2), Position(TERM, AT), Boot("t", {1: Position(TERM, AT)}), RecordedWatermark("t", 1, Position(TERM, AT)),
+    GroupWatermark(1, TERM, Position(TERM, AT), Position(TERM, AT), (ONE,)), Watermark((Boot("t"),), "t", ()),
+    FormerReplica(Position(TERM, AT), (ONE,)), Bulk(b"0", [b"k"], [b"v"], [], []), SPAN, Portion(b"0", b"k", 0, 1),
     Origin(FIRST_SHARD_GROUP, FIRST_SHARD_GROUP, SPAN, b"digest"),
 ]  # fmt: skip
 

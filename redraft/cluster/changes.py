@@ -5,12 +5,12 @@ from __future__ import annotations
 import msgspec
 
 from redraft.cluster.records import NodeRecord
-from redraft.cluster.slot_moves import CancelMove, EndMove, MoveSlots, Settle, Settled, SplitShard
+from redraft.cluster.slot_moves import CancelMove, EndMove, MoveSlots, RecoverSlots, SlotsRecovered, SplitShard
 from redraft.ids import NO_NODE, GroupId, NodeId
 from redraft.levels import FIRST
 
 
-class Found(msgspec.Struct, frozen=True, array_like=True, tag="found"):
+class BootstrapCluster(msgspec.Struct, frozen=True, array_like=True, tag="found"):
     """Bootstraps the cluster with its initial members. Always the first change."""
 
     nodes: dict[NodeId, NodeRecord]
@@ -62,7 +62,7 @@ class Place(msgspec.Struct, frozen=True, array_like=True, tag="place"):
     replicas: tuple[NodeId, ...]
 
 
-class Cleared(msgspec.Struct, frozen=True, array_like=True, tag="cleared"):
+class ReplicaDeleted(msgspec.Struct, frozen=True, array_like=True, tag="cleared"):
     """Records that a node removed from a shard has deleted its copy of the data."""
 
     group: GroupId
@@ -77,23 +77,23 @@ class Drop(msgspec.Struct, frozen=True, array_like=True, tag="drop"):
     node: NodeId
 
 
-class Survive(msgspec.Struct, frozen=True, array_like=True, tag="survive"):
+class ForceNewCluster(msgspec.Struct, frozen=True, array_like=True, tag="survive"):
     """Forces a single-node cluster after all other nodes are permanently lost (`redraft recover`)."""
 
     node: NodeId
 
 
-class Rise(msgspec.Struct, frozen=True, array_like=True, tag="rise"):
+class RaiseLevel(msgspec.Struct, frozen=True, array_like=True, tag="rise"):
     """Raises the cluster's feature level to one that every node supports."""
 
     level: int
 
 
 class ConfirmEviction(msgspec.Struct, frozen=True, array_like=True, tag="confirm-eviction"):
-    """An operator has set an eviction policy, which lifts `Table.eviction_hold`. Needs level `EVICTION_HOLD`."""
+    """An operator has set an eviction policy, which lifts `ClusterMetadata.eviction_hold`. Needs level `EVICTION_HOLD`."""
 
 
 Change = (
-    Found | Announce | Admit | Retire | Left | Place | Cleared | Drop | Survive | Rise | ConfirmEviction
-    | MoveSlots | SplitShard | CancelMove | EndMove | Settle | Settled
+    BootstrapCluster | Announce | Admit | Retire | Left | Place | ReplicaDeleted | Drop | ForceNewCluster | RaiseLevel | ConfirmEviction
+    | MoveSlots | SplitShard | CancelMove | EndMove | RecoverSlots | SlotsRecovered
 )  # fmt: skip

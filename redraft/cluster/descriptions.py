@@ -5,33 +5,33 @@ from __future__ import annotations
 from redraft.cluster.changes import (
     Admit,
     Announce,
+    BootstrapCluster,
     Change,
-    Cleared,
     ConfirmEviction,
     Drop,
-    Found,
+    ForceNewCluster,
     Left,
     Place,
+    RaiseLevel,
+    ReplicaDeleted,
     Retire,
-    Rise,
-    Survive,
 )
-from redraft.cluster.slot_moves import CancelMove, EndMove, MoveSlots, Settle, Settled, SplitShard
+from redraft.cluster.slot_moves import CancelMove, EndMove, MoveSlots, RecoverSlots, SlotsRecovered, SplitShard
 from redraft.ids import group_name
 from redraft.raft.membership import ChangeKind, ConfChange
 from redraft.slots import SlotRanges
 
-_BECOMES = {
+_DESCRIPTIONS = {
     ChangeKind.ADD_VOTER: "becomes a voter",
     ChangeKind.ADD_LEARNER: "becomes a learner",
     ChangeKind.REMOVE: "is removed",
 }
 
 
-def change_in_words(change: Change) -> str:
+def describe_change(change: Change) -> str:
     """Describe a change to the cluster metadata."""
     match change:
-        case Found():
+        case BootstrapCluster():
             nodes = ", ".join(f"node {node} at {record.address}" for node, record in change.nodes.items())
             return f"cluster bootstrapped with {nodes}"
         case Announce():
@@ -46,20 +46,20 @@ def change_in_words(change: Change) -> str:
             return f"node {change.node} has left {group_name(change.group)}"
         case Place():
             return f"{group_name(change.group)} is assigned to nodes {', '.join(map(str, change.replicas))}"
-        case Cleared():
+        case ReplicaDeleted():
             return f"node {change.node} deleted its data for {group_name(change.group)}"
         case Drop():
             return f"node {change.node} is no longer a cluster member"
-        case Survive():
+        case ForceNewCluster():
             return f"node {change.node} continues as a single-node cluster"
         case ConfirmEviction():
             return "eviction is enabled"
-        case Rise():
+        case RaiseLevel():
             return f"feature level {change.level} is in use"
         case MoveSlots(emptied=emptied) if emptied is not None:
             return f"{group_name(emptied)} will be merged into {group_name(change.to)}"
         case MoveSlots():
-            return f"slots {slots_in_words(change.slots)} will be moved to {group_name(change.to)}"
+            return f"slots {format_slots(change.slots)} will be moved to {group_name(change.to)}"
         case SplitShard():
             return f"{group_name(change.group)} will be split into {len(change.parts) + 1}"
         case CancelMove():
@@ -68,13 +68,13 @@ def change_in_words(change: Change) -> str:
             return f"move {change.move} is done"
         case EndMove():
             return f"move {change.move} ended without moving any slots"
-        case Settle():
+        case RecoverSlots():
             return "slot ownership is reassigned after the loss of the other nodes"
-        case Settled():
+        case SlotsRecovered():
             return "all shards have applied the recovered slot ownership"
 
 
-def slots_in_words(slots: SlotRanges) -> str:
+def format_slots(slots: SlotRanges) -> str:
     """Format slot ranges as a comma-separated list.
 
     >>> slots_in_words(((0, 4095), (5000, 5000)))
@@ -83,6 +83,6 @@ def slots_in_words(slots: SlotRanges) -> str:
     return ",".join(str(first) if first == last else f"{first}-{last}" for first, last in slots)
 
 
-def members_in_words(change: ConfChange) -> str:
+def describe_conf_change(change: ConfChange) -> str:
     """Describe a Raft membership change."""
-    return ", ".join(f"node {each.node} {_BECOMES[each.kind]}" for each in change.changes)
+    return ", ".join(f"node {each.node} {_DESCRIPTIONS[each.kind]}" for each in change.changes)

@@ -2,7 +2,7 @@
 
 The goals, in order of priority:
 
-1. Every shard is within `NEAR` of the mean load, as far as slot granularity allows.
+1. Every shard is within `TOLERANCE` of the mean load, as far as slot granularity allows.
 2. As few keys as possible move: a shard gives up only its excess over the mean.
 3. Ranges stay contiguous: a shard gives slots from the end nearest to the destination's.
 
@@ -18,7 +18,7 @@ from typing import NamedTuple
 from redraft.ids import SLOT_COUNT, GroupId
 from redraft.slots import SlotRanges, in_ranges, ranges_of
 
-NEAR = 0.02
+TOLERANCE = 0.02
 """Tolerated imbalance. Matches the default --cluster-threshold of redis-cli --cluster rebalance."""
 
 
@@ -37,7 +37,7 @@ def plan(
     *,
     by_slots: bool = False,
     weights: Mapping[int, int] | None = None,
-    within: float = NEAR,
+    within: float = TOLERANCE,
 ) -> list[SlotPlan]:
     """Plan migrations from each shard's slots and the key count of each non-empty slot. O(slots · shards).
 
@@ -47,7 +47,7 @@ def plan(
     [SlotPlan(slots=((50, 99),), source=1, to=2, keys=0)]
     """
     slots = {group: sorted(in_ranges(ranges)) for group, ranges in owned.items()}
-    spares_weightless = weights is not None
+    skips_zero_weight = weights is not None
     if weights is None:
         weights = dict.fromkeys(range(SLOT_COUNT), 1) if by_slots or sum(keys.values()) < SLOT_COUNT else keys
     loads = {group: sum(weights.get(slot, 0) for slot in each) for group, each in slots.items()}
@@ -58,8 +58,8 @@ def plan(
         to = min(loads, key=lambda group: (loads[group], group))
         if loads[source] <= share + near and loads[to] >= share - near:
             break
-        given = _give(slots[source], slots[to], weights, min(loads[source] - share, share - loads[to]), near)
-        if spares_weightless:  # zero-weight slots may hold many keys, and moving them gains nothing
+        given = _pick_slots(slots[source], slots[to], weights, min(loads[source] - share, share - loads[to]), near)
+        if skips_zero_weight:  # zero-weight slots may hold many keys, and moving them gains nothing
             given = list(dropwhile(lambda slot: not weights.get(slot), given))
         moved = sum(weights.get(slot, 0) for slot in given)
         if not moved:  # a single slot exceeds the mean load, so balance the other shards
@@ -77,7 +77,7 @@ def plan(
     ]
 
 
-def _give(source: list[int], to: list[int], weights: Mapping[int, int], wanted: float, near: float) -> list[int]:
+def _pick_slots(source: list[int], to: list[int], weights: Mapping[int, int], wanted: float, near: float) -> list[int]:
     """Pick source slots with a total weight near `wanted`, from the end nearest to the destination's slots."""
     is_behind = not to or to[0] > source[0]
     given = []

@@ -8,10 +8,10 @@ from typing import NamedTuple
 from redraft.commands import parse
 from redraft.common.addresses import redact, split_address
 from redraft.errors import CommandError
-from redraft.ids import MOST_SHARDS, NodeId
+from redraft.ids import MAX_SHARDS, NodeId
 
 ARITY = 6
-MOST_REPLICAS = 9
+MAX_REPLICAS = 9
 SHARED_PORT = "SHAREDPORT"
 """The error code for FOUND or INVITE, with any arguments, at a port that several waiting processes share."""
 
@@ -32,7 +32,7 @@ class Invitation(NamedTuple):
         return new_cluster_id(self.members, self.shards, self.replicas if self.shards > 1 else 0)
 
 
-class Call(NamedTuple):
+class JoinInvitation(NamedTuple):
     """REDRAFT INVITE HOST:PORT."""
 
     address: str
@@ -59,7 +59,7 @@ def read_members(text: str) -> dict[NodeId, str]:
     return members
 
 
-def read_call(argv: list[bytes]) -> Call:
+def parse_join_invitation(argv: list[bytes]) -> JoinInvitation:
     """Parse the arguments of REDRAFT INVITE. Raises CommandError."""
     if len(argv) != 3:
         raise CommandError("ERR wrong number of arguments for 'redraft|invite' command")
@@ -68,7 +68,7 @@ def read_call(argv: list[bytes]) -> Call:
         split_address(address)
     except ValueError as error:
         raise CommandError(f"ERR {error}") from error
-    return Call(address)
+    return JoinInvitation(address)
 
 
 def read_invitation(argv: list[bytes]) -> Invitation:
@@ -76,8 +76,8 @@ def read_invitation(argv: list[bytes]) -> Invitation:
     if len(argv) != ARITY:
         raise CommandError("ERR wrong number of arguments for 'redraft|found' command")
     node = parse.integer_in(argv[2], 1, (1 << 63) - 1, "ERR node id must be a positive integer")
-    shards = parse.integer_in(argv[4], 1, MOST_SHARDS, f"ERR a cluster has 1 to {MOST_SHARDS} shards")
-    replicas = parse.integer_in(argv[5], 1, MOST_REPLICAS, f"ERR a shard has 1 to {MOST_REPLICAS} replicas")
+    shards = parse.integer_in(argv[4], 1, MAX_SHARDS, f"ERR a cluster has 1 to {MAX_SHARDS} shards")
+    replicas = parse.integer_in(argv[5], 1, MAX_REPLICAS, f"ERR a shard has 1 to {MAX_REPLICAS} replicas")
     members = argv[3].decode("latin-1")
     try:
         if NodeId(node) not in read_members(members):
@@ -92,5 +92,5 @@ def new_cluster_id(members: str, shards: int, replicas: int) -> str:
 
     Each initial member computes the id independently, so the hashed text must be the same in all versions.
     """
-    founded = members + (f" of {shards} shards, each on {replicas} nodes" if replicas else "")
-    return hashlib.sha1(founded.encode()).hexdigest()
+    parameters = members + (f" of {shards} shards, each on {replicas} nodes" if replicas else "")
+    return hashlib.sha1(parameters.encode()).hexdigest()

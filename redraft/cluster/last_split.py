@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-from redraft.cluster.table import Table
+from redraft.cluster.table import ClusterMetadata
 from redraft.ids import GroupId
 from redraft.slots import in_ranges
 
@@ -34,7 +34,7 @@ class LastSplit(NamedTuple):
         return sorted(slot for part in self.parts for slot in part)
 
 
-def maybe_last_split(tables: Sequence[Table], group: GroupId) -> LastSplit | None:
+def maybe_last_split(tables: Sequence[ClusterMetadata], group: GroupId) -> LastSplit | None:
     """Return the last split of `group`, which must exist in the latest of `tables`. O(versions + slots)."""
     for after, before in pairwise(reversed(tables)):
         numbers = range(before.last_move + 1, after.last_move + 1)

@@ -14,9 +14,9 @@ import msgspec
 
 from redraft.cluster.changes import Change, Drop
 from redraft.cluster.slot_moves import RefusedError
-from redraft.cluster.table import Table
-from redraft.errors import DamagedDataError, StorageError
-from redraft.ids import CONFIG_GROUP, GroupId, Index, NodeId
+from redraft.cluster.table import ClusterMetadata
+from redraft.errors import CorruptDataError, StorageError
+from redraft.ids import METADATA_GROUP, GroupId, Index, NodeId
 from redraft.levels import NEWEST
 from redraft.raft.errors import RaftError
 from redraft.raft.member import RaftNode
@@ -36,7 +36,7 @@ class Proposal(msgspec.Struct, frozen=True, array_like=True):
     change: Change
 
 
-class Decided(msgspec.Struct, frozen=True):
+class ProposalResult(msgspec.Struct, frozen=True):
     """The result of an applied proposal. `refusal` is empty unless it was rejected."""
 
     proposal: Proposal
@@ -52,19 +52,19 @@ def decode_proposal(data: bytes) -> Proposal:
     try:
         return _decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise DamagedDataError(f"cannot decode metadata change: {error}") from error
+        raise CorruptDataError(f"cannot decode metadata change: {error}") from error
 
 
-class ConfigGroup:
+class MetadataGroup:
     """One replica of the cluster metadata."""
 
-    group = CONFIG_GROUP
+    group = METADATA_GROUP
 
-    def __init__(self, raft: RaftNode, knows: int = NEWEST) -> None:
+    def __init__(self, raft: RaftNode, supported_level: int = NEWEST) -> None:
         self.raft = raft
-        self.knows = knows
+        self.supported_level = supported_level
         """The highest feature level this node supports."""
-        self.tables = [Table()]
+        self.tables = [ClusterMetadata()]
         """All metadata versions, starting with the empty one."""
         self.added_at: dict[GroupId, Index] = {}
         """The index of the entry that created each shard."""
@@ -72,7 +72,7 @@ class ConfigGroup:
         """The origin and the number of each proposal that was applied."""
 
     @property
-    def table(self) -> Table:
+    def table(self) -> ClusterMetadata:
         """The latest locally applied metadata version."""
         return self.tables[-1]
 
@@ -93,7 +93,7 @@ class ConfigGroup:
             return False
         return True
 
-    def apply_committed(self, ready: Ready) -> list[Decided]:
+    def apply_committed(self, ready: Ready) -> list[ProposalResult]:
         """Apply a Ready's committed entries and return the results of their proposals. Raises StorageError if this
         version does not support the cluster's feature level."""
         decided = []
@@ -108,21 +108,21 @@ class ConfigGroup:
             self.raft.applied_to(ready.committed[-1].index)
         return decided
 
-    def _apply(self, proposal: Proposal) -> Decided:
+    def _apply(self, proposal: Proposal) -> ProposalResult:
         self._applied.add((proposal.origin, proposal.number))
         try:
             table = self.table.after(proposal.change)
         except RefusedError as error:
-            return Decided(proposal, str(error))
-        if table.level > self.knows:
+            return ProposalResult(proposal, str(error))
+        if table.level > self.supported_level:
             raise StorageError(
-                f"the cluster is at feature level {table.level}, but this version supports only {self.knows}; "
+                f"the cluster is at feature level {table.level}, but this version supports only {self.supported_level}; "
                 "upgrade this node"
             )
         if table is not self.table:
             log.debug("cluster metadata version %d: %s", table.version, proposal.change)
             self.tables.append(table)
-        return Decided(proposal)
+        return ProposalResult(proposal)
 
     def being_dropped(self) -> tuple[NodeId, ...]:
         """Return the nodes removed by unapplied entries. They no longer vote in any group even if those entries never
@@ -132,7 +132,7 @@ class ConfigGroup:
         changes = [decode_proposal(each.data).change for each in self.raft.unapplied() if each.kind is EntryKind.NORMAL]
         return tuple(change.node for change in changes if isinstance(change, Drop))
 
-    def leads(self) -> bool:
+    def is_ready_leader(self) -> bool:
         """Whether this node leads the group and has applied all entries of earlier terms."""
         leader = self.raft.leader
         return leader is not None and self.raft.status().applied_index >= leader.first_index

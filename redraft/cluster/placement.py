@@ -12,26 +12,28 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from redraft.cluster.replica_placement import first_replicas
-from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, NO_NODE, GroupId, NodeId
+from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, NO_NODE, GroupId, NodeId
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
-from redraft.raft.messages import OUTSIDE, ConfState
+from redraft.raft.messages import NON_MEMBER, ConfState
 
 
-def first_members(node: NodeId, founders: Collection[NodeId], group: GroupId, shards: int, copies: int) -> ConfState:
+def first_members(
+    node: NodeId, initial_members: Collection[NodeId], group: GroupId, shards: int, copies: int
+) -> ConfState:
     """Return the initial configuration of a group's log on `node`: the membership at bootstrap.
 
     With a replication factor (`copies`), nodes without an initial replica start as non-members. A node that bootstraps
-    alone has no `founders` and gets the empty configuration.
+    alone has no `initial_members` and gets the empty configuration.
     """
-    if not founders:
+    if not initial_members:
         return ConfState()
-    if group == CONFIG_GROUP or not copies:
-        return ConfState(voters=tuple(sorted(founders)))
-    voters = first_replicas(founders, shards, copies)[group - FIRST_SHARD_GROUP]
-    return ConfState(voters=voters) if node in voters else OUTSIDE
+    if group == METADATA_GROUP or not copies:
+        return ConfState(voters=tuple(sorted(initial_members)))
+    voters = first_replicas(initial_members, shards, copies)[group - FIRST_SHARD_GROUP]
+    return ConfState(voters=voters) if node in voters else NON_MEMBER
 
 
-class HandOver(NamedTuple):
+class TransferLeadership(NamedTuple):
     """A step that transfers leadership to another voter."""
 
     to: NodeId
@@ -43,12 +45,12 @@ def next_step(
     leaving: Mapping[NodeId, NodeId],
     caught_up: Collection[NodeId],
     own: NodeId,
-    helpless: Collection[NodeId] = (),
-) -> ConfChange | HandOver | None:
+    unable_to_vote: Collection[NodeId] = (),
+) -> ConfChange | TransferLeadership | None:
     """Return the next step for the leader `own`, or None if there is nothing to do yet.
 
     `wanted` is the desired membership, which may include `leaving` nodes (mapped to their successors). `caught_up`
-    nodes are responsive and have nearly the full log. Removal does not wait for a successor in `helpless`: it cannot
+    nodes are responsive and have nearly the full log. Removal does not wait for a successor in `unable_to_vote`: it cannot
     vote until an absent voter returns, and that voter may have to be removed next.
     """
     if conf.outgoing:
@@ -58,13 +60,13 @@ def next_step(
     if new:
         return ConfChange(tuple(MemberChange(ChangeKind.ADD_LEARNER, node) for node in new))
     ready = [node for node in conf.learners if node in caught_up and node in wanted and node not in leaving]
-    gone = [node for node in sorted(members) if _goes(node, conf, wanted, leaving, {*ready, *helpless})]
+    gone = [node for node in sorted(members) if _is_removable(node, conf, wanted, leaving, {*ready, *unable_to_vote})]
     if own in gone:
-        heirs = [node for node in conf.voters if node in caught_up and node not in gone]
+        transfer_candidates = [node for node in conf.voters if node in caught_up and node not in gone]
         gone.remove(own)
-        if heirs and not ready:
-            return HandOver(heirs[0])
-        if not heirs and ready:
+        if transfer_candidates and not ready:
+            return TransferLeadership(transfer_candidates[0])
+        if not transfer_candidates and ready:
             # Promote a voter that can then take over leadership.
             return ConfChange((MemberChange(ChangeKind.ADD_VOTER, ready[0]),))
     # A step adds one voter; if that is a successor, it also removes the member that it replaces.
@@ -76,11 +78,11 @@ def next_step(
     return _removal(conf, gone, {*caught_up, own})
 
 
-def _removal(conf: ConfState, gone: list[NodeId], answering: Collection[NodeId]) -> ConfChange | None:
+def _removal(conf: ConfState, gone: list[NodeId], responsive: Collection[NodeId]) -> ConfChange | None:
     """The change that removes one member of `gone`, if the others have a quorum without it."""
-    for node in sorted(gone, key=lambda each: (each in answering, each)):
+    for node in sorted(gone, key=lambda each: (each in responsive, each)):
         rest = {*conf.voters} - {node}
-        if 2 * len(rest.intersection(answering)) > len(rest):
+        if 2 * len(rest.intersection(responsive)) > len(rest):
             return ConfChange((MemberChange(ChangeKind.REMOVE, node),))
     return None
 
@@ -91,7 +93,7 @@ def next_step_of_shard(
     caught_up: Collection[NodeId],
     own: NodeId,
     lost: Collection[NodeId] = (),
-) -> ConfChange | HandOver | None:
+) -> ConfChange | TransferLeadership | None:
     """Like `next_step`, for a shard that is not on every node. An unwanted member is removed when another has replaced
     it, or when all wanted members vote. Members that are `lost` are removed at once."""
     if conf.outgoing:
@@ -113,11 +115,11 @@ def next_step_of_shard(
         return _removal(conf, [node for node in gone if node in lost], {*caught_up, own})
     if gone:
         return _removal(conf, gone, {*caught_up, own})
-    heirs = [node for node in conf.voters if node in caught_up and node in wanted]
-    return HandOver(heirs[0]) if own not in wanted and heirs else None
+    transfer_candidates = [node for node in conf.voters if node in caught_up and node in wanted]
+    return TransferLeadership(transfer_candidates[0]) if own not in wanted and transfer_candidates else None
 
 
-def _goes(
+def _is_removable(
     node: NodeId,
     conf: ConfState,
     wanted: Collection[NodeId],

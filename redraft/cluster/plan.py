@@ -7,36 +7,38 @@ from collections.abc import Collection
 from msgspec import structs
 
 from redraft.cluster.changes import Place
-from redraft.cluster.table import Table
+from redraft.cluster.table import ClusterMetadata
 from redraft.ids import GroupId, NodeId
 
 
-def next_place(table: Table, gone: Collection[NodeId] = (), silent: Collection[NodeId] = ()) -> Place | None:
+def next_placement(
+    table: ClusterMetadata, gone: Collection[NodeId] = (), silent: Collection[NodeId] = ()
+) -> Place | None:
     """Return the next placement change, or None if none is needed.
 
     Replicas on `gone` nodes are rebuilt elsewhere if a node is available; otherwise they stay, since their nodes may
     return. `silent` nodes receive no replicas. If a leaving node's replica was assigned to a node that is now silent,
     it is reassigned to the leaving node's successor.
     """
-    able = {node: record.zone for node, record in table.nodes.items() if not record.leaving and node not in gone}
+    eligible = {node: record.zone for node, record in table.nodes.items() if not record.leaving and node not in gone}
     for leaving, successor in table.leaving().items():
         for group, shard in table.shards.items():
             lost = [each for each in shard.replicas if each in silent]
-            can = successor in able and successor not in {*shard.replicas, *shard.leaving, *shard.left, *silent}
+            can = successor in eligible and successor not in {*shard.replicas, *shard.leaving, *shard.left, *silent}
             if can and lost and leaving in shard.leaving:
                 return Place(group, tuple(sorted({*shard.replicas, successor} - {lost[0]})))
-    spreading = table.spreading(able, silent)
+    planner = table.planner(eligible, silent)
     for group, shard in table.shards.items():
-        spreading.fill(group)
-        replicas = _with_gone(table, group, spreading.replicas(group), gone)
+        planner.fill(group)
+        replicas = _with_gone(table, group, planner.replicas(group), gone)
         if replicas and replicas != shard.replicas:
             return Place(group, replicas)
-    moved = spreading.improve()
-    return None if moved is None else Place(moved, _with_gone(table, moved, spreading.replicas(moved), gone))
+    moved = planner.improve()
+    return None if moved is None else Place(moved, _with_gone(table, moved, planner.replicas(moved), gone))
 
 
 def _with_gone(
-    table: Table, group: GroupId, replicas: tuple[NodeId, ...], gone: Collection[NodeId]
+    table: ClusterMetadata, group: GroupId, replicas: tuple[NodeId, ...], gone: Collection[NodeId]
 ) -> tuple[NodeId, ...]:
     """Return `replicas` plus the shard's current `gone` nodes that cannot be replaced yet."""
     staying = [node for node, record in table.nodes.items() if not record.leaving]
@@ -44,10 +46,10 @@ def _with_gone(
     return tuple(sorted((*replicas, *kept[: max(0, min(table.copies, len(staying)) - len(replicas))])))
 
 
-def plan(table: Table, silent: Collection[NodeId] = ()) -> list[tuple[tuple[NodeId, ...], Place]]:
+def plan(table: ClusterMetadata, silent: Collection[NodeId] = ()) -> list[tuple[tuple[NodeId, ...], Place]]:
     """Return all placement steps, each paired with the shard's replica nodes before the step."""
     found = []
-    while (place := next_place(table, (), silent)) is not None:
+    while (place := next_placement(table, (), silent)) is not None:
         shard = table.shards[place.group]
         found.append((shard.replicas, place))
         shards = {**table.shards, place.group: structs.replace(shard, replicas=place.replicas)}

@@ -43,27 +43,27 @@ def first_replicas(nodes: Collection[NodeId], shards: int, copies: int) -> list[
     ]
 
 
-class Spreading:
+class PlacementPlanner:
     """A working copy of the replica placement, used to plan moves.
 
-    `able` maps eligible nodes to their zones. For each shard, `busy` lists the nodes that cannot receive it yet and
+    `eligible` maps eligible nodes to their zones. For each shard, `busy` lists the nodes that cannot receive it yet and
     `members` those that still have its data.
     """
 
     def __init__(
         self,
         shards: Mapping[GroupId, Sequence[NodeId]],
-        able: Mapping[NodeId, str],
+        eligible: Mapping[NodeId, str],
         copies: int,
         busy: Mapping[GroupId, Collection[NodeId]],
         members: Mapping[GroupId, Collection[NodeId]],
     ) -> None:
-        self._shards = {group: [node for node in shards[group] if node in able] for group in sorted(shards)}
-        self._able = able
-        self._copies = min(copies, len(able))
+        self._shards = {group: [node for node in shards[group] if node in eligible] for group in sorted(shards)}
+        self._eligible = eligible
+        self._copies = min(copies, len(eligible))
         self._busy = busy
         self._members = members
-        self._loads = Counter(dict.fromkeys(able, 0))
+        self._loads = Counter(dict.fromkeys(eligible, 0))
         for replicas in self._shards.values():
             self._loads.update(replicas)
 
@@ -71,7 +71,7 @@ class Spreading:
         """Return a shard's replica nodes after the moves planned so far."""
         return tuple(sorted(self._shards[group]))
 
-    def give(self, group: GroupId, node: NodeId) -> None:
+    def assign(self, group: GroupId, node: NodeId) -> None:
         """Assign a replica of `group` to `node` if it can take one."""
         if self._may_hold(group, node):
             self._shards[group].append(node)
@@ -81,7 +81,7 @@ class Spreading:
         """Add or remove replicas of a shard until it has as many as it should."""
         replicas = self._shards[group]
         while len(replicas) < self._copies:
-            others = [node for node in self._able if self._may_hold(group, node)]
+            others = [node for node in self._eligible if self._may_hold(group, node)]
             if not others:
                 return
             members = self._members[group]
@@ -106,11 +106,13 @@ class Spreading:
                     continue
                 rest = [node for node in replicas if node != old]
                 new = [
-                    node for node in self._able if self._may_hold(group, node) and not self._zone_is_taken(rest, node)
+                    node
+                    for node in self._eligible
+                    if self._may_hold(group, node) and not self._zone_is_taken(rest, node)
                 ]
                 if new:
                     return self._move(group, old, min(new, key=lambda each: (self._loads[each], each)))
-        by_load = sorted(self._able, key=lambda each: (self._loads[each], each))
+        by_load = sorted(self._eligible, key=lambda each: (self._loads[each], each))
         for old in reversed(by_load):
             for new_node in by_load:
                 if self._loads[old] - self._loads[new_node] < 2:
@@ -134,23 +136,23 @@ class Spreading:
 
     def _zone_is_taken(self, replicas: Iterable[NodeId], node: NodeId) -> bool:
         """Whether `node` shares a zone with any of `replicas`. A node without a zone shares with none."""
-        zone = self._able[node]
-        return bool(zone) and any(self._able[each] == zone for each in replicas)
+        zone = self._eligible[node]
+        return bool(zone) and any(self._eligible[each] == zone for each in replicas)
 
     def _shares_zone(self, replicas: Iterable[NodeId], node: NodeId) -> bool:
         return self._zone_is_taken([each for each in replicas if each != node], node)
 
 
-def homes(shards: Mapping[GroupId, Record], able: Collection[NodeId]) -> dict[GroupId, NodeId]:
-    """Return each shard's preferred leader among the `able` nodes, omitting shards that have no candidate."""
+def preferred_leaders(shards: Mapping[GroupId, Record], eligible: Collection[NodeId]) -> dict[GroupId, NodeId]:
+    """Return each shard's preferred leader among the `eligible` nodes, omitting shards that have no candidate."""
     found: dict[GroupId, NodeId] = {}
-    loads = Counter(dict.fromkeys(able, 0))
+    loads = Counter(dict.fromkeys(eligible, 0))
     may_lead = {group: [node for node in shards[group].replicas if node in loads] for group in sorted(shards)}
     for group, nodes in may_lead.items():
         if nodes:
             found[group] = min(nodes, key=lambda node: (loads[node], node))
             loads[found[group]] += 1
-    while (path := _path_to_less(found, may_lead, loads)) is not None:
+    while (path := _augmenting_path(found, may_lead, loads)) is not None:
         for group, node in path:
             loads[found[group]] -= 1
             loads[node] += 1
@@ -158,27 +160,27 @@ def homes(shards: Mapping[GroupId, Record], able: Collection[NodeId]) -> dict[Gr
     return found
 
 
-def _path_to_less(
+def _augmenting_path(
     found: Mapping[GroupId, NodeId], may_lead: Mapping[GroupId, list[NodeId]], loads: Counter[NodeId]
 ) -> list[tuple[GroupId, NodeId]] | None:
     """Find an augmenting path: (shard, new leader) pairs that shift one leadership to a node with at least two fewer.
     Return None if there is none."""
     for start in sorted(loads, key=lambda node: (-loads[node], node)):
-        came: dict[NodeId, tuple[GroupId, NodeId]] = {}
+        parents: dict[NodeId, tuple[GroupId, NodeId]] = {}
         queue = deque([start])
         while queue:
             at = queue.popleft()
             if loads[start] - loads[at] >= 2:
                 path = []
                 while at != start:
-                    group, before = came[at]
+                    group, before = parents[at]
                     path.append((group, at))
                     at = before
                 return path[::-1]
-            for group, home in found.items():
-                if home == at:
+            for group, preferred in found.items():
+                if preferred == at:
                     for node in may_lead[group]:
-                        if node not in came and node != start:
-                            came[node] = (group, at)
+                        if node not in parents and node != start:
+                            parents[node] = (group, at)
                             queue.append(node)
     return None

@@ -63,7 +63,7 @@ class CancelMove(msgspec.Struct, frozen=True, array_like=True, tag="cancel"):
     move: int
 
 
-class Settle(msgspec.Struct, frozen=True, array_like=True, tag="settle"):
+class RecoverSlots(msgspec.Struct, frozen=True, array_like=True, tag="settle"):
     """Sets every shard's slots after a recovery and discards all pending migrations."""
 
     slots: dict[GroupId, SlotRanges]
@@ -73,8 +73,8 @@ class Settle(msgspec.Struct, frozen=True, array_like=True, tag="settle"):
     """An id higher than that of any earlier migration."""
 
 
-class Settled(msgspec.Struct, frozen=True, array_like=True, tag="settled"):
-    """Records that all shards have logged the ownership set by `Settle`."""
+class SlotsRecovered(msgspec.Struct, frozen=True, array_like=True, tag="settled"):
+    """Records that all shards have logged the ownership set by `RecoverSlots`."""
 
 
 class EndMove(msgspec.Struct, frozen=True, array_like=True, tag="end"):
@@ -101,9 +101,9 @@ class EndedMove(msgspec.Struct, frozen=True, array_like=True):
     end: EndMove
 
 
-HAVE_BEGUN = "slots have begun to move meanwhile: look again, and say it again"
+STALE_SPLIT = "slots have begun to move meanwhile: look again, and say it again"
 """Rejects a split with a stale `last_move` or `epoch`. Released CLI versions match this text."""
-IS_DIVIDED = "is divided so already"
+ALREADY_SPLIT = "is divided so already"
 """Part of the error for a repeated split (`last_split`). Released CLI versions match this text."""
 Moves = Mapping[int, SlotMove]
 """The unfinished migrations by id."""
@@ -116,15 +116,15 @@ def begin(moves: Moves, last: int, change: MoveSlots, owned: Mapping[GroupId, Sl
     """
     if change.to not in owned:
         raise RefusedError(f"there is no shard {change.to}")
-    refuse_malformed(change.slots)
+    validate_ranges(change.slots)
     wanted = in_ranges(change.slots) - in_ranges(owned[change.to])
     for number, move in moves.items():
-        under_way = wanted & in_ranges(move.slots)
-        if under_way and (move.to != change.to or move.is_cancelled):
-            raise RefusedError(f"move {number} is already migrating slot {min(under_way)} to shard {move.to}")
-        wanted -= under_way
+        migrating = wanted & in_ranges(move.slots)
+        if migrating and (move.to != change.to or move.is_cancelled):
+            raise RefusedError(f"move {number} is already migrating slot {min(migrating)} to shard {move.to}")
+        wanted -= migrating
     leaving = in_ranges(change.slots) & in_ranges(owned[change.to])
-    refuse_under_way({number: move for number, move in moves.items() if move.source == change.to}, leaving)
+    reject_migrating({number: move for number, move in moves.items() if move.source == change.to}, leaving)
     begun = dict(moves)
     for source, slots in owned.items():
         if found := wanted & in_ranges(slots):
@@ -133,7 +133,7 @@ def begin(moves: Moves, last: int, change: MoveSlots, owned: Mapping[GroupId, Sl
     return begun
 
 
-def to_be_merged(moves: Moves, emptied: GroupId, owned: Mapping[GroupId, SlotRanges]) -> SlotRanges:
+def slots_to_merge(moves: Moves, emptied: GroupId, owned: Mapping[GroupId, SlotRanges]) -> SlotRanges:
     """Return the slots a merge must take from `emptied`. Raises RefusedError if slots are migrating into it."""
     if emptied not in owned:
         raise RefusedError(f"there is no shard {emptied}")
@@ -147,17 +147,17 @@ def to_be_merged(moves: Moves, emptied: GroupId, owned: Mapping[GroupId, SlotRan
     return owned[emptied]
 
 
-def refuse_malformed(slots: SlotRanges) -> None:
+def validate_ranges(slots: SlotRanges) -> None:
     """Raise RefusedError if `slots` is empty or contains an invalid range."""
     if not slots or not all(0 <= first <= last < SLOT_COUNT for first, last in slots):
         raise RefusedError(f"slots must be integers from 0 to {SLOT_COUNT - 1}")
 
 
-def refuse_under_way(moves: Moves, slots: frozenset[int]) -> None:
+def reject_migrating(moves: Moves, slots: frozenset[int]) -> None:
     """Raise RefusedError if any of `slots` is already migrating."""
     for number, move in moves.items():
-        if under_way := slots & in_ranges(move.slots):
-            raise RefusedError(f"move {number} is already migrating slot {min(under_way)} to shard {move.to}")
+        if migrating := slots & in_ranges(move.slots):
+            raise RefusedError(f"move {number} is already migrating slot {min(migrating)} to shard {move.to}")
 
 
 def into_parts(slots: list[int], count: int) -> list[list[int]]:

@@ -7,7 +7,7 @@ version (`placement`). Changes are idempotent, so a proposer unsure of the outco
 A node's *incarnation* is generated with its data directory. A node that returns with the same id and a new incarnation
 has lost Raft state that its peers rely on, so they reject it.
 
-Each shard has `Table.copies` replicas, or one on every node. With fewer replicas than nodes, a shard's record lists the
+Each shard has `ClusterMetadata.copies` replicas, or one on every node. With fewer replicas than nodes, a shard's record lists the
 desired nodes, the nodes awaiting removal, and the removed nodes that still have data. A removed node can receive the
 shard again only after it has deleted that data.
 
@@ -27,38 +27,38 @@ from redraft.cluster import slot_moves
 from redraft.cluster.changes import (
     Admit,
     Announce,
+    BootstrapCluster,
     Change,
-    Cleared,
     ConfirmEviction,
     Drop,
-    Found,
+    ForceNewCluster,
     Left,
     Place,
+    RaiseLevel,
+    ReplicaDeleted,
     Retire,
-    Rise,
-    Survive,
 )
 from redraft.cluster.records import ALL_SLOTS, NodeRecord, Recovery, ShardRecord, first_slots, slot_ranges
-from redraft.cluster.replica_placement import Spreading, first_replicas
+from redraft.cluster.replica_placement import PlacementPlanner, first_replicas
 from redraft.cluster.slot_moves import (
     CancelMove,
     EndedMove,
     EndMove,
     MoveSlots,
+    RecoverSlots,
     RefusedError,
-    Settle,
-    Settled,
     SlotMove,
+    SlotsRecovered,
     SplitShard,
 )  # fmt: skip
-from redraft.ids import FIRST_SHARD_GROUP, MOST_SHARDS, NO_NODE, GroupId, NodeId
+from redraft.ids import FIRST_SHARD_GROUP, MAX_SHARDS, NO_NODE, GroupId, NodeId
 from redraft.levels import EVICTION_HOLD, EVICTIONS, FIRST, FRESH_PLANS, MOVES, REPLICAS, SHARDS
 from redraft.slots import SlotRanges, in_ranges, ranges_of
 
-MOST_ENDED = 16
+MAX_ENDED = 16
 
 
-class Table(msgspec.Struct, frozen=True, array_like=True):
+class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
     """One immutable version of the cluster metadata."""
 
     version: int = 0
@@ -84,11 +84,11 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
     """Whether the cluster ran a version that never evicted, and eviction has not been enabled since. Older versions
     lack this field, so it must not affect which of their changes make a new version of the table."""
 
-    def after(self, change: Change) -> Table:
+    def after(self, change: Change) -> ClusterMetadata:
         """Return the version after `change`, or `self` if it has no effect. Raises RefusedError."""
         match change:
-            case Found():
-                return self._found(change)
+            case BootstrapCluster():
+                return self._bootstrap(change)
             case Announce():
                 return self._announce(change)
             case Admit():
@@ -99,19 +99,19 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
                 return self._left(change)
             case Place():
                 return self._place(change)
-            case Cleared():
+            case ReplicaDeleted():
                 return self._cleared(change)
             case Drop():
                 return self._drop(change)
-            case Survive():
+            case ForceNewCluster():
                 record = self.nodes.get(change.node, NodeRecord("", level=self.level))
                 alone = {change.node: structs.replace(record, leaving=False, successor=NO_NODE)}
                 shards = self.shards or {FIRST_SHARD_GROUP: ShardRecord(ALL_SLOTS, ())}
                 left_over = {"replicas": (change.node,), "leaving": (), "left": ()}
                 shards = {group: structs.replace(each, **left_over) for group, each in shards.items()}
                 return structs.replace(self._next(alone, shards), recovery=Recovery.BEGUN)
-            case Rise():
-                return self._rise(change)
+            case RaiseLevel():
+                return self._raise_level(change)
             case ConfirmEviction():
                 return structs.replace(self._next(self.nodes), eviction_hold=False) if self.eviction_hold else self
             case MoveSlots():
@@ -119,22 +119,24 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
             case SplitShard():
                 return self._split(change)
             case CancelMove(number):
-                move = self._under_way(number)
+                move = self._pending_move(number)
                 cancelled = {**self.moves, number: structs.replace(move, is_cancelled=True)}
-                return self if move.is_cancelled else self._moving(cancelled)
+                return self if move.is_cancelled else self._with_moves(cancelled)
             case EndMove():
                 return self._end_move(change)
-            case Settle():
-                return self._settle(change)
-            case Settled():
+            case RecoverSlots():
+                return self._recover_slots(change)
+            case SlotsRecovered():
                 return structs.replace(self._next(self.nodes), recovery=Recovery.NONE) if self.recovery else self
 
-    def _next(self, nodes: dict[NodeId, NodeRecord], shards: dict[GroupId, ShardRecord] | None = None) -> Table:
+    def _next(
+        self, nodes: dict[NodeId, NodeRecord], shards: dict[GroupId, ShardRecord] | None = None
+    ) -> ClusterMetadata:
         shards = self.shards if shards is None else shards
         last_node = NodeId(max(self.last_node, *nodes))
         return structs.replace(self, version=self.version + 1, nodes=nodes, shards=shards, last_node=last_node)
 
-    def _with(self, group: GroupId, shard: ShardRecord) -> Table:
+    def _with(self, group: GroupId, shard: ShardRecord) -> ClusterMetadata:
         """Return the next version with one shard's record replaced."""
         return self._next(self.nodes, {**self.shards, group: shard})
 
@@ -144,7 +146,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
             raise RefusedError(f"node {node} is not a member")
         return record
 
-    def _found(self, change: Found) -> Table:
+    def _bootstrap(self, change: BootstrapCluster) -> ClusterMetadata:
         if self.version:
             return self
         ranges = slot_ranges(change.shards)
@@ -159,23 +161,23 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
         nodes = {node: structs.replace(record, level=level) for node, record in change.nodes.items()}
         return structs.replace(self._next(nodes, shards), level=level, copies=change.copies)
 
-    def _announce(self, change: Announce) -> Table:
+    def _announce(self, change: Announce) -> ClusterMetadata:
         record = self._known(change.node)
         if record.incarnation not in ("", change.incarnation):
             raise RefusedError(
                 f"node {change.node} has a different data directory than before; remove it and let it join as a new "
                 "node"
             )
-        self._check_knows(f"node {change.node}", change.level)
-        said = NodeRecord(
+        self._check_level(f"node {change.node}", change.level)
+        announced = NodeRecord(
             change.address, change.incarnation, record.leaving, record.successor, change.level, change.zone
         )
-        if said == record:
+        if announced == record:
             return self
         hold = self.eviction_hold or change.level < EVICTIONS
-        return structs.replace(self._next({**self.nodes, change.node: said}), eviction_hold=hold)
+        return structs.replace(self._next({**self.nodes, change.node: announced}), eviction_hold=hold)
 
-    def _admit(self, change: Admit) -> Table:
+    def _admit(self, change: Admit) -> ClusterMetadata:
         if not self.version:
             # Joining nodes, including released versions, retry only if this error or the next contains "founded".
             raise RefusedError("the cluster is not bootstrapped (founded) yet")
@@ -186,7 +188,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
         for node, record in self.nodes.items():
             if record.address == change.address:
                 raise RefusedError(f"{change.address} is node {node} already; remove it first if it lost its data")
-        self._check_knows(f"the node at {change.address}", change.level)
+        self._check_level(f"the node at {change.address}", change.level)
         node = NodeId(self.last_node + 1)
         shards = {
             group: shard
@@ -197,13 +199,13 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
         record = NodeRecord(change.address, change.incarnation, level=change.level, zone=change.zone)
         return self._next({**self.nodes, node: record}, shards)
 
-    def _check_knows(self, who: str, level: int) -> None:
+    def _check_level(self, who: str, level: int) -> None:
         if level < self.level:
             raise RefusedError(
                 f"{who} supports only feature level {level}, but the cluster is at {self.level}; upgrade that node"
             )
 
-    def _retire(self, change: Retire) -> Table:
+    def _retire(self, change: Retire) -> ClusterMetadata:
         record = self._known(change.node)
         if change.successor != NO_NODE:
             self._known(change.successor)
@@ -222,20 +224,20 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
 
     def _drained(self, change: Retire, nodes: dict[NodeId, NodeRecord]) -> dict[GroupId, ShardRecord]:
         """The records of all shards, with the replicas of a leaving node given to other nodes."""
-        able = {node: record.zone for node, record in nodes.items() if not record.leaving}
-        spreading = self.spreading(able)
+        eligible = {node: record.zone for node, record in nodes.items() if not record.leaving}
+        planner = self.planner(eligible)
         shards = {}
         for group, shard in self.shards.items():
             if change.node not in shard.replicas:
                 shards[group] = shard
                 continue
-            if change.successor in able:
-                spreading.give(group, change.successor)
-            spreading.fill(group)
-            shards[group] = self._replaced(shard, spreading.replicas(group))
+            if change.successor in eligible:
+                planner.assign(group, change.successor)
+            planner.fill(group)
+            shards[group] = self._replaced(shard, planner.replicas(group))
         return shards
 
-    def _place(self, change: Place) -> Table:
+    def _place(self, change: Place) -> ClusterMetadata:
         shard = self.shards.get(change.group)
         if shard is None:
             raise RefusedError(f"there is no shard {change.group}")
@@ -258,19 +260,21 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
         leaving = {*shard.leaving, *shard.replicas} - {*replicas}
         return structs.replace(shard, replicas=replicas, leaving=tuple(sorted(leaving)), placed=self.version + 1)
 
-    def _cleared(self, change: Cleared) -> Table:
+    def _cleared(self, change: ReplicaDeleted) -> ClusterMetadata:
         shard = self.shards.get(change.group)
         if shard is None or change.node not in shard.left or change.placed != shard.placed:
             return self
         return self._with(change.group, structs.replace(shard, left=_without(shard.left, change.node)))
 
-    def _left(self, change: Left) -> Table:
+    def _left(self, change: Left) -> ClusterMetadata:
         shard = self.shards.get(change.group)
         if shard is not None and change.node in shard.leaving:
             if change.placed != shard.placed:
                 return self
-            goes = self.nodes[change.node].leaving  # it leaves the cluster, so nobody waits for it to delete data
-            left = shard.left if goes else tuple(sorted((*shard.left, change.node)))
+            leaves_cluster = self.nodes[
+                change.node
+            ].leaving  # it leaves the cluster, so nobody waits for it to delete data
+            left = shard.left if leaves_cluster else tuple(sorted((*shard.left, change.node)))
             leaving = _without(shard.leaving, change.node)
             return self._with(change.group, structs.replace(shard, leaving=leaving, left=left))
         if self.copies or shard is None or change.node not in shard.replicas:
@@ -279,7 +283,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
             raise RefusedError(f"node {change.node} is not leaving")
         return self._with(change.group, structs.replace(shard, replicas=_without(shard.replicas, change.node)))
 
-    def _drop(self, change: Drop) -> Table:
+    def _drop(self, change: Drop) -> ClusterMetadata:
         if change.node not in self.nodes:
             return self
         if not self.nodes[change.node].leaving:
@@ -295,7 +299,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
         }
         return self._next(nodes, shards)
 
-    def _rise(self, change: Rise) -> Table:
+    def _raise_level(self, change: RaiseLevel) -> ClusterMetadata:
         if change.level <= self.level:
             return self
         for node, record in self.nodes.items():
@@ -310,51 +314,51 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
     def _owned(self) -> dict[GroupId, SlotRanges]:
         return {group: shard.slots for group, shard in self.shards.items()}
 
-    def _moving(self, moves: dict[int, SlotMove]) -> Table:
+    def _with_moves(self, moves: dict[int, SlotMove]) -> ClusterMetadata:
         """Return the next version with the migrations replaced by `moves`."""
         return structs.replace(self._next(self.nodes), moves=moves, last_move=max(self.last_move, *moves, 0))
 
-    def _move(self, change: MoveSlots) -> Table:
+    def _move(self, change: MoveSlots) -> ClusterMetadata:
         if self.level < MOVES:
             raise RefusedError("not all nodes support slot migration; upgrade them first")
         if change.emptied is not None and self.level >= FRESH_PLANS:
-            change = MoveSlots(self.to_be_merged(change.emptied), change.to)
+            change = MoveSlots(self.slots_to_merge(change.emptied), change.to)
             if not change.slots:
                 return self
         moves = slot_moves.begin(self.moves, self.last_move, change, self._owned())
-        return self if moves == self.moves else self._moving(moves)
+        return self if moves == self.moves else self._with_moves(moves)
 
-    def to_be_merged(self, emptied: GroupId) -> SlotRanges:
+    def slots_to_merge(self, emptied: GroupId) -> SlotRanges:
         """The slots that a merge takes from a shard. Raises RefusedError."""
-        return slot_moves.to_be_merged(self.moves, emptied, self._owned())
+        return slot_moves.slots_to_merge(self.moves, emptied, self._owned())
 
-    def _split(self, change: SplitShard) -> Table:
+    def _split(self, change: SplitShard) -> ClusterMetadata:
         if self.level < MOVES:
             raise RefusedError("not all nodes support shard splits; upgrade them first")
         if change.last_move != self.last_move:
-            raise RefusedError(slot_moves.HAVE_BEGUN)
+            raise RefusedError(slot_moves.STALE_SPLIT)
         if change.group not in self.shards:
             raise RefusedError(f"there is no shard {change.group}")
         if self.level >= FRESH_PLANS and change.epoch not in (None, self.epoch_of(change.group)):
-            raise RefusedError(slot_moves.HAVE_BEGUN)
+            raise RefusedError(slot_moves.STALE_SPLIT)
         shards, idle = dict(self.shards), slot_moves.idle(self.moves, self._owned())
         source, moves, newest = shards[change.group], dict(self.moves), max(shards)
-        owned, under_way = in_ranges(source.slots), {slot for each in moves.values() for slot in in_ranges(each.slots)}
+        owned, migrating = in_ranges(source.slots), {slot for each in moves.values() for slot in in_ranges(each.slots)}
         for number, slots in enumerate(change.parts, self.last_move + 1):
             part = in_ranges(slots)
             if not part < owned:
                 raise RefusedError(f"shard {change.group} must own all of these slots and keep at least one other")
             to = idle.pop(0) if idle else (newest := GroupId(newest + 1))
             shards.setdefault(to, ShardRecord((), source.replicas))
-            if len(shards) > MOST_SHARDS:
-                raise RefusedError(f"a cluster has at most {MOST_SHARDS} shards")
-            slot_moves.refuse_malformed(slots)
-            if not under_way.isdisjoint(part):
-                slot_moves.refuse_under_way(moves, part)
-            under_way |= part
+            if len(shards) > MAX_SHARDS:
+                raise RefusedError(f"a cluster has at most {MAX_SHARDS} shards")
+            slot_moves.validate_ranges(slots)
+            if not migrating.isdisjoint(part):
+                slot_moves.reject_migrating(moves, part)
+            migrating |= part
             moves[number] = slot_moves.SlotMove(ranges_of(part), change.group, to)
         first_shards = self.first_shards or (len(self.shards) if len(shards) > len(self.shards) else 0)
-        return structs.replace(self._moving(moves), shards=shards, first_shards=first_shards)
+        return structs.replace(self._with_moves(moves), shards=shards, first_shards=first_shards)
 
     def pauses_us(self) -> list[int]:
         """Return the client pause of each recent successful migration, oldest first."""
@@ -364,18 +368,18 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
         """Return the client pause of the last successful migration, or 0."""
         return next(reversed(self.pauses_us()), 0)
 
-    def _under_way(self, number: int) -> SlotMove:
+    def _pending_move(self, number: int) -> SlotMove:
         if number not in self.moves:
             is_over = 0 < number <= self.last_move
             raise RefusedError(f"move {number} is over" if is_over else f"there is no move {number}")
         return self.moves[number]
 
-    def _end_move(self, change: EndMove) -> Table:
+    def _end_move(self, change: EndMove) -> ClusterMetadata:
         if change.move not in self.moves:
             return self
         move = self.moves[change.move]
-        ended = self._moving({number: each for number, each in self.moves.items() if number != change.move})
-        ended = structs.replace(ended, ended=(*self.ended, EndedMove(move, change))[-MOST_ENDED:])
+        ended = self._with_moves({number: each for number, each in self.moves.items() if number != change.move})
+        ended = structs.replace(ended, ended=(*self.ended, EndedMove(move, change))[-MAX_ENDED:])
         if not change.is_done:
             return ended
         shards, gone = dict(self.shards), in_ranges(move.slots)
@@ -386,7 +390,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
             shards[group] = structs.replace(shards[group], slots=ranges_of(slots), epoch=shards[group].epoch + 1)
         return structs.replace(ended, shards=shards)
 
-    def _settle(self, change: Settle) -> Table:
+    def _recover_slots(self, change: RecoverSlots) -> ClusterMetadata:
         if self.recovery is not Recovery.BEGUN:
             return self
         alone = tuple(self.nodes)
@@ -397,7 +401,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
 
     # Queries.
 
-    def began_with(self, group: GroupId) -> SlotRanges:
+    def initial_slots(self, group: GroupId) -> SlotRanges:
         """Return the slots a shard owned when it was created."""
         return first_slots(group, self.first_shards or len(self.shards))
 
@@ -405,7 +409,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
         """Return the highest feature level that all nodes have announced support for."""
         return min((record.level for record in self.nodes.values()), default=FIRST)
 
-    def may_rise_to(self, level: int) -> bool:
+    def can_raise_level_to(self, level: int) -> bool:
         """Whether all nodes support `level`, ignoring initial members that have not announced themselves yet."""
         return all(each.level >= level for each in self.nodes.values() if each.incarnation)
 
@@ -420,13 +424,13 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
         """Return the shards of which `node` is a current or desired member."""
         return [group for group, shard in self.shards.items() if node in shard.replicas or node in shard.leaving]
 
-    def spreading(self, able: dict[NodeId, str], silent: Collection[NodeId] = ()) -> Spreading:
-        """A working copy of the placement, for planning moves to nodes that are `able` to hold replicas and not
+    def planner(self, eligible: dict[NodeId, str], silent: Collection[NodeId] = ()) -> PlacementPlanner:
+        """A working copy of the placement, for planning moves to nodes that are `eligible` to hold replicas and not
         `silent`."""
         shards = {group: shard.replicas for group, shard in self.shards.items()}
         busy = {group: {*shard.left, *silent} for group, shard in self.shards.items()}
         members = {group: shard.leaving for group, shard in self.shards.items()}
-        return Spreading(shards, able, self.copies, busy, members)
+        return PlacementPlanner(shards, eligible, self.copies, busy, members)
 
     def epoch_of(self, group: GroupId) -> int:
         """Return a shard's epoch, or 0 for an unknown shard."""

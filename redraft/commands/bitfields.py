@@ -129,14 +129,14 @@ def _written_length(operations: list[_Operation]) -> int:
     return max([operation.field.end_byte for operation in operations if operation.name != b"get"], default=0)
 
 
-def _field(type_: bytes, place: bytes) -> _Field:
+def _field(type_: bytes, offset_arg: bytes) -> _Field:
     sign = type_[:1]
     width = parse_int64(type_[1:].split(b"\0", 1)[0]) or 0
     if sign not in (b"i", b"u") or not 1 <= width <= (64 if sign == b"i" else 63):
         raise CommandError(_INVALID_TYPE)
-    if not place.startswith(b"#"):
-        return _Field(sign == b"i", width, bit_offset(place))
-    count = parse_int64(place[1:])
+    if not offset_arg.startswith(b"#"):
+        return _Field(sign == b"i", width, bit_offset(offset_arg))
+    count = parse_int64(offset_arg[1:])
     if count is None or not 0 <= count * width < MAX_STRING_BYTES * 8:
         raise CommandError(BIT_OFFSET)
     return _Field(sign == b"i", width, count * width)
@@ -165,7 +165,7 @@ def bitfield(context: Context, argv: list[bytes]) -> Any:
         has_written |= replies[-1] is not None
         is_changed |= operation.field.read(buffer) != old
     if has_written and is_changed:
-        context.db.tell(argv[1])
+        context.db.signal_change(argv[1])
     return replies
 
 

@@ -14,7 +14,7 @@ from typing import Any
 
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
-from redraft.commands.strings import MAX_STRING_BYTES, own_buffer
+from redraft.commands.strings import MAX_STRING_BYTES, mutable_buffer
 from redraft.commands.table import command
 from redraft.common.integers import parse_int64
 from redraft.errors import CommandError
@@ -45,12 +45,12 @@ def bit_offset(data: bytes) -> int:
 def grown_buffer(context: Context, key: bytes, size: int) -> tuple[bytearray, bool]:
     """Return a key's string as a mutable buffer, zero-padded to `size` bytes, and whether it grew. Does not signal
     watchers. Raises WRONGTYPE."""
-    value = context.owned_string(key)
+    value = context.string_for_write(key)
     if value is None:
         buffer = bytearray(size)
-        context.db.put_untold(key, buffer)
+        context.db.put_silently(key, buffer)
         return buffer, True
-    buffer = own_buffer(context, key, value, told=False)
+    buffer = mutable_buffer(context, key, value, notify=False)
     if len(buffer) >= size:
         return buffer, False
     buffer.extend(bytes(size - len(buffer)))
@@ -66,14 +66,14 @@ def setbit(context: Context, argv: list[bytes]) -> Any:
     if argv[3] not in (b"0", b"1"):
         raise CommandError(_BIT_VALUE)
     position, mask = offset >> 3, 0x80 >> (offset & 7)
-    value = context.owned_string(argv[1])
+    value = context.string_for_write(argv[1])
     if isinstance(value, bytearray) and position < len(value) and bool(value[position] & mask) == (argv[3] == b"1"):
         return int(argv[3])
     buffer, has_grown = grown_buffer(context, argv[1], position + 1)
     old = buffer[position]
     buffer[position] = old | mask if argv[3] == b"1" else old & ~mask
     if has_grown or buffer[position] != old:
-        context.db.tell(argv[1])
+        context.db.signal_change(argv[1])
     return 1 if old & mask else 0
 
 

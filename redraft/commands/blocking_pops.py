@@ -32,7 +32,7 @@ def timeout_ms(word: bytes) -> int:
     return math.ceil(milliseconds)
 
 
-def asked_again(argv: list[bytes], passed_ms: int) -> list[bytes]:
+def with_remaining_timeout(argv: list[bytes], passed_ms: int) -> list[bytes]:
     """Rewrite a blocking command for a retry, reducing its timeout by `passed_ms` to no less than 1 ms. A zero or
     invalid timeout is left unchanged."""
     name = argv[0].lower()
@@ -52,7 +52,7 @@ def asked_again(argv: list[bytes], passed_ms: int) -> list[bytes]:
     return [*argv[:at], left, *argv[at + 1 :]]
 
 
-def _looked_at(context: Context, keys: list[bytes]) -> list[bytes]:
+def _keys_to_try(context: Context, keys: list[bytes]) -> list[bytes]:
     return keys if context.serving is None else [context.serving]
 
 
@@ -65,7 +65,7 @@ _list = partial(command, group="list", acl="list")
 def _pop(context: Context, argv: list[bytes], *, left: bool) -> Any:
     timeout = timeout_ms(argv[-1])
     keys = argv[1:-1]
-    for key in _looked_at(context, keys):
+    for key in _keys_to_try(context, keys):
         if taken := lists.take(context, key, 1, left=left):
             return [key, taken[0]]
     return context.wait(keys, argv, List.type_name, timeout)
@@ -125,9 +125,9 @@ def brpoplpush(context: Context, argv: list[bytes]) -> Any:
     syntax="timeout numkeys key... where=(LEFT|RIGHT) [COUNT count]", events=lists.pop_events,
 )  # fmt: skip
 def blmpop(context: Context, argv: list[bytes]) -> Any:
-    keys, count, left = lists.several_options(argv, 2)
+    keys, count, left = lists.parse_mpop(argv, 2)
     timeout = timeout_ms(argv[1])
-    for key in _looked_at(context, keys):
+    for key in _keys_to_try(context, keys):
         if taken := lists.take(context, key, count, left=left):
             return [key, taken]
     return context.wait(keys, argv, List.type_name, timeout)
@@ -142,7 +142,7 @@ _PER_MEMBER = "O(log(N)) where N is the number of members."
 def _zpop(context: Context, argv: list[bytes], *, highest: bool) -> Any:
     timeout = timeout_ms(argv[-1])
     keys = argv[1:-1]
-    found = sorted_set_pops.pop_first(context, _looked_at(context, keys), 1, highest=highest)
+    found = sorted_set_pops.pop_first(context, _keys_to_try(context, keys), 1, highest=highest)
     if found is None:
         return context.wait(keys, argv, SortedSet.type_name, timeout)
     key, [(member, score)] = found
@@ -176,9 +176,9 @@ def bzpopmax(context: Context, argv: list[bytes]) -> Any:
     syntax="timeout numkeys key... where=(MIN|MAX) [COUNT count]", events=sorted_set_pops.pop_events,
 )  # fmt: skip
 def bzmpop(context: Context, argv: list[bytes]) -> Any:
-    keys, count, highest = sorted_set_pops.several_options(argv, 2)
+    keys, count, highest = sorted_set_pops.parse_mpop(argv, 2)
     timeout = timeout_ms(argv[1])
-    found = sorted_set_pops.pop_first(context, _looked_at(context, keys), count, highest=highest)
+    found = sorted_set_pops.pop_first(context, _keys_to_try(context, keys), count, highest=highest)
     if found is None:
         return context.wait(keys, argv, SortedSet.type_name, timeout)
-    return sorted_set_pops.several(found)
+    return sorted_set_pops.mpop_reply(found)

@@ -18,15 +18,15 @@ from redraft.commands.events import EventRule, read
 from redraft.commands.joined import Joined
 from redraft.commands.options import block_time_at
 from redraft.commands.traits import (
-    ALWAYS_ANSWERS,
     BLOCKS_BY_OPTION,
     BY_NODE,
     FOR_LEADER,
     MISSES,
     NEEDS_KEYS,
-    NULL_TELLS,
+    NULL_IS_MISS,
+    OPAQUE_REPLY,
+    SPECULATIVE,
     TRAITS,
-    TRIED,
     WALKS_VALUES,
 )
 from redraft.errors import CommandError
@@ -38,8 +38,8 @@ Handler = Callable[[Any, list[bytes]], Reply]
 RunHandler = Callable[[Any, list[list[bytes]]], "list[Reply] | None"]
 KeyFinder = Callable[[list[bytes]], list[int]]
 SecretFinder = Callable[[list[bytes]], Iterable[int]]
-Strays = Callable[[list[bytes]], bool]
-NoChange = Callable[["Callable[[bytes], Any]", list[bytes]], bool]
+CrossSlotCheck = Callable[[list[bytes]], bool]
+NoopCheck = Callable[["Callable[[bytes], Any]", list[bytes]], bool]
 """Takes a function that returns a key's value, and a call; returns whether the call would change nothing now."""
 REDACTED = b"(redacted)"
 
@@ -69,7 +69,7 @@ FLAGS = (
 )
 """Flags in the order in which COMMAND INFO shows them (Redis 7.0, server.c)."""
 _KNOWN_FLAGS = frozenset(FLAGS)
-LONGEST_BITS = 64
+LATENCY_BUCKETS = 64
 """The number of power-of-two latency buckets, enough for durations up to 2**63 ns."""
 REDIS_CATEGORIES = (
     "keyspace",
@@ -169,7 +169,7 @@ class Command:
     tips: tuple[str, ...] = ()
     run: RunHandler | None = None
     """Fast path for a run of calls: returns the same replies, or None if it does not apply. For a speculative command
-    it may execute only a prefix (`shard.speculation.Trial.begin_call`)."""
+    it may execute only a prefix (`shard.speculation.Speculator.begin_call`)."""
     level: int = FIRST
     """The feature level that introduced the command (`levels`)."""
     internal: bool = False
@@ -191,9 +191,9 @@ class Command:
     """The keyspace events of the keys that it changes (`commands.events`)."""
     secrets: SecretFinder | None = None
     """Finds the positions of passwords in a call: SLOWLOG and MONITOR hide them."""
-    changes_nothing: NoChange | None = None
+    is_noop: NoopCheck | None = None
     """Detects no-op calls of a write, which are executed as reads and not logged."""
-    strays: Strays | None = None
+    may_cross_slots: CrossSlotCheck | None = None
     """Detects calls that may access keys outside the slots of their declared keys."""
     blind_argc: int = 0
     """The argument count at which the command is a blind write: it overwrites its first key and replies OK."""
@@ -204,21 +204,21 @@ class Command:
     """Whether the reply is exempt from the reply limit: it is for a node, or is the only copy of removed data."""
     kind: Kind = field(init=False)
     denies_oom: bool = field(init=False)
-    may_change_nothing: bool = field(init=False)
+    may_be_noop: bool = field(init=False)
     """Whether the command is a write whose no-op calls can be detected in advance."""
-    reply_tells: bool = field(init=False)
+    reply_implies_hit: bool = field(init=False)
     """Whether the command reads one key, and any reply other than null, empty or 0 implies that the key exists."""
-    null_tells: bool = field(init=False)
-    """Whether `reply_tells` holds and a null reply also implies that the key is missing."""
-    looks: bool = field(init=False)
+    null_is_miss: bool = field(init=False)
+    """Whether `reply_implies_hit` holds and a null reply also implies that the key is missing."""
+    counts_lookups: bool = field(init=False)
     """Whether the command is a write whose key lookups count as keyspace hits and misses."""
     blocking: bool = field(init=False)
     """Whether the command can block on keys (see `blocks`)."""
-    tried: bool = field(init=False)
+    is_speculative: bool = field(init=False)
     """Whether the leader executes the command speculatively (`shard.speculation`)."""
     needs_leader: bool = field(init=False)
     """True for data commands, and for session commands with the `for_leader` trait."""
-    goes_alone: bool = field(init=False)
+    is_unbatched: bool = field(init=False)
     """Whether calls must be dispatched one at a time: true for session commands, blocking commands, scripts, and writes
     that traverse whole values."""
     is_light: bool = field(init=False)
@@ -226,10 +226,10 @@ class Command:
     only without options, because GET returns the old value."""
     calls: int = 0
     """The number of client calls executed on this node. `nanoseconds` is their total duration."""
-    passed_calls: int = 0
+    forwarded_calls: int = 0
     """The number of calls from this node's clients that another node executed."""
     nanoseconds: int = 0
-    took: list[int] = field(default_factory=lambda: [0] * LONGEST_BITS, repr=False)
+    latency_buckets: list[int] = field(default_factory=lambda: [0] * LATENCY_BUCKETS, repr=False)
     """Latency histogram: bucket b counts durations in [2**(b-1), 2**b) ns. Calls in a run count at the run's mean."""
     rejected_calls: int = 0
     failed_calls: int = 0
@@ -250,7 +250,7 @@ class Command:
             raise ValueError(f"{self.name}: key access without keys")
         if BY_NODE in self.traits:
             self.kind = Kind.SESSION
-        elif "write" in self.flags or TRIED in self.traits:
+        elif "write" in self.flags or SPECULATIVE in self.traits:
             self.kind = Kind.DATA_WRITE
         elif "readonly" in self.flags:
             # Redis flags PFCOUNT as read-only, although it caches the cardinality in the value.
@@ -258,30 +258,32 @@ class Command:
         else:
             self.kind = Kind.SESSION
         one_key = self.first_key > 0 and self.first_key == self.last_key and self.find_keys is None
-        self.reply_tells = one_key and self.kind is Kind.DATA_READ and ALWAYS_ANSWERS not in self.traits
-        self.null_tells = self.reply_tells and NULL_TELLS in self.traits
+        self.reply_implies_hit = one_key and self.kind is Kind.DATA_READ and OPAQUE_REPLY not in self.traits
+        self.null_is_miss = self.reply_implies_hit and NULL_IS_MISS in self.traits
         reads = MISSES in self.traits or any({"RO", "variable_flags"} & {*access.flags} for access in self.accesses())
-        self.looks = self.kind is Kind.DATA_WRITE and reads
+        self.counts_lookups = self.kind is Kind.DATA_WRITE and reads
         pops = "delete" in self.key_access and "denyoom" not in self.flags and self.group != "stream"
         self.keeps_reply = self.internal or pops
         self.denies_oom = "denyoom" in self.flags
-        self.may_change_nothing = NEEDS_KEYS in self.traits or self.changes_nothing is not None
+        self.may_be_noop = NEEDS_KEYS in self.traits or self.is_noop is not None
         self.blocking = "blocking" in self.flags and self.kind is not Kind.SESSION
-        self.tried = TRIED in self.traits
+        self.is_speculative = SPECULATIVE in self.traits
         self.needs_leader = self.kind is not Kind.SESSION or FOR_LEADER in self.traits
-        tells = any("access" in access.flags for access in self.accesses())
-        self.is_light = (self.run is not None and not self.tried) or ("fast" in self.flags and not tells)
-        may_take_long = self.tried or self.group == "scripting" or WALKS_VALUES in self.traits
-        self.goes_alone = self.kind is Kind.SESSION or self.blocking or may_take_long
+        returns_data = any("access" in access.flags for access in self.accesses())
+        self.is_light = (self.run is not None and not self.is_speculative) or (
+            "fast" in self.flags and not returns_data
+        )
+        may_take_long = self.is_speculative or self.group == "scripting" or WALKS_VALUES in self.traits
+        self.is_unbatched = self.kind is Kind.SESSION or self.blocking or may_take_long
 
     def copy(self) -> Command:
         """Copy the declaration, with fresh statistics."""
-        twin = object.__new__(Command)
-        twin.__dict__.update(self.__dict__)  # the constructor would validate it again
-        twin.calls = twin.passed_calls = twin.nanoseconds = twin.rejected_calls = twin.failed_calls = 0
-        twin.took = [0] * LONGEST_BITS
-        twin.subcommands = {name: sub.copy() for name, sub in self.subcommands.items()}
-        return twin
+        clone = object.__new__(Command)
+        clone.__dict__.update(self.__dict__)  # the constructor would validate it again
+        clone.calls = clone.forwarded_calls = clone.nanoseconds = clone.rejected_calls = clone.failed_calls = 0
+        clone.latency_buckets = [0] * LATENCY_BUCKETS
+        clone.subcommands = {name: sub.copy() for name, sub in self.subcommands.items()}
+        return clone
 
     def public_subcommands(self) -> list[Command]:
         """The subcommands visible to clients, in declaration order."""
@@ -291,7 +293,7 @@ class Command:
         """Whether the command may have `argc` arguments, its name included."""
         return argc == self.arity if self.arity > 0 else argc >= -self.arity
 
-    def goes_with_others(self, argv: list[bytes]) -> bool:
+    def is_batchable(self, argv: list[bytes]) -> bool:
         """Whether this write can be executed or forwarded in a batch with other clients' writes."""
         return self.is_light and (self.joined is None or len(argv) == -self.arity)
 
@@ -318,7 +320,7 @@ class Command:
         last = self.last_key if self.last_key >= 0 else len(argv) + self.last_key
         return list(range(self.first_key, last + 1, self.key_step))
 
-    def shown(self, argv: list[bytes]) -> list[bytes]:
+    def redacted(self, argv: list[bytes]) -> list[bytes]:
         """The arguments with secrets redacted, for SLOWLOG and MONITOR (Redis: redactClientCommandArgument)."""
         if self.secrets is None:
             return argv

@@ -23,7 +23,7 @@ from redraft.errors import CommandError
 from redraft.keyspace.database import Database
 from redraft.keyspace.key_cursors import KeyCursors
 from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.usage import KeyspaceUses
+from redraft.keyspace.usage import KeyspaceUsage
 from redraft.keyspace.waiters import Waiter
 from redraft.resp.budget import ReplyBudget
 from redraft.resp.reply import NIL_ARRAY
@@ -87,7 +87,7 @@ class Context:
         """The node's runner for read-only scripts."""
         self.key_cursors: KeyCursors | None = None
         """This node's key-ordered scans; only reads have them."""
-        self.uses: KeyspaceUses | None = None
+        self.uses: KeyspaceUsage | None = None
         """This replica's LRU or LFU tracking. Replicated state must not depend on it."""
         self.call: Call | None = None
         """Lets the current command emit keyspace events beyond its declared ones. None if events are not needed."""
@@ -137,12 +137,12 @@ class Context:
             return value
         raise CommandError(errors.WRONG_TYPE)
 
-    def owned_string(self, key: bytes) -> StringValue | None:
+    def string_for_write(self, key: bytes) -> StringValue | None:
         """Look up a string before writing it. An expired key is deleted first, so that the new value does not inherit
         its TTL. Raises WRONGTYPE."""
         db = self.db
         if db.deadlines:
-            db.drop_if_due(key, self.now_ms)
+            db.delete_if_expired(key, self.now_ms)
         value = db.peek(key)
         if value is None or isinstance(value, (bytes, bytearray)):
             return value
@@ -155,16 +155,16 @@ class Context:
             return value
         raise CommandError(errors.WRONG_TYPE)
 
-    def mutable(self, key: bytes, cls: type[V], *, told: bool = True) -> V | None:
+    def mutable(self, key: bytes, cls: type[V], *, notify: bool = True) -> V | None:
         """The collection at `key` for in-place modification, or None if it is missing. Raises WRONGTYPE before any
         change. The caller must delete the key if it empties the collection."""
         value = self.db.get(key, self.now_ms)
         if value is None:
-            self.db.drop_if_due(key, self.now_ms)
+            self.db.delete_if_expired(key, self.now_ms)
             return None
         if not isinstance(value, cls):
             raise CommandError(errors.WRONG_TYPE)
-        return self.db.mutable(key, self.now_ms, told=told)  # type: ignore[return-value]
+        return self.db.mutable(key, self.now_ms, notify=notify)  # type: ignore[return-value]
 
     def mutable_for_run(self, argvs: list[list[bytes]], cls: type[V]) -> V | None:
         """Like `mutable`, for a run of calls on one key. Does nothing and returns None if the keys differ or the key

@@ -19,7 +19,7 @@ from redraft.values import long_double
 
 
 def _add(context: Context, key: bytes, increment: int) -> int:
-    value = context.owned_string(key)
+    value = context.string_for_write(key)
     number = 0 if value is None else parse_int64(value)
     if number is None:
         raise CommandError(errors.NOT_AN_INTEGER)
@@ -118,7 +118,7 @@ def decrby(context: Context, argv: list[bytes]) -> Any:
     syntax="key increment:double", events="$ incrbyfloat",
 )  # fmt: skip
 def incrbyfloat(context: Context, argv: list[bytes]) -> Any:
-    value = context.owned_string(argv[1])
+    value = context.string_for_write(argv[1])
     try:
         number = long_double.parse(value) if value is not None else long_double.parse(b"0")
         increment = long_double.parse(argv[2])

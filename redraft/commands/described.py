@@ -8,7 +8,7 @@ from typing import Any
 
 from redraft.commands import syntax
 from redraft.commands.command import FLAGS, Command
-from redraft.commands.key_finders import KeywordFinder, MigratedFinder, NumkeysFinder, StreamsFinder
+from redraft.commands.key_finders import KeywordFinder, MigrateFinder, NumkeysFinder, StreamsFinder
 from redraft.commands.syntax import Argument
 from redraft.resp.reply import Map, SetReply, Status
 
@@ -69,7 +69,7 @@ def _key_specs(declared: Command) -> list[Any]:
         elif isinstance(finder, KeywordFinder) and not (finder.anywhere and number):
             search = _key_keyword(finder.keywords[number - 1], finder.start) if number else _key_index(1)
             find = _key_range(0, 1)
-        elif isinstance(finder, MigratedFinder):
+        elif isinstance(finder, MigrateFinder):
             search, find = (
                 (_key_keyword(b"KEYS", -2), _key_range(-1, 1)) if number else (_key_index(3), _key_range(0, 1))
             )
@@ -150,14 +150,14 @@ def _argument(argument: Argument) -> Map:
     return found
 
 
-def _history(told: str, arguments: tuple[Argument, ...]) -> list[tuple[str, str]]:
+def _history(history_text: str, arguments: tuple[Argument, ...]) -> list[tuple[str, str]]:
     """The changes of each version: the arguments that it added, and what the declaration's `history` says."""
-    came: dict[str, list[str]] = {}
+    added: dict[str, list[str]] = {}
     for argument in syntax.walk(arguments):
         if argument.since is not None:
-            came.setdefault(argument.since, []).extend(f"`{word}`" for word in syntax.words(argument))
-    changes = [(version, f"Added {', '.join(dict.fromkeys(words))}") for version, words in came.items()]
-    for change in told.split("; ") if told else ():
+            added.setdefault(argument.since, []).extend(f"`{word}`" for word in syntax.words(argument))
+    changes = [(version, f"Added {', '.join(dict.fromkeys(words))}") for version, words in added.items()]
+    for change in history_text.split("; ") if history_text else ():
         version, _, text = change.partition(" ")
         changes.append((version, text))
     return sorted(changes, key=lambda change: [int(part) for part in change[0].split(".")])

@@ -19,7 +19,7 @@ from redraft.errors import CommandError
 from redraft.keyspace.sizes import value_bytes
 from redraft.levels import ASKING
 from redraft.rdb import payload
-from redraft.rdb.errors import PayloadError, SealError
+from redraft.rdb.errors import FooterError, PayloadError
 from redraft.resp.budget import TOO_LARGE
 from redraft.resp.reply import OK
 
@@ -75,7 +75,7 @@ def restore(context: Context, argv: list[bytes]) -> Any:
         raise CommandError(_INVALID_TTL)
     try:
         value = value_of(payload.load(argv[3]), context.keyspace.thresholds)
-    except SealError:
+    except FooterError:
         raise CommandError(_WRONG_SEAL) from None
     except PayloadError:
         raise CommandError(_BAD_DATA) from None

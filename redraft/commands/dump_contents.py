@@ -93,27 +93,27 @@ def _stream_of(content: StreamContent, limits: Thresholds) -> Stream:
     stream.size = sum([len(node.ids) for node in stream.nodes])
     stream.last_id, stream.max_deleted_id = content.last_id, content.max_deleted_id
     stream.entries_added = content.entries_added
-    for told in content.groups:
-        group = stream.groups[told.name] = Group(told.last_id, told.entries_read)
-        group.seen_ms = told.seen_ms
-        for pending in told.pending:
+    for decoded in content.groups:
+        group = stream.groups[decoded.name] = Group(decoded.last_id, decoded.entries_read)
+        group.seen_ms = decoded.seen_ms
+        for pending in decoded.pending:
             group.assign(pending.number, Pending(pending.consumer, pending.delivered_ms, pending.deliveries))
     return stream
 
 
-def _nodes_of(told: contents.StreamNode, epoch: object, limits: Thresholds) -> list[Node]:
+def _nodes_of(decoded: contents.StreamNode, epoch: object, limits: Thresholds) -> list[Node]:
     """Rebuild a stream node, splitting it if the source server allowed larger nodes."""
-    most = limits.stream_node_max_entries
-    if not most or len(told.entries) + told.deleted <= most:
-        node = Node(epoch, told.first, told.entries[0][1])
-        node.last, node.deleted, node.names = told.last, told.deleted, told.names
-        node.ids = [number for number, _ in told.entries]
-        node.entries = [fields for _, fields in told.entries]
-        node.size_bytes = told.size_bytes
+    max_count = limits.stream_node_max_entries
+    if not max_count or len(decoded.entries) + decoded.deleted <= max_count:
+        node = Node(epoch, decoded.first, decoded.entries[0][1])
+        node.last, node.deleted, node.names = decoded.last, decoded.deleted, decoded.names
+        node.ids = [number for number, _ in decoded.entries]
+        node.entries = [fields for _, fields in decoded.entries]
+        node.size_bytes = decoded.size_bytes
         return [node]
     nodes: list[Node] = []
-    for number, fields in told.entries:
-        if nodes and len(nodes[-1].ids) < most:
+    for number, fields in decoded.entries:
+        if nodes and len(nodes[-1].ids) < max_count:
             nodes[-1].add(number, fields)
         else:
             nodes.append(Node(epoch, number, fields))

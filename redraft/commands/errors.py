@@ -49,7 +49,7 @@ CROSS_SLOT = "CROSSSLOT Keys in request don't hash to the same slot"
 MONITORS = "ERR Replica can't interact with the keyspace"
 """For a client in MONITOR mode that calls a data command (Redis takes such a client for a replica)."""
 NOT_IN_MULTI = "ERR Command not allowed inside a transaction"
-ONLY_LISTENS = (
+SUBSCRIBER_MODE = (
     "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this"
     " context"
 )

@@ -6,7 +6,7 @@ Events are normally declared with the command (`events=`), not emitted by its ha
     "s sinterstore|del"     a deleted key gets only `del`
     "$ set, g expire"       two events
 
-If the events depend on the arguments, the declaration is a function that calls `Call.tell`. Classes are the letters of
+If the events depend on the arguments, the declaration is a function that calls `Call.emit`. Classes are the letters of
 `notify-keyspace-events`. The `new` (n) and `expired` (x) events are derived from the changes and come first.
 
 Changed keys are detected by the same rule as for WATCH. A no-op therefore emits nothing, and every replica emits the
@@ -35,17 +35,17 @@ class Event(NamedTuple):
     key: bytes
 
 
-class Told(NamedTuple):
+class DeclaredEvent(NamedTuple):
     """A parsed event declaration."""
 
     kind: str
     name: bytes
-    only_if_there: bool
+    only_if_exists: bool
     """Whether a deleted key gets only `del` instead of this event."""
 
 
 @cache
-def read(text: str) -> tuple[Told, ...]:
+def read(text: str) -> tuple[DeclaredEvent, ...]:
     """Parse an event declaration. Raises ValueError."""
     found = []
     for part in text.split(", "):
@@ -53,14 +53,14 @@ def read(text: str) -> tuple[Told, ...]:
         name, bar, instead = names.partition("|")
         if len(kind) != 1 or kind not in "g$lshztxe" or not name or (bar and instead != "del"):
             raise ValueError(f"invalid event declaration {part!r}")
-        found.append(Told(kind, name.encode(), bool(bar)))
+        found.append(DeclaredEvent(kind, name.encode(), bool(bar)))
     return tuple(found)
 
 
 class Call:
     """Collects the changed keys and keyspace events of one command call."""
 
-    __slots__ = ("_keyspace", "argv", "changed", "database", "events", "later", "touched", "was_there")
+    __slots__ = ("_keyspace", "argv", "changed", "database", "events", "existed", "later", "touched")
 
     def __init__(self, keyspace: Keyspace, database: int, argv: list[bytes]) -> None:
         self._keyspace = keyspace
@@ -71,30 +71,30 @@ class Call:
         """The changed (database, key) pairs, in order."""
         self.touched: dict[tuple[int, bytes], None] = {}
         """All written (database, key) pairs, including silent writes that WATCH ignores."""
-        self.was_there: set[tuple[int, bytes]] = set()
+        self.existed: set[tuple[int, bytes]] = set()
         """The touched keys that existed before the command, or whose event `new` was emitted already."""
         self.events: list[Event] = []
         self.later: list[tuple[str, bytes]] = []
         """(event declaration, key) pairs to emit after the command's declared events."""
 
-    def is_there(self, key: bytes, database: int | None = None) -> bool:
+    def exists(self, key: bytes, database: int | None = None) -> bool:
         """Whether the key exists now."""
         return self._keyspace.database(self.database if database is None else database).peek(key) is not None
 
-    def tell(self, text: str, key: bytes, database: int | None = None) -> None:
+    def emit(self, text: str, key: bytes, database: int | None = None) -> None:
         """Emit events for one key. `text` uses the declaration syntax."""
         number = self.database if database is None else database
-        is_there = self.is_there(key, number)
-        for kind, name, only_if_there in read(text):
-            if is_there and (number, key) not in self.was_there:
-                self.was_there.add((number, key))
+        exists = self.exists(key, number)
+        for kind, name, only_if_exists in read(text):
+            if exists and (number, key) not in self.existed:
+                self.existed.add((number, key))
                 self.events.append(Event("n", b"new", number, key))
-            if is_there or not only_if_there:
+            if exists or not only_if_exists:
                 self.events.append(Event(kind, name, number, key))
-        if not is_there and name not in REMOVALS:
+        if not exists and name not in REMOVALS:
             self.events.append(Event(*DELETED, number, key))
 
-    def tell_of_other(self, from_name: str, source: bytes, to_name: str, target: bytes, database: int) -> None:
+    def emit_moved(self, from_name: str, source: bytes, to_name: str, target: bytes, database: int) -> None:
         """Emit the events for a value that was renamed or moved to a new key."""
         self.events += (
             Event("n", b"new", database, target), Event("g", from_name.encode(), self.database, source),
@@ -106,22 +106,22 @@ EventRule = str | Callable[[Call], None]
 """An event declaration, or a function that emits a call's events."""
 
 
-def tell(rule: EventRule, call: Call) -> None:
+def emit(rule: EventRule, call: Call) -> None:
     """Emit a call's events according to `rule`."""
     if callable(rule):
         rule(call)
     elif rule:
         for database, key in call.changed:
-            call.tell(rule, key, database)
+            call.emit(rule, key, database)
     for text, key in call.later:
-        call.tell(text, key)
+        call.emit(text, key)
 
 
-def of_touched(text: str) -> EventRule:
+def for_written_keys(text: str) -> EventRule:
     """A rule that emits events for every written key, including silent writes such as XGROUP CREATE."""
 
     def rule(call: Call) -> None:
         for database, key in call.touched:
-            call.tell(text, key, database)
+            call.emit(text, key, database)
 
     return rule

@@ -97,7 +97,7 @@ def _expire(context: Context, argv: list[bytes], unit_ms: int, *, relative: bool
         raise errors.invalid_expire(argv[0])
     key = argv[1]
     db = context.db
-    db.drop_if_due(key, context.now_ms)
+    db.delete_if_expired(key, context.now_ms)
     if not context.exists(key):
         return 0
     current = db.deadline(key)

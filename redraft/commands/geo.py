@@ -60,7 +60,7 @@ def member_position(held: SortedSet, member: bytes) -> Position:
     return geohash.position_of(score)
 
 
-def shown_position(position: Position) -> list[DoubleText]:
+def format_position(position: Position) -> list[DoubleText]:
     """Format coordinates with up to 17 decimals and no trailing zeros (util.c, ld2string)."""
     return [DoubleText(_trimmed(b"%.17f" % part)) for part in position]
 
@@ -84,8 +84,8 @@ def geoadd(context: Context, argv: list[bytes]) -> Any:
     if (len(argv) - at) % 3 or {b"nx", b"xx"} <= words:
         raise CommandError(errors.SYNTAX)
     scored = [b"ZADD", argv[1], *argv[2:at]]
-    for place in range(at, len(argv), 3):
-        scored += [b"%d" % geohash.score_of(position_of(argv[place], argv[place + 1])), argv[place + 2]]
+    for index in range(at, len(argv), 3):
+        scored += [b"%d" % geohash.score_of(position_of(argv[index], argv[index + 1])), argv[index + 2]]
     return sorted_sets.zadd(context, scored)
 
 
@@ -96,7 +96,7 @@ def geoadd(context: Context, argv: list[bytes]) -> Any:
 def geopos(context: Context, argv: list[bytes]) -> Any:
     held = context.collection(argv[1], SortedSet)
     scores = [None if held is None else held.maybe_score(member) for member in argv[2:]]
-    return [NIL_ARRAY if score is None else shown_position(geohash.position_of(score)) for score in scores]
+    return [NIL_ARRAY if score is None else format_position(geohash.position_of(score)) for score in scores]
 
 
 @_read(

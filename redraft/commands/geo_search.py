@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
-from redraft.commands.geo import length_of, member_position, position_of, shown_position, unit_in_m
+from redraft.commands.geo import format_position, length_of, member_position, position_of, unit_in_m
 from redraft.commands.key_finders import KeywordFinder
 from redraft.commands.sorted_set_ranges import store
 from redraft.commands.table import command
@@ -53,13 +53,13 @@ class _Search:
     with_distance: bool = False
     with_hash: bool = False
     with_position: bool = False
-    any_will_do: bool = False
+    has_any: bool = False
     count: int = 0
     descending: bool | None = None
     target: bytes | None = None
     store_distances: bool = False
 
-    def take_common(self, argv: list[bytes], at: int) -> int:
+    def parse_common_option(self, argv: list[bytes], at: int) -> int:
         """Parse a common search option at `argv[at]`. Returns the number of arguments consumed, or 0 if unknown."""
         word = argv[at].lower()
         if word == b"withdist":
@@ -69,7 +69,7 @@ class _Search:
         elif word == b"withcoord":
             self.with_position = True
         elif word == b"any":
-            self.any_will_do = True
+            self.has_any = True
         elif word in (b"asc", b"desc"):
             self.descending = word == b"desc"
         elif word == b"count" and at + 1 < len(argv):
@@ -88,14 +88,14 @@ class _Search:
 
     def check_any(self) -> None:
         """Refuse ANY without COUNT."""
-        if self.any_will_do and not self.count:
+        if self.has_any and not self.count:
             raise CommandError("ERR the ANY argument requires COUNT argument")
 
     def run(self, context: Context) -> Any:
         """Run the search, and return or store the results."""
         found = self._found()
         if self.target is None:
-            return [self._shown(each) for each in found]
+            return [self._format(each) for each in found]
         assert self.area is not None or not found
         pairs = [
             (each.distance_m / self.area.unit_m if self.store_distances and self.area else each.score, each.member)
@@ -107,14 +107,14 @@ class _Search:
         if self.held is None:
             return []
         assert self.area is not None
-        if self.count and not self.any_will_do and not self.descending:
+        if self.count and not self.has_any and not self.descending:
             return self._nearest(self.held, self.area)
         found: list[_Found] = []
-        enough = self.count if self.any_will_do else 0
+        enough = self.count if self.has_any else 0
         for cell in self.area.cells():
             if enough and len(found) >= enough:
                 break
-            self._look_into(cell, enough, found)
+            self._search_cell(cell, enough, found)
         if self.descending is not None:
             found.sort(key=lambda each: each.distance_m, reverse=self.descending)
         return found[: self.count] if self.count else found
@@ -122,20 +122,20 @@ class _Search:
     def _nearest(self, held: SortedSet, area: Area) -> list[_Found]:
         """The `count` nearest members, with ties in full-search order. Visits cells by their minimum distance, and
         stops when no remaining cell can hold a nearer member."""
-        cells = [(area.least_m(cell), place, cell) for place, cell in enumerate(area.cells())]
+        cells = [(area.min_m(cell), index, cell) for index, cell in enumerate(area.cells())]
         heapify(cells)
         found: list[tuple[float, int, _Found]] = []
         nearest: list[float] = []
         """A max-heap of the `count` smallest distances, stored negated."""
         while cells:
-            least_m, place, cell = heappop(cells)
-            if len(nearest) == self.count and least_m > -nearest[0] * ROUNDING:
+            min_m, index, cell = heappop(cells)
+            if len(nearest) == self.count and min_m > -nearest[0] * ROUNDING:
                 break
             span = _span(held, cell)
             if len(span) > FEW_MEMBERS and cell.step < geohash.FINEST_STEP:
                 for part in cell.parts():
                     if not area.misses(part):
-                        heappush(cells, (area.least_m(part), place, part))
+                        heappush(cells, (area.min_m(part), index, part))
                 continue
             for each in area.inside(held.walk(span)):
                 if len(nearest) < self.count:
@@ -144,11 +144,11 @@ class _Search:
                     continue
                 else:
                     heapreplace(nearest, -each[0])
-                found.append((each[0], place, _Found(*each)))
+                found.append((each[0], index, _Found(*each)))
         found.sort()
         return [each for _, _, each in found[: self.count]]
 
-    def _look_into(self, cell: geohash.Cell, enough: int, found: list[_Found]) -> None:
+    def _search_cell(self, cell: geohash.Cell, enough: int, found: list[_Found]) -> None:
         """Collect a cell's members that are inside the area, in score order. A dense cell is subdivided, skipping
         subcells outside the area."""
         held, area = self.held, self.area
@@ -158,7 +158,7 @@ class _Search:
         if len(span) > FEW_MEMBERS and cell.step < geohash.FINEST_STEP:
             for part in cell.parts():
                 if not area.misses(part):
-                    self._look_into(part, enough, found)
+                    self._search_cell(part, enough, found)
                     if enough and len(found) >= enough:
                         return
             return
@@ -167,7 +167,7 @@ class _Search:
             if enough and len(found) >= enough:
                 return
 
-    def _shown(self, each: _Found) -> Any:
+    def _format(self, each: _Found) -> Any:
         assert self.area is not None
         shown: list[Any] = [each.member]
         if self.with_distance:
@@ -175,11 +175,11 @@ class _Search:
         if self.with_hash:
             shown.append(int(each.score))
         if self.with_position:
-            shown.append(shown_position(each.position))
+            shown.append(format_position(each.position))
         return shown if len(shown) > 1 else each.member
 
 
-def _searched(context: Context, argv: list[bytes], first: int, target: bytes | None) -> Any:
+def _geosearch(context: Context, argv: list[bytes], first: int, target: bytes | None) -> Any:
     """GEOSEARCH and GEOSEARCHSTORE; the source is `argv[first - 1]`."""
     held = context.collection(argv[first - 1], SortedSet)
     search = _Search(held, "GEOSEARCHSTORE", target=target)
@@ -189,7 +189,7 @@ def _searched(context: Context, argv: list[bytes], first: int, target: bytes | N
     at = first
     while at < len(argv):
         word, left = argv[at].lower(), len(argv) - at - 1
-        if taken := search.take_common(argv, at):
+        if taken := search.parse_common_option(argv, at):
             at += taken
         elif word == b"frommember" and left >= 1 and not by_position:
             by_member = True
@@ -235,7 +235,7 @@ def _searched(context: Context, argv: list[bytes], first: int, target: bytes | N
     "[WITHCOORD] [WITHDIST] [WITHHASH]", history="7.0.0 Accepts upper-case units",
 )  # fmt: skip
 def geosearch(context: Context, argv: list[bytes]) -> Any:
-    return _searched(context, argv, 2, None)
+    return _geosearch(context, argv, 2, None)
 
 
 @_geo(
@@ -247,10 +247,10 @@ def geosearch(context: Context, argv: list[bytes]) -> Any:
     traits="walks_values",
 )  # fmt: skip
 def geosearchstore(context: Context, argv: list[bytes]) -> Any:
-    return _searched(context, argv, 3, argv[1])
+    return _geosearch(context, argv, 3, argv[1])
 
 
-def _around(context: Context, argv: list[bytes], *, by_member: bool, may_store: bool) -> Any:
+def _georadius(context: Context, argv: list[bytes], *, by_member: bool, may_store: bool) -> Any:
     """Execute GEORADIUS or one of its variants."""
     held = context.collection(argv[1], SortedSet)
     search = _Search(held, "STORE option in GEORADIUS")
@@ -263,7 +263,7 @@ def _around(context: Context, argv: list[bytes], *, by_member: bool, may_store: 
         radius = length_of(argv[at - 2], "radius")
         search.area = Area(centre, unit_in_m(argv[at - 1]), radius)
     while at < len(argv):
-        if taken := search.take_common(argv, at):
+        if taken := search.parse_common_option(argv, at):
             at += taken
         elif may_store and argv[at].lower() in (b"store", b"storedist") and at + 1 < len(argv):
             search.target = argv[at + 1]
@@ -292,7 +292,7 @@ _around_write = partial(
     traits="walks_values",
 )  # fmt: skip
 def georadius(context: Context, argv: list[bytes]) -> Any:
-    return _around(context, argv, by_member=False, may_store=True)
+    return _georadius(context, argv, by_member=False, may_store=True)
 
 
 @_around_write(
@@ -305,7 +305,7 @@ def georadius(context: Context, argv: list[bytes]) -> Any:
     traits="walks_values",
 )  # fmt: skip
 def georadiusbymember(context: Context, argv: list[bytes]) -> Any:
-    return _around(context, argv, by_member=True, may_store=True)
+    return _georadius(context, argv, by_member=True, may_store=True)
 
 
 @_around_read(
@@ -314,7 +314,7 @@ def georadiusbymember(context: Context, argv: list[bytes]) -> Any:
     "[ANY]^6.2.0] order=[ASC|DESC]", deprecated="6.2.0 `GEOSEARCH` with the `BYRADIUS` argument",
 )  # fmt: skip
 def georadius_ro(context: Context, argv: list[bytes]) -> Any:
-    return _around(context, argv, by_member=False, may_store=False)
+    return _georadius(context, argv, by_member=False, may_store=False)
 
 
 @_around_read(
@@ -323,4 +323,4 @@ def georadius_ro(context: Context, argv: list[bytes]) -> Any:
     "order=[ASC|DESC]", deprecated="6.2.0 `GEOSEARCH` with the `BYRADIUS` and `FROMMEMBER` arguments",
 )  # fmt: skip
 def georadiusbymember_ro(context: Context, argv: list[bytes]) -> Any:
-    return _around(context, argv, by_member=True, may_store=False)
+    return _georadius(context, argv, by_member=True, may_store=False)

@@ -13,7 +13,7 @@ from itertools import pairwise
 from redraft.commands import bitfields, bits, parse, sort, sorted_set_ranges
 from redraft.commands.command import Basis, Growth
 from redraft.commands.context import Context
-from redraft.commands.stream_arguments import NEW, reading
+from redraft.commands.stream_arguments import NEW, parse_read
 from redraft.commands.strings import MAX_STRING_BYTES
 from redraft.commands.table import CommandTable
 from redraft.errors import CommandError
@@ -76,16 +76,18 @@ def _geo_result(context: Context, key: bytes, options: list[bytes]) -> int:
 def _xreadgroup(context: Context, argv: list[bytes]) -> int:
     """Each delivered entry gets a record in the group's pending list."""
     try:
-        asked = reading(context, argv, in_group=True)
+        request = parse_read(context, argv, in_group=True)
     except CommandError:  # an earlier write of the same pipeline may create the group
         return PENDING_ENTRY_BYTES * sum(each.size for each in map(context.get, argv) if isinstance(each, Stream))
     entries = 0
-    for key, after in zip(asked.keys, asked.after, strict=True):
+    for key, after in zip(request.keys, request.after, strict=True):
         stream = context.collection(key, Stream)
-        if stream is not None and after == NEW and not asked.no_acknowledgement:
-            group = stream.groups[asked.group or b""]
+        if stream is not None and after == NEW and not request.no_acknowledgement:
+            group = stream.groups[request.group or b""]
             if stream.top_id > group.last_id:
-                entries += min(asked.most or stream.size, stream.size, stream.entries_added - (group.entries_read or 0))
+                entries += min(
+                    request.max_count or stream.size, stream.size, stream.entries_added - (group.entries_read or 0)
+                )
     return PENDING_ENTRY_BYTES * max(0, entries)
 
 

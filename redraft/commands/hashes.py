@@ -26,7 +26,7 @@ _UNORDERED = ("nondeterministic_output_order",)
 _hash = partial(command, group="hash", acl="hash", keys=(1, 1, 1))
 
 
-def _made(context: Context, key: bytes) -> Hash:
+def _get_or_create(context: Context, key: bytes) -> Hash:
     """The hash at `key` for modification, created if it is missing."""
     held = context.mutable(key, Hash)
     if held is None:
@@ -55,7 +55,7 @@ def hset_run(context: Context, argvs: list[list[bytes]]) -> list[Any] | None:
 def hset(context: Context, argv: list[bytes]) -> Any:
     if len(argv) % 2:
         raise errors.wrong_arity("hset")
-    put, limits = _made(context, argv[1]).set, context.keyspace.thresholds
+    put, limits = _get_or_create(context, argv[1]).set, context.keyspace.thresholds
     if len(argv) == 4:
         return int(put(argv[2], argv[3], limits))
     return sum([put(argv[position], argv[position + 1], limits) for position in range(2, len(argv), 2)])
@@ -81,7 +81,7 @@ def hsetnx(context: Context, argv: list[bytes]) -> Any:
     held = context.collection(argv[1], Hash)
     if held is not None and argv[2] in held:
         return 0
-    _made(context, argv[1]).set(argv[2], argv[3], context.keyspace.thresholds)
+    _get_or_create(context, argv[1]).set(argv[2], argv[3], context.keyspace.thresholds)
     return 1
 
 
@@ -117,7 +117,7 @@ def hincrby(context: Context, argv: list[bytes]) -> Any:
     number += increment
     if not INT64_MIN <= number <= INT64_MAX:
         raise CommandError(errors.INCREMENT_OVERFLOW)
-    _made(context, argv[1]).set(argv[2], b"%d" % number, context.keyspace.thresholds)
+    _get_or_create(context, argv[1]).set(argv[2], b"%d" % number, context.keyspace.thresholds)
     return number
 
 
@@ -140,7 +140,7 @@ def hincrbyfloat(context: Context, argv: list[bytes]) -> Any:
         text = long_double.show(long_double.add(number, increment))
     except long_double.LongDoubleOverflowError:
         raise CommandError(errors.INCREMENT_NAN_OR_INFINITY) from None
-    _made(context, argv[1]).set(argv[2], text, context.keyspace.thresholds)
+    _get_or_create(context, argv[1]).set(argv[2], text, context.keyspace.thresholds)
     return text
 
 

@@ -15,7 +15,7 @@ from typing import Any
 
 from redraft.commands import errors
 from redraft.commands.context import Context
-from redraft.commands.strings import own_buffer
+from redraft.commands.strings import mutable_buffer
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.resp.reply import OK, Status
@@ -23,7 +23,7 @@ from redraft.values import bit_planes, cardinality, hyperloglog
 from redraft.values.bit_planes import Planes
 from redraft.values.value import StringValue
 
-_NOT_ONE = "WRONGTYPE Key is not a valid HyperLogLog string value."
+_NOT_HYPERLOGLOG = "WRONGTYPE Key is not a valid HyperLogLog string value."
 _CORRUPTED = "INVALIDOBJ Corrupted HLL object detected"
 _NO_KEY = "ERR The specified key does not exist"
 _NOT_SPARSE = "ERR HLL encoding is not sparse"
@@ -33,11 +33,11 @@ _pf = partial(command, group="hyperloglog", acl="hyperloglog", since="2.8.9")
 
 def _checked(value: StringValue | None) -> StringValue | None:
     if value is not None and not hyperloglog.is_hyperloglog(value):
-        raise CommandError(_NOT_ONE)
+        raise CommandError(_NOT_HYPERLOGLOG)
     return value
 
 
-def _held(context: Context, key: bytes) -> StringValue | None:
+def _lookup(context: Context, key: bytes) -> StringValue | None:
     """The HyperLogLog of a key, for reading only. Raises WRONGTYPE."""
     return _checked(context.string(key))
 
@@ -55,58 +55,58 @@ def _planes(value: StringValue) -> Planes:
 )  # fmt: skip
 def pfadd(context: Context, argv: list[bytes]) -> Any:
     key = argv[1]
-    held = _checked(context.owned_string(key))
-    places = [cardinality.register_and_rank(element) for element in argv[2:]]
+    held = _checked(context.string_for_write(key))
+    updates = [cardinality.register_and_rank(element) for element in argv[2:]]
     if held is not None and held[4] == hyperloglog.DENSE:
-        return _add_to_dense(context, key, held, places)
+        return _add_to_dense(context, key, held, updates)
     value = bytearray(held) if held is not None else hyperloglog.empty()
     try:
-        raised = [hyperloglog.raise_register(value, register, rank) for register, rank in places]
+        raised = [hyperloglog.raise_register(value, register, rank) for register, rank in updates]
     except hyperloglog.CorruptedError:
         raise CommandError(_CORRUPTED) from None
     if held is not None and not any(raised):
         return 0
-    hyperloglog.forget_count(value)
+    hyperloglog.invalidate_count(value)
     context.db.put(key, value)
     return 1
 
 
-def _add_to_dense(context: Context, key: bytes, held: StringValue, places: list[tuple[int, int]]) -> int:
-    wanted = [(register, rank) for register, rank in places if hyperloglog.dense_rank(held, register) < rank]
+def _add_to_dense(context: Context, key: bytes, held: StringValue, updates: list[tuple[int, int]]) -> int:
+    wanted = [(register, rank) for register, rank in updates if hyperloglog.dense_rank(held, register) < rank]
     if not wanted:
         return 0
-    value = own_buffer(context, key, held)
+    value = mutable_buffer(context, key, held)
     for register, rank in wanted:
         hyperloglog.raise_register(value, register, rank)
-    hyperloglog.forget_count(value)
+    hyperloglog.invalidate_count(value)
     return 1
 
 
-def _keeps_no_count(peek: Callable[[bytes], Any], argv: list[bytes]) -> bool:
+def _is_read_only(peek: Callable[[bytes], Any], argv: list[bytes]) -> bool:
     """Whether a PFCOUNT writes nothing, as with several keys or a valid cached cardinality."""
     if len(argv) > 2:
         return True
     held = peek(argv[1])
-    is_one = isinstance(held, (bytes, bytearray)) and hyperloglog.is_hyperloglog(held)
-    return not is_one or hyperloglog.maybe_cached_count(held) is not None
+    is_valid = isinstance(held, (bytes, bytearray)) and hyperloglog.is_hyperloglog(held)
+    return not is_valid or hyperloglog.maybe_cached_count(held) is not None
 
 
 @_pf(
     "PFCOUNT", -2, "readonly", summary="Estimate the number of distinct elements in one or more HyperLogLogs",
     keys=(1, -1, 1), access="RW access: the cardinality may be cached in the value",
     complexity="O(1) for one key; O(N) for N keys, with a higher cost per key.",
-    syntax="key...", traits="misses", changes_nothing=_keeps_no_count,
+    syntax="key...", traits="misses", is_noop=_is_read_only,
 )  # fmt: skip
 def pfcount(context: Context, argv: list[bytes]) -> Any:
     if len(argv) > 2:
-        return _estimate(_merged(_held(context, key) for key in argv[1:]))
-    held = _checked(context.owned_string(argv[1]))
+        return _estimate(_merged(_lookup(context, key) for key in argv[1:]))
+    held = _checked(context.string_for_write(argv[1]))
     if held is None:
         return 0
     count = hyperloglog.maybe_cached_count(held)
     if count is None:
         count = _estimate(_planes(held))
-        hyperloglog.cache_count(own_buffer(context, argv[1], held), count)
+        hyperloglog.cache_count(mutable_buffer(context, argv[1], held), count)
     return count
 
 
@@ -126,15 +126,15 @@ def _merged(values: Iterable[StringValue | None]) -> Planes:
 )  # fmt: skip
 def pfmerge(context: Context, argv: list[bytes]) -> Any:
     key = argv[1]
-    context.db.drop_if_due(key, context.now_ms)
-    merged = _merged(_held(context, name) for name in argv[1:])
+    context.db.delete_if_expired(key, context.now_ms)
+    merged = _merged(_lookup(context, name) for name in argv[1:])
     values = [context.string(name) for name in argv[1:]]
     held = values[0]
     value = bytearray(held) if held is not None else hyperloglog.empty()
     if any(each is not None and each[4] == hyperloglog.DENSE for each in values):
         hyperloglog.make_dense(value)
     hyperloglog.raise_all(value, merged)
-    hyperloglog.forget_count(value)
+    hyperloglog.invalidate_count(value)
     context.db.put(key, value)
     return OK
 
@@ -145,7 +145,7 @@ def pfmerge(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def pfdebug(context: Context, argv: list[bytes]) -> Any:
     word, key = argv[1].lower(), argv[2]
-    held = context.owned_string(key)
+    held = context.string_for_write(key)
     if held is None:
         raise CommandError(_NO_KEY)
     _checked(held)
@@ -155,17 +155,17 @@ def pfdebug(context: Context, argv: list[bytes]) -> Any:
     if word == b"decode":
         if not is_sparse:
             raise CommandError(_NOT_SPARSE)
-        return b" ".join([_shown(*run) for run in hyperloglog.opcodes(held)])
+        return b" ".join([_format(*run) for run in hyperloglog.opcodes(held)])
     if word not in (b"getreg", b"todense"):
         raise CommandError(f"ERR Unknown PFDEBUG subcommand '{errors.printable(argv[1], 128)}'")
     ranks = hyperloglog.unpacked(bit_planes.packed_of(_planes(held)))
     if is_sparse:
-        hyperloglog.make_dense(own_buffer(context, key, held, told=False))
+        hyperloglog.make_dense(mutable_buffer(context, key, held, notify=False))
         context.db.changes += 1
     return list(ranks) if word == b"getreg" else int(is_sparse)
 
 
-def _shown(rank: int, length: int, is_long: bool) -> bytes:
+def _format(rank: int, length: int, is_long: bool) -> bytes:
     if rank:
         return b"v:%d,%d" % (rank, length)
     return b"Z:%d" % length if is_long else b"z:%d" % length

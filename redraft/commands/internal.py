@@ -15,7 +15,7 @@ from redraft.commands.command import Reply
 from redraft.commands.context import Context
 from redraft.commands.table import command, container
 from redraft.errors import CommandError
-from redraft.levels import EVICTIONS, RECEIPTS, SCRIPTS
+from redraft.levels import EVICTIONS, IDEMPOTENT_WRITES, SCRIPTS
 from redraft.resp.reply import NIL_ARRAY, OK, Status
 from redraft.values.thresholds import FIRST_FIELDS, Thresholds
 
@@ -66,20 +66,20 @@ container(
     "REDRAFT", -2, "movablekeys", group="server", since="7.0.0", acl="admin dangerous",
     summary="Commands specific to redraft", usages=USAGES,
 )  # fmt: skip
-_word = partial(command, flags="write admin", group="server", since="7.0.0", internal=True)
+_internal = partial(command, flags="write admin", group="server", since="7.0.0", internal=True)
 
 
-@_word(
+@_internal(
     "REDRAFT REAP", 3, traits="for_clients", tips=("request_policy:all_shards", "response_policy:agg_sum"),
     summary="Delete expired keys from the selected database", complexity="O(N) with N keys removed",
 )  # fmt: skip
 def reap(context: Context, argv: list[bytes]) -> int:
     limit = parse.positive(argv[2])
-    context.keyspace.receipts.reap(context.now_ms, limit)
-    return context.db.reap(context.now_ms, limit)
+    context.keyspace.idempotency_records.delete_expired(context.now_ms, limit)
+    return context.db.delete_expired(context.now_ms, limit)
 
 
-@_word(
+@_internal(
     "REDRAFT EVICT", -4, keys=(3, -1, 1), access="RM delete", level=EVICTIONS, events="e evicted",
     summary="Evict the given keys: all of them (ANY), or only those with a TTL (VOLATILE)",
     complexity="O(N) with N keys removed",
@@ -91,7 +91,7 @@ def evict(context: Context, argv: list[bytes]) -> int:
     return sum([context.delete(key) for key in keys])
 
 
-@_word(
+@_internal(
     "REDRAFT DATABASES", 3,
     summary="Set the number of databases (logged by the leader when its configuration differs)",
 )  # fmt: skip
@@ -101,7 +101,7 @@ def databases(context: Context, argv: list[bytes]) -> Status:
     return OK
 
 
-@_word(
+@_internal(
     "REDRAFT THRESHOLDS", -2 - FIRST_FIELDS, traits="for_clients in_one_shard",
     summary="Set the size limits of the compact encodings (logged by the leader when its configuration differs)",
 )  # fmt: skip
@@ -110,7 +110,7 @@ def thresholds(context: Context, argv: list[bytes]) -> Status:
     return OK
 
 
-@_word(
+@_internal(
     "REDRAFT WAITER", -3,
     summary="Set the waiter token and start time for the next command in the log entry",
     traits="names_waiter",
@@ -121,43 +121,43 @@ def waiter(context: Context, argv: list[bytes]) -> Status:
     return OK
 
 
-@_word("REDRAFT SCRIPT", 3, summary="Cache a script so that clients can call it by its SHA-1", level=SCRIPTS)
+@_internal("REDRAFT SCRIPT", 3, summary="Cache a script so that clients can call it by its SHA-1", level=SCRIPTS)
 def script(context: Context, argv: list[bytes]) -> Status:
     context.keyspace.library.add_script(argv[2])
     return OK
 
 
-@_word("REDRAFT FORGET", 2, summary="Empty the script cache", level=SCRIPTS)
+@_internal("REDRAFT FORGET", 2, summary="Empty the script cache", level=SCRIPTS)
 def forget(context: Context, argv: list[bytes]) -> Status:
     context.keyspace.library.flush_scripts()
     return OK
 
 
-@_word("REDRAFT FUNCTIONS", 4, summary="Load a function library: <name> <code>", level=SCRIPTS)
+@_internal("REDRAFT FUNCTIONS", 4, summary="Load a function library: <name> <code>", level=SCRIPTS)
 def functions(context: Context, argv: list[bytes]) -> Status:
     context.keyspace.library.add_functions(argv[2].decode("latin-1"), argv[3])
     return OK
 
 
-@_word("REDRAFT UNLOAD", -3, summary="Delete function libraries by name", level=SCRIPTS)
+@_internal("REDRAFT UNLOAD", -3, summary="Delete function libraries by name", level=SCRIPTS)
 def unload(context: Context, argv: list[bytes]) -> Status:
     names = [name.decode("latin-1") for name in argv[2:]]
     context.keyspace.library.remove_functions(*names)
     return OK
 
 
-@_word(
-    "REDRAFT RECEIPT", 5, level=RECEIPTS,
+@_internal(
+    "REDRAFT RECEIPT", 5, level=IDEMPOTENT_WRITES,
     summary="Store the reply of an idempotent write: <key> <expiry-ms> <reply>",
 )  # fmt: skip
 def receipt(context: Context, argv: list[bytes]) -> Status:
-    _, _, place, until_ms, answer = argv
-    context.keyspace.receipts.put(place, answer, keeps_deadline=False)
-    context.keyspace.receipts.set_deadline(place, parse.positive(until_ms))
+    _, _, record_key, until_ms, answer = argv
+    context.keyspace.idempotency_records.put(record_key, answer, keeps_deadline=False)
+    context.keyspace.idempotency_records.set_deadline(record_key, parse.positive(until_ms))
     return OK
 
 
-@_word(
+@_internal(
     "REDRAFT UNBLOCK", -3,
     summary="Unblock a waiter by token with a timeout or an error, or ALL waiters from before a term",
 )  # fmt: skip

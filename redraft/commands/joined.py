@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from itertools import chain
 
-MOST_BYTES = 1 << 20
+MAX_BYTES = 1 << 20
 """Larger runs are not coalesced, because the copying would outweigh the savings."""
 
 
@@ -21,14 +21,14 @@ class Joined:
     b'*5\r\n$4\r\nMSET\r\n'
     """
 
-    __slots__ = ("_argc", "_head", "_others_name", "_others_word")
+    __slots__ = ("_argc", "_encoded_target", "_head", "_target_name")
 
-    def __init__(self, name: bytes, others_name: bytes, argc: int) -> None:
-        """Calls spelled exactly `name`, with `argc` arguments including the name, become one call of `others_name` with
+    def __init__(self, name: bytes, target_name: bytes, argc: int) -> None:
+        """Calls spelled exactly `name`, with `argc` arguments including the name, become one call of `target_name` with
         their arguments concatenated."""
         self._argc = argc
-        self._others_word = others_name
-        self._others_name = b"$%d\r\n%b\r\n" % (len(others_name), others_name)
+        self._target_name = target_name
+        self._encoded_target = b"$%d\r\n%b\r\n" % (len(target_name), target_name)
         self._head = b"*%d\r\n$%d\r\n%b\r\n" % (argc, len(name), name)
         """The RESP prefix of each original call."""
 
@@ -38,7 +38,7 @@ class Joined:
         Returns None if the calls are too large or ineligible, or if an argument contains the call prefix.
         """
         head = self._head
-        if not packed.startswith(head) or len(packed) > MOST_BYTES:
+        if not packed.startswith(head) or len(packed) > MAX_BYTES:
             return None
         if len(argvs) == 1:
             return packed.removeprefix(head)
@@ -53,8 +53,8 @@ class Joined:
             return None
         words = [*chain.from_iterable(argvs)]
         del words[:: self._argc]
-        return (self._others_word, *words)
+        return (self._target_name, *words)
 
     def begin(self, count: int) -> bytes:
         """The RESP prefix for the arguments of `count` coalesced calls."""
-        return self._head if count == 1 else b"*%d\r\n%b" % ((self._argc - 1) * count + 1, self._others_name)
+        return self._head if count == 1 else b"*%d\r\n%b" % ((self._argc - 1) * count + 1, self._encoded_target)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from redraft.commands.options import OF_MIGRATING, OF_READING, options
+from redraft.commands.options import MIGRATE_OPTIONS, XREAD_OPTIONS, options
 from redraft.errors import CommandError
 
-MOST_DIGITS = 19
+MAX_DIGITS = 19
 """A count of keys fits in 64 bits. (`int` raises ValueError for thousands of digits.)"""
 
 
@@ -22,7 +22,7 @@ class NumkeysFinder:
 
     def __call__(self, argv: list[bytes]) -> list[int]:
         position = self.position
-        if position >= len(argv) or not argv[position].isdigit() or len(argv[position]) > MOST_DIGITS:
+        if position >= len(argv) or not argv[position].isdigit() or len(argv[position]) > MAX_DIGITS:
             raise CommandError("ERR Invalid arguments specified for command")
         count = int(argv[position])
         if count < self.least or position + count >= len(argv):
@@ -45,9 +45,11 @@ class KeywordFinder:
     """Whether COMMAND INFO shows the positions of the further keys as `unknown`."""
 
     def __call__(self, argv: list[bytes]) -> list[int]:
-        words_of = dict.fromkeys([*map(bytes.lower, self.keywords), *self.others], 1)
-        behind = {option.upper(): at + 1 for option, at in options(argv, self.start, words_of) if at + 1 < len(argv)}
-        return [1, *(behind[keyword] for keyword in self.keywords if keyword in behind)]
+        arg_counts = dict.fromkeys([*map(bytes.lower, self.keywords), *self.others], 1)
+        key_positions = {
+            option.upper(): at + 1 for option, at in options(argv, self.start, arg_counts) if at + 1 < len(argv)
+        }
+        return [1, *(key_positions[keyword] for keyword in self.keywords if keyword in key_positions)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,18 +60,18 @@ class StreamsFinder:
     """The position from which COMMAND INFO tells clients to look for STREAMS."""
 
     def __call__(self, argv: list[bytes]) -> list[int]:
-        for option, at in options(argv, 1, OF_READING):
+        for option, at in options(argv, 1, XREAD_OPTIONS):
             if option == b"streams":
                 return list(range(at + 1, at + 1 + (len(argv) - at - 1) // 2))
         raise CommandError("ERR Invalid arguments specified for command")
 
 
 @dataclass(frozen=True, slots=True)
-class MigratedFinder:
+class MigrateFinder:
     """Finds the keys of MIGRATE: `argv[3]`, or those after KEYS if it is empty. Skips a password spelled `keys`."""
 
     def __call__(self, argv: list[bytes]) -> list[int]:
-        for option, at in options(argv, 6, OF_MIGRATING):
+        for option, at in options(argv, 6, MIGRATE_OPTIONS):
             if option == b"keys":
                 if argv[3]:
                     raise CommandError("ERR Invalid arguments specified for command")

@@ -18,7 +18,7 @@ from redraft.commands.table import command
 from redraft.common import glob
 from redraft.errors import CommandError
 from redraft.keyspace.database import Database
-from redraft.keyspace.scan_index import FIRST_PLACE, PLACES, place_of
+from redraft.keyspace.scan_index import FIRST_POSITION, POSITIONS, scan_position
 from redraft.resp.reply import OK, Status
 from redraft.slots import key_slot
 from redraft.values import codec
@@ -28,7 +28,7 @@ RANDOM_KEY_TRIES = 100
 """The number of samples before RANDOMKEY falls back to a linear search, which happens when nearly all keys have expired
 but are not yet deleted."""
 SCAN_DEFAULT_COUNT = 10
-SCAN_AT_ONCE = 1000
+SCAN_BUDGET_KEYS = 1000
 """The number of keys (0.5 ms) that one SCAN call may examine regardless of COUNT, either to cover all keys with the
 pattern's prefix or to find COUNT / 2 matches."""
 
@@ -57,7 +57,7 @@ def unlink(context: Context, argv: list[bytes]) -> Any:
     for key in argv[1:]:
         value = context.get(key)
         if value is not None:
-            context.db.graveyard.on_unlinked(value)
+            context.db.lazy_free.on_unlinked(value)
     return del_(context, argv)
 
 
@@ -125,7 +125,7 @@ def _rename(context: Context, source: bytes, target: bytes, *, overwrite: bool) 
 def _rename_events(call: Call) -> None:
     source, target = call.argv[1:]
     if call.changed:
-        call.tell_of_other("rename_from", source, "rename_to", target, call.database)
+        call.emit_moved("rename_from", source, "rename_to", target, call.database)
 
 
 @command(
@@ -149,8 +149,8 @@ def renamenx(context: Context, argv: list[bytes]) -> Any:
 def _copy_events(call: Call) -> None:
     """Emit the events of COPY. The target counts as a new key even if it replaces one."""
     for database, key in call.changed:
-        call.was_there.discard((database, key))
-        call.tell("g copy_to", key, database)
+        call.existed.discard((database, key))
+        call.emit("g copy_to", key, database)
 
 
 @command(
@@ -184,14 +184,14 @@ def copy(context: Context, argv: list[bytes]) -> Any:
     db = context.keyspace.database(number)
     if db.exists(target, context.now_ms) and not overwrite:
         return 0
-    twin: AnyValue = value if isinstance(value, bytes) else value.copy()
-    _set(db, target, twin, context.db.deadline(source))
+    clone: AnyValue = value if isinstance(value, bytes) else value.copy()
+    _set(db, target, clone, context.db.deadline(source))
     return 1
 
 
 def _move_events(call: Call) -> None:
     if call.changed:
-        call.tell_of_other("move_from", call.argv[1], "move_to", call.argv[1], int(call.argv[2]))
+        call.emit_moved("move_from", call.argv[1], "move_to", call.argv[1], int(call.argv[2]))
 
 
 @command(
@@ -265,7 +265,7 @@ def swapdb(context: Context, argv: list[bytes]) -> Any:
 # Scanning keys.
 
 
-def _shown(context: Context, keys: list[bytes]) -> list[bytes]:
+def _visible(context: Context, keys: list[bytes]) -> list[bytes]:
     """Filter out keys in slots that are hidden by a migration."""
     hidden = context.keyspace.hidden()
     return [key for key in keys if key_slot(key) not in hidden] if hidden else keys
@@ -282,7 +282,7 @@ def keys(context: Context, argv: list[bytes]) -> Any:
     found = context.db.order.matching(prefix, _end_of(prefix), glob.matcher(argv[1]))
     if context.db.deadlines:
         found = [key for key in found if context.exists(key)]
-    return _shown(context, found)
+    return _visible(context, found)
 
 
 @command(
@@ -314,19 +314,22 @@ def scan(context: Context, argv: list[bytes]) -> Any:
     if (cursors := context.key_cursors) is not None and cursors.handles(cursor):
         keys, has_more = _next_in_key_order(context.db, prefix, cursors.last_key(cursor), count)
         following = cursors.add(keys[-1]) if has_more else 0
-        return [b"%d" % following, _those_there(context, list(filter(matches, keys)), wanted_type)]
-    place = cursor if cursor < PLACES else 0  # any other cursor begins a new scan
-    if prefix and (near := context.db.order.maybe_range(prefix, _end_of(prefix), max(count, SCAN_AT_ONCE))) is not None:
-        found = _those_there(context, list(filter(matches, near)), wanted_type)
-        return [b"0", [key for key in found if place_of(key) >= place] if place > FIRST_PLACE else found]
+        return [b"%d" % following, _existing(context, list(filter(matches, keys)), wanted_type)]
+    scan_at = cursor if cursor < POSITIONS else 0  # any other cursor begins a new scan
+    if (
+        prefix
+        and (near := context.db.order.maybe_range(prefix, _end_of(prefix), max(count, SCAN_BUDGET_KEYS))) is not None
+    ):
+        found = _existing(context, list(filter(matches, near)), wanted_type)
+        return [b"0", [key for key in found if scan_position(key) >= scan_at] if scan_at > FIRST_POSITION else found]
     found = []
-    looked_at = 0
+    examined = 0
     while True:
-        keys, place = context.db.keys_by_place(place, count)
-        found += _those_there(context, keys if pattern == b"*" else list(filter(matches, keys)), wanted_type)
-        looked_at += len(keys)
-        if not place or not keys or 2 * len(found) >= count or looked_at + count > SCAN_AT_ONCE:
-            return [b"%d" % place, sorted(found)]
+        keys, scan_at = context.db.keys_by_position(scan_at, count)
+        found += _existing(context, keys if pattern == b"*" else list(filter(matches, keys)), wanted_type)
+        examined += len(keys)
+        if not scan_at or not keys or 2 * len(found) >= count or examined + count > SCAN_BUDGET_KEYS:
+            return [b"%d" % scan_at, sorted(found)]
 
 
 def _next_in_key_order(db: Database, prefix: bytes, last_key: bytes | None, count: int) -> tuple[list[bytes], bool]:
@@ -342,14 +345,14 @@ def _end_of(prefix: bytes) -> bytes | None:
     return stem[:-1] + bytes([stem[-1] + 1]) if stem else None
 
 
-def _those_there(context: Context, keys: list[bytes], wanted_type: bytes | None) -> list[bytes]:
+def _existing(context: Context, keys: list[bytes], wanted_type: bytes | None) -> list[bytes]:
     """Filter keys down to those that exist and, if `wanted_type` is given, have that type."""
-    keys = _shown(context, keys)
+    keys = _visible(context, keys)
     values = context.db.get_all(keys, context.now_ms)
-    there = zip(keys, values, strict=True)
+    candidates = zip(keys, values, strict=True)
     if wanted_type is not None:
-        return [key for key, value in there if value is not None and codec.type_name(value) == wanted_type]
-    return [key for key, value in there if value is not None] if None in values else keys
+        return [key for key, value in candidates if value is not None and codec.type_name(value) == wanted_type]
+    return [key for key, value in candidates if value is not None] if None in values else keys
 
 
 @command(
@@ -363,5 +366,5 @@ def randomkey(context: Context, argv: list[bytes]) -> Any:
         key = context.db.random_key(context.random)
         if key is None or (context.exists(key) and not (hidden and key_slot(key) in hidden)):
             return key
-    there = filter(context.exists, context.db.keys_from(b""))
-    return next((key for key in there if not hidden or key_slot(key) not in hidden), None)
+    candidates = filter(context.exists, context.db.keys_from(b""))
+    return next((key for key in candidates if not hidden or key_slot(key) not in hidden), None)

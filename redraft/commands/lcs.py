@@ -9,7 +9,7 @@ from redraft.commands.context import Context
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.resp.reply import Map
-from redraft.values.subsequence import Match, Table
+from redraft.values.subsequence import LcsTable, Match
 
 TABLE_BYTES_MAX = 512 * 1024 * 1024
 """Redis limits its table, at four bytes per cell, to proto-max-bulk-len. This is that option's default."""
@@ -47,16 +47,16 @@ def lcs(context: Context, argv: list[bytes]) -> Any:
         raise CommandError(_BOTH)
     if (len(first) + 1) * (len(second) + 1) * 4 > TABLE_BYTES_MAX:
         raise CommandError(_TOO_LARGE)
-    table = Table(first, second)
+    table = LcsTable(first, second)
     if b"len" in words:
         return table.length()
     common, matches = table.walk()
     if b"idx" not in words:
         return common
-    shown = [_shown(match, with_size=b"withmatchlen" in words) for match in matches if match.size >= least]
+    shown = [_format(match, with_size=b"withmatchlen" in words) for match in matches if match.size >= least]
     return Map([(b"matches", shown), (b"len", len(common))])
 
 
-def _shown(match: Match, *, with_size: bool) -> list[Any]:
+def _format(match: Match, *, with_size: bool) -> list[Any]:
     ranges: list[Any] = [list(match.first), list(match.second)]
     return [*ranges, match.size] if with_size else ranges

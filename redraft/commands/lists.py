@@ -34,7 +34,7 @@ _WHOLE = "O(N) where N is the length of the list."
 _PER_POPPED = "O(N) where N is the number of elements popped."
 
 _list = partial(command, group="list", acl="list")
-_of_one = partial(_list, keys=(1, 1, 1))
+_single_key = partial(_list, keys=(1, 1, 1))
 
 
 # Pushing.
@@ -61,13 +61,13 @@ def _push_run(context: Context, argvs: list[list[bytes]], *, left: bool) -> list
     return lengths
 
 
-def _push_if_there(context: Context, argv: list[bytes], *, left: bool) -> int:
+def _push_if_exists(context: Context, argv: list[bytes], *, left: bool) -> int:
     if context.collection(argv[1], List) is None:
         return 0
     return _push(context, argv[1], argv[2:], left=left)
 
 
-@_of_one(
+@_single_key(
     "LPUSH", -3, "write denyoom fast", since="1.0.0", access="RW insert", complexity=_PER_ELEMENT,
     summary="Push elements onto the head of a list", syntax="key element...", history="2.4.0 Takes several elements",
     events="l lpush", run=partial(_push_run, left=True),
@@ -76,7 +76,7 @@ def lpush(context: Context, argv: list[bytes]) -> Any:
     return _push(context, argv[1], argv[2:], left=True)
 
 
-@_of_one(
+@_single_key(
     "RPUSH", -3, "write denyoom fast", since="1.0.0", access="RW insert", complexity=_PER_ELEMENT,
     summary="Push elements onto the tail of a list", syntax="key element...", history="2.4.0 Takes several elements",
     events="l rpush", run=partial(_push_run, left=False),
@@ -85,25 +85,25 @@ def rpush(context: Context, argv: list[bytes]) -> Any:
     return _push(context, argv[1], argv[2:], left=False)
 
 
-@_of_one(
+@_single_key(
     "LPUSHX", -3, "write denyoom fast", since="2.2.0", access="RW insert", complexity=_PER_ELEMENT,
     summary="Push elements onto the head of an existing list", syntax="key element...",
     history="4.0.0 Takes several elements", events="l lpush",
 )  # fmt: skip
 def lpushx(context: Context, argv: list[bytes]) -> Any:
-    return _push_if_there(context, argv, left=True)
+    return _push_if_exists(context, argv, left=True)
 
 
-@_of_one(
+@_single_key(
     "RPUSHX", -3, "write denyoom fast", since="2.2.0", access="RW insert", complexity=_PER_ELEMENT,
     summary="Push elements onto the tail of an existing list", syntax="key element...",
     history="4.0.0 Takes several elements", events="l rpush",
 )  # fmt: skip
 def rpushx(context: Context, argv: list[bytes]) -> Any:
-    return _push_if_there(context, argv, left=False)
+    return _push_if_exists(context, argv, left=False)
 
 
-@_of_one(
+@_single_key(
     "LINSERT", 5, "write denyoom", since="2.2.0", access="RW insert", complexity=_WHOLE,
     summary="Insert a list element before or after a pivot", syntax="key where=(BEFORE|AFTER) pivot element",
     events="l linsert",
@@ -154,13 +154,13 @@ def move(context: Context, source: bytes, target: bytes, *, from_left: bool, to_
 
 def is_left(word: bytes) -> bool:
     """Parse LEFT (True) or RIGHT (False). Raises CommandError."""
-    side = word.lower()
-    if side not in (b"left", b"right"):
+    direction = word.lower()
+    if direction not in (b"left", b"right"):
         raise CommandError(errors.SYNTAX)
-    return side == b"left"
+    return direction == b"left"
 
 
-def several_options(argv: list[bytes], position: int) -> tuple[list[bytes], int, bool]:
+def parse_mpop(argv: list[bytes], position: int) -> tuple[list[bytes], int, bool]:
     """Parse LMPOP's arguments from `numkeys` at `argv[position]` on. Returns the keys, COUNT, and whether LEFT."""
     numkeys = parse.integer_in(argv[position], 1, INT64_MAX, _NUMKEYS_NOT_POSITIVE)
     end = position + 1 + numkeys
@@ -187,7 +187,7 @@ def _pop(context: Context, argv: list[bytes], *, left: bool) -> Any:
     return take(context, argv[1], count, left=left)
 
 
-@_of_one(
+@_single_key(
     "LPOP", -2, "write fast", since="1.0.0", access="RW access delete", complexity=_PER_POPPED,
     summary="Pop elements from the head of a list", syntax="key [count]^6.2.0", traits="needs_keys", events="l lpop",
 )  # fmt: skip
@@ -195,7 +195,7 @@ def lpop(context: Context, argv: list[bytes]) -> Any:
     return _pop(context, argv, left=True)
 
 
-@_of_one(
+@_single_key(
     "RPOP", -2, "write fast", since="1.0.0", access="RW access delete", complexity=_PER_POPPED,
     summary="Pop elements from the tail of a list", syntax="key [count]^6.2.0", traits="needs_keys", events="l rpop",
 )  # fmt: skip
@@ -205,17 +205,17 @@ def rpop(context: Context, argv: list[bytes]) -> Any:
 
 def pop_events(call: Call) -> None:
     """The events of LMPOP and BLMPOP."""
-    _, _, left = several_options(call.argv, 1 + call.argv[0].lower().startswith(b"b"))
+    _, _, left = parse_mpop(call.argv, 1 + call.argv[0].lower().startswith(b"b"))
     for _, key in call.changed:
-        call.tell("l lpop" if left else "l rpop", key)
+        call.emit("l lpop" if left else "l rpop", key)
 
 
 def move_events(call: Call) -> None:
     """The events of LMOVE, RPOPLPUSH and their blocking forms."""
-    sides = call.argv[3:5] if len(call.argv) > 4 else (b"RIGHT", b"LEFT")
+    directions = call.argv[3:5] if len(call.argv) > 4 else (b"RIGHT", b"LEFT")
     if call.changed:
-        call.tell("l lpush" if is_left(sides[1]) else "l rpush", call.argv[2])
-        call.tell("l lpop" if is_left(sides[0]) else "l rpop", call.argv[1])
+        call.emit("l lpush" if is_left(directions[1]) else "l rpush", call.argv[2])
+        call.emit("l lpop" if is_left(directions[0]) else "l rpop", call.argv[1])
 
 
 @_list(
@@ -225,7 +225,7 @@ def move_events(call: Call) -> None:
     syntax="numkeys key... where=(LEFT|RIGHT) [COUNT count]", events=pop_events,
 )  # fmt: skip
 def lmpop(context: Context, argv: list[bytes]) -> Any:
-    keys, count, left = several_options(argv, 1)
+    keys, count, left = parse_mpop(argv, 1)
     for key in keys:
         if taken := take(context, key, count, left=left):
             return [key, taken]
@@ -250,7 +250,7 @@ def rpoplpush(context: Context, argv: list[bytes]) -> Any:
     return move(context, argv[1], argv[2], from_left=False, to_left=True)
 
 
-@_of_one(
+@_single_key(
     "LREM", 4, "write", since="1.0.0", access="RW delete", complexity=_WHOLE,
     summary="Remove occurrences of a value from a list", syntax="key count element", events="l lrem",
 )  # fmt: skip
@@ -278,7 +278,7 @@ def _clipped(size: int, start: int, end: int) -> tuple[int, int]:
     return min(start, size), max(min(end, size - 1) + 1, 0)
 
 
-@_of_one(
+@_single_key(
     "LTRIM", 4, "write", since="1.0.0", access="RW delete",
     complexity="O(N) where N is the number of elements removed.",
     summary="Keep only a range of a list", syntax="key start stop", events="l ltrim",
@@ -311,7 +311,7 @@ def _position(held: List, word: bytes) -> int | None:
     return position if 0 <= position < held.size else None
 
 
-@_of_one(
+@_single_key(
     "LINDEX", 3, "readonly", since="1.0.0", access="RO access", complexity=_FROM_END,
     summary="Get an element of a list by its position", syntax="key index",
 )  # fmt: skip
@@ -323,7 +323,7 @@ def lindex(context: Context, argv: list[bytes]) -> Any:
     return None if position is None else held.get(position)
 
 
-@_of_one(
+@_single_key(
     "LSET", 4, "write denyoom", since="1.0.0", access="RW update", complexity=_FROM_END,
     summary="Replace an element of a list by its position", syntax="key index element", events="l lset",
 )  # fmt: skip
@@ -340,13 +340,15 @@ def lset(context: Context, argv: list[bytes]) -> Any:
     return OK
 
 
-@_of_one("LLEN", 2, "readonly fast", since="1.0.0", access="RO", summary="Count the elements of a list", syntax="key")
+@_single_key(
+    "LLEN", 2, "readonly fast", since="1.0.0", access="RO", summary="Count the elements of a list", syntax="key"
+)
 def llen(context: Context, argv: list[bytes]) -> Any:
     held = context.collection(argv[1], List)
     return 0 if held is None else held.size
 
 
-@_of_one(
+@_single_key(
     "LRANGE", 4, "readonly", since="1.0.0", access="RO access",
     complexity="O(N) where N is the number of elements of the range.", summary="Get a range of a list",
     syntax="key start stop",
@@ -357,13 +359,13 @@ def lrange(context: Context, argv: list[bytes]) -> Any:
     return [] if held is None else held.slice(*_clipped(held.size, first, last))
 
 
-@_of_one(
+@_single_key(
     "LPOS", -3, "readonly", since="6.0.6", access="RO access", complexity=_WHOLE,
     summary="Find the indexes of a value in a list",
     syntax="key element [RANK rank] [COUNT num-matches] [MAXLEN len]",
 )  # fmt: skip
 def lpos(context: Context, argv: list[bytes]) -> Any:
-    rank, count, most = 1, None, 0
+    rank, count, max_count = 1, None, 0
     for at in range(3, len(argv), 2):
         option = argv[at].lower()
         if at + 1 == len(argv) or option not in (b"rank", b"count", b"maxlen"):
@@ -375,11 +377,11 @@ def lpos(context: Context, argv: list[bytes]) -> Any:
         elif option == b"count":
             count = parse.integer_in(argv[at + 1], 0, INT64_MAX, _COUNT_NEGATIVE)
         else:
-            most = parse.integer_in(argv[at + 1], 0, INT64_MAX, _MAXLEN_NEGATIVE)
+            max_count = parse.integer_in(argv[at + 1], 0, INT64_MAX, _MAXLEN_NEGATIVE)
     held = context.collection(argv[1], List)
     if held is None:
         return None if count is None else []
-    from_rank = islice(held.positions(argv[2], most or held.size, left=rank > 0), abs(rank) - 1, None)
+    from_rank = islice(held.positions(argv[2], max_count or held.size, left=rank > 0), abs(rank) - 1, None)
     found = list(islice(from_rank, 1 if count is None else count or None))
     if count is None:
         return found[0] if found else None

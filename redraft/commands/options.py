@@ -8,26 +8,26 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-OF_READING = {b"block": 1, b"count": 1, b"group": 2}
+XREAD_OPTIONS = {b"block": 1, b"count": 1, b"group": 2}
 """The argument count of each XREAD and XREADGROUP option."""
-OF_MIGRATING = {b"auth": 1, b"auth2": 2}
+MIGRATE_OPTIONS = {b"auth": 1, b"auth2": 2}
 """The argument count of each MIGRATE option."""
 
 
-def options(argv: list[bytes], start: int, words_of: Mapping[bytes, int]) -> Iterator[tuple[bytes, int]]:
-    """Yield (lower-case option, position) from `argv[start]` onward. `words_of` gives each option's argument count,
+def options(argv: list[bytes], start: int, arg_counts: Mapping[bytes, int]) -> Iterator[tuple[bytes, int]]:
+    """Yield (lower-case option, position) from `argv[start]` onward. `arg_counts` gives each option's argument count,
     which defaults to 0."""
     at = start
     while at < len(argv):
         option = argv[at].lower()
         yield option, at
-        at += 1 + words_of.get(option, 0)
+        at += 1 + arg_counts.get(option, 0)
 
 
 def block_time_at(argv: list[bytes]) -> int:
     """The position of the BLOCK timeout in an XREAD or XREADGROUP, or 0 if there is none."""
     found = 0
-    for option, at in options(argv, 1, OF_READING):
+    for option, at in options(argv, 1, XREAD_OPTIONS):
         if option == b"streams":
             break
         if option == b"block":

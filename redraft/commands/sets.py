@@ -36,14 +36,14 @@ _UNORDERED = ("nondeterministic_output_order",)
 _RANDOM = ("nondeterministic_output",)
 
 _set = partial(command, group="set", acl="set")
-_of_one = partial(_set, keys=(1, 1, 1))
-_of_many = partial(_set, keys=(1, -1, 1))
+_single_key = partial(_set, keys=(1, 1, 1))
+_multi_key = partial(_set, keys=(1, -1, 1))
 
 
 # One set: writing.
 
 
-@_of_one(
+@_single_key(
     "SADD", -3, "write denyoom fast", since="1.0.0", summary="Add members to a set", complexity=_PER_MEMBER,
     access="RW insert", syntax="key member...", history="2.4.0 Takes several members", events="s sadd",
 )  # fmt: skip
@@ -65,7 +65,7 @@ def _add(context: Context, key: bytes, members: list[bytes]) -> int:
     return sum([held.add(member, limits) for member in members])
 
 
-@_of_one(
+@_single_key(
     "SREM", -3, "write fast", since="1.0.0", summary="Remove members from a set", complexity=_PER_MEMBER,
     access="RW delete", syntax="key member...", history="2.4.0 Takes several members", traits="needs_keys",
     events="s srem",
@@ -88,7 +88,7 @@ def _remove(context: Context, key: bytes, members: list[bytes]) -> int:
 
 def _move_events(call: Call) -> None:
     for _, key in call.changed:
-        call.tell("s srem" if key == call.argv[1] else "s sadd", key)
+        call.emit("s srem" if key == call.argv[1] else "s sadd", key)
 
 
 @_set(
@@ -109,7 +109,7 @@ def smove(context: Context, argv: list[bytes]) -> Any:
     return 1
 
 
-@_of_one(
+@_single_key(
     "SPOP", -2, "write fast", since="1.0.0", summary="Pop random members from a set",
     complexity="O(N) where N is the number of members popped.", access="RW access delete", tips=_RANDOM,
     syntax="key [count]^3.2.0", traits="needs_keys", events="s spop",
@@ -146,13 +146,15 @@ def _pop(context: Context, key: bytes, count: int) -> list[bytes]:
 # One set: reading.
 
 
-@_of_one("SCARD", 2, "readonly fast", since="1.0.0", summary="Count the members of a set", access="RO", syntax="key")
+@_single_key(
+    "SCARD", 2, "readonly fast", since="1.0.0", summary="Count the members of a set", access="RO", syntax="key"
+)
 def scard(context: Context, argv: list[bytes]) -> Any:
     held = context.collection(argv[1], Set)
     return 0 if held is None else len(held)
 
 
-@_of_one(
+@_single_key(
     "SISMEMBER", 3, "readonly fast", since="1.0.0", summary="Check whether a set has a member", access="RO",
     syntax="key member",
 )  # fmt: skip
@@ -161,7 +163,7 @@ def sismember(context: Context, argv: list[bytes]) -> Any:
     return int(held is not None and argv[2] in held)
 
 
-@_of_one(
+@_single_key(
     "SMISMEMBER", -3, "readonly fast", since="6.2.0", summary="Check several values for membership in a set",
     complexity=_PER_MEMBER, access="RO access", syntax="key member...", traits="opaque_reply",
 )  # fmt: skip
@@ -170,7 +172,7 @@ def smismember(context: Context, argv: list[bytes]) -> Any:
     return [int(held is not None and member in held) for member in argv[2:]]
 
 
-@_of_one(
+@_single_key(
     "SMEMBERS", 2, "readonly", since="1.0.0", summary="Get all members of a set",
     complexity="O(N) where N is the number of members.", access="RO access", tips=_UNORDERED, syntax="key",
 )  # fmt: skip
@@ -179,7 +181,7 @@ def smembers(context: Context, argv: list[bytes]) -> Any:
     return SetReply() if held is None else SetReply(held.members)
 
 
-@_of_one(
+@_single_key(
     "SRANDMEMBER", -2, "readonly", since="1.0.0", summary="Get members of a set at random",
     complexity="O(N) where N is the number of members returned.", access="RO access", tips=_RANDOM,
     syntax="key [count]^2.6.0",
@@ -197,7 +199,7 @@ def srandmember(context: Context, argv: list[bytes]) -> Any:
     return [members[position] for position in draw(context.random, len(held), count)]
 
 
-@_of_one(
+@_single_key(
     "SSCAN", -3, "readonly", since="2.8.0", summary="Iterate over a set with a cursor",
     complexity="O(COUNT) per call, O(N) for a full scan.", access="RO access", tips=_RANDOM,
     syntax="key cursor [MATCH pattern] [COUNT count]", traits="opaque_reply",
@@ -243,7 +245,7 @@ def _difference(sets: list[Set | None]) -> list[bytes]:
     first = sets[0]
     if first is None:
         return []
-    if not _takes_away(sets):
+    if not _diffs_by_removal(sets):
         members = first.members.copy()
         for held in sets[1:]:
             if held is not None:
@@ -257,7 +259,7 @@ def _difference(sets: list[Set | None]) -> list[bytes]:
     return list(left)
 
 
-def _takes_away(sets: list[Set | None]) -> bool:
+def _diffs_by_removal(sets: list[Set | None]) -> bool:
     """Whether it is cheaper to compute a difference by removing the other sets' members than by looking up each member
     of the first. Redis makes the same choice, which shows in OBJECT ENCODING: removal keeps the first set's
     encoding."""
@@ -273,7 +275,7 @@ def _store(context: Context, key: bytes, stored: Set) -> int:
     return len(stored)
 
 
-@_of_many(
+@_multi_key(
     "SINTER", -2, "readonly", since="1.0.0", summary="Get the intersection of sets", complexity=_SMALLEST,
     access="RO access", tips=_UNORDERED, syntax="key...",
 )  # fmt: skip
@@ -281,7 +283,7 @@ def sinter(context: Context, argv: list[bytes]) -> Any:
     return SetReply(_intersection(_sets(context, argv[1:])))
 
 
-@_of_many(
+@_multi_key(
     "SINTERSTORE", -3, "write denyoom", since="1.0.0", summary="Store the intersection of sets",
     complexity=_SMALLEST, access="RW update; RO access", syntax="destination key...", events="s sinterstore|del",
     traits="walks_values",
@@ -314,7 +316,7 @@ def sintercard(context: Context, argv: list[bytes]) -> Any:
     return sum(1 for _ in islice(found, min(limit, len(smallest))))
 
 
-@_of_many(
+@_multi_key(
     "SUNION", -2, "readonly", since="1.0.0", summary="Get the union of sets", complexity=_ALL_SETS,
     access="RO access", tips=_UNORDERED, syntax="key...",
 )  # fmt: skip
@@ -322,7 +324,7 @@ def sunion(context: Context, argv: list[bytes]) -> Any:
     return SetReply(_union(_sets(context, argv[1:])))
 
 
-@_of_many(
+@_multi_key(
     "SUNIONSTORE", -3, "write denyoom", since="1.0.0", summary="Store the union of sets",
     complexity=_ALL_SETS, access="OW update; RO access", syntax="destination key...", events="s sunionstore|del",
     traits="walks_values",
@@ -331,7 +333,7 @@ def sunionstore(context: Context, argv: list[bytes]) -> Any:
     return _store(context, argv[1], Set(_union(_sets(context, argv[2:])), context.keyspace.thresholds))
 
 
-@_of_many(
+@_multi_key(
     "SDIFF", -2, "readonly", since="1.0.0", summary="Get the first set minus the other sets",
     complexity=_ALL_SETS, access="RO access", tips=_UNORDERED, syntax="key...",
 )  # fmt: skip
@@ -339,7 +341,7 @@ def sdiff(context: Context, argv: list[bytes]) -> Any:
     return SetReply(_difference(_sets(context, argv[1:])))
 
 
-@_of_many(
+@_multi_key(
     "SDIFFSTORE", -3, "write denyoom", since="1.0.0", summary="Store the first set minus the other sets",
     complexity=_ALL_SETS, access="OW update; RO access", syntax="destination key...", events="s sdiffstore|del",
     traits="walks_values",
@@ -347,6 +349,6 @@ def sdiff(context: Context, argv: list[bytes]) -> Any:
 def sdiffstore(context: Context, argv: list[bytes]) -> Any:
     sets = _sets(context, argv[2:])
     stored = Set(_difference(sets), context.keyspace.thresholds)
-    if sets[0] is not None and _takes_away(sets):
+    if sets[0] is not None and _diffs_by_removal(sets):
         stored.encode_as_built_of(sets[0].members, context.keyspace.thresholds)
     return _store(context, argv[1], stored)

@@ -25,11 +25,11 @@ from redraft.commands.context import Context
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.keyspace import library
-from redraft.keyspace.bulk import MORE_OF_IT, RECEIPTS
+from redraft.keyspace.bulk import CONTINUATION_SUFFIX, IDEMPOTENCY_DB
 from redraft.keyspace.database import Database
 from redraft.keyspace.ownership import ALL_SLOTS, STALE, Ownership
 from redraft.keyspace.usage import decode_history
-from redraft.levels import BULKS, CHECKPOINTS, MOVES, SETTLING, USAGE_HISTORY
+from redraft.levels import BULK_MIGRATION, CHECKPOINTS, MOVES, SLOT_RECOVERY, USAGE_HISTORY
 from redraft.resp.reply import OK, Status
 from redraft.slots import SlotRanges, in_ranges, key_slot
 from redraft.values import codec
@@ -48,7 +48,7 @@ MISSED = Status(b"MISSED")
 OWNED = Status(b"OWNED")
 DECLINED = Status(b"DECLINED")
 
-_word = partial(command, flags="write admin", group="server", since="7.0.0", internal=True, level=MOVES)
+_internal = partial(command, flags="write admin", group="server", since="7.0.0", internal=True, level=MOVES)
 
 
 def pack_slots(ranges: SlotRanges) -> bytes:
@@ -71,7 +71,7 @@ def _owned(context: Context, slots: bytes) -> Ownership:
     return context.keyspace.ownership or Ownership(unpack_slots(slots))
 
 
-def _known(context: Context) -> Ownership:
+def _require_ownership(context: Context) -> Ownership:
     if context.keyspace.ownership is None:
         raise CommandError(STALE)
     return context.keyspace.ownership
@@ -100,7 +100,7 @@ def _delete_some(context: Context, move: int, slots: SlotRanges) -> bool:
     return deleted >= CLEARED_KEYS
 
 
-@_word(
+@_internal(
     "REDRAFT SEAL", 5, traits="urgent",
     summary="Stop serving the slots of an outgoing migration: <move> <slots> <initial-slots>",
 )  # fmt: skip
@@ -108,11 +108,11 @@ def seal(context: Context, argv: list[bytes]) -> Reply:
     slots = unpack_slots(argv[3])
     context.keyspace.ownership = _owned(context, argv[4]).seal(parse.positive(argv[2]), slots)
     context.keyspace.migrations.open(parse.positive(argv[2]))
-    _send_on(context, in_ranges(slots))
+    _unblock_waiters(context, in_ranges(slots))
     return OK
 
 
-def _send_on(context: Context, gone: frozenset[int]) -> None:
+def _unblock_waiters(context: Context, gone: frozenset[int]) -> None:
     """Unblock the commands that wait for keys in slots that this shard no longer owns."""
     keyspace = context.keyspace
     for waiter in keyspace.waiters.replicated():
@@ -121,19 +121,19 @@ def _send_on(context: Context, gone: frozenset[int]) -> None:
             context.served.append((waiter.token, waiter))  # can be retried on the new owner
 
 
-@_word("REDRAFT UNSEAL", 3, summary="Take back the slots of a declined migration: <move>")
+@_internal("REDRAFT UNSEAL", 3, summary="Take back the slots of a declined migration: <move>")
 def unseal(context: Context, argv: list[bytes]) -> Reply:
-    context.keyspace.ownership = _known(context).unseal(parse.positive(argv[2]))
+    context.keyspace.ownership = _require_ownership(context).unseal(parse.positive(argv[2]))
     return OK
 
 
-@_word("REDRAFT GIVE", 3, summary="Record that the destination owns the sealed slots: <move>")
+@_internal("REDRAFT GIVE", 3, summary="Record that the destination owns the sealed slots: <move>")
 def give(context: Context, argv: list[bytes]) -> Reply:
-    context.keyspace.ownership = _known(context).give(parse.positive(argv[2]))
+    context.keyspace.ownership = _require_ownership(context).give(parse.positive(argv[2]))
     return OK
 
 
-@_word(
+@_internal(
     "REDRAFT RECEIVE", 6,
     summary="Start an attempt to import slots: <move> <attempt> <slots> <initial-slots>",
 )  # fmt: skip
@@ -144,7 +144,7 @@ def receive(context: Context, argv: list[bytes]) -> Reply:
     if earlier is not None and earlier.is_owned:
         return OWNED
     received = ownership.receive(move, attempt, slots)
-    context.keyspace.brought_bytes = 0
+    context.keyspace.imported_bytes = 0
     if _delete_some(context, move, slots):  # keys left by an earlier attempt
         context.keyspace.ownership = ownership.decline(move, attempt - 1, slots)
         return MORE
@@ -153,63 +153,63 @@ def receive(context: Context, argv: list[bytes]) -> Reply:
     return context.now_ms
 
 
-@_word(
+@_internal(
     "REDRAFT GENERATIONS", -3, level=CHECKPOINTS,
     summary="Adopt database generations if the shard is empty, never reusing dropped ones: <generations>",
 )  # fmt: skip
-def take_generations(context: Context, argv: list[bytes]) -> Reply:
-    context.keyspace.take_generations([parse.positive(each) for each in argv[2:]])
+def adopt_generations(context: Context, argv: list[bytes]) -> Reply:
+    context.keyspace.adopt_generations([parse.positive(each) for each in argv[2:]])
     context.select(context.database)
     return OK
 
 
-@_word(
+@_internal(
     "REDRAFT BRING", -6, flags="write admin denyoom",
     summary="Import a chunk of keys: <move> <attempt> <number> <clock-offset-ms> [<database> <key> <record> ...]",
 )  # fmt: skip
 def bring(context: Context, argv: list[bytes]) -> Reply:
     move, attempt, number = map(parse.positive, argv[2:5])
-    context.keyspace.ownership = _known(context).bring(move, attempt, number)
+    context.keyspace.ownership = _require_ownership(context).bring(move, attempt, number)
     with _accounted(context, move):
-        _take(context, argv[6:], parse.integer(argv[5]))
+        _import(context, argv[6:], parse.integer(argv[5]))
     return context.now_ms
 
 
-@_word(
-    "REDRAFT BULK", 8, flags="write admin denyoom", traits="alone", level=BULKS,
+@_internal(
+    "REDRAFT BULK", 8, flags="write admin denyoom", traits="alone", level=BULK_MIGRATION,
     summary="Import a packed chunk of keys: <move> <attempt> <number> <clock-offset-ms> <origin> <keys>",
 )  # fmt: skip
-def bring_bulk(context: Context, argv: list[bytes]) -> Reply:
+def import_bulk(context: Context, argv: list[bytes]) -> Reply:
     bring(context, argv[:6])
     if not any(argv[7:]):  # the argument is empty after a miss, and `redraft repair` leaves it out
         return MISSED
-    brought = context.keyspace.at_hand.take(argv[6], argv[7])
+    payload = context.keyspace.bulk_cache.take(argv[6], argv[7])
     with _accounted(context, parse.positive(argv[2])):
-        if brought.strings:
-            database = _database(context, brought.database)
-            database.bring_strings(brought.string_keys, brought.strings)
-            _note_new(context, database, brought.string_keys)
-        _take_records(context, [brought.database] * len(brought.keys), brought.keys, brought.records, int(argv[5]))
-    if len(brought.keys) > 1:  # a single key may be a portion of a large value that has since expired
-        _database(context, brought.database).dirty_by_slot(brought.keys)
-    context.keyspace.brought_bytes += len(argv[7])
+        if payload.strings:
+            database = _database(context, payload.database)
+            database.import_strings(payload.string_keys, payload.strings)
+            _record_access(context, database, payload.string_keys)
+        _import_records(context, [payload.database] * len(payload.keys), payload.keys, payload.records, int(argv[5]))
+    if len(payload.keys) > 1:  # a single key may be a portion of a large value that has since expired
+        _database(context, payload.database).dirty_by_slot(payload.keys)
+    context.keyspace.imported_bytes += len(argv[7])
     return context.now_ms
 
 
-@_word(
+@_internal(
     "REDRAFT OWN", -7, traits="urgent",
     summary="Import the source's scripts, functions and last keys, then take ownership of the slots",
 )  # fmt: skip
 def own(context: Context, argv: list[bytes]) -> Reply:
     bring(context, [*argv[:6], *argv[7:]])
     context.keyspace.library.merge(library.decode(argv[6]))
-    context.keyspace.ownership = _known(context).own(parse.positive(argv[2]))
+    context.keyspace.ownership = _require_ownership(context).own(parse.positive(argv[2]))
     return OK
 
 
-@_word("REDRAFT USAGE", 4, level=USAGE_HISTORY, summary="The LRU or LFU history of migrated keys: <move> <history>")
+@_internal("REDRAFT USAGE", 4, level=USAGE_HISTORY, summary="The LRU or LFU history of migrated keys: <move> <history>")
 def usage(context: Context, argv: list[bytes]) -> Reply:
-    incoming, history = _known(context).coming.get(parse.positive(argv[2])), decode_history(argv[3])
+    incoming, history = _require_ownership(context).coming.get(parse.positive(argv[2])), decode_history(argv[3])
     database = context.keyspace.maybe_database(history.database)
     if context.uses is not None and database is not None:
         # Once this shard owns the keys, its own clients may have used them since.
@@ -217,26 +217,26 @@ def usage(context: Context, argv: list[bytes]) -> Reply:
     return OK
 
 
-def _take(context: Context, brought: list[bytes], later_ms: int) -> None:
+def _import(context: Context, payload: list[bytes], offset_ms: int) -> None:
     """Store imported keys, preserving their remaining TTLs."""
-    numbers, keys, records = brought[::3], brought[1::3], brought[2::3]
+    numbers, keys, records = payload[::3], payload[1::3], payload[2::3]
     if len({*numbers}) == 1 and numbers[0].isdigit() and (strings := codec.maybe_strings(records)) is not None:
-        _take_strings(context, numbers[0], keys, strings)
+        _import_strings(context, numbers[0], keys, strings)
     else:
-        _take_records(context, numbers, keys, records, later_ms)
+        _import_records(context, numbers, keys, records, offset_ms)
 
 
-def _take_strings(context: Context, number: bytes, keys: list[bytes], strings: list[bytes]) -> None:
+def _import_strings(context: Context, number: bytes, keys: list[bytes], strings: list[bytes]) -> None:
     database = _database(context, number)
     database.replace_all(keys, strings)
-    _note_new(context, database, keys)
+    _record_access(context, database, keys)
 
 
-def _take_records(
-    context: Context, numbers: list[bytes], keys: list[bytes], records: list[bytes], later_ms: int
+def _import_records(
+    context: Context, numbers: list[bytes], keys: list[bytes], records: list[bytes], offset_ms: int
 ) -> None:
     for number, key, record in zip(numbers, keys, records, strict=True):
-        if number.endswith(MORE_OF_IT):
+        if number.endswith(CONTINUATION_SUFFIX):
             _add(context.keyspace.database(parse.positive(number[:-1])), key, record, context.now_ms)
             continue
         database = _database(context, number)
@@ -246,15 +246,15 @@ def _take_records(
         value, deadline_ms = codec.decode(record)
         database.put(key, value, keeps_deadline=False)
         if deadline_ms is not None:
-            database.set_deadline(key, min(deadline_ms + later_ms, LAST_MS))
-        _note_new(context, database, [key])
+            database.set_deadline(key, min(deadline_ms + offset_ms, LAST_MS))
+        _record_access(context, database, [key])
 
 
 def _database(context: Context, word: bytes) -> Database:
     """The destination database for imported keys, created if this shard has too few."""
     keyspace = context.keyspace
-    if word == RECEIPTS:
-        return keyspace.receipts
+    if word == IDEMPOTENCY_DB:
+        return keyspace.idempotency_records
     if (number := parse.positive(word)) >= len(keyspace.generations):
         limit = keyspace.limit
         keyspace.set_limit(number + 1)
@@ -262,9 +262,9 @@ def _database(context: Context, word: bytes) -> Database:
     return keyspace.database(number)
 
 
-def _note_new(context: Context, database: Database, keys: list[bytes]) -> None:
+def _record_access(context: Context, database: Database, keys: list[bytes]) -> None:
     """Record an access to imported keys, so that they become eviction candidates like any other key."""
-    if context.uses is not None and database is not context.keyspace.receipts:
+    if context.uses is not None and database is not context.keyspace.idempotency_records:
         context.uses.of(database).note(keys, context.uses.now_ms)
 
 
@@ -277,7 +277,7 @@ def _add(database: Database, key: bytes, record: bytes, now_ms: int) -> None:
         value.join(portion)
 
 
-@_word("REDRAFT DECLINE", 6, summary="Abort an incoming migration: <move> <attempt> <slots> <initial-slots>")
+@_internal("REDRAFT DECLINE", 6, summary="Abort an incoming migration: <move> <attempt> <slots> <initial-slots>")
 def decline(context: Context, argv: list[bytes]) -> Reply:
     move, attempt, slots = parse.positive(argv[2]), parse.positive(argv[3]), unpack_slots(argv[4])
     ownership = _owned(context, argv[5])
@@ -285,26 +285,26 @@ def decline(context: Context, argv: list[bytes]) -> Reply:
     return OWNED if declined is ownership else DECLINED
 
 
-@_word("REDRAFT CLEAR", 3, summary="Delete the leftover keys of a finished migration: <move>")
+@_internal("REDRAFT CLEAR", 3, summary="Delete the leftover keys of a finished migration: <move>")
 def clear(context: Context, argv: list[bytes]) -> Reply:
     move, ownership = parse.positive(argv[2]), context.keyspace.ownership
-    context.keyspace.at_hand.clear()
-    context.keyspace.brought_bytes = 0
+    context.keyspace.bulk_cache.clear()
+    context.keyspace.imported_bytes = 0
     if ownership is None:
         return OK
     context.keyspace.ownership = ownership = ownership.end(move)
-    if _delete_some(context, move, ownership.left_by(move)):
+    if _delete_some(context, move, ownership.leftover_slots(move)):
         return MORE
     context.keyspace.ownership = ownership.forget(move)
     return OK
 
 
-@_word(
-    "REDRAFT SETTLE", 5, level=SETTLING,
+@_internal(
+    "REDRAFT SETTLE", 5, level=SLOT_RECOVERY,
     summary="Set slot ownership after a recovery, overriding running migrations: <move> <epoch> <slots>",
 )  # fmt: skip
 def settle(context: Context, argv: list[bytes]) -> Reply:
     move, epoch, slots = parse.positive(argv[2]), parse.positive(argv[3]), unpack_slots(argv[4])
     context.keyspace.ownership = (context.keyspace.ownership or Ownership(())).settle(move, slots, epoch)
-    _send_on(context, ALL_SLOTS - in_ranges(slots))
+    _unblock_waiters(context, ALL_SLOTS - in_ranges(slots))
     return OK

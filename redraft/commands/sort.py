@@ -32,7 +32,7 @@ _COMPLEXITY = "O(N*log(N)) where N is the number of elements; O(N) when they are
 
 
 @dataclass
-class _Asked:
+class _SortOptions:
     """The options of a SORT."""
 
     by: bytes | None = None
@@ -46,49 +46,49 @@ class _Asked:
     """Immutable copies of mutable strings, by identity: a string that many elements name is copied once."""
 
     @property
-    def as_it_is(self) -> bool:
+    def is_unsorted(self) -> bool:
         """Whether sorting is disabled by a BY pattern without `*`."""
         return self.by is not None and b"*" not in self.by
 
 
-def _options(argv: list[bytes], *, may_store: bool) -> _Asked:
-    asked = _Asked()
+def _options(argv: list[bytes], *, may_store: bool) -> _SortOptions:
+    request = _SortOptions()
     at = 2
     while at < len(argv):
         word, left = argv[at].lower(), len(argv) - at - 1
         if word in (b"asc", b"desc"):
-            asked.descending = word == b"desc"
+            request.descending = word == b"desc"
         elif word == b"alpha":
-            asked.alpha = True
+            request.alpha = True
         elif word == b"limit" and left >= 2:
-            asked.start, asked.count = parse.integer(argv[at + 1]), parse.integer(argv[at + 2])
+            request.start, request.count = parse.integer(argv[at + 1]), parse.integer(argv[at + 2])
             at += 2
         elif word == b"store" and left >= 1 and may_store:
-            asked.target = argv[at + 1]
+            request.target = argv[at + 1]
             at += 1
         elif word == b"by" and left >= 1:
-            asked.by = argv[at + 1]
+            request.by = argv[at + 1]
             at += 1
         elif word == b"get" and left >= 1:
-            asked.patterns.append(argv[at + 1])
+            request.patterns.append(argv[at + 1])
             at += 1
         else:
             raise CommandError(errors.SYNTAX)
         at += 1
-    return asked
+    return request
 
 
-def _strays(argv: list[bytes]) -> bool:
+def _may_cross_slots(argv: list[bytes]) -> bool:
     """Whether a BY or GET pattern may refer to keys outside the sorted key's slot."""
     try:
-        asked = _options(argv, may_store=True)
+        request = _options(argv, may_store=True)
     except CommandError:
         return False  # the key's shard will report the error
-    patterns = [pattern for pattern in (asked.by, *asked.patterns) if pattern is not None and b"*" in pattern]
+    patterns = [pattern for pattern in (request.by, *request.patterns) if pattern is not None and b"*" in pattern]
     return any(maybe_pattern_slot(pattern) != key_slot(argv[1]) for pattern in patterns)
 
 
-def _followed(context: Context, asked: _Asked, pattern: bytes, element: bytes) -> bytes | None:
+def _lookup_pattern(context: Context, request: _SortOptions, pattern: bytes, element: bytes) -> bytes | None:
     """Look up a BY or GET pattern for an element. `#` is the element itself, `*` is replaced with it in the key name,
     and `->` selects a hash field."""
     if pattern == b"#":
@@ -103,7 +103,7 @@ def _followed(context: Context, asked: _Asked, pattern: bytes, element: bytes) -
     if arrow:
         return value.get(name) if isinstance(value, Hash) else None
     if isinstance(value, bytearray):
-        return asked.copies.get(id(value)) or asked.copies.setdefault(id(value), bytes(value))
+        return request.copies.get(id(value)) or request.copies.setdefault(id(value), bytes(value))
     return value if isinstance(value, bytes) else None
 
 
@@ -115,16 +115,16 @@ def _elements(held: List | Set | SortedSet, *, backwards: bool) -> list[bytes]:
     return list(held.members)
 
 
-def _ordered(context: Context, asked: _Asked, elements: list[bytes]) -> list[bytes]:
-    by = asked.by
-    weights = elements if by is None else [_followed(context, asked, by, element) for element in elements]
+def _ordered(context: Context, request: _SortOptions, elements: list[bytes]) -> list[bytes]:
+    by = request.by
+    weights = elements if by is None else [_lookup_pattern(context, request, by, element) for element in elements]
     keys: list[Any]
-    if asked.alpha:
+    if request.alpha:
         keys = [(weight is not None, weight or b"") for weight in weights]
     else:
         keys = list(zip(map(_number, weights), elements, strict=True))
-    places = sorted(range(len(elements)), key=keys.__getitem__, reverse=asked.descending)
-    return [elements[place] for place in places]
+    indexes = sorted(range(len(elements)), key=keys.__getitem__, reverse=request.descending)
+    return [elements[index] for index in indexes]
 
 
 def _number(weight: bytes | None) -> float:
@@ -137,57 +137,64 @@ def _number(weight: bytes | None) -> float:
     return number
 
 
-def _limited(asked: _Asked, size: int) -> slice:
-    start = min(max(asked.start, 0), size)
-    return slice(start, size if asked.count < 0 else min(start + asked.count, size))
+def _limited(request: _SortOptions, size: int) -> slice:
+    start = min(max(request.start, 0), size)
+    return slice(start, size if request.count < 0 else min(start + request.count, size))
 
 
-def _selected(context: Context, asked: _Asked, key: bytes) -> list[bytes]:
+def _selected(context: Context, request: _SortOptions, key: bytes) -> list[bytes]:
     """The elements in order and within LIMIT, before GET is applied."""
     held = context.get(key)
     if held is not None and not isinstance(held, (List, Set, SortedSet)):
         raise CommandError(errors.WRONG_TYPE)
-    if asked.as_it_is and isinstance(held, Set) and asked.target is not None:
-        asked.by, asked.alpha = None, True
-    elements = [] if held is None else _elements(held, backwards=asked.as_it_is and asked.descending)
-    if not asked.as_it_is:
-        elements = _ordered(context, asked, elements)
-    return elements[_limited(asked, len(elements))]
+    if request.is_unsorted and isinstance(held, Set) and request.target is not None:
+        request.by, request.alpha = None, True
+    elements = [] if held is None else _elements(held, backwards=request.is_unsorted and request.descending)
+    if not request.is_unsorted:
+        elements = _ordered(context, request, elements)
+    return elements[_limited(request, len(elements))]
 
 
 def stored_bytes(context: Context, argv: list[bytes]) -> int:
     """The size of the list that a SORT would store, without building it. Raises CommandError."""
-    asked = _options(argv, may_store=True)
-    if asked.target is None:
+    request = _options(argv, may_store=True)
+    if request.target is None:
         return 0
-    if asked.start <= 0 and asked.count < 0:  # all elements are stored, so their order does not matter
-        asked.by, asked.target = b"nosort", None
-    elements = Counter(_selected(context, asked, argv[1]))
+    if request.start <= 0 and request.count < 0:  # all elements are stored, so their order does not matter
+        request.by, request.target = b"nosort", None
+    elements = Counter(_selected(context, request, argv[1]))
     return sum(
-        uses * count * (ELEMENT_BYTES + len(_followed(context, asked, pattern, element) or b""))
-        for pattern, uses in Counter(asked.patterns or [b"#"]).items()
+        uses * count * (ELEMENT_BYTES + len(_lookup_pattern(context, request, pattern, element) or b""))
+        for pattern, uses in Counter(request.patterns or [b"#"]).items()
         for element, count in elements.items()
     )
 
 
 def _sorted(context: Context, argv: list[bytes], *, may_store: bool) -> Any:
-    asked = _options(argv, may_store=may_store)
-    elements = _selected(context, asked, argv[1])
+    request = _options(argv, may_store=may_store)
+    elements = _selected(context, request, argv[1])
     found: list[bytes | None] = list(elements)
-    if asked.patterns:
-        values = (_followed(context, asked, pattern, element) for element in elements for pattern in asked.patterns)
-        found = collect(context.replies, values) if asked.target is None else list(values)
-    if asked.target is None:
+    if request.patterns:
+        values = (
+            _lookup_pattern(context, request, pattern, element) for element in elements for pattern in request.patterns
+        )
+        found = collect(context.replies, values) if request.target is None else list(values)
+    if request.target is None:
         return found
-    context.delete(asked.target)
+    context.delete(request.target)
     if found:
-        context.db.put(asked.target, List([value or b"" for value in found]))
+        context.db.put(request.target, List([value or b"" for value in found]))
     return len(found)
 
 
 _PATTERNS = "RO access: the `BY` and `GET` keys depend on the elements being sorted"
 _sort = partial(
-    command, group="generic", complexity=_COMPLEXITY, keys=(1, 1, 1), acl="set sortedset list dangerous", strays=_strays
+    command,
+    group="generic",
+    complexity=_COMPLEXITY,
+    keys=(1, 1, 1),
+    acl="set sortedset list dangerous",
+    may_cross_slots=_may_cross_slots,
 )
 
 

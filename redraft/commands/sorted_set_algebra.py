@@ -98,28 +98,28 @@ def _parsed(context: Context, argv: list[bytes], position: int, options: frozens
     at = position + 1 + numkeys
     if at > len(argv):
         raise CommandError(errors.SYNTAX)
-    asked = _Inputs([_Input(_input(context, key)) for key in argv[position + 1 : at]])
+    request = _Inputs([_Input(_input(context, key)) for key in argv[position + 1 : at]])
     while at < len(argv):
         word = argv[at].lower()
         left = len(argv) - at - 1
         if word not in options:
             raise CommandError(errors.SYNTAX)
         if word == b"weights" and left >= numkeys:
-            for number, each in enumerate(asked.inputs):
+            for number, each in enumerate(request.inputs):
                 each.weight = parse.floating(argv[at + 1 + number], _WEIGHT_NOT_A_FLOAT)
             at += numkeys
         elif word == b"aggregate" and left >= 1 and argv[at + 1].lower() in _AGGREGATES:
-            asked.aggregate = _AGGREGATES[argv[at + 1].lower()]
+            request.aggregate = _AGGREGATES[argv[at + 1].lower()]
             at += 1
         elif word == b"limit" and left >= 1:
-            asked.limit = parse.integer_in(argv[at + 1], 0, INT64_MAX, _LIMIT_NEGATIVE)
+            request.limit = parse.integer_in(argv[at + 1], 0, INT64_MAX, _LIMIT_NEGATIVE)
             at += 1
         elif word == b"withscores":
-            asked.with_scores = True
+            request.with_scores = True
         else:
             raise CommandError(errors.SYNTAX)
         at += 1
-    return asked
+    return request
 
 
 def _input(context: Context, key: bytes) -> Set | SortedSet | None:
@@ -132,9 +132,9 @@ def _input(context: Context, key: bytes) -> Set | SortedSet | None:
 # The results, as scores by member.
 
 
-def _union(asked: _Inputs) -> dict[bytes, float]:
-    aggregate = asked.aggregate
-    first, *others = sorted(asked.inputs, key=len)
+def _union(request: _Inputs) -> dict[bytes, float]:
+    aggregate = request.aggregate
+    first, *others = sorted(request.inputs, key=len)
     result = dict(zip(first.members(), first.scores(), strict=True))
     for each in others:
         if not result:
@@ -146,9 +146,9 @@ def _union(asked: _Inputs) -> dict[bytes, float]:
     return result
 
 
-def _intersection(asked: _Inputs) -> dict[bytes, float]:
-    aggregate = asked.aggregate
-    first, *others = sorted(asked.inputs, key=len)
+def _intersection(request: _Inputs) -> dict[bytes, float]:
+    aggregate = request.aggregate
+    first, *others = sorted(request.inputs, key=len)
     result = {}
     for member, score in zip(first.members(), first.scores(), strict=True):
         for each in others:
@@ -160,16 +160,16 @@ def _intersection(asked: _Inputs) -> dict[bytes, float]:
     return result
 
 
-def _difference(asked: _Inputs) -> dict[bytes, float]:
-    first, *others = asked.inputs
+def _difference(request: _Inputs) -> dict[bytes, float]:
+    first, *others = request.inputs
     others = [each for each in others if len(each)]
     pairs = zip(first.members(), first.scores(), strict=True)
     return {member: score for member, score in pairs if not any(member in each for each in others)}
 
 
-def _answer(asked: _Inputs, result: dict[bytes, float]) -> Any:
+def _answer(request: _Inputs, result: dict[bytes, float]) -> Any:
     pairs: list[Pair] = sorted((score, member) for member, score in result.items())
-    if asked.with_scores:
+    if request.with_scores:
         return Pairs((member, score) for score, member in pairs)
     return [member for _, member in pairs]
 
@@ -194,8 +194,8 @@ _store = partial(
     syntax="numkeys key... [WEIGHTS weight...] aggregate=[AGGREGATE (SUM|MIN|MAX)] [WITHSCORES]",
 )  # fmt: skip
 def zunion(context: Context, argv: list[bytes]) -> Any:
-    asked = _parsed(context, argv, 1, _AGGREGATED | _WITH_SCORES)
-    return _answer(asked, _union(asked))
+    request = _parsed(context, argv, 1, _AGGREGATED | _WITH_SCORES)
+    return _answer(request, _union(request))
 
 
 @_store(
@@ -212,8 +212,8 @@ def zunionstore(context: Context, argv: list[bytes]) -> Any:
     syntax="numkeys key... [WEIGHTS weight...] aggregate=[AGGREGATE (SUM|MIN|MAX)] [WITHSCORES]",
 )  # fmt: skip
 def zinter(context: Context, argv: list[bytes]) -> Any:
-    asked = _parsed(context, argv, 1, _AGGREGATED | _WITH_SCORES)
-    return _answer(asked, _intersection(asked))
+    request = _parsed(context, argv, 1, _AGGREGATED | _WITH_SCORES)
+    return _answer(request, _intersection(request))
 
 
 @_store(
@@ -230,10 +230,10 @@ def zinterstore(context: Context, argv: list[bytes]) -> Any:
     syntax="numkeys key... [LIMIT limit]",
 )  # fmt: skip
 def zintercard(context: Context, argv: list[bytes]) -> Any:
-    asked = _parsed(context, argv, 1, frozenset((b"limit",)))
-    first, *others = sorted(asked.inputs, key=len)
+    request = _parsed(context, argv, 1, frozenset((b"limit",)))
+    first, *others = sorted(request.inputs, key=len)
     common = (None for member in first.members() if all(member in each for each in others))
-    return sum(1 for _ in islice(common, min(asked.limit or len(first), len(first))))
+    return sum(1 for _ in islice(common, min(request.limit or len(first), len(first))))
 
 
 @_get(
@@ -241,8 +241,8 @@ def zintercard(context: Context, argv: list[bytes]) -> Any:
     summary="Get the first sorted set minus the others", syntax="numkeys key... [WITHSCORES]",
 )  # fmt: skip
 def zdiff(context: Context, argv: list[bytes]) -> Any:
-    asked = _parsed(context, argv, 1, _WITH_SCORES)
-    return _answer(asked, _difference(asked))
+    request = _parsed(context, argv, 1, _WITH_SCORES)
+    return _answer(request, _difference(request))
 
 
 @_store(

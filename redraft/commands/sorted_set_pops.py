@@ -55,14 +55,14 @@ def pop_first(context: Context, keys: list[bytes], count: int, *, highest: bool)
     return None
 
 
-def several(found: tuple[bytes, Popped] | None) -> Any:
+def mpop_reply(found: tuple[bytes, Popped] | None) -> Any:
     """The reply of ZMPOP: the key, and an array for each member."""
     if found is None:
         return NIL_ARRAY
     return [found[0], [list(pair) for pair in found[1]]]
 
 
-def several_options(argv: list[bytes], position: int) -> tuple[list[bytes], int, bool]:
+def parse_mpop(argv: list[bytes], position: int) -> tuple[list[bytes], int, bool]:
     """Parse ZMPOP's arguments from `numkeys` at `argv[position]` on. Returns the keys, COUNT, and whether MAX."""
     numkeys = parse.integer_in(argv[position], 1, INT64_MAX, _NUMKEYS_NOT_POSITIVE)
     end = position + 1 + numkeys
@@ -116,9 +116,9 @@ def _zpop(context: Context, argv: list[bytes], *, highest: bool) -> Any:
 
 def pop_events(call: Call) -> None:
     """The events of ZMPOP and BZMPOP."""
-    _, _, highest = several_options(call.argv, 1 + call.argv[0].lower().startswith(b"b"))
+    _, _, highest = parse_mpop(call.argv, 1 + call.argv[0].lower().startswith(b"b"))
     for _, key in call.changed:
-        call.tell("z zpopmax" if highest else "z zpopmin", key)
+        call.emit("z zpopmax" if highest else "z zpopmin", key)
 
 
 @command(
@@ -128,5 +128,5 @@ def pop_events(call: Call) -> None:
     events=pop_events,
 )  # fmt: skip
 def zmpop(context: Context, argv: list[bytes]) -> Any:
-    keys, count, highest = several_options(argv, 1)
-    return several(pop_first(context, keys, count, highest=highest))
+    keys, count, highest = parse_mpop(argv, 1)
+    return mpop_reply(pop_first(context, keys, count, highest=highest))

@@ -37,7 +37,7 @@ def _zadd_events(call: Call) -> None:
     words = [word.lower() for word in call.argv[2:]]
     increments = b"incr" in takewhile(_ZADD_WORDS.__contains__, words)
     for _, key in call.changed:
-        call.tell("z zincr" if increments else "z zadd", key)
+        call.emit("z zincr" if increments else "z zadd", key)
 
 
 @_zset(

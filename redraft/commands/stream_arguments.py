@@ -10,15 +10,15 @@ from redraft.commands.context import Context
 from redraft.errors import CommandError
 from redraft.values.stream import Stream
 from redraft.values.stream_groups import Group
-from redraft.values.stream_node import MASK64, MAX_ID, show_id
+from redraft.values.stream_node import MASK64, MAX_ID, format_id
 from redraft.values.thresholds import Thresholds
 
 NEW = MAX_ID + 1
 """XREADGROUP's `>`: entries that were never delivered."""
 TRIMMED_NODES = 100
-LEAST_TRIM_LIMIT, MOST_TRIM_LIMIT = 10_000, 1_000_000
+MIN_TRIM_LIMIT, MAX_TRIM_LIMIT = 10_000, 1_000_000
 """A trim with `~` and no LIMIT deletes at most as many entries as `TRIMMED_NODES` nodes hold, and never more than
-`MOST_TRIM_LIMIT`. Where nodes have no limit of entries, it deletes at most `LEAST_TRIM_LIMIT`."""
+`MAX_TRIM_LIMIT`. Where nodes have no limit of entries, it deletes at most `MIN_TRIM_LIMIT`."""
 BLOCKED_COUNT = 1000
 """The default COUNT for a read that was blocked."""
 
@@ -107,19 +107,19 @@ class NewId(NamedTuple):
         return self.milliseconds << 64
 
 
-class Addition(NamedTuple):
+class AddOptions(NamedTuple):
     """The parsed options of XADD or XTRIM, and the argument index at which they end."""
 
     trim: Trim | None
     new_id: NewId
-    only_if_there: bool
+    only_if_exists: bool
     end: int
 
 
-def addition(argv: list[bytes], limits: Thresholds, *, adds: bool) -> Addition:
+def parse_add_options(argv: list[bytes], limits: Thresholds, *, adds: bool) -> AddOptions:
     """Parse XADD up to its id, or all of XTRIM (t_stream.c, streamParseAddOrTrimArgsOrReply)."""
     max_length = min_id = limit = None
-    whole_nodes = only_if_there = False
+    whole_nodes = only_if_exists = False
     new_id = NewId(None, None)
     at = 2
     while at < len(argv):
@@ -146,7 +146,7 @@ def addition(argv: list[bytes], limits: Thresholds, *, adds: bool) -> Addition:
                 raise CommandError("ERR The LIMIT argument must be >= 0.")
             at += 2
         elif adds and word == b"nomkstream":
-            only_if_there = True
+            only_if_exists = True
             at += 1
         elif adds:
             new_id = _new_id(argv[at])
@@ -161,10 +161,10 @@ def addition(argv: list[bytes], limits: Thresholds, *, adds: bool) -> Addition:
     if limit is not None and not whole_nodes:
         raise CommandError("ERR syntax error, LIMIT cannot be used without the special ~ option")
     if limit is None:
-        limit = min(TRIMMED_NODES * limits.stream_node_max_entries, MOST_TRIM_LIMIT) or LEAST_TRIM_LIMIT
-    most = limit if whole_nodes else 0
-    trim = Trim(max_length, min_id, whole_nodes, most) if trims else None
-    return Addition(trim, new_id, only_if_there, at)
+        limit = min(TRIMMED_NODES * limits.stream_node_max_entries, MAX_TRIM_LIMIT) or MIN_TRIM_LIMIT
+    max_count = limit if whole_nodes else 0
+    trim = Trim(max_length, min_id, whole_nodes, max_count) if trims else None
+    return AddOptions(trim, new_id, only_if_exists, at)
 
 
 def _new_id(word: bytes) -> NewId:
@@ -177,13 +177,13 @@ def _new_id(word: bytes) -> NewId:
 # XREAD and XREADGROUP.
 
 
-class Reading(NamedTuple):
+class ReadRequest(NamedTuple):
     """The parsed arguments of XREAD or XREADGROUP."""
 
     keys: list[bytes]
     after: list[int]
     """For each key, the id after which to read, or `NEW`."""
-    most: int
+    max_count: int
     """The maximum number of entries per stream; 0 means unlimited."""
     block_ms: int | None
     group: bytes | None
@@ -193,7 +193,7 @@ class Reading(NamedTuple):
     """The command with `$` resolved to concrete ids, for retrying after it blocks."""
 
 
-def reading(context: Context, argv: list[bytes], *, in_group: bool) -> Reading:
+def parse_read(context: Context, argv: list[bytes], *, in_group: bool) -> ReadRequest:
     """Parse XREAD or XREADGROUP and resolve `$`. Errors are checked in the same order as in Redis."""
     count = 0
     block_ms: int | None = None
@@ -239,9 +239,9 @@ def reading(context: Context, argv: list[bytes], *, in_group: bool) -> Reading:
         served = keys.index(context.serving)
         keys, ids = keys[served : served + 1], ids[served : served + 1]
     after = [_read_after(context, key, word, group) for key, word in zip(keys, ids, strict=True)]
-    definite = [b">" if number == NEW else show_id(number) for number in after]
+    definite = [b">" if number == NEW else format_id(number) for number in after]
     again = [*argv[: first + half], *definite]
-    return Reading(keys, after, count, block_ms, group, consumer, no_acknowledgement, again)
+    return ReadRequest(keys, after, count, block_ms, group, consumer, no_acknowledgement, again)
 
 
 def _read_after(context: Context, key: bytes, word: bytes, group: bytes | None) -> int:

@@ -13,8 +13,8 @@ from redraft.commands.stream_arguments import (
     interval,
     strict_id,
 )
-from redraft.commands.stream_groups import changed_group, see_consumer
-from redraft.commands.streams import shown
+from redraft.commands.stream_groups import mutable_group, touch_consumer
+from redraft.commands.streams import format_entry
 from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
@@ -22,17 +22,17 @@ from redraft.resp.budget import TOO_LARGE_AFTER_WRITE, ReplyBuilder
 from redraft.resp.reply import NIL_ARRAY
 from redraft.values.pending import Pending
 from redraft.values.stream_groups import Group
-from redraft.values.stream_node import MAX_ID, show_id
+from redraft.values.stream_node import MAX_ID, format_id
 
 _RANDOM = ("nondeterministic_output",)
 _PER_ENTRY = "O(log(N)) for each entry, where N is the number of pending entries of the group."
 CLAIM_ATTEMPTS = 10
 """XAUTOCLAIM looks at this many pending entries for each one that it may return."""
 
-_of_one = partial(command, group="stream", acl="stream", keys=(1, 1, 1), since="5.0.0")
+_single_key = partial(command, group="stream", acl="stream", keys=(1, 1, 1), since="5.0.0")
 
 
-@_of_one(
+@_single_key(
     "XPENDING", -3, "readonly", access="RO access", tips=_RANDOM,
     complexity="O(N) where N is the number of entries shown.",
     summary="Summarize or list the pending entries of a consumer group",
@@ -63,7 +63,7 @@ def xpending(context: Context, argv: list[bytes]) -> Any:
         pending = group.pending[number]
         idle_ms = context.clock_ms - pending.delivered_ms
         if not min_idle_ms or idle_ms >= min_idle_ms:
-            found.append([show_id(number), pending.consumer, max(0, idle_ms), pending.deliveries])
+            found.append([format_id(number), pending.consumer, max(0, idle_ms), pending.deliveries])
     return found
 
 
@@ -72,14 +72,14 @@ def _pending_summary(group: Group) -> list[Any]:
         return [0, None, None, NIL_ARRAY]
     consumers = [(name, len(group.owned_by(name))) for name in group.consumers()]
     counts = [[name, b"%d" % count] for name, count in consumers if count]
-    return [len(group.pending), *map(show_id, group.pending.ends), counts]
+    return [len(group.pending), *map(format_id, group.pending.ends), counts]
 
 
 def _min_idle_ms(word: bytes, name: str) -> int:
     return max(0, parse.integer(word, f"ERR Invalid min-idle-time argument for {name}"))
 
 
-@_of_one(
+@_single_key(
     "XCLAIM", -6, "write fast", access="RW update", tips=_RANDOM, complexity=_PER_ENTRY,
     summary="Transfer pending entries to another consumer",
     syntax="key group consumer min-idle-time id... [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] "
@@ -118,7 +118,7 @@ def xclaim(context: Context, argv: list[bytes]) -> Any:
         at += 2
     if not 0 <= delivered_ms <= now_ms:
         delivered_ms = now_ms
-    stream, group = changed_group(context, argv[1], argv[2], changes=0)
+    stream, group = mutable_group(context, argv[1], argv[2], changes=0)
     before = group.last_id, len(group.pending)
     group.last_id = max(group.last_id, last_id)
     consumer = argv[3]
@@ -138,15 +138,15 @@ def xclaim(context: Context, argv: list[bytes]) -> Any:
         if deliveries >= 0:
             count = deliveries
         else:
-            count = pending.deliveries if b"justid" in words else pending.delivered_again()
-        see_consumer(context, argv[1], group, consumer)
+            count = pending.deliveries if b"justid" in words else pending.next_delivery_count()
+        touch_consumer(context, argv[1], group, consumer)
         group.assign(number, Pending(consumer, delivered_ms, count))
-        claimed.append(show_id(number) if b"justid" in words else shown((number, fields)))
+        claimed.append(format_id(number) if b"justid" in words else format_entry((number, fields)))
     context.db.changes += bool(claimed) or (group.last_id, len(group.pending)) != before
     return claimed.finish(TOO_LARGE_AFTER_WRITE)
 
 
-@_of_one(
+@_single_key(
     "XAUTOCLAIM", -6, "write fast", since="6.2.0", access="RW delete", tips=_RANDOM,
     complexity="O(1) for each entry examined.",
     summary="Find idle pending entries and transfer them to another consumer",
@@ -169,13 +169,13 @@ def xautoclaim(context: Context, argv: list[bytes]) -> Any:
         else:
             raise CommandError(errors.SYNTAX)
     group_of(context, argv[1], argv[2])
-    stream, group = changed_group(context, argv[1], argv[2], changes=0)
+    stream, group = mutable_group(context, argv[1], argv[2], changes=0)
     consumer, now_ms = argv[3], context.now_ms
     claimed: list[Any] = []
     deleted: list[bytes] = []
-    looked_at = list(islice(group.pending.irange(start, MAX_ID), count * CLAIM_ATTEMPTS))
+    examined = list(islice(group.pending.irange(start, MAX_ID), count * CLAIM_ATTEMPTS))
     following = 0
-    for number in looked_at:
+    for number in examined:
         if len(claimed) + len(deleted) == count:
             following = number
             break
@@ -183,15 +183,15 @@ def xautoclaim(context: Context, argv: list[bytes]) -> Any:
         pending = group.pending[number]
         if fields is None:
             group.forget(number)
-            deleted.append(show_id(number))
+            deleted.append(format_id(number))
             continue
         if min_idle_ms and now_ms - pending.delivered_ms < min_idle_ms:
             continue
-        deliveries = pending.deliveries if just_ids else pending.delivered_again()
-        see_consumer(context, argv[1], group, consumer)
+        deliveries = pending.deliveries if just_ids else pending.next_delivery_count()
+        touch_consumer(context, argv[1], group, consumer)
         group.assign(number, Pending(consumer, now_ms, deliveries))
-        claimed.append(show_id(number) if just_ids else shown((number, fields)))
-    if not following and looked_at:
-        following = next(group.pending.irange(looked_at[-1] + 1, MAX_ID), 0)
+        claimed.append(format_id(number) if just_ids else format_entry((number, fields)))
+    if not following and examined:
+        following = next(group.pending.irange(examined[-1] + 1, MAX_ID), 0)
     context.db.changes += bool(claimed or deleted)
-    return [show_id(following), claimed, deleted]
+    return [format_id(following), claimed, deleted]

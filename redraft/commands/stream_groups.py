@@ -8,17 +8,17 @@ from typing import Any
 
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
-from redraft.commands.events import of_touched
+from redraft.commands.events import for_written_keys
 from redraft.commands.key_finders import StreamsFinder
 from redraft.commands.stream_arguments import (
     BLOCKED_COUNT,
     NEW,
-    Reading,
+    ReadRequest,
     any_id,
-    reading,
+    parse_read,
     strict_id,
 )
-from redraft.commands.streams import shown
+from redraft.commands.streams import format_entry
 from redraft.commands.table import command, container
 from redraft.errors import CommandError
 from redraft.resp.budget import TOO_LARGE_AFTER_WRITE, ReplyBuilder
@@ -26,7 +26,7 @@ from redraft.resp.reply import NIL_ARRAY, OK, PairMap
 from redraft.values.pending import Pending
 from redraft.values.stream import Stream
 from redraft.values.stream_groups import Group
-from redraft.values.stream_node import MAX_ID, show_id
+from redraft.values.stream_node import MAX_ID, format_id
 
 _NO_KEY = (
     "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option"
@@ -37,23 +37,23 @@ _RANDOM = ("nondeterministic_output",)
 _PER_ENTRY = "O(log(N)) for each entry, where N is the number of pending entries of the group."
 
 _stream = partial(command, group="stream", acl="stream")
-_of_one = partial(_stream, keys=(1, 1, 1), since="5.0.0")
+_single_key = partial(_stream, keys=(1, 1, 1), since="5.0.0")
 _xgroup = partial(_stream, keys=(2, 2, 1), since="5.0.0")
 
 
-def changed_group(context: Context, key: bytes, name: bytes, *, changes: int = 1) -> tuple[Stream, Group]:
+def mutable_group(context: Context, key: bytes, name: bytes, *, changes: int = 1) -> tuple[Stream, Group]:
     """Get an existing stream and group for modification. As in Redis, watchers are not signaled. `changes` is added to
     the database's change counter."""
-    stream = context.mutable(key, Stream, told=False)
+    stream = context.mutable(key, Stream, notify=False)
     assert stream is not None
     context.db.changes += changes
     return stream, stream.groups[name]
 
 
-def see_consumer(context: Context, key: bytes, group: Group, consumer: bytes) -> None:
+def touch_consumer(context: Context, key: bytes, group: Group, consumer: bytes) -> None:
     """Note the time at which a consumer was seen, and emit the event if it is new."""
-    if group.see(consumer, context.now_ms) and context.call is not None:
-        context.call.tell("t xgroup-createconsumer", key)
+    if group.touch_consumer(consumer, context.now_ms) and context.call is not None:
+        context.call.emit("t xgroup-createconsumer", key)
 
 
 # XGROUP.
@@ -99,7 +99,7 @@ def _with_group(context: Context, argv: list[bytes]) -> Stream:
 @_xgroup(
     "XGROUP CREATE", -5, "write denyoom", access="RW insert", summary="Create a consumer group",
     syntax="key groupname id=(id|new_id=$) [MKSTREAM] [ENTRIESREAD entries_read]", history="7.0.0 Added `ENTRIESREAD`",
-    events=of_touched("t xgroup-create"),
+    events=for_written_keys("t xgroup-create"),
 )  # fmt: skip
 def xgroup_create(context: Context, argv: list[bytes]) -> Any:
     make, entries_read = _group_options(argv)
@@ -112,7 +112,7 @@ def xgroup_create(context: Context, argv: list[bytes]) -> Any:
         last_id = strict_id(argv[4])
     if stream is not None and argv[3] in stream.groups:
         raise CommandError("BUSYGROUP Consumer Group name already exists")
-    stream = context.mutable(argv[2], Stream, told=False)
+    stream = context.mutable(argv[2], Stream, notify=False)
     if stream is None:
         stream = Stream()
         context.db.put(argv[2], stream)
@@ -125,13 +125,13 @@ def xgroup_create(context: Context, argv: list[bytes]) -> Any:
 @_xgroup(
     "XGROUP SETID", -5, "write", access="RW update", summary="Set the id that a group has read up to",
     syntax="key groupname id=(id|new_id=$) [ENTRIESREAD entries_read]", history="7.0.0 Added `ENTRIESREAD`",
-    events=of_touched("t xgroup-setid"),
+    events=for_written_keys("t xgroup-setid"),
 )  # fmt: skip
 def xgroup_setid(context: Context, argv: list[bytes]) -> Any:
     _, entries_read = _group_options(argv)
     stream = _with_group(context, argv)
     last_id = stream.last_id if argv[4] == b"$" else any_id(argv[4])
-    _, group = changed_group(context, argv[2], argv[3])
+    _, group = mutable_group(context, argv[2], argv[3])
     group.last_id, group.entries_read = last_id, entries_read
     return OK
 
@@ -139,12 +139,12 @@ def xgroup_setid(context: Context, argv: list[bytes]) -> Any:
 @_xgroup(
     "XGROUP DESTROY", 4, "write", access="RW delete", summary="Delete a consumer group",
     complexity="O(N) where N is the number of its pending entries.", syntax="key groupname",
-    events=of_touched("t xgroup-destroy"),
+    events=for_written_keys("t xgroup-destroy"),
 )  # fmt: skip
 def xgroup_destroy(context: Context, argv: list[bytes]) -> Any:
     if argv[3] not in _with_key(context, argv).groups:
         return 0
-    stream, _ = changed_group(context, argv[2], argv[3])
+    stream, _ = mutable_group(context, argv[2], argv[3])
     del stream.groups[argv[3]]
     return 1
 
@@ -152,23 +152,23 @@ def xgroup_destroy(context: Context, argv: list[bytes]) -> Any:
 @_xgroup(
     "XGROUP CREATECONSUMER", 5, "write denyoom", since="6.2.0", access="RW insert",
     summary="Create a consumer of a group", syntax="key groupname consumername",
-    events=of_touched("t xgroup-createconsumer"),
+    events=for_written_keys("t xgroup-createconsumer"),
 )  # fmt: skip
 def xgroup_createconsumer(context: Context, argv: list[bytes]) -> Any:
     if argv[4] in _with_group(context, argv).groups[argv[3]].seen_ms:
         return 0
-    _, group = changed_group(context, argv[2], argv[3])
-    return int(group.see(argv[4], context.now_ms))
+    _, group = mutable_group(context, argv[2], argv[3])
+    return int(group.touch_consumer(argv[4], context.now_ms))
 
 
 @_xgroup(
     "XGROUP DELCONSUMER", 5, "write", access="RW delete", summary="Delete a consumer of a group",
-    syntax="key groupname consumername", events=of_touched("t xgroup-delconsumer"),
+    syntax="key groupname consumername", events=for_written_keys("t xgroup-delconsumer"),
 )  # fmt: skip
 def xgroup_delconsumer(context: Context, argv: list[bytes]) -> Any:
     if argv[4] not in _with_group(context, argv).groups[argv[3]].seen_ms:
         return 0
-    _, group = changed_group(context, argv[2], argv[3])
+    _, group = mutable_group(context, argv[2], argv[3])
     return group.remove_consumer(argv[4])
 
 
@@ -183,35 +183,35 @@ def xgroup_delconsumer(context: Context, argv: list[bytes]) -> Any:
     traits="blocks_by_option",
 )  # fmt: skip
 def xreadgroup(context: Context, argv: list[bytes]) -> Any:
-    asked = reading(context, argv, in_group=True)
-    assert asked.group is not None
-    found = ReplyBuilder(context.replies, is_measured=len(asked.keys) > 1)
-    for key, after in zip(asked.keys, asked.after, strict=True):
+    request = parse_read(context, argv, in_group=True)
+    assert request.group is not None
+    found = ReplyBuilder(context.replies, is_measured=len(request.keys) > 1)
+    for key, after in zip(request.keys, request.after, strict=True):
         stream = context.collection(key, Stream)
         if stream is None:
             continue
-        group = stream.groups.get(asked.group)
+        group = stream.groups.get(request.group)
         if group is None:
             raise CommandError(_GROUP_GONE)
         has_new = stream.top_id > group.last_id
         if after == NEW and not has_new:
             continue
-        stream, group = changed_group(context, key, asked.group)
-        see_consumer(context, key, group, asked.consumer)
+        stream, group = mutable_group(context, key, request.group)
+        touch_consumer(context, key, group, request.consumer)
         if after == NEW:
-            found.append((key, _deliver(context, stream, group, asked)))
+            found.append((key, _deliver(context, stream, group, request)))
         else:
-            found.append((key, _deliver_again(context, stream, group, asked, after)))
+            found.append((key, _deliver_again(context, stream, group, request, after)))
     if streams := found.finish(TOO_LARGE_AFTER_WRITE):
         return PairMap(streams)
-    if asked.block_ms is None:
+    if request.block_ms is None:
         return NIL_ARRAY
-    return context.wait(asked.keys, asked.argv, Stream.type_name, asked.block_ms, needs_key=True)
+    return context.wait(request.keys, request.argv, Stream.type_name, request.block_ms, needs_key=True)
 
 
-def _deliver(context: Context, stream: Stream, group: Group, asked: Reading) -> list[Any]:
+def _deliver(context: Context, stream: Stream, group: Group, request: ReadRequest) -> list[Any]:
     """Deliver new entries to a consumer."""
-    count = asked.most or (0 if context.serving is None else BLOCKED_COUNT)
+    count = request.max_count or (0 if context.serving is None else BLOCKED_COUNT)
     entries = stream.walk(group.last_id + 1, MAX_ID)
     delivered = []
     for number, fields in islice(entries, count) if count else entries:
@@ -220,31 +220,31 @@ def _deliver(context: Context, stream: Stream, group: Group, asked: Reading) -> 
         elif stream.entries_added:
             group.entries_read = stream.maybe_count_to(number)
         group.last_id = number
-        delivered.append(shown((number, fields)))
-        if not asked.no_acknowledgement:
-            group.assign(number, Pending(asked.consumer, context.now_ms, 1))
+        delivered.append(format_entry((number, fields)))
+        if not request.no_acknowledgement:
+            group.assign(number, Pending(request.consumer, context.now_ms, 1))
     return delivered
 
 
-def _deliver_again(context: Context, stream: Stream, group: Group, asked: Reading, after: int) -> list[Any]:
+def _deliver_again(context: Context, stream: Stream, group: Group, request: ReadRequest, after: int) -> list[Any]:
     """Deliver a consumer's own pending entries with ids above `after` once more."""
     delivered: list[Any] = []
-    owned = group.owned_by(asked.consumer)
-    for number in islice(list(owned.irange(after + 1)), asked.most or None):
+    owned = group.owned_by(request.consumer)
+    for number in islice(list(owned.irange(after + 1)), request.max_count or None):
         fields = stream.maybe_entry(number)
         if fields is None:
-            delivered.append([show_id(number), NIL_ARRAY])
+            delivered.append([format_id(number), NIL_ARRAY])
             continue
-        delivered.append(shown((number, fields)))
-        again = group.pending[number].delivered_again()
-        group.assign(number, Pending(asked.consumer, context.now_ms, again))
+        delivered.append(format_entry((number, fields)))
+        again = group.pending[number].next_delivery_count()
+        group.assign(number, Pending(request.consumer, context.now_ms, again))
     return delivered
 
 
 # Pending entries.
 
 
-@_of_one(
+@_single_key(
     "XACK", -4, "write fast", access="RW update", complexity=_PER_ENTRY,
     summary="Acknowledge pending entries of a group", syntax="key group id...", traits="misses",
 )  # fmt: skip
@@ -256,5 +256,5 @@ def xack(context: Context, argv: list[bytes]) -> Any:
     numbers = [strict_id(word) for word in argv[3:]]
     if all(number not in group.pending for number in numbers):
         return 0
-    _, group = changed_group(context, argv[1], argv[2])
+    _, group = mutable_group(context, argv[1], argv[2])
     return sum([group.forget(number) for number in numbers])

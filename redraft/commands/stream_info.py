@@ -8,13 +8,13 @@ from typing import Any
 
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
-from redraft.commands.streams import shown, shown_all
+from redraft.commands.streams import format_entries, format_entry
 from redraft.commands.table import command, container
 from redraft.errors import CommandError
 from redraft.resp.reply import Map
 from redraft.values.stream import Stream
 from redraft.values.stream_groups import Group
-from redraft.values.stream_node import MAX_ID, show_id
+from redraft.values.stream_node import MAX_ID, format_id
 
 FULL_COUNT = 10
 
@@ -49,22 +49,22 @@ def xinfo_stream(context: Context, argv: list[bytes]) -> Any:
         count = parse.integer(argv[5])
         if count < 0:
             count = FULL_COUNT
-    told = [
+    fields = [
         (b"length", stream.size),
         (b"radix-tree-keys", len(stream.nodes)),
         (b"radix-tree-nodes", len(stream.nodes) + 1),
-        (b"last-generated-id", show_id(stream.last_id)),
-        (b"max-deleted-entry-id", show_id(stream.max_deleted_id)),
+        (b"last-generated-id", format_id(stream.last_id)),
+        (b"max-deleted-entry-id", format_id(stream.max_deleted_id)),
         (b"entries-added", stream.entries_added),
-        (b"recorded-first-entry-id", show_id(stream.first_id)),
+        (b"recorded-first-entry-id", format_id(stream.first_id)),
     ]
     if len(argv) > 3:
         groups = [_group_in_full(stream, name, stream.groups[name], count) for name in sorted(stream.groups)]
-        return Map([*told, (b"entries", shown_all(stream.walk(0, MAX_ID), count)), (b"groups", groups)])
+        return Map([*fields, (b"entries", format_entries(stream.walk(0, MAX_ID), count)), (b"groups", groups)])
     first = next(stream.walk(0, MAX_ID), None)
     last = next(stream.walk(0, MAX_ID, backwards=True), None)
-    edges = [(b"first-entry", first and shown(first)), (b"last-entry", last and shown(last))]
-    return Map([*told, (b"groups", len(stream.groups)), *edges])
+    edges = [(b"first-entry", first and format_entry(first)), (b"last-entry", last and format_entry(last))]
+    return Map([*fields, (b"groups", len(stream.groups)), *edges])
 
 
 def _lag(stream: Stream, group: Group) -> int | None:
@@ -78,12 +78,12 @@ def _lag(stream: Stream, group: Group) -> int | None:
 
 
 def _group_in_full(stream: Stream, name: bytes, group: Group, count: int) -> Map:
-    most = count or None
-    pending = [[show_id(number), *group.pending[number]] for number in islice(group.pending, most)]
+    max_count = count or None
+    pending = [[format_id(number), *group.pending[number]] for number in islice(group.pending, max_count)]
     consumers = []
     for consumer in group.consumers():
         owned = group.owned_by(consumer)
-        own = [[show_id(number), *group.pending[number][1:]] for number in islice(owned, most)]
+        own = [[format_id(number), *group.pending[number][1:]] for number in islice(owned, max_count)]
         consumers.append(
             Map(
                 [
@@ -94,7 +94,7 @@ def _group_in_full(stream: Stream, name: bytes, group: Group, count: int) -> Map
         )  # fmt: skip
     return Map(
         [
-            (b"name", name), (b"last-delivered-id", show_id(group.last_id)), (b"entries-read", group.entries_read),
+            (b"name", name), (b"last-delivered-id", format_id(group.last_id)), (b"entries-read", group.entries_read),
             (b"lag", _lag(stream, group)), (b"pel-count", len(group)), (b"pending", pending), (b"consumers", consumers),
         ]
     )  # fmt: skip
@@ -110,7 +110,7 @@ def xinfo_groups(context: Context, argv: list[bytes]) -> Any:
         Map(
             [
                 (b"name", name), (b"consumers", len(group.seen_ms)), (b"pending", len(group)),
-                (b"last-delivered-id", show_id(group.last_id)), (b"entries-read", group.entries_read),
+                (b"last-delivered-id", format_id(group.last_id)), (b"entries-read", group.entries_read),
                 (b"lag", _lag(stream, group)),
             ]
         )

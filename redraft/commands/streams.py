@@ -9,15 +9,15 @@ from typing import Any
 
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
-from redraft.commands.events import of_touched
+from redraft.commands.events import for_written_keys
 from redraft.commands.key_finders import StreamsFinder
-from redraft.commands.stream_arguments import BLOCKED_COUNT, addition, interval, reading, strict_id
+from redraft.commands.stream_arguments import BLOCKED_COUNT, interval, parse_add_options, parse_read, strict_id
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.resp.budget import TOO_LARGE, ReplyBuilder
 from redraft.resp.reply import NIL_ARRAY, OK, PairMap
 from redraft.values.stream import Entry, Stream
-from redraft.values.stream_node import MAX_ID, show_id
+from redraft.values.stream_node import MAX_ID, format_id
 
 _ZERO_ID = "ERR The ID specified in XADD must be greater than 0-0"
 _NOT_ABOVE = "ERR The ID specified in XADD is equal or smaller than the target stream top item"
@@ -28,23 +28,23 @@ _TRIMMED = "O(N) where N is the number of entries trimmed."
 _RANDOM = ("nondeterministic_output",)
 
 _stream = partial(command, group="stream", acl="stream")
-_of_one = partial(_stream, keys=(1, 1, 1))
+_single_key = partial(_stream, keys=(1, 1, 1))
 
 
-def shown(entry: Entry) -> list[Any]:
+def format_entry(entry: Entry) -> list[Any]:
     """Format an entry as a reply."""
-    return [show_id(entry[0]), list(entry[1])]
+    return [format_id(entry[0]), list(entry[1])]
 
 
-def shown_all(entries: Iterable[Entry], count: int) -> list[Any]:
+def format_entries(entries: Iterable[Entry], count: int) -> list[Any]:
     """Format up to `count` entries as a reply; 0 means all."""
-    return [shown(entry) for entry in (islice(entries, count) if count else entries)]
+    return [format_entry(entry) for entry in (islice(entries, count) if count else entries)]
 
 
 # Writing.
 
 
-@_of_one(
+@_single_key(
     "XADD", -5, "write denyoom fast", since="5.0.0", access="RW update: it may be trimmed", tips=_RANDOM,
     complexity="O(1), and O(N) more when it trims N entries.", summary="Append an entry to a stream",
     syntax="key [NOMKSTREAM]^6.2.0 trim=[strategy=(MAXLEN|MINID^6.2.0) operator=[equal==|approximately=~] threshold "
@@ -52,37 +52,37 @@ def shown_all(entries: Iterable[Entry], count: int) -> list[Any]:
     events="t xadd",
 )  # fmt: skip
 def xadd(context: Context, argv: list[bytes]) -> Any:
-    asked = addition(argv, context.keyspace.thresholds, adds=True)
-    fields = tuple(argv[asked.end + 1 :])
+    request = parse_add_options(argv, context.keyspace.thresholds, adds=True)
+    fields = tuple(argv[request.end + 1 :])
     if not fields or len(fields) % 2:
         raise errors.wrong_arity("xadd")
-    if asked.new_id == (0, 0):
+    if request.new_id == (0, 0):
         raise CommandError(_ZERO_ID)
     stream = context.collection(argv[1], Stream)
-    if stream is None and asked.only_if_there:
+    if stream is None and request.only_if_exists:
         return None
     last_id = 0 if stream is None else stream.last_id
     if last_id == MAX_ID:
         raise CommandError(_EXHAUSTED)
-    number = asked.new_id.after(last_id, context.now_ms)
+    number = request.new_id.after(last_id, context.now_ms)
     if number <= last_id:
         raise CommandError(_NOT_ABOVE)
-    stream = _written(context, argv[1])
+    stream = _mutable_stream(context, argv[1])
     stream.append(number, fields, context.keyspace.thresholds)
-    if asked.trim is not None and asked.trim.apply(stream) and context.call is not None:
+    if request.trim is not None and request.trim.apply(stream) and context.call is not None:
         context.call.later.append(("t xtrim", argv[1]))
-    return show_id(number)
+    return format_id(number)
 
 
-def _written(context: Context, key: bytes, *, told: bool = True) -> Stream:
-    stream = context.mutable(key, Stream, told=told)
+def _mutable_stream(context: Context, key: bytes, *, notify: bool = True) -> Stream:
+    stream = context.mutable(key, Stream, notify=notify)
     if stream is None:
         stream = Stream()
         context.db.put(key, stream)
     return stream
 
 
-@_of_one(
+@_single_key(
     "XDEL", -3, "write fast", since="5.0.0", access="RW delete", complexity="O(1) for each entry.",
     summary="Delete entries of a stream by their ids", syntax="key id...", events="t xdel",
 )  # fmt: skip
@@ -93,32 +93,32 @@ def xdel(context: Context, argv: list[bytes]) -> Any:
     numbers = [strict_id(word) for word in argv[2:]]
     if all(stream.maybe_entry(number) is None for number in numbers):
         return 0
-    stream = _written(context, argv[1])
+    stream = _mutable_stream(context, argv[1])
     return sum([stream.delete(number) for number in numbers])
 
 
-@_of_one(
+@_single_key(
     "XTRIM", -4, "write", since="5.0.0", access="RW delete", complexity=_TRIMMED, tips=_RANDOM,
     summary="Delete entries from the beginning of a stream",
     syntax="key trim={strategy=(MAXLEN|MINID^6.2.0) operator=[equal==|approximately=~] threshold [LIMIT "
     "count]^6.2.0}", events="t xtrim",
 )  # fmt: skip
 def xtrim(context: Context, argv: list[bytes]) -> Any:
-    trim = addition(argv, context.keyspace.thresholds, adds=False).trim
+    trim = parse_add_options(argv, context.keyspace.thresholds, adds=False).trim
     assert trim is not None
     if context.collection(argv[1], Stream) is None:
         return 0
-    trimmed = trim.apply(_written(context, argv[1], told=False))
+    trimmed = trim.apply(_mutable_stream(context, argv[1], notify=False))
     if trimmed:
-        context.db.tell(argv[1])
+        context.db.signal_change(argv[1])
     return trimmed
 
 
-@_of_one(
+@_single_key(
     "XSETID", -3, "write denyoom fast", since="5.0.0", access="RW update",
     summary="Set a stream's last id, entry counter and highest deleted id",
     syntax="key last-id [ENTRIESADDED entries_added]^7.0.0 [MAXDELETEDID max_deleted_entry_id]^7.0.0",
-    events=of_touched("t xsetid"),
+    events=for_written_keys("t xsetid"),
 )  # fmt: skip
 def xsetid(context: Context, argv: list[bytes]) -> Any:
     last_id = strict_id(argv[2])
@@ -144,7 +144,7 @@ def xsetid(context: Context, argv: list[bytes]) -> Any:
             raise CommandError("ERR The ID specified in XSETID is smaller than the target stream top item")
         if entries_added is not None and entries_added < stream.size:
             raise CommandError("ERR The entries_added specified in XSETID is smaller than the target stream length")
-    stream = _written(context, argv[1], told=False)
+    stream = _mutable_stream(context, argv[1], notify=False)
     context.db.changes += 1
     stream.last_id = last_id
     if entries_added is not None:
@@ -157,7 +157,9 @@ def xsetid(context: Context, argv: list[bytes]) -> Any:
 # Reading.
 
 
-@_of_one("XLEN", 2, "readonly fast", since="5.0.0", access="RO", summary="Count the entries of a stream", syntax="key")
+@_single_key(
+    "XLEN", 2, "readonly fast", since="5.0.0", access="RO", summary="Count the entries of a stream", syntax="key"
+)
 def xlen(context: Context, argv: list[bytes]) -> Any:
     stream = context.collection(argv[1], Stream)
     return 0 if stream is None else stream.size
@@ -175,10 +177,10 @@ def _range(context: Context, argv: list[bytes], first: bytes, last: bytes, *, ba
         return []
     if count == 0:
         return NIL_ARRAY
-    return shown_all(stream.walk(start, end, backwards=backwards), count or 0)
+    return format_entries(stream.walk(start, end, backwards=backwards), count or 0)
 
 
-@_of_one(
+@_single_key(
     "XRANGE", -4, "readonly", since="5.0.0", access="RO access", complexity=_RANGE,
     summary="Get the stream entries in an id range", syntax="key start:string end:string [COUNT count]",
     history="6.2.0 A bound may be exclusive",
@@ -187,7 +189,7 @@ def xrange_(context: Context, argv: list[bytes]) -> Any:
     return _range(context, argv, argv[2], argv[3], backwards=False)
 
 
-@_of_one(
+@_single_key(
     "XREVRANGE", -4, "readonly", since="5.0.0", access="RO access", complexity=_RANGE,
     summary="Get the stream entries in an id range, newest first",
     syntax="key end:string start:string [COUNT count]", history="6.2.0 A bound may be exclusive",
@@ -203,17 +205,17 @@ def xrevrange(context: Context, argv: list[bytes]) -> Any:
     traits="blocks_by_option",
 )  # fmt: skip
 def xread(context: Context, argv: list[bytes]) -> Any:
-    asked = reading(context, argv, in_group=False)
-    reply = ReplyBuilder(context.replies, is_measured=len(asked.keys) > 1)
-    for key, after in zip(asked.keys, asked.after, strict=True):
+    request = parse_read(context, argv, in_group=False)
+    reply = ReplyBuilder(context.replies, is_measured=len(request.keys) > 1)
+    for key, after in zip(request.keys, request.after, strict=True):
         stream = context.collection(key, Stream)
         if stream is None or stream.top_id <= after:
             continue
-        count = asked.most or (0 if context.serving is None else BLOCKED_COUNT)
-        if not reply.append((key, shown_all(stream.walk(after + 1, MAX_ID), count))):
+        count = request.max_count or (0 if context.serving is None else BLOCKED_COUNT)
+        if not reply.append((key, format_entries(stream.walk(after + 1, MAX_ID), count))):
             break
     if found := reply.finish(TOO_LARGE):
         return PairMap(found)
-    if asked.block_ms is None:
+    if request.block_ms is None:
         return NIL_ARRAY
-    return context.wait(asked.keys, asked.argv, Stream.type_name, asked.block_ms)
+    return context.wait(request.keys, request.argv, Stream.type_name, request.block_ms)

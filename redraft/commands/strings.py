@@ -53,9 +53,9 @@ def get(context: Context, argv: list[bytes]) -> Any:
 
 def _set_events(call: Call) -> None:
     for _, key in call.changed:
-        call.tell("$ set", key)
+        call.emit("$ set", key)
         if {b"ex", b"px", b"exat", b"pxat"}.intersection(word.lower() for word in call.argv[3:]):
-            call.tell("g expire", key)
+            call.emit("g expire", key)
 
 
 def set_run(context: Context, argvs: list[list[bytes]]) -> list[Any] | None:
@@ -83,13 +83,13 @@ def set_(context: Context, argv: list[bytes]) -> Any:
     options = expire_options(argv, 3, {b"nx", b"xx", b"get", b"keepttl"})
     deadline_ms = options.deadline_ms(context, argv[0])
     words = options.words
-    old = _immutable(context.owned_string(key)) if b"get" in words else None
+    old = _immutable(context.string_for_write(key)) if b"get" in words else None
     if words:
         found = context.exists(key)
         if (b"nx" in words and found) or (b"xx" in words and not found):
             return old
     if b"keepttl" in words:
-        context.db.drop_if_due(key, context.now_ms)
+        context.db.delete_if_expired(key, context.now_ms)
         context.db.put(key, argv[2])
     else:
         context.db.put(key, argv[2], keeps_deadline=False)
@@ -156,7 +156,7 @@ def getdel(context: Context, argv: list[bytes]) -> Any:
 
 def _getex_events(call: Call) -> None:
     for _, key in call.changed:
-        call.tell("g persist|del" if call.argv[2].lower() == b"persist" else "g expire|del", key)
+        call.emit("g persist|del" if call.argv[2].lower() == b"persist" else "g expire|del", key)
 
 
 @command(
@@ -168,7 +168,7 @@ def _getex_events(call: Call) -> None:
 def getex(context: Context, argv: list[bytes]) -> Any:
     key = argv[1]
     options = expire_options(argv, 2, {b"persist"})
-    value = _immutable(context.owned_string(key))
+    value = _immutable(context.string_for_write(key))
     if value is None:
         return None
     deadline_ms = options.deadline_ms(context, argv[0])
@@ -197,7 +197,7 @@ def mget(context: Context, argv: list[bytes]) -> Any:
 def _mset_events(call: Call) -> None:
     """Emit one event per key argument, including duplicates."""
     for key in call.argv[1::2] if call.changed else ():
-        call.tell("$ set", key)
+        call.emit("$ set", key)
 
 
 @command(
@@ -236,12 +236,12 @@ def msetnx(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def append(context: Context, argv: list[bytes]) -> Any:
     key, tail = argv[1], argv[2]
-    value = context.owned_string(key)
+    value = context.string_for_write(key)
     if value is None:
         context.db.put(key, tail)
         return len(tail)
     _check_length(len(value) + len(tail))
-    buffer = own_buffer(context, key, value)
+    buffer = mutable_buffer(context, key, value)
     buffer += tail
     return len(buffer)
 
@@ -289,7 +289,7 @@ def setrange(context: Context, argv: list[bytes]) -> Any:
     offset = parse.integer(argv[2])
     if offset < 0:
         raise CommandError(errors.OFFSET_OUT_OF_RANGE)
-    value = context.owned_string(key)
+    value = context.string_for_write(key)
     if not part:
         return len(value or b"")
     end = offset + len(part)
@@ -297,7 +297,7 @@ def setrange(context: Context, argv: list[bytes]) -> Any:
     if value is None:
         context.db.put(key, bytearray(offset) + part)
         return end
-    buffer = own_buffer(context, key, value)
+    buffer = mutable_buffer(context, key, value)
     if len(buffer) < offset:
         buffer.extend(bytes(offset - len(buffer)))
     buffer[offset:end] = part
@@ -309,12 +309,12 @@ def _check_length(size: int) -> None:
         raise CommandError(errors.STRING_TOO_LONG)
 
 
-def own_buffer(context: Context, key: bytes, value: StringValue, *, told: bool = True) -> bytearray:
+def mutable_buffer(context: Context, key: bytes, value: StringValue, *, notify: bool = True) -> bytearray:
     """The key's string as a buffer for in-place modification."""
     if isinstance(value, bytearray):
-        context.db.mutable(key, context.now_ms, told=told)
+        context.db.mutable(key, context.now_ms, notify=notify)
         return value
     buffer = bytearray(value)
-    put = context.db.put if told else context.db.put_untold
+    put = context.db.put if notify else context.db.put_silently
     put(key, buffer)
     return buffer

@@ -6,7 +6,16 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from redraft.commands import errors
-from redraft.commands.command import Command, Handler, KeyFinder, NoChange, Reply, RunHandler, SecretFinder, Strays
+from redraft.commands.command import (
+    Command,
+    CrossSlotCheck,
+    Handler,
+    KeyFinder,
+    NoopCheck,
+    Reply,
+    RunHandler,
+    SecretFinder,
+)
 from redraft.commands.events import EventRule
 from redraft.commands.joined import Joined
 from redraft.commands.syntax import usage
@@ -15,11 +24,11 @@ from redraft.errors import CommandError, UserError
 from redraft.levels import FIRST, NEWEST
 from redraft.resp.reply import Status
 
-MOST_REMEMBERED = 8
+MAX_CACHED_ARGC = 8
 """A call with more arguments than this is not cached, since clients could make the cache grow without bound."""
 
 
-class OwnName(bytes):
+class CanonicalName(bytes):
     """Marks a command name that was already translated back from its alias (`CommandTable.rename`)."""
 
 
@@ -86,12 +95,12 @@ class CommandTable:
 
     def _undo_renaming(self, argv: list[bytes]) -> None:
         """Put a renamed command's own name into `argv[0]`. Raises CommandError if the client used a hidden name."""
-        if type(argv[0]) is OwnName:
+        if type(argv[0]) is CanonicalName:
             return
         typed = argv[0].lower()
         name = self._renamed.get(typed)
         if name is not None:
-            argv[0] = OwnName(name)
+            argv[0] = CanonicalName(name)
         elif typed.decode("latin-1") in self._hidden:
             raise errors.unknown_command(argv)
 
@@ -108,7 +117,7 @@ class CommandTable:
         """Resolve a call to its command or subcommand, following renames, without checking the arity."""
         name = argv[0]
         command = self.by_name.get(name) or self.by_name.get(name.lower())
-        if command is None and (own := name if type(name) is OwnName else self._renamed.get(name.lower())):
+        if command is None and (own := name if type(name) is CanonicalName else self._renamed.get(name.lower())):
             command = self.find(own)
         if command is not None and command.subcommands and len(argv) > 1:
             return command.subcommands.get(argv[1].lower())
@@ -182,7 +191,7 @@ class CommandTable:
         command = self.by_name.get(name)
         if command is None or command.subcommands or not command.accepts(argc):
             return None
-        if argc <= MOST_REMEMBERED:
+        if argc <= MAX_CACHED_ARGC:
             self._calls[call] = command
         return command
 
@@ -224,8 +233,8 @@ def command(
     joined: Joined | None = None,
     events: EventRule = "",
     secrets: SecretFinder | None = None,
-    changes_nothing: NoChange | None = None,
-    strays: Strays | None = None,
+    is_noop: NoopCheck | None = None,
+    may_cross_slots: CrossSlotCheck | None = None,
     blind_argc: int = 0,
 ) -> Callable[[Handler], Handler]:
     """Declare the decorated function as a command's handler.
@@ -243,7 +252,7 @@ def command(
         declared = Command(
             full, handler, arity, frozenset(flags.split()), group, since, summary, complexity, *keys, find_keys, access,
             frozenset(acl.split()), tuple(tips), run, level, internal, enabled_by, syntax, history,
-            deprecated, frozenset(traits.split()), joined, events, secrets, changes_nothing, strays, blind_argc,
+            deprecated, frozenset(traits.split()), joined, events, secrets, is_noop, may_cross_slots, blind_argc,
         )  # fmt: skip
         parent, _, sub = full.partition("|")
         if sub:

@@ -13,7 +13,7 @@ EXECUTES_QUEUE = "executes_queue"
 WATCHES = "watches"
 UNWATCHES = "unwatches"
 SELECTS = "selects"
-GREETS = "sets_protocol"
+SETS_PROTOCOL = "sets_protocol"
 FOR_CLIENTS = "for_clients"
 FOR_LEADER = "for_leader"
 AWAITS_LEADER = "awaits_leader"
@@ -34,21 +34,21 @@ NOT_TWICE = "not_twice"
 PICKS = "picks"
 SCANS = "scans"
 MISSES = "misses"
-MISSES_NOTHING = "no_keymiss"
-TRIED = "speculative"
-LOOKS_ONLY = "no_touch"
-REACHES_OTHERS = "cross_database"
+NO_KEYMISS = "no_keymiss"
+SPECULATIVE = "speculative"
+NO_TOUCH = "no_touch"
+CROSS_DATABASE = "cross_database"
 NO_LOOKUP = "no_lookup"
-ALWAYS_ANSWERS = "opaque_reply"
-TELLS_OF_DATA = "reports_data"
-NULL_TELLS = "null_is_miss"
+OPAQUE_REPLY = "opaque_reply"
+REPORTS_DATA = "reports_data"
+NULL_IS_MISS = "null_is_miss"
 CARRIES_SCRIPT = "carries_script"
 NAMES_SCRIPT = "names_script"
 SAVES_FIRST = "saves_first"
-TELLS_TIME = "returns_time"
+RETURNS_TIME = "returns_time"
 BLOCKS_BY_OPTION = "blocks_by_option"
 TO_SHARD_CHANNEL = "to_shard_channel"
-ONLY_ANSWERS = "stateless"
+STATELESS = "stateless"
 
 TRAITS = {
     NEEDS_KEYS: (
@@ -69,7 +69,7 @@ TRAITS = {
     WATCHES: "Adds to the session's watched keys.",
     UNWATCHES: "Clears the session's watched keys.",
     SELECTS: "Selects the database for subsequent commands.",
-    GREETS: "May change the protocol version of subsequent replies.",
+    SETS_PROTOCOL: "May change the protocol version of subsequent replies.",
     FOR_CLIENTS: "An internal command that clients may call too, with its required arguments only.",
     FOR_LEADER: "A session command that only the leader can execute.",
     AWAITS_LEADER: "Used by clients to rediscover the leader, so the reply waits until one is elected.",
@@ -84,29 +84,29 @@ TRAITS = {
     ALONE: "An internal command with its own log entry, so that `node.migration.payload_elision` can find it.",
     BY_NODE: "A write that runs as a session command. The node issues the actual writes as an internal client.",
     WHILE_SUBSCRIBED: "Allowed in RESP2 subscriber mode, because its replies are distinguishable from messages.",
-    TRIED: (
+    SPECULATIVE: (
         "Its effects are unknown in advance, so the leader executes it speculatively and logs the resulting writes "
         "instead (see `shard.speculation`)."
     ),
     MISSES: "A write whose lookups count as keyspace hits and misses (for SET, only with GET).",
-    MISSES_NOTHING: "A read that emits no `keymiss` event.",
+    NO_KEYMISS: "A read that emits no `keymiss` event.",
     IN_ONE_SHARD: "A keyless command that cannot span several shards.",
     NOT_TWICE: "A keyless command that fails if it is repeated.",
     PICKS: "Runs on all shards, and one of their replies is returned.",
     SCANS: "Routed by the slot encoded in its first argument, a cursor.",
-    LOOKS_ONLY: "Does not update the LRU or LFU data of its keys (Redis: LOOKUP_NOTOUCH).",
-    REACHES_OTHERS: "May create a key in another database.",
+    NO_TOUCH: "Does not update the LRU or LFU data of its keys (Redis: LOOKUP_NOTOUCH).",
+    CROSS_DATABASE: "May create a key in another database.",
     NO_LOOKUP: "A read that counts neither as a hit nor as a miss.",
-    ALWAYS_ANSWERS: "A single-key read whose reply does not reveal whether the key exists.",
-    TELLS_OF_DATA: "A session command that reports on local data, which must include the session's own writes.",
-    NULL_TELLS: "A single-key read that returns null only if the key is missing.",
+    OPAQUE_REPLY: "A single-key read whose reply does not reveal whether the key exists.",
+    REPORTS_DATA: "A session command that reports on local data, which must include the session's own writes.",
+    NULL_IS_MISS: "A single-key read that returns null only if the key is missing.",
     NAMES_WAITER: "An internal command that sets the waiter token of the next command.",
     CARRIES_SCRIPT: "Its first argument is the source of a script.",
     NAMES_SCRIPT: "Its first argument is the SHA-1 of a script.",
     SAVES_FIRST: "It saves unless it has the option NOSAVE, so only that form is allowed while a script is busy.",
-    TELLS_TIME: "Returns the time, which is frozen while a script runs.",
+    RETURNS_TIME: "Returns the time, which is frozen while a script runs.",
     BLOCKS_BY_OPTION: "It blocks only with the option BLOCK, which scripts may not use.",
     TO_SHARD_CHANNEL: "It publishes to a shard channel, which no pattern matches.",
-    ONLY_ANSWERS: "A session command without side effects or data access, so one admission check covers a run.",
+    STATELESS: "A session command without side effects or data access, so one admission check covers a run.",
 }
 """Every trait, and what it means."""

@@ -115,7 +115,7 @@ def split_address(address: str) -> tuple[str, int]:
     return host.removeprefix("[").removesuffix("]"), int(port)
 
 
-def is_anywhere(address: str) -> bool:
+def is_wildcard(address: str) -> bool:
     """Whether the address is a wildcard: a socket can listen on it, but other machines cannot connect to it."""
     return address.startswith(("0.0.0.0:", "[::]:"))
 

@@ -22,9 +22,9 @@ from functools import cached_property, lru_cache
 Matcher = Callable[[bytes], object]
 """A predicate that is truthy if the pattern matches the entire byte string."""
 
-KEPT_BYTES = 1024
-"""Maximum length of a pattern that is compiled and cached. The cache holds `KEPT` patterns."""
-KEPT = 512
+MAX_CACHED_BYTES = 1024
+"""Maximum length of a pattern that is compiled and cached. The cache holds `CACHE_SIZE` patterns."""
+CACHE_SIZE = 512
 
 _CLASS = rb"\[\^?(?:\\.|[^\]]-.|[^\]])*+\]?"
 _TOKEN = re.compile(rb"\*+|\?|%b|\\.|[^*?\[\\]+|\\$" % _CLASS, re.DOTALL)
@@ -38,19 +38,19 @@ _ESCAPED = re.compile(rb"\\(.)", re.DOTALL)
 
 def matcher(pattern: bytes) -> Matcher:
     """Return a matcher for `pattern`."""
-    return _kept_matcher(pattern) if len(pattern) <= KEPT_BYTES else _Pieces(pattern)
+    return _cached_matcher(pattern) if len(pattern) <= MAX_CACHED_BYTES else _LongPattern(pattern)
 
 
-@lru_cache(maxsize=KEPT)
-def _kept_matcher(pattern: bytes) -> Matcher:
+@lru_cache(maxsize=CACHE_SIZE)
+def _cached_matcher(pattern: bytes) -> Matcher:
     if pattern == b"*":
         return lambda _: True
-    pieces = [b"".join(map(_as_expression, piece)) for piece in _pieces(pattern)]
-    if len(pieces) == 1:
-        expression = pieces[0]
+    segments = [b"".join(map(_as_expression, segment)) for segment in _segments(pattern)]
+    if len(segments) == 1:
+        expression = segments[0]
     else:
-        middle = b"".join(b"(?>.*?%b)" % piece for piece in pieces[1:-1])
-        expression = pieces[0] + middle + b".*" + pieces[-1]
+        middle = b"".join(b"(?>.*?%b)" % segment for segment in segments[1:-1])
+        expression = segments[0] + middle + b".*" + segments[-1]
     return re.compile(expression, re.DOTALL).fullmatch
 
 
@@ -65,21 +65,21 @@ Element = bytes | frozenset[int] | None
 """One element of a segment: a literal, a set of allowed bytes, or None for any byte."""
 
 
-def _pieces(pattern: bytes) -> list[list[Element]]:
+def _segments(pattern: bytes) -> list[list[Element]]:
     """Split a pattern at its stars. Empty segments are dropped, except for the first and the last."""
-    pieces: list[list[Element]] = [[]]
+    segments: list[list[Element]] = [[]]
     for text in _TOKEN.findall(pattern):
         first = text[:1]
         if first == b"*":
-            if pieces[-1] or len(pieces) == 1:
-                pieces.append([])
+            if segments[-1] or len(segments) == 1:
+                segments.append([])
         elif text == b"?":
-            pieces[-1].append(None)
+            segments[-1].append(None)
         elif first == b"[":
-            pieces[-1].append(_class(text))
+            segments[-1].append(_class(text))
         else:
-            pieces[-1].append(text[1:] if first == b"\\" and len(text) > 1 else text)
-    return pieces
+            segments[-1].append(text[1:] if first == b"\\" and len(text) > 1 else text)
+    return segments
 
 
 def _class(text: bytes) -> frozenset[int]:
@@ -105,47 +105,47 @@ def _as_expression(element: Element) -> bytes:
     return b"[" + b"".join(b"\\x%02x" % member for member in sorted(element)) + b"]" if element else b"(?!)"
 
 
-def _length(piece: list[Element]) -> int:
-    return sum(len(element) if isinstance(element, bytes) else 1 for element in piece)
+def _length(segment: list[Element]) -> int:
+    return sum(len(element) if isinstance(element, bytes) else 1 for element in segment)
 
 
-class _Pieces:
+class _LongPattern:
     """Matcher for a long pattern. Parsing is deferred until a text is long enough to match."""
 
     def __init__(self, pattern: bytes) -> None:
         self._pattern = pattern
-        self._least = len(_ONE_BYTE.sub(b"?", pattern).replace(b"*", b""))
+        self._min_length = len(_ONE_BYTE.sub(b"?", pattern).replace(b"*", b""))
 
     def __call__(self, text: bytes) -> bool:
-        return len(text) >= self._least and self._matches(text)
+        return len(text) >= self._min_length and self._matches(text)
 
     @cached_property
     def _split(self) -> list[tuple[list[Element], int]]:
         """The pattern's segments and their lengths."""
-        return [(piece, _length(piece)) for piece in map(_joined, _pieces(self._pattern))]
+        return [(segment, _length(segment)) for segment in map(_merge_literals, _segments(self._pattern))]
 
     def _matches(self, text: bytes) -> bool:
-        pieces = self._split
-        first, position = pieces[0]
-        if len(pieces) == 1:
-            return len(text) == position and _stands_at(first, text, 0)
-        last, last_length = pieces[-1]
+        segments = self._split
+        first, position = segments[0]
+        if len(segments) == 1:
+            return len(text) == position and _matches_at(first, text, 0)
+        last, last_length = segments[-1]
         end = len(text) - last_length
-        if not _stands_at(first, text, 0) or not _stands_at(last, text, end):
+        if not _matches_at(first, text, 0) or not _matches_at(last, text, end):
             return False
-        for piece, length in pieces[1:-1]:
-            found = _find(piece, text, position, end - length)
+        for segment, length in segments[1:-1]:
+            found = _find(segment, text, position, end - length)
             if found < 0:
                 return False
             position = found + length
         return True
 
 
-def _joined(piece: list[Element]) -> list[Element]:
+def _merge_literals(segment: list[Element]) -> list[Element]:
     """Merge the adjacent literals of a segment."""
     joined: list[Element] = []
     literal: list[bytes] = []
-    for element in [*piece, None]:
+    for element in [*segment, None]:
         if isinstance(element, bytes):
             literal.append(element)
             continue
@@ -157,8 +157,8 @@ def _joined(piece: list[Element]) -> list[Element]:
     return joined
 
 
-def _stands_at(piece: list[Element], text: bytes, position: int) -> bool:
-    for element in piece:
+def _matches_at(segment: list[Element], text: bytes, position: int) -> bool:
+    for element in segment:
         if isinstance(element, bytes):
             if not text.startswith(element, position):
                 return False
@@ -170,15 +170,15 @@ def _stands_at(piece: list[Element], text: bytes, position: int) -> bool:
     return True
 
 
-def _find(piece: list[Element], text: bytes, position: int, last: int) -> int:
+def _find(segment: list[Element], text: bytes, position: int, last: int) -> int:
     """Return the first offset from `position` to `last` at which a segment matches, or -1."""
-    head = piece[0]
+    head = segment[0]
     while position <= last:
         if isinstance(head, bytes):
             position = text.find(head, position, last + len(head))
             if position < 0:
                 return -1
-        if _stands_at(piece, text, position):
+        if _matches_at(segment, text, position):
             return position
         position += 1
     return -1

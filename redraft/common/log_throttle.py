@@ -1,7 +1,7 @@
 """Rate limiting for log lines that clients or peers can trigger repeatedly.
 
 Each line is logged at most once a minute, with a count of suppressed repeats. Lines are keyed by format string and
-subject (such as a node ID). Only the last `MOST_KEPT` keys are tracked, to bound memory.
+subject (such as a node ID). Only the last `MAX_TRACKED` keys are tracked, to bound memory.
 """
 
 from __future__ import annotations
@@ -9,11 +9,11 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
-AGAIN_NS = 60_000_000_000
-MOST_KEPT = 1000
+INTERVAL_NS = 60_000_000_000
+MAX_TRACKED = 1000
 
 
-class Often:
+class LogThrottle:
     """Rate-limits the repeated log lines of one process."""
 
     def __init__(self, now_ns: Callable[[], int]) -> None:
@@ -21,18 +21,18 @@ class Often:
         self._written: dict[tuple[str, str], tuple[int, int]] = {}
         """(format, subject) -> (time last logged, repeats suppressed since), least recently logged first."""
 
-    def warning(self, log: logging.Logger, about: object, text: str, *arguments: object) -> None:
+    def warning(self, log: logging.Logger, subject: object, text: str, *arguments: object) -> None:
         """Log a warning unless one with the same text and subject was logged in the last minute."""
-        key = text, str(about)
+        key = text, str(subject)
         now_ns = self._now_ns()
-        last_ns, left_out = self._written.get(key, (now_ns - AGAIN_NS, 0))
-        if now_ns - last_ns < AGAIN_NS:
-            self._written[key] = last_ns, left_out + 1
+        last_ns, suppressed = self._written.get(key, (now_ns - INTERVAL_NS, 0))
+        if now_ns - last_ns < INTERVAL_NS:
+            self._written[key] = last_ns, suppressed + 1
             return
         self._written.pop(key, None)
         self._written[key] = now_ns, 0
-        if len(self._written) > MOST_KEPT:
+        if len(self._written) > MAX_TRACKED:
             del self._written[next(iter(self._written))]
-        if left_out:
-            text, arguments = text + " (%d similar messages suppressed)", (*arguments, left_out)
+        if suppressed:
+            text, arguments = text + " (%d similar messages suppressed)", (*arguments, suppressed)
         log.warning(text, *arguments)

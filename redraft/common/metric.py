@@ -38,11 +38,11 @@ class Family(NamedTuple):
     samples: Samples
 
 
-def histogram(by_bits: Sequence[int], bits: range, unit_seconds: float, total_seconds: float) -> Histogram:
+def histogram(log2_buckets: Sequence[int], bits: range, unit_seconds: float, total_seconds: float) -> Histogram:
     """Build a histogram from power-of-two counts, with one bucket per exponent in `bits`. `by_bits[b]` counts durations
     in [2**(b-1), 2**b) units."""
-    buckets = [(2**each * unit_seconds, sum(by_bits[: each + 1])) for each in bits]
-    return Histogram(buckets, sum(by_bits), total_seconds)
+    buckets = [(2**each * unit_seconds, sum(log2_buckets[: each + 1])) for each in bits]
+    return Histogram(buckets, sum(log2_buckets), total_seconds)
 
 
 class Series(NamedTuple):

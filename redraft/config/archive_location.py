@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import unquote
 
-from redraft.config.scalar_types import Kind, OptionError
+from redraft.config.scalar_types import OptionError, OptionType
 
 _URL = re.compile(r"\s*([a-z][a-z0-9+.-]*):(/.*)", re.IGNORECASE | re.DOTALL)
 _BUCKET = re.compile(r"//([\w.-]+)(/.*)?", re.ASCII)
@@ -45,7 +45,7 @@ def parse_location(text: str) -> Path | BucketUrl:
     return BucketUrl(bucket[1], (bucket[2] or "").strip("/"))
 
 
-class ArchiveLocation(Kind):
+class ArchiveLocation(OptionType):
     """A backup location, or the empty string for none."""
 
     def parse_word(self, word: str) -> str:

@@ -27,7 +27,7 @@ from redraft.config.redaction import redact_line
 from redraft.errors import UserError
 
 ENCODING = "utf-8"
-MAX_INCLUDES_DEEP = 16
+MAX_INCLUDE_DEPTH = 16
 """Maximum nesting of `include`, which also catches include cycles."""
 _BOM = "\ufeff"
 _WIDE_ENCODINGS = {
@@ -38,23 +38,23 @@ _LINE_END = re.compile(r"\r\n|\r|\n")
 _UNQUOTED_WORD = re.compile(r"[^ \t]+")
 _SPACES = " \t\r\n\v\f\0"
 _ESCAPES = {"n": "\n", "r": "\r", "t": "\t", "b": "\b", "a": "\a"}
-_BACK = {"\\": "\\\\", '"': '\\"', **{letter: f"\\{name}" for name, letter in _ESCAPES.items()}}
+_ESCAPED_FORMS = {"\\": "\\\\", '"': '\\"', **{char: f"\\{name}" for name, char in _ESCAPES.items()}}
 _HEX_BYTE = re.compile(r"\\x([0-9a-fA-F]{2})")
 _PLAIN = re.compile(r"[^\s\"'\\#\x00-\x1f\x7f\udc80-\udcff][^\s\"'\\\x00-\x1f\x7f\udc80-\udcff]*")
 
 
 class Line(NamedTuple):
-    """One configuration directive. `place` identifies it in error messages, with passwords redacted."""
+    """One configuration directive. `location` identifies it in error messages, with passwords redacted."""
 
     name: str
     words: tuple[str, ...]
-    place: str
+    location: str
     exit_code: int = 1
     """The process exit code if this line is invalid."""
 
     def error(self, reason: object) -> UserError:
         """Build the error that rejects this line."""
-        return UserError(f"redraft: {self.place}: {reason}", self.exit_code)
+        return UserError(f"redraft: {self.location}: {reason}", self.exit_code)
 
 
 def split_line(text: str) -> list[str] | None:
@@ -66,39 +66,39 @@ def split_line(text: str) -> list[str] | None:
             at += 1
         if at >= len(text):
             return words
-        letters: list[str] = []
+        chars: list[str] = []
         while at < len(text) and text[at] not in _SPACES:
             if text[at] not in "\"'":
-                letters.append(text[at])
+                chars.append(text[at])
                 at += 1
                 continue
-            end = _quoted(text, at, letters)
+            end = _quoted(text, at, chars)
             if end is None:
                 return None
             at = end
             break
-        words.append(_bytes_joined("".join(letters)))
+        words.append(_redecode("".join(chars)))
 
 
-def _quoted(text: str, at: int, letters: list[str]) -> int | None:
-    """Append the quoted text at `at` to `letters`. Returns the index after the closing quote, or None if that quote is
+def _quoted(text: str, at: int, chars: list[str]) -> int | None:
+    """Append the quoted text at `at` to `chars`. Returns the index after the closing quote, or None if that quote is
     missing or does not end the argument."""
     quote, at = text[at], at + 1
     while at < len(text) and text[at] != quote:
         if quote == '"' and (match := _HEX_BYTE.match(text, at)):
-            letters.append(bytes([int(match[1], 16)]).decode(ENCODING, "surrogateescape"))
+            chars.append(bytes([int(match[1], 16)]).decode(ENCODING, "surrogateescape"))
             at += 4
         elif text[at] == "\\" and at + 1 < len(text) and (quote == '"' or text[at + 1] == "'"):
-            letters.append(_ESCAPES.get(text[at + 1], text[at + 1]) if quote == '"' else "'")
+            chars.append(_ESCAPES.get(text[at + 1], text[at + 1]) if quote == '"' else "'")
             at += 2
         else:
-            letters.append(text[at])
+            chars.append(text[at])
             at += 1
     closes = at < len(text) and (at + 1 == len(text) or text[at + 1] in _SPACES)
     return at + 1 if closes else None
 
 
-def _bytes_joined(word: str) -> str:
+def _redecode(word: str) -> str:
     """Decode an argument again, because hex escapes may spell out a multi-byte character."""
     return word.encode(ENCODING, "surrogateescape").decode(ENCODING, "surrogateescape")
 
@@ -107,15 +107,15 @@ def quote(word: str) -> str:
     """Quote and escape an argument for a configuration file, if necessary."""
     if _PLAIN.fullmatch(word):
         return word
-    letters = []
-    for letter in word:
-        if letter in _BACK:
-            letters.append(_BACK[letter])
-        elif letter < " " or letter == "\x7f" or "\udc80" <= letter <= "\udcff":
-            letters.append("".join(f"\\x{byte:02x}" for byte in letter.encode(ENCODING, "surrogateescape")))
+    chars = []
+    for char in word:
+        if char in _ESCAPED_FORMS:
+            chars.append(_ESCAPED_FORMS[char])
+        elif char < " " or char == "\x7f" or "\udc80" <= char <= "\udcff":
+            chars.append("".join(f"\\x{byte:02x}" for byte in char.encode(ENCODING, "surrogateescape")))
         else:
-            letters.append(letter)
-    return '"' + "".join(letters) + '"'
+            chars.append(char)
+    return '"' + "".join(chars) + '"'
 
 
 def read_text(path: str, kind: str = "config file") -> str:
@@ -146,26 +146,26 @@ def line_end(text: str) -> str:
     return match[0] if (match := _LINE_END.search(text)) else "\n"
 
 
-def parse_text(text: str, name: str, deep: int = 0, *, quoting: bool = True) -> Iterator[Line]:
+def parse_text(text: str, name: str, depth: int = 0, *, quoting: bool = True) -> Iterator[Line]:
     """Yield the directives of a configuration text, expanding includes. Raises UserError."""
     for number, raw in enumerate(split_lines(text), 1):
         stripped = raw.strip(_SPACES)
         if not stripped or stripped.startswith("#"):
             continue
         typed = _UNQUOTED_WORD.findall(stripped)
-        place = f"{name}, line {number}: '{redact_line(typed[0], typed[1:])}'"
+        location = f"{name}, line {number}: '{redact_line(typed[0], typed[1:])}'"
         words = split_line(stripped) if quoting else typed
         if words is None:
-            raise UserError(f"redraft: {place}: Unbalanced quotes in configuration line")
+            raise UserError(f"redraft: {location}: Unbalanced quotes in configuration line")
         if words[0].lower() != "include":
-            yield Line(words[0].lower(), tuple(map(_for_locale, words[1:])), place)
+            yield Line(words[0].lower(), tuple(map(_for_locale, words[1:])), location)
             continue
-        if len(words) != 2 or deep >= MAX_INCLUDES_DEEP:
+        if len(words) != 2 or depth >= MAX_INCLUDE_DEPTH:
             raise UserError(
-                f"redraft: {place}: {'includes too deep' if len(words) == 2 else 'wrong number of arguments'}"
+                f"redraft: {location}: {'includes too deep' if len(words) == 2 else 'wrong number of arguments'}"
             )
         for path in sorted(glob.glob(words[1])) if glob.has_magic(words[1]) else [words[1]]:
-            yield from parse_text(read_text(path), path, deep + 1)
+            yield from parse_text(read_text(path), path, depth + 1)
 
 
 def _for_locale(word: str) -> str:

@@ -14,14 +14,25 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from redraft.config.list_types import Ints, Save, Words
-from redraft.config.scalar_types import LONG_MAX, Bool, Enum, Flags, Int, Kind, Memory, MemoryOrPercent, Secret, Text
+from redraft.config.scalar_types import (
+    LONG_MAX,
+    Bool,
+    Enum,
+    Flags,
+    Int,
+    Memory,
+    MemoryOrPercent,
+    OptionType,
+    Secret,
+    Text,
+)
 
 
 class Row(NamedTuple):
     """One option; the fields are those of `options.Option`."""
 
     name: str
-    kind: Kind
+    kind: OptionType
     default: tuple[str, ...]
     alias: str = ""
     mutable: bool = True
@@ -36,12 +47,18 @@ class Group(NamedTuple):
 
 
 def _row(
-    name: str, kind: Kind, default: str | Sequence[str], alias: str = "", *, fixed: bool = False, hidden: bool = False
+    name: str,
+    kind: OptionType,
+    default: str | Sequence[str],
+    alias: str = "",
+    *,
+    fixed: bool = False,
+    hidden: bool = False,
 ) -> Row:
     return Row(name, kind, (default,) if isinstance(default, str) else tuple(default), alias, not fixed, hidden)
 
 
-def _newer(kind: Kind, defaults: dict[str, str]) -> list[Row]:
+def _newer(kind: OptionType, defaults: dict[str, str]) -> list[Row]:
     """Options that Redis 7.0 lacks. They are hidden, so that CONFIG GET with a pattern answers as in that version."""
     return [_row(name, kind, default, hidden=True) for name, default in defaults.items()]
 
@@ -58,7 +75,7 @@ _PORT = Int(0, 65535)
 _TEXT = Text()
 _ON_SIGNAL = Flags(("default", "save", "nosave", "now", "force", "safe", "failover"))
 
-RESPELLED = {
+ALTERNATE_SPELLINGS = {
     name.replace("_", "-"): name for name in ("server_cpulist", "bio_cpulist", "aof_rewrite_cpulist", "bgsave_cpulist")
 }
 """Newer spellings that files and the command line may use. Unlike aliases, CONFIG GET does not list them."""
@@ -71,7 +88,7 @@ UNENFORCEABLE = {
 }
 """Security settings that prevent startup: name -> (the only accepted value, which disables the feature; advice)."""
 
-INERT = (
+IGNORED_OPTIONS = (
     _group(
         "Every write is in the Raft log before it is acknowledged; there is no separate append-only file to enable "
         "or disable (in Redis, appendonly defaults to no).",

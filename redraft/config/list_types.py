@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from redraft.config.scalar_types import LONG_MAX, Int, Kind, OptionError, parse_memory, show_memory
+from redraft.config.scalar_types import LONG_MAX, Int, OptionError, OptionType, format_memory, parse_memory
 
 _DECIMAL = re.compile(r"-?([0-9]+\.?[0-9]*|\.[0-9]+)(e[-+]?[0-9]{1,3})?", re.IGNORECASE | re.ASCII)
 _SHOWN_PERCENTILE = "%.10g"
@@ -15,13 +15,13 @@ _SHOWN_PERCENTILE = "%.10g"
 
 
 @dataclass(frozen=True)
-class Words(Kind):
+class Words(OptionType):
     """Up to `limit` strings. A single empty string means an empty list."""
 
     limit: int = 16
     too_many: str = "wrong number of arguments"
 
-    several = True
+    is_multi_valued = True
 
     def parse(self, words: Sequence[str], current: Any = None, *, adding: bool = False) -> tuple[str, ...]:
         if not words:
@@ -38,14 +38,14 @@ class Words(Kind):
 
 
 @dataclass(frozen=True)
-class Ints(Kind):
+class Ints(OptionType):
     """Exactly `count` integers from `low` to `high`."""
 
     count: int
     low: int
     high: int
 
-    several = True
+    is_multi_valued = True
 
     def parse(self, words: Sequence[str], current: Any = None, *, adding: bool = False) -> tuple[int, ...]:
         if len(words) != self.count:
@@ -63,10 +63,10 @@ class Ints(Kind):
         return [[str(number) for number in value]]
 
 
-class Percentiles(Kind):
+class Percentiles(OptionType):
     """Percentiles to report: numbers from 0 to 100, or none."""
 
-    several = True
+    is_multi_valued = True
 
     def parse(self, words: Sequence[str], current: Any = None, *, adding: bool = False) -> tuple[float, ...]:
         if list(words) == [""]:
@@ -88,10 +88,10 @@ class Percentiles(Kind):
         return [self.show(value).split() or [""]]
 
 
-class Save(Kind):
+class Save(OptionType):
     """`save`: pairs of seconds and changes. Lines accumulate; an empty argument or CONFIG SET resets the list."""
 
-    several = True
+    is_multi_valued = True
 
     def parse(self, words: Sequence[str], current: Any = None, *, adding: bool = False) -> tuple[tuple[int, int], ...]:
         if list(words) == [""]:
@@ -111,10 +111,10 @@ class Save(Kind):
         return [[str(seconds), str(changes)] for seconds, changes in value] or [[""]]
 
 
-class Renames(Kind):
+class Renames(OptionType):
     """`rename-command`: a command and its new name, or an empty name to disable it. Lines accumulate."""
 
-    several = True
+    is_multi_valued = True
 
     def parse(self, words: Sequence[str], current: Any = None, *, adding: bool = False) -> tuple[tuple[str, str], ...]:
         if list(words) == [""]:
@@ -145,10 +145,10 @@ class OutputLimits(NamedTuple):
     pubsub: OutputLimit
 
 
-class OutputLimitsKind(Kind):
+class OutputLimitsType(OptionType):
     """`client-output-buffer-limit`: groups of class, hard, soft and seconds. Omitted classes are unchanged."""
 
-    several = True
+    is_multi_valued = True
     _classes = {"normal": "normal", "replica": "replica", "slave": "replica", "pubsub": "pubsub"}
 
     def parse(self, words: Sequence[str], current: Any = None, *, adding: bool = False) -> OutputLimits:
@@ -156,13 +156,13 @@ class OutputLimitsKind(Kind):
             raise OptionError("Wrong number of arguments in buffer limit configuration.")
         limits = current or OutputLimits(*[OutputLimit(0, 0, 0)] * 3)
         for start in range(0, len(words), 4):
-            name, *figures = words[start : start + 4]
+            name, *values = words[start : start + 4]
             if name.lower() not in self._classes:
                 raise OptionError("Invalid client class specified in buffer limit configuration.")
-            hard, soft = parse_memory(figures[0]), parse_memory(figures[1])
-            if hard is None or soft is None or not re.fullmatch(r"[0-9]{1,9}", figures[2], re.ASCII):
+            hard, soft = parse_memory(values[0]), parse_memory(values[1])
+            if hard is None or soft is None or not re.fullmatch(r"[0-9]{1,9}", values[2], re.ASCII):
                 raise OptionError("Error in hard, soft or soft_seconds setting in buffer limit configuration.")
-            limit = OutputLimit(hard, soft, int(figures[2]))
+            limit = OutputLimit(hard, soft, int(values[2]))
             limits = limits._replace(**{self._classes[name.lower()]: limit})
         return limits
 
@@ -172,12 +172,12 @@ class OutputLimitsKind(Kind):
 
     def lines(self, value: OutputLimits) -> list[list[str]]:
         return [
-            [name, show_memory(limit.hard_bytes), show_memory(limit.soft_bytes), str(limit.soft_seconds)]
+            [name, format_memory(limit.hard_bytes), format_memory(limit.soft_bytes), str(limit.soft_seconds)]
             for name, limit in value._asdict().items()
         ]
 
 
-class EventClasses(Kind):
+class EventClasses(OptionType):
     """`notify-keyspace-events` flags. `A` means all event classes except `m` and `n`."""
 
     _all = "g$lshzxetd"
@@ -186,5 +186,5 @@ class EventClasses(Kind):
         if not set(word) <= set("Ag$lshzxeKEtmdn"):
             raise OptionError("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
         chosen = set(word.replace("A", self._all))
-        classes = "A" if set(self._all) <= chosen else "".join(letter for letter in self._all if letter in chosen)
-        return classes + "".join(letter for letter in "nKEm" if letter in chosen)
+        classes = "A" if set(self._all) <= chosen else "".join(char for char in self._all if char in chosen)
+        return classes + "".join(char for char in "nKEm" if char in chosen)

@@ -16,25 +16,25 @@ from dataclasses import dataclass
 from typing import Any
 
 from redraft.config.archive_location import ArchiveLocation
-from redraft.config.ignored_options import INERT
-from redraft.config.list_types import EventClasses, OutputLimitsKind, Percentiles, Renames, Words
+from redraft.config.ignored_options import IGNORED_OPTIONS
+from redraft.config.list_types import EventClasses, OutputLimitsType, Percentiles, Renames, Words
 from redraft.config.scalar_types import (
     LONG_MAX,
     UINT_MAX,
     Bool,
+    BoolFlag,
     Directory,
     Enum,
     Int,
     IntOrAuto,
-    Kind,
     Memory,
     Octal,
     OptionalEnum,
+    OptionType,
     Secret,
-    Switch,
     Text,
 )
-from redraft.ids import MOST_SHARDS
+from redraft.ids import MAX_SHARDS
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,22 +44,22 @@ class Option:
     * `default` uses configuration file syntax.
     * `mutable`: CONFIG SET accepts the option.
     * `hidden`: CONFIG GET reports it only for its exact name, not for a pattern.
-    * `inert`: why the option has no effect, or empty if it has one.
-    * `volatile`: the value names a file, which is reloaded even if CONFIG SET repeats the current value.
-    * `settled`: CONFIG SET accepts only the current value. For fixed options that are mutable in Redis or absent there.
+    * `ignored_reason`: why the option has no effect, or empty if it has one.
+    * `reloads_file`: the value names a file, which is reloaded even if CONFIG SET repeats the current value.
+    * `is_fixed`: CONFIG SET accepts only the current value. For fixed options that are mutable in Redis or absent there.
     """
 
     name: str
-    kind: Kind
+    kind: OptionType
     default: tuple[str, ...]
     help: str
     section: str
     alias: str = ""
     mutable: bool = True
     hidden: bool = False
-    inert: str = ""
-    volatile: bool = False
-    settled: bool = False
+    ignored_reason: str = ""
+    reloads_file: bool = False
+    is_fixed: bool = False
 
     @property
     def attribute(self) -> str:
@@ -86,9 +86,9 @@ ARCHIVE = "Archive"
 RAFT = "Raft and reads"
 MEMORY = "Memory and eviction"
 EXPIRY = "Expiry and background work"
-WATCHING = "Slow log, latency, events"
+MONITORING = "Slow log, latency, events"
 ENCODINGS = "Compact encoding thresholds"
-INERT_SECTION = "Ignored Redis options"
+IGNORED_SECTION = "Ignored Redis options"
 
 SECTIONS = {
     NETWORK: "Listening addresses and connection settings.",
@@ -114,16 +114,16 @@ SECTIONS = {
     RAFT: "Cluster membership, sharding, Raft timing and read consistency.",
     MEMORY: "Memory and disk limits, and the eviction policy.",
     EXPIRY: "Removal of expired keys and other periodic tasks.",
-    WATCHING: "Diagnostics and keyspace notifications.",
+    MONITORING: "Diagnostics and keyspace notifications.",
     ENCODINGS: "Up to these sizes OBJECT ENCODING reports the compact encoding, for compatibility with Redis.",
-    INERT_SECTION: (
+    IGNORED_SECTION: (
         "These options are accepted and reported by CONFIG GET so that Redis tools and configuration files work, "
         "but they have no effect. Non-default values are logged at startup."
     ),
 }
 
 
-def _row(section: str, name: str, kind: Kind, default: str | Sequence[str], text: str, **more: Any) -> Option:
+def _row(section: str, name: str, kind: OptionType, default: str | Sequence[str], text: str, **more: Any) -> Option:
     return Option(name, kind, (default,) if isinstance(default, str) else tuple(default), text, section, **more)
 
 
@@ -132,7 +132,7 @@ _SIZE = Memory()
 _COUNT = Int(0, LONG_MAX)
 _TEXT = Text()
 
-_LIVE = (
+_EFFECTIVE = (
     _row(NETWORK, "bind", Words(16, "Too many bind addresses specified."), ("127.0.0.1", "-::1"),
          "Addresses to listen on. A leading - marks an address as optional; * means all IPv4 addresses and ::* all "
          "IPv6 addresses. Unlike Redis, redraft listens only on loopback by default. An empty value also means "
@@ -146,7 +146,7 @@ _LIVE = (
          mutable=False),
     _row(NETWORK, "unixsocket", _TEXT, "", "Path of an additional Unix socket; empty disables it.", mutable=False),
     _row(NETWORK, "unixsocketgroup", _TEXT, "",
-         "Group that owns the Unix socket; empty uses the process's group.", settled=True),
+         "Group that owns the Unix socket; empty uses the process's group.", is_fixed=True),
     _row(NETWORK, "unixsocketperm", Octal(), "0",
          "File mode of the Unix socket, in octal; 0 uses the umask.", mutable=False),
     _row(NETWORK, "protected-mode", _YES_NO, "yes",
@@ -172,7 +172,7 @@ _LIVE = (
          "Maximum size of a key, value or other argument."),
     _row(CLIENTS, "client-query-buffer-limit", Memory(1 << 20), "1gb",
          "Disconnect a client whose incomplete request exceeds this size."),
-    _row(CLIENTS, "client-output-buffer-limit", OutputLimitsKind(),
+    _row(CLIENTS, "client-output-buffer-limit", OutputLimitsType(),
          ("normal", "0", "0", "0", "replica", "256mb", "64mb", "60", "pubsub", "32mb", "8mb", "60"),
          "Disconnect clients that read replies too slowly. Arguments: class, hard limit, soft limit, and seconds "
          "allowed above the soft limit; 0 means no limit. Classes: normal, pubsub, replica (unused)."),
@@ -188,38 +188,38 @@ _LIVE = (
     _row(TLS, "tls-port", Int(0, 65535), "0",
          "TCP port for TLS; 0 disables it. Set port 0 to accept only TLS."),
     _row(TLS, "tls-cert-file", _TEXT, "",
-         "This node's certificate, followed by any intermediate certificates.", volatile=True),
-    _row(TLS, "tls-key-file", _TEXT, "", "Private key for tls-cert-file.", volatile=True),
+         "This node's certificate, followed by any intermediate certificates.", reloads_file=True),
+    _row(TLS, "tls-key-file", _TEXT, "", "Private key for tls-cert-file.", reloads_file=True),
     _row(TLS, "tls-key-file-pass", Secret(), "", "Passphrase for tls-key-file, if it is encrypted."),
     _row(TLS, "tls-client-cert-file", _TEXT, "",
          "Certificate for outgoing peer connections; empty uses tls-cert-file.",
-         volatile=True),
-    _row(TLS, "tls-client-key-file", _TEXT, "", "Private key for tls-client-cert-file.", volatile=True),
+         reloads_file=True),
+    _row(TLS, "tls-client-key-file", _TEXT, "", "Private key for tls-client-cert-file.", reloads_file=True),
     _row(TLS, "tls-client-key-file-pass", Secret(), "", "Passphrase for tls-client-key-file."),
     _row(TLS, "tls-ca-cert-file", _TEXT, "",
-         "CA certificates used to verify clients and peers.", volatile=True),
+         "CA certificates used to verify clients and peers.", reloads_file=True),
     _row(TLS, "tls-ca-cert-dir", _TEXT, "",
-         "Directory of CA certificates, prepared with openssl rehash.", volatile=True),
+         "Directory of CA certificates, prepared with openssl rehash.", reloads_file=True),
     _row(TLS, "tls-auth-clients", Enum(("no", "yes", "optional")), "yes",
          "Require a client certificate from a trusted CA: yes, no, or optional (verified if presented)."),
     _row(TLS, "tls-cluster", _YES_NO, "no",
          "Require TLS for peer connections, snapshots and joins. Set it on all nodes or none. Node addresses "
          "(announce-address, initial-cluster, join, MOVED, CLUSTER SLOTS) then refer to tls-port. The "
-         "cluster-secret is still checked.", settled=True),
+         "cluster-secret is still checked.", is_fixed=True),
     _row(TLS, "tls-protocols", _TEXT, "",
          "Allowed TLS versions. A quoted, space-separated subset of TLSv1 TLSv1.1 TLSv1.2 TLSv1.3; empty allows the "
          "last two."),
     _row(TLS, "tls-ciphers", _TEXT, "",
          "Ciphers for TLS 1.2 and older, in openssl-ciphers(1) format; empty uses OpenSSL's default."),
     _row(TLS, "tls-prefer-server-ciphers", _YES_NO, "no", "Prefer the server's cipher order to the client's."),
-    _row(TLS, "tls-dh-params-file", _TEXT, "", "Diffie-Hellman parameters for TLS 1.2 and older.", volatile=True),
+    _row(TLS, "tls-dh-params-file", _TEXT, "", "Diffie-Hellman parameters for TLS 1.2 and older.", reloads_file=True),
 
     _row(HTTP, "http-port", Int(-1, 65535), "-1",
          "TCP port for HTTP; -1 disables it, and 0 picks a free port and logs it. Multiple processes use "
-         "consecutive ports starting here.", settled=True),
+         "consecutive ports starting here.", is_fixed=True),
     _row(HTTP, "http-tls", _YES_NO, "no",
          "Serve HTTPS on http-port. The certificates of the TLS section and tls-auth-clients apply.",
-         settled=True),
+         is_fixed=True),
 
     _row(GENERAL, "dir", Directory(), "./redraft-data",
          "Data directory. It is created if missing, and only one process can use it at a time.", mutable=False),
@@ -233,14 +233,14 @@ _LIVE = (
          "Log verbosity, from most to least detailed: debug, verbose, notice, warning."),
     _row(LOG, "logfile", _TEXT, "", "Log file; empty logs to standard output.", mutable=False),
     _row(LOG, "log-format", Enum(("human", "json")), "human",
-         "Log format: human (Redis-style lines) or json (one object per line).", settled=True),
+         "Log format: human (Redis-style lines) or json (one object per line).", is_fixed=True),
     _row(LOG, "hide-user-data-from-log", _YES_NO, "no",
          "Log unexpected exceptions without their messages, which may quote a key or value."),
     _row(LOG, "log-rotate-size", _SIZE, "0",
-         "Rotate the log file at this size; 0 disables rotation by size.", settled=True),
+         "Rotate the log file at this size; 0 disables rotation by size.", is_fixed=True),
     _row(LOG, "log-rotate-interval", Int(), "0",
-         "Rotate the log file after this many seconds; 0 disables rotation by time.", settled=True),
-    _row(LOG, "log-rotate-keep", Int(0, 10_000), "5", "Number of rotated log files to keep.", settled=True),
+         "Rotate the log file after this many seconds; 0 disables rotation by time.", is_fixed=True),
+    _row(LOG, "log-rotate-keep", Int(0, 10_000), "5", "Number of rotated log files to keep.", is_fixed=True),
 
     _row(DURABILITY, "appendfsync", Enum(("everysec", "always", "no")), "always",
          "When to fsync the Raft log. always: before acknowledging a write, with one fsync per batch; no "
@@ -272,16 +272,16 @@ _LIVE = (
     _row(RAFT, "node-id", Int(0, LONG_MAX), "0",
          "This node's ID, for its first start with initial-cluster. 0 uses the ID in the data directory, or else "
          "the initial-cluster entry with this node's port.",
-         settled=True),
+         is_fixed=True),
     _row(RAFT, "initial-cluster", _TEXT, "",
          "Members of a new cluster, as a comma-separated list of ID=HOST:PORT. Use the same list on every member; "
          "the cluster bootstraps once all have connected. Empty runs a single node. The addresses are read again at "
          "every start.",
-         settled=True),
-    _row(RAFT, "initial-shards", Int(1, MOST_SHARDS), "1",
+         is_fixed=True),
+    _row(RAFT, "initial-shards", Int(1, MAX_SHARDS), "1",
          "Number of shards in a new cluster. Slots are divided evenly. Use the same value on all initial members. "
          "Ignored once the data directory is initialized; use redraft split to add shards.",
-         settled=True),
+         is_fixed=True),
     _row(RAFT, "auto-split", _SIZE, "0",
          "Split a shard when its keys exceed this size; 0 disables it. Half of the slots migrate to a new shard. "
          "The shard leader's value applies, so set it on all nodes."),
@@ -294,8 +294,8 @@ _LIVE = (
     _row(RAFT, "replicas", Int(1, 9), "3",
          "Replicas per shard in a new multi-shard cluster, capped by the number of nodes. Use the same value on all "
          "initial members. A single-shard cluster replicates to every node.",
-         settled=True),
-    _row(RAFT, "auto-rebalance", Switch(), "yes",
+         is_fixed=True),
+    _row(RAFT, "auto-rebalance", BoolFlag(), "yes",
          "Automatically balance replicas across nodes and replace those of failed nodes. The metadata leader's "
          "value applies, so set it on all nodes."),
     _row(RAFT, "node-gone-after", Int(0, 1 << 31), "600",
@@ -304,34 +304,34 @@ _LIVE = (
          "replica that may have newer data."),
     _row(RAFT, "zone", _TEXT, "",
          "This node's failure domain, such as a rack or data center. A shard's replicas are placed in different "
-         "zones where possible.", settled=True),
-    _row(RAFT, "bootstrap", Switch(), "no",
+         "zones where possible.", is_fixed=True),
+    _row(RAFT, "bootstrap", BoolFlag(), "no",
          "Start a new cluster on an empty directory. Give it once, at the first start of the first node.",
-         settled=True),
-    _row(RAFT, "require-bootstrap", Switch(), "no",
+         is_fixed=True),
+    _row(RAFT, "require-bootstrap", BoolFlag(), "no",
          "With a cluster-secret, refuse to start on an empty directory without bootstrap, initial-cluster, "
          "await-cluster or join, so that a member that lost its data cannot start a second cluster. Recommended.",
-         settled=True),
+         is_fixed=True),
     _row(RAFT, "processes", IntOrAuto(1, MAX_PROCESSES), "1",
          "Number of nodes to run on this machine as one cluster, each using one core. auto starts one per core "
          "allowed by CPU affinity and cgroup quotas. The nodes share port; each also has a subdirectory of dir and "
          "its own port, starting at port + 1.",
-         settled=True),
+         is_fixed=True),
     _row(RAFT, "shared-port", Int(0, 65535), "0",
          "Additional client port shared with other local processes. Each connection goes to one of them. The "
-         "processes option sets this automatically.", settled=True),
-    _row(RAFT, "await-cluster", Switch(), "no",
+         "processes option sets this automatically.", is_fixed=True),
+    _row(RAFT, "await-cluster", BoolFlag(), "no",
          "With an empty data directory, wait for redraft cluster create instead of bootstrapping a cluster.",
-         settled=True),
+         is_fixed=True),
     _row(RAFT, "join", _TEXT, "",
-         "HOST:PORT of any member of the cluster to join at first start.", settled=True),
+         "HOST:PORT of any member of the cluster to join at first start.", is_fixed=True),
     _row(RAFT, "rejoin", _TEXT, "",
          "HOST:PORT of a member through which to rejoin after removal from the cluster. The removed node deletes "
-         "its data and joins again at its next start. Without this option it refuses to run.", settled=True),
+         "its data and joins again at its next start. Without this option it refuses to run.", is_fixed=True),
     _row(RAFT, "announce-address", _TEXT, "",
          "HOST:PORT that peers use to reach this node. Defaults to the first bind address and port (tls-port with "
          "tls-cluster).",
-         settled=True),
+         is_fixed=True),
     _row(RAFT, "cluster-secret", Secret(), "",
          "Shared secret that authenticates peers. It is never transmitted. If empty, requirepass is used; with "
          "neither, anyone who can reach the port can impersonate a node. After CONFIG SET, peers cannot reconnect "
@@ -404,24 +404,24 @@ _LIVE = (
     _row(EXPIRY, "hz", Int(0, clamp=(1, 500)), "10",
          "Frequency of background tasks, per second."),
 
-    _row(WATCHING, "slowlog-log-slower-than", Int(-1, LONG_MAX), "10000",
+    _row(MONITORING, "slowlog-log-slower-than", Int(-1, LONG_MAX), "10000",
          "Slow log threshold in microseconds of execution time; 0 logs every command, -1 none.",
          alias="commandlog-execution-slower-than"),
-    _row(WATCHING, "slowlog-max-len", _COUNT, "128",
+    _row(MONITORING, "slowlog-max-len", _COUNT, "128",
          "Maximum number of slow log entries.", alias="commandlog-slow-execution-max-len"),
-    _row(WATCHING, "latency-monitor-threshold", _COUNT, "0",
+    _row(MONITORING, "latency-monitor-threshold", _COUNT, "0",
          "Minimum duration of an event recorded by LATENCY, in milliseconds; 0 disables the monitor."),
-    _row(WATCHING, "latency-tracking", _YES_NO, "yes",
+    _row(MONITORING, "latency-tracking", _YES_NO, "yes",
          "Report per-command latency percentiles in INFO latencystats."),
-    _row(WATCHING, "latency-tracking-info-percentiles", Percentiles(), ("50", "99", "99.9"),
+    _row(MONITORING, "latency-tracking-info-percentiles", Percentiles(), ("50", "99", "99.9"),
          "Percentiles reported by INFO latencystats."),
-    _row(WATCHING, "cluster-slot-stats-enabled", _YES_NO, "no",
+    _row(MONITORING, "cluster-slot-stats-enabled", _YES_NO, "no",
          "Report CPU time and network bytes per slot in CLUSTER SLOT-STATS. This adds a few microseconds to every "
          "command."),
-    _row(WATCHING, "notify-keyspace-events", EventClasses(), "",
+    _row(MONITORING, "notify-keyspace-events", EventClasses(), "",
          "Keyspace notifications to publish; empty disables them. Combine K (keyspace) or E (keyevent) with the "
          "classes g$lshzxetd (A means all of these), m and n."),
-    _row(WATCHING, "busy-reply-threshold", _COUNT, "5000",
+    _row(MONITORING, "busy-reply-threshold", _COUNT, "5000",
          "Milliseconds a script may run before other clients receive -BUSY.", alias="lua-time-limit"),
 
     _row(ENCODINGS, "hash-max-listpack-entries", _COUNT, "512",
@@ -445,12 +445,12 @@ _LIVE = (
 
 def _build() -> dict[str, Option]:
     table: dict[str, Option] = {}
-    inert = (
-        Option(name, kind, default, "", INERT_SECTION, alias, mutable, hidden, group.reason)
-        for group in INERT
+    ignored_reason = (
+        Option(name, kind, default, "", IGNORED_SECTION, alias, mutable, hidden, group.reason)
+        for group in IGNORED_OPTIONS
         for name, kind, default, alias, mutable, hidden in group.rows
     )
-    for option in (*_LIVE, *inert):
+    for option in (*_EFFECTIVE, *ignored_reason):
         option.default_value  # noqa: B018 - raises OptionError where a default does not fit
         for name in filter(None, (option.name, option.alias)):
             assert name not in table, f"{name} is declared twice"

@@ -26,7 +26,7 @@ def redact_line(name: str, values: Sequence[str], separator: str = " ") -> str:
     """An option's name and values as typed, with asterisks from the first word that may be a secret."""
     key = name.lower().lstrip("-")
     is_known = key in _NAMES
-    if not is_known and (shown_name := _redact_name(name, stands_alone=not values)) != name:
+    if not is_known and (shown_name := _redact_name(name, has_no_value=not values)) != name:
         return shown_name
     is_secret = key in _SECRET_NAMES if is_known else _resembles_secret(key)
     shown: list[str] = []
@@ -43,7 +43,7 @@ def _resembles_secret(key: str) -> bool:
     return bool(_SECRET_HINT.search(key) or difflib.get_close_matches(key, _SECRET_NAMES, 1, 0.75))
 
 
-def _redact_name(name: str, *, stands_alone: bool) -> str:
+def _redact_name(name: str, *, has_no_value: bool) -> str:
     """The part of an unknown option's name that is safe to show."""
     key = name.lower().lstrip("-")
     if len(key) <= 2:
@@ -52,6 +52,6 @@ def _redact_name(name: str, *, stands_alone: bool) -> str:
         if key.startswith(secret):
             return name[: len(name) - len(key) + len(secret)] + REDACTED
     head: str = _NAME.findall(name)[0]
-    if stands_alone and not name.startswith("--") and head.lower() not in _NAMES:
+    if has_no_value and not name.startswith("--") and head.lower() not in _NAMES:
         return REDACTED
     return name if head == name else head + REDACTED

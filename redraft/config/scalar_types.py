@@ -1,6 +1,6 @@
 """Single-valued option types: parsing and formatting.
 
-A `Kind` parses an option's arguments from a file, the command line or CONFIG SET. It formats the value for CONFIG GET
+A `OptionType` parses an option's arguments from a file, the command line or CONFIG SET. It formats the value for CONFIG GET
 (`show`: `1073741824`) or for a file (`lines`: `1gb`, or several lines for `save`). Invalid input raises `OptionError`
 with the exact text of Redis 7.0, whatever its source.
 
@@ -30,10 +30,10 @@ class OptionError(RedraftError):
     """An option value is invalid. The message says what was expected, in Redis's wording."""
 
 
-class Kind:
+class OptionType:
     """Base class of option types. By default it accepts exactly one argument as a string."""
 
-    several = False
+    is_multi_valued = False
     """Whether the option takes multiple arguments. If so, CONFIG SET splits its value at spaces."""
 
     def parse(self, words: Sequence[str], current: Any = None, *, adding: bool = False) -> Any:
@@ -59,11 +59,11 @@ class Kind:
         return [[self.show(value)]]
 
 
-class Text(Kind):
+class Text(OptionType):
     """An arbitrary string."""
 
 
-class Secret(Kind):
+class Secret(OptionType):
     """A secret, stored as bytes for comparison with client input."""
 
     def parse_word(self, word: str) -> bytes:
@@ -73,14 +73,14 @@ class Secret(Kind):
         return os.fsdecode(value)
 
 
-class Directory(Kind):
+class Directory(OptionType):
     """A path, made absolute when parsed because the working directory may change later."""
 
     def parse_word(self, word: str) -> str:
         return os.path.abspath(word)
 
 
-class Bool(Kind):
+class Bool(OptionType):
     """A boolean, written as yes or no."""
 
     def parse_word(self, word: str) -> bool:
@@ -93,7 +93,7 @@ class Bool(Kind):
         return "yes" if value else "no"
 
 
-class Switch(Bool):
+class BoolFlag(Bool):
     """A boolean that means yes when given without an argument."""
 
     def parse(self, words: Sequence[str], current: Any = None, *, adding: bool = False) -> Any:
@@ -107,7 +107,7 @@ def _check_bounds(value: int, low: int, high: int) -> int:
 
 
 @dataclass(frozen=True)
-class Int(Kind):
+class Int(OptionType):
     """An integer from `low` to `high`. Accepted values are then clamped to the range `clamp`, if set."""
 
     low: int = 0
@@ -133,7 +133,7 @@ class IntOrAuto(Int):
 
 
 @dataclass(frozen=True)
-class Octal(Kind):
+class Octal(OptionType):
     """A file mode, in octal digits."""
 
     high: int = 0o777
@@ -158,7 +158,7 @@ def parse_memory(word: str) -> int | None:
     return int(match[1]) * _MEMORY_UNITS[(match[2] or "").lower()]
 
 
-def show_memory(value: int) -> str:
+def format_memory(value: int) -> str:
     """Format a size with the largest unit that divides it exactly."""
     for unit in ("gb", "mb", "kb"):
         if value and value % _MEMORY_UNITS[unit] == 0:
@@ -167,7 +167,7 @@ def show_memory(value: int) -> str:
 
 
 @dataclass(frozen=True)
-class Memory(Kind):
+class Memory(OptionType):
     """A number of bytes."""
 
     low: int = 0
@@ -180,10 +180,10 @@ class Memory(Kind):
         return _check_bounds(value, self.low, self.high)
 
     def lines(self, value: int) -> list[list[str]]:
-        return [[show_memory(value)]]
+        return [[format_memory(value)]]
 
 
-class MemoryOrPercent(Kind):
+class MemoryOrPercent(OptionType):
     """A size in bytes, or a percentage of maxmemory, which is stored as a negative number as in Redis."""
 
     def parse_word(self, word: str) -> int:
@@ -204,7 +204,7 @@ class MemoryOrPercent(Kind):
 
 
 @dataclass(frozen=True)
-class Enum(Kind):
+class Enum(OptionType):
     """One of a fixed set of keywords."""
 
     words: tuple[str, ...]
@@ -236,7 +236,7 @@ class OptionalEnum(Enum):
 class Flags(Enum):
     """A set of keywords, formatted in declaration order. The first keyword denotes the empty set."""
 
-    several = True
+    is_multi_valued = True
 
     def parse(self, words: Sequence[str], current: Any = None, *, adding: bool = False) -> str:
         chosen = {self.parse_word(word) for word in words} - {self.words[0]}
@@ -246,6 +246,6 @@ class Flags(Enum):
         return [value.split()]
 
 
-def words_of(kind: Kind, argument: str) -> list[str]:
+def split_argument(kind: OptionType, argument: str) -> list[str]:
     """Split a CONFIG SET value into the option's arguments."""
-    return argument.split(" ") if kind.several else [argument]
+    return argument.split(" ") if kind.is_multi_valued else [argument]

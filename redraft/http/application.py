@@ -6,9 +6,9 @@ from starlette.applications import Starlette
 from starlette.routing import BaseRoute, Route
 from starlette.types import ASGIApp
 
-from redraft.http.bodies import WholeRequests
+from redraft.http.bodies import DrainMiddleware
 from redraft.http.exposition import Metrics
-from redraft.http.gate import Gate
+from redraft.http.gate import AccessControl
 from redraft.http.health import Health
 from redraft.http.keys import Keys
 from redraft.http.members import Members
@@ -22,7 +22,7 @@ def new_application(node: NodeView) -> ASGIApp:
     """Create the ASGI application for a node."""
     inner = Starlette(routes=routes(node), exception_handlers=HANDLERS)
     inner.router.redirect_slashes = False
-    return WholeRequests(Gate(inner, node))
+    return DrainMiddleware(AccessControl(inner, node))
 
 
 def routes(node: NodeView) -> list[BaseRoute]:
@@ -44,8 +44,8 @@ def routes(node: NodeView) -> list[BaseRoute]:
         Route("/status", health.status),
         Route("/metrics", Metrics(node).metrics),
         Route("/openapi.json", openapi),
-        Route("/kv", keys.listed),
-        Route("/kv/{key:key}", keys.one, methods=["GET", "PUT", "DELETE"]),
+        Route("/kv", keys.list_keys),
+        Route("/kv/{key:key}", keys.handle_key, methods=["GET", "PUT", "DELETE"]),
         Route("/members", members.all, methods=["GET", "POST"]),
         *(Route(path, handler, methods=methods, include_in_schema=False) for path, handler, methods in ui_routes),
         Route("/members/{node}", members.remove, methods=["DELETE"]),

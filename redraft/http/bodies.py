@@ -9,26 +9,26 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from redraft.http.problems import Problem
 
-DRAINED_BYTES = 64 << 20
+MAX_DRAIN_BYTES = 64 << 20
 """How much of an unwanted body is drained; a client that sends more is disconnected."""
 
 
-async def read_body(request: Request, most_bytes: int) -> bytes:
+async def read_body(request: Request, max_bytes: int) -> bytes:
     """Read the entire request body. Raises Problem if it exceeds the limit."""
     pieces, size = [], _length(request.headers)
-    if size <= most_bytes:
+    if size <= max_bytes:
         size = 0
         async for piece in request.stream():
             size += len(piece)
-            if size > most_bytes:
+            if size > max_bytes:
                 break
             pieces.append(piece)
-    if size > most_bytes:
-        raise Problem(413, f"the request body exceeds {most_bytes} bytes; use the Redis port for larger values")
+    if size > max_bytes:
+        raise Problem(413, f"the request body exceeds {max_bytes} bytes; use the Redis port for larger values")
     return b"".join(pieces)
 
 
-class WholeRequests:
+class DrainMiddleware:
     """Middleware that drains the body of a request which the application answers without reading it."""
 
     def __init__(self, inner: ASGIApp) -> None:
@@ -36,19 +36,19 @@ class WholeRequests:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle an ASGI request, draining its body before the response starts."""
-        left = DRAINED_BYTES if _length(Headers(scope=scope)) <= DRAINED_BYTES else 0
-        is_taken = False  # True while a streaming response awaits `receive` to notice a disconnect
+        left = MAX_DRAIN_BYTES if _length(Headers(scope=scope)) <= MAX_DRAIN_BYTES else 0
+        is_receiving = False  # True while a streaming response awaits `receive` to notice a disconnect
 
         async def take() -> Message:
-            nonlocal left, is_taken
-            is_taken = True
+            nonlocal left, is_receiving
+            is_receiving = True
             message = await receive()
-            is_taken = False
+            is_receiving = False
             left = left - len(message.get("body", b"")) if message.get("more_body") else 0
             return message
 
         async def answer(message: Message) -> None:
-            while left > 0 and not is_taken:
+            while left > 0 and not is_receiving:
                 await take()
             await send(message)
 

@@ -27,15 +27,17 @@ class Metrics:
 
     async def metrics(self, request: Request) -> Response:
         """Answer with the current values of all metrics."""
-        opens = "application/openmetrics-text" in request.headers.get("accept", "")
+        open_metrics = "application/openmetrics-text" in request.headers.get("accept", "")
         parts, labels = [], Labels()
         for family in self._node.scrape():
             if family is not None:
-                parts.append(shown(family, labels, open_metrics=opens))
-            await self._node.give_way()
-        if opens:
+                parts.append(shown(family, labels, open_metrics=open_metrics))
+            await self._node.yield_to_loop()
+        if open_metrics:
             parts.append("# EOF\n")
-        return Response("".join(parts), media_type=None, headers={"content-type": OPEN_METRICS if opens else TEXT})
+        return Response(
+            "".join(parts), media_type=None, headers={"content-type": OPEN_METRICS if open_metrics else TEXT}
+        )
 
 
 class Labels(dict[tuple[str, ...], str]):

@@ -21,14 +21,14 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from redraft.http.problems import Problem
 from redraft.http.view import NodeView
 
-OPEN = ("/livez", "/readyz")
+PUBLIC_PATHS = ("/livez", "/readyz")
 """Paths that need no password."""
-CHANGES_NOTHING = ("GET", "HEAD", "OPTIONS")
+SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
 USER = b"default"
 CHALLENGE = {"www-authenticate": 'Basic realm="redraft", charset="UTF-8"'}
 
 
-class Gate:
+class AccessControl:
     """Middleware that checks access before a request reaches the application."""
 
     def __init__(self, inner: ASGIApp, node: NodeView) -> None:
@@ -57,12 +57,14 @@ class Gate:
                 "protected-mode to no",
             )
         origin = headers.get("origin")
-        is_foreign = origin is not None and origin.partition("://")[2] != headers.get("host")
-        if is_foreign and scope["method"] not in CHANGES_NOTHING:
+        is_cross_origin = origin is not None and origin.partition("://")[2] != headers.get("host")
+        if is_cross_origin and scope["method"] not in SAFE_METHODS:
             raise Problem(403, "cross-origin requests may not modify data")
-        if node.is_protected() and not _is_own_name(headers.get("host", "localhost")):
+        if node.is_protected() and not _is_localhost_or_ip(headers.get("host", "localhost")):
             raise Problem(403, "protected mode: the Host header must be localhost or an IP address")
-        if scope["path"] not in OPEN and not node.lets_in(*credentials(headers.get("authorization")), f"{host}:{port}"):
+        if scope["path"] not in PUBLIC_PATHS and not node.authenticate(
+            *credentials(headers.get("authorization")), f"{host}:{port}"
+        ):
             raise Problem(
                 401,
                 "authentication required: send the password with basic auth (user default) or as a bearer token",
@@ -86,7 +88,7 @@ def credentials(header: str | None) -> tuple[bytes, bytes]:
     return (user, password) if colon and scheme.lower() == "basic" else (b"", b"")
 
 
-def _is_own_name(host: str) -> bool:
+def _is_localhost_or_ip(host: str) -> bool:
     """Whether a Host header is `localhost` or an IP address, neither of which DNS rebinding can produce."""
     try:
         name = urlsplit(f"//{host}").hostname or ""

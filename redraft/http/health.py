@@ -12,7 +12,7 @@ from redraft.http.problems import Problem, checked
 from redraft.http.view import NodeView, as_text, ask
 from redraft.resp.client import ErrorReply
 
-_TELLING = (b"STATUS", b"VIEW", b"SHARDS")
+_LOCAL_SUBCOMMANDS = (b"STATUS", b"VIEW", b"SHARDS")
 """The subcommands of REDRAFT that a node answers without asking other nodes."""
 
 
@@ -39,7 +39,7 @@ class Health:
     async def status(self, request: Request) -> Response:
         """Return REDRAFT STATUS, MEMBERS and SHARDS as JSON. Without a leader, members come from the local view."""
         reason = self._node.why_not_ready()
-        own, view, shards = map(checked, await self._node.ask(*((b"REDRAFT", each) for each in _TELLING)))
+        own, view, shards = map(checked, await self._node.ask(*((b"REDRAFT", each) for each in _LOCAL_SUBCOMMANDS)))
         members = None if reason else await ask(self._node, b"REDRAFT", b"MEMBERS")
         if members is None or isinstance(members, ErrorReply):  # the leader may have just failed
             members = view

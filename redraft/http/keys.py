@@ -23,19 +23,19 @@ from starlette.responses import JSONResponse, Response
 
 from redraft.http.bodies import read_body
 from redraft.http.problems import Problem, checked
-from redraft.http.view import NodeView, Words, ask
-from redraft.keyspace.scan_index import FIRST_PLACE, PLACES, place_of
+from redraft.http.view import Argv, NodeView, ask
+from redraft.keyspace.scan_index import FIRST_POSITION, POSITIONS, scan_position
 from redraft.resp.client import ErrorReply
 
 PREFIX = b"/kv/"
 BATCH = b"batch"
-KEYS_LISTED, MOST_LISTED = 100, 1000
+DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE = 100, 1000
 """Default and maximum number of keys per page."""
-MOST_SCANS = 100
+MAX_SCANS = 100
 """A page ends after this many calls of SCAN, even if it is not full."""
-MOST_WRITES = 10_000
+MAX_WRITES = 10_000
 """Maximum number of writes per batch."""
-MOST_SECONDS = 1e9
+MAX_SECONDS = 1e9
 
 SET_IF = rb"""local old = redis.call('GET', KEYS[1])
 if not old or not string.find(ARGV[1], '"' .. redis.sha1hex(old) .. '"', 1, true) then return 0 end
@@ -83,33 +83,33 @@ class Keys:
     def __init__(self, node: NodeView) -> None:
         self._node = node
 
-    async def one(self, request: Request) -> Response:
+    async def handle_key(self, request: Request) -> Response:
         """Dispatch a request for one key by its method. `PUT /kv/batch` is a batch of writes instead."""
         answers = {"PUT": self._put, "DELETE": self._delete}
         key = _key(request)
         if request.method == "PUT" and key == BATCH:
             return await self._batch(request)
-        if _flag(request, "redirect") and (host := self._node.leading_host(key)):
-            return Response(status_code=307, headers={"location": _at(host, request)})
+        if _flag(request, "redirect") and (host := self._node.leader_host(key)):
+            return Response(status_code=307, headers={"location": _url_on_host(host, request)})
         return await answers.get(request.method, self._get)(request)
 
     async def _get(self, request: Request) -> Response:
         """Return a value. `stale=1` reads the local replica, which may lag."""
-        key, stale, most_bytes = _key(request), _flag(request, "stale"), self._node.most_body_bytes
+        key, stale, max_bytes = _key(request), _flag(request, "stale"), self._node.max_body_bytes
         (size,) = await self._read((b"STRLEN", key), stale=stale)
-        if size > most_bytes:
-            raise Problem(422, f"the value has {size} bytes, over the HTTP limit of {most_bytes}; use the Redis port")
+        if size > max_bytes:
+            raise Problem(422, f"the value has {size} bytes, over the HTTP limit of {max_bytes}; use the Redis port")
         value, ttl_ms = await self._read((b"GET", key), (b"PTTL", key), stale=stale)
         if value is None:
-            raise _absent()
+            raise _not_found()
         headers = {"etag": _etag(value)}
         if ttl_ms >= 0:
             headers["redraft-ttl"] = f"{ttl_ms / 1000:.3f}"
-        if _names(request.headers.get("if-none-match"), headers["etag"]):
+        if _matches_etag(request.headers.get("if-none-match"), headers["etag"]):
             return Response(status_code=304, headers=headers)
         return Response(value, headers=headers, media_type="application/octet-stream")
 
-    async def _read(self, *commands: Words, stale: bool) -> list[Any]:
+    async def _read(self, *commands: Argv, stale: bool) -> list[Any]:
         """Execute reads and return their replies. `stale` allows stale reads. Raises Problem."""
         if stale:
             commands = ((b"READONLY",), *commands, (b"READWRITE",))
@@ -123,7 +123,7 @@ class Keys:
         is_new = _flag(request, "nx") or request.headers.get("if-none-match") == "*"
         if is_new and match is not None:
             raise Problem(412, "If-Match cannot be combined with nx=1 or If-None-Match: *")
-        value = await read_body(request, self._node.most_body_bytes)
+        value = await read_body(request, self._node.max_body_bytes)
         if match is None or match.strip() == "*":
             only = (b"NX",) if is_new else (b"XX",) if match else ()
             is_done = checked(await ask(self._node, b"SET", key, value, *only, *options)) is not None
@@ -141,49 +141,52 @@ class Keys:
         key, match = _key(request), request.headers.get("if-match")
         if match is None or match.strip() == "*":
             if not checked(await ask(self._node, b"DEL", key)):
-                raise _absent()
+                raise _not_found()
         elif not checked(await ask(self._node, b"EVAL", DELETE_IF, b"1", key, match.encode("latin-1"))):
             raise Problem(412, "the key is missing or its ETag does not match")
         return Response(status_code=204)
 
-    async def listed(self, request: Request) -> Response:
+    async def list_keys(self, request: Request) -> Response:
         """List up to `limit` keys of any type that start with `prefix`. `start` is the previous page's `next`."""
-        limit = number_of(request, "limit", KEYS_LISTED, 1, MOST_LISTED)
-        start = number_of(request, "start", 0, 0, PLACES - 1)
-        keys, following = await self.page(raw_query(request, b"prefix"), start, limit)
-        return JSONResponse({"keys": [quote_from_bytes(key, safe="") for key in keys], "next": following})
+        limit = int_query(request, "limit", DEFAULT_PAGE_SIZE, 1, MAX_PAGE_SIZE)
+        start = int_query(request, "start", 0, 0, POSITIONS - 1)
+        keys, next_cursor = await self.page(raw_query(request, b"prefix"), start, limit)
+        return JSONResponse({"keys": [quote_from_bytes(key, safe="") for key in keys], "next": next_cursor})
 
-    async def page(self, prefix: bytes, place: int, limit: int) -> tuple[list[bytes], int | None]:
+    async def page(self, prefix: bytes, position: int, limit: int) -> tuple[list[bytes], int | None]:
         """Return a page of keys with `prefix`, and the next cursor or None at the end. Raises Problem."""
         pattern = re.sub(rb"([\\*?\[\]])", rb"\\\1", prefix) + b"*"
         found: list[bytes] = []
-        for _ in range(MOST_SCANS):
-            words = (b"SCAN", b"%d" % max(place, FIRST_PLACE), b"MATCH", pattern, b"COUNT", b"%d" % limit)
+        for _ in range(MAX_SCANS):
+            words = (b"SCAN", b"%d" % max(position, FIRST_POSITION), b"MATCH", pattern, b"COUNT", b"%d" % limit)
             cursor, keys = checked(await ask(self._node, *words))
             found += keys
-            place = int(cursor)
-            if not place or len(found) >= limit:
+            position = int(cursor)
+            if not position or len(found) >= limit:
                 break
-        found = sorted({*found}, key=place_of)
+        found = sorted({*found}, key=scan_position)
         if len(found) > limit:
             # Keys with the same scan position must be on the same page.
-            place = place_of(found[limit - 1]) + 1
-            found = [key for key in found if place_of(key) < place]
-        return found, place % PLACES or None
+            position = scan_position(found[limit - 1]) + 1
+            found = [key for key in found if scan_position(key) < position]
+        return found, position % POSITIONS or None
 
     async def _batch(self, request: Request) -> Response:
         """Execute writes in order. The batch is neither atomic nor isolated, and each write may fail separately."""
         try:
-            writes = _decode_writes(await read_body(request, self._node.most_body_bytes))
+            writes = _decode_writes(await read_body(request, self._node.max_body_bytes))
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise Problem(400, f"invalid batch: {error}") from error
-        if len(writes) > MOST_WRITES:
-            raise Problem(422, f"a batch is limited to {MOST_WRITES} writes")
+        if len(writes) > MAX_WRITES:
+            raise Problem(422, f"a batch is limited to {MAX_WRITES} writes")
         commands = [_command(each) for each in writes]
         replies = await self._node.ask(*commands) if commands else []
-        failed = [(place, str(reply)) for place, reply in enumerate(replies) if isinstance(reply, ErrorReply)]
+        failed = [(position, str(reply)) for position, reply in enumerate(replies) if isinstance(reply, ErrorReply)]
         return JSONResponse(
-            {"done": len(replies) - len(failed), "failed": [{"write": place, "error": text} for place, text in failed]}
+            {
+                "done": len(replies) - len(failed),
+                "failed": [{"write": position, "error": text} for position, text in failed],
+            }
         )
 
 
@@ -192,7 +195,7 @@ def _key(request: Request) -> bytes:
     return unquote_to_bytes(request.scope["raw_path"])[len(PREFIX) :]
 
 
-def _at(host: str, request: Request) -> str:
+def _url_on_host(host: str, request: Request) -> str:
     """Return the request's URL on another host, assuming the same HTTP port."""
     scope, port = request.scope, f":{request.url.port}" if request.url.port else ""
     where = f"{request.url.scheme}://{f'[{host}]' if ':' in host else host}{port}"
@@ -210,18 +213,18 @@ def raw_query(request: Request, wanted: bytes) -> bytes:
 
 def _flag(request: Request, name: str) -> bool:
     """Parse a query parameter that is 0 or 1. Raises Problem."""
-    return bool(number_of(request, name, 0, 0, 1))
+    return bool(int_query(request, name, 0, 0, 1))
 
 
-def number_of(request: Request, name: str, default: int, least: int, most: int) -> int:
+def int_query(request: Request, name: str, default: int, minimum: int, maximum: int) -> int:
     """Parse an integer query parameter and check its range. Raises Problem."""
     word = request.query_params.get(name, str(default))
-    if not re.fullmatch(r"[0-9]{1,19}", word) or not least <= int(word) <= most:
-        raise Problem(400, f"{name} must be an integer from {least} to {most}")
+    if not re.fullmatch(r"[0-9]{1,19}", word) or not minimum <= int(word) <= maximum:
+        raise Problem(400, f"{name} must be an integer from {minimum} to {maximum}")
     return int(word)
 
 
-def _expiry(word: str | float | None) -> Words:
+def _expiry(word: str | float | None) -> Argv:
     """Convert a TTL in seconds to SET arguments. Raises Problem."""
     if word is None:
         return ()
@@ -229,12 +232,12 @@ def _expiry(word: str | float | None) -> Words:
         seconds = float(word)
     except ValueError:
         seconds = math.nan
-    if not 0.001 <= seconds <= MOST_SECONDS:
-        raise Problem(400, f"ttl must be from 0.001 to {MOST_SECONDS:.0f} seconds")
+    if not 0.001 <= seconds <= MAX_SECONDS:
+        raise Problem(400, f"ttl must be from 0.001 to {MAX_SECONDS:.0f} seconds")
     return b"PX", b"%d" % round(seconds * 1000)
 
 
-def _command(write: Write) -> Words:
+def _command(write: Write) -> Argv:
     """Convert a batch entry to a SET or DEL command. Raises Problem."""
     key, text, value = unquote_to_bytes(write.key), write.value, write.base64
     if [text, value, write.delete].count(UNSET) != 2 or UNSET not in (write.delete, write.ttl):
@@ -250,10 +253,10 @@ def _etag(value: bytes) -> str:
     return f'"{hashlib.sha1(value, usedforsecurity=False).hexdigest()}"'
 
 
-def _names(header: str | None, etag: str) -> bool:
+def _matches_etag(header: str | None, etag: str) -> bool:
     """Whether an If-None-Match header matches `etag`."""
     return header is not None and (header.strip() == "*" or etag in header)
 
 
-def _absent() -> Problem:
+def _not_found() -> Problem:
     return Problem(404, "no such key")

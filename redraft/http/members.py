@@ -17,16 +17,16 @@ from redraft.http.problems import Problem, checked
 from redraft.http.view import NodeView, as_text, ask
 from redraft.resp.client import ErrorReply
 
-MOST_ADDRESS_BYTES = 4096
+MAX_ADDRESS_BYTES = 4096
 
 
-class Newcomer(msgspec.Struct, forbid_unknown_fields=True):
+class AddMemberRequest(msgspec.Struct, forbid_unknown_fields=True):
     """The body of `POST /members`: the address of a node that waits for a cluster."""
 
     address: str
 
 
-_decode = msgspec.json.Decoder(Newcomer).decode
+_decode = msgspec.json.Decoder(AddMemberRequest).decode
 
 
 class Members:
@@ -46,7 +46,7 @@ class Members:
     async def add(self, request: Request) -> Response:
         """Invite a node started with `--await-cluster`. It joins asynchronously."""
         try:
-            address = _decode(await read_body(request, MOST_ADDRESS_BYTES)).address
+            address = _decode(await read_body(request, MAX_ADDRESS_BYTES)).address
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise Problem(400, f"expected a JSON body with an address: {error}") from error
         if reason := await self._node.invite(address):

@@ -9,8 +9,8 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
 from redraft import __version__
-from redraft.http.keys import KEYS_LISTED, MOST_LISTED, MOST_SECONDS, MOST_WRITES
-from redraft.keyspace.scan_index import PLACES
+from redraft.http.keys import DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE, MAX_SECONDS, MAX_WRITES
+from redraft.keyspace.scan_index import POSITIONS
 
 Json = dict[str, Any]
 
@@ -20,7 +20,7 @@ _OBJECT: Json = {"application/json": {"schema": {"type": "object"}}}
 _ETAG: Json = {"ETag": {"description": "The value's SHA-1.", "schema": {"type": "string"}}}
 
 
-def _answer(text: str, content: Json | None = None, headers: Json | None = None, links: Json | None = None) -> Json:
+def _response(text: str, content: Json | None = None, headers: Json | None = None, links: Json | None = None) -> Json:
     parts = {"content": content, "headers": headers, "links": links}
     return {"description": text, **{name: part for name, part in parts.items() if part is not None}}
 
@@ -50,7 +50,7 @@ _KEY: Json = {
     "description": "The key, percent-encoded. It may contain any bytes.",
 }  # fmt: skip
 _IF_MATCH = _header("If-Match", "Proceed only if the value has this ETag; * matches any value.")
-_OF_THE_KEY: Json = {
+_KEY_LINKS: Json = {
     f"{method} the key": {
         "operationRef": f"#/paths/~1kv~1{{key}}/{method}", "parameters": {"key": "$request.path.key"},
     }
@@ -64,10 +64,10 @@ _REDIRECT = _query(
     minimum=0,
     maximum=1,
 )
-_ELSEWHERE: Json = {
-    "307": _answer("Redirect to the shard leader.", headers={"Location": {"schema": {"type": "string"}}})
+_REDIRECT_RESPONSE: Json = {
+    "307": _response("Redirect to the shard leader.", headers={"Location": {"schema": {"type": "string"}}})
 }
-_UNMET: Json = {"412": {"$ref": "#/components/responses/problem"}}
+_PRECONDITION_FAILED: Json = {"412": {"$ref": "#/components/responses/problem"}}
 _WRITE: Json = {
     "type": "object",
     "required": ["key"],
@@ -77,7 +77,7 @@ _WRITE: Json = {
         "value": {"type": "string", "description": "The value, as text."},
         "base64": {"type": "string", "format": "byte", "description": "The value, base64-encoded."},
         "delete": {"const": True, "description": "Delete the key."},
-        "ttl": {"type": "number", "minimum": 0.001, "maximum": MOST_SECONDS, "description": "Seconds."},
+        "ttl": {"type": "number", "minimum": 0.001, "maximum": MAX_SECONDS, "description": "Seconds."},
     },
     "oneOf": [{"required": ["value"]}, {"required": ["base64"]}, {"required": ["delete"]}],
     "not": {"required": ["delete", "ttl"]},
@@ -86,7 +86,7 @@ _WRITE: Json = {
 _GET_KEY = _operation(
     "Get a string",
     {
-        "200": _answer(
+        "200": _response(
             "The value.",
             _BYTES,
             {
@@ -94,8 +94,8 @@ _GET_KEY = _operation(
                 "Redraft-TTL": {"description": "Remaining TTL in seconds.", "schema": {"type": "number"}},
             },
         ),
-        "304": _answer("Not modified."),
-        **_ELSEWHERE,
+        "304": _response("Not modified."),
+        **_REDIRECT_RESPONSE,
     },
     [
         _query("stale", "1: allow a stale read from the local replica.", type="integer", minimum=0, maximum=1),
@@ -104,24 +104,26 @@ _GET_KEY = _operation(
     ],
 )
 _DELETE_KEY = _operation(
-    "Delete a key", {"204": _answer("The key was deleted."), **_ELSEWHERE, **_UNMET}, [_IF_MATCH, _REDIRECT]
+    "Delete a key",
+    {"204": _response("The key was deleted."), **_REDIRECT_RESPONSE, **_PRECONDITION_FAILED},
+    [_IF_MATCH, _REDIRECT],
 )
 
 PATHS: Json = {
-    "/livez": {"get": _operation("Liveness probe", {"200": _answer("The node is running.", _TEXT)})},
-    "/readyz": {"get": _operation("Readiness probe", {"200": _answer(
+    "/livez": {"get": _operation("Liveness probe", {"200": _response("The node is running.", _TEXT)})},
+    "/readyz": {"get": _operation("Readiness probe", {"200": _response(
         "The node is ready for clients.", _TEXT)})},
     "/version": {"get": _operation(
-        "Get version information", {"200": _answer("redraft and Python versions.", _OBJECT)})},
-    "/status": {"get": _operation("Get node, member and shard status", {"200": _answer(
+        "Get version information", {"200": _response("redraft and Python versions.", _OBJECT)})},
+    "/status": {"get": _operation("Get node, member and shard status", {"200": _response(
         "The current status.", _OBJECT)})},
-    "/metrics": {"get": _operation("Metrics for Prometheus", {"200": _answer("See docs/metrics.md.", {
+    "/metrics": {"get": _operation("Metrics for Prometheus", {"200": _response("See docs/metrics.md.", {
         **_TEXT, "application/openmetrics-text": {"schema": {"type": "string"}},
     })})},
-    "/openapi.json": {"get": _operation("Get this API description", {"200": _answer("OpenAPI 3.1.", _OBJECT)})},
+    "/openapi.json": {"get": _operation("Get this API description", {"200": _response("OpenAPI 3.1.", _OBJECT)})},
     "/kv": {"get": _operation(
         "List keys page by page, in no particular order",
-        {"200": _answer("A page.", {"application/json": {"schema": {
+        {"200": _response("A page.", {"application/json": {"schema": {
             "type": "object",
             "required": ["keys", "next"],
             "properties": {
@@ -131,15 +133,15 @@ PATHS: Json = {
         }}})},
         [
             _query("prefix", "Key prefix, percent-encoded.", type="string"),
-            _query("limit", "Maximum keys per page.", type="integer", minimum=1, maximum=MOST_LISTED,
-                   default=KEYS_LISTED),
-            _query("start", "The previous page's next cursor.", type="integer", minimum=0, maximum=PLACES - 1),
+            _query("limit", "Maximum keys per page.", type="integer", minimum=1, maximum=MAX_PAGE_SIZE,
+                   default=DEFAULT_PAGE_SIZE),
+            _query("start", "The previous page's next cursor.", type="integer", minimum=0, maximum=POSITIONS - 1),
         ],
     )},
     "/kv/batch": {"get": _GET_KEY, "delete": _DELETE_KEY, "put": _operation(
         "Execute several writes in order, not atomically",
-        {"200": _answer("The number of successful writes, and the failures.", _OBJECT)},
-        body={"application/json": {"schema": {"type": "array", "maxItems": MOST_WRITES, "items": _WRITE}}},
+        {"200": _response("The number of successful writes, and the failures.", _OBJECT)},
+        body={"application/json": {"schema": {"type": "array", "maxItems": MAX_WRITES, "items": _WRITE}}},
     )},
     "/kv/{key}": {
         "parameters": [_KEY],
@@ -148,14 +150,14 @@ PATHS: Json = {
         "put": _operation(
             "Set a string",
             {
-                "201": _answer("The key was created (nx).", headers=_ETAG, links=_OF_THE_KEY),
-                "204": _answer("The value was set.", headers=_ETAG, links=_OF_THE_KEY),
-                **_ELSEWHERE,
-                **_UNMET,
+                "201": _response("The key was created (nx).", headers=_ETAG, links=_KEY_LINKS),
+                "204": _response("The value was set.", headers=_ETAG, links=_KEY_LINKS),
+                **_REDIRECT_RESPONSE,
+                **_PRECONDITION_FAILED,
             },
             [
                 _query("ttl", "TTL in seconds; by default the key does not expire.", type="number", minimum=0.001,
-                       maximum=MOST_SECONDS),
+                       maximum=MAX_SECONDS),
                 _query("nx", "1: only if the key is absent.", type="integer", minimum=0, maximum=1),
                 _IF_MATCH,
                 _REDIRECT,
@@ -165,20 +167,20 @@ PATHS: Json = {
         ),
     },
     "/members": {"post": _operation(
-        "Invite a node started with await-cluster", {"202": _answer("The node joins asynchronously.")},
+        "Invite a node started with await-cluster", {"202": _response("The node joins asynchronously.")},
         body={"application/json": {"schema": {
             "type": "object", "required": ["address"], "additionalProperties": False,
             "properties": {"address": {"type": "string", "description": "HOST:PORT of its Redis port."}},
         }}},
     ), "get": _operation(
         "List cluster members",
-        {"200": _answer("The leader's view of the members.", {
+        {"200": _response("The leader's view of the members.", {
             "application/json": {"schema": {"type": "array", "items": {"type": "object"}}},
         })},
     )},
     "/members/{node}": {"delete": _operation(
         "Remove a cluster member",
-        {"204": _answer("The node was removed.")},
+        {"204": _response("The node was removed.")},
         [{"name": "node", "in": "path", "required": True, "schema": {"type": "integer", "minimum": 1}}],
     )},
 }  # fmt: skip

@@ -16,13 +16,13 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
 from redraft.http.bodies import read_body
-from redraft.http.keys import Keys, number_of, raw_query
+from redraft.http.keys import Keys, int_query, raw_query
 from redraft.http.overview import overview
 from redraft.http.problems import Problem, checked
 from redraft.http.rendering import render_blocks, render_page
-from redraft.http.replies import shown, words_of
+from redraft.http.replies import format_reply, parse_command
 from redraft.http.view import NodeView, as_text, ask
-from redraft.keyspace.scan_index import PLACES
+from redraft.keyspace.scan_index import POSITIONS
 from redraft.resp.client import ErrorReply
 
 STATIC = Path(__file__).with_name("static")
@@ -100,7 +100,7 @@ class Pages:
             changed = {name: html for name, html in panels.items() if previous.get(name) != html}
             yield f"data: {json.dumps(changed)}\n\n"
             previous = panels
-            await self._node.give_way(UPDATE_SECONDS)
+            await self._node.yield_to_loop(UPDATE_SECONDS)
 
     async def browse(self, request: Request) -> Response:
         """List the keys that start with `prefix`, or preview the value of `key`."""
@@ -108,7 +108,7 @@ class Pages:
         if key:
             context = await self._preview(key)
         else:
-            context = await self._list(prefix, number_of(request, "start", 0, 0, PLACES - 1))
+            context = await self._list(prefix, int_query(request, "start", 0, 0, POSITIONS - 1))
         return render_page("browse.html", {"prefix": prefix, "key": key, **context})
 
     async def _list(self, prefix: bytes, start: int) -> dict[str, Any]:
@@ -120,7 +120,7 @@ class Pages:
     async def _preview(self, key: bytes) -> dict[str, Any]:
         kind, ttl_ms = map(checked, await self._node.ask((b"TYPE", key), (b"PTTL", key)))
         command = PREVIEW_COMMANDS.get(bytes(kind))
-        value = "" if command is None else shown(await ask(self._node, command[0], key, *command[1:]))
+        value = "" if command is None else format_reply(await ask(self._node, command[0], key, *command[1:]))
         return {"type": kind, "ttl_ms": ttl_ms, "preview": value[:MAX_REPLY_CHARS]}
 
     async def command(self, request: Request) -> Response:
@@ -134,16 +134,16 @@ class Pages:
 
     async def _reply(self, line: str) -> str:
         try:
-            words = words_of(line)
+            words = parse_command(line)
         except ValueError as error:
             return f"Invalid command: {error}"
         if not words:
             return ""
-        reply = (await self._node.ask_alone(words))[0]
+        reply = (await self._node.execute_isolated(words))[0]
         about = await ask(self._node, b"COMMAND", b"DOCS", words[0])
         docs = next(iter(about.values()), None) if isinstance(about, dict) else None
         summary = b"" if docs is None else docs.get(b"summary", b"")
-        return f"{shown(reply)[:MAX_REPLY_CHARS]}\n\n{words[0].decode(errors='replace').upper()}: {as_text(summary)}"
+        return f"{format_reply(reply)[:MAX_REPLY_CHARS]}\n\n{words[0].decode(errors='replace').upper()}: {as_text(summary)}"
 
     async def act(self, request: Request) -> Response:
         """Ask for confirmation of an action on GET, and execute it on POST."""
@@ -154,7 +154,7 @@ class Pages:
         title = action.title.format(which)
         if request.method != "POST":
             return render_page("action_confirm.html", {"title": title, "description": action.description})
-        reply = (await self._node.ask_alone((*action.command, *([which.encode()] if which else []))))[0]
+        reply = (await self._node.execute_isolated((*action.command, *([which.encode()] if which else []))))[0]
         error = reply if isinstance(reply, ErrorReply) else None
         return render_page("action_result.html", {"title": title, "error": error}, 200 if error is None else 409)
 

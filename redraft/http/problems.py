@@ -19,7 +19,7 @@ from redraft.resp.client import ErrorReply
 RETRY_SECONDS = 1
 """The Retry-After value of 503 responses."""
 
-STATUS_OF = {
+STATUS_BY_PREFIX = {
     "WRONGTYPE": 409,
     "BUSY": 503,
     "CLUSTERDOWN": 503,
@@ -59,7 +59,7 @@ def checked(reply: Any) -> Any:
     """Return the reply, or raise Problem if it is an error."""
     if isinstance(reply, ErrorReply):
         code, _, rest = str(reply).partition(" ")
-        raise Problem(STATUS_OF.get(code, 400), rest or code, code)
+        raise Problem(STATUS_BY_PREFIX.get(code, 400), rest or code, code)
     return reply
 
 

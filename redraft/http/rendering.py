@@ -21,7 +21,7 @@ HEADERS = {
     "cache-control": "no-store",
 }
 """Response headers of every page. Under `no-referrer`, browsers would submit forms with `Origin: null`, which
-`gate.Gate` rejects."""
+`gate.AccessControl` rejects."""
 
 
 def _format_utc(time_ms: int) -> str:

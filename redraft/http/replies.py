@@ -6,13 +6,13 @@ import re
 import shlex
 from typing import Any
 
-from redraft.http.view import Words
+from redraft.http.view import Argv
 from redraft.resp.client import ErrorReply
 
 _ESCAPE = re.compile(rb"\\x([0-9a-fA-F]{2})")
 
 
-def words_of(line: str) -> Words:
+def parse_command(line: str) -> Argv:
     r"""Split a line into arguments, honoring quotes and hex escapes such as `\x00`. Raises ValueError.
 
     >>> parse_command(r"SET key 'two words' '\x00'")
@@ -22,7 +22,7 @@ def words_of(line: str) -> Words:
     return tuple(_ESCAPE.sub(lambda found: bytes([int(found[1], 16)]), word) for word in words)
 
 
-def shown(reply: Any, indent: str = "") -> str:
+def format_reply(reply: Any, indent: str = "") -> str:
     """Format a reply for display.
 
     >>> print(format_reply([b"a", None, {b"b": 1}]))
@@ -48,8 +48,10 @@ def shown(reply: Any, indent: str = "") -> str:
     if not reply:
         return "(empty)"
     if isinstance(reply, dict):
-        lines = [f"{shown(key)} => {shown(value, indent + '   ')}" for key, value in reply.items()]
+        lines = [f"{format_reply(key)} => {format_reply(value, indent + '   ')}" for key, value in reply.items()]
         return f"\n{indent}".join(lines)
     width = len(str(len(reply)))
     deeper = indent + " " * (width + 2)
-    return f"\n{indent}".join(f"{number:>{width}}) {shown(each, deeper)}" for number, each in enumerate(reply, 1))
+    return f"\n{indent}".join(
+        f"{number:>{width}}) {format_reply(each, deeper)}" for number, each in enumerate(reply, 1)
+    )

@@ -7,7 +7,7 @@ from typing import Any, Protocol
 
 from redraft.common.metric import Family, Series
 
-Words = tuple[bytes, ...]
+Argv = tuple[bytes, ...]
 """A command name and its arguments."""
 
 
@@ -19,7 +19,7 @@ class NodeView(Protocol):
     """The node operations available to HTTP handlers."""
 
     @property
-    def most_body_bytes(self) -> int:
+    def max_body_bytes(self) -> int:
         """Maximum size of a request or response body."""
 
     def is_protected(self) -> bool:
@@ -28,7 +28,7 @@ class NodeView(Protocol):
     def is_protected_from(self, host: str) -> bool:
         """Whether protected mode rejects clients from this address."""
 
-    def lets_in(self, user: bytes, password: bytes, client: str) -> bool:
+    def authenticate(self, user: bytes, password: bytes, client: str) -> bool:
         """Check a user's credentials. A failure is recorded with the address `client`."""
 
     def why_not_ready(self) -> str:
@@ -37,7 +37,7 @@ class NodeView(Protocol):
     def troubles(self) -> Sequence[str]:
         """Return health warnings for the operator."""
 
-    def recent_clients(self, most: int) -> Sequence[int]:
+    def recent_clients(self, maximum: int) -> Sequence[int]:
         """Return the IDs of the most recently active clients."""
 
     def history(self) -> Sequence[Series]:
@@ -46,20 +46,20 @@ class NodeView(Protocol):
     def scrape(self) -> Iterator[Family | None]:
         """Yield all metric families. None marks a point at which to yield to the event loop."""
 
-    def leading_host(self, key: bytes) -> str:
+    def leader_host(self, key: bytes) -> str:
         """Return the host of the leader of a key's shard, or an empty string if it is local, absent or unknown."""
 
-    async def ask(self, *commands: Words) -> list[Any]:
+    async def ask(self, *commands: Argv) -> list[Any]:
         """Pipeline commands over RESP3 in database 0 and return the replies, with errors as `ErrorReply` values. The
         commands must leave no connection state, such as a watched key. Raises UnavailableError."""
 
-    async def ask_alone(self, *commands: Words) -> list[Any]:
+    async def execute_isolated(self, *commands: Argv) -> list[Any]:
         """Like `ask`, but discards the connection afterwards, so the commands may change its state."""
 
     async def invite(self, address: str) -> str:
         """Invite a node started with `--await-cluster`. Returns an error message, or an empty string on success."""
 
-    async def give_way(self, seconds: float = 0) -> None:
+    async def yield_to_loop(self, seconds: float = 0) -> None:
         """Yield to the event loop, sleeping for `seconds`. Long handlers must call this every few milliseconds."""
 
 

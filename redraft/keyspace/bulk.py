@@ -19,18 +19,18 @@ from redraft.keyspace.sizes import value_bytes
 from redraft.values import codec
 from redraft.values.value import AnyValue, is_divisible
 
-MORE_OF_IT = b"+"
+CONTINUATION_SUFFIX = b"+"
 """Suffix of the database number in a bulk that continues a large value."""
-RECEIPTS = b"-"
+IDEMPOTENCY_DB = b"-"
 """Replaces the database number in a bulk of idempotency records."""
-MOST_AT_HAND = 16
+MAX_CACHED_BULKS = 16
 
 
 class Bulk(msgspec.Struct, frozen=True, array_like=True):
     """A batch of migrating keys from one database."""
 
     database: bytes
-    """The database number in decimal, or `RECEIPTS`. Ends in `MORE_OF_IT` if the records extend existing values."""
+    """The database number in decimal, or `IDEMPOTENCY_DB`. Ends in `CONTINUATION_SUFFIX` if the records extend existing values."""
     string_keys: list[bytes]
     strings: list[bytes]
     """The values of `string_keys`."""
@@ -66,8 +66,8 @@ class Span(msgspec.Struct, frozen=True, array_like=True, tag="span"):
     first: int
     end: int
     """The end of the position range, exclusive."""
-    most_keys: int
-    most_bytes: int
+    max_keys: int
+    max_bytes: int
     large_bytes: int
     """Larger values are skipped."""
 
@@ -84,13 +84,13 @@ class Portion(msgspec.Struct, frozen=True, array_like=True, tag="portion"):
 Recipe = Span | Portion
 
 
-class Gathered(NamedTuple):
+class SpanResult(NamedTuple):
     """The result of reading a span."""
 
     bulk: Bulk
     large: list[bytes]
     """The keys that were skipped because their values are too large."""
-    next_place: int
+    cursor: int
     """The scan position at which the next span starts."""
 
 
@@ -98,7 +98,7 @@ encode = msgspec.msgpack.Encoder().encode
 decode = msgspec.msgpack.Decoder(Bulk).decode
 
 
-class AtHand:
+class BulkCache:
     """A cache of the bulks most recently built on this node, keyed by origin.
 
     Unlike a bulk decoded from the log, a cached one shares its keys and strings with the source shard, so they are not
@@ -113,7 +113,7 @@ class AtHand:
     def add(self, origin: bytes, bulk: Bulk) -> None:
         """Cache a bulk. `origin` includes a digest of its encoding."""
         self._bulks[origin] = bulk
-        if len(self._bulks) > MOST_AT_HAND:
+        if len(self._bulks) > MAX_CACHED_BULKS:
             del self._bulks[next(iter(self._bulks))]
 
     def maybe_bulk(self, origin: bytes) -> Bulk | None:
@@ -134,7 +134,7 @@ def maybe_bulk(database: Database, recipe: Recipe) -> Bulk | None:
     return gather(database, recipe).bulk if isinstance(recipe, Span) else maybe_portion(database, recipe)
 
 
-def gather(database: Database, span: Span) -> Gathered:
+def gather(database: Database, span: Span) -> SpanResult:
     """Read the keys of a span, including expired ones. Linear in their number, plus any sorting in the scan index.
 
     The byte limit applies to encoded records, not to `value_bytes`: that estimate can miss a long member among short
@@ -142,42 +142,42 @@ def gather(database: Database, span: Span) -> Gathered:
     """
     bulk = Bulk(span.database, [], [], [], [])
     large: list[bytes] = []
-    room_keys, room_bytes, next_place = span.most_keys, span.most_bytes, span.first
-    for places, keys in database.keys_between(span.first, span.end):
-        some = keys[: max(0, room_keys)]
+    keys_left, bytes_left, cursor = span.max_keys, span.max_bytes, span.first
+    for positions, keys in database.keys_between(span.first, span.end):
+        some = keys[: max(0, keys_left)]
         strings, taken = _maybe_strings(database, some, span.large_bytes), 0
-        if strings is not None and (size := sum(map(len, some)) + sum(map(len, strings))) < room_bytes:
+        if strings is not None and (size := sum(map(len, some)) + sum(map(len, strings))) < bytes_left:
             # Fast path, equivalent to the loop below.
             bulk.string_keys.extend(some)
             bulk.strings.extend(strings)
             taken = len(some)
-            room_keys, room_bytes, next_place = room_keys - taken, room_bytes - size, places[taken - 1] + 1
-        for place, key in zip(places[taken:], keys[taken:], strict=True):
-            if (room_keys <= 0 or room_bytes <= 0) and place >= next_place:  # never split a scan position
-                return Gathered(bulk, large, next_place)
+            keys_left, bytes_left, cursor = keys_left - taken, bytes_left - size, positions[taken - 1] + 1
+        for position, key in zip(positions[taken:], keys[taken:], strict=True):
+            if (keys_left <= 0 or bytes_left <= 0) and position >= cursor:  # never split a scan position
+                return SpanResult(bulk, large, cursor)
             value = database.peek(key)
             assert value is not None
             if value_bytes(value) > span.large_bytes:
                 large.append(key)
             else:
-                room_bytes -= bulk.add(key, value, database.deadlines.get(key))
-            room_keys, room_bytes, next_place = room_keys - 1, room_bytes - len(key), place + 1
-    return Gathered(bulk, large, span.end)
+                bytes_left -= bulk.add(key, value, database.deadlines.get(key))
+            keys_left, bytes_left, cursor = keys_left - 1, bytes_left - len(key), position + 1
+    return SpanResult(bulk, large, span.end)
 
 
-def _maybe_strings(database: Database, keys: list[bytes], most_bytes: int) -> list[bytes] | None:
-    """The values of existing keys if all are strings of at most `most_bytes` without a TTL, otherwise None."""
+def _maybe_strings(database: Database, keys: list[bytes], max_bytes: int) -> list[bytes] | None:
+    """The values of existing keys if all are strings of at most `max_bytes` without a TTL, otherwise None."""
     values = database.peek_all(keys)
     is_plain = {*map(type, values)} == {bytes} and database.deadlines.keys().isdisjoint(keys)
-    return cast(list[bytes], values) if is_plain and max(map(len, values)) <= most_bytes else None
+    return cast(list[bytes], values) if is_plain and max(map(len, values)) <= max_bytes else None
 
 
-def portions(database: bytes, key: bytes, value: AnyValue, most_members: int, most_bytes: int) -> Iterator[Portion]:
-    """Split a large value into recipes of about `most_bytes` each. An indivisible value gets a single recipe."""
+def portions(database: bytes, key: bytes, value: AnyValue, max_members: int, max_bytes: int) -> Iterator[Portion]:
+    """Split a large value into recipes of about `max_bytes` each. An indivisible value gets a single recipe."""
     if isinstance(value, bytes | bytearray):
-        length, step = len(value), most_bytes
+        length, step = len(value), max_bytes
     elif is_divisible(value):
-        length, step = len(value), min(most_members, max(1, most_bytes * len(value) // value.memory_bytes()))
+        length, step = len(value), min(max_members, max(1, max_bytes * len(value) // value.memory_bytes()))
     else:
         length = step = 1
     # An empty stream still needs one portion.
@@ -193,5 +193,5 @@ def maybe_portion(database: Database, portion: Portion) -> Bulk | None:
         value = bytearray(value[portion.start : portion.end])
     elif is_divisible(value):
         value = value.portion(portion.start, portion.end)
-    number = portion.database + MORE_OF_IT if portion.start else portion.database
+    number = portion.database + CONTINUATION_SUFFIX if portion.start else portion.database
     return Bulk(number, [], [], [portion.key], [codec.encode(value, database.deadlines.get(portion.key))])

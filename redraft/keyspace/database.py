@@ -8,14 +8,14 @@ Deadlines are stored apart from values, since most keys have none. A key is expi
 them.
 
 A write that clients can observe signals the key's watchers and increments `changes`. Writes that Redis does not signal
-(consumer group state) or that may be no-ops (setting a bit that is already set) are silent: use `put_untold` or call
-`mutable` with `told` false, then call `tell` if the value did change.
+(consumer group state) or that may be no-ops (setting a bit that is already set) are silent: use `put_silently` or call
+`mutable` with `notify` false, then call `signal_change` if the value did change.
 
 Flushing is copy-on-write. While log index N is being flushed, every mutating method first lets `flushing` save the
 key's state as of N. A value may therefore be modified in place only between `mutable()` and the end of the command
 handler.
 
-Invariants (`check`): `order` has exactly the keys of the segments; `deadlines` has only live keys; `due` mirrors
+Invariants (`check`): `order` has exactly the keys of the segments; `deadlines` has only live keys; `expiry_index` mirrors
 `deadlines`; every changed key is in `dirty`, or in `dirty_strings` with its value, or exists in one of the
 `dirty_slots`.
 """
@@ -35,8 +35,8 @@ from sortedcontainers import SortedList
 from redraft.ids import SLOT_COUNT
 from redraft.keyspace.footprint import Footprint, is_oversized, is_sparse
 from redraft.keyspace.key_order import RUN_KEYS, KeyOrder, sorted_in_slices
-from redraft.keyspace.lazy_free import Graveyard
-from redraft.keyspace.scan_index import CRC_BITS, KeyPlaces
+from redraft.keyspace.lazy_free import LazyFreeQueue
+from redraft.keyspace.scan_index import CRC_BITS, ScanIndex
 from redraft.keyspace.sizes import content_bytes
 from redraft.keyspace.slot_counts import SlotCounts
 from redraft.slots import key_slot, slots_of
@@ -57,7 +57,7 @@ COPIED_KEYS = 16_384
 """Roughly how many keys are copied per call when dicts are shrunk. Copying blocks clients."""
 
 
-def _held(segments: Sequence[Mapping[bytes, object]], keys: Iterable[bytes]) -> list[bytes]:
+def _existing(segments: Sequence[Mapping[bytes, object]], keys: Iterable[bytes]) -> list[bytes]:
     return [key for key in keys if key in segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK]]
 
 
@@ -69,7 +69,7 @@ _UNUSED: dict[bytes, AnyValue] = {}
 """Shared placeholder for the segments of a database that has never held a key."""
 
 
-class Keeper(Protocol):
+class PreWriteHook(Protocol):
     """Saves the old state of keys before they change. Implemented by `keyspace.flush` and `keyspace.undo_log`."""
 
     def save(self, key: bytes) -> None:
@@ -93,22 +93,22 @@ class Database:
         "dirty",
         "dirty_slots",
         "dirty_strings",
-        "due",
         "expired",
+        "expiry_index",
         "flushing",
         "footprint",
         "generation",
-        "graveyard",
+        "lazy_free",
         "on_change",
         "order",
-        "places",
+        "positions",
         "segments",
         "size",
     )
 
-    def __init__(self, generation: int, graveyard: Graveyard | None = None) -> None:
+    def __init__(self, generation: int, lazy_free: LazyFreeQueue | None = None) -> None:
         self.generation = generation
-        self.graveyard = Graveyard() if graveyard is None else graveyard
+        self.lazy_free = LazyFreeQueue() if lazy_free is None else lazy_free
         """Frees large deleted values incrementally."""
         self.segments: list[dict[bytes, AnyValue]] = [_UNUSED] * SEGMENTS
         """Values by key, partitioned by `segment_of`. Read-only outside this class. Allocated with the first key, since
@@ -116,10 +116,10 @@ class Database:
         self.size = 0
         """The number of keys."""
         self._slot_counts: SlotCounts | None = None
-        self.places = KeyPlaces(partial(_held, self.segments), partial(_size, self.segments))
-        self.order = KeyOrder(on_run=self.places.add_all)
+        self.positions = ScanIndex(partial(_existing, self.segments), partial(_size, self.segments))
+        self.order = KeyOrder(on_run=self.positions.add_all)
         self.deadlines: dict[bytes, int] = {}
-        self.due: SortedList[tuple[int, bytes]] = SortedList()
+        self.expiry_index: SortedList[tuple[int, bytes]] = SortedList()
         self.dirty: set[bytes] = set()
         """Changed keys. The next flush writes their state at the time it starts."""
         self.dirty_strings: dict[bytes, bytes] = {}
@@ -133,7 +133,7 @@ class Database:
         """Memory accounting for this database."""
         self.expired = 0
         """The number of keys deleted by expiry."""
-        self.flushing: Keeper | None = None
+        self.flushing: PreWriteHook | None = None
         self.on_change: Callable[[Database, bytes, bool], None] | None = None
         """Called before each write with the key and whether to signal its watchers. None unless there are observers or
         waiters."""
@@ -184,19 +184,19 @@ class Database:
         """Iterate over keys in sorted order from `start` (exclusive if `after`), including expired ones."""
         return self.order.keys_from(start, after=after)
 
-    def keys_by_place(self, place: int, count: int) -> tuple[list[bytes], int]:
+    def keys_by_position(self, position: int, count: int) -> tuple[list[bytes], int]:
         """Return about `count` keys from a scan position, including expired ones, and the next cursor."""
         self.order.close_run()
-        return self.places.keys_from(place, count)
+        return self.positions.keys_from(position, count)
 
     def keys_in_slot(self, slot: int) -> list[bytes]:
         """The keys in a slot, including expired ones. Linear in their number."""
         return [key for _, keys in self.keys_between(slot << CRC_BITS, slot + 1 << CRC_BITS) for key in keys]
 
     def keys_between(self, first: int, end: int) -> Iterator[tuple[list[int], list[bytes]]]:
-        """Iterate over a range of scan positions (see `KeyPlaces.keys_between`), including expired keys."""
+        """Iterate over a range of scan positions (see `ScanIndex.keys_between`), including expired keys."""
         self.order.close_run()
-        return self.places.keys_between(first, end)
+        return self.positions.keys_between(first, end)
 
     def count_slots(self, keys: int) -> bool:
         """Precompute `count_by_slot` for about `keys` more keys. Returns whether work remains."""
@@ -219,7 +219,7 @@ class Database:
 
     # Writing. Each method first saves the old state if a running flush needs it.
 
-    def _begin(self) -> None:
+    def _allocate_segments(self) -> None:
         """Allocate the segments for the first key, unless they exist already."""
         if self.segments[0] is _UNUSED:
             self.segments[:] = [{} for _ in range(SEGMENTS)]
@@ -233,7 +233,7 @@ class Database:
         self.changes += 1
         self.dirty.add(key)
         if not self.size:
-            self._begin()
+            self._allocate_segments()
         footprint = self.footprint
         segment = self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK]
         old = segment.get(key)
@@ -247,16 +247,16 @@ class Database:
         elif type(old) is bytes:
             footprint.held_bytes -= len(old)
         else:
-            self._let_go(key, old, value)
+            self._release_old(key, old, value)
         if type(value) is bytes:
             footprint.held_bytes += len(value)
         else:
             footprint.uncounted.add(key)
         if not keeps_deadline and self.deadlines and key in self.deadlines:
-            self.due.remove((self.deadlines.pop(key), key))
+            self.expiry_index.remove((self.deadlines.pop(key), key))
 
-    def put_untold(self, key: bytes, value: AnyValue) -> None:
-        """Like `put`, but without signaling watchers or counting a change. Call `tell` if the value did change."""
+    def put_silently(self, key: bytes, value: AnyValue) -> None:
+        """Like `put`, but without signaling watchers or counting a change. Call `signal_change` if the value did change."""
         on_change, self.on_change = self.on_change, None
         if on_change is not None:
             on_change(self, key, False)
@@ -264,7 +264,7 @@ class Database:
         self.on_change = on_change
         self.changes -= 1
 
-    def tell(self, key: bytes) -> None:
+    def signal_change(self, key: bytes) -> None:
         """Count an earlier silent write as a change and signal the key's watchers."""
         self.changes += 1
         self.touch(key)
@@ -284,7 +284,7 @@ class Database:
         self.changes += len(keys)
         self.dirty_strings.update(zip(keys, values, strict=True))
         if not self.size:
-            self._begin()
+            self._allocate_segments()
         segments = self.segments
         new: list[bytes] = []
         replaced: list[bytes] = []
@@ -297,7 +297,7 @@ class Database:
             elif type(old) is bytes:
                 replaced.append(old)
             else:
-                self._let_go(key, old, value)
+                self._release_old(key, old, value)
         self.footprint.held_bytes += sum(map(len, values)) - sum(map(len, replaced))
         if new:
             self.footprint.held_bytes += sum(map(len, new))
@@ -307,11 +307,11 @@ class Database:
             self.order.add_all(new)
         if self.deadlines:
             for key in self.deadlines.keys() & set(keys):
-                self.due.remove((self.deadlines.pop(key), key))
+                self.expiry_index.remove((self.deadlines.pop(key), key))
 
-    def bring_strings(self, keys: list[bytes], values: list[bytes]) -> None:
+    def import_strings(self, keys: list[bytes], values: list[bytes]) -> None:
         """Import distinct migrating keys: `replace_all` plus `dirty_by_slot`, with a fast path if all are new."""
-        self._begin()
+        self._allocate_segments()
         segments = self._segments_of(keys)
         if self.flushing is not None or self.on_change is not None or any(map(contains, segments, keys)):
             self.replace_all(keys, values)
@@ -339,16 +339,16 @@ class Database:
     def _dirty_between(self, first_slot: int, last_slot: int) -> None:
         self.dirty_slots |= (2 << last_slot) - (1 << first_slot)
 
-    def delete(self, key: bytes, *, is_reaped: bool = False) -> bool:
-        """Delete a key, expired or not, and return whether it existed. With `is_reaped` the caller updates `due`."""
-        value = self.take(key, is_reaped=is_reaped)
+    def delete(self, key: bytes, *, keep_in_index: bool = False) -> bool:
+        """Delete a key, expired or not, and return whether it existed. With `keep_in_index` the caller updates `expiry_index`."""
+        value = self.take(key, keep_in_index=keep_in_index)
         if value is None:
             return False
         if type(value) is not bytes:
-            self.graveyard.retire(value)
+            self.lazy_free.retire(value)
         return True
 
-    def take(self, key: bytes, *, is_reaped: bool = False) -> AnyValue | None:
+    def take(self, key: bytes, *, keep_in_index: bool = False) -> AnyValue | None:
         """Remove a key, expired or not, and return its value without freeing it. Returns None if it is missing."""
         segment = self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK]
         if key not in segment:
@@ -365,21 +365,21 @@ class Database:
         else:
             self.footprint.forget(key, value)
         self.order.discard(key)
-        self.places.discard(self.size)
+        self.positions.discard(self.size)
         if self._slot_counts is not None:
             self._slot_counts.add(key, -1)
         if self.deadlines and key in self.deadlines:
             deadline_ms = self.deadlines.pop(key)
-            if not is_reaped:
-                self.due.remove((deadline_ms, key))
+            if not keep_in_index:
+                self.expiry_index.remove((deadline_ms, key))
         return value
 
     def delete_first(self, first: int, end: int, limit: int) -> int:
         """Delete the first `limit` keys in a position range, ordered by position and name. Returns the count."""
         found: list[tuple[int, bytes]] = []
-        for places, keys in self.keys_between(first, end):
-            count = bisect_right(places, places[min(len(places), limit - len(found)) - 1])
-            found += zip(places[:count], keys[:count], strict=True)
+        for positions, keys in self.keys_between(first, end):
+            count = bisect_right(positions, positions[min(len(positions), limit - len(found)) - 1])
+            found += zip(positions[:count], keys[:count], strict=True)
             if len(found) >= limit:
                 break
         keys = [key for _, key in sorted(found)[:limit]]
@@ -413,7 +413,7 @@ class Database:
             taken.append(key)
             size += len(key) + len(value)
         self.size -= len(taken)
-        self.places.discard(self.size, len(taken))
+        self.positions.discard(self.size, len(taken))
         if self._slot_counts is not None:
             self._slot_counts.add_all(taken, -1)
         self.footprint.held_bytes -= size
@@ -427,38 +427,38 @@ class Database:
         self.dirty.add(key)
         old = self.deadlines.pop(key, None)
         if old is not None:
-            self.due.remove((old, key))
+            self.expiry_index.remove((old, key))
         if deadline_ms is not None:
             self.deadlines[key] = deadline_ms
-            self.due.add((deadline_ms, key))
+            self.expiry_index.add((deadline_ms, key))
 
-    def mutable(self, key: bytes, now_ms: int, *, told: bool = True) -> AnyValue | None:
+    def mutable(self, key: bytes, now_ms: int, *, notify: bool = True) -> AnyValue | None:
         """The key's value for in-place modification by the current command, or None if it is missing.
 
-        An expired key is deleted first, and a running flush gets a frozen copy. With `told`, the call counts as a
+        An expired key is deleted first, and a running flush gets a frozen copy. With `notify`, the call counts as a
         change and signals watchers.
         """
         if self.deadlines and key in self.deadlines and self.deadlines[key] <= now_ms:
-            self.drop_if_due(key, now_ms)
+            self.delete_if_expired(key, now_ms)
             return None
         value = self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key)
         if value is None:
             return None
         if self.flushing is not None or self.on_change is not None:
-            self._before_change(key, told=told)
-        self.changes += told
+            self._before_change(key, notify=notify)
+        self.changes += notify
         self.dirty.add(key)
         if type(value) is not bytes and key not in self.footprint.uncounted:
             self.footprint.on_change(key, value)
         return value
 
-    def _let_go(self, key: bytes, old: AnyValue, new: AnyValue) -> None:
+    def _release_old(self, key: bytes, old: AnyValue, new: AnyValue) -> None:
         """Account for the replacement of a value that is not `bytes`, and free it unless it is also the new value."""
         self.footprint.forget(key, old)
         if old is not new:
-            self.graveyard.retire(old)
+            self.lazy_free.retire(old)
 
-    def drop_if_due(self, key: bytes, now_ms: int) -> bool:
+    def delete_if_expired(self, key: bytes, now_ms: int) -> bool:
         """Delete the key if it has expired, and return whether it had. Writes call this for the keys they access."""
         if self.deadlines and key in self.deadlines and self.deadlines[key] <= now_ms:
             self.expired += 1
@@ -466,30 +466,30 @@ class Database:
             return self.delete(key)
         return False
 
-    def is_due(self, now_ms: int) -> bool:
+    def has_expired(self, now_ms: int) -> bool:
         """Whether any key has expired."""
-        return bool(self.deadlines) and self.due[0][0] <= now_ms
+        return bool(self.deadlines) and self.expiry_index[0][0] <= now_ms
 
-    def count_due(self, now_ms: int) -> int:
+    def count_expired(self, now_ms: int) -> int:
         """The number of expired keys. O(log n)."""
-        return self.due.bisect_left((now_ms + 1, b"")) if self.is_due(now_ms) else 0
+        return self.expiry_index.bisect_left((now_ms + 1, b"")) if self.has_expired(now_ms) else 0
 
-    def falls_due(self, after_ms: int, by_ms: int) -> bool:
+    def expires_between(self, after_ms: int, by_ms: int) -> bool:
         """Whether any key expires in the interval (`after_ms`, `by_ms`]."""
-        if not self.is_due(by_ms):
+        if not self.has_expired(by_ms):
             return False
-        place = self.due.bisect_left((after_ms + 1, b""))
-        return place < len(self.due) and self.due[place][0] <= by_ms
+        position = self.expiry_index.bisect_left((after_ms + 1, b""))
+        return position < len(self.expiry_index) and self.expiry_index[position][0] <= by_ms
 
-    def reap(self, now_ms: int, limit: int) -> int:
+    def delete_expired(self, now_ms: int, limit: int) -> int:
         """Delete up to `limit` expired keys, earliest deadline first. Returns the count."""
-        reaped = min(limit, self.due.bisect_left((now_ms + 1, b"")))
-        for _, key in self.due[:reaped]:
-            self.delete(key, is_reaped=True)
-        del self.due[:reaped]  # twice as fast as removing them one by one
-        self.expired += reaped
-        self.changes -= reaped
-        return reaped
+        deleted = min(limit, self.expiry_index.bisect_left((now_ms + 1, b"")))
+        for _, key in self.expiry_index[:deleted]:
+            self.delete(key, keep_in_index=True)
+        del self.expiry_index[:deleted]  # twice as fast as removing them one by one
+        self.expired += deleted
+        self.changes -= deleted
+        return deleted
 
     # Memory.
 
@@ -497,9 +497,9 @@ class Database:
         """Estimated memory usage of the database (see `keyspace.footprint`)."""
         return self.footprint.all_bytes(self)
 
-    def places_bytes(self) -> int:
+    def index_bytes(self) -> int:
         """The part of `memory_bytes` used by key indexes."""
-        return self.footprint.places_bytes(self)
+        return self.footprint.index_bytes(self)
 
     def slot_counts_bytes(self) -> int:
         """Memory used by the per-slot counts. Not all replicas have them, so they are excluded from `memory_bytes`,
@@ -509,7 +509,7 @@ class Database:
     def usage_bytes(self, key: bytes) -> int:
         """Memory used by a key, its value and its share of the indexes; 0 if the key is missing."""
         value = self.peek(key)
-        return 0 if value is None else content_bytes(key, value) + self.places_bytes() // self.size
+        return 0 if value is None else content_bytes(key, value) + self.index_bytes() // self.size
 
     def shrink(self) -> None:
         """Reclaim some of the capacity left by deleted keys. Python's dicts do not shrink on deletion."""
@@ -540,31 +540,31 @@ class Database:
         """Fill an empty database from (key, value, deadline in Unix ms) items without marking them dirty. The items are
         sorted by key, or by slot with `by_slot`."""
         assert not self.size
-        self._begin()
+        self._allocate_segments()
         self._slot_counts = None
         segments = self.segments
         keys: list[bytes] = []
-        of_strings = 0
+        strings_size = 0
         for key, value, deadline_ms in items:
             segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK][key] = value
             keys.append(key)
             if type(value) is bytes:
-                of_strings += len(value)
+                strings_size += len(value)
             else:
                 self.footprint.uncounted.add(key)
             if deadline_ms is not None:
                 self.deadlines[key] = deadline_ms
         self.size = len(keys)
-        self.footprint.held_bytes = of_strings + sum(map(len, keys))
+        self.footprint.held_bytes = strings_size + sum(map(len, keys))
         if by_slot:
-            self.places.load(keys)
+            self.positions.load(keys)
             keys = sorted_in_slices(keys)
         else:
             for first in range(0, len(keys), RUN_KEYS):
-                self.places.add_all(keys[first : first + RUN_KEYS])
-            self.places.settle(len(keys))
-        self.order = KeyOrder(keys, on_run=self.places.add_all)
-        self.due.update((deadline_ms, key) for key, deadline_ms in self.deadlines.items())
+                self.positions.add_all(keys[first : first + RUN_KEYS])
+            self.positions.index_pending(len(keys))
+        self.order = KeyOrder(keys, on_run=self.positions.add_all)
+        self.expiry_index.update((deadline_ms, key) for key, deadline_ms in self.deadlines.items())
 
     def dirty_all(self) -> None:
         """Mark every key dirty, to rebuild the image. O(1)."""
@@ -577,25 +577,27 @@ class Database:
         The containers are replaced because emptied dicts never shrink: a lingering reference to the database, such as
         the last write's, would keep their memory alive.
         """
-        parts = (self.order, self.places, self.deadlines, self.due, self.dirty, self.dirty_strings)
-        self.graveyard.take_in(self.segments, *parts, *self.footprint.parts())
+        parts = (self.order, self.positions, self.deadlines, self.expiry_index, self.dirty, self.dirty_strings)
+        self.lazy_free.retire_database(self.segments, *parts, *self.footprint.parts())
         self.segments, self.size, self.footprint = [_UNUSED] * SEGMENTS, 0, Footprint()
-        self.places = KeyPlaces(partial(_held, self.segments), partial(_size, self.segments))
-        self.order = KeyOrder(on_run=self.places.add_all)
-        self.deadlines, self.due = {}, SortedList()
+        self.positions = ScanIndex(partial(_existing, self.segments), partial(_size, self.segments))
+        self.order = KeyOrder(on_run=self.positions.add_all)
+        self.deadlines, self.expiry_index = {}, SortedList()
         self.dirty, self.dirty_strings, self.dirty_slots, self._slot_counts = set(), {}, 0, None
 
-    def _before_change(self, key: bytes, *, told: bool = True) -> None:
+    def _before_change(self, key: bytes, *, notify: bool = True) -> None:
         if self.flushing is not None:
             self.flushing.save(key)
         if self.on_change is not None:
-            self.on_change(self, key, told)
+            self.on_change(self, key, notify)
 
     def check(self) -> None:
         """Assert the invariants; O(n log n)."""
         assert not _UNUSED
         if not self.size:
-            assert not any((self.footprint.held_bytes, *self.footprint.parts(), self.deadlines, self.due, self.order))
+            assert not any(
+                (self.footprint.held_bytes, *self.footprint.parts(), self.deadlines, self.expiry_index, self.order)
+            )
             assert self.segments[0] is _UNUSED or not any(self.segments)
             return
         used = [(number, segment) for number, segment in enumerate(self.segments) if segment]
@@ -606,11 +608,11 @@ class Database:
         assert all(segment_of(key) == number for number, segment in used for key in segment)
         assert self.size == len(live)
         assert set(self.deadlines) <= live
-        assert set(self.due) == {(deadline, key) for key, deadline in self.deadlines.items()}
+        assert set(self.expiry_index) == {(deadline, key) for key, deadline in self.deadlines.items()}
         assert len(self.order) == len(live)
         assert list(self.order.keys_from(b"")) == sorted(live)
         self.order.check()
-        self.places.check(live)
+        self.positions.check(live)
         if (counts := self._slot_counts) is not None:
             counted = [key for key in live if segment_of(key) < counts.counted_segments]
             assert {**counts.by_slot} == {**Counter(map(key_slot, counted))}

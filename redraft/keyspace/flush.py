@@ -36,7 +36,7 @@ from typing import TYPE_CHECKING, Protocol
 from redraft.ids import SLOT_COUNT
 from redraft.keyspace.database import HASH_SHIFT, SEGMENT_MASK
 from redraft.keyspace.image_keys import prefix_of
-from redraft.keyspace.scan_index import CRC_BITS, place_of
+from redraft.keyspace.scan_index import CRC_BITS, scan_position
 from redraft.slots import ranges_in, slots_of
 from redraft.values import codec
 
@@ -46,13 +46,13 @@ if TYPE_CHECKING:
 
 RUN_KEYS = 1024
 """Average number of keys sorted per step, about 0.5 ms of work."""
-CROWDED_KEYS = 4 * RUN_KEYS
+MAX_BUCKET_KEYS = 4 * RUN_KEYS
 """The maximum number of keys sorted in one step."""
 FEW_SLOTS = 1024
 """Below this many dirty slots, sort their numbers instead of iterating over all slots."""
 RUN_UNITS = 256
 """The cost of sorting or partitioning `RUN_KEYS` keys, in units of one written record."""
-HANDFUL = 64
+BATCH_KEYS = 64
 """The number of short strings written per step."""
 LONG_BYTES = 1 << 16
 """A longer string is written in a step of its own."""
@@ -131,13 +131,13 @@ class DatabaseFlush:
         """Save the key's current state if the flush still needs it. Called just before the key changes."""
         if key in self.waiting:
             if key not in self.saved:
-                self.saved[key] = self._as_of_now(key)
-        elif self._slots and key not in self.saved and self._is_ahead(place_of(key)):
-            self.saved[key] = self._as_of_now(key)
+                self.saved[key] = self._snapshot_key(key)
+        elif self._slots and key not in self.saved and self._is_ahead(scan_position(key)):
+            self.saved[key] = self._snapshot_key(key)
             self._changed_ahead.append(key)
 
-    def _is_ahead(self, place: int) -> bool:
-        return place >= self._walked_to and bool(self._slots >> (place >> CRC_BITS) & 1)
+    def _is_ahead(self, position: int) -> bool:
+        return position >= self._walked_to and bool(self._slots >> (position >> CRC_BITS) & 1)
 
     def save_all(self, keys: Iterable[bytes]) -> None:
         """Batch version of `save`. Iteration order does not affect the result."""
@@ -150,9 +150,9 @@ class DatabaseFlush:
         saved = self.saved
         for key in self.waiting.intersection(keys):
             if key not in saved:
-                saved[key] = self._as_of_now(key)
+                saved[key] = self._snapshot_key(key)
 
-    def _as_of_now(self, key: bytes) -> Saved:
+    def _snapshot_key(self, key: bytes) -> Saved:
         value = self._database.peek(key)
         deadline_ms = self._database.deadlines.get(key)
         if type(value) is bytes and len(value) <= LONG_BYTES:
@@ -161,16 +161,16 @@ class DatabaseFlush:
 
     def work(self, writer: RecordWriter) -> Iterator[int]:
         """Run the flush in small steps, yielding the cost of each in units of about one written record."""
-        by_slot = yield from self._deal()
+        by_slot = yield from self._partition()
         keys: list[bytes] = []
         image_keys: list[bytes] = []
-        for slot in self._whole_slots(by_slot):
+        for slot in self._complete_slots(by_slot):
             if slot is None:
                 yield RUN_UNITS
                 continue
             head = self.prefix + slot.to_bytes(2, "big") if self._has_slots else self.prefix
-            dealt = by_slot.pop(slot, [])
-            for run in [dealt] if len(dealt) <= CROWDED_KEYS else (yield from self._divide(dealt)):
+            slot_keys = by_slot.pop(slot, [])
+            for run in [slot_keys] if len(slot_keys) <= MAX_BUCKET_KEYS else (yield from self._divide(slot_keys)):
                 run.sort()
                 keys += run
                 image_keys += [head + key for key in run]
@@ -182,7 +182,7 @@ class DatabaseFlush:
         yield from self._write_all(keys, image_keys, writer)
         self._database.flushing = None
 
-    def _whole_slots(self, by_slot: dict[int, list[bytes]]) -> Iterator[int | None]:
+    def _complete_slots(self, by_slot: dict[int, list[bytes]]) -> Iterator[int | None]:
         """Yield slots in order once all their keys are collected, and None after each step of the walk."""
         first = 0
         for end in chain(self._walk(by_slot), [SLOT_COUNT]):
@@ -194,7 +194,7 @@ class DatabaseFlush:
 
     def _walk(self, by_slot: dict[int, list[bytes]]) -> Iterator[int]:
         """Collect the keys of the dirty slots in batches. After each batch, yield the first incomplete slot."""
-        while self._slots and self._database.places.prepare(RUN_KEYS):
+        while self._slots and self._database.positions.prepare(RUN_KEYS):
             yield 0
         for first, last in ranges_in(self._slots):
             self._walked_to, end = first << CRC_BITS, last + 1 << CRC_BITS
@@ -202,7 +202,7 @@ class DatabaseFlush:
                 found, self._walked_to = self._next_run(end)
                 run = dict.fromkeys(found + self._changed_ahead)
                 self._changed_ahead = []
-                self._deal_out([key for key in run if key not in self.waiting and key not in self.strings], by_slot)
+                self._add_by_slot([key for key in run if key not in self.waiting and key not in self.strings], by_slot)
                 self.keys -= len(self.waiting)
                 self.waiting.update(run)
                 self.keys += len(self.waiting)
@@ -212,22 +212,22 @@ class DatabaseFlush:
     def _next_run(self, end: int) -> tuple[list[bytes], int]:
         """The walk's next batch of keys before position `end`, and the position at which to resume."""
         found: list[bytes] = []
-        for places, keys in self._database.keys_between(self._walked_to, end):
+        for positions, keys in self._database.keys_between(self._walked_to, end):
             found += keys
             if len(found) >= RUN_KEYS:
-                return found, places[-1] + 1
+                return found, positions[-1] + 1
         return found, end
 
     def _write_all(self, all_keys: list[bytes], image_keys: list[bytes], writer: RecordWriter) -> Iterator[int]:
         """Write the records of keys under the given image keys."""
-        for first in range(0, len(all_keys), HANDFUL):
-            keys = all_keys[first : first + HANDFUL]
+        for first in range(0, len(all_keys), BATCH_KEYS):
+            keys = all_keys[first : first + BATCH_KEYS]
             records = self._take_records(keys) if self.waiting else self._take_strings(keys)
             if records is None:
-                for key, image_key in zip(keys, image_keys[first : first + HANDFUL], strict=True):
+                for key, image_key in zip(keys, image_keys[first : first + BATCH_KEYS], strict=True):
                     yield from self._write(key, image_key, writer)
                 continue
-            writer.put_all(image_keys[first : first + HANDFUL], records)
+            writer.put_all(image_keys[first : first + BATCH_KEYS], records)
             yield len(keys)
 
     def _take_strings(self, keys: list[bytes]) -> list[bytes] | None:
@@ -258,10 +258,10 @@ class DatabaseFlush:
                 return None
             has_deadline = key in deadlines and key in waiting
             records.append(codec.encode(value, deadlines[key]) if has_deadline else b"\0" + value)
-        self._written(keys)
+        self._mark_written(keys)
         return records
 
-    def _written(self, keys: list[bytes]) -> None:
+    def _mark_written(self, keys: list[bytes]) -> None:
         """Mark keys as written."""
         waiting, saved, strings = self.waiting, self.saved, self.strings
         for key in keys:
@@ -275,8 +275,8 @@ class DatabaseFlush:
         if key not in self.waiting:
             record: Saved = codec.freeze(self.strings[key]), None
         else:
-            record = self.saved[key] if key in self.saved else self._as_of_now(key)
-        self._written([key])
+            record = self.saved[key] if key in self.saved else self._snapshot_key(key)
+        self._mark_written([key])
         if isinstance(record, bytes):
             writer.put(image_key, record)
         elif record[0] is None:
@@ -286,7 +286,7 @@ class DatabaseFlush:
                 yield 1
         yield 1
 
-    def _deal(self) -> Generator[int, None, dict[int, list[bytes]]]:
+    def _partition(self) -> Generator[int, None, dict[int, list[bytes]]]:
         """Partition the dirty keys by slot. If the image has no slot prefixes, all go to slot 0."""
         waiting = self.waiting
         by_slot: dict[int, list[bytes]] = defaultdict(list)
@@ -294,11 +294,11 @@ class DatabaseFlush:
             while part := list(islice(keys, RUN_KEYS)):
                 if known:
                     part = [key for key in part if key not in known]
-                self._deal_out(part, by_slot)
+                self._add_by_slot(part, by_slot)
                 yield RUN_UNITS
         return by_slot
 
-    def _deal_out(self, keys: list[bytes], by_slot: dict[int, list[bytes]]) -> None:
+    def _add_by_slot(self, keys: list[bytes], by_slot: dict[int, list[bytes]]) -> None:
         if self._has_slots:
             # Appends each key to its slot's list, in two thirds of the time of a Python loop.
             deque(map(list.append, map(by_slot.__getitem__, slots_of(keys)), keys), maxlen=0)

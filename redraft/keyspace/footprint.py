@@ -17,14 +17,14 @@ from collections.abc import Callable, Iterable
 from typing import Any, Protocol
 
 from redraft.keyspace.key_order import KeyOrder
-from redraft.keyspace.scan_index import KeyPlaces
+from redraft.keyspace.scan_index import ScanIndex
 from redraft.keyspace.sizes import (
     ADDED_BYTES,
-    COUNTED_AT_ONCE,
     DEADLINE_BYTES,
+    INDEX_ENTRY_BYTES,
     KEY_BYTES,
     LIST_BYTES,
-    PLACES_BYTES,
+    MEASURED_PER_QUERY,
     added_bytes,
     value_bytes,
 )
@@ -35,9 +35,9 @@ SPARSE_BYTES = 120
 GROWN_BYTES = 61
 """The maximum bytes per key of a dict that has had no deletions."""
 SPARSE_KEYS = 64
-TABLES_STEADY = 1024
+REMEASURE_DIVISOR = 1024
 """Segment sizes are measured again once the key count changes by more than one part in this many."""
-LOOKED_AT_KEYS = 64
+SAMPLED_KEYS = 64
 """The number of keys sampled to estimate allocator overhead."""
 
 
@@ -46,7 +46,7 @@ class Keys(Protocol):
 
     deadlines: dict[bytes, int]
     order: KeyOrder
-    places: KeyPlaces
+    positions: ScanIndex
     segments: list[dict[bytes, AnyValue]]
     size: int
 
@@ -58,8 +58,8 @@ class Footprint:
 
     __slots__ = (
         "_added_bytes",
-        "_looked_at_size",
         "_outdated",
+        "_sampled_at_size",
         "_tables_at_size",
         "_tables_bytes",
         "held_bytes",
@@ -74,8 +74,8 @@ class Footprint:
         self._outdated: dict[bytes, int] = {}
         """For each uncounted key that was counted before, the old size that `held_bytes` still includes."""
         self._added_bytes: float = ADDED_BYTES
-        """Average allocator overhead of a key and its string, sampled when there were `_looked_at_size` keys."""
-        self._looked_at_size = 0
+        """Average allocator overhead of a key and its string, sampled when there were `_sampled_at_size` keys."""
+        self._sampled_at_size = 0
         self._tables_bytes = 0
         """The size of the segment dicts when there were `_tables_at_size` keys."""
         self._tables_at_size = 0
@@ -96,36 +96,38 @@ class Footprint:
     def all_bytes(self, keys: Keys) -> int:
         """Estimate the bytes that all keys and values take. Some changed collections are measured now; each that was
         never measured is assumed to be as large as the lower quartile of these."""
-        of_uncounted = 0
+        uncounted_bytes = 0
         if self.uncounted:
-            sizes = self.count(COUNTED_AT_ONCE, keys.peek)
-            of_uncounted = sorted(sizes)[len(sizes) // 4] * (len(self.uncounted) - len(self._outdated))
+            sizes = self.count(MEASURED_PER_QUERY, keys.peek)
+            uncounted_bytes = sorted(sizes)[len(sizes) // 4] * (len(self.uncounted) - len(self._outdated))
         size = keys.size
-        if not self._looked_at_size // 2 < size < self._looked_at_size * 2:
-            self._look_at_strings(keys)
-        return self.held_bytes + of_uncounted + round((KEY_BYTES + self._added_bytes) * size) + self.places_bytes(keys)
+        if not self._sampled_at_size // 2 < size < self._sampled_at_size * 2:
+            self._sample_overhead(keys)
+        return (
+            self.held_bytes + uncounted_bytes + round((KEY_BYTES + self._added_bytes) * size) + self.index_bytes(keys)
+        )
 
-    def places_bytes(self, keys: Keys) -> int:
+    def index_bytes(self, keys: Keys) -> int:
         """Memory used by key indexes, excluding dict capacity that shrinking will reclaim."""
         size, timed = keys.size, len(keys.deadlines)
         if not size:
             return 0
-        if abs(size - self._tables_at_size) > size // TABLES_STEADY:
+        if abs(size - self._tables_at_size) > size // REMEASURE_DIVISOR:
             self._tables_bytes, self._tables_at_size = sum(map(sys.getsizeof, keys.segments)), size
-        found = PLACES_BYTES * size + min(SPARSE_BYTES * size, self._tables_bytes)
-        found += LIST_BYTES * keys.places.count_lists()
+        found = INDEX_ENTRY_BYTES * size + min(SPARSE_BYTES * size, self._tables_bytes)
+        found += LIST_BYTES * keys.positions.count_buckets()
         return found + DEADLINE_BYTES * timed + min(SPARSE_BYTES * timed, sys.getsizeof(keys.deadlines))
 
-    def _look_at_strings(self, keys: Keys) -> None:
+    def _sample_overhead(self, keys: Keys) -> None:
         """Sample the allocator overhead of keys and strings."""
-        items = [(key, value) for key in keys.order.some(LOOKED_AT_KEYS) if (value := keys.peek(key)) is not None]
+        items = [(key, value) for key in keys.order.sample_keys(SAMPLED_KEYS) if (value := keys.peek(key)) is not None]
         self._added_bytes = added_bytes(items) / len(items) if items else ADDED_BYTES
-        self._looked_at_size = keys.size
+        self._sampled_at_size = keys.size
 
-    def count(self, most: int, peek: Callable[[bytes], AnyValue | None]) -> list[int]:
-        """Measure up to `most` of the uncounted values, and return their sizes."""
+    def count(self, max_count: int, peek: Callable[[bytes], AnyValue | None]) -> list[int]:
+        """Measure up to `max_count` of the uncounted values, and return their sizes."""
         uncounted, sizes = self.uncounted, []
-        for _ in range(min(most, len(uncounted))):
+        for _ in range(min(max_count, len(uncounted))):
             key = uncounted.pop()
             value = peek(key)
             assert value is not None
@@ -138,7 +140,7 @@ class Footprint:
 
     def shrink(self) -> None:
         """Invalidate cached measurements because the dicts are being rebuilt."""
-        self._looked_at_size = self._tables_at_size = 0
+        self._sampled_at_size = self._tables_at_size = 0
         if not self.uncounted:
             self.uncounted, self._outdated = set(), {}
 

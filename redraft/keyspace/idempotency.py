@@ -34,7 +34,7 @@ def _tags() -> list[bytes]:
     return tags
 
 
-def place(slot: Slot, name: bytes) -> bytes:
+def record_key(slot: Slot, name: bytes) -> bytes:
     """The key under which an idempotency record is stored. It hashes to `slot`.
 
     >>> from redraft.slots import key_slot
@@ -49,8 +49,8 @@ def pack(resp2: bytes, resp3: bytes) -> bytes:
     return _SIZE.pack(len(resp2)) + resp2 + (b"" if resp2 == resp3 else resp3)
 
 
-def unpack(receipt: bytes) -> Encoded:
+def unpack(record: bytes) -> Encoded:
     """Decode the reply in an idempotency record."""
-    end = _SIZE.size + _SIZE.unpack_from(receipt)[0]
-    resp2 = receipt[_SIZE.size : end]
-    return Encoded(resp2, receipt[end:] or resp2)
+    end = _SIZE.size + _SIZE.unpack_from(record)[0]
+    resp2 = record[_SIZE.size : end]
+    return Encoded(resp2, record[end:] or resp2)

@@ -11,9 +11,9 @@ from collections import OrderedDict
 from collections.abc import Callable
 from random import Random
 
-from redraft.keyspace.scan_index import PLACES
+from redraft.keyspace.scan_index import POSITIONS
 
-KEY_CURSORS = range((1 << 53) - PLACES, 1 << 53)
+KEY_CURSORS = range((1 << 53) - POSITIONS, 1 << 53)
 """Reserved for these cursors, so that a scan in slot order never takes one for a position. Exact as doubles."""
 MAX_CURSORS = 16384
 MAX_KEY_BYTES = 16 << 20
@@ -30,7 +30,7 @@ class KeyCursors:
 
     def handles(self, cursor: int) -> bool:
         """Whether a call with this cursor goes in key order. A scan that began in slot order continues in it."""
-        return not 0 < cursor < PLACES and self._is_enabled()
+        return not 0 < cursor < POSITIONS and self._is_enabled()
 
     def last_key(self, cursor: int) -> bytes | None:
         """The key after which a scan continues; None if it starts from the beginning."""

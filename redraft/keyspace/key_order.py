@@ -6,9 +6,9 @@ per key), and eight runs are merged into one (0.1 µs per key, since the sort de
 into the sorted list incrementally; cache locality makes that twice as fast for long runs. A scan merges the sorted list
 with the remaining runs.
 
-Deleting a key that is in a run only adds a tombstone to `_gone`.
+Deleting a key that is in a run only adds a tombstone to `_tombstones`.
 
-Invariants (`check`): each key is in exactly one of `_settled`, one run and `_fresh`; `_gone` has only keys of runs.
+Invariants (`check`): each key is in exactly one of `_merged`, one run and `_fresh`; `_tombstones` has only keys of runs.
 """
 
 from __future__ import annotations
@@ -60,15 +60,15 @@ def sorted_in_slices(keys: list[bytes]) -> list[bytes]:
     return found
 
 
-def _settled(keys: list[bytes]) -> SortedList[bytes]:
+def _merged(keys: list[bytes]) -> SortedList[bytes]:
     """Build a SortedList from sorted keys. Its constructor would sort them again, holding the GIL for at least 0.1 s
     per million keys."""
-    settled: Any = SortedList()
-    length = settled._load
-    settled._lists += [keys[first : first + length] for first in range(0, len(keys), length)]
-    settled._maxes += [part[-1] for part in settled._lists]
-    settled._len = len(keys)
-    return settled  # type: ignore[no-any-return]
+    merged: Any = SortedList()
+    length = merged._load
+    merged._lists += [keys[first : first + length] for first in range(0, len(keys), length)]
+    merged._maxes += [part[-1] for part in merged._lists]
+    merged._len = len(keys)
+    return merged  # type: ignore[no-any-return]
 
 
 class KeyOrder:
@@ -80,26 +80,26 @@ class KeyOrder:
     [b'b', b'c']
     """
 
-    __slots__ = ("_fresh", "_gone", "_on_run", "_settled", "run_keys", "runs")
+    __slots__ = ("_fresh", "_merged", "_on_run", "_tombstones", "run_keys", "runs")
 
     def __init__(self, keys: Iterable[bytes] = (), on_run: Callable[[list[bytes]], None] | None = None) -> None:
         """`keys` must be sorted. `on_run` receives added keys in batches, to amortize its cost."""
         self._on_run = on_run
-        self._settled = _settled(list(keys))
+        self._merged = _merged(list(keys))
         self.runs: list[list[bytes]] = []
         """Sorted runs not yet merged into the sorted list. Read-only."""
         self._fresh: dict[bytes, None] = {}
-        self._gone: set[bytes] = set()
+        self._tombstones: set[bytes] = set()
         self.run_keys = RUN_KEYS
         """The number of new keys that closes a run. Raised during speculation, whose inserts are rolled back."""
 
     def __len__(self) -> int:
-        return len(self._settled) + sum(map(len, self.runs)) + len(self._fresh) - len(self._gone)
+        return len(self._merged) + sum(map(len, self.runs)) + len(self._fresh) - len(self._tombstones)
 
     def add(self, key: bytes) -> None:
         """Add a new key. O(1) plus amortized sorting."""
-        if self._gone and key in self._gone:
-            self._gone.remove(key)
+        if self._tombstones and key in self._tombstones:
+            self._tombstones.remove(key)
             if self._on_run is not None:
                 self._on_run([key])
             return
@@ -109,10 +109,10 @@ class KeyOrder:
 
     def add_all(self, keys: list[bytes]) -> None:
         """Add distinct new keys."""
-        if self._gone and (back := list(filter(self._gone.__contains__, keys))):
-            keys = list(filterfalse(self._gone.__contains__, keys))
+        if self._tombstones and (back := list(filter(self._tombstones.__contains__, keys))):
+            keys = list(filterfalse(self._tombstones.__contains__, keys))
             for key in back:  # difference_update would rebuild the whole set after many removals
-                self._gone.remove(key)
+                self._tombstones.remove(key)
             if self._on_run is not None:
                 self._on_run(back)
         self._fresh.update(dict.fromkeys(keys))
@@ -124,29 +124,29 @@ class KeyOrder:
         if self._fresh.pop(key, _ABSENT) is not _ABSENT:
             return
         if not self.runs:
-            self._settled.remove(key)
+            self._merged.remove(key)
             return
-        if key in self._settled:
-            self._settled.remove(key)
+        if key in self._merged:
+            self._merged.remove(key)
         else:
-            self._gone.add(key)
+            self._tombstones.add(key)
 
     def keys_from(self, start: bytes, *, after: bool = False) -> Iterator[bytes]:
         """Iterate in ascending order from `start` (exclusive if `after`). Any change invalidates the iterator."""
         self.close_run()
-        settled = self._settled.irange(start, inclusive=(not after, True))
+        merged = self._merged.irange(start, inclusive=(not after, True))
         if not self.runs:
-            return settled
+            return merged
         find = bisect_right if after else bisect_left
         runs = [islice(run, find(run, start), None) for run in self.runs]
-        gone = self._gone
-        return (key for key in heapq.merge(settled, *runs) if key not in gone)
+        tombstones = self._tombstones
+        return (key for key in heapq.merge(merged, *runs) if key not in tombstones)
 
     def maybe_range(self, start: bytes, end: bytes | None, limit: int) -> list[bytes] | None:
         """The sorted keys in [`start`, `end`), or None if there are more than `limit`. An `end` of None is unbounded.
         Recently deleted keys may count toward the limit."""
         self.close_run()
-        found = list(islice(self._settled.irange(start, end, inclusive=(True, False)), limit + 1))
+        found = list(islice(self._merged.irange(start, end, inclusive=(True, False)), limit + 1))
         for run in self.runs:
             first = bisect_left(run, start)
             last = len(run) if end is None else bisect_left(run, end, lo=first)
@@ -156,7 +156,7 @@ class KeyOrder:
         if len(found) > limit:
             return None
         if self.runs:
-            found = sorted(key for key in found if key not in self._gone)
+            found = sorted(key for key in found if key not in self._tombstones)
         return found
 
     def matching(self, start: bytes, end: bytes | None, matches: Callable[[bytes], object]) -> list[bytes]:
@@ -165,18 +165,18 @@ class KeyOrder:
         Only the matches are sorted: merging a million keys from 128 runs takes 2 s, filtering them 0.3 s.
         """
         self.close_run()
-        parts = [self._settled.irange(start, end, inclusive=(True, False))]
+        parts = [self._merged.irange(start, end, inclusive=(True, False))]
         for run in self.runs:
             parts.append(islice(run, bisect_left(run, start), None if end is None else bisect_left(run, end)))
         found = list(filter(matches, chain.from_iterable(parts)))
         if self.runs:
-            found = sorted(key for key in found if key not in self._gone)
+            found = sorted(key for key in found if key not in self._tombstones)
         return found
 
-    def some(self, count: int) -> list[bytes]:
+    def sample_keys(self, count: int) -> list[bytes]:
         """An evenly spaced sample of about `count` keys, which may include recently deleted ones."""
         step = max(1, len(self) // count)
-        found = [key for part in (self._settled, *self.runs) for key in part[::step]]
+        found = [key for part in (self._merged, *self.runs) for key in part[::step]]
         return found + list(islice(self._fresh, 0, None, step))
 
     def random(self, random: Random) -> bytes:
@@ -184,7 +184,7 @@ class KeyOrder:
         self.close_run()
         if not len(self):
             raise IndexError("the key index is empty")
-        parts = [self._settled, *self.runs]
+        parts = [self._merged, *self.runs]
         while True:
             position = random.randrange(sum(map(len, parts)))
             for part in parts:
@@ -192,31 +192,31 @@ class KeyOrder:
                     key: bytes = part[position]
                     break
                 position -= len(part)
-            if key not in self._gone:
+            if key not in self._tombstones:
                 return key
 
-    def settle(self, keys: int) -> None:
+    def index_pending(self, keys: int) -> None:
         """Move about `keys` keys from the runs into the sorted list, at a few microseconds each."""
-        gone = self._gone
-        settled = self._settled
+        tombstones = self._tombstones
+        merged = self._merged
         while self.runs and keys > 0:
             run = self.runs[-1]
             taken = run[-keys:]
             del run[-keys:]
             keys -= len(taken)
             for key in taken:
-                if key in gone:
-                    gone.remove(key)
+                if key in tombstones:
+                    tombstones.remove(key)
                 else:
-                    settled.add(key)
+                    merged.add(key)
             if not run:
                 self.runs.pop()
 
     def release(self, keys: int) -> int:
         """Free about `keys` keys of a discarded index and return the count. Afterwards `len` includes deleted keys that
         remain in a run."""
-        self._gone.clear()
-        for part in (*self.runs, self._settled):
+        self._tombstones.clear()
+        for part in (*self.runs, self._merged):
             if len(part):
                 taken = min(keys, len(part))
                 del part[-taken:]
@@ -235,11 +235,11 @@ class KeyOrder:
         if self._on_run is not None:
             self._on_run(list(fresh))
         if len(fresh) <= SMALL_RUN_KEYS:
-            self._settled.update(fresh)
+            self._merged.update(fresh)
             return
         runs = self.runs
         if len(runs) >= MAX_RUNS:
-            self.settle(2 * len(fresh))
+            self.index_pending(2 * len(fresh))
         runs.append(sorted(fresh))
         newest = runs[-RUNS_MERGED:]
         if len(newest) == RUNS_MERGED and max(map(len, newest)) < 2 * RUN_KEYS:
@@ -251,8 +251,8 @@ class KeyOrder:
 
     def check(self) -> None:
         """Assert the invariants; O(n log n)."""
-        parts = [list(self._settled), *self.runs, sorted(self._fresh)]
+        parts = [list(self._merged), *self.runs, sorted(self._fresh)]
         assert all(part == sorted(part) for part in parts)
         together = [key for part in parts for key in part]
         assert len(together) == len(set(together))
-        assert self._gone <= {key for run in self.runs for key in run}
+        assert self._tombstones <= {key for run in self.runs for key in run}

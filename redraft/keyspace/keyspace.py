@@ -22,18 +22,18 @@ from typing import Protocol
 
 import msgspec
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.keyspace import idempotency, library
-from redraft.keyspace.bulk import RECEIPTS, AtHand
+from redraft.keyspace.bulk import IDEMPOTENCY_DB, BulkCache
 from redraft.keyspace.database import Database
 from redraft.keyspace.flush import DatabaseFlush, Flush, RecordWriter
 from redraft.keyspace.image_keys import in_image, prefix_of
-from redraft.keyspace.lazy_free import Graveyard
+from redraft.keyspace.lazy_free import LazyFreeQueue
 from redraft.keyspace.library import Library, LibrarySnapshot
 from redraft.keyspace.migration_ledger import MigrationLedger
 from redraft.keyspace.ownership import Ownership
 from redraft.keyspace.scan_index import CRC_BITS
-from redraft.keyspace.sizes import COUNTED_AT_ONCE
+from redraft.keyspace.sizes import MEASURED_PER_QUERY
 from redraft.keyspace.slot_counts import COUNTED_KEYS
 from redraft.keyspace.waiters import Waiter, Waiters
 from redraft.slots import SlotRanges
@@ -41,7 +41,7 @@ from redraft.values import codec, thresholds
 from redraft.values.thresholds import Thresholds
 from redraft.values.value import AnyValue
 
-FIRST_LIMIT = 16
+INITIAL_DATABASES = 16
 """The database count before any log entry is applied. All replicas must agree on it."""
 
 
@@ -77,17 +77,17 @@ class KeyspaceMeta(msgspec.Struct, frozen=True, array_like=True):
 class Observer(Protocol):
     """Receives a callback before each change to the keyspace."""
 
-    def on_write(self, database: Database, key: bytes, told: bool) -> None:
-        """Called before a key is written. `told` says whether to signal its watchers (see `Database.on_change`)."""
+    def on_write(self, database: Database, key: bytes, notify: bool) -> None:
+        """Called before a key is written. `notify` says whether to signal its watchers (see `Database.on_change`)."""
 
     def on_replace(self, number: int) -> None:
         """Called before a database is emptied or swapped."""
 
 
-class Trial(Protocol):
+class UndoLog(Protocol):
     """The undo log of a speculative execution (`keyspace.undo_log`)."""
 
-    def on_made(self, database: Database) -> None:
+    def on_created(self, database: Database) -> None:
         """Called when a database is created on first use."""
 
 
@@ -99,22 +99,37 @@ class Keyspace:
     """
 
     __slots__ = (
-        "_abandoned", "_next_generation", "_on_change", "at_hand", "brought_bytes", "databases", "generations",
-        "graveyard", "has_slots", "library", "limit", "migrations", "observers", "ownership", "receipts", "thresholds",
-        "trial", "waiters",
+        "_abandoned",
+        "_next_generation",
+        "_on_change",
+        "bulk_cache",
+        "databases",
+        "generations",
+        "has_slots",
+        "idempotency_records",
+        "imported_bytes",
+        "lazy_free",
+        "library",
+        "limit",
+        "migrations",
+        "observers",
+        "ownership",
+        "thresholds",
+        "undo_log",
+        "waiters",
     )  # fmt: skip
 
-    def __init__(self, database_count: int = FIRST_LIMIT) -> None:
-        self.graveyard = Graveyard()
-        """Large discarded objects, freed incrementally by `bury`."""
+    def __init__(self, database_count: int = INITIAL_DATABASES) -> None:
+        self.lazy_free = LazyFreeQueue()
+        """Large discarded objects, freed incrementally by `free_some`."""
         self._abandoned: list[Database] = []
         """Databases to be freed once their flush has written them."""
         self.generations = list(range(database_count))
         """The generation of each database by number, including databases not created yet."""
-        self.databases = {0: Database(0, self.graveyard)}
+        self.databases = {0: Database(0, self.lazy_free)}
         """The databases created so far, sorted by number; `database` creates others. Database 0 always exists, because
         every context starts with it selected."""
-        self.receipts = Database(idempotency.GENERATION, self.graveyard)
+        self.idempotency_records = Database(idempotency.GENERATION, self.lazy_free)
         """The internal database of idempotency records (see `keyspace.idempotency`)."""
         self.limit = database_count
         self.thresholds = thresholds.DEFAULT
@@ -126,15 +141,15 @@ class Keyspace:
         """Whether image keys include the slot."""
         self.ownership: Ownership | None = None
         """Slot ownership. None until the shard's first migration, while it still owns its initial slots."""
-        self.at_hand = AtHand()
+        self.bulk_cache = BulkCache()
         """Migration payloads built from another shard on this node, for upcoming log entries. Not replicated."""
-        self.brought_bytes = 0
+        self.imported_bytes = 0
         """Bytes imported by unfinished migrations since the last flush started. They do not trigger a flush."""
         self.migrations = MigrationLedger()
         self.waiters = Waiters()
         self.observers: list[Observer] = []
         """The observers called before each change (see `observe`)."""
-        self.trial: Trial | None = None
+        self.undo_log: UndoLog | None = None
         """The undo log of the running speculation. While it is set, observers are not called but may unregister."""
         self._on_change: Callable[[Database, bytes, bool], None] | None = None
         """The pre-write hook of every database. It notifies the observers and any `waiters`."""
@@ -144,56 +159,58 @@ class Keyspace:
     def observe(self, observer: Observer) -> None:
         """Register an observer."""
         self.observers.append(observer)
-        self._follow_changes()
+        self._install_hooks()
 
     def stop_observing(self, observer: Observer) -> None:
         """Unregister an observer."""
         self.observers.remove(observer)
-        self._follow_changes()
+        self._install_hooks()
 
     def add_waiter(self, waiter: Waiter) -> None:
         """Queue a blocked command."""
         self.waiters.add(waiter)
         if len(self.waiters) == 1:
-            self._follow_changes()
+            self._install_hooks()
 
     def remove_waiter(self, token: int) -> Waiter | None:
         """Remove and return a waiter, or None if it is no longer waiting."""
         waiter = self.waiters.remove(token)
         if not self.waiters:
-            self._follow_changes()
+            self._install_hooks()
         return waiter
 
     def adopt_waiters(self, waiters: Waiters) -> None:
         """Replace all waiters, after a reload from disk or at the start or end of a speculation."""
         self.waiters = waiters
-        self._follow_changes()
+        self._install_hooks()
 
-    def _follow_changes(self) -> None:
-        observers = [] if self.trial is not None else [observer.on_write for observer in self.observers]
+    def _install_hooks(self) -> None:
+        observers = [] if self.undo_log is not None else [observer.on_write for observer in self.observers]
         if self.waiters:
             observers.append(self._touch)
 
-        def tell_all(database: Database, key: bytes, told: bool) -> None:
+        def notify_all(database: Database, key: bytes, notify: bool) -> None:
             for observer in observers:
-                observer(database, key, told)
+                observer(database, key, notify)
 
-        self._on_change = tell_all if len(observers) > 1 else next(iter(observers), None)
+        self._on_change = notify_all if len(observers) > 1 else next(iter(observers), None)
         for database in self.databases.values():
             database.on_change = self._on_change
 
-    def _touch(self, database: Database, key: bytes, told: bool) -> None:
+    def _touch(self, database: Database, key: bytes, notify: bool) -> None:
         self.waiters.touch(self.number_of(database), key)
 
     # Whole databases.
 
     def parts(self) -> list[Database]:
         """All created databases, plus the idempotency database."""
-        return [*self.databases.values(), self.receipts]
+        return [*self.databases.values(), self.idempotency_records]
 
-    def by_word(self) -> dict[bytes, Database]:
+    def by_label(self) -> dict[bytes, Database]:
         """The same databases as `parts`, keyed by their labels in migration commands."""
-        return {b"%d" % number: database for number, database in self.databases.items()} | {RECEIPTS: self.receipts}
+        return {b"%d" % number: database for number, database in self.databases.items()} | {
+            IDEMPOTENCY_DB: self.idempotency_records
+        }
 
     def database(self, number: int) -> Database:
         """Get a database by number, creating it on first use. Raises IndexError if the number has no generation."""
@@ -202,8 +219,8 @@ class Keyspace:
             database = self._new_database(self.generations[number])
             # Build a new dict, since a caller may be iterating over the old one.
             self.databases = dict(sorted([*self.databases.items(), (number, database)]))
-            if self.trial is not None:
-                self.trial.on_made(database)
+            if self.undo_log is not None:
+                self.undo_log.on_created(database)
         return database
 
     def maybe_database(self, number: int) -> Database | None:
@@ -215,7 +232,7 @@ class Keyspace:
         return self.generations.index(database.generation)
 
     def _new_database(self, generation: int) -> Database:
-        database = Database(generation, self.graveyard)
+        database = Database(generation, self.lazy_free)
         database.on_change = self._on_change
         return database
 
@@ -232,7 +249,7 @@ class Keyspace:
         old = self.databases.get(number)
         if old is None or not old.size:
             return
-        self._tell_of_all(number)
+        self._notify_replaced(number)
         if self.ownership is not None:
             self.ownership = self.ownership.after_flush()
         self._begin_generation(number, self._next_generation)
@@ -249,7 +266,7 @@ class Keyspace:
         else:
             self._abandoned.append(old)
 
-    def take_generations(self, generations: list[int]) -> None:
+    def adopt_generations(self, generations: list[int]) -> None:
         """Adopt another shard's generations, so that its keys keep the same image keys here. Does nothing unless all
         databases are empty, and never reuses a dropped generation."""
         if any(database.size for database in self.databases.values()):
@@ -273,13 +290,13 @@ class Keyspace:
         one.changes += 1
         if first == second:
             return
-        self._tell_of_all(first)
-        self._tell_of_all(second)
+        self._notify_replaced(first)
+        self._notify_replaced(second)
         self.databases[first], self.generations[first] = other, other.generation
         self.databases[second], self.generations[second] = one, one.generation
 
-    def _tell_of_all(self, number: int) -> None:
-        for observer in [] if self.trial is not None else self.observers:
+    def _notify_replaced(self, number: int) -> None:
+        for observer in [] if self.undo_log is not None else self.observers:
             observer.on_replace(number)
         self.waiters.touch_database(number)
 
@@ -287,12 +304,12 @@ class Keyspace:
 
     def begin_flush(self, writer: RecordWriter) -> Flush:
         """Start a flush of the current state. The caller must capture `meta()` at the same moment."""
-        parts, self.brought_bytes = self.parts(), 0
+        parts, self.imported_bytes = self.parts(), 0
         for database in parts:
             database.changes = 0
         return Flush(parts, writer, has_slots=self.has_slots)
 
-    def put_slots_into_image(self, *, is_empty: bool) -> None:
+    def enable_slot_prefixes(self, *, is_empty: bool) -> None:
         """Switch to slot-prefixed image keys at the next flush, which rewrites all keys unless the image is empty."""
         if self.has_slots:
             return
@@ -344,10 +361,10 @@ class Keyspace:
         keyspace.has_slots = meta.has_slots
         keyspace.ownership = meta.ownership
         keyspace.generations = meta.generations.copy()
-        keyspace.databases = {0: Database(meta.generations[0], keyspace.graveyard)}
-        numbers, of_receipts = meta.numbers(), prefix_of(idempotency.GENERATION, has_slots=meta.has_slots)
-        if len(numbers) < len(meta.generations) or of_receipts in numbers:
-            raise DamagedDataError("two databases in the image have the same generation")
+        keyspace.databases = {0: Database(meta.generations[0], keyspace.lazy_free)}
+        numbers, idempotency_prefix = meta.numbers(), prefix_of(idempotency.GENERATION, has_slots=meta.has_slots)
+        if len(numbers) < len(meta.generations) or idempotency_prefix in numbers:
+            raise CorruptDataError("two databases in the image have the same generation")
         for waiter in meta.waiters:
             keyspace.waiters.add(waiter)
         loaded = 0
@@ -368,11 +385,11 @@ class Keyspace:
         for prefix, group in groupby(records, key=lambda record: record[0][:4]):
             if prefix in numbers:
                 keyspace.database(numbers[prefix]).load(decoded(group), by_slot=meta.has_slots)
-            elif prefix == of_receipts:
-                keyspace.receipts.load(decoded(group), by_slot=meta.has_slots)
+            elif prefix == idempotency_prefix:
+                keyspace.idempotency_records.load(decoded(group), by_slot=meta.has_slots)
             elif on_garbage is not None:
                 on_garbage(int.from_bytes(prefix, "big"))
-        keyspace._follow_changes()
+        keyspace._install_hooks()
         return keyspace
 
     # Slot migration (see `keyspace.ownership`).
@@ -416,43 +433,43 @@ class Keyspace:
         self.databases[0].expired += old.statistics()["expired"]
         for database in (*old.parts(), *old._abandoned):
             database.abandon()
-        self.graveyard.inherit(old.graveyard)
+        self.lazy_free.inherit(old.lazy_free)
 
-    def bury(self, members: int) -> None:
+    def free_some(self, members: int) -> None:
         """Free about `members` elements of discarded objects."""
         if self._abandoned:
             for database in self._abandoned:
                 if database.flushing is None:
                     database.abandon()
             self._abandoned = [database for database in self._abandoned if database.flushing is not None]
-        self.graveyard.bury(members)
+        self.lazy_free.free_some(members)
 
     # Index maintenance.
 
-    def has_unsettled(self) -> bool:
-        """Whether `settle` has work: keys to index, or more unmeasured values than one memory query measures."""
+    def has_index_backlog(self) -> bool:
+        """Whether `maintain_indexes` has work: keys to index, or more unmeasured values than one memory query measures."""
         for database in self.databases.values():  # called twice per tick; a generator would double the cost
-            if database.order.runs or len(database.footprint.uncounted) > COUNTED_AT_ONCE:
+            if database.order.runs or len(database.footprint.uncounted) > MEASURED_PER_QUERY:
                 return True
-        return bool(self.receipts.order.runs)
+        return bool(self.idempotency_records.order.runs)
 
-    def settle(self, keys: int) -> None:
+    def maintain_indexes(self, keys: int) -> None:
         """Do background work for about `keys` keys: first the scan index, which is much cheaper, then the sorted index,
         then measuring changed values."""
         for database in self.parts():
             if database.order.runs:
-                if not database.places.settle(keys):
-                    database.order.settle(keys)
+                if not database.positions.index_pending(keys):
+                    database.order.index_pending(keys)
                 return
         for database in self.databases.values():
-            if len(database.footprint.uncounted) > COUNTED_AT_ONCE:
+            if len(database.footprint.uncounted) > MEASURED_PER_QUERY:
                 database.footprint.count(keys, database.peek)
                 return
 
     def prepare_slots(self, keys: int) -> bool:
         """Index about `keys` keys ahead of lookups by slot; a million at once would take half a second. Returns whether
         work remains."""
-        return any(database.places.prepare(keys) for database in self.parts() if database.size)
+        return any(database.positions.prepare(keys) for database in self.parts() if database.size)
 
     def count_slots(self, keys: int) -> bool:
         """Precompute the per-slot counts for about `keys` more keys. Returns whether work remains."""
@@ -462,15 +479,15 @@ class Keyspace:
 
     def memory_bytes(self) -> int:
         """Estimated memory usage of all databases (see `keyspace.sizes`)."""
-        found = self.receipts.memory_bytes() if self.receipts.size else 0
+        found = self.idempotency_records.memory_bytes() if self.idempotency_records.size else 0
         for database in self.databases.values():  # called twice per tick; a generator would double the cost
             if database.size:
                 found += database.memory_bytes()
         return found
 
-    def places_bytes(self) -> int:
+    def index_bytes(self) -> int:
         """The part of `memory_bytes` used by key indexes."""
-        return sum(database.places_bytes() for database in self.databases.values() if database.size)
+        return sum(database.index_bytes() for database in self.databases.values() if database.size)
 
     def slot_counts_bytes(self) -> int:
         """Memory used by the per-slot counts, which `memory_bytes` excludes."""
@@ -496,12 +513,12 @@ class Keyspace:
             "expires": sum(len(database.deadlines) for database in self.databases.values()),
             "expired": sum(database.expired for database in self.databases.values()),
             "dirty_keys": self.dirty_keys(),
-            "graveyard": len(self.graveyard),
+            "graveyard": len(self.lazy_free),
         }
 
     def reset_statistics(self) -> None:
         """Reset the counters of expired keys and lazily freed objects."""
-        self.graveyard.freed_objects = 0
+        self.lazy_free.freed_objects = 0
         for database in self.databases.values():
             database.expired = 0
 

@@ -1,7 +1,7 @@
 """Lazy freeing: large discarded objects are freed a little per tick.
 
 Python frees an object and its contents as soon as the last reference is dropped. For a collection of a million members
-that would block clients for 50 to 300 ms. Large objects are queued here instead, and `bury` empties them incrementally:
+that would block clients for 50 to 300 ms. Large objects are queued here instead, and `free_some` empties them incrementally:
 dicts and sets by popping elements, collections and indexes through their `release` method.
 
 Invariant: no other code reads or modifies a queued object.
@@ -19,18 +19,18 @@ from redraft.values.value import AnyValue
 
 LARGE_MEMBERS = 10_000
 """Collections with more members than this are freed incrementally."""
-MANY_PIECES = 64
+LAZY_FREE_ALLOCATIONS = 64
 """Redis frees a value in the background if it has more allocations than this (lazyfree.c)."""
 LIST_NODE_BYTES = 8192
 
 
-class Graveyard:
+class LazyFreeQueue:
     """Objects waiting to be freed, newest first."""
 
-    __slots__ = ("_dead", "freed_objects", "pending_objects")
+    __slots__ = ("_pending", "freed_objects", "pending_objects")
 
     def __init__(self) -> None:
-        self._dead: list[tuple[Any, int]] = []
+        self._pending: list[tuple[Any, int]] = []
         """Each pending object, with its weight in the statistics (per element for a dict)."""
         self.pending_objects = 0
         """Values, and keys of emptied databases, that are still to be freed."""
@@ -38,38 +38,38 @@ class Graveyard:
         """Objects freed since the last CONFIG RESETSTAT."""
 
     def __len__(self) -> int:
-        return len(self._dead)
+        return len(self._pending)
 
     def retire(self, value: Any, *, objects: int = 1) -> None:
         """Queue a discarded value if it is large. A small one is freed when the caller drops its reference."""
         if hasattr(value, "release") and len(value) > LARGE_MEMBERS:
-            self._dead.append((value, objects))
+            self._pending.append((value, objects))
             self.pending_objects += objects
 
     def on_unlinked(self, value: AnyValue) -> None:
         """Count an UNLINKed value as lazily freed if Redis would, even though it is too small to be queued here."""
-        self.freed_objects += _pieces(value) > MANY_PIECES and len(value) <= LARGE_MEMBERS
+        self.freed_objects += _allocations(value) > LAZY_FREE_ALLOCATIONS and len(value) <= LARGE_MEMBERS
 
-    def take_in(self, segments: list[dict[bytes, Any]], *parts: Any) -> None:
+    def retire_database(self, segments: list[dict[bytes, Any]], *parts: Any) -> None:
         """Queue a database's segments and auxiliary containers (dicts, sets, objects with `release`), of any size."""
-        self._dead += [(segment, 1) for segment in segments]
-        self._dead += [(part, 0) for part in parts]
+        self._pending += [(segment, 1) for segment in segments]
+        self._pending += [(part, 0) for part in parts]
         self.pending_objects += sum(map(len, segments))
 
-    def inherit(self, other: Graveyard) -> None:
+    def inherit(self, other: LazyFreeQueue) -> None:
         """Take over the pending objects and counters of another queue."""
-        self._dead += other._dead
+        self._pending += other._pending
         self.pending_objects += other.pending_objects
         self.freed_objects += other.freed_objects
 
-    def bury(self, members: int) -> None:
+    def free_some(self, members: int) -> None:
         """Free about `members` members."""
-        dead = self._dead
-        while dead and members > 0:
-            last, objects = dead[-1]
+        pending = self._pending
+        while pending and members > 0:
+            last, objects = pending[-1]
             taken = min(members, len(last))
             if not taken:
-                dead.pop()
+                pending.pop()
                 if not isinstance(last, dict):
                     self._count(objects)
             elif isinstance(last, dict):
@@ -89,7 +89,7 @@ class Graveyard:
         self.freed_objects += objects
 
 
-def _pieces(value: AnyValue) -> int:
+def _allocations(value: AnyValue) -> int:
     """The number of allocations that Redis would use for a value."""
     if isinstance(value, (bytes, bytearray)):
         return 1

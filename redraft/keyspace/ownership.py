@@ -32,15 +32,15 @@ ALL_SLOTS = frozenset(range(SLOT_COUNT))
 STALE = "ERR the move goes on otherwise"
 
 
-class Leaving(msgspec.Struct, frozen=True, array_like=True):
+class OutgoingMigration(msgspec.Struct, frozen=True, array_like=True):
     """The sealed slots of an outgoing migration."""
 
     slots: SlotRanges
-    is_given: bool = False
+    is_transferred: bool = False
     """Whether the destination has taken ownership. If not, the outcome is undecided."""
 
 
-class Coming(msgspec.Struct, frozen=True, array_like=True):
+class IncomingMigration(msgspec.Struct, frozen=True, array_like=True):
     """The state of an incoming migration."""
 
     slots: SlotRanges
@@ -56,9 +56,9 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
     slots: SlotRanges
     epoch: int = 1
     """Incremented by each completed migration, like the shard's epoch in the cluster metadata."""
-    leaving: dict[int, Leaving] = {}
+    leaving: dict[int, OutgoingMigration] = {}
     """Outgoing migrations by number. Each is kept until its keys have been deleted from this shard."""
-    coming: dict[int, Coming] = {}
+    coming: dict[int, IncomingMigration] = {}
     """Incoming migrations by number. Each is kept until it finishes."""
     over: int = 0
     """The highest migration number passed to `forget`. Steps of migrations up to this number are stale."""
@@ -76,7 +76,7 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
     @cached_property
     def elsewhere(self) -> frozenset[int]:
         """The hidden slots that another shard serves. Local changes to their keys emit no events."""
-        undecided = [in_ranges(each.slots) for each in self.leaving.values() if not each.is_given]
+        undecided = [in_ranges(each.slots) for each in self.leaving.values() if not each.is_transferred]
         return self.hidden.difference(*undecided)
 
     def whole(self) -> SlotRanges:
@@ -88,9 +88,9 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
         """Whether the shard owns a slot."""
         return slot in in_ranges(self.slots)
 
-    def is_known_by(self, epoch: int) -> bool:
+    def is_routable_with(self, epoch: int) -> bool:
         """Whether routing by `epoch` is up to date and no outgoing migration is undecided."""
-        return epoch >= self.epoch and all(each.is_given for each in self.leaving.values())
+        return epoch >= self.epoch and all(each.is_transferred for each in self.leaving.values())
 
     # At the source.
 
@@ -99,12 +99,12 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
         if move <= self.over or move in self.leaving or bits_of(slots) & ~bits_of(self.slots):
             raise CommandError(STALE)
         left = ranges_in(bits_of(self.slots) & ~bits_of(slots))
-        return structs.replace(self, slots=left, leaving={**self.leaving, move: Leaving(slots)})
+        return structs.replace(self, slots=left, leaving={**self.leaving, move: OutgoingMigration(slots)})
 
     def unseal(self, move: int) -> Ownership:
         """Take back the slots of a migration that the destination declined."""
         leaving = self.leaving.get(move)
-        if leaving is None or leaving.is_given:
+        if leaving is None or leaving.is_transferred:
             raise CommandError(STALE)
         slots = ranges_in(bits_of(self.slots) | bits_of(leaving.slots))
         return structs.replace(self, slots=slots, leaving=_without(self.leaving, move))
@@ -112,9 +112,9 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
     def give(self, move: int) -> Ownership:
         """Record that the destination now owns a migration's slots."""
         leaving = self.leaving.get(move)
-        if leaving is None or leaving.is_given:
+        if leaving is None or leaving.is_transferred:
             return self
-        given = {**self.leaving, move: structs.replace(leaving, is_given=True)}
+        given = {**self.leaving, move: structs.replace(leaving, is_transferred=True)}
         return structs.replace(self, epoch=self.epoch + 1, leaving=given)
 
     # At the destination.
@@ -130,19 +130,19 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
             or any(bits_of(slots) & bits_of(each) for each in others)
         ):
             raise CommandError(STALE)
-        return self._with_coming(move, Coming(slots, attempt))
+        return self._with_incoming(move, IncomingMigration(slots, attempt))
 
     def bring(self, move: int, attempt: int, number: int) -> Ownership:
         """Accept chunk `number`. Raises CommandError if it is stale or out of order."""
         coming = self.coming.get(move)
         if coming is None or (coming.attempt, coming.next) != (attempt, number):
             raise CommandError(STALE)
-        return self._with_coming(move, structs.replace(coming, next=number + 1))
+        return self._with_incoming(move, structs.replace(coming, next=number + 1))
 
     def own(self, move: int) -> Ownership:
         """Take ownership of a migration's slots after its last chunk."""
         coming = self.coming[move]
-        owned = self._with_coming(move, structs.replace(coming, next=-1, is_owned=True))
+        owned = self._with_incoming(move, structs.replace(coming, next=-1, is_owned=True))
         slots = ranges_in(bits_of(self.slots) | bits_of(coming.slots))
         return structs.replace(owned, slots=slots, epoch=self.epoch + 1)
 
@@ -151,10 +151,10 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
         if the step is stale."""
         if move <= self.over:
             raise CommandError(STALE)
-        coming = self.coming.get(move) or Coming(slots, 0)
+        coming = self.coming.get(move) or IncomingMigration(slots, 0)
         if coming.is_owned or bits_of(slots) & bits_of(self.slots):
             return self
-        return self._with_coming(move, structs.replace(coming, attempt=max(coming.attempt, attempt), next=-1))
+        return self._with_incoming(move, structs.replace(coming, attempt=max(coming.attempt, attempt), next=-1))
 
     def after_flush(self) -> Ownership:
         """Invalidate running imports, because FLUSHDB has deleted keys that the source may still have."""
@@ -167,9 +167,9 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
         """Handle the end of a migration in the cluster metadata. If it is still undecided here, the destination has
         permanently declined it and this shard takes the slots back."""
         leaving = self.leaving.get(move)
-        return self if leaving is None or leaving.is_given else self.unseal(move)
+        return self if leaving is None or leaving.is_transferred else self.unseal(move)
 
-    def left_by(self, move: int) -> SlotRanges:
+    def leftover_slots(self, move: int) -> SlotRanges:
         """The slots that hold leftover keys of this finished migration and belong to no other migration."""
         return ranges_in(self._hidden_bits() & ~self.forget(move)._hidden_bits())
 
@@ -183,15 +183,15 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
         if move <= self.over or move in self.leaving:
             return self
         others = ranges_of(ALL_SLOTS - in_ranges(slots))
-        return Ownership(slots, epoch, {move: Leaving(others, is_given=True)}, over=move - 1)
+        return Ownership(slots, epoch, {move: OutgoingMigration(others, is_transferred=True)}, over=move - 1)
 
-    def _with_coming(self, move: int, coming: Coming) -> Ownership:
+    def _with_incoming(self, move: int, coming: IncomingMigration) -> Ownership:
         return structs.replace(self, coming={**self.coming, move: coming})
 
     def check(self) -> None:
         """Assert the invariants."""
         slots = in_ranges(self.slots)
-        assert all(slots.isdisjoint(in_ranges(each.slots)) for each in self.leaving.values() if not each.is_given)
+        assert all(slots.isdisjoint(in_ranges(each.slots)) for each in self.leaving.values() if not each.is_transferred)
         assert all(slots.isdisjoint(in_ranges(each.slots)) for each in self.coming.values() if not each.is_owned)
 
 

@@ -20,15 +20,15 @@ KEY_BYTES = 2 * STRING_BYTES
 """Object overhead of a key and its string, excluding allocator overhead."""
 ADDED_BYTES = 16.0
 """Assumed allocator overhead of a key and its string, until it is sampled."""
-PLACES_BYTES = int(2 * SLOT_BYTES)
+INDEX_ENTRY_BYTES = int(2 * SLOT_BYTES)
 """Size of a key's entries in the sorted index and the scan index."""
 LIST_BYTES = allocated(56) + 8
 """Overhead of one scan index bucket."""
-TABLED_BYTES = 40
+DICT_ENTRY_BYTES = 40
 """Average size of a dict entry."""
 DEADLINE_BYTES = allocated(56) + NUMBER_BYTES + int(SLOT_BYTES)
 """Size of a deadline, its (deadline, key) tuple and its entry in the expiry index."""
-COUNTED_AT_ONCE = 256
+MEASURED_PER_QUERY = 256
 """The number of collections measured per memory query, in about 1 ms."""
 
 

@@ -18,45 +18,45 @@ from typing import TYPE_CHECKING
 
 from redraft.keyspace.database import Database
 from redraft.keyspace.key_order import RUN_KEYS
-from redraft.keyspace.lazy_free import Graveyard
+from redraft.keyspace.lazy_free import LazyFreeQueue
 from redraft.values import change_tracking
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from redraft.keyspace.keyspace import Keyspace
-    from redraft.keyspace.waiters import Place
+    from redraft.keyspace.waiters import DbKey
     from redraft.values.value import AnyValue
 
 
 NEVER = 1 << 62
 
 
-class DatabaseTrial:
+class DatabaseUndoLog:
     """The undo log of one database. It temporarily replaces the running flush as the pre-write hook."""
 
     __slots__ = (
-        "_changes", "_database", "_dirty", "_dirty_strings", "_expired", "_flushing", "_graveyard", "_originals",
-        "_trial", "saved",
+        "_changes", "_database", "_dirty", "_dirty_strings", "_expired", "_flushing", "_lazy_free", "_originals",
+        "_undo_log", "saved",
     )  # fmt: skip
 
-    def __init__(self, database: Database, trial: KeyspaceTrial) -> None:
+    def __init__(self, database: Database, undo_log: KeyspaceUndoLog) -> None:
         self._database = database
-        self._trial = trial
-        self._originals = trial.originals
+        self._undo_log = undo_log
+        self._originals = undo_log.originals
         self.saved: dict[bytes, tuple[AnyValue | None, int | None]] = {}
         """The original value and deadline of each changed key."""
         self._changes, self._expired = database.changes, database.expired
         self._dirty, self._dirty_strings = database.dirty, database.dirty_strings
-        self._flushing, self._graveyard = database.flushing, database.graveyard
+        self._flushing, self._lazy_free = database.flushing, database.lazy_free
         database.dirty, database.dirty_strings = set(), {}
         database.flushing = self
-        database.graveyard = trial.graveyard
+        database.lazy_free = undo_log.lazy_free
         database.order.run_keys = NEVER
 
     def save(self, key: bytes) -> None:
         """Save a key's current state. Called just before the key changes."""
-        self._trial.touches += 1
+        self._undo_log.touches += 1
         if key in self.saved:
             return
         value = self._database.peek(key)
@@ -67,7 +67,7 @@ class DatabaseTrial:
     def _keep(self, value: AnyValue) -> None:
         """Preserve a mutable value by copying it or tracking its changes."""
         if not isinstance(value, bytes) and id(value) not in self._originals:
-            self._originals[id(value)] = value, value if change_tracking.maybe_note(value) else value.copy()
+            self._originals[id(value)] = value, value if change_tracking.maybe_track(value) else value.copy()
 
     def save_all(self, keys: Iterable[bytes]) -> None:
         """Batch version of `save`."""
@@ -78,13 +78,13 @@ class DatabaseTrial:
         """Roll back all changes to the keyspace."""
         database = self._database
         if self.saved:
-            self._put_back_keys()
+            self._restore_keys()
         database.changes, database.expired = self._changes, self._expired
         database.dirty, database.dirty_strings = self._dirty, self._dirty_strings
-        database.flushing, database.graveyard = self._flushing, self._graveyard
+        database.flushing, database.lazy_free = self._flushing, self._lazy_free
         database.order.run_keys = RUN_KEYS
 
-    def _put_back_keys(self) -> None:
+    def _restore_keys(self) -> None:
         database = self._database
         on_change = database.on_change
         database.flushing = database.on_change = None
@@ -96,10 +96,10 @@ class DatabaseTrial:
         for key in database.take_strings(added):
             database.take(key)
         if len(strings) + len(added) < len(saved):
-            self._put_back_others(strings)
+            self._restore_others(strings)
         database.on_change = on_change
 
-    def _put_back_others(self, strings: dict[bytes, bytes]) -> None:
+    def _restore_others(self, strings: dict[bytes, bytes]) -> None:
         """Restore the keys that had a TTL or were not plain strings."""
         database, originals = self._database, self._originals
         for key, (value, deadline_ms) in self.saved.items():
@@ -112,15 +112,15 @@ class DatabaseTrial:
                 database.set_deadline(key, deadline_ms)
 
 
-class KeyspaceTrial:
+class KeyspaceUndoLog:
     """Records all changes to a keyspace from construction until `undo`."""
 
     __slots__ = (
         "_abandoned",
         "_databases",
         "_generations",
-        "_graveyard",
         "_keyspace",
+        "_lazy_free",
         "_library",
         "_limit",
         "_next_generation",
@@ -130,23 +130,23 @@ class KeyspaceTrial:
         "_unexecuted",
         "_waiters",
         "_was_reshaped",
-        "graveyard",
+        "lazy_free",
         "originals",
         "touches",
         "unexecuted",
     )  # fmt: skip
 
     def __init__(self, keyspace: Keyspace) -> None:
-        self.graveyard = Graveyard()
+        self.lazy_free = LazyFreeQueue()
         """Holds values deleted during speculation without freeing them, since the rollback needs them."""
         self.originals: dict[int, tuple[AnyValue, AnyValue]] = {}
         """(value, copy) by object id for values that may have been modified in place. A change-tracked value is its own
         copy. Keys cannot identify them, because a value may move to another key."""
         self.touches = 0
         """The number of pre-write callbacks so far."""
-        self.unexecuted: Iterator[Place] = iter(())
+        self.unexecuted: Iterator[DbKey] = iter(())
         """The keys of writes that speculation skipped, evaluated lazily."""
-        self._unexecuted: set[Place] = set()
+        self._unexecuted: set[DbKey] = set()
         self._keyspace = keyspace
         self._was_reshaped = False
         self._databases, self._generations = keyspace.databases, keyspace.generations.copy()
@@ -155,31 +155,31 @@ class KeyspaceTrial:
         keyspace.library = keyspace.library.overlay()
         self._ownership = keyspace.ownership
         self._next_generation, self._abandoned = keyspace._next_generation, keyspace._abandoned
-        self._graveyard, self._waiters = keyspace.graveyard, keyspace.waiters
-        keyspace.graveyard, keyspace._abandoned = self.graveyard, []
-        keyspace.trial = self
+        self._lazy_free, self._waiters = keyspace.lazy_free, keyspace.waiters
+        keyspace.lazy_free, keyspace._abandoned = self.lazy_free, []
+        keyspace.undo_log = self
         keyspace.adopt_waiters(self._waiters.copy())
-        self._parts = {database.generation: DatabaseTrial(database, self) for database in keyspace.parts()}
+        self._parts = {database.generation: DatabaseUndoLog(database, self) for database in keyspace.parts()}
         """Undo logs by database generation, which SWAPDB does not change."""
 
-    def on_made(self, database: Database) -> None:
+    def on_created(self, database: Database) -> None:
         """Start tracking a database created during speculation."""
-        self._parts[database.generation] = DatabaseTrial(database, self)
+        self._parts[database.generation] = DatabaseUndoLog(database, self)
 
     @property
     def is_reshaped(self) -> bool:
         """Whether a database was emptied or swapped. Changes to a replacement database are not tracked."""
         return self._keyspace.generations != self._generations
 
-    def has_touched(self, place: Place) -> bool:
+    def has_touched(self, db_key: DbKey) -> bool:
         """Whether speculation may have changed a key. Always true once a database was emptied or swapped. Also valid
         after `undo`."""
-        number, key = place
+        number, key = db_key
         if self._was_reshaped or self.is_reshaped or number >= len(self._generations):
             return True
         self._unexecuted.update(self.unexecuted)
         part = self._parts.get(self._generations[number])
-        return (part is not None and key in part.saved) or place in self._unexecuted
+        return (part is not None and key in part.saved) or db_key in self._unexecuted
 
     def undo(self) -> None:
         """Roll back all changes to the keyspace."""
@@ -194,5 +194,5 @@ class KeyspaceTrial:
         keyspace.limit, keyspace.thresholds, keyspace.library = self._limit, self._thresholds, self._library
         keyspace.ownership = self._ownership
         keyspace._next_generation, keyspace._abandoned = self._next_generation, self._abandoned
-        keyspace.graveyard, keyspace.trial = self._graveyard, None
+        keyspace.lazy_free, keyspace.undo_log = self._lazy_free, None
         keyspace.adopt_waiters(self._waiters)

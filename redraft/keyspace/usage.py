@@ -4,13 +4,13 @@ Redis stores 24 bits in each object. A `bytes` object has no room for that, so e
 and nothing is tracked under `noeviction`. A mark is an integer that many keys share: the tick's time in milliseconds
 (LRU), or the minute and a logarithmic counter (LFU). Tracking costs about 50 bytes per key.
 
-Dicts cannot be sampled, so tracked keys are also kept in the list `row`. Stale keys are dropped when sampled or swept,
+Dicts cannot be sampled, so tracked keys are also kept in the list `tracked_keys`. Stale keys are dropped when sampled or swept,
 so deletion, expiry and migration need no hooks.
 
 This state is local to a replica. The leader chooses the keys to evict and logs their deletion; followers report their
 reads to it a few times per second.
 
-Invariant (`check`): `row` contains each marked key exactly once.
+Invariant (`check`): `tracked_keys` contains each marked key exactly once.
 
 See `shard.used_keys` for the keys that a command accesses, and `node.replica.eviction` for eviction itself.
 """
@@ -26,14 +26,14 @@ import msgspec
 from redraft.keyspace.database import HASH_SHIFT, SEGMENT_MASK, SEGMENTS, Database
 
 MINUTE_MS = 60_000
-FIRST_FREQUENCY = 5
+INITIAL_FREQUENCY = 5
 """The initial LFU counter, which keeps new keys from being evicted first (LFU_INIT_VAL)."""
-MOST_FREQUENT = 255
-GONE = -1
+MAX_FREQUENCY = 255
+DELETED = -1
 """The mark of a key that was deleted: if it is created again, it counts as new."""
 SPARE_KEYS = 1000
 """A sweep starts when tracked keys exceed live keys by 25% plus this number."""
-MOST_READ_KEYS = 10_000
+MAX_READ_KEYS = 10_000
 """The approximate maximum of keys per database in one read report to the leader. Further reads are dropped."""
 
 
@@ -71,23 +71,23 @@ class Frequency:
     def used(self, mark: int, now_ms: int) -> int:
         """The new mark after one more access."""
         counter = self.now(mark, now_ms)
-        beyond = max(0, counter - FIRST_FREQUENCY)
-        if counter < MOST_FREQUENT and self._random.random() * (beyond * self.log_factor + 1) < 1:
+        beyond = max(0, counter - INITIAL_FREQUENCY)
+        if counter < MAX_FREQUENCY and self._random.random() * (beyond * self.log_factor + 1) < 1:
             counter += 1
         return now_ms // MINUTE_MS << 8 | counter
 
 
-class Uses:
+class DatabaseUsage:
     """Records when, or how often, the keys of one database were used."""
 
-    __slots__ = ("_frequency", "_marks", "_swept", "_unmarked", "database", "recently_used", "row")
+    __slots__ = ("_frequency", "_marks", "_swept", "_unmarked", "database", "recently_used", "tracked_keys")
 
     def __init__(self, database: Database, frequency: Frequency | None) -> None:
         """With a `frequency`, count the uses of each key (LFU); without one, record the time of its last use (LRU)."""
         self.database = database
         self._frequency = frequency
         self._marks: list[dict[bytes, int]] = [{} for _ in range(SEGMENTS)]
-        self.row: list[bytes] = []
+        self.tracked_keys: list[bytes] = []
         """The tracked keys, as a list for random sampling."""
         self._unmarked = list(range(SEGMENTS)) if database.size else []
         """Segments whose keys predate tracking and have no marks yet."""
@@ -97,7 +97,7 @@ class Uses:
 
     def note(self, keys: Iterable[bytes], now_ms: int) -> None:
         """Record that a completed command accessed these keys. Keys that no longer exist are marked as deleted."""
-        held, marks, row, frequency = self.database.segments, self._marks, self.row, self._frequency
+        held, marks, tracked_keys, frequency = self.database.segments, self._marks, self.tracked_keys, self._frequency
         if self.recently_used is not None:
             keys = list(keys)
             self.recently_used.update({key: None for key in keys if self.database.peek(key) is not None})
@@ -107,31 +107,31 @@ class Uses:
             mark = segment.get(key)
             if key not in held[number]:
                 if mark is not None:
-                    segment[key] = GONE
+                    segment[key] = DELETED
                 continue
             if mark is None:
-                row.append(key)
+                tracked_keys.append(key)
             if frequency is None:
                 segment[key] = now_ms
-            elif mark is None or mark == GONE:
-                segment[key] = now_ms // MINUTE_MS << 8 | FIRST_FREQUENCY
+            elif mark is None or mark == DELETED:
+                segment[key] = now_ms // MINUTE_MS << 8 | INITIAL_FREQUENCY
             else:
                 segment[key] = frequency.used(mark, now_ms)
-        if len(row) > self.database.size * 5 // 4 + SPARE_KEYS:
+        if len(tracked_keys) > self.database.size * 5 // 4 + SPARE_KEYS:
             self._sweep(SPARE_KEYS)
 
     def set_order(self, key: bytes, order: int, now_ms: int) -> None:
         """Give an existing key the rank that `order` returned elsewhere."""
         segment = self._marks[hash(key) >> HASH_SHIFT & SEGMENT_MASK]
         if key not in segment:
-            self.row.append(key)
+            self.tracked_keys.append(key)
         segment[key] = order if self._frequency is None else now_ms // MINUTE_MS << 8 | order
 
     def order(self, key: bytes, now_ms: int) -> int:
         """A key's rank for eviction: the lowest is evicted first. A key without a recorded use counts as new."""
-        mark = self._marks[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key, GONE)
-        if mark == GONE:
-            return now_ms if self._frequency is None else FIRST_FREQUENCY
+        mark = self._marks[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key, DELETED)
+        if mark == DELETED:
+            return now_ms if self._frequency is None else INITIAL_FREQUENCY
         return mark if self._frequency is None else self._frequency.now(mark, now_ms)
 
     def orders(self, keys: list[bytes], now_ms: int) -> list[int]:
@@ -140,21 +140,21 @@ class Uses:
         if frequency is not None:
             return [self.order(key, now_ms) for key in keys]
         found = [marks[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key, now_ms) for key in keys]
-        return [now_ms if mark == GONE else mark for mark in found] if GONE in found else found
+        return [now_ms if mark == DELETED else mark for mark in found] if DELETED in found else found
 
     def draw(self, random: Random, count: int) -> list[bytes]:
         """Sample up to `count` existing keys, including expired ones. O(count)."""
-        row, held = self.row, self.database.segments
+        tracked_keys, held = self.tracked_keys, self.database.segments
         drawn = []
         for _ in range(count):
-            if not row:
+            if not tracked_keys:
                 break
-            place = int(random.random() * len(row))
-            key = row[place]
+            index = int(random.random() * len(tracked_keys))
+            key = tracked_keys[index]
             if key in held[hash(key) >> HASH_SHIFT & SEGMENT_MASK]:
                 drawn.append(key)
             else:
-                self._forget(place)
+                self._forget(index)
         return drawn
 
     def mark_some(self, now_ms: int) -> bool:
@@ -165,26 +165,26 @@ class Uses:
         number = self._unmarked.pop()
         marks = self._marks[number]
         keys = [key for key in self.database.segments[number] if key not in marks]
-        new = now_ms if self._frequency is None else now_ms // MINUTE_MS << 8 | FIRST_FREQUENCY
+        new = now_ms if self._frequency is None else now_ms // MINUTE_MS << 8 | INITIAL_FREQUENCY
         marks.update(dict.fromkeys(keys, new))
-        self.row += keys
+        self.tracked_keys += keys
         return bool(self._unmarked)
 
-    def _forget(self, place: int) -> None:
-        row = self.row
-        key, last = row[place], row.pop()
-        if place < len(row):
-            row[place] = last
+    def _forget(self, index: int) -> None:
+        tracked_keys = self.tracked_keys
+        key, last = tracked_keys[index], tracked_keys.pop()
+        if index < len(tracked_keys):
+            tracked_keys[index] = last
         del self._marks[hash(key) >> HASH_SHIFT & SEGMENT_MASK][key]
 
     def _sweep(self, keys: int) -> None:
         """Check the next `keys` tracked keys and drop those that no longer exist."""
-        held, row = self.database.segments, self.row
-        for _ in range(min(keys, len(row))):
-            if self._swept >= len(row):
+        held, tracked_keys = self.database.segments, self.tracked_keys
+        for _ in range(min(keys, len(tracked_keys))):
+            if self._swept >= len(tracked_keys):
                 self._swept = 0
                 return
-            key = row[self._swept]
+            key = tracked_keys[self._swept]
             if key in held[hash(key) >> HASH_SHIFT & SEGMENT_MASK]:
                 self._swept += 1
             else:
@@ -192,11 +192,11 @@ class Uses:
 
     def check(self) -> None:
         """Assert the invariant."""
-        assert len(self.row) == len(set(self.row)) == sum(map(len, self._marks))
-        assert all(key in self._marks[hash(key) >> HASH_SHIFT & SEGMENT_MASK] for key in self.row)
+        assert len(self.tracked_keys) == len(set(self.tracked_keys)) == sum(map(len, self._marks))
+        assert all(key in self._marks[hash(key) >> HASH_SHIFT & SEGMENT_MASK] for key in self.tracked_keys)
 
 
-class KeyspaceUses:
+class KeyspaceUsage:
     """Tracks key accesses in all databases of one replica.
 
     Times are monotonic milliseconds. The owner keeps `now_ms` up to date.
@@ -205,26 +205,26 @@ class KeyspaceUses:
     def __init__(self, frequency: Frequency | None, now_ms: int) -> None:
         self.frequency = frequency
         self.now_ms = now_ms
-        self._of: dict[int, Uses] = {}
+        self._of: dict[int, DatabaseUsage] = {}
         """Trackers by database generation."""
-        self.tells = False
+        self.reports_reads = False
         """Whether to collect reads for reporting to the leader."""
         self._read: dict[int, Counter[bytes]] = {}
         """The keys read since the last report to the leader, by database number."""
 
-    def of(self, database: Database) -> Uses:
+    def of(self, database: Database) -> DatabaseUsage:
         """The tracker of a database, created on first use."""
         found = self._of.get(database.generation)
         if found is None or found.database is not database:
-            found = self._of[database.generation] = Uses(database, self.frequency)
+            found = self._of[database.generation] = DatabaseUsage(database, self.frequency)
         return found
 
     def read(self, number: int, database: Database, keys: list[bytes]) -> None:
         """Record local reads of keys."""
         self.of(database).note(keys, self.now_ms)
-        if self.tells:
+        if self.reports_reads:
             counter = self._read.setdefault(number, Counter())
-            if len(counter) < MOST_READ_KEYS:
+            if len(counter) < MAX_READ_KEYS:
                 counter.update(keys)
 
     def take_read(self) -> dict[int, Counter[bytes]]:
@@ -258,7 +258,7 @@ class KeyspaceUses:
                 uses.set_order(key, order, now_ms)
 
     def stop_tracking(self) -> None:
-        """Stop collecting `Uses.recently_used`."""
+        """Stop collecting `DatabaseUsage.recently_used`."""
         for uses in self._of.values():
             uses.recently_used = None
 

@@ -12,7 +12,7 @@ after the command. Without waiters this costs nothing.
 
 After a failover, the command is retried on the new leader with its original start time and keeps its queue position.
 
-Invariants (`check`): `by_token` is ordered by `began_ms`, then by arrival; `by_place` indexes exactly the keys of those
+Invariants (`check`): `by_token` is ordered by `began_ms`, then by arrival; `by_key` indexes exactly the keys of those
 waiters, in the same order.
 
 `shard.executor` serves waiters, and `node.replica.blocking` manages their clients.
@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import msgspec
 
-Place = tuple[int, bytes]
+DbKey = tuple[int, bytes]
 """(database, key)"""
 
 
@@ -49,12 +49,12 @@ class Waiter(msgspec.Struct, array_like=True):
 class Waiters:
     """The waiters of one shard."""
 
-    __slots__ = ("_touched", "by_place", "by_token")
+    __slots__ = ("_touched", "by_key", "by_token")
 
     def __init__(self) -> None:
         self.by_token: dict[int, Waiter] = {}
-        self.by_place: dict[Place, dict[int, Waiter]] = {}
-        self._touched: dict[Place, None] = {}
+        self.by_key: dict[DbKey, dict[int, Waiter]] = {}
+        self._touched: dict[DbKey, None] = {}
 
     def __len__(self) -> int:
         return len(self.by_token)
@@ -66,11 +66,11 @@ class Waiters:
         if not is_last:
             self.by_token = _in_order(self.by_token)
         for key in waiter.keys:
-            place = (waiter.database, key)
-            at_place = self.by_place.setdefault(place, {})
-            at_place[waiter.token] = waiter
+            db_key = (waiter.database, key)
+            queue = self.by_key.setdefault(db_key, {})
+            queue[waiter.token] = waiter
             if not is_last:
-                self.by_place[place] = _in_order(at_place)
+                self.by_key[db_key] = _in_order(queue)
 
     def remove(self, token: int) -> Waiter | None:
         """Remove and return the waiter with this token; None if there is none."""
@@ -78,30 +78,30 @@ class Waiters:
         if waiter is None:
             return None
         for key in dict.fromkeys(waiter.keys):
-            place = (waiter.database, key)
-            others = self.by_place[place]
+            db_key = (waiter.database, key)
+            others = self.by_key[db_key]
             del others[token]
             if not others:
-                del self.by_place[place]
+                del self.by_key[db_key]
         return waiter
 
     def copy(self) -> Waiters:
         """An independent copy with the same waiters in the same order."""
-        twin = Waiters()
+        clone = Waiters()
         if self.by_token:
-            twin.by_token = self.by_token.copy()
-            twin.by_place = {place: waiters.copy() for place, waiters in self.by_place.items()}
-        return twin
+            clone.by_token = self.by_token.copy()
+            clone.by_key = {db_key: waiters.copy() for db_key, waiters in self.by_key.items()}
+        return clone
 
-    def at(self, place: Place) -> list[Waiter]:
+    def at(self, db_key: DbKey) -> list[Waiter]:
         """The waiters for a key, in FIFO order."""
-        return list(self.by_place.get(place, {}).values())
+        return list(self.by_key.get(db_key, {}).values())
 
     def touch(self, database: int, key: bytes) -> None:
         """Record that a key is about to change."""
-        place = (database, key)
-        if place in self.by_place:
-            self._touched[place] = None
+        db_key = (database, key)
+        if db_key in self.by_key:
+            self._touched[db_key] = None
 
     def touch_database(self, database: int) -> None:
         """Touch all awaited keys of a database. To be deterministic, the order depends only on the current waiters, and
@@ -110,7 +110,7 @@ class Waiters:
             if waiter.database == database:
                 self._touched.update(dict.fromkeys((database, key) for key in waiter.keys))
 
-    def take_touched(self) -> list[Place]:
+    def take_touched(self) -> list[DbKey]:
         """Return and reset the awaited keys touched since the last call, in order."""
         touched = list(self._touched)
         self._touched.clear()
@@ -122,14 +122,14 @@ class Waiters:
 
     def check(self) -> None:
         """Assert the invariants."""
-        places: dict[Place, dict[int, Waiter]] = {}
+        db_keys: dict[DbKey, dict[int, Waiter]] = {}
         for waiter in self.by_token.values():
             for key in waiter.keys:
-                places.setdefault((waiter.database, key), {})[waiter.token] = waiter
+                db_keys.setdefault((waiter.database, key), {})[waiter.token] = waiter
         began = [waiter.began_ms for waiter in self.by_token.values()]
         assert began == sorted(began)
-        assert places == self.by_place
-        assert [list(each) for each in places.values()] == [list(self.by_place[place]) for place in places]
+        assert db_keys == self.by_key
+        assert [list(each) for each in db_keys.values()] == [list(self.by_key[db_key]) for db_key in db_keys]
 
 
 def _in_order(waiters: dict[int, Waiter]) -> dict[int, Waiter]:

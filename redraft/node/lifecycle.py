@@ -1,6 +1,6 @@
 """Starts and stops a node, in the same way for the server, the simulator and the tests.
 
-The caller builds a `Node`, tells it where its peers are and what earlier runs recorded, calls `Memory.begin`, and then
+The caller builds a `Node`, tells it where its peers are and what earlier runs recorded, calls `StateLossDetector.begin`, and then
 `begin_to_serve`.
 """
 
@@ -28,15 +28,15 @@ def begin_to_serve(node: Node, persist: Callable[[list[Persist]], None]) -> None
     rafts = dict(all_groups(node))
     for group, raft in rafts.items():
         # Peers may yet reject this initial member, or report that the shard has moved.
-        if raft.is_alone and not node.founding.under_way and group not in node.memory.held_back:
+        if raft.is_alone and not node.founding.in_progress and group not in node.memory.held_back:
             raft.campaign()
     settle()
     node.loading = False
     node.on_mode_changed()
-    node.follow_slots()
-    for side in node.sides:
-        side.notifications.follow()
-        side.leadership.follow()
+    node.refresh_routing()
+    for shard_ctx in node.shards:
+        shard_ctx.notifications.apply_settings()
+        shard_ctx.leadership.refresh()
     settle()
     if all(raft.is_alone for raft in rafts.values()):
         for _ in range(BOOTSTRAP_STEPS):
@@ -48,11 +48,11 @@ def flush_at_stop(node: Node) -> None:
     """Flush the shards of a node that has stopped serving. After SHUTDOWN NOSAVE, flush only those whose log has a gap,
     which would otherwise make the next start fail. Raises StorageError."""
     request = node.shutdown_requested
-    for side in node.sides if request is None or request.flush else []:
-        side.flusher.run_to_end()
+    for shard_ctx in node.shards if request is None or request.flush else []:
+        shard_ctx.flusher.run_to_end()
     # Completing one shard's flush can reveal corruption in another shard's log.
     while node.log_repair.has_gaps():
         node.log_repair.close_gaps()
-        for side in node.sides:
-            if side.flusher.gap_end:
-                side.flusher.run_to_end()
+        for shard_ctx in node.shards:
+            if shard_ctx.flusher.gap_end:
+                shard_ctx.flusher.run_to_end()

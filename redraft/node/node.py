@@ -1,6 +1,6 @@
 """The I/O-free core of a node: the phases of a tick.
 
-On each wake-up the server calls `begin_tick`, then `Input.receive` for all input. While `drive_raft` returns something
+On each wake-up the server calls `begin_tick`, then `ClientInput.receive` for all input. While `drive_raft` returns something
 to persist, it persists that and calls `on_persisted`. Finally it calls `end_tick` and sends the pending replies. The
 simulator does the same with virtual time and disks. While a persist runs in another thread the server skips
 `drive_raft`, so writes accumulate into the next entry; this is how group commit works.
@@ -12,7 +12,7 @@ A tick visits only the shards activated by a command, a peer message or a timer,
 that is answered immediately does not activate its shard. Other events that do not, such as a disconnect, are handled at
 the latest in the shard's periodic work on a Raft tick.
 
-Invariants (`check`): every session with ready replies is in `Desk.outgoing`; the fast path is enabled exactly when the
+Invariants (`check`): every session with ready replies is in `SessionRegistry.outgoing`; the fast path is enabled exactly when the
 node is not loading, not paused and has no monitors.
 """
 
@@ -24,50 +24,50 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from redraft.cluster.metadata_group import ConfigGroup
+from redraft.cluster.metadata_group import MetadataGroup
 from redraft.commands.table import CommandTable
 from redraft.common.clock import Clock
 from redraft.config.settings import Settings
-from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, SLOT_COUNT, GroupId, Index, NodeId
+from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, SLOT_COUNT, GroupId, Index, NodeId
 from redraft.keyspace.key_cursors import KeyCursors
 from redraft.keyspace.ownership import Ownership
 from redraft.levels import NEWEST
 from redraft.node.admission.session_commands import CallContext
 from redraft.node.base.events import Event
 from redraft.node.base.shared_config import SharedConfig
-from redraft.node.base.slot_map import place_of
+from redraft.node.base.slot_map import shard_index_of
 from redraft.node.clients.incremental import Steps
-from redraft.node.clients.migrate_request import Carrier, NoCarrier
+from redraft.node.clients.migrate_request import KeyMigrator, NoKeyMigrator
 from redraft.node.clients.session import Session
-from redraft.node.clients.sync_request import Copier, NoCopier
+from redraft.node.clients.sync_request import NoRdbExporter, RdbExporter
 from redraft.node.loop.busy_input import BusyInput
-from redraft.node.loop.client_input import Input
-from redraft.node.loop.disk_quota import DiskWatch
+from redraft.node.loop.client_input import ClientInput
+from redraft.node.loop.disk_quota import DiskQuota
 from redraft.node.loop.live_settings import follow_settings
 from redraft.node.loop.log_repair import LogRepair
-from redraft.node.loop.peer_input import Incoming
-from redraft.node.loop.quiescence import Resting
-from redraft.node.loop.raft_timing import Pace, raft_config
-from redraft.node.loop.shutdown import Stopping
-from redraft.node.loop.ticker import RaftClock
-from redraft.node.migration.manager import Moving
-from redraft.node.migration.payload_elision import Abridging
-from redraft.node.migration.slot_recovery import Settling
-from redraft.node.placement.auto_split import Splitting
-from redraft.node.placement.leader_balancer import Balance
+from redraft.node.loop.peer_input import PeerInput
+from redraft.node.loop.quiescence import Quiescence
+from redraft.node.loop.raft_timing import RaftTiming, raft_config
+from redraft.node.loop.shutdown import GracefulShutdown
+from redraft.node.loop.ticker import RaftTicker
+from redraft.node.migration.manager import MigrationManager
+from redraft.node.migration.payload_elision import PayloadElision
+from redraft.node.migration.slot_recovery import SlotRecovery
+from redraft.node.placement.auto_split import AutoSplit
+from redraft.node.placement.leader_balancer import LeaderBalancer
 from redraft.node.placement.membership import Membership
-from redraft.node.placement.reconciler import Placing
-from redraft.node.routing.pipeline_batcher import Pools
-from redraft.node.routing.scatter_gather import Spreads
-from redraft.node.routing.shard_router import Switch
-from redraft.node.shards.context import Side, Stored
+from redraft.node.placement.reconciler import Reconciler
+from redraft.node.routing.pipeline_batcher import PipelineBatcher
+from redraft.node.routing.scatter_gather import ScatterGather
+from redraft.node.routing.shard_router import ShardRouter
+from redraft.node.shards.context import ShardContext, Stored
 from redraft.node.shards.ready_loop import Persist
 from redraft.node.shards.services import Factories, NodeServices
-from redraft.node.transport.clock_messages import ClockWord
+from redraft.node.transport.clock_messages import ClockReport
 from redraft.raft.config import RaftConfig
 from redraft.raft.log import LogStorage
 from redraft.raft.member import RaftNode
-from redraft.raft.messages import OUTSIDE, ConfState
+from redraft.raft.messages import NON_MEMBER, ConfState
 
 NO_SLOTS = Ownership(())
 DEFAULT_FACTORIES = Factories()
@@ -77,7 +77,7 @@ OpenShard = Callable[[GroupId, ConfState], tuple[LogStorage, Stored]]
 log = logging.getLogger("redraft.node")
 
 
-class Node(NodeServices[Side]):
+class Node(NodeServices[ShardContext]):
     """A node with its shards. All methods are called from one thread; `lifecycle` starts and stops it."""
 
     def __init__(
@@ -108,36 +108,40 @@ class Node(NodeServices[Side]):
         self._persists_since_ns = 0
         run_id = f"{random.getrandbits(160):040x}"
         timing = fixed_raft_config or raft_config(settings, node_id, len(stored))
-        config = ConfigGroup(RaftNode(timing, logs[CONFIG_GROUP], Index(0), random=random), level)
+        config = MetadataGroup(RaftNode(timing, logs[METADATA_GROUP], Index(0), random=random), level)
         table = CommandTable(table)
         table.rename(settings.rename_command)
         super().__init__(settings, clock, random, table, config, run_id, self._first_shards, factories)
 
         # Routing between shards.
-        self.spreads = Spreads(self, self.desk, self.limits, self.slot_map)
-        self.pools = Pools(self, self.desk, self.limits, self.observer, self.slot_map, self.turns)
-        self.switch: Switch | None = None
+        self.spreads = ScatterGather(self, self.registry, self.limits, self.slot_map)
+        self.pools = PipelineBatcher(self, self.registry, self.limits, self.observer, self.slot_map, self.turns)
+        self.shard_router: ShardRouter | None = None
         """Routes commands by key; None while one shard owns all slots."""
 
         # Migration and placement.
-        self.abridging = Abridging(self)
-        self.moving = Moving(self, self.abridging, self.changes, self.desk, self.peers, self.slot_map)
-        self.settling = Settling(self, self.changes, self.desk)
-        self.splitting = Splitting(self, self.changes)
-        self.placing = Placing(self, self.changes, self.door, self.inbound, self.members, self.peers)
-        self.membership = Membership(self, self.changes, self.desk, self.members, self.placing)
-        self.balance = Balance(self, self.wall_clocks)
+        self.payload_elision = PayloadElision(self)
+        self.moving = MigrationManager(
+            self, self.payload_elision, self.changes, self.registry, self.peers, self.slot_map
+        )
+        self.settling = SlotRecovery(self, self.changes, self.registry)
+        self.splitting = AutoSplit(self, self.changes)
+        self.reconciler = Reconciler(self, self.changes, self.fencing, self.inbound, self.members, self.peers)
+        self.membership = Membership(self, self.changes, self.registry, self.members, self.reconciler)
+        self.balance = LeaderBalancer(self, self.clock_offsets)
 
         # The event loop.
-        self.pace = Pace(settings, config.raft)
-        self.resting = Resting(self, self.changes, self.desk, self.door, self.founding, self.liveness, self.wall_clocks)
-        self.raft_clock = RaftClock(self, self.liveness, self.raft_tick, self.resting, self.skip_raft_ticks)
-        self.incoming = Incoming(
+        self.pace = RaftTiming(settings, config.raft)
+        self.resting = Quiescence(
+            self, self.changes, self.registry, self.fencing, self.founding, self.liveness, self.clock_offsets
+        )
+        self.raft_clock = RaftTicker(self, self.liveness, self.raft_tick, self.resting, self.skip_raft_ticks)
+        self.incoming = PeerInput(
             self,
-            self.abridging,
+            self.payload_elision,
             self.changes,
             self.channels,
-            self.door,
+            self.fencing,
             self.founding,
             self.inbound,
             self.liveness,
@@ -145,133 +149,137 @@ class Node(NodeServices[Side]):
             self.observer,
             self.peers,
             self.resting,
-            self.wall_clocks,
+            self.clock_offsets,
         )
-        self.log_repair = LogRepair(self, self.desk, self.memory, self.integrity)
-        self.disk_watch = DiskWatch(self, self.members, self.memory)
-        self.stopping = Stopping(self, self.desk)
+        self.log_repair = LogRepair(self, self.registry, self.memory, self.integrity)
+        self.disk_quota = DiskQuota(self, self.members, self.memory)
+        self.stopping = GracefulShutdown(self, self.registry)
 
         # Set by the server.
-        self.carrier: Carrier = NoCarrier()
+        self.carrier: KeyMigrator = NoKeyMigrator()
         """Sends keys to other servers (MIGRATE)."""
-        self.copier: Copier = NoCopier()
+        self.copier: RdbExporter = NoRdbExporter()
         """Sends RDB files (SYNC)."""
         self.shared_config: SharedConfig | None = None
         """Applies CONFIG SET to the sibling processes of `--processes`."""
 
-        self.shard_added: Event[[Side]] = Event()
+        self.shard_added: Event[[ShardContext]] = Event()
         for group in sorted(stored):
             self.add_shard(group, logs[group], stored[group], timing)
         table.allow(config.table.level)
-        self.input = Input(self, self.desk, self.inbound, self.limits, self.turns, self.sides[0])
-        self.busy_input = BusyInput(self, self.busy, self.desk, self.sides[0])
+        self.input = ClientInput(self, self.registry, self.inbound, self.limits, self.turns, self.shards[0])
+        self.busy_input = BusyInput(self, self.busy, self.registry, self.shards[0])
         self.receive = self.input.receive
-        if len(self.sides) > 1:
+        if len(self.shards) > 1:
             self._enable_routing()
         self._subscribe()
         follow_settings(self, self.resting)
 
     def _subscribe(self) -> None:
         """Connect the events of the node's components."""
-        self.slots_changed.subscribe(self.follow_slots)
+        self.slots_changed.subscribe(self.refresh_routing)
         self.entries_applied.subscribe(self.membership.step)
         self.group_waking.subscribe(self.raft_clock.wake)
-        self.changes.applied.subscribe(self.eviction_hold.refresh, self.membership.on_table_changed)
-        self.inbound.opened.subscribe(self.wall_clocks.forget, self.resting.on_link_opened)
-        self.inbound.lost.subscribe(self.incoming.on_peer_lost, self.door.on_lost)
+        self.changes.applied.subscribe(self.eviction_hold.refresh, self.membership.on_metadata_changed)
+        self.inbound.opened.subscribe(self.clock_offsets.forget, self.resting.on_link_opened)
+        self.inbound.lost.subscribe(self.incoming.on_peer_lost, self.fencing.on_lost)
         self.inbound.frame_received.subscribe(self.incoming.receive_frame)
         self.inbound.bytes_received.subscribe(self.resting.on_bytes)
         self.turns.chunk_ready.subscribe(self.input.parse)
-        self.desk.resumed.subscribe(self.input.resume)
-        self.desk.unwatching.subscribe(self.unwatch)
-        self.desk.session_closed.subscribe(
+        self.registry.resumed.subscribe(self.input.resume)
+        self.registry.unwatching.subscribe(self.unwatch)
+        self.registry.session_closed.subscribe(
             self._forget_session,
             self.observer.remove_monitor,
             self.turns.forget,
             self.channels.forget,
             self.pools.forget,
         )
-        self.config.raft.on_asked = self.resting.config.stir
+        self.config.raft.on_wake_needed = self.resting.config.activate
 
     # Shards.
 
-    def add_shard(self, group: GroupId, group_log: LogStorage, stored: Stored, timing: RaftConfig) -> Side:
+    def add_shard(self, group: GroupId, group_log: LogStorage, stored: Stored, timing: RaftConfig) -> ShardContext:
         """Add the next shard, at startup or at run time."""
         keyspace, applied = stored.loaded
-        first_ownership = NO_SLOTS if place_of(group) >= self._first_shards else None
+        first_ownership = NO_SLOTS if shard_index_of(group) >= self._first_shards else None
         if keyspace.ownership is None:
             keyspace.ownership = first_ownership
         raft = RaftNode(timing, group_log, applied.index, applied.conf, self.random)
         shard = self._factories.shard(group, raft, keyspace, applied, self.table, self.clock.monotonic_ns, self.random)
         shard.first_ownership = first_ownership
         shard.executor.read_context.key_cursors = KeyCursors(self.random, self._scans_in_key_order)
-        side = Side(self, shard, stored.storage, partial(SessionContext, self), self._factories)
-        self.sides.append(side)
-        self.awake.append(side)
+        shard_ctx = ShardContext(self, shard, stored.storage, partial(SessionContext, self), self._factories)
+        self.shards.append(shard_ctx)
+        self.awake.append(shard_ctx)
         self.pace.add(raft)
-        side.woken.subscribe(partial(self.resting.wake, side))
-        side.scripts.calls_admin = self.sides[0].scripts.calls_admin
-        self._confine_scripts(side)
-        side.stir()
-        self.shard_added.emit(side)
-        return side
+        shard_ctx.woken.subscribe(partial(self.resting.wake, shard_ctx))
+        shard_ctx.scripts.allows_admin = self.shards[0].scripts.allows_admin
+        self._confine_scripts(shard_ctx)
+        shard_ctx.activate()
+        self.shard_added.emit(shard_ctx)
+        return shard_ctx
 
     def grow(self) -> None:
         """Create and start the next shard, if the cluster metadata lists one that this node lacks."""
-        group = GroupId(FIRST_SHARD_GROUP + len(self.sides))
+        group = GroupId(FIRST_SHARD_GROUP + len(self.shards))
         if group not in self.config.table.shards:
             return
-        timing = self._fixed_raft_config or raft_config(self.settings, self.id, len(self.sides) + 1)
-        side = self.add_shard(group, *self._open_shard(group, _first_conf(self.config, group)), timing)
+        timing = self._fixed_raft_config or raft_config(self.settings, self.id, len(self.shards) + 1)
+        shard_ctx = self.add_shard(group, *self._open_shard(group, _first_conf(self.config, group)), timing)
         log.info("shard %d created", group)
         self.pace.refresh()
-        side.notifications.follow()
-        self.memory.begin_group(group, side.shard.raft)
-        self.incoming.tell_leader(side)
-        if side.shard.raft.is_alone:
-            side.shard.raft.campaign()
-        self.follow_slots()
+        shard_ctx.notifications.apply_settings()
+        self.memory.begin_group(group, shard_ctx.shard.raft)
+        self.incoming.tell_leader(shard_ctx)
+        if shard_ctx.shard.raft.is_alone:
+            shard_ctx.shard.raft.campaign()
+        self.refresh_routing()
 
-    def follow_slots(self) -> None:
+    def refresh_routing(self) -> None:
         """Update the routing after the cluster metadata or a local shard's slots have changed."""
-        ownership = self.sides[0].shard.keyspace.ownership
+        ownership = self.shards[0].shard.keyspace.ownership
         has_lost_slots = ownership is not None and ownership.slots != ((0, SLOT_COUNT - 1),)
-        if self.switch is None and (len(self.config.table.shards) > 1 or has_lost_slots):  # the metadata may be stale
+        if self.shard_router is None and (
+            len(self.config.table.shards) > 1 or has_lost_slots
+        ):  # the metadata may be stale
             self._enable_routing()
-        if self.slot_map.refresh() and self.switch is not None:
-            self.switch.look_again()
+        if self.slot_map.refresh() and self.shard_router is not None:
+            self.shard_router.reroute_waiting()
 
     def _enable_routing(self) -> None:
         """Route commands by key from now on. Commands for a shard that is not created yet wait for it."""
-        self.switch = Switch(self, self.desk, self.pools, self.seen_scripts, self.slot_map, self.spreads, self.turns)
-        self.input.route = self.switch.route
-        for side in self.sides:
-            self._confine_scripts(side)
+        self.shard_router = ShardRouter(
+            self, self.registry, self.pools, self.script_cache, self.slot_map, self.spreads, self.turns
+        )
+        self.input.route = self.shard_router.route
+        for shard_ctx in self.shards:
+            self._confine_scripts(shard_ctx)
 
-    def _confine_scripts(self, side: Side) -> None:
-        if self.switch is not None:
-            side.scripts.check_keys = partial(self.switch.check_keys, side.place)
+    def _confine_scripts(self, shard_ctx: ShardContext) -> None:
+        if self.shard_router is not None:
+            shard_ctx.scripts.check_keys = partial(self.shard_router.check_keys, shard_ctx.place)
 
     def _scans_in_key_order(self) -> bool:
-        return self.settings.scan_order == "key" and self.switch is None
+        return self.settings.scan_order == "key" and self.shard_router is None
 
-    def drop_idle_sides(self) -> None:
+    def drop_idle_shards(self) -> None:
         """Remove idle shards from `visited`."""
         visited = self.visited
         self.visited = []
-        for side in visited:
-            side.is_visited = side.is_stirred or side.replica.is_busy()
-            side.is_stirred = False
-            if side.is_visited:
-                self.visited.append(side)
+        for shard_ctx in visited:
+            shard_ctx.is_visited = shard_ctx.is_activated or shard_ctx.replica.is_busy()
+            shard_ctx.is_activated = False
+            if shard_ctx.is_visited:
+                self.visited.append(shard_ctx)
 
     def congested(self) -> bool:
         """Whether to stop reading from clients because too many proposals are uncommitted."""
-        return not self.loading and True in [side.shard.congested for side in self.visited]
+        return not self.loading and True in [shard_ctx.shard.congested for shard_ctx in self.visited]
 
     def flush(self, on_done: Callable[[], None] | None = None) -> None:
         """Write all shards' memtables into their images; `on_done` is called when all are durable."""
-        left = len(self.sides)
+        left = len(self.shards)
 
         def on_side_flushed() -> None:
             nonlocal left
@@ -279,34 +287,34 @@ class Node(NodeServices[Side]):
             if not left and on_done is not None:
                 on_done()
 
-        for side in self.sides:
-            side.stir()
-            side.flusher.request(None if on_done is None else on_side_flushed)
+        for shard_ctx in self.shards:
+            shard_ctx.activate()
+            shard_ctx.flusher.request(None if on_done is None else on_side_flushed)
 
-    def clock_word(self) -> ClockWord:
+    def clock_word(self) -> ClockReport:
         """Return this node's clock readings for a frame, with the replicated time of each awake shard."""
         now_ns = self.clock.monotonic_ns()
-        return self.sides[0].clocks.word([side.clocks.state_word(now_ns) for side in self.awake[1:]])
+        return self.shards[0].clocks.report([shard_ctx.clocks.shard_report(now_ns) for shard_ctx in self.awake[1:]])
 
     # Sessions.
 
     def unwatch(self, session: Session) -> None:
         """End a session's watches, here and at the leader."""
-        side = self.sides[session.side]
+        shard_ctx = self.shards[session.shard_ctx]
         if session.watches_remotely:
-            side.forwarding.forget_guest(session)
-        side.watches.unwatch(session)
+            shard_ctx.forwarder.close_proxy(session)
+        shard_ctx.watches.unwatch(session)
 
     def _forget_session(self, session: Session) -> None:
         """Release a closed session's state, visiting only the shards that can have any."""
-        self.sides[session.side].watches.unwatch(session)
-        for place in session.guest_places:
-            self.sides[place].forwarding.forget_guest(session)
+        self.shards[session.shard_ctx].watches.unwatch(session)
+        for place in session.forwarded_shards:
+            self.shards[place].forwarder.close_proxy(session)
 
     def open_session(self, address: str, local_address: str, *, unix: bool = False) -> Session:
         """Create the session for a new client connection."""
         self.statistics.connections_received += 1
-        return self.desk.open(address, local_address, unix=unix)
+        return self.registry.open(address, local_address, unix=unix)
 
     # Ticks.
 
@@ -316,24 +324,24 @@ class Node(NodeServices[Side]):
         self.raft_clock.wake()
         self.now_ms = self.clock.now_ms()
         now_ns = self.clock.monotonic_ns()
-        first = self.sides[0]
+        first = self.shards[0]
         before_ms, self.steady_ms = (self.steady_ms, first.state_ms), now_ns // 1_000_000
         if not self.loading:
             first.update_time(now_ns)
             if before_ms != (self.steady_ms, first.state_ms) or first.shard.raft.has_ready():
                 first.visit()
-            self.drop_idle_sides()
-            for side in self.visited:
-                if side is not first:
-                    side.update_time(self.clock.monotonic_ns())
-        if (due_ns := self.desk.timers.next_ns()) is not None and due_ns <= now_ns:
-            for side in self.awake:
-                side.visit()
-            self.desk.timers.fire(now_ns)
+            self.drop_idle_shards()
+            for shard_ctx in self.visited:
+                if shard_ctx is not first:
+                    shard_ctx.update_time(self.clock.monotonic_ns())
+        if (due_ns := self.registry.timers.next_ns()) is not None and due_ns <= now_ns:
+            for shard_ctx in self.awake:
+                shard_ctx.visit()
+            self.registry.timers.fire(now_ns)
         if not self.loading:
-            for side in self.visited:
-                side.replica.begin_tick()
-        self.turns.go_on()
+            for shard_ctx in self.visited:
+                shard_ctx.replica.begin_tick()
+        self.turns.run_preempted()
 
     def drive_raft(self, *, entries_first: bool = False) -> list[Persist]:
         """Propose batched writes and apply committed entries. Returns the Readies to persist next.
@@ -341,35 +349,35 @@ class Node(NodeServices[Side]):
         Call again after `on_persisted` until the result is empty. With `entries_first`, followers persist new entries
         before applying committed ones.
         """
-        if self.desk.woken:
-            self.desk.wake()
-        self._hand_on()
+        if self.registry.woken:
+            self.registry.wake()
+        self._dispatch_queued()
         if self.is_repairing_log:
             if not self.log_repair.may_end():
-                self.speak()
+                self.send_urgent()
                 return []
             self.on_persisted(self.log_repair.end())
         persists = []
         if self.config.raft.has_ready() and (ready := self.changes.drive_raft()) is not None:
             persists.append(Persist(self.config.group, self.config.raft, ready))
-        for side in self.visited:
-            if (ready := side.replica.drive_raft(entries_first=entries_first)) is not None:
-                persists.append(Persist(side.shard.group, side.shard.raft, ready))
+        for shard_ctx in self.visited:
+            if (ready := shard_ctx.replica.drive_raft(entries_first=entries_first)) is not None:
+                persists.append(Persist(shard_ctx.shard.group, shard_ctx.shard.raft, ready))
         if persists:
             self._persists_since_ns = self.clock.monotonic_ns()
         return persists
 
-    def _hand_on(self) -> None:
+    def _dispatch_queued(self) -> None:
         """Dispatch pipeline batches, execute batched reads, and forward batched writes and held requests."""
-        if self.pools.gathered:
+        if self.pools.queued:
             self.pools.begin()
-        for side in self.visited:
-            if side.crowd.gathered:
-                side.crowd.execute()
-            if side.bundles.gathered:
-                side.bundles.send(side.forwarding.send_now)
-            if side.forwarding.held:
-                side.forwarding.step()
+        for shard_ctx in self.visited:
+            if shard_ctx.crowd.queued:
+                shard_ctx.crowd.execute()
+            if shard_ctx.write_batcher.queued:
+                shard_ctx.write_batcher.send(shard_ctx.forwarder.send_now)
+            if shard_ctx.forwarder.held:
+                shard_ctx.forwarder.step()
 
     def on_persisted(self, persists: list[Persist]) -> None:
         """Report the Readies from `drive_raft` as durable. During a log repair they are held until it ends."""
@@ -380,116 +388,124 @@ class Node(NodeServices[Side]):
             self.peers.send_raft(group, ready.messages)
             raft.advance(ready)
             if group != self.config.group:
-                side = self.sides[group - FIRST_SHARD_GROUP]
-                side.visit()
-                side.replica.has_moved = True
+                shard_ctx = self.shards[group - FIRST_SHARD_GROUP]
+                shard_ctx.visit()
+                shard_ctx.replica.has_advanced = True
 
-    def speak(self) -> None:
+    def send_urgent(self) -> None:
         """Send the Raft messages that need not wait for the current persist. If the disk hangs, sending stops, so that
         peers treat the node as failed."""
         since_ns = max(self._persists_since_ns, self.log_repair.began_ns)
         if self.clock.monotonic_ns() - since_ns >= self.settings.node_stall_timeout * 1_000_000:
             return
         self.peers.send_raft(self.config.group, self.config.raft.take_urgent())
-        for side in self.awake:
-            self.peers.send_raft(side.shard.group, side.shard.raft.take_urgent())
+        for shard_ctx in self.awake:
+            self.peers.send_raft(shard_ctx.shard.group, shard_ctx.shard.raft.take_urgent())
 
     def end_tick(self, *, idle: bool = False) -> None:
         """Run this tick's background work. `idle` means that there was no input."""
-        self._end_shares()
-        if self.desk.soon:
-            self.desk.hand_out()
+        self._advance_internal_sessions()
+        if self.registry.fanout:
+            self.registry.advance_fanout()
         self.slices.step()
         if self.loading:
             return
-        for side in self.visited:
-            side.replica.end_tick(idle=idle)
+        for shard_ctx in self.visited:
+            shard_ctx.replica.end_tick(idle=idle)
 
-    def _end_shares(self) -> None:
+    def _advance_internal_sessions(self) -> None:
         """Advance the work that waits on internal sessions: multi-shard commands and migrations."""
-        if self.spreads.under_way:
+        if self.spreads.in_flight:
             self.spreads.answer_finished()
-        if self.switch is not None:
+        if self.shard_router is not None:
             self.pools.answer_finished()
             self.moving.step()
 
-    def has_rest(self) -> bool:
+    def has_deferred_work(self) -> bool:
         """Whether work is left for the next tick: unfinished commands, published messages, or keys to move."""
-        left = self.desk.woken or self.desk.soon or self.turns.resting or self.slices.unfinished or self.pools.gathered
-        return bool(left) or self.moving.is_held_up
+        left = (
+            self.registry.woken
+            or self.registry.fanout
+            or self.turns.preempted
+            or self.slices.unfinished
+            or self.pools.queued
+        )
+        return bool(left) or self.moving.has_deferred_work
 
     def has_writes(self) -> bool:
         """Whether any writes are ready to be proposed."""
         if self.loading or self.is_repairing_log:
             return False
-        return self.pools.has_writes or True in [side.shard.may_propose() for side in self.visited]
+        return self.pools.has_writes or True in [shard_ctx.shard.may_propose() for shard_ctx in self.visited]
 
     def wants_tick(self) -> bool:
         """Whether another tick should follow at once."""
         if self.is_repairing_log and not self.log_repair.may_end():
-            return self.has_rest() or True in [side.flusher.active() for side in self.visited]
-        return self.has_rest() or (not self.loading and True in [side.replica.wants_tick() for side in self.visited])
+            return self.has_deferred_work() or True in [shard_ctx.flusher.active() for shard_ctx in self.visited]
+        return self.has_deferred_work() or (
+            not self.loading and True in [shard_ctx.replica.wants_tick() for shard_ctx in self.visited]
+        )
 
     def raft_tick(self) -> None:
         """Advance the Raft clocks and run periodic work."""
         if not self.loading:
             now_ms = self.monotonic_ms()
             if self.resting.tick():
-                self.awake = [side for side in self.awake if not (side.place and side.rests)]
+                self.awake = [shard_ctx for shard_ctx in self.awake if not (shard_ctx.place and shard_ctx.is_quiesced)]
             self.resting.wake_needed()
-            self.wall_clocks.tick()
-            self.in_turn = self.resting.whose_turn(self.awake)
-            for side in self.in_turn:
-                side.visit()
-                side.clocks.tick()
-                side.leadership.check_wall_clock()
-            if not self.founding.under_way:
+            self.clock_offsets.tick()
+            self.in_turn = self.resting.select_for_maintenance(self.awake)
+            for shard_ctx in self.in_turn:
+                shard_ctx.visit()
+                shard_ctx.clocks.tick()
+                shard_ctx.leadership.check_wall_clock()
+            if not self.founding.in_progress:
                 self.config.raft.tick(now_ms)
-                for side in self.awake:
-                    side.tick_group(now_ms)
+                for shard_ctx in self.awake:
+                    shard_ctx.tick_group(now_ms)
             self.grow()
             for part in (self.changes, self.membership, self.balance, self.settling, self.splitting):
                 part.tick()
-            if self.switch is not None:
-                self.switch.tick()
+            if self.shard_router is not None:
+                self.shard_router.tick()
                 self.moving.tick()
-            for follower in (self.door, self.memory, self.disk_watch, self.liveness, self.pace):
+            for follower in (self.fencing, self.memory, self.disk_quota, self.liveness, self.pace):
                 follower.tick()
-            for side in self.in_turn:
-                side.on_raft_tick()
+            for shard_ctx in self.in_turn:
+                shard_ctx.on_raft_tick()
 
     def skip_raft_ticks(self, ticks: int) -> None:
         """Count Raft ticks that were skipped while idle (`ticker`)."""
         self.resting.skip_ticks(ticks)
-        self.door.skip_ticks(ticks)
-        for raft in (self.config.raft, *(side.shard.raft for side in self.awake)):
+        self.fencing.skip_ticks(ticks)
+        for raft in (self.config.raft, *(shard_ctx.shard.raft for shard_ctx in self.awake)):
             raft.skip_ticks(ticks)
 
     def take_frames(self) -> list[tuple[NodeId, bytes]]:
         """Return this tick's outgoing frames, one per peer."""
         if not self.loading:
-            if self.desk.woken:
-                self.desk.wake()
-            self._hand_on()
-            for side in self.visited:
-                if side.reads.gathered:
-                    side.reads.ask()
-            self._end_shares()
-            if self.desk.guests:  # even without links: only client sessions may remain in the outgoing set
-                self.desk.answer_guests()
+            if self.registry.woken:
+                self.registry.wake()
+            self._dispatch_queued()
+            for shard_ctx in self.visited:
+                if shard_ctx.reads.queued:
+                    shard_ctx.reads.request_index()
+            self._advance_internal_sessions()
+            if self.registry.proxies:  # even without links: only client sessions may remain in the outgoing set
+                self.registry.answer_proxies()
         return self.peers.take_frames(self.clock_word) if self.peers.has_links() else []
 
     def on_link_opened(self, peer: NodeId) -> None:
         """Handle a new outbound link to a peer."""
         self.peers.open(peer, self.clock.now_ms())
         self.resting.on_link_opened(peer)
-        self.placing.on_link_opened(peer)
+        self.reconciler.on_link_opened(peer)
         self.memory.on_link_opened(peer)
-        self.observer.elsewhere.tell([peer])
+        self.observer.remote_slowlog.send_threshold([peer])
         if not self.loading:
-            for side in self.sides:
-                side.guests.on_link_opened(peer)
-                side.forwarding.step()
+            for shard_ctx in self.shards:
+                shard_ctx.guests.on_link_opened(peer)
+                shard_ctx.forwarder.step()
 
     def on_link_lost(self, peer: NodeId) -> None:
         """Handle the loss of an outbound link and of the messages in flight on it."""
@@ -497,40 +513,40 @@ class Node(NodeServices[Side]):
         self.resting.on_link_lost(peer)
         if not self.loading:
             self.config.raft.on_lost(peer)
-            for side in self.sides:
-                side.lose_link(peer)
+            for shard_ctx in self.shards:
+                shard_ctx.lose_link(peer)
 
     def check(self) -> None:
         """Assert the invariants."""
-        self.desk.check()
+        self.registry.check()
         self.channels.check()
         self.slices.check()
         assert self.plain == self.is_plain()
         if not self.loading:
             for part in (self.config, self.turns, self.memory, self.slot_map, self.spreads, self.pools, self.resting):
                 part.check()
-            for side in self.sides:
-                side.check_parts()
+            for shard_ctx in self.shards:
+                shard_ctx.check_components()
 
 
 class SessionContext(CallContext):
     """The first argument of a session command's handler: the caller, the node, and the shard that runs the command."""
 
-    def __init__(self, node: Node, side: Side) -> None:
+    def __init__(self, node: Node, shard_ctx: ShardContext) -> None:
         super().__init__()
         self.node = node
-        self.side = side
+        self.shard_ctx = shard_ctx
 
     def answer(self, steps: Steps) -> Any:
         """Run `steps` and return the reply, or NO_REPLY if they continue in later ticks."""
         return self.node.slices.answer(self.session, steps, whole=self.in_transaction)
 
 
-def _first_conf(config: ConfigGroup, group: GroupId) -> ConfState:
+def _first_conf(config: MetadataGroup, group: GroupId) -> ConfState:
     """Return the initial members of a shard added after bootstrap: those that the metadata named at that time, whoever
     has joined or left since. The only remaining node of a cluster starts the shard alone."""
     if [*config.table.nodes] == [config.raft.id]:
         return ConfState(voters=(config.raft.id,))
     first = next(table for table in config.tables if group in table.shards)
     voters = first.shards[group].replicas
-    return ConfState(voters=voters) if config.raft.id in voters or not first.copies else OUTSIDE
+    return ConfState(voters=voters) if config.raft.id in voters or not first.copies else NON_MEMBER

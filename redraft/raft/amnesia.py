@@ -69,62 +69,62 @@ from redraft.ids import NodeId, Term
 from redraft.raft.messages import Position
 
 
-class Forgetting:
+class AmnesiaState:
     """One member's view of lost Raft state, its own and its peers'."""
 
     def __init__(self) -> None:
-        self.forgetful = False
+        self.amnesiac = False
         """Whether this member lost Raft state and has not recovered yet."""
-        self.known = Position()
+        self.lost_watermark = Position()
         """A position this member acknowledged before the loss, if the leader reported one."""
-        self.floor: Position | None = None
+        self.min_log: Position | None = None
         """The log position a candidate must have reached. None until the recovery quorum has reported."""
-        self.may_stand = False
+        self.can_campaign = False
         """Whether this member may campaign while amnesiac."""
         self.skipped_term = Term(0)
         """The term in which this member grants no vote while amnesiac; 0 for none."""
-        self.distrusted: dict[NodeId, bool] = {}
+        self.amnesiac_peers: dict[NodeId, bool] = {}
         """The amnesiac peers, each mapped to whether it has reported that it knows of its loss."""
-        self.promises: dict[NodeId, Position] = {}
+        self.peer_watermarks: dict[NodeId, Position] = {}
         """The highest position each peer is known to have acknowledged."""
 
-    def on_promise(self, member: NodeId, position: Position) -> None:
+    def raise_watermark(self, member: NodeId, position: Position) -> None:
         """Raise a peer's watermark: its term and the last index it acknowledged in that term."""
-        if member not in self.distrusted and position > self.promises.get(member, Position()):
-            self.promises[member] = position
+        if member not in self.amnesiac_peers and position > self.peer_watermarks.get(member, Position()):
+            self.peer_watermarks[member] = position
 
-    def trust(self, member: NodeId) -> None:
+    def mark_peer_recovered(self, member: NodeId) -> None:
         """Mark a peer as recovered and discard its old watermark."""
-        self.distrusted.pop(member, None)
-        self.promises.pop(member, None)
+        self.amnesiac_peers.pop(member, None)
+        self.peer_watermarks.pop(member, None)
 
     def may_vote_for(self, log_end: Position) -> bool:
         """Whether the amnesia rules allow a vote for a candidate whose log ends at `log_end`."""
-        return not self.forgetful or (self.floor is not None and log_end >= self.floor)
+        return not self.amnesiac or (self.min_log is not None and log_end >= self.min_log)
 
     def may_campaign(self, log_end: Position) -> bool:
         """Whether the amnesia rules let this member campaign with a log that ends at `log_end`."""
-        return not self.forgetful or (self.may_stand and self.floor is not None and log_end >= self.floor)
+        return not self.amnesiac or (self.can_campaign and self.min_log is not None and log_end >= self.min_log)
 
     def counts_vote_of(self, member: NodeId) -> bool:
         """Whether a peer may give and receive votes: it lost no state, or knows that it did."""
-        return self.distrusted.get(member, True)
+        return self.amnesiac_peers.get(member, True)
 
-    def on_recollected(self, floor: Position, *, may_stand: bool) -> None:
+    def set_min_log(self, min_log: Position, *, can_campaign: bool) -> None:
         """Record the recovery quorum's minimum log. Any result from a complete quorum is sufficient, so the lowest is
         kept as the voters' logs grow."""
-        if self.floor is not None and not may_stand and not self.may_stand:
-            floor = min(floor, self.floor)
-        self.floor = floor
-        self.may_stand = may_stand
+        if self.min_log is not None and not can_campaign and not self.can_campaign:
+            min_log = min(min_log, self.min_log)
+        self.min_log = min_log
+        self.can_campaign = can_campaign
 
     def on_reached(self, log_end: Position) -> None:
         """Complete recovery if `log_end`, the last durable entry matching the leader's, reaches the minimum log."""
-        if self.floor is not None and log_end >= self.floor:
-            self.become_whole()
+        if self.min_log is not None and log_end >= self.min_log:
+            self.mark_recovered()
 
-    def become_whole(self) -> None:
+    def mark_recovered(self) -> None:
         """Clear the amnesiac state."""
-        self.forgetful = self.may_stand = False
-        self.floor = None
+        self.amnesiac = self.can_campaign = False
+        self.min_log = None
         self.skipped_term = Term(0)

@@ -16,7 +16,7 @@ from __future__ import annotations
 from msgspec import structs
 
 from redraft.ids import Index, NodeId, Term
-from redraft.raft.amnesia import Forgetting
+from redraft.raft.amnesia import AmnesiaState
 from redraft.raft.config import RaftConfig
 from redraft.raft.errors import DivergedError
 from redraft.raft.log import Log
@@ -33,16 +33,16 @@ from redraft.raft.messages import (
 )
 
 
-class Following:
+class Follower:
     """Updates a member's log from its leader's messages."""
 
-    __slots__ = ("_confs", "_forgetting", "_log", "config", "matched", "snapshot")
+    __slots__ = ("_amnesia", "_confs", "_log", "config", "matched", "snapshot")
 
-    def __init__(self, config: RaftConfig, log: Log, confs: Configurations, forgetting: Forgetting) -> None:
+    def __init__(self, config: RaftConfig, log: Log, confs: Configurations, amnesia: AmnesiaState) -> None:
         self.config = config
         self._log = log
         self._confs = confs
-        self._forgetting = forgetting
+        self._amnesia = amnesia
         self.matched = Index(0)
         """The index up to which this log is known to match that of this term's leader."""
         self.snapshot: SnapshotMeta | None = None
@@ -52,14 +52,14 @@ class Following:
         """Handle an Append, which may be an empty probe, and return the reply. Raises DivergedError."""
         log = self._log
         if self._confs.current.is_unknown:
-            return structs.replace(self._reply(message, message.prev_index, Term(0)), rejected=True, is_outside=True)
-        if (index := self._contradicted(message)) is not None:
-            return self._refuse_past(message, index)
+            return structs.replace(self._reply(message, message.prev_index, Term(0)), rejected=True, is_non_member=True)
+        if (index := self._first_conflict(message)) is not None:
+            return self._reject_diverged(message, index)
         if (first_new := log.try_append(message.prev_index, message.prev_term, message.entries)) is not None:
             last = Index(message.prev_index + len(message.entries))
             if first_new <= last:
                 self._confs.truncate(first_new)
-                self.follow_confs(message.entries[first_new - last - 1 :])
+                self.apply_conf_changes(message.entries[first_new - last - 1 :])
             log.committed = Index(max(log.committed, min(message.commit, last)))
             self._on_matched(last)
             return self._acknowledge(message, last)
@@ -70,13 +70,13 @@ class Following:
         reply = self._reply(message, message.prev_index, Term(0))
         return structs.replace(reply, rejected=True, hint_index=hint_index, hint_term=hint_term)
 
-    def follow_confs(self, entries: list[Entry]) -> None:
+    def apply_conf_changes(self, entries: list[Entry]) -> None:
         """Activate the membership changes in `entries`, which are already in the log."""
         for entry in entries:
             if entry.kind is EntryKind.CHANGE:
                 self._confs.append(entry.index, decode_change(entry.data))
 
-    def may_commit(self, message: Heartbeat) -> bool:
+    def try_commit(self, message: Heartbeat) -> bool:
         """Advance the commit index from a heartbeat. Return False if this member lacks entries that it acknowledged.
         Raises DivergedError."""
         log, commit = self._log, message.commit
@@ -102,19 +102,19 @@ class Following:
             raise self._diverged(message.sender, message.term, meta.index)
         return self._acknowledge(message, log.committed)
 
-    def look_whether_whole(self) -> None:
+    def check_recovered(self) -> None:
         """Complete amnesia recovery if the log has caught up. Only durable entries count; others could be lost
         again."""
         index = min(self.matched, self._log.durable)
-        if self._forgetting.forgetful and index:
-            self._forgetting.on_reached(Position(self._log.known_term(index), index))
+        if self._amnesia.amnesiac and index:
+            self._amnesia.on_reached(Position(self._log.known_term(index), index))
 
     def _on_matched(self, index: Index) -> None:
         """Record that this log matches the leader's up to `index`."""
         self.matched = max(self.matched, index)
-        self.look_whether_whole()
+        self.check_recovered()
 
-    def _contradicted(self, message: Append) -> Index | None:
+    def _first_conflict(self, message: Append) -> Index | None:
         """Return the first locally committed index that conflicts with `message`, if any."""
         log = self._log
         if message.prev_index > log.committed:
@@ -128,7 +128,7 @@ class Following:
                 return entry.index
         return None
 
-    def _refuse_past(self, message: Append, index: Index) -> AppendReply:
+    def _reject_diverged(self, message: Append, index: Index) -> AppendReply:
         """Reject an Append that conflicts with the locally committed entry at `index`; the reply stops the leader.
 
         Raises DivergedError instead if the leader has committed its own entry too.

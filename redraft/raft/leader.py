@@ -4,7 +4,7 @@
   Ready go out in as few messages as possible, without waiting for the leader's fsync.
 * Commit (sections 5.3, 5.4.2): entries commit when durable on a majority, up to an entry of the current term. The
   commit index sent to followers never exceeds what the leader has released for applying; otherwise a follower could
-  expose a write that a later read on the leader misses. `hold_commit` piggybacks it on the next entries.
+  expose a write that a later read on the leader misses. `defer_commit_broadcast` piggybacks it on the next entries.
 * Reads (thesis sections 6.4, 6.4.1): every message carries a heartbeat round. `raft.rounds` derives read indexes and
   the lease from the replies.
 * Leadership transfer (section 3.10): the leader stops proposals, lets the transferee catch up and sends TimeoutNow.
@@ -37,7 +37,7 @@ from redraft.raft.errors import (
 from redraft.raft.log import Log
 from redraft.raft.membership import ChangeKind, ConfChange, Configurations, changed, encode_change
 from redraft.raft.messages import (
-    NOT_TOLD,
+    NOT_REPORTED,
     AnyMessage,
     Append,
     AppendReply,
@@ -59,26 +59,26 @@ class Leader:
     """The state of a leader during one term."""
 
     def __init__(
-        self, config: RaftConfig, log: Log, term: Term, confs: Configurations, distrusted: Collection[NodeId] = ()
+        self, config: RaftConfig, log: Log, term: Term, confs: Configurations, amnesiac_peers: Collection[NodeId] = ()
     ) -> None:
         self._config = config
         self._log = log
         self.term = term
         self._confs = confs
         self._conf = confs.current
-        self._distrusted = distrusted
+        self._amnesiac_peers = amnesiac_peers
         """Amnesiac peers, whose replies do not count toward a quorum (`raft.amnesia`)."""
         self.followers: dict[NodeId, Progress] = {}
         self.out: list[AnyMessage] = []
         """Messages that can be sent without waiting for an fsync."""
         self.reads: list[ReadState] = []
         """Reads whose read index is confirmed."""
-        self.wanting_snapshot: list[NodeId] = []
+        self.snapshot_requests: list[NodeId] = []
         self.transferee = NO_NODE
         self._transfer_ticks = 0
-        self._handed_over = False
+        self._timeout_now_sent = False
         """Whether TimeoutNow was sent to the transferee."""
-        self._given_up = 0
+        self._aborted_transfers = 0
         """Number of transfers aborted after TimeoutNow was sent."""
         self._sizes: dict[Index, int] = {}
         self._uncommitted_bytes = 0
@@ -95,8 +95,8 @@ class Leader:
         self.first_index = Index(log.last_index + 1)
         """Index of this term's no-op. Once it is applied, so are all writes acknowledged in earlier terms."""
         self._to_send = False
-        self._holds_commit = False
-        self._follow(confs.current)
+        self._defers_commit = False
+        self._sync_followers(confs.current)
         self._append(b"", EntryKind.NOOP)
 
     def reconfigure(self, config: RaftConfig) -> None:
@@ -108,15 +108,15 @@ class Leader:
 
     # Membership.
 
-    def _follow(self, conf: ConfState) -> None:
+    def _sync_followers(self, conf: ConfState) -> None:
         self._conf = conf
         members = [member for member in conf.members() if member != self._config.id]
         self.followers = {
             member: self.followers.get(member) or Progress(Index(self._log.last_index + 1)) for member in members
         }
-        self._rounds.hold_only_until(quorum.reached(conf, self._held_until_ms))
+        self._rounds.cap_lease(quorum.reached(conf, self._promised_until_ms))
         if self.transferee not in self.followers or not conf.is_voter(self.transferee):
-            self._give_up_transfer()
+            self._abort_transfer()
 
     def may_change(self) -> bool:
         """Whether a membership change may be proposed: none is pending and this term has committed an entry.
@@ -133,14 +133,14 @@ class Leader:
         for member in change.changes:
             progress = self.followers.get(member.node)
             is_new = member.kind is ChangeKind.ADD_VOTER and not self._conf.is_voter(member.node)
-            if is_new and progress is not None and not self._has_nearly_all(progress):
+            if is_new and progress is not None and not self._is_caught_up(progress):
                 lag = self._log.last_index - progress.match
                 raise NotCaughtUpError(f"node {member.node} lacks {lag} entries")
         index = self.propose(encode_change(change), EntryKind.CHANGE)
-        self._follow(self._confs.append(index, change))
+        self._sync_followers(self._confs.append(index, change))
         return index
 
-    def _has_nearly_all(self, progress: Progress) -> bool:
+    def _is_caught_up(self, progress: Progress) -> bool:
         """Whether a learner has caught up enough to be promoted, after which any write may have to wait for it.
 
         The entries it lacks must still be in memory. It must also have accepted something: otherwise it may not know
@@ -153,7 +153,7 @@ class Leader:
         has_begun = progress.match > 0 and progress.state is not ProgressState.SNAPSHOT
         if not has_begun or last - progress.match > config.max_promotion_lag:
             return False
-        return first >= log.held_from and log.entries(first, config.max_promotion_bytes)[-1].index == last
+        return first >= log.first_cached_index and log.entries(first, config.max_promotion_bytes)[-1].index == last
 
     # Entries.
 
@@ -183,8 +183,8 @@ class Leader:
 
     def on_applied(self) -> None:
         """Continue a transfer that waits for entries to be applied."""
-        if self.transferee != NO_NODE and not self._handed_over:
-            self._hand_over()
+        if self.transferee != NO_NODE and not self._timeout_now_sent:
+            self._maybe_send_timeout_now()
 
     def commit(self) -> bool:
         """Commit up to the last entry durable on a majority, if it is of this term (section 5.4.2). Return whether the
@@ -205,49 +205,49 @@ class Leader:
     def _match(self, member: NodeId) -> int:
         if member == self._config.id:
             return self._log.stable
-        return 0 if member in self._distrusted else self.followers[member].match
+        return 0 if member in self._amnesiac_peers else self.followers[member].match
 
-    def begin_anew(self, member: NodeId) -> None:
+    def reset_progress(self, member: NodeId) -> None:
         """Discard a member's stale progress and probe its log again."""
         if member in self.followers:
             self.followers[member] = Progress(Index(self._log.last_index + 1))
-            self._rounds.hold_only_until(quorum.reached(self._conf, self._held_until_ms))
+            self._rounds.cap_lease(quorum.reached(self._conf, self._promised_until_ms))
             self._to_send = True
 
     # Sending.
 
     def has_output(self) -> bool:
         """Whether `replicate` has anything to send, or output waits for the next Ready."""
-        return self._to_send or bool(self.out or self.reads or self.wanting_snapshot)
+        return self._to_send or bool(self.out or self.reads or self.snapshot_requests)
 
-    def replicate(self, *, tells_commit: bool = False) -> None:
-        """Send each follower its missing entries, up to the in-flight limit. `tells_commit` also announces a newly
+    def replicate(self, *, sends_commit: bool = False) -> None:
+        """Send each follower its missing entries, up to the in-flight limit. `sends_commit` also announces a newly
         advanced commit index."""
-        if not self._to_send and not (tells_commit and self.followers):
+        if not self._to_send and not (sends_commit and self.followers):
             return
         self._to_send = False
         last_index = self._log.last_index
         for member, progress in self.followers.items():
             while progress.next <= last_index and not progress.paused(self._config):
-                if progress.in_flight() and progress.next < self._log.held_from:
+                if progress.in_flight() and progress.next < self._log.first_cached_index:
                     # Reading a full window from disk would stall the node. Continue on the next reply.
                     break
                 self._send(member, progress)
             # With entries in flight, a later message carries the commit index soon enough.
             lacks_commit = progress.match == last_index and progress.commit_sent < self._log.applying
-            news = lacks_commit and not self._holds_commit
-            asks = progress.state is ProgressState.PROBE and not progress.awaiting
-            if progress.next > last_index and (news or asks):
+            has_advanced = lacks_commit and not self._defers_commit
+            needs_probe = progress.state is ProgressState.PROBE and not progress.awaiting
+            if progress.next > last_index and (has_advanced or needs_probe):
                 self._send(member, progress, empty=True)
 
-    def hold_commit(self) -> None:
-        """Send the commit index only with entries and heartbeats, until `tell_commit`."""
-        self._holds_commit = True
+    def defer_commit_broadcast(self) -> None:
+        """Send the commit index only with entries and heartbeats, until `broadcast_commit`."""
+        self._defers_commit = True
 
-    def tell_commit(self) -> None:
+    def broadcast_commit(self) -> None:
         """Send any deferred commit index and stop deferring."""
-        if self._holds_commit:
-            self._holds_commit = False
+        if self._defers_commit:
+            self._defers_commit = False
             self._to_send = bool(self.followers)
 
     def _send(self, member: NodeId, progress: Progress, *, empty: bool = False) -> None:
@@ -255,18 +255,18 @@ class Leader:
         log = self._log
         previous = Index(progress.next - 1)
         # Read from disk only for a responsive follower whose match index is known.
-        empty = empty or (progress.state is ProgressState.PROBE and progress.next < log.held_from)
+        empty = empty or (progress.state is ProgressState.PROBE and progress.next < log.first_cached_index)
         try:
             term = log.term(previous)
             entries = [] if empty else log.entries(progress.next, self._config.max_append_bytes)
         except CompactedError:
             progress.wait_for_snapshot()
-            self.wanting_snapshot.append(member)
+            self.snapshot_requests.append(member)
             return
         self.out.append(
             Append(
                 self._config.id, member, self.term, previous, term, entries, log.applying, self._rounds.newest,
-                self._given_up,
+                self._aborted_transfers,
             )
         )  # fmt: skip
         progress.commit_sent = log.applying
@@ -286,7 +286,7 @@ class Leader:
             self.out.append(
                 Heartbeat(
                     self._config.id, member, self.term, commit, self._rounds.newest, self._log.committed,
-                    self._given_up, self._log.known_term(commit),
+                    self._aborted_transfers, self._log.known_term(commit),
                 )
             )  # fmt: skip
         self._count_rounds()
@@ -299,9 +299,9 @@ class Leader:
         if self.transferee != NO_NODE:
             self._transfer_ticks += 1
             if self._transfer_ticks >= self._config.election_ticks:
-                self._give_up_transfer()
-            elif self._transfer_ticks == self._patient_ticks:
-                self._hand_over()
+                self._abort_transfer()
+            elif self._transfer_ticks == self._drain_ticks:
+                self._maybe_send_timeout_now()
         if self._ticks >= self._config.heartbeat_ticks:
             self._ticks = 0
             self.heartbeat(now_ms)
@@ -318,7 +318,7 @@ class Leader:
         self._ticks += ticks
         self._quorum_ticks += ticks
 
-    def ticks_to_due(self) -> int:
+    def ticks_to_deadline(self) -> int:
         """Return the ticks until `tick` must next be called, assuming no other input."""
         if not self.is_idle():
             return 1
@@ -326,25 +326,27 @@ class Leader:
         if not self.followers:
             return max(1, config.election_ticks - self._ticks)
         # Members may have different settings, so use the strictest reported.
-        told = [each for each in self.followers.values() if each.promise_ms != NOT_TOLD]
-        promise_ms = min([config.promise_ms, *[each.promise_ms for each in told]])
-        drift_ms = max([config.drift_ms, *[each.drift_ms for each in told]])
+        reported = [each for each in self.followers.values() if each.promise_ms != NOT_REPORTED]
+        promise_ms = min([config.promise_ms, *[each.promise_ms for each in reported]])
+        drift_ms = max([config.drift_ms, *[each.drift_ms for each in reported]])
         return max(1, config.idle_heartbeat_ticks(promise_ms, drift_ms) - self._ticks)
 
-    def may_rest(self, absent: Collection[NodeId] = ()) -> bool:
+    def can_quiesce(self, absent: Collection[NodeId] = ()) -> bool:
         """Whether the group can quiesce: it is idle and all members were recently active. `absent` members are ignored
         if the others form a majority."""
-        are_heard = all(
+        all_active = all(
             member in absent or (each.active and each.round >= self._waking_round)
             for member, each in self.followers.items()
         )
-        return are_heard and self.is_idle(absent) and self.can_do_without(absent)
+        return all_active and self.is_idle(absent) and self.has_quorum_without(absent)
 
-    def can_do_without(self, absent: Collection[NodeId]) -> bool:
+    def has_quorum_without(self, absent: Collection[NodeId]) -> bool:
         """Whether a majority remains without the `absent` and amnesiac members."""
         if not absent:
             return True
-        return bool(quorum.reached(self._conf, lambda member: member not in absent and member not in self._distrusted))
+        return bool(
+            quorum.reached(self._conf, lambda member: member not in absent and member not in self._amnesiac_peers)
+        )
 
     def is_idle(self, absent: Collection[NodeId] = ()) -> bool:
         """Whether nothing is pending and all members except `absent` have the full log and commit index."""
@@ -362,10 +364,10 @@ class Leader:
             )
         )
 
-    def rest(self) -> None:
+    def quiesce(self) -> None:
         """Tell followers that the group is quiescing. A follower that quiesces does not reply."""
         self.heartbeat(-1)
-        self.out = [structs.replace(each, rests=True) if type(each) is Heartbeat else each for each in self.out]
+        self.out = [structs.replace(each, is_quiesced=True) if type(each) is Heartbeat else each for each in self.out]
 
     def is_late(self, message: HeartbeatReply) -> bool:
         """Whether `message` replies to a round older than the latest."""
@@ -381,7 +383,7 @@ class Leader:
         """Whether a majority has yet to acknowledge the round that woke the group."""
         return quorum.reached(self._conf, self._answered_round) < self._waking_round
 
-    def hear_pulse(self, member: NodeId) -> None:
+    def on_keepalive(self, member: NodeId) -> None:
         """Record a follower's keepalive. It counts for CheckQuorum but acknowledges no round."""
         if member in self.followers:
             self.followers[member].active = True
@@ -395,7 +397,7 @@ class Leader:
         if member == self._config.id:
             return 1
         progress = self.followers[member]
-        return int(progress.active and (member not in self._distrusted or progress.match < self.first_index))
+        return int(progress.active and (member not in self._amnesiac_peers or progress.match < self.first_index))
 
     # Replies.
 
@@ -405,15 +407,15 @@ class Leader:
         if progress is None:
             return
         if message.rejected:
-            if message.is_outside:
+            if message.is_non_member:
                 if progress.state is not ProgressState.SNAPSHOT:
                     progress.wait_for_snapshot()
-                    self.wanting_snapshot.append(message.sender)
+                    self.snapshot_requests.append(message.sender)
                 return
             if progress.snapshot is not None and progress.snapshot.index == message.index:
                 # The follower lost this snapshot: one from an earlier leader replaced it.
                 progress.wait_for_snapshot()
-                self.wanting_snapshot.append(message.sender)
+                self.snapshot_requests.append(message.sender)
                 return
             if message.is_committed:
                 self._check_has(message.sender, message.hint_index, message.hint_term)
@@ -424,16 +426,16 @@ class Leader:
             if progress.on_rejected(message.index, hint):
                 self._to_send = True
             return
-        if message.index > progress.match and not self._compare(progress, message):
+        if message.index > progress.match and not self._verify_match(progress, message):
             return
         was_paused = progress.paused(self._config)
         if progress.on_accepted(message.index):
             self.commit()
-            self._hand_over()
+            self._maybe_send_timeout_now()
         if was_paused or progress.next <= self._log.last_index or progress.commit_sent < self._log.applying:
             self._to_send = True
 
-    def _compare(self, progress: Progress, message: AppendReply) -> bool:
+    def _verify_match(self, progress: Progress, message: AppendReply) -> bool:
         """Whether the follower's log matches this one up to the acknowledged entry. Raises DivergedError."""
         index, term = message.index, message.index_term
         if not term and index <= self._log.last_index:
@@ -446,7 +448,7 @@ class Leader:
         if index < self._log.first_index and (has_more or progress.state is not ProgressState.SNAPSHOT):
             # The next entry and its predecessor are compacted, and any snapshot already sent is too old.
             progress.wait_for_snapshot()
-            self.wanting_snapshot.append(message.sender)
+            self.snapshot_requests.append(message.sender)
         return False
 
     def _check_has(self, follower: NodeId, index: Index, term: Term) -> None:
@@ -487,7 +489,7 @@ class Leader:
             self.send_snapshot(sender, progress.snapshot)
         elif progress.state is ProgressState.SNAPSHOT:
             # Request it again: the snapshot the driver just delivered may have been for an earlier term.
-            self.wanting_snapshot.append(sender)
+            self.snapshot_requests.append(sender)
 
     def _on_reply(self, message: AppendReply | HeartbeatReply) -> Progress | None:
         progress = self.followers.get(message.sender)
@@ -498,7 +500,7 @@ class Leader:
                 progress.promise_ms, progress.drift_ms = message.promise_ms, message.drift_ms
                 began_ms = self._rounds.began_ms(message.round)
                 if began_ms >= 0 and (lease_ms := self._lease_ms(message)):
-                    progress.held_until_ms = max(progress.held_until_ms, began_ms + lease_ms)
+                    progress.promised_until_ms = max(progress.promised_until_ms, began_ms + lease_ms)
                 self._count_rounds()
         return progress
 
@@ -509,7 +511,7 @@ class Leader:
         versions report neither and are assumed to use the leader's settings.
         """
         promise_ms, drift_ms = self._config.promise_ms, self._config.drift_ms
-        if message.promise_ms != NOT_TOLD:
+        if message.promise_ms != NOT_REPORTED:
             promise_ms, drift_ms = min(promise_ms, message.promise_ms), max(drift_ms, message.drift_ms)
         return max(0, promise_ms - drift_ms)
 
@@ -527,13 +529,13 @@ class Leader:
     @property
     def lease_until_ms(self) -> int:
         """Lease expiry in monotonic ms; -1 without a lease."""
-        return -1 if self._handed_over or self._log.committed < self.first_index else self._rounds.lease_until_ms
+        return -1 if self._timeout_now_sent or self._log.committed < self.first_index else self._rounds.lease_until_ms
 
     def has_lease(self, now_ms: int) -> bool:
         """Whether no other leader can exist at `now_ms` and the commit index covers all acknowledged writes."""
         return now_ms < self.lease_until_ms
 
-    def was_answered_lately(self, now_ms: int) -> bool:
+    def has_recent_quorum(self, now_ms: int) -> bool:
         """Whether a majority acknowledged a round started within the last election timeout.
 
         This works even when the settings allow no lease, but guarantees nothing, so reads must not rely on it.
@@ -548,17 +550,17 @@ class Leader:
 
     def _count_rounds(self) -> None:
         self.reads += self._rounds.on_answered(quorum.reached(self._conf, self._answered_round))
-        self._rounds.hold_until(quorum.reached(self._conf, self._held_until_ms))
+        self._rounds.extend_lease(quorum.reached(self._conf, self._promised_until_ms))
 
     def _answered_round(self, member: NodeId) -> int:
         if member == self._config.id:
             return self._rounds.newest
-        return 0 if member in self._distrusted else self.followers[member].round
+        return 0 if member in self._amnesiac_peers else self.followers[member].round
 
-    def _held_until_ms(self, member: NodeId) -> int:
+    def _promised_until_ms(self, member: NodeId) -> int:
         if member == self._config.id:
             return self._own_until_ms
-        return -1 if member in self._distrusted else self.followers[member].held_until_ms
+        return -1 if member in self._amnesiac_peers else self.followers[member].promised_until_ms
 
     @property
     def uncommitted_bytes(self) -> int:
@@ -575,46 +577,48 @@ class Leader:
         """
         if to not in self.followers or not self._conf.is_voter(to):
             raise TransferError(f"node {to} is already the leader or is not a voter")
-        if to in self._distrusted:
+        if to in self._amnesiac_peers:
             raise TransferError(f"node {to} lost acknowledged entries and has not caught up yet")
         if self.transferee != NO_NODE:
             raise TransferError(f"leadership is already being transferred to node {self.transferee}")
         self.transferee = to
         self._transfer_ticks = 0
-        self._hand_over()
+        self._maybe_send_timeout_now()
 
     @property
-    def _patient_ticks(self) -> int:
+    def _drain_ticks(self) -> int:
         return self._config.election_ticks // 2
 
-    def _hand_over(self) -> None:
+    def _maybe_send_timeout_now(self) -> None:
         log = self._log
         if self.transferee == NO_NODE or self.followers[self.transferee].match != log.last_index:
             return
-        if self._transfer_ticks >= self._patient_ticks or log.stable == log.applying == log.last_index:
-            self._handed_over = True
-            self.out.append(TimeoutNow(self._config.id, self.transferee, self.term, self._given_up))
+        if self._transfer_ticks >= self._drain_ticks or log.stable == log.applying == log.last_index:
+            self._timeout_now_sent = True
+            self.out.append(TimeoutNow(self._config.id, self.transferee, self.term, self._aborted_transfers))
 
-    def _give_up_transfer(self) -> None:
+    def _abort_transfer(self) -> None:
         self.transferee = NO_NODE
-        if not self._handed_over:
+        if not self._timeout_now_sent:
             return
-        self._handed_over = False
-        self._given_up += 1
+        self._timeout_now_sent = False
+        self._aborted_transfers += 1
         self._revoke_leases()
 
     def _revoke_leases(self) -> None:
         self._rounds.revoke_leases()
         self._own_until_ms = -1
         for progress in self.followers.values():
-            progress.held_until_ms = -1
+            progress.promised_until_ms = -1
 
     def send_snapshot(self, to: NodeId, meta: SnapshotMeta) -> None:
         """Tell a follower to install the snapshot that the driver has delivered to it."""
         progress = self.followers.get(to)
         if progress is not None and progress.state is ProgressState.SNAPSHOT:
             progress.snapshot = meta
-            self.out.append(InstallSnapshot(self._config.id, to, self.term, meta, self._rounds.newest, self._given_up))
+            self.out.append(
+                InstallSnapshot(self._config.id, to, self.term, meta, self._rounds.newest, self._aborted_transfers)
+            )
 
     def on_lost(self, member: NodeId) -> None:
         """Probe a follower again after its connection broke or its snapshot transfer failed."""

@@ -24,10 +24,10 @@ class Gap(NamedTuple):
     """Term of the entry after the gap; 0 if there is none."""
 
 
-class Repair(Protocol):
+class CorruptionHandler(Protocol):
     """Callbacks through which a log store reports corruption to the node layer."""
 
-    def on_damaged(self, reason: str, gaps: Mapping[GroupId, Gap]) -> Mapping[GroupId, Position]:
+    def on_corruption(self, reason: str, gaps: Mapping[GroupId, Gap]) -> Mapping[GroupId, Position]:
         """The store switched to a temporary copy with `gaps`, which a restart would not use.
 
         Return the position to compact each log to. The remaining gaps are unreadable until they are dropped.
@@ -49,7 +49,7 @@ class LogStorage(Protocol):
     def last_index(self) -> Index:
         """Return the last entry's index, or the compaction index if the log is empty."""
 
-    def held_from(self) -> Index:
+    def first_cached_index(self) -> Index:
         """Return the first cached index. `entries` reads the disk only for earlier ones."""
 
     def term(self, index: Index) -> Term:
@@ -72,7 +72,7 @@ class Log:
         self.epoch = 0
         """Incremented whenever entries are replaced, to recognize the completion of an outdated write."""
         self._unstable: list[Entry] = []
-        self._handed_out = self.stable
+        self._persisting = self.stable
         self._restored: SnapshotMeta | None = None
         """A snapshot that the storage may not have yet."""
 
@@ -134,9 +134,9 @@ class Log:
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     @property
-    def held_from(self) -> Index:
+    def first_cached_index(self) -> Index:
         """Index of the first entry cached in memory."""
-        return self._storage.held_from()
+        return self._storage.first_cached_index()
 
     def entries(self, low: Index, max_bytes: int) -> list[Entry]:
         """Entries from `low` to the end, durable or not, at least one, about `max_bytes` at most."""
@@ -167,21 +167,21 @@ class Log:
         Return None if the preceding entry does not match, or is compacted and no other entry can be compared. Raises
         DivergedError if a committed entry conflicts.
         """
-        let_go = self.first_index - 1 - prev_index
-        if 0 < let_go <= len(entries):
+        compacted = self.first_index - 1 - prev_index
+        if 0 < compacted <= len(entries):
             # Only the last compacted entry can be compared, but a match there implies that the prefix matches.
-            prev_index, prev_term = entries[let_go - 1].index, entries[let_go - 1].term
-            entries = entries[let_go:]
+            prev_index, prev_term = entries[compacted - 1].index, entries[compacted - 1].term
+            entries = entries[compacted:]
         if not self.matches(prev_index, prev_term):
             return None
-        for place, entry in enumerate(entries):
+        for offset, entry in enumerate(entries):
             if self.matches(entry.index, entry.term):
                 continue
             if entry.index <= self.last_index:
                 if entry.index <= self.committed:
                     raise DivergedError(f"committed entry {entry.index} conflicts with the leader's log")
                 self._truncate(entry.index)
-            self._unstable += entries[place:]
+            self._unstable += entries[offset:]
             return entry.index
         return Index(prev_index + len(entries) + 1)
 
@@ -189,7 +189,7 @@ class Log:
         """Discard the entries from `index` on."""
         self._unstable = [entry for entry in self._unstable if entry.index < index]
         self.stable = Index(min(self.stable, index - 1))
-        self._handed_out = Index(min(self._handed_out, index - 1))
+        self._persisting = Index(min(self._persisting, index - 1))
         self.epoch += 1
 
     def drop_entries(self, first: Index) -> Index:
@@ -219,16 +219,16 @@ class Log:
         self._unstable.clear()
         self._restored = meta
         self.epoch += 1
-        self.stable = self._handed_out = self.committed = self.applying = meta.index
+        self.stable = self._persisting = self.committed = self.applying = meta.index
 
     # Output.
 
     def take_unstable(self) -> list[Entry]:
         """Return the unstable entries not yet included in a Ready."""
-        if not self._unstable or self._handed_out >= self._unstable[-1].index:
+        if not self._unstable or self._persisting >= self._unstable[-1].index:
             return []
-        fresh = [entry for entry in self._unstable if entry.index > self._handed_out]
-        self._handed_out = fresh[-1].index
+        fresh = [entry for entry in self._unstable if entry.index > self._persisting]
+        self._persisting = fresh[-1].index
         return fresh
 
     def stable_to(self, index: Index, epoch: int | None = None) -> None:
@@ -258,7 +258,7 @@ class Log:
 
     def has_unstable(self) -> bool:
         """Whether `take_unstable` would return anything."""
-        return bool(self._unstable) and self._handed_out < self._unstable[-1].index
+        return bool(self._unstable) and self._persisting < self._unstable[-1].index
 
     def has_output(self) -> bool:
         """Whether `take_unstable` or `take_committed` would return anything."""

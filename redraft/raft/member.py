@@ -17,7 +17,7 @@ A driver must not replay ticks missed during a stall, or followers would time ou
 unread. Idle ticks may be counted in bulk before the next message (`skip_ticks`). Lease checks take monotonic
 milliseconds, and the driver must read its clock *after* reading the requests concerned.
 
-An idle leader may quiesce the group (`rest`). Followers with the full log then stop replying and need no ticks. This
+An idle leader may quiesce the group (`quiesce`). Followers with the full log then stop replying and need no ticks. This
 does not affect safety: a quiesced leader has no lease and confirms its leadership on the next request, and a quiesced
 follower votes normally. The driver calls `wake` before passing any input, when the leader's node goes silent, and when
 a member that was absent at quiescence returns.
@@ -35,15 +35,15 @@ from random import Random
 
 from redraft.ids import NO_NODE, Index, NodeId, Term
 from redraft.raft import quorum
-from redraft.raft.amnesia import Forgetting
+from redraft.raft.amnesia import AmnesiaState
 from redraft.raft.config import RaftConfig
 from redraft.raft.errors import DivergedError, NotLeaderError, TransferInProgressError, UnreadableError
-from redraft.raft.follower import Following
+from redraft.raft.follower import Follower
 from redraft.raft.leader import Leader
 from redraft.raft.log import Log, LogStorage
 from redraft.raft.membership import LEAVE_JOINT, ConfChange, Configurations
 from redraft.raft.messages import (
-    NO_HANDOVER,
+    NO_TRANSFER,
     AnyMessage,
     Append,
     AppendReply,
@@ -60,14 +60,14 @@ from redraft.raft.messages import (
     Vote,
     VoteReply,
 )
-from redraft.raft.promise import Promise
+from redraft.raft.promise import VotePromise
 from redraft.raft.quorum import VoteResult
 from redraft.raft.ready import Ready
 from redraft.raft.status import Role, Status
 
-FIRST_TICKS, OTHERS_TICKS = 2, 4
-"""The designated successor campaigns `FIRST_TICKS` after the vote promises to a failed leader expire. The other members
-add `OTHERS_TICKS` to their usual timeout."""
+SUCCESSOR_DELAY_TICKS, NON_SUCCESSOR_DELAY_TICKS = 2, 4
+"""The designated successor campaigns `SUCCESSOR_DELAY_TICKS` after the vote promises to a failed leader expire. The other members
+add `NON_SUCCESSOR_DELAY_TICKS` to their usual timeout."""
 _NEVER = 1 << 30
 """A tick count that exceeds every timeout."""
 _SCAN_BYTES = 1 << 20
@@ -94,7 +94,7 @@ class RaftNode:
             conf = first_conf
         self._config = config
         self._storage = storage
-        self._itself = (config.id,)
+        self._only_self = (config.id,)
         alone = ConfState(voters=(config.id,))
         self.first_conf = first_conf if first_conf.members() or first_conf.is_unknown else alone
         """The log's initial configuration at construction: the bootstrap one, or that of an installed snapshot."""
@@ -105,15 +105,15 @@ class RaftNode:
         self.leader_id = NO_NODE
         self.leader: Leader | None = None
         """Leader state; None in any other role."""
-        self.hesitates = False
+        self.delays_campaign = False
         """Whether this member delays its campaign to let all others go first."""
         self.successor = NO_NODE
         """The member that campaigns first if the leader fails, computed locally by each member. With NO_NODE the
         randomized timeouts decide."""
         self._log = Log(storage, hard_state.commit, applied)
         self._confs = Configurations(applied, conf if conf.members() or conf.is_unknown else alone)
-        self._forgetting = Forgetting()
-        self._following = Following(config, self._log, self._confs, self._forgetting)
+        self._amnesia = AmnesiaState()
+        self._follower = Follower(config, self._log, self._confs, self._amnesia)
         self._read_confs()
         self._persisted = HardState(self.term, self._vote, self._log.committed, hard_state.promise_ms)
         self._applied = applied
@@ -121,28 +121,28 @@ class RaftNode:
         self._timeout_ticks = 0
         may_have_promised = hard_state.term > 0 and not self.is_alone
         ticks = max(config.election_ticks, config.ticks_of(hard_state.promise_ms)) if may_have_promised else 0
-        self._promise = Promise(hard_state.promise_ms, ticks)
+        self._promise = VotePromise(hard_state.promise_ms, ticks)
         self._votes: dict[NodeId, bool] = {}
-        self._put_off: Vote | None = None
+        self._deferred_vote: Vote | None = None
         """The last vote request ignored in favor of the current leader since this member woke."""
         self._messages: list[AnyMessage] = []
-        self.had = Position()
+        self.position_at_removal = Position()
         """This member's last log position when it was removed from the group. Peers unaware of the removal still rely
         on that log, as may this member if it rejoins with an old snapshot's configuration."""
-        self.is_told_out = False
+        self.is_reported_non_member = False
         """Whether a leader reported this node as a non-member and none has replicated to it since."""
-        self.rests = False
+        self.is_quiesced = False
         """Whether this member is quiesced and needs no ticks."""
-        self.on_asked: Callable[[], None] = lambda: None
+        self.on_wake_needed: Callable[[], None] = lambda: None
         """Called when a quiesced leader gets a request, so that the driver wakes it."""
-        self._draw_timeout()
+        self._reset_timeout()
 
     def _read_confs(self) -> None:
         """Load the membership changes from the unapplied entries."""
         index = Index(self._log.applying + 1)
         while index <= self._log.last_index:
             entries = self._log.entries(index, _SCAN_BYTES)
-            self._following.follow_confs(entries)
+            self._follower.apply_conf_changes(entries)
             index = Index(entries[-1].index + 1)
 
     # Inspection.
@@ -185,11 +185,11 @@ class RaftNode:
         last = Index(min(first - 1, self._log.committed))
         return Position(self._log.known_term(last), last)
 
-    def promised(self) -> Position:
+    def watermark(self) -> Position:
         """Return this member's watermark: its durable term and the last index acknowledged in that term."""
         if self._persisted.term != self.term:
             return Position(self._persisted.term)
-        matched = self._log.last_index if self.leader is not None else self._following.matched
+        matched = self._log.last_index if self.leader is not None else self._follower.matched
         return Position(self.term, min(matched, self._log.durable))
 
     def log_end(self) -> Position:
@@ -201,7 +201,7 @@ class RaftNode:
 
         `leader_id` is not enough, because a member that cannot campaign never clears it.
         """
-        return self.leader_id != NO_NODE and (self.leader is not None or self.rests or self._promise.ticks > 0)
+        return self.leader_id != NO_NODE and (self.leader is not None or self.is_quiesced or self._promise.ticks > 0)
 
     def unapplied(self) -> list[Entry]:
         """The entries of the log that are not applied yet, committed or not."""
@@ -218,7 +218,7 @@ class RaftNode:
 
     def tick(self, now_ms: int) -> None:
         """Advance the logical clock by one tick at monotonic time `now_ms`."""
-        if self.rests:
+        if self.is_quiesced:
             self.skip_ticks(1)  # no heartbeat: a late reply would wake the group
             return
         if self.leader is not None:
@@ -230,64 +230,68 @@ class RaftNode:
         self.skip_ticks(1)
         waits_for_disk = self.role is Role.CANDIDATE and self._must_persist_vote()
         # A vote promise made under a longer election timeout can outlast the current timeout.
-        if self._elapsed_ticks >= self._patience_ticks() and not waits_for_disk and not self._promise.ticks:
+        if self._elapsed_ticks >= self._campaign_ticks() and not waits_for_disk and not self._promise.ticks:
             self.campaign()
 
     def skip_ticks(self, ticks: int) -> None:
-        """Account for idle ticks for which `tick` was not called (see `ticks_to_due`)."""
+        """Account for idle ticks for which `tick` was not called (see `ticks_to_deadline`)."""
         if self.leader is not None:
             self.leader.skip_ticks(ticks)
         else:
             self._elapsed_ticks += ticks
             self._promise.tick(ticks)
 
-    def ticks_to_due(self) -> int:
+    def ticks_to_deadline(self) -> int:
         """Return the ticks until `tick` must next be called, assuming no other input.
 
         This is 1 unless the group is idle with a known leader. Only `tick` sends heartbeats; `skip_ticks` does not.
         """
-        if (self.rests or self.conf.is_unknown) and not self.has_ready():
+        if (self.is_quiesced or self.conf.is_unknown) and not self.has_ready():
             return _NEVER
-        if self.forgetful or self.waits_for_forgetful() or self.conf.outgoing or self.has_ready():
+        if self.amnesiac or self.has_amnesiac_peer() or self.conf.outgoing or self.has_ready():
             return 1
         if self.leader is not None:
-            return self.leader.ticks_to_due()
-        return 1 if self.leader_id == NO_NODE else max(1, self._patience_ticks() - self._elapsed_ticks)
+            return self.leader.ticks_to_deadline()
+        return 1 if self.leader_id == NO_NODE else max(1, self._campaign_ticks() - self._elapsed_ticks)
 
-    def _patience_ticks(self) -> int:
+    def _campaign_ticks(self) -> int:
         """Return the ticks without a leader after which this member campaigns."""
         # Without pre-vote every candidate, even one that cannot win, restarts the election timers of the others.
-        hesitates = self.hesitates and self._config.pre_vote
-        patience_ticks = self._timeout_ticks
+        delays_campaign = self.delays_campaign and self._config.pre_vote
+        campaign_ticks = self._timeout_ticks
         if self.successor != NO_NODE:
             is_first = self.successor == self._config.id
-            patience_ticks = self._config.election_ticks + FIRST_TICKS if is_first else patience_ticks + OTHERS_TICKS
-        return patience_ticks + (self._config.election_ticks if hesitates else 0)
+            campaign_ticks = (
+                self._config.election_ticks + SUCCESSOR_DELAY_TICKS
+                if is_first
+                else campaign_ticks + NON_SUCCESSOR_DELAY_TICKS
+            )
+        return campaign_ticks + (self._config.election_ticks if delays_campaign else 0)
 
-    def may_rest(self, absent: Collection[NodeId] = ()) -> bool:
+    def can_quiesce(self, absent: Collection[NodeId] = ()) -> bool:
         """Whether this member leads an idle group that has a majority without the `absent` members. The driver must
         wake it when one of those returns."""
         log, leader = self._log, self.leader
-        is_done = leader is not None and leader.may_rest(absent) and not (self.has_ready() or self.conf.outgoing)
-        return is_done and self._applied == log.stable == log.last_index and not self.waits_for_forgetful()
+        is_done = leader is not None and leader.can_quiesce(absent) and not (self.has_ready() or self.conf.outgoing)
+        return is_done and self._applied == log.stable == log.last_index and not self.has_amnesiac_peer()
 
-    def rest(self) -> None:
+    def quiesce(self) -> None:
         """Quiesce the group. This member must be the leader."""
-        self._leading().rest()
-        self.rests = True
+        self._require_leader().quiesce()
+        self.is_quiesced = True
 
-    def _rest_with_leader(self, message: Heartbeat) -> bool:
+    def _try_quiesce(self, message: Heartbeat) -> bool:
         """Quiesce if this follower is fully caught up, and return whether it did."""
         log = self._log
-        has_all = message.whole_commit == log.committed == log.stable == log.last_index
-        self.rests = has_all and not (self.forgetful or self._must_persist_vote())
-        return self.rests
+        has_all = message.leader_commit == log.committed == log.stable == log.last_index
+        self.is_quiesced = has_all and not (self.amnesiac or self._must_persist_vote())
+        return self.is_quiesced
 
     def must_wake(self) -> bool:
         """Whether this member is quiesced but has since lost its leader or learned of an amnesiac member."""
-        return self.rests and (self.leader_id == NO_NODE or self.forgetful or self.waits_for_forgetful())
+        return self.is_quiesced and (self.leader_id == NO_NODE or self.amnesiac or self.has_amnesiac_peer())
 
-    def has_heard(self, message: AnyMessage) -> bool:
+    def is_late_heartbeat_reply(self, message: AnyMessage) -> bool:
         """Whether `message` is a late heartbeat reply that need not wake a quiesced leader."""
         return self.leader is not None and isinstance(message, HeartbeatReply) and self.leader.is_late(message)
 
@@ -297,9 +301,9 @@ class RaftNode:
         A follower notifies its leader, which may just be slow. It keeps refusing other candidates unless
         `silent_ticks`, the length of the leader's silence, is nonzero.
         """
-        if not self.rests:
+        if not self.is_quiesced:
             return
-        self.rests = False
+        self.is_quiesced = False
         self._promise.tick(ticks)
         if self.leader is not None:
             self.leader.wake(now_ms)
@@ -307,43 +311,48 @@ class RaftNode:
         self._elapsed_ticks = silent_ticks
         if self.leader_id != NO_NODE:
             if not silent_ticks:
-                self._promise.held_ticks, self._put_off = self._config.election_ticks, None
-            self._answer(HeartbeatReply(self._config.id, self.leader_id, self.term, 0))
+                self._promise.wake_grace_ticks, self._deferred_vote = self._config.election_ticks, None
+            self._reply(HeartbeatReply(self._config.id, self.leader_id, self.term, 0))
 
-    def miss_leader(self, silent_ticks: int) -> None:
+    def on_leader_silent(self, silent_ticks: int) -> None:
         """Report that the leader's node has been silent for `silent_ticks`. A woken follower stops waiting for the
         leader and handles any deferred vote request."""
-        if self._promise.held_ticks:
-            self._promise.held_ticks = 0
+        if self._promise.wake_grace_ticks:
+            self._promise.wake_grace_ticks = 0
             self._elapsed_ticks = max(self._elapsed_ticks, silent_ticks)
-            if self._put_off is not None:
-                self.step(self._put_off)
+            if self._deferred_vote is not None:
+                self.step(self._deferred_vote)
 
     def reconfigure(self, config: RaftConfig) -> None:
         """Switch to new timeouts. Existing vote promises still hold."""
         before, self._config = self._config, config
-        self._following.config = config
+        self._follower.config = config
         if before.tick_ms and config.tick_ms:
             self._promise.reconfigure(before, config)
-        self._draw_timeout()
+        self._reset_timeout()
         if self.leader is not None:
             self.leader.reconfigure(config)
 
-    def begin_anew(self) -> None:
+    def reset(self) -> None:
         """Restart with an empty log after removal from the group. The term, vote, vote promise and amnesiac state carry
         over."""
-        on_asked, had, forgetting, leader_id = self.on_asked, self.had, self._forgetting, self.leader_id
+        on_wake_needed, position_at_removal, amnesia, leader_id = (
+            self.on_wake_needed,
+            self.position_at_removal,
+            self._amnesia,
+            self.leader_id,
+        )
         RaftNode.__init__(self, self._config, self._storage, Index(0), None, self._random)
-        self.on_asked, self.had, self.leader_id = on_asked, had, leader_id
-        self._forgetting.distrusted.update(forgetting.distrusted)
-        if forgetting.forgetful:
-            self.forget()
+        self.on_wake_needed, self.position_at_removal, self.leader_id = on_wake_needed, position_at_removal, leader_id
+        self._amnesia.amnesiac_peers.update(amnesia.amnesiac_peers)
+        if amnesia.amnesiac:
+            self.mark_amnesiac()
 
-    def knows_from_outside(self, leader: NodeId, term: Term) -> bool:
+    def has_leader_hint(self, leader: NodeId, term: Term) -> bool:
         """Whether this member is outside the group, and already knows that `leader` leads it in `term`."""
         return self.conf.is_unknown and (self.leader_id, self.term) == (leader, term)
 
-    def hear_of_leader(self, leader: NodeId, term: Term, *, is_replica: bool = False) -> None:
+    def on_leader_hint(self, leader: NodeId, term: Term, *, is_replica: bool = False) -> None:
         """Record the leader of a group this node is not a member of, so that requests can be forwarded to it.
 
         A member that campaigned before learning of its removal may be in a higher term than the group. It then sends
@@ -357,22 +366,22 @@ class RaftNode:
         if term < self.term:
             if self.leader_id == NO_NODE or (is_replica and self.conf.is_unknown):
                 self._elapsed_ticks = 0
-                self._tell_term(leader)
+                self._send_term(leader)
         elif self.leader is None:
             if term > self.term:
                 self._become_follower(term, NO_NODE)
-            self._hear_leader(leader, given_up=0)
-            self.is_told_out = True
+            self._on_leader_contact(leader, aborted_transfers=0)
+            self.is_reported_non_member = True
 
-    def hear_pulse(self, member: NodeId, term: Term, leader: NodeId) -> None:
+    def on_keepalive(self, member: NodeId, term: Term, leader: NodeId) -> None:
         """Handle an out-of-band keepalive from `member`, which regards `leader` (possibly itself) as leading `term`."""
         if term != self.term:
             return
         if self.leader is not None:
             if leader == self._config.id:
-                self.leader.hear_pulse(member)
+                self.leader.on_keepalive(member)
         elif leader == member:
-            self._hear_leader(leader, given_up=0)
+            self._on_leader_contact(leader, aborted_transfers=0)
 
     def campaign(self) -> None:
         """Start an election (paper, section 5.2) if this member is eligible."""
@@ -381,28 +390,28 @@ class RaftNode:
     def propose(self, data: bytes, kind: EntryKind = EntryKind.NORMAL) -> Index:
         """Append an entry and return its index. Raises NotLeaderError, EntryTooBigError, UncommittedFullError,
         TransferInProgressError."""
-        return self._leading().propose(data, kind)
+        return self._require_leader().propose(data, kind)
 
     def change_members(self, change: ConfChange) -> Index:
         """Append a membership change and return its index. Raises NotLeaderError, InvalidChangeError,
         ChangeInProgressError, NotCaughtUpError."""
-        return self._leading().propose_change(change)
+        return self._require_leader().propose_change(change)
 
     def read_index(self, contexts: Iterable[int], now_ms: int) -> None:
         """Request a read index for reads received before `now_ms`. It appears in `Ready.reads` unless leadership is
         lost. Raises NotLeaderError."""
-        self._leading().read_index(contexts, now_ms)
+        self._require_leader().read_index(contexts, now_ms)
 
-    def hold_commit(self) -> None:
-        """Piggyback the commit index on entries and heartbeats until `tell_commit`. Call this when more proposals are
+    def defer_commit_broadcast(self) -> None:
+        """Piggyback the commit index on entries and heartbeats until `broadcast_commit`. Call this when more proposals are
         imminent; it halves a busy group's messages."""
         if self.leader is not None:
-            self.leader.hold_commit()
+            self.leader.defer_commit_broadcast()
 
-    def tell_commit(self) -> None:
+    def broadcast_commit(self) -> None:
         """Resume sending the commit index as soon as it advances."""
         if self.leader is not None:
-            self.leader.tell_commit()
+            self.leader.broadcast_commit()
 
     @property
     def lease_until_ms(self) -> int:
@@ -418,7 +427,7 @@ class RaftNode:
     def is_alone(self) -> bool:
         """Whether this member is the only voter."""
         conf = self._confs.current
-        return conf.voters == self._itself and not conf.outgoing
+        return conf.voters == self._only_self and not conf.outgoing
 
     @property
     def id(self) -> NodeId:
@@ -431,9 +440,9 @@ class RaftNode:
         return self._config
 
     @property
-    def installs(self) -> bool:
+    def has_pending_snapshot(self) -> bool:
         """Whether an accepted snapshot is waiting for the next Ready."""
-        return self._following.snapshot is not None
+        return self._follower.snapshot is not None
 
     def has_lease(self, now_ms: int) -> bool:
         """Whether reads received before `now_ms` may be served locally once the committed entries are applied."""
@@ -441,51 +450,51 @@ class RaftNode:
 
     def transfer_leader(self, to: NodeId) -> None:
         """Start a leadership transfer. Raises NotLeaderError, TransferError."""
-        self._leading().transfer(to)
+        self._require_leader().transfer(to)
 
     def send_snapshot(self, to: NodeId, meta: SnapshotMeta) -> None:
-        """Tell a follower from `wanting_snapshot` to install the snapshot that the driver has delivered."""
+        """Tell a follower from `snapshot_requests` to install the snapshot that the driver has delivered."""
         if self.leader is not None:
             self.leader.send_snapshot(to, meta)
 
-    def lacks_snapshot(self, message: InstallSnapshot) -> None:
+    def reject_snapshot(self, message: InstallSnapshot) -> None:
         """Reject an InstallSnapshot whose files are gone. The reply makes no vote promise."""
         if message.term == self.term:
             index = message.meta.index
-            self._answer(AppendReply(self._config.id, message.sender, self.term, index, round=0, rejected=True))
+            self._reply(AppendReply(self._config.id, message.sender, self.term, index, round=0, rejected=True))
 
     # Lost state (`raft.amnesia`).
 
     @property
-    def forgetful(self) -> bool:
+    def amnesiac(self) -> bool:
         """Whether this member lost Raft state and has not recovered yet."""
-        return self._forgetting.forgetful
+        return self._amnesia.amnesiac
 
     @property
-    def told_by_leader(self) -> Position:
+    def lost_watermark(self) -> Position:
         """A position this member acknowledged and then lost, if the leader reported one."""
-        return self._forgetting.known
+        return self._amnesia.lost_watermark
 
     @property
-    def has_recollected(self) -> bool:
+    def has_recovery_quorum(self) -> bool:
         """Whether this member may vote: it is not amnesiac, or its recovery quorum has reported."""
-        return not self.forgetful or self._forgetting.floor is not None
+        return not self.amnesiac or self._amnesia.min_log is not None
 
     @property
-    def distrusted(self) -> Collection[NodeId]:
+    def amnesiac_peers(self) -> Collection[NodeId]:
         """The peers known to be amnesiac."""
-        return self._forgetting.distrusted
+        return self._amnesia.amnesiac_peers
 
-    def waits_for_forgetful(self) -> bool:
+    def has_amnesiac_peer(self) -> bool:
         """Whether another member of the group is amnesiac."""
-        return any(map(self.conf.has, self.distrusted))
+        return any(map(self.conf.has, self.amnesiac_peers))
 
-    def forget(self) -> None:
+    def mark_amnesiac(self) -> None:
         """Mark this member as amnesiac and step down."""
-        if self.forgetful:
+        if self.amnesiac:
             return
-        self._forgetting.forgetful = True
-        self._promise.prolong(self._config.election_ticks)
+        self._amnesia.amnesiac = True
+        self._promise.extend(self._config.election_ticks)
         if self.role is not Role.FOLLOWER:
             self._become_follower(self.term, NO_NODE)
 
@@ -493,122 +502,128 @@ class RaftNode:
         """Step down and discard entries from `first`, a corrupt unapplied entry. Return the first discarded index
         (`Log.drop_entries`).
 
-        The driver must call `forget_again` before the next Ready, and truncate the stored log.
+        The driver must call `restart_recovery` before the next Ready, and truncate the stored log.
         """
         if self.role is not Role.FOLLOWER:
             self._become_follower(self.term, NO_NODE)
         first = self._log.drop_entries(first)
         self._confs.truncate(first)
-        self._following.matched = Index(min(self._following.matched, first - 1))
+        self._follower.matched = Index(min(self._follower.matched, first - 1))
         self._drop_acknowledgements()
         return first
 
     def _drop_acknowledgements(self) -> None:
         self._messages = [each for each in self._messages if not isinstance(each, AppendReply)]
 
-    def forget_again(self) -> None:
+    def restart_recovery(self) -> None:
         """Restart amnesia recovery: this member may have acknowledged more since its last recovery quorum."""
-        self._forgetting.become_whole()
-        self.forget()
+        self._amnesia.mark_recovered()
+        self.mark_amnesiac()
 
-    def hold_back(self, elections: int) -> None:
+    def suspend_elections(self, elections: int) -> None:
         """Refuse votes for `elections` election timeouts, and campaign only on an explicit `campaign` call."""
-        self._promise.prolong(elections * self._config.election_ticks)
+        self._promise.extend(elections * self._config.election_ticks)
 
-    def recollect(self, floor: Position, term: Term, *, may_stand: bool, skips_term: bool = False) -> None:
-        """Record the recovery quorum's highest `term` and best log position, `floor`. May be called again with updates.
+    def on_recovery_quorum(
+        self, min_log: Position, term: Term, *, can_campaign: bool, skips_term: bool = False
+    ) -> None:
+        """Record the recovery quorum's highest `term` and best log position, `min_log`. May be called again with updates.
 
         `skips_term` means that this member may have voted in the next term, for a new voter unknown to the quorum.
         """
-        assert self.forgetful
-        if not self.has_recollected:
+        assert self.amnesiac
+        if not self.has_recovery_quorum:
             if term > self.term:
                 self._become_follower(term, NO_NODE)
             if self._vote == NO_NODE:
                 self._vote = self._config.id  # use up this term's vote, which may have been cast before the loss
-            self._forgetting.skipped_term = Term(term + 1 if skips_term else 0)
-        self._forgetting.on_recollected(floor, may_stand=may_stand)
-        self._following.look_whether_whole()
+            self._amnesia.skipped_term = Term(term + 1 if skips_term else 0)
+        self._amnesia.set_min_log(min_log, can_campaign=can_campaign)
+        self._follower.check_recovered()
 
-    def become_whole(self) -> None:
+    def mark_recovered(self) -> None:
         """Clear this member's amnesiac state."""
-        self._forgetting.become_whole()
+        self._amnesia.mark_recovered()
 
-    def look_whether_has_led(self) -> None:
+    def check_leader_recovered(self) -> None:
         """Complete an amnesiac leader's recovery once its first entry is committed and locally durable.
 
         This must happen before it votes again, because its minimum log does not cover the entries it committed.
         """
         leader = self.leader
-        if leader and self.has_recollected and self.commit_index >= leader.first_index <= self.promised().index:
-            self.become_whole()
+        if leader and self.has_recovery_quorum and self.commit_index >= leader.first_index <= self.watermark().index:
+            self.mark_recovered()
 
-    def promises(self) -> Mapping[NodeId, Position]:
+    def peer_watermarks(self) -> Mapping[NodeId, Position]:
         """Return the highest position each peer has acknowledged to this member."""
         if self.leader is not None:
-            self._keep_promises(self.leader)
-        return self._forgetting.promises
+            self._save_watermarks(self.leader)
+        return self._amnesia.peer_watermarks
 
-    def distrust(self, member: NodeId, *, knows_it: bool) -> None:
-        """Mark a peer as amnesiac. `knows_it` says whether the peer is aware of its loss."""
-        if self.leader is not None and member not in self.distrusted:
-            self._keep_promises(self.leader)
-            self.leader.begin_anew(member)
-        self._forgetting.distrusted[member] = knows_it
-        if not knows_it:
+    def mark_peer_amnesiac(self, member: NodeId, *, is_aware: bool) -> None:
+        """Mark a peer as amnesiac. `is_aware` says whether the peer is aware of its loss."""
+        if self.leader is not None and member not in self.amnesiac_peers:
+            self._save_watermarks(self.leader)
+            self.leader.reset_progress(member)
+        self._amnesia.amnesiac_peers[member] = is_aware
+        if not is_aware:
             self._votes.pop(member, None)
 
-    def on_new_life(self, member: NodeId) -> None:
+    def on_peer_restart(self, member: NodeId) -> None:
         """Handle a peer's restart. The leader probes an amnesiac peer again, because it is not checked for further loss
         and may not know how far it had caught up."""
-        if self.leader is not None and member in self.distrusted:
-            self.leader.begin_anew(member)
+        if self.leader is not None and member in self.amnesiac_peers:
+            self.leader.reset_progress(member)
 
-    def trust(self, member: NodeId) -> None:
+    def mark_peer_recovered(self, member: NodeId) -> None:
         """Mark a peer as recovered."""
-        if member in self.distrusted:
-            self._forgetting.trust(member)
+        if member in self.amnesiac_peers:
+            self._amnesia.mark_peer_recovered(member)
             if self.leader is not None:
-                self.leader.begin_anew(member)
+                self.leader.reset_progress(member)
 
-    def release(self, member: NodeId) -> None:
+    def drop_peer_watermark(self, member: NodeId) -> None:
         """Discard the watermark of a removed peer that deleted its data. An amnesiac mark stays, in case it rejoins."""
-        self._forgetting.promises.pop(member, None)
+        self._amnesia.peer_watermarks.pop(member, None)
 
-    def _keep_promises(self, leader: Leader) -> None:
+    def _save_watermarks(self, leader: Leader) -> None:
         for member, progress in leader.followers.items():
             if progress.match:
-                self._forgetting.on_promise(member, Position(leader.term, progress.match))
+                self._amnesia.raise_watermark(member, Position(leader.term, progress.match))
 
     def on_lost(self, member: NodeId) -> None:
         """Report that a member's connection broke or its snapshot transfer failed."""
         if self.leader is not None:
             self.leader.on_lost(member)
 
-    def _leading(self) -> Leader:
+    def _require_leader(self) -> Leader:
         if self.leader is None:
             raise NotLeaderError(self.leader_id)
-        if self.rests:
-            self.on_asked()
+        if self.is_quiesced:
+            self.on_wake_needed()
         return self.leader
 
     def step(self, message: AnyMessage) -> None:
         """Handle a message from a peer. Raises DivergedError."""
         if message.term > self.term:
             ahead = message.term - self.term
-            if isinstance(message, Vote) and message.handover >= 0 and self._promise.allows(message.handover, ahead):
+            if (
+                isinstance(message, Vote)
+                and message.transfer_id >= 0
+                and self._promise.allows(message.transfer_id, ahead)
+            ):
                 # The leader requested this election and gave up its lease.
                 self._promise.ticks = 0
-            elif isinstance(message, Vote) and self._holds_on_to_leader():
+            elif isinstance(message, Vote) and self._is_refusing_votes():
                 if message.sender == self.leader_id:
                     # The leader restarted and is campaigning. Its node's liveness no longer implies a live leader.
                     self.leader_id = NO_NODE
-                self._put_off = message
+                self._deferred_vote = message
                 return
             if not (isinstance(message, Vote | VoteReply) and message.pre and getattr(message, "granted", True)):
                 self._become_follower(message.term, NO_NODE)
         elif message.term < self.term:
-            self._answer_stale(message)
+            self._reply_to_stale(message)
             return
         match message:
             case Vote():
@@ -616,16 +631,16 @@ class RaftNode:
             case VoteReply():
                 self._on_vote_reply(message)
             case Append() | Heartbeat() | InstallSnapshot():
-                self.is_told_out = False
-                self._hear_leader(message.sender, message.given_up)
+                self.is_reported_non_member = False
+                self._on_leader_contact(message.sender, message.aborted_transfers)
                 if isinstance(message, Append):
-                    self._messages.append(self._following.on_append(message))
+                    self._messages.append(self._follower.on_append(message))
                 elif isinstance(message, Heartbeat):
                     self._on_heartbeat(message)
                 else:
-                    self._messages.append(self._following.on_snapshot(message))
-                    if self._following.snapshot is not None:
-                        self._applied = self._following.snapshot.index
+                    self._messages.append(self._follower.on_snapshot(message))
+                    if self._follower.snapshot is not None:
+                        self._applied = self._follower.snapshot.index
             case AppendReply():
                 if self.leader is not None:
                     self.leader.on_append_reply(message)
@@ -633,8 +648,8 @@ class RaftNode:
                 if self.leader is not None:
                     self.leader.on_heartbeat_reply(message)
             case TimeoutNow():
-                if self.leader is None and self._promise.allows(message.handover, 1):
-                    self._promise.called = message.handover
+                if self.leader is None and self._promise.allows(message.transfer_id, 1):
+                    self._promise.pending_transfer = message.transfer_id
 
     # Output.
 
@@ -645,8 +660,8 @@ class RaftNode:
             self._log.has_output()
             or (leader is not None and leader.has_output())
             or bool(self._messages)
-            or self._following.snapshot is not None
-            or self._promise.called != NO_HANDOVER
+            or self._follower.snapshot is not None
+            or self._promise.pending_transfer != NO_TRANSFER
             or self._must_persist()
         )
 
@@ -656,8 +671,8 @@ class RaftNode:
         With `entries_first`, a follower with entries to persist defers committed entries to the next Ready, because the
         leader is waiting for its acknowledgement.
         """
-        if self._promise.called != NO_HANDOVER:
-            self._campaign(pre=False, handover=self._promise.called)
+        if self._promise.pending_transfer != NO_TRANSFER:
+            self._campaign(pre=False, transfer_id=self._promise.pending_transfer)
         urgent: list[AnyMessage] = []
         reads = []
         wanting: list[NodeId] = []
@@ -666,11 +681,11 @@ class RaftNode:
         later = entries_first and leader is None and log.has_unstable()
         committed = [] if later else log.take_committed(self._config.max_committed_bytes_per_ready)
         if leader is not None:
-            leader.replicate(tells_commit=bool(committed))
+            leader.replicate(sends_commit=bool(committed))
             urgent, leader.out = leader.out, urgent
             reads, leader.reads = leader.reads, []
-            wanting, leader.wanting_snapshot = leader.wanting_snapshot, wanting
-        snapshot, self._following.snapshot = self._following.snapshot, None
+            wanting, leader.snapshot_requests = leader.snapshot_requests, wanting
+        snapshot, self._follower.snapshot = self._follower.snapshot, None
         messages, self._messages = self._messages, []
         entries = log.take_unstable()
         changes_vote = self._must_persist()
@@ -702,7 +717,7 @@ class RaftNode:
         if ready.entries:
             self._log.stable_to(ready.entries[-1].index, ready.log_epoch)
         if ready.must_sync:
-            self._following.look_whether_whole()
+            self._follower.check_recovered()
         if self.role is Role.CANDIDATE:
             self._count_votes()
         if self.leader is not None and ready.entries:
@@ -726,11 +741,11 @@ class RaftNode:
 
     # Elections.
 
-    def _holds_on_to_leader(self) -> bool:
+    def _is_refusing_votes(self) -> bool:
         """Whether this member must ignore vote requests because it leads or recently had a leader."""
-        return self.leader is not None or self._promise.ticks > 0 or self._promise.held_ticks > 0
+        return self.leader is not None or self._promise.ticks > 0 or self._promise.wake_grace_ticks > 0
 
-    def _draw_timeout(self) -> None:
+    def _reset_timeout(self) -> None:
         self._elapsed_ticks = 0
         self._timeout_ticks = self._config.election_ticks + self._random.randrange(self._config.election_ticks)
         if self.is_alone:
@@ -738,11 +753,11 @@ class RaftNode:
 
     def _become_follower(self, term: Term, leader: NodeId) -> None:
         if self.leader is not None:
-            self._keep_promises(self.leader)
-            self.look_whether_has_led()
+            self._save_watermarks(self.leader)
+            self.check_leader_recovered()
         if term > self.term:
             self.term = term
-            self._following.matched = Index(0)
+            self._follower.matched = Index(0)
             self._vote = NO_NODE
             self._promise.begin_term()
             # The next leader may truncate entries before they are durable, so do not acknowledge them to the old one.
@@ -750,15 +765,19 @@ class RaftNode:
         self.role = Role.FOLLOWER
         self.leader = None
         self.leader_id = leader
-        self._draw_timeout()
+        self._reset_timeout()
 
-    def _campaign(self, *, pre: bool, handover: int = NO_HANDOVER) -> None:
-        self._promise.called = NO_HANDOVER
+    def _campaign(self, *, pre: bool, transfer_id: int = NO_TRANSFER) -> None:
+        self._promise.pending_transfer = NO_TRANSFER
         if self.leader is not None:
             return
-        self._draw_timeout()
+        self._reset_timeout()
         end = Position(self._log.last_term, self._log.last_index)
-        if end < self.had or not self._confs.may_lead(self._config.id) or not self._forgetting.may_campaign(end):
+        if (
+            end < self.position_at_removal
+            or not self._confs.may_lead(self._config.id)
+            or not self._amnesia.may_campaign(end)
+        ):
             return
         self.leader_id = self.successor = NO_NODE
         self._votes = {}
@@ -768,24 +787,24 @@ class RaftNode:
         else:
             self.role = Role.CANDIDATE
             self.term = Term(self.term + 1)
-            self._following.matched = Index(0)
+            self._follower.matched = Index(0)
             self._vote = self._config.id
             self._promise.begin_term()
         term = Term(self.term + 1) if pre else self.term
         for member in sorted({*self.conf.voters, *self.conf.outgoing} - {self._config.id}):
             self._messages.append(
-                Vote(self._config.id, member, term, self._log.last_index, self._log.last_term, pre, handover)
+                Vote(self._config.id, member, term, self._log.last_index, self._log.last_term, pre, transfer_id)
             )
         self._count_votes()
 
     def _on_vote(self, message: Vote) -> None:
-        promised = self.leader_id != NO_NODE or self._promise.ticks > 0
-        free = self._vote == message.sender or (self._vote == NO_NODE and not promised)
+        watermark = self.leader_id != NO_NODE or self._promise.ticks > 0
+        free = self._vote == message.sender or (self._vote == NO_NODE and not watermark)
         free = free or (message.pre and message.term > self.term)
-        granted = free and self._forgetting.counts_vote_of(message.sender) and self._is_good_log(message)
+        granted = free and self._amnesia.counts_vote_of(message.sender) and self._is_log_up_to_date(message)
         # A member without a log votes only against the minimum log of a recovery quorum.
-        granted = granted and (self.forgetful or not self.conf.is_unknown)
-        granted = granted and (message.pre or message.term != self._forgetting.skipped_term)
+        granted = granted and (self.amnesiac or not self.conf.is_unknown)
+        granted = granted and (message.pre or message.term != self._amnesia.skipped_term)
         if granted and message.pre and message.term > self.term + 1:
             self._become_follower(Term(message.term - 1), NO_NODE)  # stay within one term of the candidate
         if granted and not message.pre:
@@ -793,9 +812,9 @@ class RaftNode:
             self._elapsed_ticks = 0
         # A rejected pre-vote reports the local term; a granted one echoes the requested term.
         term = message.term if granted else self.term
-        self._answer(VoteReply(self._config.id, message.sender, term, granted, message.pre))
+        self._reply(VoteReply(self._config.id, message.sender, term, granted, message.pre))
 
-    def _is_good_log(self, message: Vote) -> bool:
+    def _is_log_up_to_date(self, message: Vote) -> bool:
         """Whether a candidate's log is at least as up to date as this member's (paper, section 5.4.1), including any
         log it had before removal.
 
@@ -803,18 +822,18 @@ class RaftNode:
         may have led after the minimum was set.
         """
         end = Position(message.last_term, message.last_index)
-        if end < self.had:
+        if end < self.position_at_removal:
             return False
-        if not self._forgetting.may_vote_for(end):
+        if not self._amnesia.may_vote_for(end):
             return False
-        if self.forgetful and not self._forgetting.may_stand:
+        if self.amnesiac and not self._amnesia.can_campaign:
             return True
         return self._log.is_up_to_date(message.last_index, message.last_term)
 
     def _on_vote_reply(self, message: VoteReply) -> None:
         if message.granted and not message.pre:
-            self._forgetting.on_promise(message.sender, Position(message.term))
-        if message.granted and not self._forgetting.counts_vote_of(message.sender):
+            self._amnesia.raise_watermark(message.sender, Position(message.term))
+        if message.granted and not self._amnesia.counts_vote_of(message.sender):
             return
         expected = Role.PRE_CANDIDATE if message.pre else Role.CANDIDATE
         if self.role is expected and message.sender not in self._votes:
@@ -833,10 +852,10 @@ class RaftNode:
             self._campaign(pre=False)
         elif result is VoteResult.WON:
             if self.is_alone:
-                self._promise.tick(_NEVER)  # clear any `hold_back` delay, which a leader does not count down
+                self._promise.tick(_NEVER)  # clear any `suspend_elections` delay, which a leader does not count down
             self.role = Role.LEADER
             self.leader_id = self._config.id
-            self.leader = Leader(self._config, self._log, self.term, self._confs, self.distrusted)
+            self.leader = Leader(self._config, self._log, self.term, self._confs, self.amnesiac_peers)
 
     def _must_persist(self) -> bool:
         """Whether the hard state needs an fsync: a new term or vote, or a longer vote promise, must survive a restart.
@@ -849,24 +868,24 @@ class RaftNode:
 
     # Follower role.
 
-    def _answer(self, message: AnyMessage) -> None:
+    def _reply(self, message: AnyMessage) -> None:
         self._messages.append(message)
 
-    def _answer_stale(self, message: AnyMessage) -> None:
+    def _reply_to_stale(self, message: AnyMessage) -> None:
         """Send the current term to a leader or pre-candidate from an earlier term.
 
         Otherwise a member with a higher term and a majority loyal to its leader would ignore each other forever.
         Without pre-vote, candidates are told too: a member whose log does not list one would never contact it.
         """
         if isinstance(message, Append | Heartbeat | InstallSnapshot):
-            self._tell_term(message.sender)
+            self._send_term(message.sender)
         elif isinstance(message, Vote) and (message.pre or not self._config.pre_vote):
-            self._answer(VoteReply(self._config.id, message.sender, self.term, granted=False, pre=message.pre))
+            self._reply(VoteReply(self._config.id, message.sender, self.term, granted=False, pre=message.pre))
 
-    def _tell_term(self, leader: NodeId) -> None:
-        self._answer(AppendReply(self._config.id, leader, self.term, Index(0), 0, rejected=True))
+    def _send_term(self, leader: NodeId) -> None:
+        self._reply(AppendReply(self._config.id, leader, self.term, Index(0), 0, rejected=True))
 
-    def _hear_leader(self, leader: NodeId, given_up: int) -> None:
+    def _on_leader_contact(self, leader: NodeId, aborted_transfers: int) -> None:
         if self.leader is not None:
             raise DivergedError(
                 f"two leaders: node {leader} leads term {self.term}, and so does this node, {self._config.id}; a "
@@ -875,16 +894,16 @@ class RaftNode:
         if self.role is not Role.FOLLOWER or self.leader_id != leader:
             self._become_follower(self.term, leader)
         self._elapsed_ticks = 0
-        self._promise.renew(self._config, given_up)
+        self._promise.renew(self._config, aborted_transfers)
 
     def _on_heartbeat(self, message: Heartbeat) -> None:
-        if not self._following.may_commit(message):
-            self._forgetting.known = Position(self.term, message.commit)
-            self.forget()
-        if message.rests and self._rest_with_leader(message):
+        if not self._follower.try_commit(message):
+            self._amnesia.lost_watermark = Position(self.term, message.commit)
+            self.mark_amnesiac()
+        if message.is_quiesced and self._try_quiesce(message):
             return
         config = self._config
-        self._answer(
+        self._reply(
             HeartbeatReply(config.id, message.sender, self.term, message.round, config.promise_ms, config.drift_ms)
         )
 

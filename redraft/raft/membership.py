@@ -7,7 +7,7 @@ wait for the vote of a leader that has removed itself.)
 
 Overlapping majorities are not enough when members can lose state (`raft.amnesia`). Half of an even number of voters
 plus a new voter form a majority. If that half loses state, no old voter knows of the new one, which has the only intact
-log. `with_witnesses` therefore makes such a change joint as well.
+log. `joint_if_needed` therefore makes such a change joint as well.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ def decode_change(data: bytes) -> ConfChange:
 def changed(conf: ConfState, change: ConfChange) -> ConfState:
     """The configuration after a change. Raises InvalidChangeError."""
     if not change.changes:
-        return _left(conf)
+        return _leave_joint(conf)
     if conf.outgoing:
         raise InvalidChangeError("another membership change is in progress")
     voters, learners = set(conf.voters), set(conf.learners)
@@ -96,7 +96,7 @@ def changed(conf: ConfState, change: ConfChange) -> ConfState:
     )
 
 
-def with_witnesses(conf: ConfState, change: ConfChange) -> ConfChange:
+def joint_if_needed(conf: ConfState, change: ConfChange) -> ConfChange:
     """Return `change`, made joint if needed to ensure that a majority of the current voters learns of each new voter.
     Raises InvalidChangeError."""
     if len(conf.voters) % 2 == 0 and len(changed(conf, change).voters) > len(conf.voters):
@@ -104,7 +104,7 @@ def with_witnesses(conf: ConfState, change: ConfChange) -> ConfChange:
     return change
 
 
-def _left(conf: ConfState) -> ConfState:
+def _leave_joint(conf: ConfState) -> ConfState:
     if not conf.outgoing:
         raise InvalidChangeError("there is no joint configuration to leave")
     return ConfState(conf.voters, (), _sorted({*conf.learners, *conf.learners_next}))

@@ -8,9 +8,9 @@ import msgspec
 
 from redraft.ids import NO_NODE, Index, NodeId, Term
 
-NO_HANDOVER = -1
+NO_TRANSFER = -1
 """The transfer number of an election that is not a leadership transfer."""
-NOT_TOLD = -1
+NOT_REPORTED = -1
 """The `promise_ms` of a reply that omits it, as older versions do."""
 
 
@@ -63,7 +63,7 @@ class ConfState(msgspec.Struct, frozen=True, array_like=True):
     """Voters of `outgoing` that become learners when the joint configuration is left."""
     auto_leave: bool = False
     is_unknown: bool = False
-    """Whether this node is a non-member and does not know the membership (see `OUTSIDE`)."""
+    """Whether this node is a non-member and does not know the membership (see `NON_MEMBER`)."""
 
     def members(self) -> tuple[NodeId, ...]:
         """Return all voters and learners, sorted by id."""
@@ -78,7 +78,7 @@ class ConfState(msgspec.Struct, frozen=True, array_like=True):
         return node in self.voters or node in self.outgoing
 
 
-OUTSIDE = ConfState(is_unknown=True)
+NON_MEMBER = ConfState(is_unknown=True)
 """Initial configuration of a node that never joined the group, or was removed and deleted its data.
 
 The node does not vote, unless it is an amnesiac voter (`raft.amnesia`). It accepts only a snapshot, which supplies the
@@ -109,7 +109,7 @@ class Vote(Message, frozen=True, array_like=True, tag="vote"):
     last_term: Term
     pre: bool = False
     """Only asks whether a vote would be granted (thesis section 9.6)."""
-    handover: int = NO_HANDOVER
+    transfer_id: int = NO_TRANSFER
     """Number of the leadership transfer that started this election. It releases voters from their vote promise."""
 
 
@@ -129,7 +129,7 @@ class Append(Message, frozen=True, array_like=True, tag="append"):
     commit: Index
     round: int
     """The leader's heartbeat round. Replies echo it to confirm leases and read indexes."""
-    given_up: int = 0
+    aborted_transfers: int = 0
     """Number of leadership transfers aborted in this term. A member that replies ignores those transfers afterwards."""
 
 
@@ -147,11 +147,11 @@ class AppendReply(Message, frozen=True, array_like=True, tag="appended"):
     """The sender's term at `index`, for the leader to verify; 0 if not reported."""
     is_committed: bool = False
     """On rejection, whether the sender has committed `hint_index`, so that any leader must have that entry."""
-    promise_ms: int = NOT_TOLD
+    promise_ms: int = NOT_REPORTED
     drift_ms: int = 0
     """The clock drift that the sender allows for; see `HeartbeatReply.drift_ms`."""
-    is_outside: bool = False
-    """On rejection, whether the sender has no log and needs a snapshot (see `OUTSIDE`)."""
+    is_non_member: bool = False
+    """On rejection, whether the sender has no log and needs a snapshot (see `NON_MEMBER`)."""
 
 
 class Heartbeat(Message, frozen=True, array_like=True, tag="beat"):
@@ -160,13 +160,13 @@ class Heartbeat(Message, frozen=True, array_like=True, tag="beat"):
     commit: Index
     """The leader's commit index, limited to the entries that the receiver is known to have."""
     round: int
-    whole_commit: Index = Index(0)
+    leader_commit: Index = Index(0)
     """The leader's uncapped commit index, from which the receiver computes its lag."""
-    given_up: int = 0
-    """Number of leadership transfers aborted in this term; see `Append.given_up`."""
+    aborted_transfers: int = 0
+    """Number of leadership transfers aborted in this term; see `Append.aborted_transfers`."""
     commit_term: Term = Term(0)
     """The term of the entry at `commit`, for the receiver to verify; 0 if not reported."""
-    rests: bool = False
+    is_quiesced: bool = False
     """Whether the leader quiesces after this heartbeat (see `raft.member`)."""
 
 
@@ -175,7 +175,7 @@ class HeartbeatReply(Message, frozen=True, array_like=True, tag="beaten"):
 
     round: int
     """The acknowledged round, or 0 in the wake notice of a follower leaving quiescence."""
-    promise_ms: int = NOT_TOLD
+    promise_ms: int = NOT_REPORTED
     """How long the sender refuses votes after receiving this round, by its own clock."""
     drift_ms: int = 0
     """The sender's configured allowance for clock drift during that time."""
@@ -187,20 +187,20 @@ class InstallSnapshot(Message, frozen=True, array_like=True, tag="snapshot"):
 
     meta: SnapshotMeta
     round: int
-    given_up: int = 0
-    """Number of leadership transfers aborted in this term; see `Append.given_up`."""
+    aborted_transfers: int = 0
+    """Number of leadership transfers aborted in this term; see `Append.aborted_transfers`."""
 
 
 class TimeoutNow(Message, frozen=True, array_like=True, tag="now"):
     """Tells the target of a leadership transfer to campaign immediately (thesis section 3.10)."""
 
-    handover: int = 0
+    transfer_id: int = 0
     """The transfer number: how many transfers were aborted earlier in this term."""
 
 
 AnyMessage = Vote | VoteReply | Append | AppendReply | Heartbeat | HeartbeatReply | InstallSnapshot | TimeoutNow
 
 
-def tells_of_waking(message: AnyMessage) -> bool:
+def is_wake_notice(message: AnyMessage) -> bool:
     """Whether `message` is a follower's wake notice, which acknowledges no round."""
     return isinstance(message, HeartbeatReply) and not message.round

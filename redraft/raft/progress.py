@@ -14,7 +14,7 @@ from collections import deque
 
 from redraft.ids import Index
 from redraft.raft.config import RaftConfig
-from redraft.raft.messages import NOT_TOLD, SnapshotMeta
+from redraft.raft.messages import NOT_REPORTED, SnapshotMeta
 
 
 class ProgressState(enum.Enum):
@@ -32,8 +32,19 @@ class Progress:
     """The leader's replication state for one follower or learner."""
 
     __slots__ = (
-        "_inflight", "_inflight_bytes", "active", "awaiting", "commit_sent", "drift_ms", "held_until_ms", "match",
-        "next", "promise_ms", "round", "snapshot", "state",
+        "_inflight",
+        "_inflight_bytes",
+        "active",
+        "awaiting",
+        "commit_sent",
+        "drift_ms",
+        "match",
+        "next",
+        "promise_ms",
+        "promised_until_ms",
+        "round",
+        "snapshot",
+        "state",
     )  # fmt: skip
 
     def __init__(self, next_index: Index) -> None:
@@ -48,9 +59,9 @@ class Progress:
         """Whether the follower was heard from since the last quorum check."""
         self.round = 0
         """The latest heartbeat round the follower acknowledged."""
-        self.promise_ms, self.drift_ms = NOT_TOLD, 0
+        self.promise_ms, self.drift_ms = NOT_REPORTED, 0
         """Vote promise duration and drift allowance reported with that round."""
-        self.held_until_ms = -1
+        self.promised_until_ms = -1
         """Expiry of the follower's vote promise by the leader's clock; -1 if none is known."""
         self.commit_sent = Index(0)
         """The last commit index sent to the follower."""
@@ -102,7 +113,7 @@ class Progress:
 
     def on_accepted(self, index: Index) -> bool:
         """Record an acknowledgement up to `index`. Return whether the match index advanced."""
-        news = index > self.match
+        has_advanced = index > self.match
         self.match = Index(max(self.match, index))
         self.next = Index(max(self.next, index + 1))
         while self._inflight and self._inflight[0][0] <= index:
@@ -113,7 +124,7 @@ class Progress:
         elif self.state is ProgressState.SNAPSHOT and self.snapshot and self.match >= self.snapshot.index:
             self._enter(ProgressState.PROBE)
             self.next = Index(self.match + 1)
-        return news
+        return has_advanced
 
     def on_rejected(self, index: Index, hint: Index) -> bool:
         """Record a rejection at `index` and retry after `hint`. Return False if the reply is stale."""

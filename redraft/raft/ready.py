@@ -44,7 +44,7 @@ class Ready(NamedTuple):
     reads: Sequence[ReadState] = ()
     snapshot: SnapshotMeta | None = None
     """The snapshot that arrived and is to be installed."""
-    wanting_snapshot: Sequence[NodeId] = ()
+    snapshot_requests: Sequence[NodeId] = ()
     """Followers that need a snapshot. The driver delivers one, then calls `send_snapshot`."""
     log_epoch: int = 0
     """`Log.epoch` when this Ready was taken, so that `advance` can detect replaced entries."""

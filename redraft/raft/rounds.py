@@ -19,9 +19,9 @@ from collections.abc import Iterable
 from redraft.ids import Index
 from redraft.raft.ready import ReadState
 
-MOST_ROUNDS = 256
+MAX_ROUNDS = 256
 """Number of round start times kept. Replies to older rounds grant no lease."""
-_NO_ROUNDS = array("q", [-1]) * MOST_ROUNDS
+_NO_ROUNDS = array("q", [-1]) * MAX_ROUNDS
 
 
 class Rounds:
@@ -44,11 +44,11 @@ class Rounds:
     def begin(self, now_ms: int) -> None:
         """Start a round. If `now_ms` is -1 (unknown), the round grants no lease."""
         self.newest += 1
-        self._began_ms[self.newest % MOST_ROUNDS] = now_ms
+        self._began_ms[self.newest % MAX_ROUNDS] = now_ms
 
     def began_ms(self, number: int) -> int:
         """When a round began; -1 if it gives no lease."""
-        return self._began_ms[number % MOST_ROUNDS] if 0 <= self.newest - number < MOST_ROUNDS else -1
+        return self._began_ms[number % MAX_ROUNDS] if 0 <= self.newest - number < MAX_ROUNDS else -1
 
     def wait_for_next(self, contexts: Iterable[int], index: Index) -> None:
         """Queue reads with read index `index` for confirmation by the next round."""
@@ -66,11 +66,11 @@ class Rounds:
         """Whether a read waits for a round."""
         return bool(self._reads)
 
-    def hold_until(self, until_ms: int) -> None:
+    def extend_lease(self, until_ms: int) -> None:
         """Extend the lease to `until_ms`."""
         self.lease_until_ms = max(self.lease_until_ms, until_ms)
 
-    def hold_only_until(self, until_ms: int) -> None:
+    def cap_lease(self, until_ms: int) -> None:
         """Cap the lease at `until_ms`. After a membership change or state loss, the members that granted a longer one
         may be too few to prevent an election."""
         self.lease_until_ms = min(self.lease_until_ms, until_ms)

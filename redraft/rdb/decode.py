@@ -22,7 +22,7 @@ SCORE_TEXT_MAX = 127
 
 _DOUBLE = struct.Struct("<d")
 _SCORE = re.compile(rb"[-+]?(?:[0-9]+\.?[0-9]*(?:[eE][-+]?[0-9]+)?|inf)\Z")
-_NAMED_SCORES = {253: math.nan, 254: math.inf, 255: -math.inf}
+_SPECIAL_SCORES = {253: math.nan, 254: math.inf, 255: -math.inf}
 
 
 def decode(body: bytes) -> Content:
@@ -71,7 +71,7 @@ def _list_quicklist_2(reader: Reader) -> Content:
 
 
 def _elements(elements: list[bytes]) -> Content:
-    demand(elements)
+    validate_members(elements)
     return ListContent(elements)
 
 
@@ -80,7 +80,7 @@ def _elements(elements: list[bytes]) -> Content:
 
 def _set(reader: Reader) -> Content:
     members = reader.strings(reader.length())
-    demand(members, distinct=True)
+    validate_members(members, distinct=True)
     return SetContent(members)
 
 
@@ -100,7 +100,7 @@ def _hash_packed(unpack: Unpack) -> Callable[[Reader], Content]:
 
 
 def _fields(pairs: list[bytes]) -> Content:
-    _demand_pairs(pairs)
+    _validate_pairs(pairs)
     return HashContent(pairs[::2], pairs[1::2])
 
 
@@ -123,14 +123,14 @@ def _sorted_set_2(reader: Reader) -> Content:
 def _sorted_set_packed(unpack: Unpack) -> Callable[[Reader], Content]:
     def read(reader: Reader) -> Content:
         flat = unpack(reader.string())
-        _demand_pairs(flat)
+        _validate_pairs(flat)
         return _pairs(list(zip(map(_score, flat[1::2]), flat[::2], strict=True)))
 
     return read
 
 
 def _pairs(pairs: list[tuple[float, bytes]]) -> Content:
-    demand([member for _, member in pairs], distinct=True)
+    validate_members([member for _, member in pairs], distinct=True)
     if any(map(math.isnan, [score for score, _ in pairs])):
         raise PayloadError("sorted set score is NaN")
     pairs.sort()
@@ -140,7 +140,7 @@ def _pairs(pairs: list[tuple[float, bytes]]) -> Content:
 def read_score(reader: Reader) -> float:
     """Read a legacy length-prefixed score. Special lengths encode NaN and infinity. Raises PayloadError."""
     size = reader.byte()
-    return _NAMED_SCORES[size] if size in _NAMED_SCORES else _score(reader.take(size))
+    return _SPECIAL_SCORES[size] if size in _SPECIAL_SCORES else _score(reader.take(size))
 
 
 def _score(text: bytes) -> float:
@@ -152,7 +152,7 @@ def _score(text: bytes) -> float:
 # Validation shared by all collections.
 
 
-def demand(members: list[bytes], *, distinct: bool = False) -> None:
+def validate_members(members: list[bytes], *, distinct: bool = False) -> None:
     """Raise PayloadError if `members` is empty or, with `distinct`, has duplicates."""
     if not members:
         raise PayloadError("empty collection")
@@ -160,10 +160,10 @@ def demand(members: list[bytes], *, distinct: bool = False) -> None:
         raise PayloadError("duplicate member in a collection")
 
 
-def _demand_pairs(flat: list[bytes]) -> None:
+def _validate_pairs(flat: list[bytes]) -> None:
     if len(flat) % 2:
         raise PayloadError("odd number of elements in a hash or sorted set")
-    demand(flat[::2], distinct=True)
+    validate_members(flat[::2], distinct=True)
 
 
 _READERS: dict[int, Callable[[Reader], Content]] = {

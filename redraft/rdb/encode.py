@@ -49,19 +49,19 @@ def encode(content: Content) -> bytes:
 def _list(elements: list[bytes]) -> bytes:
     nodes: list[bytes] = []
     part: list[bytes] = []
-    room = NODE_BYTES
+    remaining = NODE_BYTES
     for data in elements:
         if len(data) >= PLAIN_BYTES:
             if part:
                 nodes.append(_packed_node(part))
-                part, room = [], NODE_BYTES
+                part, remaining = [], NODE_BYTES
             nodes.append(length(types.NODE_PLAIN) + length(len(data)) + data)
             continue
         packed = listpack.element(data)
-        room -= len(packed)
-        if room < 0 and part:
+        remaining -= len(packed)
+        if remaining < 0 and part:
             nodes.append(_packed_node(part))
-            part, room = [], NODE_BYTES - len(packed)
+            part, remaining = [], NODE_BYTES - len(packed)
         part.append(packed)
     if part:
         nodes.append(_packed_node(part))
@@ -82,17 +82,17 @@ def _set(members: list[bytes], compact: bool) -> bytes:
 
 def _hash(fields: list[bytes], values: list[bytes], compact: bool) -> bytes:
     if compact:
-        packed = listpack.join(_in_turns(map(listpack.element, fields), map(listpack.element, values)))
+        packed = listpack.join(_interleave(map(listpack.element, fields), map(listpack.element, values)))
         return bytes((types.HASH_LISTPACK,)) + length(len(packed)) + packed
     return _joined(
-        types.HASH, len(fields), lambda part: _in_turns(map(string, fields[part]), map(string, values[part]))
+        types.HASH, len(fields), lambda part: _interleave(map(string, fields[part]), map(string, values[part]))
     )
 
 
 def _sorted_set(pairs: list[tuple[float, bytes]], compact: bool) -> bytes:
     if compact:
         scores = (listpack.element(b"%.17g" % score) for score, _ in pairs)
-        packed = listpack.join(_in_turns((listpack.element(member) for _, member in pairs), scores))
+        packed = listpack.join(_interleave((listpack.element(member) for _, member in pairs), scores))
         return bytes((types.ZSET_LISTPACK,)) + length(len(packed)) + packed
     backwards = pairs[::-1]  # as in Redis, so that the loader always inserts at the head
 
@@ -102,7 +102,7 @@ def _sorted_set(pairs: list[tuple[float, bytes]], compact: bool) -> bytes:
     return _joined(types.ZSET_2, len(pairs), form)
 
 
-def _in_turns(some: Iterable[bytes], others: Iterable[bytes]) -> list[bytes]:
+def _interleave(some: Iterable[bytes], others: Iterable[bytes]) -> list[bytes]:
     return list(chain.from_iterable(zip(some, others, strict=True)))
 
 

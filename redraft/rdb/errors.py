@@ -9,5 +9,5 @@ class PayloadError(RedraftError):
     """The payload does not contain a valid value."""
 
 
-class SealError(PayloadError):
+class FooterError(PayloadError):
     """The payload's footer has an unsupported version or a wrong checksum."""

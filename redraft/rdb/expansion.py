@@ -16,7 +16,7 @@ _STREAMS = (
     types.STREAM_LISTPACKS, types.STREAM_LISTPACKS_2, types.STREAM_LISTPACKS_3, types.STREAM_LISTPACKS_4,
     types.STREAM_LISTPACKS_5,
 )  # fmt: skip
-_PAIRS = (types.HASH, types.HASH_OF_VALKEY, *_STREAMS)
+_PAIRS = (types.HASH, types.HASH_VALKEY, *_STREAMS)
 _UNPACKED = (types.STRING, types.LIST, types.SET, types.ZSET, types.ZSET_2, types.HASH)
 
 
@@ -36,7 +36,7 @@ def expanded_bytes(payload: bytes) -> int:
                 if kind in _PAIRS:
                     size += _string_bytes(payload, extent.string(payload, at))
                 at = skip(payload, at)
-    return min(size, lzf.MOST_FROM_A_BYTE * len(payload)) * (1 if kind in _UNPACKED else PACKED_FACTOR)
+    return min(size, lzf.MAX_EXPANSION * len(payload)) * (1 if kind in _UNPACKED else PACKED_FACTOR)
 
 
 def _string_bytes(payload: bytes, at: int) -> int:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from redraft.rdb import types
 from redraft.rdb.errors import PayloadError
-from redraft.rdb.stream import ACTIVE, COUNTED, ID_BYTES, REFUSED, TIME_BYTES, WITH_PRODUCERS
+from redraft.rdb.stream import ID_BYTES, TIME_BYTES, WITH_ACTIVE_TIME, WITH_COUNTERS, WITH_PRODUCERS, WITH_RELEASED
 
 Extent = Callable[[bytes, int], int]
 
@@ -55,7 +55,7 @@ def _two_strings(data: bytes, at: int) -> int:
 def _scored(data: bytes, at: int) -> int:
     at = string(data, at)
     size = data[at]
-    return at + 1 if size >= types.FIRST_NAMED_SCORE else at + 1 + size
+    return at + 1 if size >= types.FIRST_SPECIAL_SCORE else at + 1 + size
 
 
 def _scored_2(data: bytes, at: int) -> int:
@@ -78,8 +78,8 @@ MEMBERS: dict[int, Extent] = {
     types.ZSET_2: _scored_2,
     types.LIST_QUICKLIST: string,
     types.LIST_QUICKLIST_2: _after_a_number(string),
-    types.HASH_OF_VALKEY: _timed_strings,
-    types.HASH_WITH_TIMES: _after_a_number(_two_strings),
+    types.HASH_VALKEY: _timed_strings,
+    types.HASH_WITH_TTLS: _after_a_number(_two_strings),
 }
 """For each type that is a count followed by members, the function that skips one member."""
 
@@ -105,9 +105,9 @@ def _numbers(count: int) -> Extent:
     return end
 
 
-def _stream(form: int) -> Extent:
+def _stream(version: int) -> Extent:
     """Return a function that skips a stream of the given format version."""
-    times = TIME_BYTES * (2 if form >= ACTIVE else 1)
+    times = TIME_BYTES * (2 if version >= WITH_ACTIVE_TIME else 1)
 
     def pending(data: bytes, at: int) -> int:
         return length(data, at + ID_BYTES + TIME_BYTES)[1]
@@ -117,9 +117,9 @@ def _stream(form: int) -> Extent:
         return at + ID_BYTES * owned
 
     def group(data: bytes, at: int) -> int:
-        at = _numbers(3 if form >= COUNTED else 2)(data, string(data, at))
+        at = _numbers(3 if version >= WITH_COUNTERS else 2)(data, string(data, at))
         at = _counted(consumer)(data, _counted(pending)(data, at))
-        if form >= REFUSED:
+        if version >= WITH_RELEASED:
             count, at = length(data, at)
             at += ID_BYTES * count
         return at
@@ -131,9 +131,9 @@ def _stream(form: int) -> Extent:
         return _counted(sent)(data, string(data, at))
 
     def end(data: bytes, at: int) -> int:
-        at = _numbers(8 if form >= COUNTED else 3)(data, _counted(_two_strings)(data, at))
+        at = _numbers(8 if version >= WITH_COUNTERS else 3)(data, _counted(_two_strings)(data, at))
         at = _counted(group)(data, at)
-        if form >= WITH_PRODUCERS:
+        if version >= WITH_PRODUCERS:
             at = _numbers(2)(data, _counted(producer)(data, _numbers(2)(data, at)))
         return at
 
@@ -156,7 +156,7 @@ EXTENTS: dict[int, Extent] = {
     types.STREAM_LISTPACKS_3: _stream(3),
     types.STREAM_LISTPACKS_4: _stream(4),
     types.STREAM_LISTPACKS_5: _stream(5),
-    types.HASH_WITH_TIMES: lambda data, at: _counted(MEMBERS[types.HASH_WITH_TIMES])(data, at + TIME_BYTES),
-    types.HASH_LISTPACK_WITH_TIMES: lambda data, at: string(data, at + TIME_BYTES),
+    types.HASH_WITH_TTLS: lambda data, at: _counted(MEMBERS[types.HASH_WITH_TTLS])(data, at + TIME_BYTES),
+    types.HASH_LISTPACK_WITH_TTLS: lambda data, at: string(data, at + TIME_BYTES),
 }
 """For each type, the function that skips a value, starting after the type's byte."""

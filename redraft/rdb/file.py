@@ -38,12 +38,12 @@ CHECKSUM_SINCE = 5
 CHUNK_BYTES = 1 << 20
 LARGE_BYTES = 256 * 1024
 """Collections larger than this are read in parts."""
-EARLY = "unexpected end of file"
+UNEXPECTED_EOF = "unexpected end of file"
 STRING_MAX = 512 << 20
 """Maximum string length in Redis and redraft."""
 
-SLOT_INFO, LIBRARY, LIBRARY_OF_CANDIDATE, MODULE = 244, 245, 246, 247
-IDLE, FREQUENCY, NOTE, SIZES, EXPIRES_MS, EXPIRES, DATABASE, END = range(248, 256)
+SLOT_INFO, LIBRARY, LIBRARY_PRE_GA, MODULE = 244, 245, 246, 247
+IDLE, FREQUENCY, AUX, SIZES, EXPIRES_MS, EXPIRES, DATABASE, END = range(248, 256)
 
 
 class FileError(PayloadError):
@@ -60,7 +60,7 @@ class Database(NamedTuple):
     number: int
 
 
-class Note(NamedTuple):
+class AuxField(NamedTuple):
     """An AUX record: metadata such as `redis-ver` or `ctime`."""
 
     name: bytes
@@ -105,13 +105,13 @@ class ModuleMetadata(NamedTuple):
     type_name: str
 
 
-Record = Database | Note | Library | Key | LargeKey | UnsupportedKey | ModuleMetadata
+Record = Database | AuxField | Library | Key | LargeKey | UnsupportedKey | ModuleMetadata
 
 
 class FileReader(Reader):
     """Reads an RDB file sequentially. `read(count)` must return up to `count` bytes, or none at end of file."""
 
-    __slots__ = ("_before", "_crc", "_extents", "_has_parts_taken", "_read", "has_checksum", "now_ms", "version")
+    __slots__ = ("_before", "_crc", "_extents", "_parts_started", "_read", "has_checksum", "now_ms", "version")
 
     def __init__(self, read: Callable[[int], bytes], now_ms: int) -> None:
         """`now_ms` decides which fields of hashes have expired (see `rdb.newer`). Raises FileError."""
@@ -122,20 +122,22 @@ class FileReader(Reader):
         self._crc = 0
         """The CRC-64 of the bytes that were read and dropped from the buffer."""
         self.now_ms = now_ms
-        self._has_parts_taken = False
+        self._parts_started = False
         """Whether the caller has started to consume the current large value."""
         self.has_checksum = False
         """Whether the file has a checksum; known once its end was read."""
-        with_version = self._whole(lambda: self.take(HEADER_BYTES))
+        with_version = self._read_checked(lambda: self.take(HEADER_BYTES))
         magic = next(filter(with_version.startswith, VERSIONS), b"")
         if not magic or not with_version[len(magic) :].isdigit():
             raise FileError(0, "not an RDB file")
         self.version = int(with_version[len(magic) :])
         """The version of the file's RDB format."""
-        most = VERSIONS[magic]
-        if self.version > most:
-            raise FileError(len(magic), f"unsupported RDB version {self.version}; the newest supported is {most}")
-        self._extents = EXTENTS if magic == VALKEY else _EXTENTS_OF_REDIS
+        max_version = VERSIONS[magic]
+        if self.version > max_version:
+            raise FileError(
+                len(magic), f"unsupported RDB version {self.version}; the newest supported is {max_version}"
+            )
+        self._extents = EXTENTS if magic == VALKEY else _REDIS_EXTENTS
 
     @property
     def offset(self) -> int:
@@ -148,7 +150,7 @@ class FileReader(Reader):
             raise PayloadError(f"string of {count} bytes exceeds the maximum length")
         while self._at + count > len(self._data):
             if not self._fetch(self._at + count - len(self._data)):
-                raise PayloadError(EARLY)
+                raise PayloadError(UNEXPECTED_EOF)
         return super().take(count)
 
     def string(self) -> bytes:
@@ -166,7 +168,7 @@ class FileReader(Reader):
         self._at = 0
         return bool(more)
 
-    def _whole(self, read: Callable[[], bytes]) -> bytes:
+    def _read_checked(self, read: Callable[[], bytes]) -> bytes:
         """Call `read`, converting PayloadError to a FileError at the current offset."""
         offset = self.offset
         try:
@@ -176,11 +178,11 @@ class FileReader(Reader):
 
     def records(self) -> Iterator[Record]:
         """Yield all records, then verify the checksum. Raises FileError."""
-        began = self.offset
+        start_offset = self.offset
         try:
             while True:
                 yield from self._small_keys()
-                began = self.offset
+                start_offset = self.offset
                 kind, deadline_ms = self._kind()
                 if kind == END:
                     self._check_end()
@@ -189,26 +191,26 @@ class FileReader(Reader):
                     key = self._key(kind, deadline_ms)
                     yield key
                     if isinstance(key, LargeKey):
-                        self._pass_over(kind, key.parts)
+                        self._skip_value(kind, key.parts)
                 elif kind in SKIPPABLE:
                     yield UnsupportedKey(self.string(), deadline_ms, SKIPPABLE[kind](self))
                 elif kind == MODULE:
                     yield ModuleMetadata(skip_module_data(self))
                 elif kind == DATABASE:
                     yield Database(self.length())
-                elif kind == NOTE:
-                    yield Note(self.string(), self.string())
+                elif kind == AUX:
+                    yield AuxField(self.string(), self.string())
                 elif kind == LIBRARY:
                     yield Library(self.string())
                 elif kind in (SIZES, SLOT_INFO):
                     for _ in range(2 if kind == SIZES else 3):
                         self.length()
                 else:
-                    raise PayloadError(_refusal(kind))
+                    raise PayloadError(_unsupported_message(kind))
         except FileError:
             raise
         except PayloadError as error:
-            raise FileError(began, str(error)) from error
+            raise FileError(start_offset, str(error)) from error
 
     def _small_keys(self) -> Iterator[Key]:
         """Yield consecutive keys that lie entirely in the buffer. This fast path covers most of a file and is four
@@ -250,7 +252,7 @@ class FileReader(Reader):
                 self.length()
             elif kind == FREQUENCY:
                 self.byte()
-            elif kind == KEY_METADATA and self._extents is _EXTENTS_OF_REDIS:  # Valkey reuses this opcode
+            elif kind == KEY_METADATA and self._extents is _REDIS_EXTENTS:  # Valkey reuses this opcode
                 skip_key_metadata(self)
             else:
                 return kind, deadline_ms
@@ -259,19 +261,19 @@ class FileReader(Reader):
         name = self.string()
         end = self._end_of_value(kind)
         if end is None:
-            self._has_parts_taken = False
+            self._parts_started = False
             return LargeKey(name, deadline_ms, kind, self._parts(kind))
         value, self._at = self._data[self._at : end], end
         return Key(name, deadline_ms, _KINDS[kind] + value)
 
-    def _pass_over(self, kind: int, parts: Iterator[Content]) -> None:
+    def _skip_value(self, kind: int, parts: Iterator[Content]) -> None:
         """Skip the rest of a large value, which the caller may have partly consumed."""
         member = MEMBERS.get(kind)
-        if self._has_parts_taken or member is None:
+        if self._parts_started or member is None:
             for _ in parts:
                 pass
             return
-        if kind == types.HASH_WITH_TIMES:
+        if kind == types.HASH_WITH_TTLS:
             self.take(TIME_BYTES)
         for _ in range(self.length()):
             while True:
@@ -282,16 +284,16 @@ class FileReader(Reader):
                 if end <= len(self._data):
                     break
                 if end > self._at + STRING_MAX or not self._fetch(end - len(self._data)):
-                    raise PayloadError(EARLY)
+                    raise PayloadError(UNEXPECTED_EOF)
             self._at = end
 
     def _parts(self, kind: int) -> Iterator[Content]:
-        self._has_parts_taken = True
-        began = self.offset
+        self._parts_started = True
+        start_offset = self.offset
         try:
             yield from read_parts(self, kind, self.now_ms)
         except PayloadError as error:
-            raise FileError(began, str(error)) from error
+            raise FileError(start_offset, str(error)) from error
 
     def _end_of_value(self, kind: int) -> int | None:
         """Read the value that begins here into the buffer, and return where it ends; None if it is large."""
@@ -307,28 +309,28 @@ class FileReader(Reader):
             if len(data) - at > LARGE_BYTES:
                 return None
             if not self._fetch(1):
-                raise PayloadError(EARLY)
+                raise PayloadError(UNEXPECTED_EOF)
 
     def _check_end(self) -> None:
         """Verify the checksum after the last record."""
         if self.version < CHECKSUM_SINCE:
             return
         crc = crc64(self._data[: self._at], self._crc)
-        told = int.from_bytes(self.take(8), "little")
-        self.has_checksum = told != 0
-        if told not in (0, crc):
+        declared = int.from_bytes(self.take(8), "little")
+        self.has_checksum = declared != 0
+        if declared not in (0, crc):
             raise PayloadError("checksum mismatch: the file is corrupt")
 
 
-_EXTENTS_OF_REDIS = {kind: extent for kind, extent in EXTENTS.items() if kind != types.HASH_OF_VALKEY}
+_REDIS_EXTENTS = {kind: extent for kind, extent in EXTENTS.items() if kind != types.HASH_VALKEY}
 """In files of Redis, the type number of Valkey's hash meant something else (in release candidates of 7.4)."""
 _KINDS = [bytes((kind,)) for kind in range(256)]
 
 
-def _refusal(kind: int) -> str:
+def _unsupported_message(kind: int) -> str:
     """Return the error message for an unsupported opcode."""
     if kind == types.MODULE:
         return "this module value has an obsolete format that cannot be skipped"
-    if kind == LIBRARY_OF_CANDIDATE:
+    if kind == LIBRARY_PRE_GA:
         return "unsupported function format from a release candidate of Redis 7.0"
     return f"unknown record type {kind}"

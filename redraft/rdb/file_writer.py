@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from redraft.rdb.crc64 import crc64
-from redraft.rdb.file import DATABASE, END, EXPIRES_MS, LIBRARY, MAGIC, NOTE
+from redraft.rdb.file import AUX, DATABASE, END, EXPIRES_MS, LIBRARY, MAGIC
 from redraft.rdb.payload import VERSION
 from redraft.rdb.writer import length, string
 
 
 def note(name: bytes, text: bytes) -> bytes:
     """Encode an AUX metadata record."""
-    return bytes((NOTE,)) + string(name) + string(text)
+    return bytes((AUX,)) + string(name) + string(text)
 
 
 def origin(version: str, now_s: int) -> bytes:

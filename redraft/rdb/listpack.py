@@ -3,7 +3,7 @@
 ```
 4 bytes     total size, little endian
 2 bytes     count of elements; 65535: unknown
-elements    a header with type and length, the data, and the back-length of both (`_tail`)
+elements    a header with type and length, the data, and the back-length of both (`_backlen`)
 1 byte      0xff
 ```
 
@@ -83,7 +83,7 @@ def read(data: bytes) -> list[bytes]:
                     raise PayloadError("invalid listpack back-length")
                 at = following + 1
             else:
-                tail = _tail(length)
+                tail = _backlen(length)
                 at = following + len(tail)
                 if data[following:at] != tail:
                     raise PayloadError("invalid listpack back-length")
@@ -105,8 +105,8 @@ def element(data: bytes) -> bytes:
         head, tail = _SHORT[size]
         return head + data + tail
     if size < 4096:
-        return bytes((0xE0 | size >> 8, size & 0xFF)) + data + _tail(size + 2)
-    return b"\xf0" + size.to_bytes(4, "little") + data + _tail(size + 5)
+        return bytes((0xE0 | size >> 8, size & 0xFF)) + data + _backlen(size + 2)
+    return b"\xf0" + size.to_bytes(4, "little") + data + _backlen(size + 5)
 
 
 def integer(number: int) -> bytes:
@@ -132,7 +132,7 @@ def join(parts: list[bytes]) -> bytes:
     return _HEADER.pack(size, min(len(parts), COUNT_UNKNOWN)) + body + END
 
 
-def _tail(length: int) -> bytes:
+def _backlen(length: int) -> bytes:
     """Encode an element's back-length: 7 bits per byte, most significant first, with the top bit set in all but the
     first byte."""
     if length < 128:

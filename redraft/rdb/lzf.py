@@ -9,13 +9,13 @@ from __future__ import annotations
 
 from redraft.rdb.errors import PayloadError
 
-MOST_FROM_A_BYTE = 88
+MAX_EXPANSION = 88
 """Maximum expansion ratio: three bytes decompress to at most 264."""
 
 
 def decompress(packed: bytes, size: int) -> bytes:
     """Decompress to exactly `size` bytes. Raises PayloadError."""
-    if not 0 < size <= MOST_FROM_A_BYTE * len(packed):
+    if not 0 < size <= MAX_EXPANSION * len(packed):
         raise PayloadError("invalid uncompressed size for an LZF string")
     out = bytearray()
     at, end = 0, len(packed)

@@ -19,7 +19,7 @@ from redraft.rdb.errors import PayloadError
 from redraft.rdb.reader import Reader
 from redraft.rdb.stream import TIME_BYTES
 
-WITH_TIMES = (types.HASH_OF_VALKEY, types.HASH_WITH_TIMES, types.HASH_LISTPACK_WITH_TIMES)
+WITH_TTLS = (types.HASH_VALKEY, types.HASH_WITH_TTLS, types.HASH_LISTPACK_WITH_TTLS)
 
 
 def decode_any(body: bytes, now_ms: int) -> Content:
@@ -31,17 +31,17 @@ def decode_any(body: bytes, now_ms: int) -> Content:
 
 def _set_packed(reader: Reader, _now_ms: int) -> Content:
     members = listpack.read(reader.string())
-    decode.demand(members, distinct=True)
+    decode.validate_members(members, distinct=True)
     return SetContent(members)
 
 
-def _stream(form: int) -> Callable[[Reader, int], Content]:
-    return lambda reader, _now_ms: stream.read_form(reader, form)
+def _stream(version: int) -> Callable[[Reader, int], Content]:
+    return lambda reader, _now_ms: stream.read_version(reader, version)
 
 
 def _hash(reader: Reader, now_ms: int) -> Content:
     first_ms = read_time(reader)
-    return unexpired([timed_field(reader, first_ms) for _ in range(reader.length())], now_ms)
+    return unexpired([read_ttl_field(reader, first_ms) for _ in range(reader.length())], now_ms)
 
 
 def _hash_packed(reader: Reader, now_ms: int) -> Content:
@@ -53,11 +53,11 @@ def _hash_packed(reader: Reader, now_ms: int) -> Content:
     return unexpired(list(zip(times, flat[::3], flat[1::3], strict=True)), now_ms)  # type: ignore[arg-type]
 
 
-def _hash_of_valkey(reader: Reader, now_ms: int) -> Content:
-    return unexpired([field_of_valkey(reader) for _ in range(reader.length())], now_ms)
+def _valkey_hash(reader: Reader, now_ms: int) -> Content:
+    return unexpired([read_valkey_field(reader) for _ in range(reader.length())], now_ms)
 
 
-def field_of_valkey(reader: Reader) -> tuple[int, bytes, bytes]:
+def read_valkey_field(reader: Reader) -> tuple[int, bytes, bytes]:
     """Read a Valkey hash field as (expiry time or -1, name, value)."""
     field, value = reader.string(), reader.string()
     return int.from_bytes(reader.take(TIME_BYTES), "little", signed=True), field, value
@@ -68,7 +68,7 @@ def read_time(reader: Reader) -> int:
     return int.from_bytes(reader.take(TIME_BYTES), "little")
 
 
-def timed_field(reader: Reader, first_ms: int) -> tuple[int, bytes, bytes]:
+def read_ttl_field(reader: Reader, first_ms: int) -> tuple[int, bytes, bytes]:
     """Read a hash field as (expiry time or 0, name, value)."""
     later_ms = reader.length()
     return later_ms and first_ms + later_ms - 1, reader.string(), reader.string()
@@ -76,7 +76,7 @@ def timed_field(reader: Reader, first_ms: int) -> tuple[int, bytes, bytes]:
 
 def unexpired(fields: list[tuple[int, bytes, bytes]], now_ms: int) -> HashContent:
     """Build a hash from the fields that have not expired."""
-    decode.demand([field for _, field, _ in fields], distinct=True)
+    decode.validate_members([field for _, field, _ in fields], distinct=True)
     kept = [(field, value) for time_ms, field, value in fields if not 0 < time_ms <= now_ms]
     return HashContent([field for field, _ in kept], [value for _, value in kept])
 
@@ -86,7 +86,7 @@ _READERS: dict[int, Callable[[Reader, int], Content]] = {
     types.STREAM_LISTPACKS_3: _stream(3),
     types.STREAM_LISTPACKS_4: _stream(4),
     types.STREAM_LISTPACKS_5: _stream(5),
-    types.HASH_OF_VALKEY: _hash_of_valkey,
-    types.HASH_WITH_TIMES: _hash,
-    types.HASH_LISTPACK_WITH_TIMES: _hash_packed,
+    types.HASH_VALKEY: _valkey_hash,
+    types.HASH_WITH_TTLS: _hash,
+    types.HASH_LISTPACK_WITH_TTLS: _hash_packed,
 }

@@ -30,9 +30,9 @@ from redraft.rdb.reader import Reader
 
 PART_BYTES = 64 * 1024
 """A part ends with the member that brings it to this size."""
-PART_MEMBERS = 1000
-_MEMBER_BYTES = PART_BYTES // PART_MEMBERS
-"""Minimum size charged per member, which limits a part to about `PART_MEMBERS`."""
+BUCKET_MEMBERS = 1000
+_MEMBER_BYTES = PART_BYTES // BUCKET_MEMBERS
+"""Minimum size charged per member, which limits a part to about `BUCKET_MEMBERS`."""
 
 _DOUBLE = struct.Struct("<d")
 T = TypeVar("T")
@@ -44,7 +44,7 @@ def read_parts(reader: Reader, kind: int, now_ms: int) -> Iterator[Content]:
     if read is not None:
         yield from read(reader, now_ms)
         return
-    before = reader.take(stream.TIME_BYTES) if kind == types.HASH_LISTPACK_WITH_TIMES else b""
+    before = reader.take(stream.TIME_BYTES) if kind == types.HASH_LISTPACK_WITH_TTLS else b""
     packed = reader.string()
     if kind == types.STRING:
         yield StringContent(packed)
@@ -75,13 +75,13 @@ def split(content: Content) -> Iterator[Content]:
 
 def _batches(members: Iterator[T], size: Callable[[T], int]) -> Iterator[list[T]]:
     part: list[T] = []
-    room = PART_BYTES
+    remaining = PART_BYTES
     for member in members:
         part.append(member)
-        room -= max(size(member), _MEMBER_BYTES)
-        if room <= 0:
+        remaining -= max(size(member), _MEMBER_BYTES)
+        if remaining <= 0:
             yield part
-            part, room = [], PART_BYTES
+            part, remaining = [], PART_BYTES
     if part:
         yield part
 
@@ -134,17 +134,17 @@ def _hash(reader: Reader, _now_ms: int) -> Iterator[Content]:
     return map(_hash_of, _batches(fields, _pair_bytes))
 
 
-def _hash_of_valkey(reader: Reader, now_ms: int) -> Iterator[Content]:
-    return _unexpired((newer.field_of_valkey(reader) for _ in range(reader.length())), now_ms)
+def _valkey_hash(reader: Reader, now_ms: int) -> Iterator[Content]:
+    return _unexpired((newer.read_valkey_field(reader) for _ in range(reader.length())), now_ms)
 
 
-def _hash_with_times(reader: Reader, now_ms: int) -> Iterator[Content]:
+def _hash_with_ttls(reader: Reader, now_ms: int) -> Iterator[Content]:
     first_ms = newer.read_time(reader)
-    return _unexpired((newer.timed_field(reader, first_ms) for _ in range(reader.length())), now_ms)
+    return _unexpired((newer.read_ttl_field(reader, first_ms) for _ in range(reader.length())), now_ms)
 
 
 def _unexpired(fields: Iterator[tuple[int, bytes, bytes]], now_ms: int) -> Iterator[Content]:
-    while part := list(islice(fields, PART_MEMBERS)):
+    while part := list(islice(fields, BUCKET_MEMBERS)):
         yield newer.unexpired(part, now_ms)
 
 
@@ -167,14 +167,14 @@ def _double(reader: Reader) -> float:
     return float(_DOUBLE.unpack(reader.take(8))[0])
 
 
-def _stream(form: int) -> Callable[[Reader, int], Iterator[Content]]:
+def _stream(version: int) -> Callable[[Reader, int], Iterator[Content]]:
     def parts(reader: Reader, _now_ms: int) -> Iterator[Content]:
         size = first_id = highest = 0
         for node in stream.read_nodes(reader):
             first_id = first_id if size else node.entries[0][0]
             size, highest = size + len(node.entries), node.last
             yield StreamContent([node], node.last, 0, size, [])
-        yield stream.read_rest(reader, size, first_id, highest, form)
+        yield stream.read_rest(reader, size, first_id, highest, version)
 
     return parts
 
@@ -192,6 +192,6 @@ _PARTS: dict[int, Callable[[Reader, int], Iterator[Content]]] = {
     types.STREAM_LISTPACKS_3: _stream(3),
     types.STREAM_LISTPACKS_4: _stream(4),
     types.STREAM_LISTPACKS_5: _stream(5),
-    types.HASH_OF_VALKEY: _hash_of_valkey,
-    types.HASH_WITH_TIMES: _hash_with_times,
+    types.HASH_VALKEY: _valkey_hash,
+    types.HASH_WITH_TTLS: _hash_with_ttls,
 }

@@ -16,12 +16,12 @@ from redraft.rdb.contents import Content
 from redraft.rdb.crc64 import crc64
 from redraft.rdb.decode import decode
 from redraft.rdb.encode import encode
-from redraft.rdb.errors import SealError
+from redraft.rdb.errors import FooterError
 
 VERSION = 10
 """The RDB version of Redis 7.0. Older ones are read too."""
 VERSION_BYTES = 2
-SEAL_BYTES = VERSION_BYTES + 8
+FOOTER_BYTES = VERSION_BYTES + 8
 
 
 def dump(content: Content) -> bytes:
@@ -42,10 +42,10 @@ def seal(body: bytes) -> bytes:
 
 def unseal(payload: bytes, *, any_version: bool = False) -> bytes:
     """Verify and strip the footer. `any_version` accepts payloads from newer servers. Raises SealError."""
-    if len(payload) < SEAL_BYTES:
-        raise SealError("payload is shorter than its footer")
-    if not any_version and int.from_bytes(payload[-SEAL_BYTES:-8], "little") > VERSION:
-        raise SealError("unsupported payload version")
+    if len(payload) < FOOTER_BYTES:
+        raise FooterError("payload is shorter than its footer")
+    if not any_version and int.from_bytes(payload[-FOOTER_BYTES:-8], "little") > VERSION:
+        raise FooterError("unsupported payload version")
     if crc64(payload[:-8]) != int.from_bytes(payload[-8:], "little"):
-        raise SealError("payload checksum mismatch")
-    return payload[:-SEAL_BYTES]
+        raise FooterError("payload checksum mismatch")
+    return payload[:-FOOTER_BYTES]

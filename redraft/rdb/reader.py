@@ -83,8 +83,8 @@ class Reader:
         """Read `count` strings."""
         return self.rows(count, 0)[0]
 
-    def rows(self, count: int, behind: int) -> tuple[list[bytes], list[bytes]]:
-        """Read `count` strings, each followed by `behind` bytes. Returns the strings and their suffixes. For short
+    def rows(self, count: int, suffix_bytes: int) -> tuple[list[bytes], list[bytes]]:
+        """Read `count` strings, each followed by `suffix_bytes` bytes. Returns the strings and their suffixes. For short
         strings this is five times as fast as `string`."""
         data, at = self._data, self._at
         strings: list[bytes] = []
@@ -100,9 +100,9 @@ class Reader:
                     self._at = at
                     strings.append(self.string())
                     at = self._at
-                if behind:
-                    others.append(data[at : at + behind])
-                    at += behind
+                if suffix_bytes:
+                    others.append(data[at : at + suffix_bytes])
+                    at += suffix_bytes
         except IndexError:
             at = len(data) + 1
         if at > len(data):

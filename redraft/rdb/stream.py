@@ -25,10 +25,10 @@ from redraft.rdb.errors import PayloadError
 from redraft.rdb.reader import Reader
 from redraft.rdb.writer import length, string
 
-COUNTED, ACTIVE, WITH_PRODUCERS, REFUSED = 2, 3, 4, 5
+WITH_COUNTERS, WITH_ACTIVE_TIME, WITH_PRODUCERS, WITH_RELEASED = 2, 3, 4, 5
 """Stream format versions, named after what each added: entry counters (Redis 7.0), consumer active time (7.2),
 idempotent producer state (8.6), and entries released by their consumers (8.8)."""
-NOBODY = b"nobody"
+PLACEHOLDER_CONSUMER = b"nobody"
 """The placeholder owner of pending entries that their consumer has released."""
 ID_BYTES = 16
 TIME_BYTES = 8
@@ -43,24 +43,24 @@ _UNKNOWN = _MASK64
 
 def read(reader: Reader) -> Content:
     """Read a stream in the format of Redis 7.0. Raises PayloadError."""
-    return read_form(reader, 2)
+    return read_version(reader, 2)
 
 
 def read_uncounted(reader: Reader) -> Content:
     """Read a stream in the format of Redis 5 and 6, which lacks entry counters. Raises PayloadError."""
-    return read_form(reader, 1)
+    return read_version(reader, 1)
 
 
-def read_form(reader: Reader, form: int) -> Content:
+def read_version(reader: Reader, version: int) -> Content:
     """Read a stream in format version 1 to 5. Raises PayloadError."""
     nodes = list(read_nodes(reader))
     size = sum([len(node.entries) for node in nodes])
     first_id, highest = (nodes[0].entries[0][0], nodes[-1].last) if nodes else (0, 0)
-    rest = read_rest(reader, size, first_id, highest, form)
+    rest = read_rest(reader, size, first_id, highest, version)
     return StreamContent(nodes, rest.last_id, rest.max_deleted_id, rest.entries_added, rest.groups)
 
 
-def read_rest(reader: Reader, size: int, first_id: int, highest: int, form: int) -> StreamContent:
+def read_rest(reader: Reader, size: int, first_id: int, highest: int, version: int) -> StreamContent:
     """Read the counters and groups after the nodes, which held `size` entries with IDs from `first_id` to `highest`.
     Raises PayloadError."""
     if reader.length() != size:
@@ -69,7 +69,7 @@ def read_rest(reader: Reader, size: int, first_id: int, highest: int, form: int)
     if last_id < highest:
         raise PayloadError("stream entry ID exceeds the last ID")
     max_deleted_id, entries_added = 0, size
-    if form >= COUNTED:
+    if version >= WITH_COUNTERS:
         _read_id(reader)  # the first ID, already known from the nodes
         max_deleted_id, entries_added = _read_id(reader), reader.length()
         if entries_added > INT64_MAX:
@@ -78,16 +78,16 @@ def read_rest(reader: Reader, size: int, first_id: int, highest: int, form: int)
     for _ in range(reader.length()):
         name, group_last_id = reader.string(), _read_id(reader)
         entries_read: int | None
-        if form >= COUNTED:
-            told = reader.length()
-            entries_read = told if told <= INT64_MAX else None
+        if version >= WITH_COUNTERS:
+            declared = reader.length()
+            entries_read = declared if declared <= INT64_MAX else None
         else:
             entries_read = _estimated_read(group_last_id, first_id, last_id, size)
         if name in groups:
             raise PayloadError("duplicate consumer group")
-        groups[name] = _read_group(reader, name, group_last_id, entries_read, form)
-    if form >= WITH_PRODUCERS:
-        _pass_over_producers(reader)
+        groups[name] = _read_group(reader, name, group_last_id, entries_read, version)
+    if version >= WITH_PRODUCERS:
+        _skip_producers(reader)
     return StreamContent([], last_id, max_deleted_id, entries_added, list(groups.values()))
 
 
@@ -118,7 +118,7 @@ def _estimated_read(group_last_id: int, first_id: int, last_id: int, size: int) 
     return None
 
 
-def _read_group(reader: Reader, name: bytes, last_id: int, entries_read: int | None, form: int) -> StreamGroup:
+def _read_group(reader: Reader, name: bytes, last_id: int, entries_read: int | None, version: int) -> StreamGroup:
     delivered: dict[int, tuple[int, int]] = {}
     for _ in range(reader.length()):
         number = int.from_bytes(reader.take(ID_BYTES), "big")
@@ -132,26 +132,26 @@ def _read_group(reader: Reader, name: bytes, last_id: int, entries_read: int | N
         if consumer in seen_ms:
             raise PayloadError("duplicate consumer in a group")
         seen_ms[consumer] = _read_time(reader)
-        if form >= ACTIVE:
+        if version >= WITH_ACTIVE_TIME:
             _read_time(reader)  # the active time, which Redis 7.0 does not report
         for _ in range(reader.length()):
             number = int.from_bytes(reader.take(ID_BYTES), "big")
             if number in pending or number not in delivered:
                 raise PayloadError("consumer's entry is not pending in its group or has another owner")
             pending[number] = StreamPending(number, consumer, *delivered[number])
-    for _ in range(reader.length() if form >= REFUSED else 0):
+    for _ in range(reader.length() if version >= WITH_RELEASED else 0):
         number = int.from_bytes(reader.take(ID_BYTES), "big")
         if number in pending or number not in delivered:
             raise PayloadError("released stream entry is not pending or still has an owner")
         # Every pending entry needs an owner here. The placeholder lets XAUTOCLAIM find it.
-        pending[number] = StreamPending(number, NOBODY, 0, delivered[number][1])
-        seen_ms.setdefault(NOBODY, 0)
+        pending[number] = StreamPending(number, PLACEHOLDER_CONSUMER, 0, delivered[number][1])
+        seen_ms.setdefault(PLACEHOLDER_CONSUMER, 0)
     if len(pending) != len(delivered):
         raise PayloadError("a pending entry has no consumer")
     return StreamGroup(name, last_id, entries_read, seen_ms, [pending[number] for number in sorted(pending)])
 
 
-def _pass_over_producers(reader: Reader) -> None:
+def _skip_producers(reader: Reader) -> None:
     """Skip the producer state that Redis uses to deduplicate entries."""
     reader.length(), reader.length()
     for _ in range(reader.length()):

@@ -26,7 +26,7 @@ SAME_FIELDS = 2
 _SMALL = {b"%d" % number: number for number in range(4096)}
 """Lookup table for small integers, which are most of the numbers in a node."""
 _MASK64 = (1 << 64) - 1
-_DAMAGED = "stream node entries do not match their declared counts"
+_CORRUPT = "stream node entries do not match their declared counts"
 
 
 def read(first: int, data: bytes) -> StreamNode:
@@ -35,7 +35,7 @@ def read(first: int, data: bytes) -> StreamNode:
     count, deleted, width = _number(cells, 0), _number(cells, 1), _number(cells, 2)
     at = 4 + width
     if min(count, deleted, width) < 0 or at > len(cells) or cells[at - 1] != b"0":
-        raise PayloadError(_DAMAGED)
+        raise PayloadError(_CORRUPT)
     names = tuple(cells[3 : at - 1])
     entries: list[tuple[int, tuple[bytes, ...]]] = []
     last = first
@@ -43,7 +43,7 @@ def read(first: int, data: bytes) -> StreamNode:
     while at < len(cells):
         flags = _number(cells, at)
         number = _sum(first, _number(cells, at + 1), _number(cells, at + 2))
-        begun = at
+        entry_start = at
         at += 3
         if flags & SAME_FIELDS:
             after = at + width
@@ -51,17 +51,17 @@ def read(first: int, data: bytes) -> StreamNode:
             fields[::2] = names
             values = cells[at:after]
             if len(values) != width:
-                raise PayloadError(_DAMAGED)
+                raise PayloadError(_CORRUPT)
             fields[1::2] = values
         else:
             size = _number(cells, at)
             at += 1
             after = at + 2 * size
             if not size >= 0 or after > len(cells):
-                raise PayloadError(_DAMAGED)
+                raise PayloadError(_CORRUPT)
             fields = cells[at:after]
-        if _number(cells, after) != after - begun:
-            raise PayloadError(_DAMAGED)
+        if _number(cells, after) != after - entry_start:
+            raise PayloadError(_CORRUPT)
         at = after + 1
         if flags & DELETED:
             gone += 1
@@ -73,7 +73,7 @@ def read(first: int, data: bytes) -> StreamNode:
             raise PayloadError("stream entries are out of order")
         last = number
     if (len(entries), gone) != (count, deleted):
-        raise PayloadError(_DAMAGED)
+        raise PayloadError(_CORRUPT)
     return StreamNode(first, last, deleted, names, entries, len(data))
 
 

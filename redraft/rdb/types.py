@@ -23,10 +23,10 @@ STREAM_LISTPACKS_2 = 19
 # Added in Redis 7.2 to 8.8. Valid in files, but not in 7.0 payloads.
 SET_LISTPACK = 20
 STREAM_LISTPACKS_3 = 21
-HASH_OF_VALKEY = 22
+HASH_VALKEY = 22
 """A Valkey 9 hash: each field is followed by its value and its expiry time, or -1."""
-HASH_WITH_TIMES = 24
-HASH_LISTPACK_WITH_TIMES = 25
+HASH_WITH_TTLS = 24
+HASH_LISTPACK_WITH_TTLS = 25
 STREAM_LISTPACKS_4 = 26
 STREAM_LISTPACKS_5 = 27
 
@@ -35,7 +35,7 @@ MODULE = 6
 MODULE_2 = 7
 ARRAY = 28
 
-FIRST_NAMED_SCORE = 253
+FIRST_SPECIAL_SCORE = 253
 """Score lengths 253, 254 and 255 encode NaN, +inf and -inf."""
 
 NODE_PLAIN = 1
@@ -49,7 +49,7 @@ NAMES = {
     **dict.fromkeys((SET, SET_INTSET, SET_LISTPACK), "set"),
     **dict.fromkeys((ZSET, ZSET_2, ZSET_ZIPLIST, ZSET_LISTPACK), "zset"),
     **dict.fromkeys((HASH, HASH_ZIPMAP, HASH_ZIPLIST, HASH_LISTPACK), "hash"),
-    **dict.fromkeys((HASH_OF_VALKEY, HASH_WITH_TIMES, HASH_LISTPACK_WITH_TIMES), "hash"),
+    **dict.fromkeys((HASH_VALKEY, HASH_WITH_TTLS, HASH_LISTPACK_WITH_TTLS), "hash"),
     **dict.fromkeys((STREAM_LISTPACKS, STREAM_LISTPACKS_2, STREAM_LISTPACKS_3), "stream"),
     **dict.fromkeys((STREAM_LISTPACKS_4, STREAM_LISTPACKS_5), "stream"),
 }

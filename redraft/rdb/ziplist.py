@@ -41,26 +41,26 @@ def read(data: bytes) -> list[bytes]:
     if size != len(data):
         raise PayloadError("ziplist size does not match its header")
     entries: list[bytes] = []
-    at = begun = HEADER_BYTES
+    at = entry_start = HEADER_BYTES
     length_before = 0
     try:
         while at < end:
-            begun = at
-            told = data[at]
+            entry_start = at
+            declared = data[at]
             at += 1
-            if told == 0xFF:
+            if declared == 0xFF:
                 raise PayloadError("unexpected ziplist terminator")
-            if told == 0xFE:
-                told = int.from_bytes(data[at : at + 4], "little")
+            if declared == 0xFE:
+                declared = int.from_bytes(data[at : at + 4], "little")
                 at += 4
-            if told != length_before:
+            if declared != length_before:
                 raise PayloadError("invalid previous-entry length in a ziplist")
             entry, at = _entry(data, at)
             entries.append(entry)
-            length_before = at - begun
+            length_before = at - entry_start
     except IndexError:
         raise PayloadError("truncated ziplist entry") from None
-    if at != end or last != begun or count not in (len(entries), COUNT_UNKNOWN):
+    if at != end or last != entry_start or count not in (len(entries), COUNT_UNKNOWN):
         raise PayloadError("ziplist entries do not match its header")
     return entries
 

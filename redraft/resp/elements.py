@@ -44,7 +44,7 @@ def replies(data: bytes, at: int = 0) -> list[bytes]:
     return found
 
 
-def so_many(data: bytes, count: int) -> list[bytes]:
+def split_replies(data: bytes, count: int) -> list[bytes]:
     """Split `data` into exactly `count` replies. Raises ValueError if it has more or fewer."""
     if data.count(b"\r\n") == count and data.endswith(b"\r\n") and len(lines := data.splitlines(True)) == count:
         return lines  # every reply has at least one line, so here each has just one
@@ -54,13 +54,13 @@ def so_many(data: bytes, count: int) -> list[bytes]:
     return found
 
 
-def so_many_values(data: bytes, count: int) -> list[bytes]:
-    """Like `so_many`, but faster for short strings and nulls, whose length headers it does not check."""
+def split_string_replies(data: bytes, count: int) -> list[bytes]:
+    """Like `split_replies`, but faster for short strings and nulls, whose length headers it does not check."""
     if 1 < count > len(data) // SHORT_BYTES:
         strings: list[bytes] = _PLAIN_STRING.findall(data)
         if len(strings) == count and sum(map(len, strings)) == len(data):
             return strings
-    return so_many(data, count)
+    return split_replies(data, count)
 
 
 def array(parts: list[bytes]) -> bytes:

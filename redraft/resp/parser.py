@@ -5,7 +5,7 @@ between requests), waits where Redis fails (`$600000000`), and preallocates ever
 
 * A small chunk with one command is split at CRLF, and accepted if every length header matches its argument.
 * A chunk goes to hiredis only if no input is pending, it starts with `*`, it is too short for an oversized argument,
-  and it does not declare too many elements (`_announces_too_much`). Before AUTH it must also pass `_is_harmless`.
+  and it does not declare too many elements (`_declares_too_many`). Before AUTH it must also pass `_is_safe_before_auth`.
 * The hiredis result is trusted if no argument contains CR, `$` or `*` (so every `\r\n$` and `\r\n*` starts a header),
   and the chunk has one `\r\n$` per argument and one `\r\n*` per command after the first. All commands were then arrays
   of bulk strings. If the last command is incomplete, the check covers the bytes before the last `\r\n*`, where the
@@ -29,7 +29,7 @@ import hiredis
 
 from redraft.resp.strict import UNAUTHENTICATED_BULK_MAX, ProtocolError, StrictParser
 
-MOST_ANNOUNCED = 100_000
+MAX_DECLARED_ELEMENTS = 100_000
 """Limit on the elements declared in a chunk passed to hiredis, summed over headers of 1,000 or more."""
 _LARGE_HEADER = re.compile(rb"\*([0-9]{4,19})\r")
 _LONG_HEADER = re.compile(rb"\*[0-9]{2}")
@@ -42,7 +42,7 @@ verification, and is correct whenever it reproduces the input."""
 _COUNTS = {b"*%d" % count: count for count in range(1, SINGLE_ARGUMENTS + 1)}
 _SIZES = [b"$%d" % size for size in range(SINGLE_BYTES + 1)]
 """Bulk string headers by length. For two to four arguments, comparing these is twice as fast as re-encoding."""
-LETS_IN = (b"AUTH", b"HELLO")
+AUTH_COMMANDS = (b"AUTH", b"HELLO")
 """Commands that can authenticate a client."""
 _NOTHING = object()
 _pack = cast(Callable[[tuple[bytes, ...]], bytes], hiredis.pack_command)
@@ -56,21 +56,21 @@ def pack_large(command: Sequence[bytes]) -> bytes:
     return b"".join([b"*%d\r\n" % len(command), *pieces])
 
 
-def _announces_too_much(data: bytes) -> bool:
+def _declares_too_many(data: bytes) -> bool:
     """Whether the chunk's headers, possibly nested, could make hiredis preallocate too much memory."""
     counts = _LARGE_HEADER.findall(data)
     if b"~" in data or b">" in data or b"%" in data or b"|" in data:
         counts += _LARGE_REPLY_HEADER.findall(data)
-    return bool(counts) and sum(map(int, counts)) >= MOST_ANNOUNCED
+    return bool(counts) and sum(map(int, counts)) >= MAX_DECLARED_ELEMENTS
 
 
-def _is_harmless(data: bytes) -> bool:
+def _is_safe_before_auth(data: bytes) -> bool:
     """Whether hiredis can safely parse a chunk from an unauthenticated client: it cannot exceed the pre-AUTH limits,
     authenticate the client, or declare more than nine elements in a header."""
     if len(data) > UNAUTHENTICATED_BULK_MAX or _LONG_HEADER.search(data):
         return False
     upper = data.upper()
-    return not any(word in upper for word in (*LETS_IN, b"~", b">", b"%", b"|"))
+    return not any(word in upper for word in (*AUTH_COMMANDS, b"~", b">", b"%", b"|"))
 
 
 class Limits:
@@ -102,7 +102,7 @@ class RequestParser:
 
     __slots__ = (
         "_authenticated",
-        "_clear",
+        "_fast_path",
         "_reader",
         "_single_bytes",
         "_strict",
@@ -120,7 +120,7 @@ class RequestParser:
         self.query_buffer_limit = limits.query_buffer_limit
         self.error: ProtocolError | None = None
         """The first protocol error. No further input is accepted once it is set."""
-        self._clear = limits.authenticated
+        self._fast_path = limits.authenticated
         """Whether the fast path applies: authenticated, no pending input and no protocol error."""
         self.waiting = False
         """Whether parsing is paused after AUTH or HELLO, whose result determines the limits for what follows. The
@@ -150,39 +150,39 @@ class RequestParser:
     @authenticated.setter
     def authenticated(self, value: bool) -> None:
         self._authenticated = value
-        self._look()
+        self._update_fast_path()
 
     def feed(self, data: bytes) -> list[list[bytes]]:
         """Return the commands that `data` completes. On a protocol error, set `error` and return the preceding ones."""
-        if self._clear and len(data) <= self._single_bytes and data.rfind(b"*") == 0:
+        if self._fast_path and len(data) <= self._single_bytes and data.rfind(b"*") == 0:
             # One small command, as a client without pipelining sends it.
             sizes = _SIZES
             match data.split(b"\r\n"):
                 case [b"*2", a, name, b, key, b""]:
                     command = [name, key]
-                    is_whole = a == sizes[len(name)] and b == sizes[len(key)]
+                    is_complete = a == sizes[len(name)] and b == sizes[len(key)]
                 case [b"*3", a, name, b, key, c, value, b""]:
                     command = [name, key, value]
-                    is_whole = a == sizes[len(name)] and b == sizes[len(key)] and c == sizes[len(value)]
+                    is_complete = a == sizes[len(name)] and b == sizes[len(key)] and c == sizes[len(value)]
                 case [b"*4", a, name, b, key, c, field, d, value, b""]:
                     command = [name, key, field, value]
-                    is_whole = a == sizes[len(name)] and b == sizes[len(key)] and c == sizes[len(field)]
-                    is_whole = is_whole and d == sizes[len(value)]
+                    is_complete = a == sizes[len(name)] and b == sizes[len(key)] and c == sizes[len(field)]
+                    is_complete = is_complete and d == sizes[len(value)]
                 case parts:
                     command = parts[2::2]
-                    is_whole = _COUNTS.get(parts[0]) == len(command) and _pack(tuple(command)) == data
-            if is_whole:
+                    is_complete = _COUNTS.get(parts[0]) == len(command) and _pack(tuple(command)) == data
+            if is_complete:
                 self.packed = data
                 return [command]
         self.packed = None
         self.waiting = False
         if self.error is not None:
             return []
-        commands = self._feed_chunk(data) if self._clear or self._strict.idle() else self._go_on(data)
-        self._look()
+        commands = self._feed_chunk(data) if self._fast_path or self._strict.idle() else self._resume(data)
+        self._update_fast_path()
         return commands
 
-    def _go_on(self, data: bytes) -> list[list[bytes]]:
+    def _resume(self, data: bytes) -> list[list[bytes]]:
         """Resume the incomplete command, then parse the bytes after it."""
         self._strict.feed(data)
         try:
@@ -193,7 +193,7 @@ class RequestParser:
         if command is None:
             self._check_pending()
             return []
-        if not self._authenticated and command[0].upper() in LETS_IN:
+        if not self._authenticated and command[0].upper() in AUTH_COMMANDS:
             self.waiting = True
             return [command]
         rest = self._strict.take_rest()
@@ -208,9 +208,9 @@ class RequestParser:
         strict = self._strict
         if (
             data[:1] == b"*"
-            and (self._authenticated or _is_harmless(data))
+            and (self._authenticated or _is_safe_before_auth(data))
             and len(data) <= strict.max_bulk_bytes
-            and not _announces_too_much(data)
+            and not _declares_too_many(data)
         ):
             return self._feed_many(data)
         strict.feed(data)
@@ -218,8 +218,8 @@ class RequestParser:
         self._drain_strict(commands)
         return commands
 
-    def _look(self) -> None:
-        self._clear = self.error is None and self._authenticated and self._strict.idle()
+    def _update_fast_path(self) -> None:
+        self._fast_path = self.error is None and self._authenticated and self._strict.idle()
 
     def _feed_many(self, data: bytes) -> list[list[bytes]]:
         commands = self._read_whole(data) if data.endswith(b"\r\n") else None
@@ -231,20 +231,20 @@ class RequestParser:
             # The start of the incomplete command, if any.
             end = data.rfind(b"\r\n*") + 2 if unfinished else len(data)
             last = commands[-1] if commands else []
-            believed = (
+            verified = (
                 not (b"\r" in arguments or b"$" in arguments or b"*" in arguments)
                 and data.count(b"\r\n$", 0, end) == sum(map(len, commands))
                 and (are_counted or data.count(b"\r\n*", 0, end) == len(commands) - 1)
                 and type(last) is list
                 and data.endswith(b"\r\n" + _pack(tuple(last[-1:]))[4:], 0, end)
             )
-            if not believed:
+            if not verified:
                 canonical = b"".join(_pack(tuple(command)) for command in commands)
                 end = len(canonical)
-                believed = data.startswith(canonical) and (unfinished or end == len(data))
+                verified = data.startswith(canonical) and (unfinished or end == len(data))
         except TypeError:
-            believed = False
-        if not believed or [] in commands:
+            verified = False
+        if not verified or [] in commands:
             self._strict.feed(data)
             commands = []
             self._drain_strict(commands)
@@ -300,7 +300,7 @@ class RequestParser:
         try:
             while (command := strict.next(self.authenticated)) is not None:
                 commands.append(command)
-                if not self.authenticated and command[0].upper() in LETS_IN:
+                if not self.authenticated and command[0].upper() in AUTH_COMMANDS:
                     self.waiting = True
                     return
         except ProtocolError as error:

@@ -18,9 +18,9 @@ _TAIL_CALLS = re.compile(b"[\x1d\\\x5d\x9d\xdd]")  # the opcode is in the low si
 _WRITES_NOTHING = frozenset({7, 8, 9, 22, 23, 24, 25, 26, 30, 34, 35})
 """Opcodes that do not write register A: SETGLOBAL, SETUPVAL, SETTABLE, JMP, EQ, LT, LE, TEST, RETURN, SETLIST,
 CLOSE."""
-_OF_TABLES = frozenset({5, 6, 11})
+_TABLE_LOADS = frozenset({5, 6, 11})
 """Opcodes that load a value from a table: GETGLOBAL, GETTABLE, SELF."""
-_MOST_REGISTERS = 250
+_MAX_REGISTERS = 250
 
 _DEFINED = re.compile(rb"function\s+([A-Za-z_]\w*)|\b([A-Za-z_]\w*)\s*=\s*function")
 _RETURNED = re.compile(rb"return\s+([A-Za-z_]\w*)\s*[(\"'{\[]")
@@ -30,29 +30,29 @@ class TooComplex(Exception):
     """A function has too many parameters."""
 
 
-def mended(dump: bytes, source: bytes) -> bytes | None:
+def patch_bytecode(dump: bytes, source: bytes) -> bytes | None:
     """Return the patched chunk, or None if it needs no change.
 
     Raises TooComplex if a function would exceed Lua's register limit.
     """
-    reader = _Mender(dump, _calls_itself(source))
+    reader = _Patcher(dump, _is_recursive(source))
     reader.function()
     return bytes(reader.data) if reader.changed else None
 
 
-def _calls_itself(source: bytes) -> bool:
+def _is_recursive(source: bytes) -> bool:
     """Whether the script may be tail-recursive, directly or mutually."""
     returned = set(_RETURNED.findall(source))
     return bool(returned) and any(name in returned for names in _DEFINED.findall(source) for name in names if name)
 
 
-class _Mender:
+class _Patcher:
     """Traverses a compiled chunk and patches it in place."""
 
-    def __init__(self, dump: bytes, calls_itself: bool) -> None:
+    def __init__(self, dump: bytes, is_recursive: bool) -> None:
         self.data = bytearray(dump)
         self.changed = False
-        self._calls_itself = calls_itself
+        self._is_recursive = is_recursive
         self._size_bytes = dump[8]
         self._at = 12
 
@@ -62,13 +62,13 @@ class _Mender:
         at = self._at + 8
         parameters, variable, registers = data[at + 1], data[at + 2], data[at + 3]
         if variable and parameters:
-            if registers + parameters > _MOST_REGISTERS:
+            if registers + parameters > _MAX_REGISTERS:
                 raise TooComplex
             data[at + 3] = registers + parameters
             self.changed = True
         self._at = at + 4
         size = 4 * self._int()
-        self._mend_calls(self._at, self._at + size)
+        self._patch_calls(self._at, self._at + size)
         self._at += size
         for _ in range(self._int()):
             kind = data[self._at]
@@ -87,12 +87,12 @@ class _Mender:
         for _ in range(self._int()):
             self._string()
 
-    def _mend_calls(self, start: int, end: int) -> None:
+    def _patch_calls(self, start: int, end: int) -> None:
         data = self.data
         operations = data[start:end:4]
         for found in _TAIL_CALLS.finditer(operations):
             call = found.start()
-            if self._calls_itself and self._loaded_by(operations, start, call) not in _OF_TABLES:
+            if self._is_recursive and self._loaded_by(operations, start, call) not in _TABLE_LOADS:
                 continue
             data[start + 4 * call] += _CALL - _TAIL_CALL
             self.changed = True

@@ -29,7 +29,7 @@ class Host(Protocol):
         from script").
         """
 
-    def write_blindly(self, position: int, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
+    def apply_blind_writes(self, position: int, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
         """Execute buffered blind writes: the command `Series.blind` for each key and value.
 
         Each write was the first host call of a later invocation in the series. The last of these invocations is at
@@ -53,7 +53,7 @@ class Host(Protocol):
         reply; Lua cannot catch it."""
 
 
-class Loading:
+class LoadingHost:
     """The host used while loading a library. It rejects commands and limits the running time."""
 
     def __init__(self, host: Host) -> None:
@@ -66,7 +66,7 @@ class Loading:
     def call(self, argv: list[bytes]) -> Any:
         raise CommandError("ERR redis.call can only be called inside a script invocation")
 
-    def write_blindly(self, position: int, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
+    def apply_blind_writes(self, position: int, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
         pass
 
     def may_call(self, argv: list[bytes]) -> bool:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from redraft.errors import CommandError
-from redraft.scripting.host import Host, Loading
+from redraft.scripting.host import Host, LoadingHost
 from redraft.scripting.library import Function, Library, name_of
 from redraft.scripting.script import Script, body, flags_of, sha1
 from redraft.scripting.state import Failed, Series, State
@@ -40,10 +40,10 @@ class Interpreter:
         A host exception other than CommandError aborts the script and is re-raised.
         """
         state, sha = self._state, self._compiled.get(script.sha)
-        if state is None or sha is None or state.is_crowded():
+        if state is None or sha is None or state.is_half_full():
             state, sha = self._ensure(script), script.sha.encode()
-        answer = state.run(sha, None, keys, argv, host)
-        return self._answer(state, answer, script.sha) if state.exhausted or type(answer) is Failed else answer
+        result = state.run(sha, None, keys, argv, host)
+        return self._answer(state, result, script.sha) if state.exhausted or type(result) is Failed else result
 
     def load(self, source: bytes, host: Host) -> Library:
         """Load a library and register its functions. Commands cannot be called during loading.
@@ -55,7 +55,7 @@ class Interpreter:
     def call(self, library: Library, function: str, keys: list[bytes], argv: list[bytes], host: Host) -> Any:
         """Call a library function, like `run`. The library's local variables are shared by its functions and last as
         long as the Lua state."""
-        state, sha = self._begun(), library.sha
+        state, sha = self._ensure_state(), library.sha
         if sha not in self._compiled:
             self._load(library.name, library.source, host)
         return self._answer(state, state.run(sha.encode(), function.encode("latin-1"), keys, argv, host), function)
@@ -90,14 +90,14 @@ class Interpreter:
         if state is not None:
             state.close()
 
-    def _answer(self, state: State, answer: Any, name: str) -> Any:
+    def _answer(self, state: State, result: Any, name: str) -> Any:
         """Turn a run's result into a reply or an error, and reset the Lua state if it has run out of memory."""
         if state.exhausted:
             self.reset()
-        return _error(answer, name) if type(answer) is Failed else answer
+        return _error(result, name) if type(result) is Failed else result
 
     def _ensure(self, script: Script) -> State:
-        state = self._begun()
+        state = self._ensure_state()
         if script.sha not in self._compiled:
             problem = state.compile(script.sha.encode(), body(script.source), b"@user_script")
             if state.exhausted:
@@ -108,8 +108,8 @@ class Interpreter:
         return state
 
     def _load(self, name: str, source: bytes, host: Host) -> Library:
-        state, sha = self._begun(), sha1(source)
-        found = state.load(sha.encode(), body(source), Loading(host))
+        state, sha = self._ensure_state(), sha1(source)
+        found = state.load(sha.encode(), body(source), LoadingHost(host))
         if state.exhausted:
             self.reset()
         if isinstance(found, bytes):
@@ -127,8 +127,8 @@ class Interpreter:
         ]
         return Library(name, source, sha, tuple(functions))
 
-    def _begun(self) -> State:
-        if self._state is not None and self._state.is_crowded():
+    def _ensure_state(self) -> State:
+        if self._state is not None and self._state.is_half_full():
             self.reset()
         if self._state is None:
             self._state = State(self._memory_limit, self._seed, self._take_seed)

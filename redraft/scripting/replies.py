@@ -129,13 +129,13 @@ def from_lua(parts: list[Any]) -> Any:
     return _read(iter(parts))
 
 
-def from_series(answers: list[Any], parts: list[Any]) -> list[Any]:
+def from_series(results: list[Any], parts: list[Any]) -> list[Any]:
     """Convert a series' results to replies. Each is a string, a number, True for OK, or False for the next value in
     `parts`."""
     rest = iter(parts)
     return [
         OK if each is True else _read(rest) if each is False else integer(each) if type(each) is float else each
-        for each in answers
+        for each in results
     ]
 
 

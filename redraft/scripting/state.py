@@ -1,7 +1,7 @@
 """One Lua state: its memory limit and the boundary between Lua and Python.
 
 lupa passes values through unprotected Lua API calls. If one hits the memory limit, Lua panics and ends the process, or
-longjmps across Python frames. Every transfer therefore checks for free memory first (`_has_room`) or lifts the limit.
+longjmps across Python frames. Every transfer therefore checks for free memory first (`_has_memory`) or lifts the limit.
 Only strings, numbers and booleans leave Lua, which requires no Lua allocation.
 
 Python exceptions must never enter Lua: a script could catch one and escape the sandbox through its attributes. A host
@@ -24,7 +24,7 @@ from lupa.lua51 import LuaMemoryError, LuaRuntime
 from redraft.errors import CommandError
 from redraft.resp.budget import reply_bytes
 from redraft.resp.reply import OK, Status
-from redraft.scripting.bytecode import TooComplex, mended
+from redraft.scripting.bytecode import TooComplex, patch_bytecode
 from redraft.scripting.host import Host
 from redraft.scripting.replies import error_text, from_lua, from_series, integer, status, to_lua
 
@@ -33,17 +33,17 @@ FILES = (
     "redis", "libraries", "run",
 )  # fmt: skip
 """The Lua modules of this package, in dependency order."""
-HERE = b"=redraft"
+CHUNK_NAME = b"=redraft"
 PATTERN_STEPS = 10**8
 """Step limit for Lua's native pattern matcher, which cannot be interrupted: under half a second."""
 INTERVAL = 10_000
 """Instructions between hook calls: about 0.1 ms, or much longer if they concatenate long strings."""
-ROOM_BYTES = 256 * 1024
+HEADROOM_BYTES = 256 * 1024
 """Free memory required in addition to a value passed to Lua, to cover any allocation overhead."""
 SERIES_BYTES = 256 * 1024
 """Memory that the other invocations in a series may hold while one runs."""
 
-AT_ONCE = 200
+VALUES_PER_CALL = 200
 """Maximum number of values passed to or from Lua in one call."""
 OUT_OF_MEMORY = b"ERR not enough memory"
 
@@ -66,7 +66,7 @@ class Failed(NamedTuple):
 
 class Series(NamedTuple):
     """A batch of calls to one script or function, all with the same key and argument counts. Both the number of calls
-    and the total number of values are limited to `AT_ONCE`."""
+    and the total number of values are limited to `VALUES_PER_CALL`."""
 
     calls: int
     key_count: int
@@ -74,12 +74,12 @@ class Series(NamedTuple):
     words: list[bytes]
     """The keys and arguments of the first call, then those of the second, and so on."""
     monotonic_ns: Callable[[], int]
-    most_ns: int
+    max_ns: int
     """The time budget. No further call starts once it is spent."""
     on_last_call: Callable[[int], None]
     """Called after the series with the start time of its last call."""
     blind: bytes | None = None
-    """Lowercase name of the command that Lua may buffer as a blind write (`Host.write_blindly`)."""
+    """Lowercase name of the command that Lua may buffer as a blind write (`Host.apply_blind_writes`)."""
 
 
 class State:
@@ -96,7 +96,7 @@ class State:
         self._failure: BaseException | None = None
         """A host exception other than CommandError, to re-raise after Lua returns."""
         self._protocol = 2
-        self._place = 1
+        self._invocation = 1
         """The 1-based index in the series of the invocation last reported to the host."""
         self._blind_words = 0
         """The number of values in the blind write buffer already delivered to the host."""
@@ -111,22 +111,24 @@ class State:
         self._used_bytes: Callable[[], int] = runtime.get_memory_used
         private = runtime.table_from(
             {
-                b"HERE": HERE,
+                b"HERE": CHUNK_NAME,
                 b"INTERVAL": INTERVAL,
                 b"MAX_EXPORT_BYTES": memory_limit // 2,
                 b"STEPS": PATTERN_STEPS,
                 b"STOP": _STOP,
                 b"step": self._step,
-                b"patch_bytecode": self._mend,
+                b"patch_bytecode": self._patch,
             }
         )
         host = runtime.table_from(
             {
                 b"call": self._call,
-                b"call_many": lambda place, words, sizes: self._call(place, *_apart(words, sizes)),
+                b"call_many": lambda invocation, words, sizes: self._call(invocation, *_split_arguments(words, sizes)),
                 b"may_call": self._may_call,
-                b"may_call_many": lambda place, words, sizes: self._may_call(place, *_apart(words, sizes)),
-                b"write_blindly": lambda start, *words: self._ask(self._write_blindly, start, words),
+                b"may_call_many": lambda invocation, words, sizes: self._may_call(
+                    invocation, *_split_arguments(words, sizes)
+                ),
+                b"write_blindly": lambda start, *words: self._call_host(self._apply_blind_writes, start, words),
                 b"log": self._log,
                 b"find": lambda text, pattern, start: text.find(pattern, start),
                 b"set_repl": self._set_repl,
@@ -137,7 +139,7 @@ class State:
         )
         load = runtime.eval(b"loadstring")
         for name in FILES:
-            functions = load(Path(__file__).with_name(f"{name}.lua").read_bytes(), HERE)(private, host)
+            functions = load(Path(__file__).with_name(f"{name}.lua").read_bytes(), CHUNK_NAME)(private, host)
         private[b"seed"](seed)
         self._compile, self._load, self._add, self._run, self._more, self._rest = (
             functions[name] for name in (b"compile", b"load", b"add", b"run", b"more", b"rest")
@@ -150,7 +152,7 @@ class State:
 
     def compile(self, sha: bytes, source: bytes, name: bytes) -> bytes | None:
         """Compile a script and cache it by SHA-1. Returns an error message, or None on success."""
-        if not self._has_room(8 * len(source)):
+        if not self._has_memory(8 * len(source)):
             return OUT_OF_MEMORY
         try:
             problem: bytes | None = self._compile(sha, source, name)
@@ -165,44 +167,44 @@ class State:
         Returns an error message, or a flat list of each function's name, space-separated flags, and description or
         False.
         """
-        if not self._has_room(8 * len(source)):
+        if not self._has_memory(8 * len(source)):
             return OUT_OF_MEMORY
         self._host, self._failure, self._protocol = host, None, 2
         try:
-            answer = self._load(sha, source)
+            result = self._load(sha, source)
         except LuaMemoryError:
             self.exhausted = True
-            answer = OUT_OF_MEMORY
+            result = OUT_OF_MEMORY
         self._host = None
         if self._failure is not None:
             raise self._failure
-        return list(answer[1:]) if type(answer) is tuple else answer or []
+        return list(result[1:]) if type(result) is tuple else result or []
 
     def run(self, sha: bytes, function: bytes | None, keys: list[bytes], argv: list[bytes], host: Host) -> Any:
         """Run a compiled script or a loaded library function. Returns a reply value or a `Failed`."""
         self._host, self._failure, self._protocol = host, None, 2
         self._collect_at = self._half
         words = keys + argv
-        if not self._has_room(sum(map(len, words)) + 64 * len(words)):
+        if not self._has_memory(sum(map(len, words)) + 64 * len(words)):
             return Failed(OUT_OF_MEMORY)
         try:
-            if len(words) <= AT_ONCE:
-                answer = self._run(sha, function, len(keys), *words)
+            if len(words) <= VALUES_PER_CALL:
+                result = self._run(sha, function, len(keys), *words)
             else:
-                for start in range(0, len(words), AT_ONCE):
-                    self._add(max(0, min(len(keys) - start, AT_ONCE)), *words[start : start + AT_ONCE])
-                answer = self._run(sha, function)
-            if type(answer) is tuple:
-                answer = status(answer[1]) if answer[0] == _STATUS_ALONE else self._take_apart(answer)
-            elif type(answer) is float:
-                answer = integer(answer)
+                for start in range(0, len(words), VALUES_PER_CALL):
+                    self._add(max(0, min(len(keys) - start, VALUES_PER_CALL)), *words[start : start + VALUES_PER_CALL])
+                result = self._run(sha, function)
+            if type(result) is tuple:
+                result = status(result[1]) if result[0] == _STATUS_ALONE else self._decode_result(result)
+            elif type(result) is float:
+                result = integer(result)
         except LuaMemoryError:
             self.exhausted = True
-            answer = Failed(OUT_OF_MEMORY)
+            result = Failed(OUT_OF_MEMORY)
         self._host = None
         if self._failure is not None:
             raise self._failure
-        return answer
+        return result
 
     def run_series(self, sha: bytes, function: bytes | None, series: Series, host: Host) -> list[Any]:
         """Run a series until it completes, a call fails, or its memory or time budget is spent.
@@ -210,15 +212,15 @@ class State:
         Returns the results of the executed calls; the last may be a `Failed` or a host exception. Returns an empty list
         if there is too little memory for the arguments.
         """
-        calls, key_count, words, monotonic_ns, most_ns, on_last_call, blind = series
-        most_bytes = self._used_bytes() + SERIES_BYTES
-        if sum(map(len, words)) > SERIES_BYTES // 2 or most_bytes + ROOM_BYTES > self._half:
+        calls, key_count, words, monotonic_ns, max_ns, on_last_call, blind = series
+        max_bytes = self._used_bytes() + SERIES_BYTES
+        if sum(map(len, words)) > SERIES_BYTES // 2 or max_bytes + HEADROOM_BYTES > self._half:
             return []
         self._host, self._failure, self._protocol = host, None, 2
         self._collect_at = self._half
         try:
             failed = self._run_series(
-                sha, function, calls, key_count, len(words) // calls, most_bytes >> 10, monotonic_ns, most_ns, blind,
+                sha, function, calls, key_count, len(words) // calls, max_bytes >> 10, monotonic_ns, max_ns, blind,
                 *words,
             )  # fmt: skip
         except LuaMemoryError:
@@ -227,24 +229,24 @@ class State:
         self._runtime.set_max_memory(0)  # completed calls need their replies even if memory ran out
         self._collect_at = 1 << 62  # a collection would restore the limit
         self._end_series()
-        self._host, self._place, self._blind_words = None, 1, 0
-        count, began_ns, *answers = self._answers()
+        self._host, self._invocation, self._blind_words = None, 1, 0
+        count, began_ns, *results = self._answers()
         parts = self._all_parts([], count)
         self._runtime.set_max_memory(self._memory_limit)
         self._collect_at = self._half
         if began_ns is not None:
             on_last_call(int(began_ns))
         if failed is None and not self._failure:
-            return from_series(answers, parts)
-        return [*from_series(answers[:-1], parts), self._failure or Failed(*failed[1:])]
+            return from_series(results, parts)
+        return [*from_series(results[:-1], parts), self._failure or Failed(*failed[1:])]
 
-    def _take_apart(self, answer: tuple[Any, ...]) -> Any:
-        if answer[0] == _FAILED:
+    def _decode_result(self, result: tuple[Any, ...]) -> Any:
+        if result[0] == _FAILED:
             self._rest()
-            return Failed(*answer[1:])
-        if answer[1] <= AT_ONCE:
-            return from_lua(list(answer[2:]))
-        return from_lua(self._all_parts(list(answer[2:]), answer[1]))
+            return Failed(*result[1:])
+        if result[1] <= VALUES_PER_CALL:
+            return from_lua(list(result[2:]))
+        return from_lua(self._all_parts(list(result[2:]), result[1]))
 
     def _all_parts(self, parts: list[Any], count: int) -> list[Any]:
         """Fetch the rest of a flattened result from Lua."""
@@ -258,7 +260,7 @@ class State:
         """Return Lua's memory usage."""
         return self._used_bytes()
 
-    def is_crowded(self) -> bool:
+    def is_half_full(self) -> bool:
         """Whether compiled code and library variables occupy more than half of the memory limit."""
         return self._used_bytes() > self._half and self._collect() > self._half
 
@@ -267,14 +269,14 @@ class State:
         del self._runtime, self._used_bytes, self._compile, self._load, self._add, self._run, self._more, self._rest
         del self._run_series, self._end_series, self._answers
 
-    def _has_room(self, size: int) -> bool:
+    def _has_memory(self, size: int) -> bool:
         """Whether `size` more bytes may be passed to Lua. If not, the state is exhausted."""
-        if self._used_bytes() + size + ROOM_BYTES <= self._memory_limit:
+        if self._used_bytes() + size + HEADROOM_BYTES <= self._memory_limit:
             return True
         used = self._collect()
-        if used + size + max(ROOM_BYTES, self._memory_limit // 16) <= self._memory_limit:
+        if used + size + max(HEADROOM_BYTES, self._memory_limit // 16) <= self._memory_limit:
             return True
-        self._runtime.set_max_memory(used + ROOM_BYTES)  # leave memory for the error message
+        self._runtime.set_max_memory(used + HEADROOM_BYTES)  # leave memory for the error message
         self.exhausted = True
         return False
 
@@ -294,44 +296,44 @@ class State:
     # Callbacks from Lua. Each returns a value or (text, type tag). Every string must go through `_text`.
 
     def _text(self, text: bytes, kind: int | None = None) -> Any:
-        if not self._has_room(len(text)):
+        if not self._has_memory(len(text)):
             return OUT_OF_MEMORY, _STOP
         return text if kind is None else (text, kind)
 
-    def _ask(self, question: Callable[..., Any], *words: Any) -> Any:
+    def _call_host(self, callback: Callable[..., Any], *words: Any) -> Any:
         """Call the host and convert the result for Lua. Never raises."""
         try:
-            return self._for_lua(question(*words))
+            return self._for_lua(callback(*words))
         except BaseException as error:  # noqa: BLE001 - raised again when Lua has returned
-            return self._refusal(error)
+            return self._error_for_lua(error)
 
-    def _call(self, place: int, *argv: bytes) -> Any:
-        """Execute a command. This inlines `_ask`, because it is by far the most frequent callback."""
+    def _call(self, invocation: int, *argv: bytes) -> Any:
+        """Execute a command. This inlines `_call_host`, because it is by far the most frequent callback."""
         assert self._host is not None
         try:
-            if place != self._place:
-                self._place, self._protocol = place, 2
-                self._host.begin(place - 1)
+            if invocation != self._invocation:
+                self._invocation, self._protocol = invocation, 2
+                self._host.begin(invocation - 1)
             reply = self._host.call([*argv])
-            if reply is OK and self._used_bytes() + ROOM_BYTES < self._memory_limit:
+            if reply is OK and self._used_bytes() + HEADROOM_BYTES < self._memory_limit:
                 return _OK
             return reply if type(reply) is int else self._for_lua(reply)
         except BaseException as error:  # noqa: BLE001 - raised again when Lua has returned
-            return self._refusal(error)
+            return self._error_for_lua(error)
 
-    def _write_blindly(self, start: int, words: tuple[Any, ...]) -> None:
+    def _apply_blind_writes(self, start: int, words: tuple[Any, ...]) -> None:
         """Deliver (invocation, key, value) triples from blind.lua. `start` is their offset in its buffer."""
         assert self._host is not None
         if words := words[self._blind_words - start :]:
             self._blind_words += len(words)
-            self._place, self._protocol = words[-3], 2
-            self._host.write_blindly(self._place - 1, words[1::3], words[2::3])
+            self._invocation, self._protocol = words[-3], 2
+            self._host.apply_blind_writes(self._invocation - 1, words[1::3], words[2::3])
 
-    def _turn_to(self, place: int) -> None:
+    def _switch_invocation(self, invocation: int) -> None:
         """Notify the host if the current invocation in the series has changed."""
-        if place != self._place and self._host is not None:
-            self._place, self._protocol = place, 2
-            self._host.begin(place - 1)
+        if invocation != self._invocation and self._host is not None:
+            self._invocation, self._protocol = invocation, 2
+            self._host.begin(invocation - 1)
 
     def _for_lua(self, reply: Any) -> Any:
         kind = type(reply)
@@ -343,61 +345,67 @@ class State:
             return self._text(reply.text, _STATUS)
         if kind is CommandError:
             return self._text(error_text(reply), _ERROR)
-        if not self._has_room(reply_bytes(reply)):
+        if not self._has_memory(reply_bytes(reply)):
             return OUT_OF_MEMORY, _STOP
         self._runtime.set_max_memory(0)
         try:
             value = to_lua(reply, self._protocol, self._table)
         finally:
             self._runtime.set_max_memory(self._memory_limit)
-        return value if self._has_room(0) else (OUT_OF_MEMORY, _STOP)
+        return value if self._has_memory(0) else (OUT_OF_MEMORY, _STOP)
 
-    def _refusal(self, error: BaseException) -> Any:
+    def _error_for_lua(self, error: BaseException) -> Any:
         if isinstance(error, CommandError):
             return self._text(error_text(error), _ERROR)
         self._failure = error
         return self._text(b"ERR stopped", _STOP)
 
-    def _may_call(self, place: int, *argv: bytes) -> Any:
+    def _may_call(self, invocation: int, *argv: bytes) -> Any:
         assert self._host is not None
-        answer = self._ask(self._turn_to, place) or self._ask(self._host.may_call, list(argv))
-        return (answer[0], _OWN_ERROR) if type(answer) is tuple and answer[1] == _ERROR else answer
+        result = self._call_host(self._switch_invocation, invocation) or self._call_host(
+            self._host.may_call, list(argv)
+        )
+        return (result[0], _OWN_ERROR) if type(result) is tuple and result[1] == _ERROR else result
 
     def _log(self, level: float, text: bytes) -> Any:
         assert self._host is not None
-        return self._ask(self._host.log, int(level), text)
+        return self._call_host(self._host.log, int(level), text)
 
     def _set_repl(self, flags: float) -> Any:
         assert self._host is not None
-        return self._ask(self._host.set_repl, int(flags))
+        return self._call_host(self._host.set_repl, int(flags))
 
-    def _set_protocol(self, place: int, protocol: int) -> Any:
-        answer = self._ask(self._turn_to, place)
+    def _set_protocol(self, invocation: int, protocol: int) -> Any:
+        result = self._call_host(self._switch_invocation, invocation)
         self._protocol = protocol
-        return answer
+        return result
 
     def _sha1(self, text: bytes) -> Any:
         return self._text(hashlib.sha1(text, usedforsecurity=False).hexdigest().encode())
 
-    def _mend(self, dump: bytes, source: bytes) -> Any:
+    def _patch(self, dump: bytes, source: bytes) -> Any:
         try:
-            chunk = mended(dump, source)
+            chunk = patch_bytecode(dump, source)
         except TooComplex:
             return self._text(b"function or expression too complex", _ERROR)
         return None if chunk is None else self._text(chunk)
 
-    def _step(self, place: int) -> Any:
+    def _step(self, invocation: int) -> Any:
         """The instruction hook. Returns an error message and tag if the script must abort, else a falsy value."""
         if self._used_bytes() > self._collect_at:
             self._collect()
-        return None if self._host is None else self._ask(self._turn_to, place) or self._ask(self._host.step)
+        return (
+            None
+            if self._host is None
+            else self._call_host(self._switch_invocation, invocation) or self._call_host(self._host.step)
+        )
 
 
 def _refuse(*_: Any) -> Any:
     raise AttributeError("scripts cannot access Python attributes")
 
 
-def _apart(words: bytes, sizes: bytes) -> list[bytes]:
+def _split_arguments(words: bytes, sizes: bytes) -> list[bytes]:
     """Split concatenated arguments by their space-separated lengths."""
     found, start = [], 0
     for size in map(int, sizes.split()):

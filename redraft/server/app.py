@@ -35,8 +35,8 @@ from redraft.cluster.placement import first_members
 from redraft.common.clock import SystemClock
 from redraft.config.scalar_types import OptionError
 from redraft.config.settings import Settings
-from redraft.errors import DAMAGE_ADVICE, OLD_COPY, DamagedDataError, OldCopyError, RedraftError, UserError
-from redraft.ids import CONFIG_GROUP, GroupId, NodeId
+from redraft.errors import CORRUPTION_ADVICE, OLD_COPY, CorruptDataError, OldCopyError, RedraftError, UserError
+from redraft.ids import METADATA_GROUP, GroupId, NodeId
 from redraft.levels import LOG_CHECKSUMS, SIDELOADING
 from redraft.node.base.credentials import Cluster
 from redraft.node.base.jobs import Job
@@ -45,9 +45,9 @@ from redraft.node.commands.all import TABLE
 from redraft.node.lifecycle import begin_to_serve, flush_at_stop
 from redraft.node.node import Node
 from redraft.node.peers.dialer import RemovedError
-from redraft.node.shards.context import Side, Stored
+from redraft.node.shards.context import ShardContext, Stored
 from redraft.raft.messages import ConfState, SnapshotMeta
-from redraft.server.loop.peer_dialer import keep_links
+from redraft.server.loop.peer_dialer import maintain_links
 from redraft.server.loop.reactor import Reactor
 from redraft.server.net.certificates import Certificates
 from redraft.server.net.listeners import announce, bind_listeners, guard_bind, own_address
@@ -55,19 +55,19 @@ from redraft.server.process_info import SystemProcess, resident_bytes
 from redraft.server.processes.control_client import ControlClient
 from redraft.server.recovery.force_new_cluster import complete_recovery
 from redraft.server.sidecars.archiver import Archive
-from redraft.server.sidecars.keepalive import keep_pulse
-from redraft.server.startup.identity import may_found_again, members_to_found, open_directory
-from redraft.server.startup.member_probe import listen_for_members
-from redraft.server.store.log_writer import Persistence
+from redraft.server.sidecars.keepalive import run_keepalive
+from redraft.server.startup.identity import needs_member_probe, open_directory, parse_initial_members
+from redraft.server.startup.member_probe import probe_for_members
+from redraft.server.store.log_writer import LogWriter
 from redraft.server.store.scrubber import Scrubber
 from redraft.server.store.shard_storage import DiskShardStorage, new_shard, open_shard, shard_groups
-from redraft.server.store.watermark_file import PromisesFile
+from redraft.server.store.watermark_file import WatermarkFile
 from redraft.server.system import capacity, gc_control, sd_notify
-from redraft.server.system.fd_limits import make_room
-from redraft.server.transfer.migrate import Migrations
-from redraft.server.transfer.rdb_sync import Copies
+from redraft.server.system.fd_limits import apply_fd_limits
+from redraft.server.transfer.migrate import MigrateRunner
+from redraft.server.transfer.rdb_sync import CheckpointExporter
 from redraft.server.transfer.snapshot_queue import SnapshotQueue
-from redraft.server.transfer.snapshots import Place, SnapshotReceiver, send_snapshot
+from redraft.server.transfer.snapshots import SnapshotReceiver, SnapshotStaging, send_snapshot
 from redraft.storage.directory import FORMAT, FORMAT_WITH_CHECKSUMS, DataDirectory, NodeIdentity
 from redraft.storage.group_log import GroupLog
 from redraft.storage.log_store import LogStore, measure_fsync_us
@@ -81,9 +81,9 @@ log = logging.getLogger("redraft.server")
 Handler = Callable[[int, FrameType | None], object]
 """A signal handler."""
 HOUSEKEEPING_SECONDS = 0.5
-STOPPING = (signal.SIGTERM, signal.SIGINT)
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 """Signals that trigger a graceful shutdown."""
-LISTENING = {
+LISTENER_OPTIONS = {
     "bind": "Failed to bind to specified addresses.",
     "port": "Unable to listen on this port. Check server logs.",
     "tls-port": "Unable to listen on this port. Check server logs.",
@@ -104,8 +104,8 @@ class App:
         self._failure: RedraftError | None = None
         self._process: SystemProcess
         self._control: ControlClient | None = None
-        self._migrations: Migrations
-        self._promises: PromisesFile
+        self._migrations: MigrateRunner
+        self._watermark_file: WatermarkFile
         self._scrubber: Scrubber
         self._maybe_raise_format: Callable[[], None]
         self._maybe_tidy_log: Callable[[], Callable[[], None] | None]
@@ -116,21 +116,21 @@ class App:
         """Run until shutdown and return the exit status. Raises UserError or StorageError if startup fails."""
         try:
             return self._run()
-        except DamagedDataError as error:
-            raise DamagedDataError(f"{error}; {DAMAGE_ADVICE}") from error
+        except CorruptDataError as error:
+            raise CorruptDataError(f"{error}; {CORRUPTION_ADVICE}") from error
 
     def _run(self) -> int:
         settings = self._settings
         for name, reason in settings.ignored():
             log.warning("%s has no effect: %s", name, reason)
-        members = members_to_found(settings)
+        members = parse_initial_members(settings)
         opened = self._opened
-        make_room(settings, opened)
+        apply_fd_limits(settings, opened)
         certificates = Certificates(settings)
         listeners = bind_listeners(settings)
         guard_bind(settings)
-        if may_found_again(settings, members):
-            listeners = listen_for_members(listeners, settings.maxclients, members, certificates)
+        if needs_member_probe(settings, members):
+            listeners = probe_for_members(listeners, settings.maxclients, members, certificates)
         http = _open_http(settings, certificates)
         bound = own_address(listeners, tls=settings.tls_cluster)
         with open_directory(
@@ -141,20 +141,20 @@ class App:
             storages = {
                 group: open_shard(directory, store, group, opened) for group in shard_groups(directory.identity)
             }
-            persistence = Persistence(store, settings)
+            persistence = LogWriter(store, settings)
             reactor = None
             try:
                 node = self._open_node(directory, members, address, store, storages, opened, persistence)
                 self._maybe_raise_format = partial(maybe_raise_format, node, directory, store)
-                self._maybe_tidy_log = store.maybe_tidy
+                self._maybe_tidy_log = store.take_cleanup_job
                 # Before the reactor opens a session, since the password may have changed while the data was loading.
                 node.shared_config = self._control = ControlClient.register(settings)
                 reactor = Reactor(node, persistence, listeners, certificates)
                 self._scrubber = Scrubber(node, store, storages, reactor.wake)
-                gc_control.take_over()
+                gc_control.enable_manual_gc()
                 trio.run(self._serve, node, reactor, persistence, http)
                 if node.members.was_removed() or isinstance(self._failure, RemovedError):
-                    directory.become(structs.replace(directory.identity, removed=True))
+                    directory.set_identity(structs.replace(directory.identity, removed=True))
                 if self._failure is None:
                     self._close(node, persistence)
             finally:
@@ -165,7 +165,7 @@ class App:
                     storage.image.close()
                 store.close()
         if self._failure is not None:
-            advice = f"; {DAMAGE_ADVICE}" if isinstance(self._failure, DamagedDataError) else ""
+            advice = f"; {CORRUPTION_ADVICE}" if isinstance(self._failure, CorruptDataError) else ""
             log.critical("stopped: %s%s", self._failure, advice)
             return 1
         log.info("shutdown complete")
@@ -181,7 +181,7 @@ class App:
         store: LogStore,
         storages: dict[GroupId, DiskShardStorage],
         opened: OpenImages,
-        persistence: Persistence,
+        persistence: LogWriter,
     ) -> Node:
         settings, identity = self._settings, directory.identity
         if identity.outdated:
@@ -201,7 +201,7 @@ class App:
             images.append(storage.image)
             return store.group(group), Stored(storage.load(), storage)
 
-        logs = {group: _group_log(store, group, identity) for group in (CONFIG_GROUP, *storages)}
+        logs = {group: _group_log(store, group, identity) for group in (METADATA_GROUP, *storages)}
         node = Node(
             settings,
             SystemClock(),
@@ -217,100 +217,104 @@ class App:
         node.limits.address_space_bytes = capacity.address_space_bytes()
         self._process = node.process = SystemProcess(settings, images, store, persistence, empty_bytes)
         node.cluster = Cluster(identity.cluster_id, settings.cluster_secret, settings.requirepass)
-        node.members.first_known = {NodeId(number): each for number, each in identity.addresses.items()}
+        node.members.initial_addresses = {NodeId(number): each for number, each in identity.addresses.items()}
         node.members.configured = members
-        node.members.address_here = address
+        node.members.own_address = address
         node.members.incarnation = identity.incarnation
-        node.members.first_copies = identity.replicas
-        node.members.met = directory.met()
-        node.members.remember = directory.remember
-        node.members.keep_outdated = lambda: directory.become(structs.replace(directory.identity, outdated=True))
+        node.members.initial_replicas = identity.replicas
+        node.members.incarnations = directory.peer_incarnations()
+        node.members.save_incarnation = directory.save_incarnation
+        node.members.mark_outdated = lambda: directory.set_identity(structs.replace(directory.identity, outdated=True))
         if identity.founding:
             others = [NodeId(number) for number in identity.first_voters if number != identity.node_id]
-            node.founding.begin(others, lambda: directory.become(structs.replace(directory.identity, founding=False)))
-        self._promises = PromisesFile(directory)
-        node.memory.read(directory.lives(), directory.promises())
+            node.founding.begin(
+                others, lambda: directory.set_identity(structs.replace(directory.identity, founding=False))
+            )
+        self._watermark_file = WatermarkFile(directory)
+        node.memory.read(directory.read_boot_history(), directory.read_watermarks())
         kept: list[bytes] = []
-        node.memory.keep_lives = kept.append
+        node.memory.save_boot_history = kept.append
         node.memory.born_ns = directory.born_ns()
-        node.memory.others.keep = self._promises.keep
-        places: dict[GroupId, Place] = {}
+        node.memory.peer_watermarks.save = self._watermark_file.keep
+        stagings: dict[GroupId, SnapshotStaging] = {}
         self._storages = storages
 
-        def add_place(side: Side) -> None:
-            group = side.shard.group
-            place = places[group] = Place(node, side, storages[group])
-            side.flushed.subscribe(place.tidy)
+        def add_staging(shard_ctx: ShardContext) -> None:
+            group = shard_ctx.shard.group
+            place = stagings[group] = SnapshotStaging(node, shard_ctx, storages[group])
+            shard_ctx.flushed.subscribe(place.tidy)
 
-        for side in node.sides:
-            add_place(side)
-        node.shard_added.subscribe(add_place)
+        for shard_ctx in node.shards:
+            add_staging(shard_ctx)
+        node.shard_added.subscribe(add_staging)
         node.memory.begin()
-        node.door.receive_snapshot = partial(SnapshotReceiver, node, places)
-        loaded_indexes = [side.shard.applied.index for side in node.sides]
+        node.fencing.receive_snapshot = partial(SnapshotReceiver, node, stagings)
+        loaded_indexes = [shard_ctx.shard.applied.index for shard_ctx in node.shards]
         # Apply the known committed entries before writing anything.
         persists = node.drive_raft()
         store.open_for_writing()
         opened.open_first(images)
-        node.memory.keep_lives = directory.keep_lives
+        node.memory.save_boot_history = directory.save_boot_history
         for data in kept[-1:]:
-            directory.keep_lives(data)
-        persistence.expect_us(measure_fsync_us(directory.log_path))
+            directory.save_boot_history(data)
+        persistence.seed_latency_us(measure_fsync_us(directory.log_path))
         if persists:
             persistence.write_now(persists)
             node.on_persisted(persists)
         begin_to_serve(node, persistence.write_now)
-        store.survive_damage(node.log_repair, threading.Lock)
-        node.statistics.keys_loaded = sum(side.shard.keyspace.statistics()["keys"] for side in node.sides)
+        store.enable_rebuild(node.log_repair, threading.Lock)
+        node.statistics.keys_loaded = sum(shard_ctx.shard.keyspace.statistics()["keys"] for shard_ctx in node.shards)
         log.info(
             "loaded %d keys in %.2f s, %d log entries replayed",
             node.statistics.keys_loaded, time.monotonic() - began,
-            sum(side.shard.applied.index for side in node.sides) - sum(loaded_indexes),
+            sum(shard_ctx.shard.applied.index for shard_ctx in node.shards) - sum(loaded_indexes),
         )  # fmt: skip
         return node
 
     # Serving.
 
-    async def _serve(self, node: Node, reactor: Reactor, persistence: Persistence, http: HttpPort | None) -> None:
+    async def _serve(self, node: Node, reactor: Reactor, persistence: LogWriter, http: HttpPort | None) -> None:
         async with trio.open_nursery() as nursery:
 
-            def start(task: Callable[[], Awaitable[None]], *, ends_all: bool = True) -> None:
-                nursery.start_soon(self._guarded, nursery.cancel_scope, task, ends_all)
+            def start(task: Callable[[], Awaitable[None]], *, stops_server: bool = True) -> None:
+                nursery.start_soon(self._guarded, nursery.cancel_scope, task, stops_server)
 
             def start_work(task: Callable[[], Awaitable[None]]) -> None:
-                start(reactor.share_with(task), ends_all=False)
+                start(reactor.track_busy_task(task), stops_server=False)
 
             reactor.on_job = lambda job: start_work(lambda: run_job(node, reactor, job))
             start(reactor.run)
             # Install the handlers before announcing readiness, since a signal may follow immediately.
             listening = ExitStack()
-            signals = listening.enter_context(trio.open_signal_receiver(*STOPPING))
-            start(lambda: self._watch_signals(node, reactor, signals, listening), ends_all=False)
+            signals = listening.enter_context(trio.open_signal_receiver(*STOP_SIGNALS))
+            start(lambda: self._watch_signals(node, reactor, signals, listening), stops_server=False)
             start(lambda: self._housekeep(node, reactor))
             start(partial(self._scrubber.run, reactor.pause))
             start(lambda: persistence.sync_every_second(reactor.pause))
             snapshots = SnapshotQueue(
                 node.peers,
-                lambda side, peer: send_snapshot(node, side, reactor, self._storages[side.shard.group], peer),
+                lambda shard_ctx, peer: send_snapshot(
+                    node, shard_ctx, reactor, self._storages[shard_ctx.shard.group], peer
+                ),
                 reactor.wake,
             )
-            reactor.on_wanting_snapshot = lambda side, peer: start_work(partial(snapshots.send, side, peer))
-            node.carrier = self._migrations = Migrations(reactor, start_work)
-            node.copier = Copies(node, reactor, self._storages, start_work)
-            for option, refusal in LISTENING.items():
-                self._settings.on_change(option, partial(self._listen_again, node, reactor, refusal))
+            reactor.on_snapshot_needed = lambda shard_ctx, peer: start_work(partial(snapshots.send, shard_ctx, peer))
+            node.carrier = self._migrations = MigrateRunner(reactor, start_work)
+            node.copier = CheckpointExporter(node, reactor, self._storages, start_work)
+            for option, refusal in LISTENER_OPTIONS.items():
+                self._settings.on_change(option, partial(self._rebind, node, reactor, refusal))
             if self._control is not None:
-                start(partial(self._control.run, reactor.wake), ends_all=False)
-            start(partial(keep_links, node, reactor))
-            start(partial(keep_pulse, node, reactor))
+                start(partial(self._control.run, reactor.wake), stops_server=False)
+            start(partial(maintain_links, node, reactor))
+            start(partial(run_keepalive, node, reactor))
             self._process.archive = Archive(node, reactor)
             start(self._process.archive.run)
             if http is not None:
                 start_work(partial(http.run, node, reactor))  # keeps time slices short: a request needs many
             announce(reactor.acceptor.listeners)
-            sd_notify.tell("READY=1")
+            sd_notify.notify("READY=1")
 
-    def _listen_again(self, node: Node, reactor: Reactor, refusal: str) -> None:
+    def _rebind(self, node: Node, reactor: Reactor, refusal: str) -> None:
         """Rebind the listeners after CONFIG SET. On failure, keep the old ones and raise OptionError."""
         tls = self._settings.tls_cluster
         before = own_address(reactor.acceptor.listeners, tls=tls)
@@ -320,28 +324,28 @@ class App:
             log.warning("%s", error)
             raise OptionError(refusal) from error
         reactor.acceptor.listen(listeners)
-        if node.members.address_here == before:
-            node.members.address_here = own_address(listeners, tls=tls)
+        if node.members.own_address == before:
+            node.members.own_address = own_address(listeners, tls=tls)
         announce(listeners)
 
-    async def _guarded(self, scope: trio.CancelScope, task: Callable[[], Awaitable[None]], ends_all: bool) -> None:
-        """Run a task. Stop the server if it raises RedraftError, or if it returns and `ends_all` is set."""
+    async def _guarded(self, scope: trio.CancelScope, task: Callable[[], Awaitable[None]], stops_server: bool) -> None:
+        """Run a task. Stop the server if it raises RedraftError, or if it returns and `stops_server` is set."""
         try:
             await task()
         except RedraftError as error:
             self._failure = error
-            ends_all = True
-        if ends_all:
+            stops_server = True
+        if stops_server:
             scope.cancel()
 
     async def _watch_signals(
         self, node: Node, reactor: Reactor, signals: AsyncIterator[int], listening: ExitStack
     ) -> None:
         with listening:
-            for each in STOPPING:
-                tell = signal.getsignal(each)
-                assert callable(tell)
-                signal.signal(each, partial(_end_scripts, node, tell))
+            for each in STOP_SIGNALS:
+                notify = signal.getsignal(each)
+                assert callable(notify)
+                signal.signal(each, partial(_abort_scripts, node, notify))
             async for number in signals:
                 log.info("%s received, shutting down", signal.Signals(number).name)
                 node.shutdown_requested = ShutdownRequest(flush=True)
@@ -354,7 +358,7 @@ class App:
         while True:
             await reactor.pause(HOUSEKEEPING_SECONDS)
             rounds += 1
-            sd_notify.tell("STOPPING=1" if reactor.stopping else "WATCHDOG=1")
+            sd_notify.notify("STOPPING=1" if reactor.stopping else "WATCHDOG=1")
             reactor.close_idle()
             reactor.writer.backpressure.release_stalled()
             self._maybe_raise_format()
@@ -369,19 +373,19 @@ class App:
             if rounds % COLLECT_EVERY == 0:
                 gc_control.collect_young()
                 if self._process.sample(node):
-                    await trio.to_thread.run_sync(self._process.give_back)
-                self._migrations.kept.close_idle()
-                if len(node.awake) < len(node.sides):
-                    self._opened.close_unused({self._storages[side.shard.group].image for side in node.awake})
-                if (promises := node.memory.others.take_unsaved()) is not None:
-                    self._promises.newest = promises
-                    await trio.to_thread.run_sync(self._promises.write)
+                    await trio.to_thread.run_sync(self._process.trim_memory)
+                self._migrations.cache.close_idle()
+                if len(node.awake) < len(node.shards):
+                    self._opened.close_unused({self._storages[shard_ctx.shard.group].image for shard_ctx in node.awake})
+                if (promises := node.memory.peer_watermarks.take_unsaved()) is not None:
+                    self._watermark_file.newest = promises
+                    await trio.to_thread.run_sync(self._watermark_file.write)
 
-    def _close(self, node: Node, persistence: Persistence) -> None:
+    def _close(self, node: Node, persistence: LogWriter) -> None:
         flush_at_stop(node)
         persistence.sync_if_needed()
-        if (promises := node.memory.others.take_unsaved()) is not None:
-            self._promises.keep(promises)
+        if (promises := node.memory.peer_watermarks.take_unsaved()) is not None:
+            self._watermark_file.keep(promises)
 
 
 def _open_http(settings: Settings, certificates: Certificates) -> HttpPort | None:
@@ -393,10 +397,10 @@ def _open_http(settings: Settings, certificates: Certificates) -> HttpPort | Non
     return HttpPort(settings, certificates)
 
 
-def _end_scripts(node: Node, tell: Handler, number: int, frame: FrameType | None) -> None:
+def _abort_scripts(node: Node, notify: Handler, number: int, frame: FrameType | None) -> None:
     """Abort a long-running script on a stop signal; otherwise trio would see the signal only after the script ends."""
     node.busy.stop()
-    tell(number, frame)
+    notify(number, frame)
 
 
 def maybe_raise_format(node: Node, directory: DataDirectory, store: LogStore) -> None:
@@ -412,8 +416,8 @@ def maybe_raise_format(node: Node, directory: DataDirectory, store: LogStore) ->
 def _group_log(store: LogStore, group: GroupId, identity: NodeIdentity) -> GroupLog:
     """Return a group's log, seeding a new one with its initial membership."""
     log_of_group = store.group(group)
-    founders = [NodeId(number) for number in identity.first_voters]
-    conf = first_members(NodeId(identity.node_id), founders, group, identity.shards, identity.replicas)
+    initial_members = [NodeId(number) for number in identity.first_voters]
+    conf = first_members(NodeId(identity.node_id), initial_members, group, identity.shards, identity.replicas)
     if not log_of_group.last_index() and log_of_group.start.conf == ConfState() != conf:
         store.restore(group, SnapshotMeta(conf=conf))
     return log_of_group

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Any
 
 from redraft.config.settings import Settings
 from redraft.errors import StorageError
-from redraft.node.base.process_info import Fsyncs
-from redraft.node.base.round_robin import Rota
+from redraft.node.base.process_info import FsyncHistogram
+from redraft.node.base.round_robin import RoundRobin
 from redraft.node.node import Node
-from redraft.server.store.log_writer import Persistence
+from redraft.server.store.log_writer import LogWriter
 from redraft.server.store.shrink_flush import flush_if_shrunk
-from redraft.server.system.disk_space import DiskRoom
+from redraft.server.system.disk_space import DiskSpaceMonitor
 from redraft.server.system.gc_control import collect_young
 from redraft.storage.image import Image
 from redraft.storage.log_store import LogStore
@@ -28,11 +28,11 @@ if TYPE_CHECKING:
 log = logging.getLogger("redraft.server")
 
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
-TRIMMED_BYTES = 32 << 20
+TRIM_AFTER_SHRINK_BYTES = 32 << 20
 """Minimum drop in key memory that justifies a trim; smaller amounts are simply reused."""
-GROWN_BYTES = 16 << 20
+TRIM_AFTER_GROWTH_BYTES = 16 << 20
 """Growth in key memory (at least an eighth) that triggers a trim, to release outgrown dict tables."""
-SHRUNK_SHARDS = 16
+SHRINK_BATCH_SHARDS = 16
 """Shards whose containers are shrunk per sample."""
 
 
@@ -50,14 +50,14 @@ def resident_bytes() -> int:
 
 
 class SystemProcess:
-    """Implements `node.base.process_info.ProcessFacts` with /proc and getrusage."""
+    """Implements `node.base.process_info.ProcessInfo` with /proc and getrusage."""
 
     def __init__(
         self,
         settings: Settings,
         images: list[Image],
         store: LogStore,
-        persistence: Persistence,
+        persistence: LogWriter,
         startup_rss_bytes: int,
     ) -> None:
         self._settings = settings
@@ -68,7 +68,7 @@ class SystemProcess:
         self.startup_rss_bytes = startup_rss_bytes
         self.system_bytes = os.sysconf("SC_PHYS_PAGES") * _PAGE_BYTES
         self._rss_bytes = 0
-        self._held_bytes = 0
+        self._peak_key_bytes = 0
         """Peak key memory since the last trim."""
         self.archive: Archive | None = None
         self._trimmed_at_bytes = 0
@@ -76,18 +76,18 @@ class SystemProcess:
         self._awaited_flush = 0
         """Flush count at which to trim again, since that flush frees data that was dirty at the last trim; 0 for
         none."""
-        self._awaits_order = False
+        self._awaits_sort = False
         """Whether keys were still unsorted at the last trim; sorting them frees more memory."""
-        self._shrunk = 0
+        self._shrink_cursor = 0
         """Start index of the last batch of shrunk shards."""
-        self._rota = Rota()
+        self._round_robin = RoundRobin()
         self._shard_bytes: dict[int, int] = {}
         """Last sampled key memory, by shard index."""
         self._statm_fd = -1
         """Kept open so that RSS can be read even when descriptors run out."""
         self.rss_bytes()
-        self._disk = DiskRoom(settings.dir)
-        self._disk.look()
+        self._disk = DiskSpaceMonitor(settings.dir)
+        self._disk.sample()
 
     @property
     def pid(self) -> int:
@@ -100,7 +100,7 @@ class SystemProcess:
         return self._settings.port or self._settings.tls_port
 
     @property
-    def fsyncs(self) -> Fsyncs:
+    def fsyncs(self) -> FsyncHistogram:
         """The fsync latency histogram."""
         return self._persistence.durations
 
@@ -123,13 +123,13 @@ class SystemProcess:
         collect_young()
         trim()
 
-    def give_back(self) -> None:
+    def trim_memory(self) -> None:
         """Flush the log's write buffers and trim, when `sample` asks for it. Slow; may run in any thread.
 
         A disk error is only logged: it merely keeps memory allocated, and the next append detects an unwritable log.
         """
         try:
-            self._store.write_out()
+            self._store.flush_memtables()
         except StorageError as error:
             log.warning("could not release the log's write buffers: %s", error)
         trim()
@@ -154,7 +154,7 @@ class SystemProcess:
         """The latest restorable time; 0 if this node is not archiving."""
         return self.archive.until_ms if self.archive is not None else 0
 
-    def archive_trouble(self) -> str:
+    def archive_error(self) -> str:
         """Return why archiving is failing, or an empty string."""
         return self.archive.trouble if self.archive is not None else ""
 
@@ -186,38 +186,38 @@ class SystemProcess:
         }
 
     def sample(self, node: Node) -> bool:
-        """Sample memory and disk usage, once per second. Return whether `give_back` is worthwhile.
+        """Sample memory and disk usage, once per second. Return whether `trim_memory` is worthwhile.
 
         Python releases the memory of objects up to 512 bytes by itself, but glibc retains the rest. Growth leaves free
         memory too: outgrown dict tables amount to a tenth of the RSS.
         """
         node.statistics.sample(node.clock.monotonic_ns() // 1_000_000, node.observer.commands_processed())
-        self._disk.look()
+        self._disk.sample()
         self.peak_rss_bytes = max(self.peak_rss_bytes, self.rss_bytes())
-        self._shrunk = (self._shrunk + SHRUNK_SHARDS) % max(SHRUNK_SHARDS, len(node.sides))
-        for side in node.sides[self._shrunk : self._shrunk + SHRUNK_SHARDS]:
-            side.shard.keyspace.shrink()
-        sides = self._rota.take(node.sides, node.awake) if self._shard_bytes else node.sides
-        self._shard_bytes.update((side.place, side.shard.keyspace.memory_bytes()) for side in sides)
-        for side in sides if len(node.sides) > 1 else ():
-            flush_if_shrunk(side, self._shard_bytes[side.place])
-        keyspaces, held = [side.shard.keyspace for side in sides], sum(self._shard_bytes.values())
-        self._held_bytes = max(self._held_bytes, held)
-        flushes = node.sides[0].flusher.flushes
-        if any(keyspace.graveyard for keyspace in keyspaces):
+        self._shrink_cursor = (self._shrink_cursor + SHRINK_BATCH_SHARDS) % max(SHRINK_BATCH_SHARDS, len(node.shards))
+        for shard_ctx in node.shards[self._shrink_cursor : self._shrink_cursor + SHRINK_BATCH_SHARDS]:
+            shard_ctx.shard.keyspace.shrink()
+        shards = self._round_robin.take(node.shards, node.awake) if self._shard_bytes else node.shards
+        self._shard_bytes.update((shard_ctx.place, shard_ctx.shard.keyspace.memory_bytes()) for shard_ctx in shards)
+        for shard_ctx in shards if len(node.shards) > 1 else ():
+            flush_if_shrunk(shard_ctx, self._shard_bytes[shard_ctx.place])
+        keyspaces, held = [shard_ctx.shard.keyspace for shard_ctx in shards], sum(self._shard_bytes.values())
+        self._peak_key_bytes = max(self._peak_key_bytes, held)
+        flushes = node.shards[0].flusher.flushes
+        if any(keyspace.lazy_free for keyspace in keyspaces):
             return False
-        has_shrunk = self._held_bytes - held >= max(TRIMMED_BYTES, self._held_bytes // 8)
-        if has_shrunk or held - self._trimmed_at_bytes >= max(GROWN_BYTES, held // 8):
+        has_shrunk = self._peak_key_bytes - held >= max(TRIM_AFTER_SHRINK_BYTES, self._peak_key_bytes // 8)
+        if has_shrunk or held - self._trimmed_at_bytes >= max(TRIM_AFTER_GROWTH_BYTES, held // 8):
             self._awaited_flush = flushes + 1
-            self._awaits_order = any(keyspace.has_unsettled() for keyspace in keyspaces)
+            self._awaits_sort = any(keyspace.has_index_backlog() for keyspace in keyspaces)
         elif 0 < self._awaited_flush <= flushes:
             self._awaited_flush = 0
-        elif self._awaits_order and not any(keyspace.has_unsettled() for keyspace in keyspaces):
-            self._awaits_order = False
+        elif self._awaits_sort and not any(keyspace.has_index_backlog() for keyspace in keyspaces):
+            self._awaits_sort = False
         else:
             return False
-        self._held_bytes = self._trimmed_at_bytes = held
-        self._store.empty_memory()
+        self._peak_key_bytes = self._trimmed_at_bytes = held
+        self._store.clear_cache()
         return True
 
 
@@ -232,8 +232,8 @@ def trim() -> None:
     """
     gc.freeze()
     gc.collect()
-    forget = getattr(sys, "_clear_internal_caches", None) or sys._clear_type_cache  # the former since Python 3.13
-    forget()
+    clear_caches = getattr(sys, "_clear_internal_caches", None) or sys._clear_type_cache  # the former since Python 3.13
+    clear_caches()
     malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     if malloc_trim is not None:
         malloc_trim(0)

@@ -20,8 +20,8 @@ from typing import Any, NamedTuple
 from redraft.commands.command import Command, Kind, Reply
 from redraft.commands.joined import Joined
 from redraft.ids import Index, Term
-from redraft.keyspace.undo_log import KeyspaceTrial
-from redraft.keyspace.waiters import Place
+from redraft.keyspace.undo_log import KeyspaceUndoLog
+from redraft.keyspace.waiters import DbKey
 from redraft.resp.reply import NIL_ARRAY
 from redraft.shard import entry
 
@@ -43,7 +43,7 @@ class Transaction(NamedTuple):
     """A MULTI/EXEC transaction, stored in a batch item in place of a `Command`."""
 
     steps: list[TransactionStep]
-    watched: Sequence[Place] = ()
+    watched: Sequence[DbKey] = ()
     """The watched keys. If an earlier script in the batch changes one, the transaction aborts with a null array."""
     until_ms: int = NEVER_MS
     """Earliest expiry of a watched key. The transaction aborts if the entry's timestamp reaches it."""
@@ -52,14 +52,14 @@ class Transaction(NamedTuple):
     excess."""
 
 
-class Repetition(NamedTuple):
+class EffectReplay(NamedTuple):
     """Replaces a speculatively executed `Command` in a batch item, and applies its effects after commit."""
 
     repeat: Callable[[], list[Reply]]
     """Executes the writes again, and returns the replies to the commands."""
 
 
-NOT_DONE = Repetition(lambda: [NIL_ARRAY])
+ABORTED = EffectReplay(lambda: [NIL_ARRAY])
 """Replaces an aborted transaction."""
 
 
@@ -78,7 +78,7 @@ class Expiring(NamedTuple):
     """The database selected in the log after the transaction."""
 
 
-class Tried(NamedTuple):
+class SpeculativeItem(NamedTuple):
     """Locates a batch item whose log fragment comes from speculative execution (`shard.speculation`)."""
 
     item: int
@@ -89,17 +89,17 @@ class Tried(NamedTuple):
     """The database selected in the log before and after the fragment."""
 
 
-Takers = list[tuple[Any, int]]
+Recipients = list[tuple[Any, int]]
 """Recipients of a run's replies, in order, as (owner, count). An owner is opaque here, and None if no client waits."""
 
 
 class Run(NamedTuple):
     """Consecutive calls of one command, from one or more clients, or a single transaction."""
 
-    command: Command | Transaction | Repetition
+    command: Command | Transaction | EffectReplay
     argvs: list[list[bytes]]
     database: int
-    takers: Takers
+    recipients: Recipients
 
 
 class Batch:
@@ -127,10 +127,10 @@ class Batch:
         "owners",
         "relocates",
         "reserved_bytes",
+        "speculation_ns",
+        "speculative",
         "term",
         "touched",
-        "trial_ns",
-        "tried",
         "writes",
     )
 
@@ -156,7 +156,7 @@ class Batch:
         """Whether to propose without waiting for more writes or for the in-flight entry."""
         self.is_early = False
         """Whether the batch was closed before it was full and awaits its first proposal. This is not congestion."""
-        self.tried: list[Tried] = []
+        self.speculative: list[SpeculativeItem] = []
         """The items that need speculative execution before the batch can be logged."""
         self.expiring: list[Expiring] = []
         self.reserved_bytes = self.expected_bytes = self.inflow_bytes = 0
@@ -164,9 +164,9 @@ class Batch:
         speculation, and the most that both can add to one key."""
         self.relocates = False
         """Whether its writes may move data of any size from one key to another."""
-        self.trial_ns = 0
+        self.speculation_ns = 0
         """Expected duration of speculative execution, based on the commands' mean latency."""
-        self.touched: KeyspaceTrial | None = None
+        self.touched: KeyspaceUndoLog | None = None
         """The undo log of the speculative execution, which lists the keys it touched."""
         self.data = b""
         """The encoded entry, kept so that speculation is not repeated if Raft defers the proposal."""
@@ -186,9 +186,9 @@ class Batch:
         joined = command.joined
         arguments = None if joined is None else joined.maybe_arguments(argvs, packed)
         if arguments is not None and command is self.joins and database == self.database:
-            _, all_argvs, _, takers = self.items[-1]  # hot path: many clients sending the same command
+            _, all_argvs, _, recipients = self.items[-1]  # hot path: many clients sending the same command
             all_argvs += argvs
-            takers.append((owner, count))
+            recipients.append((owner, count))
             self.joined_calls += count
         else:
             self._add(owner, command, argvs, database)
@@ -210,28 +210,36 @@ class Batch:
         """Append a read or a read-only transaction, which executes in order but is not logged."""
         self._add(owner, command, [argv], database)
         if isinstance(command, Transaction):
-            self._note_end(command, len(self.fragments), self.logged)
+            self._track_expiry(command, len(self.fragments), self.logged)
 
     def _add(self, owner: Any, command: Command | Transaction, argvs: list[list[bytes]], database: int) -> None:
         self.joins = None
         if self.items:
             last = self.items[-1]
-            if last.command is command and last.database == database and not (self.tried and self._ends_metered()):
+            if (
+                last.command is command
+                and last.database == database
+                and not (self.speculative and self._ends_metered())
+            ):
                 last.argvs.extend(argvs)
-                last.takers.append((owner, len(argvs)))
+                last.recipients.append((owner, len(argvs)))
                 return
         self.items.append(Run(command, argvs, database, [(owner, len(argvs))]))
 
     def _ends_metered(self) -> bool:
         """Whether the last item was added by `add_metered`: no other call may join it."""
         command = self.items[-1].command
-        return self.tried[-1].item == len(self.items) - 1 and isinstance(command, Command) and not command.tried
+        return (
+            self.speculative[-1].item == len(self.items) - 1
+            and isinstance(command, Command)
+            and not command.is_speculative
+        )
 
     def add_metered(self, owner: Any, command: Command, argv: list[bytes], database: int) -> None:
         """Append a write that is logged only if speculative execution shows that it fits in memory."""
         self.joins = None
         self.items.append(Run(command, [argv], database, [(owner, 1)]))
-        self._try_last()
+        self._speculate_last()
         self.writes += 1
         self.logged_bytes += sum(map(len, argv))
 
@@ -239,10 +247,10 @@ class Batch:
         """Append a transaction. Its writes are logged between MULTI and EXEC."""
         self._add(owner, transaction, [argv], database)
         writes = [s for s in transaction.steps if s.command is not None and s.command.kind is Kind.DATA_WRITE]
-        is_after_scripts = bool(self.tried and transaction.watched)
-        has_scripts = any(step.command is not None and step.command.tried for step in writes)
+        is_after_scripts = bool(self.speculative and transaction.watched)
+        has_scripts = any(step.command is not None and step.command.is_speculative for step in writes)
         if is_after_scripts or has_scripts or transaction.is_metered:
-            self._try_last()
+            self._speculate_last()
             self.logged_bytes += sum(len(word) for step in writes for word in step.argv)
             self.writes += len(writes)
             return
@@ -253,9 +261,9 @@ class Batch:
                 self._log(step.argv, step.database)
             self.fragments.append(entry.EXEC)
             self.logged += 2
-        self._note_end(transaction, first, logged)
+        self._track_expiry(transaction, first, logged)
 
-    def _note_end(self, transaction: Transaction, first: int, logged: int) -> None:
+    def _track_expiry(self, transaction: Transaction, first: int, logged: int) -> None:
         """Track the transaction just added, whose fragments start at `first`, if a watched key can expire."""
         if transaction.until_ms < NEVER_MS:
             count = len(self.fragments) - first
@@ -266,17 +274,17 @@ class Batch:
         for item, first, count, logged, database in self.expiring:
             run = self.items[item]
             if isinstance(run.command, Transaction) and run.command.until_ms <= time_ms:
-                self.items[item] = run._replace(command=NOT_DONE)
+                self.items[item] = run._replace(command=ABORTED)
                 if count:
                     self.fragments[first : first + count] = [entry.select(database), *[b""] * (count - 1)]
                     self.logged -= logged - 1
 
-    def add_tried(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int, size: int) -> None:
+    def add_speculative(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int, size: int) -> None:
         """Append a run of speculative commands totaling `size` bytes."""
         items = len(self.items)
         self._add(owner, command, argvs, database)
         if len(self.items) > items:
-            self._try_last()
+            self._speculate_last()
         self.writes += len(argvs)
         self.logged_bytes += size
 
@@ -285,22 +293,24 @@ class Batch:
 
         Nothing is removed unless all of them are reads or pending speculative calls, which have no fragments.
         """
-        later = [at for at in range(item, len(self.items)) if any(each is owner for each, _ in self.items[at].takers)]
+        later = [
+            at for at in range(item, len(self.items)) if any(each is owner for each, _ in self.items[at].recipients)
+        ]
         for at in later:
             command = self.items[at].command
-            if not isinstance(command, Command) or not (command.tried or command.kind is Kind.DATA_READ):
+            if not isinstance(command, Command) or not (command.is_speculative or command.kind is Kind.DATA_READ):
                 return []
         taken: list[list[bytes]] = []
         for at in later:
             run = self.items[at]
             taken += _take_out(run, owner, position if at == item else 0)
             if not run.argvs:  # items keep their positions
-                self.items[at] = Run(NOT_DONE, [[]], run.database, [(None, 1)])
+                self.items[at] = Run(ABORTED, [[]], run.database, [(None, 1)])
         return taken
 
-    def _try_last(self) -> None:
+    def _speculate_last(self) -> None:
         self.relocates = True
-        self.tried.append(Tried(len(self.items) - 1, len(self.fragments), self.database))
+        self.speculative.append(SpeculativeItem(len(self.items) - 1, len(self.fragments), self.database))
         self.fragments.append(b"")
 
     def _begin_joined(self, joined: Joined, count: int) -> None:
@@ -339,15 +349,15 @@ def _take_out(run: Run, owner: Any, position: int) -> list[list[bytes]]:
     """Remove and return an owner's calls in `run` from `position` onward."""
     taken: list[list[bytes]] = []
     argvs: list[list[bytes]] = []
-    takers: Takers = []
+    recipients: Recipients = []
     start = 0
-    for each, count in run.takers:
+    for each, count in run.recipients:
         kept = min(count, max(0, position - start)) if each is owner else count
         if kept:
             argvs += run.argvs[start : start + kept]
-            takers.append((each, kept))
+            recipients.append((each, kept))
         taken += run.argvs[start + kept : start + count]
         start += count
     run.argvs[:] = argvs
-    run.takers[:] = takers
+    run.recipients[:] = recipients
     return taken

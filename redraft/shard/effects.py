@@ -21,7 +21,7 @@ class Effect(msgspec.Struct, gc=False):
     argv: list[bytes]
     database: int
     reply: bytes = b""
-    """The encoded reply from speculative execution, for `Trial.compares`."""
+    """The encoded reply from speculative execution, for `Speculator.verifies_replies`."""
 
 
 class Part(NamedTuple):
@@ -44,7 +44,7 @@ def parts_of(scripts: list[list[Effect]]) -> list[Part]:
             if command is last and effect.database == database:
                 run.append(effect)
                 continue
-            if _is_plain(command):
+            if _can_join_run(command):
                 last, database = command, effect.database
                 run = [effect]
                 parts.append(Part(run, is_run=True))
@@ -55,7 +55,7 @@ def parts_of(scripts: list[list[Effect]]) -> list[Part]:
     return parts
 
 
-def _is_plain(command: Command) -> bool:
+def _can_join_run(command: Command) -> bool:
     return command.kind is Kind.DATA_WRITE and not command.blocking
 
 

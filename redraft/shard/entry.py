@@ -22,7 +22,7 @@ from typing import NamedTuple, cast
 
 import hiredis
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 
 VERSION = 2
 _HEADER = struct.Struct(">BqQI")
@@ -88,10 +88,10 @@ def encode(time_ms: int, seed: int, fragments: list[bytes], count: int | None = 
 def header(data: bytes) -> EntryHeader:
     """The header of an entry's data. Raises DamagedDataError."""
     if len(data) < HEADER_BYTES:
-        raise DamagedDataError(f"a log entry has {len(data)} bytes, less than its header")
+        raise CorruptDataError(f"a log entry has {len(data)} bytes, less than its header")
     version, time_ms, seed, count = _HEADER.unpack_from(data)
     if version != VERSION:
-        raise DamagedDataError(f"a log entry has the format {version}; this version reads {VERSION}")
+        raise CorruptDataError(f"a log entry has the format {version}; this version reads {VERSION}")
     return EntryHeader(time_ms, seed, count)
 
 
@@ -136,21 +136,21 @@ def unpack(data: bytes, count: int, start: int = 0) -> list[list[bytes]]:
         reader.feed(data, start, len(data) - start)
         argvs = reader.gets()
     except hiredis.ProtocolError as error:
-        raise DamagedDataError(f"a log entry contains invalid RESP: {error}") from error
+        raise CorruptDataError(f"a log entry contains invalid RESP: {error}") from error
     if argvs is None:
-        raise DamagedDataError("a log entry ends inside a command")
+        raise CorruptDataError("a log entry ends inside a command")
     if (
         reader.has_data()
         or not set(map(type, argvs)) <= {list}
         or not all(argvs)
         or not set(map(type, chain.from_iterable(argvs))) <= {bytes}
     ):
-        raise DamagedDataError("a log entry contains a value that is not a command")
+        raise CorruptDataError("a log entry contains a value that is not a command")
     return cast(list[list[bytes]], argvs)
 
 
 def _database(argv: list[bytes]) -> int:
     """Parse the database number of a logged SELECT."""
     if len(argv) != 2 or not argv[1].isdigit():
-        raise DamagedDataError(f"a log entry selects the database {b' '.join(argv[1:])!r}")
+        raise CorruptDataError(f"a log entry selects the database {b' '.join(argv[1:])!r}")
     return int(argv[1])

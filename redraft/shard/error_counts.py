@@ -6,7 +6,7 @@ from itertools import repeat
 
 CODE_CHARS = 33
 """Maximum length of an error code plus the following space (Redis: afterErrorReply)."""
-MOST_CODES = 128
+MAX_CODES = 128
 """Maximum distinct codes, since scripts can invent them. Further codes are counted as ERR."""
 NO_CODE = "ERR"
 
@@ -20,7 +20,7 @@ class ErrorCounts(dict[str, int]):
         if space and code in self:
             self[code] += times
             return
-        if not space or not code.isprintable() or len(self) >= MOST_CODES:
+        if not space or not code.isprintable() or len(self) >= MAX_CODES:
             code = NO_CODE
         self[code] = self.get(code, 0) + times
 

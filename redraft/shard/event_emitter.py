@@ -11,9 +11,9 @@ from typing import Any
 
 from redraft.commands.command import Command, Handler, Kind
 from redraft.commands.context import Context
-from redraft.commands.events import Call, Event, tell
+from redraft.commands.events import Call, Event, emit
 from redraft.commands.key_uses import Finder, maybe_finder
-from redraft.commands.traits import MISSES_NOTHING
+from redraft.commands.traits import NO_KEYMISS
 from redraft.keyspace.database import Database
 from redraft.keyspace.keyspace import Keyspace
 from redraft.slots import key_slot
@@ -21,13 +21,13 @@ from redraft.slots import key_slot
 log = logging.getLogger("redraft.shard")
 
 
-class Witness:
+class EventEmitter:
     """Observes one keyspace and emits the events of each command."""
 
-    def __init__(self, keyspace: Keyspace, hear: Callable[[list[Event]], None], *, sees_misses: bool) -> None:
-        """`hear` receives each command's events. `sees_misses` enables keymiss events."""
-        self._hear = hear
-        self._sees_misses = sees_misses
+    def __init__(self, keyspace: Keyspace, listener: Callable[[list[Event]], None], *, emits_misses: bool) -> None:
+        """`listener` receives each command's events. `emits_misses` enables keymiss events."""
+        self._listener = listener
+        self._emits_misses = emits_misses
         self._call: Call | None = None
         """The command that is being executed."""
         self._now_ms = 0
@@ -47,11 +47,11 @@ class Witness:
         """A command's handler, wrapped so that it reports events; None where there are none to report."""
         found = self._handlers.get(command)
         if found is None:
-            found = self._handlers[command] = self._seen(command)
+            found = self._handlers[command] = self._wrap(command)
         return found if found is not command.handler else None
 
-    def _seen(self, command: Command) -> Handler:
-        sees = self._sees_misses and MISSES_NOTHING not in command.traits
+    def _wrap(self, command: Command) -> Handler:
+        sees = self._emits_misses and NO_KEYMISS not in command.traits
         handler, finds = command.handler, maybe_finder(command) if sees else None
         assert handler is not None
         if command.kind is Kind.DATA_READ:
@@ -66,11 +66,11 @@ class Witness:
             try:
                 reply = handler(context, argv)
                 call.events += missed
-                _tell(command, call)
+                _generate_events(command, call)
             finally:
                 self._call = context.call = None
                 if call.events:
-                    self._tell_news(call.events)
+                    self._publish(call.events)
             return reply
 
         return execute
@@ -79,18 +79,18 @@ class Witness:
         def execute(context: Context, argv: list[bytes]) -> Any:
             reply = handler(context, argv)
             if missed := _missed(context, finds(argv)):
-                self._hear(missed)
+                self._listener(missed)
             return reply
 
         return execute
 
-    def _tell_news(self, events: list[Event]) -> None:
+    def _publish(self, events: list[Event]) -> None:
         """Report events, except for keys that another shard owns: only this shard's copy of those changes."""
         ownership = self._keyspace.ownership
         if ownership is not None and (elsewhere := ownership.elsewhere):
             events = [event for event in events if key_slot(event.key) not in elsewhere]
         if events:
-            self._hear(events)
+            self._listener(events)
 
     def on_write(self, database: Database, key: bytes, told: bool) -> None:
         """Record that the current command is about to change a key."""
@@ -104,7 +104,7 @@ class Witness:
                 if database.deadlines and database.deadlines.get(key, self._now_ms + 1) <= self._now_ms:
                     call.events.append(Event("x", b"expired", number, key))
                     return
-                call.was_there.add(place)
+                call.existed.add(place)
             call.touched[place] = None
         if told:
             call.changed[place] = None
@@ -113,10 +113,10 @@ class Witness:
         """Do nothing: FLUSHDB and SWAPDB emit no per-key events."""
 
 
-def _tell(command: Command, call: Call) -> None:
+def _generate_events(command: Command, call: Call) -> None:
     """Generate a call's events. A failure is local to this node, so it must not change the command's reply."""
     try:
-        tell(command.events, call)
+        emit(command.events, call)
     except Exception:
         log.exception("failed to generate keyspace events for %s with %d arguments", command.name, len(call.argv) - 1)
 

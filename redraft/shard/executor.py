@@ -33,17 +33,17 @@ from redraft.commands.table import CommandTable
 from redraft.commands.traits import NAMES_WAITER
 from redraft.errors import CommandError, StorageError
 from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.usage import KeyspaceUses
-from redraft.keyspace.waiters import Place, Waiter
+from redraft.keyspace.usage import KeyspaceUsage
+from redraft.keyspace.waiters import DbKey, Waiter
 from redraft.resp.budget import TOO_LARGE, TOO_LARGE_AFTER_WRITE, ReplyBudget, reply_bytes
 from redraft.resp.reply import OK
-from redraft.shard.batch import Batch, Takers, Transaction
+from redraft.shard.batch import Batch, Recipients, Transaction
 from redraft.shard.entry import EntryHeader, LoggedRun
 from redraft.shard.error_counts import ErrorCounts
-from redraft.shard.event_emitter import Witness
+from redraft.shard.event_emitter import EventEmitter
 from redraft.shard.lookups import Lookups
-from redraft.shard.read_clock import Present
-from redraft.shard.slot_figures import SlotFigures
+from redraft.shard.read_clock import ReadClock
+from redraft.shard.slot_figures import SlotStats
 from redraft.shard.used_keys import note
 from redraft.values import codec
 
@@ -71,17 +71,17 @@ class Executor:
         "commands",
         "counts_calls",
         "errors",
+        "event_emitter",
         "followed",
         "keyspace",
         "lookups",
         "on_slow",
         "peak_bytes",
-        "present",
+        "read_clock",
         "read_context",
         "slots",
         "slow_ns",
         "uses",
-        "witness",
         "write_context",
     )
 
@@ -98,10 +98,10 @@ class Executor:
         self.write_context = Context(keyspace)
         self.read_context = Context(keyspace, writes=False)
         self.read_context.begin_reads(read_random)
-        self.present = Present(self.read_context)
-        self.uses: KeyspaceUses | None = None
+        self.read_clock = ReadClock(self.read_context)
+        self.uses: KeyspaceUsage | None = None
         """Tracks key accesses for eviction; None if eviction is off."""
-        self.witness: Witness | None = None
+        self.event_emitter: EventEmitter | None = None
         """Emits keyspace events; None while they are disabled."""
         self.slow_ns = 1 << 62
         self.counts_calls = True
@@ -116,7 +116,7 @@ class Executor:
         self.errors = ErrorCounts()
         """Error replies by code."""
         self.lookups = Lookups(table)
-        self.slots: SlotFigures | None = None
+        self.slots: SlotStats | None = None
         """Per-slot statistics; None if disabled."""
 
     def replace_keyspace(self, keyspace: Keyspace) -> None:
@@ -129,44 +129,44 @@ class Executor:
         self.keyspace = keyspace
         self.write_context.keyspace = keyspace
         self.read_context.keyspace = keyspace
-        if self.witness is not None:
-            self.witness.follow(keyspace)
+        if self.event_emitter is not None:
+            self.event_emitter.follow(keyspace)
 
-    def tell_events(self, hear: Callable[[list[Event]], None] | None, *, misses: bool) -> None:
-        """Send keyspace events to `hear`, or disable them with None. `misses` enables keymiss events."""
-        if self.witness is not None:
-            self.witness.leave()
-        self.witness = None if hear is None else Witness(self.keyspace, hear, sees_misses=misses)
+    def set_event_listener(self, listener: Callable[[list[Event]], None] | None, *, misses: bool) -> None:
+        """Send keyspace events to `listener`, or disable them with None. `misses` enables keymiss events."""
+        if self.event_emitter is not None:
+            self.event_emitter.leave()
+        self.event_emitter = None if listener is None else EventEmitter(self.keyspace, listener, emits_misses=misses)
 
     def limit_replies(self, budget: ReplyBudget) -> None:
         """Charge all replies to `budget` from now on."""
         self.read_context.replies = self.write_context.replies = budget
 
-    def note_uses(self, uses: KeyspaceUses | None) -> None:
+    def track_usage(self, uses: KeyspaceUsage | None) -> None:
         """Record in `uses` all keys that are used from now on; None stops the recording."""
         self.uses = self.read_context.uses = self.write_context.uses = uses
 
-    def read(self, takers: Takers, command: Command, argvs: list[list[bytes]], database: int) -> list[Reply]:
+    def read(self, recipients: Recipients, command: Command, argvs: list[list[bytes]], database: int) -> list[Reply]:
         """Execute a run of reads now; an error is returned as its reply."""
         context = self.read_context
-        replies = self._run(context, command, argvs, database, takers)
-        if not command.reply_tells or not all(replies):
-            self.lookups.look(command, argvs, replies, context.db, context.now_ms)
+        replies = self._run(context, command, argvs, database, recipients)
+        if not command.reply_implies_hit or not all(replies):
+            self.lookups.count_run(command, argvs, replies, context.db, context.now_ms)
         return replies
 
     def write(self, owner: object, command: Command, argvs: list[list[bytes]], database: int) -> list[Reply]:
         """Execute a run of writes in the current entry. Errors are returned as replies."""
         return self._write(command, argvs, database, [(owner, len(argvs))])
 
-    def _write(self, command: Command, argvs: list[list[bytes]], database: int, takers: Takers) -> list[Reply]:
+    def _write(self, command: Command, argvs: list[list[bytes]], database: int, recipients: Recipients) -> list[Reply]:
         context = self.write_context
-        if command.growth is not None and command.growth.basis is not Basis.RELOCATION and self.keyspace.graveyard:
+        if command.growth is not None and command.growth.basis is not Basis.RELOCATION and self.keyspace.lazy_free:
             self._free_ahead(command, argvs, database)
         if not self.keyspace.waiters or context.in_transaction:
-            return self._run(context, command, argvs, database, takers)
+            return self._run(context, command, argvs, database, recipients)
         replies: list[Reply] = []
         for position, argv in enumerate(argvs):
-            replies += self._run(context, command, [argv], database, [(taker_of(takers, position), 1)])
+            replies += self._run(context, command, [argv], database, [(recipient_at(recipients, position), 1)])
             self._serve()
         return replies
 
@@ -174,12 +174,12 @@ class Executor:
         """Free about as much garbage as some writes will allocate. Otherwise a loop that overwrites one key with large
         copies outruns lazy freeing."""
         context = self.write_context
-        if command.growth is not None and self.keyspace.trial is None and database < self.keyspace.limit:
+        if command.growth is not None and self.keyspace.undo_log is None and database < self.keyspace.limit:
             context.select(database)
-            self.keyspace.graveyard.bury(sum([command.growth.bytes_for(context, argv) for argv in argvs]) // 8)
+            self.keyspace.lazy_free.free_some(sum([command.growth.bytes_for(context, argv) for argv in argvs]) // 8)
 
     def _run(
-        self, context: Context, command: Command, argvs: list[list[bytes]], database: int, takers: Takers
+        self, context: Context, command: Command, argvs: list[list[bytes]], database: int, recipients: Recipients
     ) -> list[Reply]:
         try:
             context.db = self.keyspace.databases[database]
@@ -192,7 +192,7 @@ class Executor:
             context.db = self.keyspace.databases[database]
         context.database = database
         handler, run = command.handler, command.run
-        if self.witness is not None and (watched := self.witness.maybe_handler(command)) is not None:
+        if self.event_emitter is not None and (watched := self.event_emitter.maybe_handler(command)) is not None:
             handler, run = watched, None
         assert handler is not None
         monotonic_ns = self._monotonic_ns
@@ -208,22 +208,22 @@ class Executor:
                 if not context.writes:  # the bulk forms of writes answer OK or numbers
                     context.replies.unmetered_bytes -= sum(map(length_hint, together))
                     if context.replies.unmetered_bytes < 0:
-                        owners = [owner for owner, count in takers for _ in range(count)]
+                        owners = [owner for owner, count in recipients for _ in range(count)]
                         together = list(map(partial(self.limited, command), owners, together))
                 if self.counts_calls:
                     ended = monotonic_ns() - first
                     command.calls += len(argvs)
                     self.commands += len(argvs)
                     command.nanoseconds += ended
-                    command.took[(ended // len(argvs)).bit_length()] += len(argvs)
+                    command.latency_buckets[(ended // len(argvs)).bit_length()] += len(argvs)
                     if self.slots is not None:
                         self.slots.note(command, argvs, ended, together)
                 context.waiter_token = None
                 if self.uses is not None:
                     note(self.uses, context, command, argvs)
                 return together
-        if command.looks and self.counts_calls:
-            self.lookups.look_for(command, argvs, context.db, context.now_ms)
+        if command.counts_lookups and self.counts_calls:
+            self.lookups.count_keys(command, argvs, context.db, context.now_ms)
         refusals: list[str] = []
         for argv in argvs:
             try:
@@ -233,7 +233,7 @@ class Executor:
                     budget = context.replies
                     budget.unmetered_bytes -= size
                     if budget.unmetered_bytes < 0 and not (
-                        command.keeps_reply or budget.charge(taker_of(takers, len(replies)), size)
+                        command.keeps_reply or budget.charge(recipient_at(recipients, len(replies)), size)
                     ):
                         raise too_large(command)
                 replies.append(reply)
@@ -245,7 +245,7 @@ class Executor:
                 replies.append(self.failed(command, argv, error))
             ended = monotonic_ns()
             if ended - started >= slow_ns and self.on_slow is not None and not isinstance(replies[-1], Waiter):
-                self.on_slow(taker_of(takers, len(replies) - 1), command, argv, ended - started)
+                self.on_slow(recipient_at(recipients, len(replies) - 1), command, argv, ended - started)
             started = ended
         if command.growth is not None and command.denies_oom and command.growth.basis is not Basis.RELOCATION:
             self.peak_bytes = max(self.peak_bytes, self.keyspace.memory_bytes())
@@ -259,7 +259,7 @@ class Executor:
             command.calls += calls
             self.commands += calls
             command.nanoseconds += took
-            command.took[(took // calls).bit_length()] += calls
+            command.latency_buckets[(took // calls).bit_length()] += calls
             if self.slots is not None:
                 self.slots.note(command, argvs, took, replies)
         if self.uses is not None:
@@ -281,18 +281,18 @@ class Executor:
         """Execute a batch with its entry's header and return the replies of each run."""
         self.begin(header)
         replies: list[list[Reply]] = []
-        for command, argvs, database, takers in batch.items:
+        for command, argvs, database, recipients in batch.items:
             if not isinstance(command, Command):
                 if isinstance(command, Transaction):
-                    replies.append([self.transaction(takers[0][0], command)])
+                    replies.append([self.transaction(recipients[0][0], command)])
                 else:
                     replies.append(command.repeat())
             elif command.kind is Kind.DATA_WRITE:
-                replies.append(self._write(command, argvs, database, takers))
+                replies.append(self._write(command, argvs, database, recipients))
             else:
                 context = self.read_context
-                replies.append(self._run(context, command, argvs, database, takers))
-                self.lookups.look(command, argvs, replies[-1], context.db, context.now_ms)
+                replies.append(self._run(context, command, argvs, database, recipients))
+                self.lookups.count_run(command, argvs, replies[-1], context.db, context.now_ms)
         return replies
 
     def transaction(self, owner: object, transaction: Transaction) -> list[Reply]:
@@ -348,7 +348,7 @@ class Executor:
     def begin(self, header: EntryHeader) -> None:
         """Use this entry's timestamp and seed for the following commands."""
         self.write_context.begin(header.time_ms, header.seed)
-        self.present.set_state(header.time_ms)
+        self.read_clock.set_state(header.time_ms)
 
     # Blocked commands.
 
@@ -365,14 +365,14 @@ class Executor:
         while places:
             place = places.popleft()
             for waiter in waiters.at(place):
-                reply = self._try_again(waiter, place)
+                reply = self._retry(waiter, place)
                 touched = waiters.take_touched()
                 if reply is not STILL_WAITING:
                     self.keyspace.remove_waiter(waiter.token)
                     self.write_context.served.append((waiter.token, reply))
                     places += touched
 
-    def _try_again(self, waiter: Waiter, place: Place) -> Reply:
+    def _retry(self, waiter: Waiter, place: DbKey) -> Reply:
         context = self.write_context
         context.select(place[0])
         key = place[1]
@@ -380,7 +380,7 @@ class Executor:
         if value is None or codec.type_name(value) != waiter.type_name:
             return CommandError(errors.STREAM_GONE) if waiter.needs_key else STILL_WAITING
         command = self._table.lookup_logged(waiter.argv)
-        handler = (self.witness and self.witness.maybe_handler(command)) or command.handler
+        handler = (self.event_emitter and self.event_emitter.maybe_handler(command)) or command.handler
         assert handler is not None
         context.serving = key
         try:
@@ -411,7 +411,7 @@ class Executor:
 
 
 def _size(command: Command, reply: Reply) -> int:
-    return reply_bytes(reply, is_regular=not command.tried and command.group != "scripting")
+    return reply_bytes(reply, is_regular=not command.is_speculative and command.group != "scripting")
 
 
 def too_large(command: Command) -> CommandError:
@@ -424,9 +424,9 @@ def depends_on_machine(error: Exception) -> bool:
     return isinstance(error, (MemoryError, OSError, StorageError))
 
 
-def taker_of(takers: Takers, position: int) -> object:
+def recipient_at(recipients: Recipients, position: int) -> object:
     """The owner that gets the reply at a position of a run."""
-    for owner, count in takers:
+    for owner, count in recipients:
         if position < count:
             return owner
         position -= count

@@ -19,34 +19,36 @@ from redraft.keyspace.database import Database
 class Lookups:
     """One shard's hit and miss counts since the last `reset`."""
 
-    __slots__ = ("_finders", "_found", "_missed", "_missed_of_one", "_tellers")
+    __slots__ = ("_finders", "_found", "_inferred_commands", "_inferred_misses", "_missed")
 
     def __init__(self, commands: Iterable[Command]) -> None:
         every = [each for command in commands for each in (command, *command.subcommands.values())]
-        self._tellers = [command for command in every if command.reply_tells]
+        self._inferred_commands = [command for command in every if command.reply_implies_hit]
         self._finders: dict[Command, Finder | None] = {}
         """Cached functions that extract the keys each command reads."""
         self.reset()
 
     def reset(self) -> None:
         """Reset the counters."""
-        self._missed_of_one = 0
+        self._inferred_misses = 0
         self._found = self._missed = 0
 
-    def look(self, command: Command, argvs: list[list[bytes]], replies: list[Reply], db: Database, now_ms: int) -> None:
+    def count_run(
+        self, command: Command, argvs: list[list[bytes]], replies: list[Reply], db: Database, now_ms: int
+    ) -> None:
         """Count the lookups of a run. The caller may skip this if every reply implies a hit."""
-        if command.null_tells:
+        if command.null_is_miss:
             # Only null is a miss: any other empty reply is an empty string.
-            self._missed_of_one += replies.count(None)
-        elif command.reply_tells:
+            self._inferred_misses += replies.count(None)
+        elif command.reply_implies_hit:
             key = command.first_key
             for argv, reply in zip(argvs, replies, strict=True):
                 if not reply and not db.exists(argv[key], now_ms):
-                    self._missed_of_one += 1
+                    self._inferred_misses += 1
         elif command.kind is Kind.DATA_READ:
-            self.look_for(command, argvs, db, now_ms)
+            self.count_keys(command, argvs, db, now_ms)
 
-    def look_for(self, command: Command, argvs: list[list[bytes]], db: Database, now_ms: int) -> None:
+    def count_keys(self, command: Command, argvs: list[list[bytes]], db: Database, now_ms: int) -> None:
         """Count hits and misses by looking the keys up. For a write, call this before executing it."""
         if command not in self._finders:
             self._finders[command] = None if NO_LOOKUP in command.traits else maybe_finder(command)
@@ -59,19 +61,19 @@ class Lookups:
                 self._found += found
                 self._missed += len(keys) - found
 
-    def look_in_script(self, context: Context, command: Command, argv: list[bytes], reply: Reply) -> None:
+    def count_script_read(self, context: Context, command: Command, argv: list[bytes], reply: Reply) -> None:
         """Count a read that a script has called; `Command.calls` does not include it."""
-        if reply and command.reply_tells:
+        if reply and command.reply_implies_hit:
             self._found += 1
-        elif reply is None and command.null_tells:
+        elif reply is None and command.null_is_miss:
             self._missed += 1
         else:
-            self.look_for(command, [argv], context.db, context.now_ms)
+            self.count_keys(command, [argv], context.db, context.now_ms)
 
     @staticmethod
     def hits_and_misses(of_shards: Sequence[Lookups]) -> tuple[int, int]:
         """Return the node's total hits and misses. Command call counts are shared by all shards."""
-        calls = sum(command.calls for command in of_shards[0]._tellers)
-        missed_of_one = sum(each._missed_of_one for each in of_shards)
-        hits = max(0, calls - missed_of_one) + sum(each._found for each in of_shards)
-        return hits, missed_of_one + sum(each._missed for each in of_shards)
+        calls = sum(command.calls for command in of_shards[0]._inferred_commands)
+        inferred_misses = sum(each._inferred_misses for each in of_shards)
+        hits = max(0, calls - inferred_misses) + sum(each._found for each in of_shards)
+        return hits, inferred_misses + sum(each._missed for each in of_shards)

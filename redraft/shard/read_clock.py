@@ -1,7 +1,7 @@
 """The clocks that reads use for key expiry and TTLs.
 
 Key visibility depends only on the *replicated time*, the timestamp of the last applied entry. It is the same on every
-replica and never decreases. If a key has expired by the leader's clock but not by replicated time (`finds_due`), a read
+replica and never decreases. If a key has expired by the leader's clock but not by replicated time (`has_newly_expired`), a read
 of it must wait for a new entry. Otherwise a later leader with a slower clock could make the key reappear.
 
 Commands that only report time (TTL) use the leader's clock, clamped to at least the replicated time. The leader's clock
@@ -21,7 +21,7 @@ from redraft.commands.traits import WALKS_KEYS
 from redraft.errors import CommandError
 
 
-class Present:
+class ReadClock:
     """The clocks of a shard's reads; all times are Unix ms."""
 
     __slots__ = ("_context", "_state_ms")
@@ -48,7 +48,7 @@ class Present:
         context.clock_ms = max(now_ms, context.now_ms)
 
     @property
-    def hides_until_ms(self) -> int:
+    def expiry_cutoff_ms(self) -> int:
         """Keys with a deadline at or before this time are invisible to reads."""
         return self._context.now_ms
 
@@ -63,7 +63,7 @@ class Present:
             self._context.now_ms = self._state_ms
             self.set_clock(0)
 
-    def finds_due(self, command: Command, argvs: list[list[bytes]], database: int) -> bool:
+    def has_newly_expired(self, command: Command, argvs: list[list[bytes]], database: int) -> bool:
         """Whether the reads need a new entry first, because a key has expired by the leader's clock but not by
         replicated time."""
         context = self._context
@@ -71,7 +71,7 @@ class Present:
         if db is None:
             return False
         deadlines = db.deadlines
-        if not deadlines or not db.falls_due(context.now_ms, context.clock_ms):
+        if not deadlines or not db.expires_between(context.now_ms, context.clock_ms):
             return False
         if WALKS_KEYS in command.traits:
             return True

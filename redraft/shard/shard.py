@@ -6,7 +6,7 @@ restarting node decodes the entry instead and reaches the same state, which depe
 
 The leader timestamps each entry (`state_clock`). A timestamp is raised to that of the preceding entry if it is lower,
 which can happen after a leader change. The replicated time, `applied.time_ms`, is thus the same on every replica and
-never decreases. Reads see it through `present`.
+never decreases. Reads see it through `read_clock`.
 
 A former leader learns the outcome of its in-flight batches from the log: each is either applied or overwritten.
 Sessions, reply encoding, files and flush scheduling belong to the caller.
@@ -38,12 +38,12 @@ from redraft.levels import SLOTS_IN_IMAGES
 from redraft.raft.errors import EntryTooBigError, NotLeaderError, TransferInProgressError, UncommittedFullError
 from redraft.raft.member import RaftNode
 from redraft.raft.membership import decode_change
-from redraft.raft.messages import OUTSIDE, ConfState, Entry, EntryKind
+from redraft.raft.messages import NON_MEMBER, ConfState, Entry, EntryKind
 from redraft.raft.ready import Ready
 from redraft.shard import entry
-from redraft.shard.batch import Batch, Takers, Transaction
+from redraft.shard.batch import Batch, Recipients, Transaction
 from redraft.shard.executor import Executor
-from redraft.shard.speculation import GivenUpError, Trial
+from redraft.shard.speculation import SpeculationAbortedError, Speculator
 
 BATCH_BYTES = 4 * 1024 * 1024
 """Size at which a batch is closed. An entry exceeds it by at most its last addition."""
@@ -51,13 +51,13 @@ BATCH_BYTES = 4 * 1024 * 1024
 FULL_BYTES = 32 * 1024
 """While an entry is in flight, writes accumulate up to this size, as in Nagle's algorithm. Every entry costs each
 replica a frame, a log write and an fsync."""
-MOST_IN_FLIGHT = 4
+MAX_IN_FLIGHT = 4
 """Maximum number of entries in flight."""
 FEW_WRITES = 4
 """After an entry with at most this many writes, the shard proposes the next one at once. After a larger one it waits a
 moment, so that the clients that were just answered can join the next entry."""
 
-TRIAL_NS = 50_000_000
+MAX_SPECULATION_NS = 50_000_000
 """A batch is closed when its scripts are expected to take this long; reads are answered between two such batches."""
 
 UNKNOWN_OUTCOME = (
@@ -93,7 +93,7 @@ class Outcome(NamedTuple):
     batch: Batch
     replies: list[list[Reply]]
     """The replies for each item of the batch."""
-    is_free: bool = False
+    is_retryable: bool = False
     """Whether the batch is certain never to execute, so it can be retried on another leader."""
 
 
@@ -121,11 +121,11 @@ class Shard:
         reads = Random(seeds.getrandbits(64))
         self._table = table
         self.executor = Executor(keyspace, table, monotonic_ns, reads)
-        self.trial = Trial(self.executor, table, monotonic_ns, reads)
-        self.present = self.executor.present
-        self.present.set_state(applied.time_ms)
+        self.speculator = Speculator(self.executor, table, monotonic_ns, reads)
+        self.read_clock = self.executor.read_clock
+        self.read_clock.set_state(applied.time_ms)
         self._monotonic_ns = monotonic_ns
-        self.tries_no_more = False
+        self.is_speculation_paused = False
         """Whether scripts have used up this tick's time budget. The driver resets it after each tick."""
         self.batch = Batch()
         """The open batch, which receives new commands."""
@@ -149,7 +149,7 @@ class Shard:
         """The replicated state."""
         return self.executor.keyspace
 
-    def takes(self, slots: AbstractSet[int]) -> bool:
+    def accepts_slots(self, slots: AbstractSet[int]) -> bool:
         """Whether the shard accepts commands for `slots`: it owns all of them and none is being sealed."""
         ownership = self.keyspace.ownership
         return slots.isdisjoint(self.closed) and (ownership is None or all(map(ownership.owns, slots)))
@@ -186,14 +186,14 @@ class Shard:
         if self.batch.logged_bytes >= BATCH_BYTES:
             self._close_batch()
 
-    def add_tried(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int) -> Batch:
+    def add_speculative(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int) -> Batch:
         """Add a run of speculative commands (scripts) to the open batch and return that batch."""
         batch = self.batch
         words = argvs[0] if len(argvs) == 1 else chain.from_iterable(argvs)
-        batch.add_tried(owner, command, argvs, database, sum(map(len, words)))
+        batch.add_speculative(owner, command, argvs, database, sum(map(len, words)))
         if command.calls:
-            batch.trial_ns += command.nanoseconds * len(argvs) // command.calls
-        if batch.logged_bytes >= BATCH_BYTES or batch.trial_ns >= TRIAL_NS:
+            batch.speculation_ns += command.nanoseconds * len(argvs) // command.calls
+        if batch.logged_bytes >= BATCH_BYTES or batch.speculation_ns >= MAX_SPECULATION_NS:
             self._close_batch()
         return batch
 
@@ -234,12 +234,14 @@ class Shard:
         """Execute a run of reads now."""
         return self.executor.read([(owner, len(argvs))], command, argvs, database)
 
-    def read_for(self, takers: Takers, command: Command, argvs: list[list[bytes]], database: int) -> list[Reply]:
+    def read_for(
+        self, recipients: Recipients, command: Command, argvs: list[list[bytes]], database: int
+    ) -> list[Reply]:
         """Execute the same read for several owners now."""
-        return self.executor.read(takers, command, argvs, database)
+        return self.executor.read(recipients, command, argvs, database)
 
     def needs_no_entry(self, command: Command, argvs: list[list[bytes]], database: int) -> bool:
-        """Whether these calls of a `may_change_nothing` write can run as reads: they are no-ops on the current state
+        """Whether these calls of a `may_be_noop` write can run as reads: they are no-ops on the current state
         and no write is pending."""
         if self.batch.items or self._in_flight or self._closed:
             return False
@@ -247,9 +249,9 @@ class Shard:
         if db is None:
             return False
         peek = db.peek
-        if (changes_nothing := command.changes_nothing) is not None:
+        if (is_noop := command.is_noop) is not None:
             # Deleting an expired key would be a change.
-            return not db.is_due(self.present.clock_ms) and all(changes_nothing(peek, argv) for argv in argvs)
+            return not db.has_expired(self.read_clock.clock_ms) and all(is_noop(peek, argv) for argv in argvs)
         return all(peek(argv[position]) is None for argv in argvs for position in command.key_positions(argv))
 
     def unapplied(self) -> list[Batch]:
@@ -265,13 +267,13 @@ class Shard:
         """Whether any proposed batch is awaiting its outcome."""
         return bool(self._in_flight)
 
-    def waits_to_try(self) -> bool:
+    def has_pending_speculation(self) -> bool:
         """Whether any batch is awaiting speculative execution."""
-        return bool(self.batch.tried) or any(batch.tried for batch in self._closed)
+        return bool(self.batch.speculative) or any(batch.speculative for batch in self._closed)
 
     def scripts_wait_ahead(self) -> bool:
         """Whether a batch ahead of the open one is awaiting speculative execution."""
-        return any(batch.tried for batch in self._closed)
+        return any(batch.speculative for batch in self._closed)
 
     @property
     def congested(self) -> bool:
@@ -280,7 +282,10 @@ class Shard:
         closed = self._closed
         if not closed:
             return False
-        return not (closed[0].tried or closed[0].is_early) or sum(each.logged_bytes for each in closed) >= BATCH_BYTES
+        return (
+            not (closed[0].speculative or closed[0].is_early)
+            or sum(each.logged_bytes for each in closed) >= BATCH_BYTES
+        )
 
     # Raft.
 
@@ -293,10 +298,10 @@ class Shard:
         if self._closed and self._closed[0].is_early:
             return True
         if not self._in_flight:
-            return bool(self.batch.items or (self._closed and self._closed[0].tried))
-        if self.batch.tried:
+            return bool(self.batch.items or (self._closed and self._closed[0].speculative))
+        if self.batch.speculative:
             return False
-        return len(self._in_flight) < MOST_IN_FLIGHT and (self.batch.logged_bytes >= FULL_BYTES or self.batch.is_urgent)
+        return len(self._in_flight) < MAX_IN_FLIGHT and (self.batch.logged_bytes >= FULL_BYTES or self.batch.is_urgent)
 
     def expects_more(self) -> bool:
         """Whether to delay the open batch briefly for the clients just answered. Never true for a single voter."""
@@ -326,13 +331,13 @@ class Shard:
             if not batch.writes:
                 outcomes.append(self._execute(batch, entry.EntryHeader(self.applied.time_ms, 0)))
                 continue
-            if batch.tried and (self._in_flight or self.tries_no_more):
+            if batch.speculative and (self._in_flight or self.is_speculation_paused):
                 self._closed.appendleft(batch)
                 break
             self._time_ms = max(self._time_ms, now_ms)
             try:
-                data = batch.data or self._encode(batch, has_turns=not everything)
-            except GivenUpError:
+                data = batch.data or self._encode(batch, is_preemptible=not everything)
+            except SpeculationAbortedError:
                 outcomes.append(_refused(batch, NOT_PROPOSED))
                 continue
             if not data:
@@ -355,29 +360,31 @@ class Shard:
             self._in_flight.append(batch)
         return outcomes
 
-    def _encode(self, batch: Batch, *, has_turns: bool) -> bytes:
+    def _encode(self, batch: Batch, *, is_preemptible: bool) -> bytes:
         """Encode a batch's entry, or return b"" if its scripts wrote nothing and it needs none. Raises GivenUpError."""
         seed = self._seeds.getrandbits(64)
         batch.expire(self._time_ms)
-        if not batch.tried:
+        if not batch.speculative:
             return batch.encode(self._time_ms, seed)
         started_ns = self._monotonic_ns()
-        self.trial.hold(batch, self._time_ms, seed, has_turns=has_turns)
-        self.tries_no_more = self._monotonic_ns() - started_ns >= TRIAL_NS
-        if batch.logged or self._falls_due():
+        self.speculator.speculate(batch, self._time_ms, seed, is_preemptible=is_preemptible)
+        self.is_speculation_paused = self._monotonic_ns() - started_ns >= MAX_SPECULATION_NS
+        if batch.logged or self._has_newly_expired():
             batch.data = batch.encode(self._time_ms, seed)
         return batch.data
 
-    def _falls_due(self) -> bool:
+    def _has_newly_expired(self) -> bool:
         """Whether any key expires between the replicated time and the next entry's timestamp."""
-        return any(each.falls_due(self.applied.time_ms, self._time_ms) for each in self.keyspace.databases.values())
+        return any(
+            each.expires_between(self.applied.time_ms, self._time_ms) for each in self.keyspace.databases.values()
+        )
 
     def apply_committed(self, ready: Ready) -> list[Outcome]:
         """Apply a Ready's committed entries in order and return the outcomes of local batches."""
         outcomes: list[Outcome] = []
         conf, time_ms, table_version = self.applied.conf, self.applied.time_ms, self.applied.table_version
         for committed in ready.committed:
-            outcomes += self._overtaken_by(committed)
+            outcomes += self._superseded_by(committed)
             if committed.kind is EntryKind.NORMAL and committed.data:
                 header = entry.header(committed.data)
                 if header.time_ms < time_ms:
@@ -397,11 +404,11 @@ class Shard:
             self.raft.applied_to(self.applied.index)
         return outcomes
 
-    def refuse_gathered(self) -> list[Outcome]:
+    def reject_unproposed(self) -> list[Outcome]:
         """Reject all unproposed batches after losing leadership. The log decides the outcome of the others."""
         if self.batch.items:
             self._close_batch()
-        outcomes = [_refused(batch, NOT_PROPOSED, is_free=True) for batch in self._closed]
+        outcomes = [_refused(batch, NOT_PROPOSED, is_retryable=True) for batch in self._closed]
         self._closed.clear()
         return outcomes
 
@@ -422,7 +429,7 @@ class Shard:
         batch.applied = True
         return Outcome(batch, replies)
 
-    def _overtaken_by(self, committed: Entry) -> list[Outcome]:
+    def _superseded_by(self, committed: Entry) -> list[Outcome]:
         """Fail the in-flight batches that `committed` supersedes. Once a batch is overwritten, neither it nor later
         batches of its term can commit."""
         outcomes: list[Outcome] = []
@@ -433,7 +440,7 @@ class Shard:
             if batch.index == committed.index and batch.term != committed.term:
                 displaced = batch.term
             if displaced is not None and batch.term == displaced:
-                outcomes.append(_refused(batch, NOT_PROPOSED, is_free=True))
+                outcomes.append(_refused(batch, NOT_PROPOSED, is_retryable=True))
             elif batch.index < committed.index:
                 outcomes.append(_refused(batch, UNKNOWN_OUTCOME))
             else:
@@ -447,13 +454,13 @@ class Shard:
         """Start flushing the current keyspace to `writer` and return the flush point. `flush.step` does the work."""
         assert self.flush is None, "one flush at a time"
         if self._table.level >= SLOTS_IN_IMAGES:
-            self.keyspace.put_slots_into_image(is_empty=not self.flushed)
+            self.keyspace.enable_slot_prefixes(is_empty=not self.flushed)
         point = FlushPoint(self.applied, self.keyspace.meta())
         self.flush = self.keyspace.begin_flush(writer)
         self.logged_bytes_since_flush = 0
         return point
 
-    def break_off_flush(self) -> None:
+    def abort_flush(self) -> None:
         """Abort any running flush and mark all keys dirty, so that the next flush fills a new image."""
         if self.flush is not None:
             self.keyspace.end_flush()
@@ -475,7 +482,7 @@ class Shard:
         keyspace.inherit(old)
         self.applied = applied
         self._time_ms = max(self._time_ms, applied.time_ms)
-        self.present.set_state(applied.time_ms)
+        self.read_clock.set_state(applied.time_ms)
         self.flushed = applied.index
         self.logged_bytes_since_flush = 0
 
@@ -483,8 +490,8 @@ class Shard:
         """Discard all state after this replica was removed from the group."""
         keyspace = Keyspace()
         keyspace.ownership = self.first_ownership
-        self.install(keyspace, AppliedPoint(conf=OUTSIDE))
-        self.raft.begin_anew()
+        self.install(keyspace, AppliedPoint(conf=NON_MEMBER))
+        self.raft.reset()
 
     # Inspection.
 
@@ -513,7 +520,7 @@ class Shard:
         self.keyspace.check()
 
 
-def _refused(batch: Batch, text: str, *, is_free: bool = False) -> Outcome:
+def _refused(batch: Batch, text: str, *, is_retryable: bool = False) -> Outcome:
     batch.applied = True
     error = CommandError(text)
-    return Outcome(batch, [[error] * len(run.argvs) for run in batch.items], is_free=is_free)
+    return Outcome(batch, [[error] * len(run.argvs) for run in batch.items], is_retryable=is_retryable)

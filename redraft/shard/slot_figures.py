@@ -18,7 +18,7 @@ from redraft.shard.entry import pack
 from redraft.slots import key_slot
 
 
-class SlotFigure(msgspec.Struct):
+class SlotUsage(msgspec.Struct):
     """The CPU time and the bytes that clients' commands have used in one slot."""
 
     nanoseconds: int = 0
@@ -26,11 +26,11 @@ class SlotFigure(msgspec.Struct):
     bytes_out: int = 0
 
 
-class SlotFigures:
+class SlotStats:
     """Statistics for all slots of one shard."""
 
     def __init__(self) -> None:
-        self.by_slot: dict[int, SlotFigure] = {}
+        self.by_slot: dict[int, SlotUsage] = {}
 
     def note(self, command: Command, argvs: Sequence[list[bytes]], took_ns: int, replies: Sequence[Reply]) -> None:
         """Record a run of commands that took `took_ns` in total."""
@@ -42,7 +42,7 @@ class SlotFigures:
             except CommandError:
                 continue
             if keys:
-                figure = self.by_slot.setdefault(key_slot(argv[keys[0]]), SlotFigure())
-                figure.nanoseconds += took_ns // len(argvs)
-                figure.bytes_in += len(pack(tuple(argv)))
-                figure.bytes_out += len(encode_all([reply], 2))
+                usage = self.by_slot.setdefault(key_slot(argv[keys[0]]), SlotUsage())
+                usage.nanoseconds += took_ns // len(argvs)
+                usage.bytes_in += len(pack(tuple(argv)))
+                usage.bytes_out += len(encode_all([reply], 2))

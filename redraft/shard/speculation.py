@@ -21,7 +21,7 @@ needs no entry.
   or transaction that might not fit is speculated for this reason alone, and is called *metered*.
 * Shutdown may abort a long script. Its whole batch is then discarded, so an interrupted script has no effect.
 
-This module knows nothing about Lua. A speculative command's handler receives the `Trial` as its context.
+This module knows nothing about Lua. A speculative command's handler receives the `Speculator` as its context.
 """
 
 from __future__ import annotations
@@ -40,46 +40,46 @@ from redraft.commands.context import Context
 from redraft.commands.table import CommandTable
 from redraft.errors import CommandError
 from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.undo_log import KeyspaceTrial
+from redraft.keyspace.undo_log import KeyspaceUndoLog
 from redraft.resp.budget import TOO_LARGE_AFTER_WRITE, reply_bytes
 from redraft.resp.encoder import ENCODED_OK, encode
 from redraft.resp.reply import OK
 from redraft.shard import entry
-from redraft.shard.batch import NOT_DONE, Batch, Repetition, Run, Transaction, TransactionStep
+from redraft.shard.batch import ABORTED, Batch, EffectReplay, Run, Transaction, TransactionStep
 from redraft.shard.effects import Effect, Part, logged, parts_of
-from redraft.shard.executor import RUN_NS, Executor, taker_of
-from redraft.shard.speculation_meter import Quota, TrialMeter
+from redraft.shard.executor import RUN_NS, Executor, recipient_at
+from redraft.shard.speculation_meter import Quota, SpeculationMeter
 from redraft.shard.used_keys import note
 
 BULK = 100
 """Maximum calls passed to a bulk handler at once."""
 
 
-class GivenUpError(Exception):
+class SpeculationAbortedError(Exception):
     """Speculative execution was aborted because the node is shutting down."""
 
 
-class Surroundings(Protocol):
+class NodeServices(Protocol):
     """The node services that speculative execution needs."""
 
     @property
-    def gives_up(self) -> bool:
+    def is_aborting(self) -> bool:
         """Whether the node is shutting down and running scripts must be aborted."""
 
     def answer(self, command: Command, argv: list[bytes]) -> Reply:
         """Execute a node-level command, such as PUBLISH."""
 
-    def on_tried(self, batch: Batch) -> None:
+    def on_speculated(self, batch: Batch) -> None:
         """Called after speculation, when the keys that `batch` will change are known."""
 
-    def end_turn(self, owner: object, spent_ns: int, take_out: Callable[[], list[list[bytes]]]) -> bool:
+    def charge_time_slice(self, owner: object, spent_ns: int, take_out: Callable[[], list[list[bytes]]]) -> bool:
         """Charge `spent_ns` of script time to `owner` and return whether its time slice is used up.
 
         If it is, the node may call `take_out` to remove the owner's remaining calls from the batch.
         """
 
 
-class TrialContext(Context):
+class SpeculationContext(Context):
     """The context of speculative writes. It counts uses of the random generator."""
 
     __slots__ = ("draws",)
@@ -95,7 +95,7 @@ class TrialContext(Context):
         return super().random
 
 
-class _TriedRun(msgspec.Struct):
+class _SpeculativeRun(msgspec.Struct):
     """The state of a run of scripts during speculation."""
 
     database: int
@@ -109,32 +109,34 @@ class _TriedRun(msgspec.Struct):
     effects: list[list[Effect]] = []
 
 
-class Trial:
+class Speculator:
     """Executes batches speculatively and serves as the context for script handlers."""
 
-    def __init__(self, earnest: Executor, table: CommandTable, monotonic_ns: Callable[[], int], reads: Random) -> None:
-        """`earnest` is the executor for committed entries, and `reads` the random generator for reads."""
+    def __init__(
+        self, apply_executor: Executor, table: CommandTable, monotonic_ns: Callable[[], int], reads: Random
+    ) -> None:
+        """`apply_executor` is the executor for committed entries, and `reads` the random generator for reads."""
         self.table = table
-        self.compares = False
+        self.verifies_replies = False
         """For tests: assert that each applied write returns the same reply as during speculation."""
         self.database = 0
         """The database that the script has selected."""
-        self.surroundings: Any = None
-        """The node services: `Surroundings` plus whatever the speculative commands need."""
+        self.services: Any = None
+        """The node services: `NodeServices` plus whatever the speculative commands need."""
         self.quota: Quota | None = None
         """The node's memory limits."""
-        self._meter: TrialMeter
+        self._meter: SpeculationMeter
         self._header: entry.EntryHeader
         self._parts: dict[int, list[Part]] = {}
         """The effects to log for each item speculated so far, by item index."""
         self._monotonic_ns = monotonic_ns
-        self._earnest = earnest
-        self._executor = Executor(earnest.keyspace, table, monotonic_ns, reads)
+        self._apply_executor = apply_executor
+        self._executor = Executor(apply_executor.keyspace, table, monotonic_ns, reads)
         self._executor.counts_calls = False
-        self._context = TrialContext(earnest.keyspace)
+        self._context = SpeculationContext(apply_executor.keyspace)
         self._executor.write_context = self._context
-        self._undo: KeyspaceTrial
-        self._run: _TriedRun
+        self._undo: KeyspaceUndoLog
+        self._run: _SpeculativeRun
         self._effects: list[Effect] = []
         self._blind: list[Effect] = []
         """Blind writes that are not executed yet."""
@@ -152,58 +154,58 @@ class Trial:
 
     # Speculating a batch.
 
-    def hold(self, batch: Batch, time_ms: int, seed: int, *, has_turns: bool) -> None:
-        """Execute a batch speculatively and fill in its log fragments. `has_turns` allows deferring calls to a later
+    def speculate(self, batch: Batch, time_ms: int, seed: int, *, is_preemptible: bool) -> None:
+        """Execute a batch speculatively and fill in its log fragments. `is_preemptible` allows deferring calls to a later
         batch. Raises GivenUpError."""
         executor = self._executor
-        executor.install_keyspace(self._earnest.keyspace)
-        executor.read_context.uses = self._earnest.uses
-        executor.read_context.key_cursors = self._earnest.read_context.key_cursors
-        executor.limit_replies(self._earnest.read_context.replies)
-        self._meter = TrialMeter(self.quota, batch)
-        tried = {each.item: each for each in batch.tried}
-        self._undo = KeyspaceTrial(self._earnest.keyspace)
+        executor.install_keyspace(self._apply_executor.keyspace)
+        executor.read_context.uses = self._apply_executor.uses
+        executor.read_context.key_cursors = self._apply_executor.read_context.key_cursors
+        executor.limit_replies(self._apply_executor.read_context.replies)
+        self._meter = SpeculationMeter(self.quota, batch)
+        speculative = {each.item: each for each in batch.speculative}
+        self._undo = KeyspaceUndoLog(self._apply_executor.keyspace)
         self._seed = seed & 0xFFFFFFFF
         try:
             self._header = entry.EntryHeader(time_ms, seed)
             executor.begin(self._header)
-            for position in range(batch.tried[-1].item + 1):
+            for position in range(batch.speculative[-1].item + 1):
                 run = batch.items[position]
                 command = run.command
-                self.catch_up()
-                if position in tried:
-                    if isinstance(command, Transaction) and self._is_spoiled(command, time_ms):
+                self.flush_blind_writes()
+                if position in speculative:
+                    if isinstance(command, Transaction) and self._is_watch_broken(command, time_ms):
                         parts = []
-                        batch.items[position] = run._replace(command=NOT_DONE)
+                        batch.items[position] = run._replace(command=ABORTED)
                     elif isinstance(command, Transaction):
                         parts = self._transaction_parts(command, batch, position)
-                    elif isinstance(command, Repetition):
+                    elif isinstance(command, EffectReplay):
                         parts = []  # all its calls were deferred
-                    elif not command.tried:
+                    elif not command.is_speculative:
                         parts = self._metered(command, batch, position)
                     else:
-                        scripts, replies = self._scripts(command, batch, position, has_turns=has_turns)
+                        scripts, replies = self._scripts(command, batch, position, is_preemptible=is_preemptible)
                         parts = parts_of(scripts)
-                        repeat = partial(self._repeat, parts, replies)
-                        batch.items[position] = run._replace(command=Repetition(repeat))
-                    _, fragment, selected = tried[position]
+                        repeat = partial(self._apply_parts, parts, replies)
+                        batch.items[position] = run._replace(command=EffectReplay(repeat))
+                    _, fragment, selected = speculative[position]
                     batch.fragments[fragment], count = logged(parts, selected)
                     batch.logged += count
                     self._parts[position] = parts
                 else:
                     self._execute_ordinary(run)
-                if self.surroundings.gives_up:
-                    raise GivenUpError
+                if self.services.is_aborting:
+                    raise SpeculationAbortedError
             self._undo.unexecuted = ((each.database, each.argv[each.command.first_key]) for each in self._blind)
         finally:
             self._blind, self._spent_ns, self._uncharged_ns = [], {}, 0
             self._parts = {}
             self._undo.undo()
             self._context.served = []
-        batch.tried = []
+        batch.speculative = []
         batch.reserved_bytes, batch.expected_bytes = self._meter.total_bytes(), 0
         batch.touched = self._undo
-        self.surroundings.on_tried(batch)
+        self.services.on_speculated(batch)
 
     def _execute_ordinary(self, run: Run) -> None:
         """Execute the writes of an item that is logged verbatim."""
@@ -218,7 +220,7 @@ class Trial:
         executor = self._executor
         executor.enter_transaction(inside=False)
         self._undo.undo()
-        self._undo = KeyspaceTrial(self.keyspace)
+        self._undo = KeyspaceUndoLog(self.keyspace)
         executor.begin(self._header)
         for position in range(item):
             if position not in self._parts:
@@ -240,7 +242,7 @@ class Trial:
             self._charge_growth(command, argvs[0], database)
         except CommandError as error:
             return self._refuse(batch, item, error)
-        if item < batch.tried[-1].item:  # otherwise nothing needs its result before the commit
+        if item < batch.speculative[-1].item:  # otherwise nothing needs its result before the commit
             self._executor.write(None, command, argvs, database)
         return [Part([Effect(command, argvs[0], database)], is_run=True)]
 
@@ -249,7 +251,7 @@ class Trial:
         self._meter.begin_call()
         meter = copy(self._meter)
         try:
-            return [Part(self._transaction(transaction, batch.items[item].takers[0][0]), is_run=False)]
+            return [Part(self._transaction(transaction, batch.items[item].recipients[0][0]), is_run=False)]
         except CommandError as error:
             self._meter = meter
             self._roll_back_to(batch, item)
@@ -261,24 +263,24 @@ class Trial:
             self._meter.charge_growth(self._context, command, argv)
 
     def _refuse(self, batch: Batch, item: int, error: CommandError) -> list[Part]:
-        self._earnest.errors.count(error.text)
+        self._apply_executor.errors.count(error.text)
         replies = [error.with_traceback(None)]
-        batch.items[item] = batch.items[item]._replace(command=Repetition(lambda: replies))
+        batch.items[item] = batch.items[item]._replace(command=EffectReplay(lambda: replies))
         return []
 
-    def _is_spoiled(self, transaction: Transaction, time_ms: int) -> bool:
+    def _is_watch_broken(self, transaction: Transaction, time_ms: int) -> bool:
         """Whether a watched key has expired or was modified earlier in the batch."""
         return transaction.until_ms <= time_ms or any(map(self._undo.has_touched, transaction.watched))
 
     def _scripts(
-        self, command: Command, batch: Batch, item: int, *, has_turns: bool
+        self, command: Command, batch: Batch, item: int, *, is_preemptible: bool
     ) -> tuple[list[list[Effect]], list[Reply]]:
         """Execute a run of scripts and return each script's effects and reply."""
-        _, argvs, database, takers = batch.items[item]
+        _, argvs, database, recipients = batch.items[item]
         first_ns = self._monotonic_ns()
-        run = self._run = _TriedRun(database, self.keyspace.waiters.by_place, first_ns)
+        run = self._run = _SpeculativeRun(database, self.keyspace.waiters.by_key, first_ns)
         replies = run.replies
-        is_in_bulk = command.run is not None and self._earnest.slow_ns >= RUN_NS
+        is_in_bulk = command.run is not None and self._apply_executor.slow_ns >= RUN_NS
         self._executor.enter_transaction(inside=True)
         while (done := len(replies)) < len(argvs):
             self.begin_call(0)
@@ -286,19 +288,19 @@ class Trial:
             some = self._attempt_some(command, argvs[done : done + BULK]) if is_in_bulk else None
             for reply in some or [self.attempt(command, argvs[done])]:
                 if type(reply) is not int and reply is not OK and reply is not None:
-                    reply = self._executor.limited(command, taker_of(takers, len(replies)), reply)
+                    reply = self._executor.limited(command, recipient_at(recipients, len(replies)), reply)
                 replies.append(reply)
             now_ns, last = self._monotonic_ns(), len(replies) - 1
-            if now_ns - run.started_ns >= self._earnest.slow_ns:
-                self._tell_slow(taker_of(takers, last), command, argvs[last], now_ns - run.started_ns)
+            if now_ns - run.started_ns >= self._apply_executor.slow_ns:
+                self._report_slow(recipient_at(recipients, last), command, argvs[last], now_ns - run.started_ns)
             run.started_ns = now_ns
             self._uncharged_ns += now_ns - began_ns
-            if self._uncharged_ns >= RUN_NS and has_turns:
-                self._charge(taker_of(takers, last), batch, item, last + 1)
+            if self._uncharged_ns >= RUN_NS and is_preemptible:
+                self._charge(recipient_at(recipients, last), batch, item, last + 1)
         self.begin_call(0)
         self._executor.enter_transaction(inside=False)
         del self._run
-        self._note_uses(command, argvs, database)
+        self._record_usage(command, argvs, database)
         self._count(command, argvs, replies, run.started_ns - first_ns)
         return run.effects, replies
 
@@ -307,7 +309,7 @@ class Trial:
         call. Exact accounting would cost more than most calls do."""
         spent_ns = self._spent_ns.pop(owner, 0) + self._uncharged_ns
         self._uncharged_ns = 0
-        if not self.surroundings.end_turn(owner, spent_ns, partial(batch.take_out, owner, item, position)):
+        if not self.services.charge_time_slice(owner, spent_ns, partial(batch.take_out, owner, item, position)):
             self._spent_ns[owner] = spent_ns
 
     def _attempt_some(self, command: Command, argvs: list[list[bytes]]) -> list[Reply] | None:
@@ -330,7 +332,7 @@ class Trial:
         `position` is that call's index in the handler's input."""
         run = self._run
         if run.waiters:
-            self.catch_up()
+            self.flush_blind_writes()
             self._executor.enter_transaction(inside=False)
             self._executor.enter_transaction(inside=True)
         self._meter.begin_call()
@@ -344,21 +346,21 @@ class Trial:
         slow."""
         self._run.started_ns = began_ns
 
-    def _tell_slow(self, owner: object, command: Command, argv: list[bytes], took_ns: int) -> None:
-        if self._earnest.on_slow is not None:
-            self._earnest.on_slow(owner, command, argv, took_ns)
+    def _report_slow(self, owner: object, command: Command, argv: list[bytes], took_ns: int) -> None:
+        if self._apply_executor.on_slow is not None:
+            self._apply_executor.on_slow(owner, command, argv, took_ns)
 
     def _count(self, command: Command, argvs: list[list[bytes]], replies: list[Reply], took_ns: int) -> None:
         """Update command statistics for scripts here, since only their effects run after commit."""
         calls = len(argvs)
         command.calls += calls
         command.nanoseconds += took_ns
-        command.took[(took_ns // calls).bit_length()] += calls
+        command.latency_buckets[(took_ns // calls).bit_length()] += calls
         for reply in replies:
             if isinstance(reply, CommandError):
-                self._earnest.count_failure(command, reply)
-        if self._earnest.slots is not None:
-            self._earnest.slots.note(command, argvs, took_ns, replies)
+                self._apply_executor.count_failure(command, reply)
+        if self._apply_executor.slots is not None:
+            self._apply_executor.slots.note(command, argvs, took_ns, replies)
 
     def _transaction(self, transaction: Transaction, owner: object) -> list[Effect]:
         """Speculate a transaction, replace its script steps with their effects, and return all its writes."""
@@ -368,7 +370,7 @@ class Trial:
         for position, (command, argv, database, _) in enumerate(steps):
             if command is None or command.kind is not Kind.DATA_WRITE:
                 continue
-            if not command.tried:
+            if not command.is_speculative:
                 if transaction.is_metered:
                     self._charge_growth(command, argv, database)
                 executor.write(None, command, [argv], database)
@@ -378,51 +380,53 @@ class Trial:
             self.database = database
             started_ns = self._monotonic_ns()
             reply = executor.limited(command, owner, self.attempt(command, argv))
-            self.catch_up()
+            self.flush_blind_writes()
             took_ns = self._monotonic_ns() - started_ns
-            if took_ns >= self._earnest.slow_ns:
-                self._tell_slow(owner, command, argv, took_ns)
+            if took_ns >= self._apply_executor.slow_ns:
+                self._report_slow(owner, command, argv, took_ns)
             self._count(command, [argv], [reply], took_ns)
-            self._note_uses(command, [argv], database)
+            self._record_usage(command, [argv], database)
             effects += self._effects
-            answer = partial(self._do_again, self._effects, reply)
+            answer = partial(self._apply_effects, self._effects, reply)
             steps[position] = TransactionStep(None, argv, database, answer)
         executor.enter_transaction(inside=False)
         return effects
 
-    def _note_uses(self, command: Command, argvs: list[list[bytes]], database: int) -> None:
+    def _record_usage(self, command: Command, argvs: list[list[bytes]], database: int) -> None:
         """Record an access to the scripts' declared keys, since the log does not show keys they only read."""
-        if self._earnest.uses is not None:
+        if self._apply_executor.uses is not None:
             context = self._executor.read_context
             context.select(database)
-            note(self._earnest.uses, context, command, argvs)
+            note(self._apply_executor.uses, context, command, argvs)
 
     # Applying effects after commit.
 
-    def _repeat(self, parts: list[Part], replies: list[Reply]) -> list[Reply]:
+    def _apply_parts(self, parts: list[Part], replies: list[Reply]) -> list[Reply]:
         """Apply committed script effects and return the scripts' saved replies."""
-        earnest = self._earnest
+        apply_executor = self._apply_executor
         for effects, is_run in parts:
             if is_run:
                 argvs = [effect.argv for effect in effects]
-                answers = earnest.write(None, effects[0].command, argvs, effects[0].database)
+                answers = apply_executor.write(None, effects[0].command, argvs, effects[0].database)
                 self._compare(effects, answers)
             else:
-                earnest.enter_transaction(inside=True)
-                self._do_again(effects, None)
-                earnest.enter_transaction(inside=False)
+                apply_executor.enter_transaction(inside=True)
+                self._apply_effects(effects, None)
+                apply_executor.enter_transaction(inside=False)
         return replies
 
-    def _do_again(self, effects: list[Effect], reply: Reply) -> Reply:
+    def _apply_effects(self, effects: list[Effect], reply: Reply) -> Reply:
         for effect in effects:
             if effect.command.kind is Kind.SESSION:
-                self.surroundings.answer(effect.command, effect.argv)
+                self.services.answer(effect.command, effect.argv)
             else:
-                self._compare([effect], self._earnest.write(None, effect.command, [effect.argv], effect.database))
+                self._compare(
+                    [effect], self._apply_executor.write(None, effect.command, [effect.argv], effect.database)
+                )
         return reply
 
     def _compare(self, effects: list[Effect], replies: list[Reply]) -> None:
-        if self.compares:
+        if self.verifies_replies:
             for effect, reply in zip(effects, replies, strict=True):
                 assert encode(reply, 3) == effect.reply, (effect, reply)
 
@@ -435,8 +439,8 @@ class Trial:
 
     @property
     def keyspace(self) -> Keyspace:
-        """The speculative keyspace, excluding blind writes since the last `catch_up`."""
-        return self._earnest.keyspace
+        """The speculative keyspace, excluding blind writes since the last `flush_blind_writes`."""
+        return self._apply_executor.keyspace
 
     def has_written(self) -> bool:
         """Whether the script has written something."""
@@ -448,7 +452,7 @@ class Trial:
 
     def record(self, argv: list[bytes]) -> None:
         """Execute an internal command (REDRAFT SCRIPT, for example), and log it with what the script writes."""
-        self.catch_up()
+        self.flush_blind_writes()
         command = self.table.lookup_logged(argv)
         reply = self._executor.write(None, command, [argv], self.database)[0]
         self._effects.append(Effect(command, argv, self.database, encode(reply, 3)))
@@ -470,7 +474,7 @@ class Trial:
                 return CommandError(TOO_LARGE_AFTER_WRITE)
         return reply
 
-    def put_off(self, command: Command, argv: list[bytes]) -> None:
+    def defer(self, command: Command, argv: list[bytes]) -> None:
         """Defer a node command (PUBLISH) until the script's writes commit, since it may announce them."""
         self._meter.charge_effect(command, argv)
         self._effects.append(Effect(command, argv, self.database))
@@ -478,25 +482,25 @@ class Trial:
     def read(self, command: Command, argv: list[bytes]) -> Reply:
         """Execute a script's read and return its reply or error. The caller has checked the arity."""
         if self._blind:
-            self.catch_up()
+            self.flush_blind_writes()
         context = self._executor.read_context
         context.database = self.database
-        context.db = self._earnest.keyspace.database(self.database)
+        context.db = self._apply_executor.keyspace.database(self.database)
         try:
             reply = command.handler(context, argv)  # type: ignore[misc]
         except Exception as error:  # noqa: BLE001 - see the module `shard.executor`
             return self._executor.failed(command, argv, error)
-        self._earnest.lookups.look_in_script(context, command, argv, reply)
+        self._apply_executor.lookups.count_script_read(context, command, argv, reply)
         return reply
 
     def write(self, command: Command, argv: list[bytes]) -> Reply:
         """Execute a script's write and return its reply or error. The caller has checked the arity."""
         if self._blind:
-            self.catch_up()
+            self.flush_blind_writes()
         context, undo, database = self._context, self._undo, self.database
         touches, draws = undo.touches, context.draws
         context.database = database
-        context.db = self._earnest.keyspace.database(database)
+        context.db = self._apply_executor.keyspace.database(database)
         size = 0
         try:
             size = self._meter.charge_effect(command, argv)
@@ -510,13 +514,13 @@ class Trial:
         except Exception as error:  # noqa: BLE001 - see the module `shard.executor`
             reply = self._executor.failed(command, argv, error)
         if touches != undo.touches or draws != context.draws or undo.is_reshaped:
-            answer = encode(reply, 3) if self.compares else b""
+            answer = encode(reply, 3) if self.verifies_replies else b""
             self._effects.append(Effect(command, argv, database, answer))
         else:
             self._meter.refund_effect(size)
         return reply
 
-    def write_blindly(self, command: Command, argv: list[bytes]) -> Reply:
+    def apply_blind_writes(self, command: Command, argv: list[bytes]) -> Reply:
         """As `write`, for a blind write. Raises CommandError if it does not fit in memory."""
         self._meter.charge_effect(command, argv)
         effect = Effect(command, argv, self.database, ENCODED_OK)
@@ -533,7 +537,7 @@ class Trial:
         self._effects.append(effects.pop())
         self._run.effects[-1:-1] = [[effect] for effect in effects]
 
-    def catch_up(self) -> None:
+    def flush_blind_writes(self) -> None:
         """Execute the pending blind writes before the keyspace is read."""
         for effect in self._blind:
             self._context.select(effect.database)

@@ -36,7 +36,7 @@ class Quota(Protocol):
         """Whether `maxmemory` is reached, and nothing can be evicted."""
 
 
-class TrialMeter:
+class SpeculationMeter:
     """The allocations of one batch. Without a quota, only the size of the log entry is limited."""
 
     __slots__ = ("_check_at", "_effect_bytes", "_grown_bytes", "_quota", "_unchecked_bytes")

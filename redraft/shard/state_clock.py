@@ -7,7 +7,7 @@ changes in four ways:
   drift. So a report ahead of the estimate is adopted at once, and one behind it moves the estimate no faster than
   clocks can drift. The remaining error is the shortest recent delay, and a new leader continues without a jump or
   stall.
-* Slewing. The leader moves toward the majority's wall clocks (`node.replica.shard_clock`) by at most `DRAWN_PPM` of
+* Slewing. The leader moves toward the majority's wall clocks (`node.replica.shard_clock`) by at most `MAX_SLEW_PPM` of
   elapsed time. TTLs stay accurate to 0.1% meanwhile: one second in a thousand.
 * Raising. A replica advances to the timestamp of an applied entry, which is never ahead of the leader's clock.
 * Stepping. The clock is set outright only when no replica has it running (see `node.replica.shard_clock`).
@@ -20,21 +20,21 @@ All arguments are in nanoseconds, and `now_ns` is the process's monotonic time.
 from __future__ import annotations
 
 MS = 1_000_000
-DRAWN_PPM = 1000
+MAX_SLEW_PPM = 1000
 """Maximum slew rate, in parts per million."""
 
 
-class FollowedClock:
+class RemoteClock:
     """An estimate of another node's clock, based on its reports."""
 
-    __slots__ = ("_looked_ns", "_offset_ns", "is_set")
+    __slots__ = ("_adjusted_ns", "_offset_ns", "is_set")
 
     def __init__(self) -> None:
         self.is_set = False
         """Whether the clock has been initialized."""
         self._offset_ns = 0
         """Offset from this node's monotonic clock."""
-        self._looked_ns = 0
+        self._adjusted_ns = 0
         """Monotonic time of the last report or adjustment."""
 
     def read_ns(self, now_ns: int) -> int:
@@ -44,52 +44,52 @@ class FollowedClock:
     def set(self, time_ns: int, now_ns: int) -> None:
         """Step the clock to `time_ns`."""
         self._offset_ns = time_ns - now_ns
-        self._looked_ns = now_ns
+        self._adjusted_ns = now_ns
         self.is_set = True
 
-    def on_word(self, time_ns: int, now_ns: int) -> None:
+    def on_report(self, time_ns: int, now_ns: int) -> None:
         """Update the estimate with a time that the other node reported."""
         ahead_ns = time_ns - now_ns - self._offset_ns
         if not self.is_set or ahead_ns >= 0:
             self.set(time_ns, now_ns)
             return
-        self._offset_ns += max(ahead_ns, -2 * self._most_ns(now_ns))
+        self._offset_ns += max(ahead_ns, -2 * self._max_ns(now_ns))
 
-    def _most_ns(self, now_ns: int) -> int:
+    def _max_ns(self, now_ns: int) -> int:
         """Return the adjustment allowed for the time since the last one, and restart that interval."""
-        passed_ns, self._looked_ns = now_ns - self._looked_ns, now_ns
-        return passed_ns * DRAWN_PPM // 1_000_000
+        passed_ns, self._adjusted_ns = now_ns - self._adjusted_ns, now_ns
+        return passed_ns * MAX_SLEW_PPM // 1_000_000
 
 
-class StateClock(FollowedClock):
+class ReplicatedClock(RemoteClock):
     """One replica's copy of a shard's replicated clock."""
 
-    __slots__ = ("_least_ns",)
+    __slots__ = ("_min_ns",)
 
     def __init__(self) -> None:
         super().__init__()
-        self._least_ns = 0
+        self._min_ns = 0
         """Lower bound that keeps readings monotonic while slewing backward."""
 
     def set(self, time_ns: int, now_ns: int) -> None:
         super().set(time_ns, now_ns)
-        self._least_ns = 0
+        self._min_ns = 0
 
     def read_ns(self, now_ns: int) -> int:
         time_ns = now_ns + self._offset_ns
-        return time_ns if time_ns > self._least_ns else self._least_ns
+        return time_ns if time_ns > self._min_ns else self._min_ns
 
     def raise_to(self, time_ns: int, now_ns: int) -> None:
         """Advance the clock to `time_ns` if it is behind that."""
         if self.is_set:
             self._offset_ns = max(self._offset_ns, time_ns - now_ns)
 
-    def draw(self, low_ns: int, high_ns: int, now_ns: int) -> None:
+    def slew(self, low_ns: int, high_ns: int, now_ns: int) -> None:
         """Slew the leader's clock towards the interval from `low_ns` to `high_ns`; to be called often."""
         time_ns = self.read_ns(now_ns)
-        most_ns = self._most_ns(now_ns)
+        max_ns = self._max_ns(now_ns)
         if time_ns < low_ns:
-            self._offset_ns += min(low_ns - time_ns, most_ns)
+            self._offset_ns += min(low_ns - time_ns, max_ns)
         elif time_ns > high_ns:
-            self._least_ns = time_ns
-            self._offset_ns -= min(time_ns - high_ns, most_ns)
+            self._min_ns = time_ns
+            self._offset_ns -= min(time_ns - high_ns, max_ns)

@@ -6,14 +6,14 @@ from contextlib import suppress
 
 from redraft.commands.command import Command
 from redraft.commands.context import Context
-from redraft.commands.traits import LOOKS_ONLY, REACHES_OTHERS
+from redraft.commands.traits import CROSS_DATABASE, NO_TOUCH
 from redraft.errors import CommandError
-from redraft.keyspace.usage import KeyspaceUses
+from redraft.keyspace.usage import KeyspaceUsage
 
 
-def note(uses: KeyspaceUses, context: Context, command: Command, argvs: list[list[bytes]]) -> None:
+def note(uses: KeyspaceUsage, context: Context, command: Command, argvs: list[list[bytes]]) -> None:
     """Record in `uses` the keys of commands that were just executed in `context`."""
-    if LOOKS_ONLY in command.traits:
+    if NO_TOUCH in command.traits:
         return
     if command.first_key == command.last_key == 1 and command.find_keys is None:
         keys = [argv[1] for argv in argvs]
@@ -26,7 +26,7 @@ def note(uses: KeyspaceUses, context: Context, command: Command, argvs: list[lis
         uses.read(context.database, context.db, keys)
         return
     uses.of(context.db).note(keys, uses.now_ms)
-    if REACHES_OTHERS in command.traits:
+    if CROSS_DATABASE in command.traits:
         for database in context.keyspace.databases.values():
             if database.size and database is not context.db:
                 uses.of(database).note(keys, uses.now_ms)

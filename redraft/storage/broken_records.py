@@ -21,7 +21,7 @@ from redraft.storage import wal
 from redraft.storage.wal import BLOCK_BYTES, FIRST, LAST, MIDDLE, Fragment
 
 
-def spoil_broken_records(path: Path) -> None:
+def invalidate_broken_records(path: Path) -> None:
     """Invalidate a WAL file's misplaced blocks, and the first fragment of each record whose later fragments are corrupt
     or belong to another record. Raises OSError."""
     data, file_number = bytearray(path.read_bytes()), int(path.stem)

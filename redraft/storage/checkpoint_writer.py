@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from rocksdict import RdictIter
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.storage.image import Image, ImageWriter
 from redraft.storage.image_records import FIRST_PART, META_KEY, SPLIT_MARK, ImageMeta, part_key
 from redraft.storage.rocks import translate
@@ -37,8 +37,8 @@ class CheckpointWriter(ImageWriter):
         self._split = {}
         self._dropped: list[tuple[bytes, bytes]] = []
         """The ranges that `finish` deletes."""
-        self._damage = ""
-        with self._told():
+        self._corruption = ""
+        with self._translated():
             self._found: RdictIter | None = self._db.iter()
             """Iterator at the first record after the last one written; None after corruption, `finish` or `abort`."""
             self._found.seek_to_first()
@@ -96,10 +96,10 @@ class CheckpointWriter(ImageWriter):
 
     def _fail(self, error: Exception) -> None:
         """Defer a corruption error until `finish`, and raise any other error."""
-        told = translate(f"reading the checkpoint {self._image.path}", error)
-        if not isinstance(told, DamagedDataError):
-            raise told from error
-        self._found, self._damage = None, str(told)
+        storage_error = translate(f"reading the checkpoint {self._image.path}", error)
+        if not isinstance(storage_error, CorruptDataError):
+            raise storage_error from error
+        self._found, self._corruption = None, str(storage_error)
 
     def finish(self, meta: ImageMeta) -> None:
         """Drop what is left, and make the records and `meta` durable. Slow. Raises StorageError, DamagedDataError."""
@@ -109,9 +109,9 @@ class CheckpointWriter(ImageWriter):
             except Exception as error:  # noqa: BLE001 - as above
                 self._fail(error)
         self._found = None  # an open iterator would pin the files that compaction replaces
-        if self._damage:
-            raise DamagedDataError(self._damage)
-        with self._told():
+        if self._corruption:
+            raise CorruptDataError(self._corruption)
+        with self._translated():
             # One at a time: a file with the tombstones of two ranges would overlap all files that lie between them.
             for ranges in [[each] for each in self._dropped] if len(self._dropped) <= FEW_RANGES else [self._dropped]:
                 self._delete(ranges)

@@ -28,7 +28,7 @@ from typing import TypeVar
 
 import msgspec
 
-from redraft.errors import DamagedDataError, DirectoryInUseError, StorageError
+from redraft.errors import CorruptDataError, DirectoryInUseError, StorageError
 from redraft.ids import GroupId, NodeId
 from redraft.storage.locked import LockedDirectory
 
@@ -96,41 +96,41 @@ class DataDirectory(LockedDirectory):
             self.identity = self._identify()
         except OSError as error:
             self.close()
-            raise _explained(path, error) from error
+            raise _directory_error(path, error) from error
         except StorageError:
             self.close()
             raise
 
-    def met(self) -> dict[NodeId, str]:
+    def peer_incarnations(self) -> dict[NodeId, str]:
         """Return the incarnations of all known peers. Raises DamagedDataError."""
         return read_peers(self.path, self.identity)
 
-    def remember(self, node: NodeId, incarnation: str) -> None:
+    def save_incarnation(self, node: NodeId, incarnation: str) -> None:
         """Persist a peer's incarnation. Raises StorageError."""
         try:
-            _write_json(self.path / "peers.json", {**self.met(), node: incarnation})
+            _write_json(self.path / "peers.json", {**self.peer_incarnations(), node: incarnation})
         except OSError as error:
-            raise _explained(self.path, error) from error
+            raise _directory_error(self.path, error) from error
 
-    def lives(self) -> bytes | None:
+    def read_boot_history(self) -> bytes | None:
         """Read the node's boot history, if any. Raises StorageError."""
         return self._read_or_none("lives.json")
 
-    def keep_lives(self, data: bytes) -> None:
+    def save_boot_history(self, data: bytes) -> None:
         """Write the boot history durably. As the first write at startup, this also repairs a corrupt identity file.
         Raises StorageError."""
         try:
-            if not all(_is_whole(self.path / name) for name in IDENTITY_FILES):
+            if not all(_has_valid_checksum(self.path / name) for name in IDENTITY_FILES):
                 self._write(self.identity)
             write_file(self.path / "lives.json", data)
         except OSError as error:
-            raise _explained(self.path, error) from error
+            raise _directory_error(self.path, error) from error
 
-    def promises(self) -> bytes | None:
+    def read_watermarks(self) -> bytes | None:
         """Read the saved peer watermarks, if any. Raises StorageError."""
         return self._read_or_none("promises.json")
 
-    def keep_promises(self, data: bytes) -> None:
+    def save_watermarks(self, data: bytes) -> None:
         """Save the peer watermarks without an fsync. Raises StorageError."""
         path = self.path / "promises.json"
         temporary = path.with_suffix(".new")
@@ -138,7 +138,7 @@ class DataDirectory(LockedDirectory):
             temporary.write_bytes(data)
             temporary.replace(path)
         except OSError as error:
-            raise _explained(self.path, error) from error
+            raise _directory_error(self.path, error) from error
 
     def born_ns(self) -> int:
         """Return the lock file's birth time, which changes only if the directory is copied; 0 if unsupported."""
@@ -150,7 +150,7 @@ class DataDirectory(LockedDirectory):
         except FileNotFoundError:
             return None
         except OSError as error:
-            raise _explained(self.path, error) from error
+            raise _directory_error(self.path, error) from error
 
     @property
     def log_path(self) -> Path:
@@ -169,7 +169,7 @@ class DataDirectory(LockedDirectory):
 
     def raise_format(self, format: int) -> None:
         """Durably upgrade the directory format. Older versions then refuse to open it. Raises StorageError."""
-        self.become(msgspec.structs.replace(self.identity, format=format))
+        self.set_identity(msgspec.structs.replace(self.identity, format=format))
 
     def image_path(self, group: GroupId) -> Path:
         """Return the path of a shard's image."""
@@ -194,18 +194,18 @@ class DataDirectory(LockedDirectory):
                 raise StorageError(f"{self.path} holds an incomplete restore: delete it, and restore it again")
             # The log is created before any image, so an image without a log means that files were lost.
             if not self.log_path.exists() and any(self.path.glob("shard-*")):
-                raise DamagedDataError(
+                raise CorruptDataError(
                     f"the data directory {self.path} has data but no log: {self.log_path} is missing"
                 )
             if not (identity.founding or identity.removed):
                 (self.path / JOINING_FILE).unlink(missing_ok=True)
             return identity
         if self.log_path.exists():
-            raise DamagedDataError(f"the data directory {self.path} has a log but no node.json")
+            raise CorruptDataError(f"the data directory {self.path} has a log but no node.json")
         self._write(self._first)
         return self._first
 
-    def begin_anew(self, first: NodeIdentity) -> None:
+    def reinitialize(self, first: NodeIdentity) -> None:
         """Wipe the directory and give it a new identity. Raises StorageError.
 
         The old node must still be bootstrapping or have been removed. A crash leaves either the old identity, possibly
@@ -220,15 +220,15 @@ class DataDirectory(LockedDirectory):
                     shutil.rmtree(path)
             sync_directory(self.path)
         except OSError as error:
-            raise _explained(self.path, error) from error
-        self.become(first)
+            raise _directory_error(self.path, error) from error
+        self.set_identity(first)
 
-    def become(self, identity: NodeIdentity) -> None:
+    def set_identity(self, identity: NodeIdentity) -> None:
         """Replace the identity atomically and durably. Raises StorageError."""
         try:
             self._write(identity)
         except OSError as error:
-            raise _explained(self.path, error) from error
+            raise _directory_error(self.path, error) from error
         self.identity = identity
 
     def _write(self, identity: NodeIdentity) -> None:
@@ -263,7 +263,7 @@ def joining_incarnation(path: Path) -> str:
             make_directory(path)
             _write_json(file, incarnation)
         except OSError as error:
-            raise _explained(path, error) from error
+            raise _directory_error(path, error) from error
     return incarnation
 
 
@@ -273,22 +273,22 @@ def _read_json(path: Path, kind: type[T]) -> T | None:
         if not path.exists():
             return None
         data = path.read_bytes()
-        if CHECKSUM in data and not _is_whole(path):
-            raise DamagedDataError(f"{path} is corrupt: checksum mismatch")
+        if CHECKSUM in data and not _has_valid_checksum(path):
+            raise CorruptDataError(f"{path} is corrupt: checksum mismatch")
         return msgspec.json.decode(data, type=kind)
     except OSError as error:
-        raise _explained(path.parent, error) from error
+        raise _directory_error(path.parent, error) from error
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise DamagedDataError(f"{path} is corrupt: {error}") from error
+        raise CorruptDataError(f"{path} is corrupt: {error}") from error
 
 
-def _is_whole(path: Path) -> bool:
+def _has_valid_checksum(path: Path) -> bool:
     """Whether an identity file exists and has a valid checksum."""
     try:
-        text, mark, rest = path.read_bytes().rpartition(CHECKSUM)
+        text, mark, close_if_unused = path.read_bytes().rpartition(CHECKSUM)
     except OSError:
         return False
-    return bool(mark) and rest == b"%d}\n" % zlib.crc32(text)
+    return bool(mark) and close_if_unused == b"%d}\n" % zlib.crc32(text)
 
 
 def _write_json(path: Path, content: object) -> None:
@@ -309,8 +309,8 @@ def write_file(path: Path, data: bytes) -> None:
 
 def read_peers(directory: Path, identity: NodeIdentity) -> dict[NodeId, str]:
     """The incarnations of the peers that a directory records. Raises StorageError, DamagedDataError."""
-    told = {NodeId(node): incarnation for node, incarnation in identity.incarnations.items()}
-    return told | (_read_json(directory / "peers.json", dict[NodeId, str]) or {})
+    reported = {NodeId(node): incarnation for node, incarnation in identity.incarnations.items()}
+    return reported | (_read_json(directory / "peers.json", dict[NodeId, str]) or {})
 
 
 def read_identity(directory: Path) -> NodeIdentity | None:
@@ -318,11 +318,11 @@ def read_identity(directory: Path) -> NodeIdentity | None:
     first, copy = (directory / name for name in IDENTITY_FILES)
     try:
         identity = _read_json(first, NodeIdentity)
-    except DamagedDataError:
-        if not _is_whole(copy):
+    except CorruptDataError:
+        if not _has_valid_checksum(copy):
             raise
         identity = None
-    if identity is None and _is_whole(copy):
+    if identity is None and _has_valid_checksum(copy):
         identity = _read_json(copy, NodeIdentity)
     if identity is not None and identity.format > FORMAT:
         raise StorageError(
@@ -349,8 +349,8 @@ def _birth_ns(path: Path) -> int:
     found = ctypes.create_string_buffer(256)
     if statx is None or statx(AT_FDCWD, os.fsencode(path), 0, STATX_BTIME, found) != 0:
         return 0
-    told, seconds, ns = struct.unpack_from("=I76xqI", found.raw)
-    return seconds * 1_000_000_000 + ns if told & STATX_BTIME else 0
+    reported, seconds, ns = struct.unpack_from("=I76xqI", found.raw)
+    return seconds * 1_000_000_000 + ns if reported & STATX_BTIME else 0
 
 
 def make_directory(path: Path) -> None:
@@ -386,7 +386,7 @@ def sync_directory(path: Path) -> None:
         os.close(descriptor)
 
 
-def _explained(path: Path, error: OSError) -> StorageError:
+def _directory_error(path: Path, error: OSError) -> StorageError:
     reasons = {
         errno.EACCES: "this user may not write to it",
         errno.EPERM: "this user may not write to it",

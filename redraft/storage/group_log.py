@@ -19,7 +19,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence
 
-from redraft.ids import CONFIG_GROUP, GroupId, Index, Term
+from redraft.ids import METADATA_GROUP, GroupId, Index, Term
 from redraft.raft.errors import CompactedError, UnavailableError, UnreadableError
 from redraft.raft.messages import ConfState, Entry, HardState, Position, SnapshotMeta
 from redraft.storage.log_sizes import LogSizes
@@ -30,7 +30,7 @@ TAIL_BYTES = 16 << 20
 LARGE_BYTES = 256 << 10
 """Disk reads stop before an entry larger than this, which would be read, exceed the limit and be read again."""
 
-MOST_TERMS_READ = 1024
+MAX_TERMS_READ = 1024
 """Capacity of the cache of terms read from disk."""
 
 Reader = Callable[[GroupId, Index, Index, int], list[Entry]]
@@ -73,7 +73,7 @@ class GroupLog:
         """Return the last entry's index, or the compaction index if the log is empty."""
         return self._last
 
-    def held_from(self) -> Index:
+    def first_cached_index(self) -> Index:
         """Return the first cached index, or the next index if nothing is cached."""
         return self._tail[0].index if self._tail else Index(self._last + 1)
 
@@ -85,7 +85,7 @@ class GroupLog:
         """Whether entries are missing between `start` and the last index."""
         return self._before_first.index > self.start.index or self.unreadable_from > 0
 
-    def keep_terms_behind(self, index: Index) -> None:
+    def cache_terms_after(self, index: Index) -> None:
         """Cache the terms of all entries after `index`. Terms never decrease, so each takes O(log n) reads."""
         first = max(index + 1, self.first_index())
         while (last := self._runs[0][0] - 1 if self._runs else self._last) >= first:
@@ -114,7 +114,7 @@ class GroupLog:
                 if index != self._before_first.index:
                     raise
                 term = self._before_first.term  # the read found corruption, and the log now starts here
-            if len(self._terms_read) >= MOST_TERMS_READ:
+            if len(self._terms_read) >= MAX_TERMS_READ:
                 self._terms_read.clear()
             self._terms_read[index] = term
         return term
@@ -174,10 +174,10 @@ class GroupLog:
         self._trim()
 
     def _trim(self) -> None:
-        tail, most_bytes = self._tail, TAIL_BYTES // self._groups
-        if self._tail_bytes > most_bytes and len(tail) > 1 and self.group != CONFIG_GROUP:
+        tail, max_bytes = self._tail, TAIL_BYTES // self._groups
+        if self._tail_bytes > max_bytes and len(tail) > 1 and self.group != METADATA_GROUP:
             drop = 0
-            while self._tail_bytes > most_bytes // 2 and drop < len(tail) - 1:
+            while self._tail_bytes > max_bytes // 2 and drop < len(tail) - 1:
                 self._tail_bytes -= len(tail[drop].data)
                 drop += 1
             del tail[:drop]
@@ -198,26 +198,26 @@ class GroupLog:
         if first <= self._last:
             self._end_before(first)
         if 0 < self.unreadable_from <= self._last and self.first_index() <= self._last:
-            self.begin_behind(Position(self.term(self._last), self._last))
+            self.start_after(Position(self.term(self._last), self._last))
         self.unreadable_from = Index(0)
 
     def memory_bytes(self) -> int:
         """Return the payload bytes of the cached entries."""
         return self._tail_bytes
 
-    def empty_memory(self) -> None:
+    def clear_cache(self) -> None:
         """Clear a shard's entry cache. The metadata group's cache is kept."""
-        if self.group != CONFIG_GROUP:
+        if self.group != METADATA_GROUP:
             self._tail, self._tail_bytes = [], 0
 
-    def let_go(self, start: SnapshotMeta) -> None:
+    def on_compacted(self, start: SnapshotMeta) -> None:
         """Record compaction up to and including `start`."""
         self.start = start
         self.sizes.compact(start.index)
         if start.index >= self._before_first.index:
-            self.begin_behind(Position(start.term, start.index))
+            self.start_after(Position(start.term, start.index))
 
-    def begin_behind(self, before: Position) -> None:
+    def start_after(self, before: Position) -> None:
         """Start Raft's view of the log after `before`. If that is later than `start`, the range between is a gap."""
         self._before_first = before
         keep = [entry for entry in self._tail if entry.index > before.index]

@@ -10,7 +10,7 @@ MB record (a set with a million members) would stall for 45 ms, so records over 
 written to a second file that is ingested with the first.
 
 Opening RocksDB for writing compacts files and deletes those missing from its manifest, so an image is read through a
-mirror until the first write (see `log_store`). Users pin the database (`_Use`), because idle images get closed
+mirror until the first write (see `log_store`). Users pin the database (`_Pin`), because idle images get closed
 (`open_images`).
 
 Measured: 0.7 µs to add a 100-byte record, 2–3 ms to ingest a file, 0.9 µs to read a record.
@@ -35,7 +35,7 @@ from rocksdict import (
     SstFileWriter,
 )
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.storage.directory import make_directory, sync_directory, sync_file
 from redraft.storage.image_records import (
     META_KEY,
@@ -48,7 +48,7 @@ from redraft.storage.image_records import (
     records,
 )
 from redraft.storage.mirror import Mirror
-from redraft.storage.open_images import FILES_OF_AN_IMAGE, OpenImages
+from redraft.storage.open_images import FILES_PER_IMAGE, OpenImages
 from redraft.storage.rocks import base_options, close_database, translated
 from redraft.storage.sizes import bytes_of_files
 
@@ -56,7 +56,7 @@ NEW_FILE, NEW_PARTS_FILE = "flush.sst", "flush-parts.sst"
 """A flush's SST files, for records and for parts of split records. Any found at startup were never ingested."""
 
 
-class _Users:
+class _PinCount:
     """Counts the users of an image since it was last opened."""
 
     __slots__ = ("count",)
@@ -65,12 +65,12 @@ class _Users:
         self.count = 0
 
 
-class _Use:
+class _Pin:
     """Keeps an image open until `end` or the end of a `with` block. It does not pin a replacement image."""
 
     __slots__ = ("_opened", "_users")
 
-    def __init__(self, opened: OpenImages, users: _Users) -> None:
+    def __init__(self, opened: OpenImages, users: _PinCount) -> None:
         self._opened, self._users = opened, users
         users.count += 1
 
@@ -107,10 +107,10 @@ class Image:
         self.epoch += 1
         self._mirror: Mirror | None = None
         self._is_writable = False
-        self._users = _Users()
+        self._users = _PinCount()
         self._split: dict[bytes, int] = {}
-        self._is_there = self._is_made()
-        self._is_untouched = self._is_there
+        self._exists = self._has_database()
+        self._is_untouched = self._exists
         """Whether the image has only been read so far, and so is accessed through a mirror."""
         try:
             meta = self.meta()
@@ -119,14 +119,14 @@ class Image:
             raise
         self._split = {} if meta is None else dict(meta.split)
 
-    def _is_made(self) -> bool:
+    def _has_database(self) -> bool:
         """Whether there is a database. Raises StorageError, DamagedDataError."""
         path = self.path
         with translated(f"opening the image {path}"):
-            is_made = (path / "CURRENT").exists()
-            if not is_made and any(file.name not in (NEW_FILE, NEW_PARTS_FILE) for file in path.glob("*.sst")):
-                raise DamagedDataError(f"opening the image {path}: it has data files but no CURRENT file")
-        return is_made
+            has_database = (path / "CURRENT").exists()
+            if not has_database and any(file.name not in (NEW_FILE, NEW_PARTS_FILE) for file in path.glob("*.sst")):
+                raise CorruptDataError(f"opening the image {path}: it has data files but no CURRENT file")
+        return has_database
 
     def open_for_writing(self) -> None:
         """Open the image for flushes, and create it if there is none. The first flush does this too. Raises
@@ -136,7 +136,7 @@ class Image:
                 self._open()
             self._opened.on_use(self)
 
-    def make_place(self) -> None:
+    def ensure_directory(self) -> None:
         """Durably create the image's directory if needed. Later uses open it for writing. Raises StorageError."""
         self._is_untouched = False
         with translated(f"creating the directory {self.path}"):
@@ -144,12 +144,12 @@ class Image:
 
     def _open(self) -> None:
         path = self.path
-        self.make_place()
+        self.ensure_directory()
         with translated(f"opening the image {path}"):
             for name in (NEW_FILE, NEW_PARTS_FILE):
                 (path / name).unlink(missing_ok=True)
             options = base_options()
-            options.set_max_open_files(FILES_OF_AN_IMAGE)
+            options.set_max_open_files(FILES_PER_IMAGE)
             table = BlockBasedOptions()
             table.set_block_cache(self._opened.cache)
             options.set_block_based_table_factory(table)
@@ -157,10 +157,10 @@ class Image:
             self._file_options = base_options()
             self._file_options.set_compression_type(DBCompressionType.none())
             self._db = Rdict(str(path), options)
-        self._is_writable = self._is_there = True
+        self._is_writable = self._exists = True
         self._close_mirror()
 
-    def rest(self) -> bool:
+    def close_if_unused(self) -> bool:
         """Close the files until the next use, unless the image is pinned. Return whether they are closed."""
         with self._opened.lock:
             if self._users.count:
@@ -169,7 +169,7 @@ class Image:
             self._is_writable = False
             return True
 
-    def _use(self) -> _Use:
+    def _pin(self) -> _Pin:
         """Open and pin the database, through a mirror if it has only been read. Raises StorageError,
         DamagedDataError."""
         with self._opened.lock:
@@ -180,7 +180,7 @@ class Image:
                 self.open_for_writing()
             else:
                 self._opened.on_use(self)
-            return _Use(self._opened, self._users)
+            return _Pin(self._opened, self._users)
 
     def _close_mirror(self) -> None:
         if self._mirror is not None:
@@ -189,13 +189,13 @@ class Image:
 
     def _read(self) -> AbstractContextManager[None]:
         """Return a context manager that translates RocksDB read errors."""
-        return translated(f"reading the image {self.path}") if self._mirror is None else self._mirror.told()
+        return translated(f"reading the image {self.path}") if self._mirror is None else self._mirror.translate_errors()
 
     def meta(self) -> ImageMeta | None:
         """Return the meta record, or None before the first flush. Raises DamagedDataError."""
-        if not self._is_there:
+        if not self._exists:
             return None
-        with self._use(), self._read():
+        with self._pin(), self._read():
             record = self._db.get(META_KEY)
         return None if record is None else decode_meta(self.path, record)
 
@@ -209,25 +209,25 @@ class Image:
             options.set_readahead_size(2 << 20)
             return options
 
-        if not self._is_there:
+        if not self._exists:
             return iter(())
-        use = self._use()
+        pin = self._pin()
         with self._read():
-            return self._told(records(self._db, options), use)
+            return self._translated(records(self._db, options), pin)
 
-    def _told(self, found: Iterator[tuple[bytes, bytes]], use: _Use) -> Iterator[tuple[bytes, bytes]]:
+    def _translated(self, found: Iterator[tuple[bytes, bytes]], pin: _Pin) -> Iterator[tuple[bytes, bytes]]:
         """Yield the records and unpin the image only after the last. An exception keeps the iterators alive, and
         RocksDB could not reopen the database while they exist."""
         with self._read():
             yield from found
-        use.end()
+        pin.end()
 
     def is_whole(self) -> bool:
         """Whether all records are readable. Slow. Raises StorageError for failures other than corruption."""
         try:
             for _ in self.items():
                 pass
-        except DamagedDataError:
+        except CorruptDataError:
             return False
         return True
 
@@ -235,11 +235,11 @@ class Image:
         """Start a flush. Only one may run at a time. Raises StorageError."""
         return ImageWriter(self)
 
-    def hold(self) -> tuple[Rdict, _Use]:
+    def hold(self) -> tuple[Rdict, _Pin]:
         """Open the database for writing and return it with a pin. Raises StorageError."""
         self.open_for_writing()
-        use = self._use()
-        return self._db, use
+        pin = self._pin()
+        return self._db, pin
 
     def new_file(self, name: str) -> SstFileWriter:
         """Create an SST file in the image's directory. Raises StorageError."""
@@ -273,7 +273,7 @@ class Image:
         gone = {generation.to_bytes(4, "big") for generation in generations}
         self._split = {key: count for key, count in self._split.items() if key[:4] not in gone}
         self.open_for_writing()
-        with self._use(), translated(f"cleaning the image {self.path}"):
+        with self._pin(), translated(f"cleaning the image {self.path}"):
             for generation in generations:
                 for first in (generation, generation | 1 << 31):
                     # Only the meta record follows the last generation's parts.
@@ -284,7 +284,7 @@ class Image:
     def checkpoint(self, destination: Path) -> None:
         """Create a hard-linked copy of the last ingested state at `destination`."""
         self.open_for_writing()
-        with self._use(), translated(f"copying the image {self.path}"):
+        with self._pin(), translated(f"copying the image {self.path}"):
             Checkpoint(self._db).create_checkpoint(str(destination))
 
     def size_bytes(self) -> int:
@@ -308,7 +308,7 @@ class ImageWriter:
 
     def __init__(self, image: Image) -> None:
         self._image = image
-        self._db, self._use = image.hold()
+        self._db, self._pin = image.hold()
         self._writer = image.new_file(NEW_FILE)
         self._parts: SstFileWriter | None = None
         """The SST file for parts of split records, created on demand."""
@@ -317,14 +317,14 @@ class ImageWriter:
     def put(self, key: bytes, value: bytes) -> None:
         """Set a record. Raises StorageError."""
         if key in self._split:
-            self._forget_parts(key, 0)
+            self._delete_parts(key, 0)
         self._set(key, value)
 
     def _set(self, key: bytes, value: bytes) -> None:
         try:
             self._writer[key] = value
         except Exception:
-            with self._told():
+            with self._translated():
                 raise
 
     def put_all(self, keys: list[bytes], values: list[bytes]) -> None:
@@ -338,7 +338,7 @@ class ImageWriter:
             for key, value in zip(keys, values, strict=True):
                 writer[key] = value
         except Exception:
-            with self._told():
+            with self._translated():
                 raise
 
     def put_pieces(self, key: bytes, pieces: Iterable[bytes]) -> Iterator[None]:
@@ -357,29 +357,29 @@ class ImageWriter:
             return
         self._put_part(part_key(key, count), bytes(buffer))
         count += 1
-        self._forget_parts(key, count)
+        self._delete_parts(key, count)
         self._split[key] = count
         self._set(key, SPLIT.pack(SPLIT_TAG, count))
 
     def _put_part(self, key: bytes, value: bytes) -> None:
         if self._parts is None:
             self._parts = self._image.new_file(NEW_PARTS_FILE)
-        with self._told():
+        with self._translated():
             self._parts[key] = value
 
-    def _forget_parts(self, key: bytes, kept: int) -> None:
+    def _delete_parts(self, key: bytes, kept: int) -> None:
         """Remove the parts that a record has in the image from number `kept` on."""
         count = self._split.pop(key, 0)
         if kept < count and self._parts is None:
             self._parts = self._image.new_file(NEW_PARTS_FILE)
-        with self._told():
+        with self._translated():
             for number in range(kept, count):
                 del self._parts[part_key(key, number)]  # type: ignore[union-attr]
 
     def delete(self, key: bytes) -> None:
         """Remove a record, whether it is there or not. Raises StorageError."""
-        self._forget_parts(key, 0)
-        with self._told():
+        self._delete_parts(key, 0)
+        with self._translated():
             del self._writer[key]
 
     def finish(self, meta: ImageMeta) -> None:
@@ -388,20 +388,20 @@ class ImageWriter:
         writers = {NEW_FILE: self._writer}
         if self._parts is not None:
             writers[NEW_PARTS_FILE] = self._parts
-        with self._told():
+        with self._translated():
             # The highest key goes in the last file, because files ingested together must not overlap.
             (self._parts or self._writer)[META_KEY] = msgspec.msgpack.encode(meta)
             for name, writer in writers.items():
                 sync_file(self._image.path / name)
                 writer.finish()
         self._image.ingest(list(writers), self._split)
-        self._use.end()
+        self._pin.end()
 
     def abort(self) -> None:
         """Discard the flush instead of finishing it."""
-        self._use.end()
+        self._pin.end()
         for name in (NEW_FILE, NEW_PARTS_FILE):
             (self._image.path / name).unlink(missing_ok=True)
 
-    def _told(self) -> AbstractContextManager[None]:
+    def _translated(self) -> AbstractContextManager[None]:
         return translated(f"writing a flush of {self._image.path}")

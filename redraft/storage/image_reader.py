@@ -20,11 +20,11 @@ class ImageReader(Mirror):
 
     def meta(self) -> ImageMeta | None:
         """Return the meta record, or None before the first flush. Raises DamagedDataError."""
-        with self.told():
+        with self.translate_errors():
             record = self.db.get(META_KEY)
         return None if record is None else decode_meta(self.path, record)
 
     def items(self) -> Iterator[tuple[bytes, bytes]]:
         """The records in the order of their keys, up to the first that cannot be read. Raises DamagedDataError."""
-        with self.told():
+        with self.translate_errors():
             yield from records(self.db, ReadOptions)

@@ -20,7 +20,7 @@ from pathlib import Path
 import msgspec
 from rocksdict import Rdict, RdictIter, ReadOptions
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 
 META_KEY = b"\xff" * 8
 FORMAT = 2
@@ -56,9 +56,9 @@ def decode_meta(path: Path, record: bytes) -> ImageMeta:
     try:
         meta = _decoder.decode(record)
     except msgspec.MsgspecError as error:
-        raise DamagedDataError(f"the image {path} has no readable meta record: {error}") from error
+        raise CorruptDataError(f"the image {path} has no readable meta record: {error}") from error
     if not FORMAT_WITHOUT_SLOTS <= meta.format <= FORMAT:
-        raise DamagedDataError(f"the image {path} has the format {meta.format}; this version reads up to {FORMAT}")
+        raise CorruptDataError(f"the image {path} has the format {meta.format}; this version reads up to {FORMAT}")
     return meta
 
 
@@ -76,27 +76,27 @@ def _records(iterator: RdictIter, parts: RdictIter) -> Iterator[tuple[bytes, byt
         if image_key >= FIRST_PART:
             break
         if record[:1] == SPLIT_MARK:
-            record = whole_record(parts, image_key, record)
+            record = assemble_record(parts, image_key, record)
         yield image_key, record
         step()
     # Corruption ends iteration early and is reported only here.
     iterator.status()
 
 
-def whole_record(parts: RdictIter, key: bytes, record: bytes) -> bytes:
+def assemble_record(parts: RdictIter, key: bytes, record: bytes) -> bytes:
     """Return `record`, reassembled through the iterator `parts` if it is split. Raises DamagedDataError; RocksDB errors
     are not translated."""
     if record[:1] != SPLIT_MARK:
         return record
     if len(record) != SPLIT.size:
-        raise DamagedDataError("a split image record has an invalid part count")
+        raise CorruptDataError("a split image record has an invalid part count")
     _, count = SPLIT.unpack(record)
     found = []
     parts.seek(part_key(key, 0))
     for number in range(count):
         if not parts.valid() or parts.key() != part_key(key, number):
             parts.status()
-            raise DamagedDataError(f"an image record is missing part {number + 1} of {count}")
+            raise CorruptDataError(f"an image record is missing part {number + 1} of {count}")
         found.append(parts.value())
         parts.next()
     return b"".join(found)

@@ -31,12 +31,12 @@ from redraft.storage.log_records import (
     state_record,
 )
 from redraft.storage.rocks import close_database, is_corruption, translated
-from redraft.storage.synced import FILES, Promise, SyncedMark
+from redraft.storage.synced import FILES, SyncedMark, SyncState
 
 BATCH_BYTES = 1 << 20
 
 
-class Old(NamedTuple):
+class CorruptStore(NamedTuple):
     """The corrupt store. Its sideloaded entries are stored inline in the copy."""
 
     db: Rdict
@@ -53,35 +53,35 @@ class Copy(NamedTuple):
 
 
 def copy_log(
-    old: Old, groups: Iterable[GroupLog], path: Path, options: Options, encode_entry: EntryEncoder, reason: str
+    old: CorruptStore, groups: Iterable[GroupLog], path: Path, options: Options, encode_entry: EntryEncoder, reason: str
 ) -> Copy:
     """Copy the groups' logs from `old` to a new store at `path`. `reason` describes the corruption. Raises
     StorageError, or DamagedDataError if the copy is corrupt too."""
-    doing = f"{reason}; rebuilding the log in {path}"
+    action = f"{reason}; rebuilding the log in {path}"
     gaps: dict[GroupId, Gap] = {}
-    with translated(doing):
+    with translated(action):
         make_directory(path)
         new = Rdict(str(path), options)
         try:
             _write(new, (record for log in groups for record in _records(old, log, encode_entry, gaps)))
-            _read_through(new)
+            _verify_blocks(new)
             sequence = new.latest_sequence_number()
         finally:
-            close_database(new, doing)
-        SyncedMark(path, Promise(sequence, (False,) * len(FILES))).close()
+            close_database(new, action)
+        SyncedMark(path, SyncState(sequence, (False,) * len(FILES))).close()
         sync_directory(path)
     return Copy(sequence, gaps)
 
 
 def _records(
-    old: Old, log: GroupLog, encode_entry: EntryEncoder, gaps: dict[GroupId, Gap]
+    old: CorruptStore, log: GroupLog, encode_entry: EntryEncoder, gaps: dict[GroupId, Gap]
 ) -> Iterator[tuple[bytes, bytes]]:
     """Yield a group's readable records and add the unreadable range to `gaps`."""
     group = log.group
     yield state_record(group, log.hard_state)
     yield state_record(group, log.start)
     first = log.start.index + 1
-    on_disk = (_maybe_entry(old, group, Index(index)) for index in range(first, log.held_from()))
+    on_disk = (_maybe_entry(old, group, Index(index)) for index in range(first, log.first_cached_index()))
     for index, entry in enumerate(chain(on_disk, log.held()), first):
         if entry is None or log.is_overwritten(entry):
             gaps[group] = Gap(gaps[group].first if group in gaps else Index(index), Index(index))
@@ -92,7 +92,7 @@ def _records(
         yield key, encode_entry(key, entry)
 
 
-def _maybe_entry(old: Old, group: GroupId, index: Index) -> Entry | None:
+def _maybe_entry(old: CorruptStore, group: GroupId, index: Index) -> Entry | None:
     """Read an entry, or return None if it is corrupt or missing."""
     key = entry_key(group, index)
     try:
@@ -118,7 +118,7 @@ def _write(database: Rdict, records: Iterable[tuple[bytes, bytes]]) -> None:
     database.flush()
 
 
-def _read_through(database: Rdict) -> None:
+def _verify_blocks(database: Rdict) -> None:
     """Scan the database so that RocksDB verifies every block checksum."""
     iterator = database.iter()
     iterator.seek_to_first()

@@ -10,16 +10,16 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from redraft.errors import DamagedDataError, StorageError
+from redraft.errors import CorruptDataError, StorageError
 from redraft.ids import GroupId, Index
 from redraft.raft.messages import Entry, HardState, SnapshotMeta
-from redraft.storage.log_records import decode_entry, decode_state, entry_key, has_checksum, place_of
+from redraft.storage.log_records import decode_entry, decode_state, entry_key, has_checksum, parse_entry_key
 from redraft.storage.mirror import Mirror
 from redraft.storage.sideloaded import read_sideloaded
-from redraft.storage.synced import read_promise
+from redraft.storage.synced import read_sync_state
 
 LAST_NUMBER = (1 << 64) - 1
-MOST_FAILURES = 10_000
+MAX_FAILURES = 10_000
 """Consecutive unreadable entries after which the scan stops. Far more than one block holds."""
 _MISSING = "it is missing"
 _OVERWRITTEN = "only a version that a later leader may have overwritten is readable"
@@ -48,28 +48,28 @@ class Hole(NamedTuple):
 class LogReader(Mirror):
     """A read-only log store. `damage` describes store-level corruption, which prevents a node from starting."""
 
-    def __init__(self, path: Path, *, past_damage: bool = False, only_sorted: bool = False) -> None:
+    def __init__(self, path: Path, *, skip_corruption: bool = False, skip_wal: bool = False) -> None:
         """Open the store at `path`. The flags are those of a Mirror. Raises StorageError, DamagedDataError."""
-        super().__init__(path, "log", past_damage=past_damage, only_sorted=only_sorted)
+        super().__init__(path, "log", skip_corruption=skip_corruption, skip_wal=skip_wal)
         self.overwritten: dict[GroupId, set[int]] = {}
         """Entries that `entries` reports as holes although they are readable (see `overwritten`)."""
         self.damage: list[str] = []
-        promised = self._promised()
+        synced_sequence = self._synced_sequence()
         found = self.db.latest_sequence_number()
-        if found < promised:
+        if found < synced_sequence:
             self.damage.append(
-                f"writes up to {promised} were synced, only those up to {found} can be read back: a log file is "
+                f"writes up to {synced_sequence} were synced, only those up to {found} can be read back: a log file is "
                 "corrupt or truncated"
             )
 
-    def _promised(self) -> int:
+    def _synced_sequence(self) -> int:
         try:
-            return read_promise(self.path).sequence
+            return read_sync_state(self.path).sequence
         except OSError as error:
             self.damage.append(
                 f"its file SYNCED, which records the last synced write, cannot be read: {error.strerror}"
             )
-        except DamagedDataError as error:
+        except CorruptDataError as error:
             self.damage.append(str(error))
         return 0
 
@@ -93,11 +93,11 @@ class LogReader(Mirror):
             group = GroupId(int.from_bytes(iterator.key()[1:9], "big"))
             try:
                 found[group] = decode_state(iterator.key(), iterator.value(), kind)
-            except DamagedDataError as error:
+            except CorruptDataError as error:
                 if str(error) not in self.damage:
                     self.damage.append(str(error))
             iterator.next()
-        self._note_trouble(iterator)
+        self._record_error(iterator)
         return found
 
     def _groups_with_entries(self) -> list[GroupId]:
@@ -105,18 +105,18 @@ class LogReader(Mirror):
         iterator = self.db.iter()
         iterator.seek(b"E")
         while iterator.valid() and iterator.key()[:1] == b"E":
-            found.append(place_of(iterator.key())[0])
+            found.append(parse_entry_key(iterator.key())[0])
             iterator.seek(entry_key(GroupId(found[-1] + 1), 0))
-        self._note_trouble(iterator)
+        self._record_error(iterator)
         return found
 
     def _last(self, group: GroupId) -> Index:
         iterator = self.db.iter()
         iterator.seek_for_prev(entry_key(group, LAST_NUMBER))
-        if self._note_trouble(iterator):
+        if self._record_error(iterator):
             return max((found[0] for found in self._walk(group, 0) if not isinstance(found, str)), default=Index(0))
         if iterator.valid() and iterator.key()[:9] == entry_key(group, 0)[:9]:
-            return place_of(iterator.key())[1]
+            return parse_entry_key(iterator.key())[1]
         return Index(0)
 
     def entries(self, state: GroupState, first: Index, last: Index) -> Iterator[Entry | Hole]:
@@ -146,7 +146,7 @@ class LogReader(Mirror):
     def _has_checksum(self, group: GroupId, index: int) -> bool:
         """Whether an entry can be read, and has a checksum."""
         try:
-            with self.told():
+            with self.translate_errors():
                 return has_checksum(self.db.get(entry_key(group, index)) or b"")
         except StorageError:
             return False
@@ -160,18 +160,18 @@ class LogReader(Mirror):
         iterator = self.db.iter()
         iterator.seek(entry_key(group, first))
         failures = 0
-        while failures < MOST_FAILURES:
+        while failures < MAX_FAILURES:
             if iterator.valid() and iterator.key()[:9] == prefix:
-                index = place_of(iterator.key())[1]
+                index = parse_entry_key(iterator.key())[1]
                 yield index, iterator.value()
                 first = index + 1
                 iterator.next()
                 continue
-            if self._trouble(iterator) is None:
+            if self._iterator_error(iterator) is None:
                 return
             key = entry_key(group, first)
             try:
-                with self.told():
+                with self.translate_errors():
                     record = self.db.get(key)
                 if record is not None:
                     yield Index(first), record
@@ -182,17 +182,17 @@ class LogReader(Mirror):
             first += 1
             iterator.seek(entry_key(group, first))
 
-    def _trouble(self, iterator: Any) -> str | None:
+    def _iterator_error(self, iterator: Any) -> str | None:
         """Return the error that ended an iterator, or None at a normal end."""
         try:
-            with self.told():
+            with self.translate_errors():
                 iterator.status()
         except StorageError as error:
             return str(error)
         return None
 
-    def _note_trouble(self, iterator: Any) -> bool:
-        trouble = self._trouble(iterator)
-        if trouble is not None and trouble not in self.damage:
-            self.damage.append(trouble)
-        return trouble is not None
+    def _record_error(self, iterator: Any) -> bool:
+        failure = self._iterator_error(iterator)
+        if failure is not None and failure not in self.damage:
+            self.damage.append(failure)
+        return failure is not None

@@ -30,7 +30,7 @@ from zlib import crc32
 import anycrc
 import msgspec
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.ids import GroupId, Index, Term
 from redraft.raft.messages import Entry, EntryKind, HardState, SnapshotMeta
 
@@ -64,7 +64,7 @@ def entry_key(group: GroupId, index: int) -> bytes:
     return b"E" + group.to_bytes(8, "big") + index.to_bytes(8, "big")
 
 
-def place_of(key: bytes) -> tuple[GroupId, Index]:
+def parse_entry_key(key: bytes) -> tuple[GroupId, Index]:
     """Parse an entry key into its group and index."""
     return GroupId(int.from_bytes(key[1:9], "big")), Index(int.from_bytes(key[9:], "big"))
 
@@ -83,14 +83,14 @@ def state_record(group: GroupId, state: HardState | SnapshotMeta) -> tuple[bytes
 
 def decode_state(key: bytes, record: bytes, kind: type[State]) -> State:
     """The hard state or log start stored under `key`. Raises DamagedDataError."""
-    damaged = f"group {place_of(key)[0]}'s record {key[:1].decode()} is corrupt"
+    prefix = f"group {parse_entry_key(key)[0]}'s record {key[:1].decode()} is corrupt"
     try:
         state = msgspec.msgpack.decode(record, type=kind)
     except msgspec.MsgspecError as error:
-        raise DamagedDataError(f"{damaged}: {error}") from error
+        raise CorruptDataError(f"{prefix}: {error}") from error
     is_checksummed = record[0] > _FIXARRAY + len(kind.__struct_fields__)
     if is_checksummed and crc32(key + record[:-CHECKSUM_BYTES]) != int.from_bytes(record[-CHECKSUM_BYTES:]):
-        raise DamagedDataError(f"{damaged}: checksum mismatch")
+        raise CorruptDataError(f"{prefix}: checksum mismatch")
     return state
 
 
@@ -137,9 +137,9 @@ def check_entry(key: bytes, record: bytes, *, needs_checksum: bool = False) -> N
     if has_checksum(record):
         checksum = crc32(memoryview(record)[:-CHECKSUM_BYTES], crc32(key))
         if checksum != int.from_bytes(record[-CHECKSUM_BYTES:]):
-            raise _damaged(key, "checksum mismatch")
+            raise _corrupt_entry(key, "checksum mismatch")
     elif needs_checksum:
-        raise _damaged(key, "its checksum is missing")
+        raise _corrupt_entry(key, "its checksum is missing")
 
 
 def decode_entry(key: bytes, record: bytes, read: PointerReader, *, needs_checksum: bool = False) -> Entry:
@@ -151,11 +151,11 @@ def decode_entry(key: bytes, record: bytes, read: PointerReader, *, needs_checks
         kind &= ~HAS_CHECKSUM
         if kind & IS_SIDELOADED and has_checksum(record):
             kind, data = kind & ~IS_SIDELOADED, read(data)
-        return Entry(place_of(key)[1], Term(term), EntryKind(kind), data)
-    except (struct.error, ValueError, DamagedDataError) as error:
-        raise _damaged(key, str(error)) from error
+        return Entry(parse_entry_key(key)[1], Term(term), EntryKind(kind), data)
+    except (struct.error, ValueError, CorruptDataError) as error:
+        raise _corrupt_entry(key, str(error)) from error
 
 
-def _damaged(key: bytes, reason: str) -> DamagedDataError:
-    group, index = place_of(key)
-    return DamagedDataError(f"reading the log: group {group}'s entry {index} is corrupt ({reason})")
+def _corrupt_entry(key: bytes, reason: str) -> CorruptDataError:
+    group, index = parse_entry_key(key)
+    return CorruptDataError(f"reading the log: group {group}'s entry {index} is corrupt ({reason})")

@@ -42,14 +42,14 @@ from typing import NamedTuple, NoReturn
 from msgspec import structs
 from rocksdict import Options, Rdict, WriteBatch
 
-from redraft.errors import DamagedDataError, StorageError
-from redraft.ids import CONFIG_GROUP, GroupId, Index
+from redraft.errors import CorruptDataError, StorageError
+from redraft.ids import METADATA_GROUP, GroupId, Index
 from redraft.raft.errors import CompactedError
-from redraft.raft.log import Repair
+from redraft.raft.log import CorruptionHandler
 from redraft.raft.messages import ConfState, Entry, HardState, SnapshotMeta
 from redraft.storage.directory import DataDirectory, exchange, make_directory, sync_directory, sync_file
 from redraft.storage.group_log import GroupLog
-from redraft.storage.log_copy import Old, copy_log
+from redraft.storage.log_copy import CorruptStore, copy_log
 from redraft.storage.log_records import (
     CHECKSUM_BYTES,
     ENTRY_HEAD,
@@ -64,14 +64,14 @@ from redraft.storage.log_records import (
     entry_key,
     has_checksum,
     maybe_pointer,
-    place_of,
+    parse_entry_key,
     state_record,
 )
 from redraft.storage.mirror import Mirror
 from redraft.storage.rocks import base_options, close_database, memtable_bytes, translate, translated
 from redraft.storage.sideloaded import SIDELOADED_BYTES, SideloadedFiles, read_sideloaded
 from redraft.storage.sizes import bytes_of_files
-from redraft.storage.synced import FILES, Promise, SyncedMark, read_promise
+from redraft.storage.synced import FILES, SyncedMark, SyncState, read_sync_state
 
 log = logging.getLogger("redraft.storage")
 
@@ -110,34 +110,34 @@ class LogStore:
         self._read_pointer = partial(read_sideloaded, path)
         self._failed: str | None = None
         self._groups: dict[GroupId, GroupLog] = {}
-        self._promise = Promise(0, (False,) * len(FILES))
+        self._sync_state = SyncState(0, (False,) * len(FILES))
         self._found_sequence = 0
         self._mirror: Mirror | None = None
         self._synced: SyncedMark | None = None
         """Records the last synced sequence number; None until the store is open for writing."""
-        self._repair: Repair | None = None
+        self._repair: CorruptionHandler | None = None
         self.rebuilds = 0
-        self._aside: Path | None = None
+        self._rebuild_path: Path | None = None
         """The path of the temporary copy while it still has gaps."""
         self.after_replacement: list[Callable[[], None]] = []
         """One-shot callbacks run after the copy replaces the corrupt store and before the node is notified."""
         self._syncing: Lock = nullcontext()
-        self._writing_out: Lock = nullcontext()
+        self._flushing: Lock = nullcontext()
         """These two locks keep the database from being replaced while another thread uses it."""
-        doing = f"opening the log {path}"
-        with translated(doing):
+        action = f"opening the log {path}"
+        with translated(action):
             had_log = (path / "CURRENT").exists()
             self._sideloaded = SideloadedFiles(path)
             if not had_log and (any(path.glob("*.sst")) or any(path.glob("*.log")) or self._sideloaded.last_number):
-                raise DamagedDataError(f"{doing}: it has data files but no CURRENT file")
+                raise CorruptDataError(f"{action}: it has data files but no CURRENT file")
             if had_log:
-                self._promise = self._read_promise(doing)
+                self._sync_state = self._read_sync_state(action)
         if not had_log:
             return
         self._mirror = Mirror(path, "log", "opening")
         self._db = self._mirror.db
         try:
-            self._recover(self._mirror, doing)
+            self._recover(self._mirror, action)
         except BaseException:
             self._mirror.close()
             raise
@@ -153,11 +153,11 @@ class LogStore:
         """Write entries with checksums from now on; older versions cannot read them."""
         self._encode_entry = encode_entry
 
-    def _read_promise(self, doing: str) -> Promise:
+    def _read_sync_state(self, action: str) -> SyncState:
         try:
-            return read_promise(self.path)
-        except DamagedDataError as error:
-            raise DamagedDataError(f"{doing}: {error}") from error
+            return read_sync_state(self.path)
+        except CorruptDataError as error:
+            raise CorruptDataError(f"{action}: {error}") from error
 
     def open_for_writing(self) -> None:
         """Open the store for writing, as the first write also does. Raises StorageError, DamagedDataError,
@@ -169,17 +169,17 @@ class LogStore:
         self._delete_copies()
 
     def _open(self, path: Path) -> None:
-        doing = f"opening the log {path}"
-        with translated(doing):
+        action = f"opening the log {path}"
+        with translated(action):
             make_directory(path)
-            synced = SyncedMark(path, self._promise)
+            synced = SyncedMark(path, self._sync_state)
             database = Rdict(str(path), _options())
         sequence = database.latest_sequence_number()
         if sequence < self._found_sequence:
             database.close()
             synced.close()
-            raise DamagedDataError(
-                f"{doing}: verification found {self._found_sequence} writes, but opening for writing recovered only "
+            raise CorruptDataError(
+                f"{action}: verification found {self._found_sequence} writes, but opening for writing recovered only "
                 f"{sequence}"
             )
         self._db, self._synced = database, synced
@@ -189,33 +189,33 @@ class LogStore:
             self._mirror.close()
             self._mirror = None
 
-    def _told(self, doing: str) -> AbstractContextManager[None]:
-        return translated(doing) if self._mirror is None else self._mirror.told(doing)
+    def _translated(self, action: str) -> AbstractContextManager[None]:
+        return translated(action) if self._mirror is None else self._mirror.translate_errors(action)
 
-    def _recover(self, mirror: Mirror, doing: str) -> None:
+    def _recover(self, mirror: Mirror, action: str) -> None:
         self._found_sequence = sequence = self._db.latest_sequence_number()
-        promised = self._promise.sequence
-        if sequence < promised:
-            raise DamagedDataError(
-                f"{doing}: writes up to {promised} were synced, only those up to {sequence} can be read back: a log "
+        synced_sequence = self._sync_state.sequence
+        if sequence < synced_sequence:
+            raise CorruptDataError(
+                f"{action}: writes up to {synced_sequence} were synced, only those up to {sequence} can be read back: a log "
                 "file is corrupt or truncated"
             )
-        with self._told(doing):
-            starts = self._scan_states(doing, b"S", SnapshotMeta)
-            hard_states = self._scan_states(doing, b"H", HardState)
-            found = self._scan_entries(doing, starts)
-        if missing := mirror.count_missing_writes(promised):
-            raise DamagedDataError(
-                f"{doing}: {missing} of the {promised} writes that were synced are missing: a file is corrupt or was "
+        with self._translated(action):
+            starts = self._scan_states(action, b"S", SnapshotMeta)
+            hard_states = self._scan_states(action, b"H", HardState)
+            found = self._scan_entries(action, starts)
+        if missing := mirror.count_missing_writes(synced_sequence):
+            raise CorruptDataError(
+                f"{action}: {missing} of the {synced_sequence} writes that were synced are missing: a file is corrupt or was "
                 "deleted"
             )
         for group in sorted({*starts, *hard_states, *found}):
             start = starts.get(group, SnapshotMeta())
             last = found.get(group, start.index)
             self.group(group).on_recovered(hard_states.get(group, HardState()), start, last)
-        if CONFIG_GROUP in found:
-            config = self.group(CONFIG_GROUP)
-            config.on_added(self._read(CONFIG_GROUP, config.first_index(), Index(config.last_index() + 1), 1 << 62))
+        if METADATA_GROUP in found:
+            config = self.group(METADATA_GROUP)
+            config.on_added(self._read(METADATA_GROUP, config.first_index(), Index(config.last_index() + 1), 1 << 62))
 
     def _items(self, start: bytes) -> Iterator[tuple[bytes, bytes]]:
         iterator = self._db.iter()
@@ -227,26 +227,26 @@ class LogStore:
         # Corruption ends iteration early and is reported only here.
         iterator.status()
 
-    def _scan_states(self, doing: str, prefix: bytes, kind: type[State]) -> dict[GroupId, State]:
+    def _scan_states(self, action: str, prefix: bytes, kind: type[State]) -> dict[GroupId, State]:
         records = list(takewhile(lambda item: item[0][:1] == prefix, self._items(prefix)))
         try:
-            return {place_of(key)[0]: decode_state(key, record, kind) for key, record in records}
-        except DamagedDataError as error:
-            raise DamagedDataError(f"{doing}: {error}") from error
+            return {parse_entry_key(key)[0]: decode_state(key, record, kind) for key, record in records}
+        except CorruptDataError as error:
+            raise CorruptDataError(f"{action}: {error}") from error
 
-    def _scan_entries(self, doing: str, starts: dict[GroupId, SnapshotMeta]) -> dict[GroupId, Index]:
+    def _scan_entries(self, action: str, starts: dict[GroupId, SnapshotMeta]) -> dict[GroupId, Index]:
         last: dict[GroupId, Index] = {}
         with_checksums: set[GroupId] = set()
         for key, record in self._items(b"E"):
             if key[:1] != b"E":
                 break
-            group, index = place_of(key)
+            group, index = parse_entry_key(key)
             start = starts.get(group, SnapshotMeta()).index
             if index <= start:
                 continue
             expected = last.get(group, start) + 1
             if index != expected:
-                raise DamagedDataError(f"{doing}: group {group} lacks the entries {expected} to {index - 1}")
+                raise CorruptDataError(f"{action}: group {group} lacks the entries {expected} to {index - 1}")
             check_entry(key, record, needs_checksum=group in with_checksums)
             size_bytes = len(record) - ENTRY_HEAD.size - CHECKSUM_BYTES * has_checksum(record)
             if (pointer := maybe_pointer(record)) is not None:
@@ -276,7 +276,7 @@ class LogStore:
         corruption."""
         try:
             return self._read(group, low, high, max_bytes)
-        except DamagedDataError as error:
+        except CorruptDataError as error:
             if self._repair is None:
                 raise
             reason = str(error)
@@ -286,14 +286,14 @@ class LogStore:
     def _read(self, group: GroupId, low: Index, high: Index, max_bytes: int) -> list[Entry]:
         found: list[Entry] = []
         size = 0
-        with self._told("reading the log"):
+        with self._translated("reading the log"):
             for key, value in self._items(entry_key(group, low)):
                 index = Index(int.from_bytes(key[9:], "big"))
                 if key[:9] != entry_key(group, 0)[:9] or index >= high:
                     break
                 entry = decode_entry(key, value, self._read_pointer)
                 if self.group(group).is_overwritten(entry):
-                    raise DamagedDataError(
+                    raise CorruptDataError(
                         f"reading the log: found an overwritten version of group {group}'s entry {index}"
                     )
                 size += len(entry.data)
@@ -306,7 +306,7 @@ class LogStore:
                     # Avoid reading the next value, which may be large.
                     break
         if len(found) < high - low and (not found or size <= max_bytes):
-            raise DamagedDataError(f"reading the log: group {group} lacks the entry {low + len(found)}")
+            raise CorruptDataError(f"reading the log: group {group} lacks the entry {low + len(found)}")
         return found
 
     # Writing.
@@ -327,7 +327,7 @@ class LogStore:
         StorageError, which disables the store."""
         for group, _, entries in updates:
             large = [each for each in entries if len(each.data) > SIDELOADED_BYTES]
-            if large and self.may_sideload and not self.is_aside:
+            if large and self.may_sideload and not self.is_rebuilding:
                 return self._add_sideloaded(group, large)
         return {}
 
@@ -368,7 +368,7 @@ class LogStore:
         hard_state = structs.replace(own.hard_state, commit=min(own.hard_state.commit, start.index))
 
         def make_batch() -> WriteBatch:
-            batch = _cut(group, start, 0, own.last_index())
+            batch = _compaction_batch(group, start, 0, own.last_index())
             if hard_state != own.hard_state:
                 batch.put(*state_record(group, hard_state))
             return batch
@@ -376,8 +376,8 @@ class LogStore:
         self._write(make_batch, "resetting the log")
         own.hard_state = hard_state
         own.on_restored(start)
-        self._sideloaded.let_go(group, LAST_INDEX)
-        self._maybe_replace_damaged()
+        self._sideloaded.on_compacted(group, LAST_INDEX)
+        self._maybe_replace_corrupt()
 
     def drop_entries(self, group: GroupId, first: Index) -> None:
         """Delete a group's entries from `first` on, even committed ones, because some are unreadable."""
@@ -395,7 +395,7 @@ class LogStore:
         own.hard_state = hard_state
         own.on_dropped(first)
         self._write(make_batch, "dropping entries of the log")
-        self._maybe_replace_damaged()
+        self._maybe_replace_corrupt()
 
     def compact(self, group: GroupId, index: Index, conf: ConfState) -> None:
         """Delete a group's entries up to and including `index`, unless a gap would remain. Not synced, since losing a
@@ -407,12 +407,12 @@ class LogStore:
             start = SnapshotMeta(index, own.term(index), conf)
         except CompactedError:
             return
-        self._write(lambda: _cut(group, start, own.start.index, index), "compacting the log")
-        own.let_go(start)
-        self._sideloaded.let_go(group, index)
-        self._maybe_replace_damaged()
+        self._write(lambda: _compaction_batch(group, start, own.start.index, index), "compacting the log")
+        own.on_compacted(start)
+        self._sideloaded.on_compacted(group, index)
+        self._maybe_replace_corrupt()
 
-    def maybe_tidy(self) -> Callable[[], None] | None:
+    def take_cleanup_job(self) -> Callable[[], None] | None:
         """Return a job that deletes obsolete sideloaded files, if there are any. It may run in any thread and raises
         StorageError."""
         paths = self._sideloaded.take_unneeded()
@@ -424,7 +424,7 @@ class LogStore:
             with translated(f"deleting {path}"):
                 path.unlink(missing_ok=True)
 
-    def _write(self, make_batch: Callable[[], WriteBatch], doing: str, *, may_renew: bool = True) -> None:
+    def _write(self, make_batch: Callable[[], WriteBatch], action: str, *, may_rebuild: bool = True) -> None:
         """Write a batch. RocksDB consumes a batch even on failure, so a retry calls `make_batch` again."""
         self._check_usable()
         batch = make_batch()
@@ -433,11 +433,11 @@ class LogStore:
         try:
             self._db.write(batch)
         except Exception as error:  # noqa: BLE001 - rocksdict raises nothing narrower; all of it is raised again
-            told = translate(doing, error)
-            if not (may_renew and isinstance(told, DamagedDataError) and self._repair is not None):
-                self._fail(doing, error)
-            self.rebuild(str(told))
-            self._write(make_batch, doing, may_renew=False)
+            storage_error = translate(action, error)
+            if not (may_rebuild and isinstance(storage_error, CorruptDataError) and self._repair is not None):
+                self._fail(action, error)
+            self.rebuild(str(storage_error))
+            self._write(make_batch, action, may_rebuild=False)
 
     def sync(self) -> None:
         """Make all writes durable. Raises StorageError, which disables the store."""
@@ -453,13 +453,13 @@ class LogStore:
                 self._fail("syncing the log", error)
             self._synced.raise_to(sequence)
 
-    def _fail(self, doing: str, error: Exception) -> NoReturn:
+    def _fail(self, action: str, error: Exception) -> NoReturn:
         """Disable the store and raise `error` as a StorageError."""
         try:
-            with translated(doing):
+            with translated(action):
                 raise error
-        except StorageError as told:
-            self._failed = str(told)
+        except StorageError as storage_error:
+            self._failed = str(storage_error)
             raise
 
     def _check_usable(self) -> None:
@@ -468,17 +468,17 @@ class LogStore:
 
     # Corruption.
 
-    def survive_damage(self, repair: Repair, new_lock: Callable[[], Lock] = nullcontext) -> None:
+    def enable_rebuild(self, repair: CorruptionHandler, new_lock: Callable[[], Lock] = nullcontext) -> None:
         """From now on, rebuild the store on corruption instead of failing.
 
         Pass `new_lock` if other threads will use the store, and call this before they start.
         """
-        self._repair, self._syncing, self._writing_out = repair, new_lock(), new_lock()
+        self._repair, self._syncing, self._flushing = repair, new_lock(), new_lock()
 
     @property
-    def is_aside(self) -> bool:
+    def is_rebuilding(self) -> bool:
         """Whether writes go to a temporary copy that a restart would not use."""
-        return self._aside is not None
+        return self._rebuild_path is not None
 
     def wal_writes(self) -> range:
         """The sequence numbers of the writes that a restart would have to read from the write-ahead log."""
@@ -516,31 +516,31 @@ class LogStore:
         assert self._synced is not None
         self._check_usable()
         self.rebuilds += 1
-        aside = self.path.with_name(f"{self.path.name}.aside-{self.rebuilds}")
-        with self._syncing, self._writing_out:
+        rebuild_path = self.path.with_name(f"{self.path.name}.aside-{self.rebuilds}")
+        with self._syncing, self._flushing:
             self._failed = reason
             try:
-                old = Old(self._db, self._read_pointer)
-                copy = copy_log(old, self._groups.values(), aside, _options(), self._encode_entry, reason)
+                old = CorruptStore(self._db, self._read_pointer)
+                copy = copy_log(old, self._groups.values(), rebuild_path, _options(), self._encode_entry, reason)
             except StorageError:
-                shutil.rmtree(aside, ignore_errors=True)
+                shutil.rmtree(rebuild_path, ignore_errors=True)
                 raise
             self._close_files(f"closing the corrupt log {self.path}")
             self._synced = None
-            self._sync_damaged()
+            self._sync_corrupt()
             self._sideloaded.forget_all()
-            self._open_copy(aside, copy.sequence)
-            self._aside, self._failed = aside, None
-        starts = self._repair.on_damaged(reason, copy.gaps)
+            self._open_copy(rebuild_path, copy.sequence)
+            self._rebuild_path, self._failed = rebuild_path, None
+        starts = self._repair.on_corruption(reason, copy.gaps)
         for group, gap in copy.gaps.items():
             own = self.group(group)
             if group in starts:
-                own.begin_behind(starts[group])
+                own.start_after(starts[group])
             if gap.last >= own.first_index():
                 own.unreadable_from = max(gap.first, own.first_index())
-        self._maybe_replace_damaged()
+        self._maybe_replace_corrupt()
 
-    def _sync_damaged(self) -> None:
+    def _sync_corrupt(self) -> None:
         """Sync the closed corrupt store, which a restart would use until it is replaced. Raises StorageError."""
         with translated(f"syncing the corrupt log {self.path}"):
             for path in self.path.glob("*.log"):
@@ -549,24 +549,24 @@ class LogStore:
 
     def _open_copy(self, path: Path, sequence: int) -> None:
         """Open a copy that is synced up to `sequence`."""
-        self._promise, self._found_sequence = Promise(sequence, (True,) * len(FILES)), sequence
+        self._sync_state, self._found_sequence = SyncState(sequence, (True,) * len(FILES)), sequence
         self._open(path)
 
-    def _maybe_replace_damaged(self) -> None:
+    def _maybe_replace_corrupt(self) -> None:
         """Replace the corrupt store with its copy once no gaps remain. Raises StorageError, which disables the
         store."""
-        aside = self._aside
-        if aside is None or any(each.has_gap() for each in self._groups.values()):
+        rebuild_path = self._rebuild_path
+        if rebuild_path is None or any(each.has_gap() for each in self._groups.values()):
             return
         self.sync()
-        doing = f"replacing the corrupt log {self.path}"
-        with self._syncing, self._writing_out:
-            self._failed = doing
+        action = f"replacing the corrupt log {self.path}"
+        with self._syncing, self._flushing:
+            self._failed = action
             sequence = self._db.latest_sequence_number()
-            self._close_files(doing)
-            self._synced = self._aside = None
-            with translated(doing):
-                exchange(aside, self.path)
+            self._close_files(action)
+            self._synced = self._rebuild_path = None
+            with translated(action):
+                exchange(rebuild_path, self.path)
             self._open_copy(self.path, sequence)
             self._failed = None
         while self.after_replacement:
@@ -589,15 +589,15 @@ class LogStore:
         buffers = memtable_bytes(self._db) if self._synced is not None else 0
         return buffers + sum(group.memory_bytes() for group in self._groups.values())
 
-    def empty_memory(self) -> None:
+    def clear_cache(self) -> None:
         """Clear the shards' entry caches."""
         for group in self._groups.values():
-            group.empty_memory()
+            group.clear_cache()
 
-    def write_out(self) -> None:
+    def flush_memtables(self) -> None:
         """Flush RocksDB's write buffers (8 MB or more) to disk. Takes about 60 ms, in any thread, without blocking
         others. Raises StorageError."""
-        with self._writing_out, translated(f"writing the log {self.path}"):
+        with self._flushing, translated(f"writing the log {self.path}"):
             if self._synced is not None and self._failed is None:
                 self._db.flush()
 
@@ -628,12 +628,12 @@ class LogStore:
                 self.sync()
         finally:
             self._close_files(f"closing the log {self.path}")
-            if self._aside is not None:
-                shutil.rmtree(self._aside, ignore_errors=True)
+            if self._rebuild_path is not None:
+                shutil.rmtree(self._rebuild_path, ignore_errors=True)
 
-    def _close_files(self, doing: str) -> None:
+    def _close_files(self, action: str) -> None:
         assert self._synced is not None
-        close_database(self._db, doing)
+        close_database(self._db, action)
         self._synced.close()
 
 
@@ -648,7 +648,7 @@ def _options() -> Options:
     return options
 
 
-def _cut(group: GroupId, start: SnapshotMeta, first: int, last: int) -> WriteBatch:
+def _compaction_batch(group: GroupId, start: SnapshotMeta, first: int, last: int) -> WriteBatch:
     """Build a batch that sets a group's log start and deletes the entries from `first` to `last`."""
     batch = WriteBatch(raw_mode=True)
     batch.put(*state_record(group, start))

@@ -17,7 +17,7 @@ from typing import Self
 
 from rocksdict import AccessType, DBRecoveryMode, Rdict
 
-from redraft.errors import DamagedDataError, StorageError
+from redraft.errors import CorruptDataError, StorageError
 from redraft.storage.rocks import base_options, translated
 
 _CHANGED_BY_READING = "rocksdict-config.json"
@@ -30,34 +30,34 @@ class Mirror:
         self,
         path: Path,
         what: str,
-        doing: str = "reading",
+        action: str = "reading",
         *,
-        past_damage: bool = False,
-        only_sorted: bool = False,
+        skip_corruption: bool = False,
+        skip_wal: bool = False,
         max_files: int = 0,
     ) -> None:
         """Open the database at `path`, called `what` in errors. Raises StorageError, DamagedDataError.
 
-        `past_damage` skips corrupt WAL records and continues, leaving holes. `only_sorted` ignores the WAL. `max_files`
+        `skip_corruption` skips corrupt WAL records and continues, leaving holes. `skip_wal` ignores the WAL. `max_files`
         overrides the limit on open files.
         """
         self.path = path
-        self._doing = f"{doing} the {what} {path}"
+        self._action = f"{action} the {what} {path}"
         self._copy = ""
         self._stack = ExitStack()
         try:
-            with self.told():
+            with self.translate_errors():
                 if not (path / "CURRENT").exists():
-                    raise DamagedDataError(f"{self._doing}: no database found")
+                    raise CorruptDataError(f"{self._action}: no database found")
                 self._copy = self._stack.enter_context(_temporary_directory(path))
                 for file in path.resolve().iterdir():
-                    if file.name != _CHANGED_BY_READING and not (only_sorted and file.suffix == ".log"):
+                    if file.name != _CHANGED_BY_READING and not (skip_wal and file.suffix == ".log"):
                         os.symlink(file, Path(self._copy) / file.name)
                 options = base_options()
                 options.create_if_missing(False)
                 if max_files:
                     options.set_max_open_files(max_files)
-                if past_damage:
+                if skip_corruption:
                     options.set_wal_recovery_mode(DBRecoveryMode.skip_any_corrupted_record())
                 self.db = Rdict(self._copy, options, access_type=AccessType.read_only())
                 self._stack.callback(self.db.close)
@@ -66,10 +66,10 @@ class Mirror:
             raise
 
     @contextmanager
-    def told(self, doing: str = "") -> Iterator[None]:
+    def translate_errors(self, action: str = "") -> Iterator[None]:
         """Translate RocksDB errors in the block to StorageError, with real paths instead of the mirror's."""
         try:
-            with translated(doing or self._doing):
+            with translated(action or self._action):
                 yield
         except StorageError as error:
             if self._copy and self._copy in str(error):
@@ -85,7 +85,7 @@ class Mirror:
 
         Never delete an empty range: it consumes a sequence number and would count as missing.
         """
-        with Mirror(self.path, "SST files of", only_sorted=True) as sorted_files:
+        with Mirror(self.path, "SST files of", skip_wal=True) as sorted_files:
             flushed: int = sorted_files.db.latest_sequence_number()
         replayed = self.db.property_int_value("rocksdb.num-entries-active-mem-table") or 0
         return max(0, sequence - flushed - replayed)

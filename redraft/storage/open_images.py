@@ -19,15 +19,15 @@ from typing import Protocol
 
 from rocksdict import Cache
 
-from redraft.storage.rocks import LEAST_OPEN_FILES
+from redraft.storage.rocks import MIN_OPEN_FILES
 
-MOST_OPEN = 256
+MAX_OPEN = 256
 """Maximum open images. With more busy shards, each flush reopens an image and stalls the node for 30 ms or more."""
-FILES_OF_AN_IMAGE = LEAST_OPEN_FILES
+FILES_PER_IMAGE = MIN_OPEN_FILES
 """Maximum file descriptors per image. Images are read sequentially, so more would not help."""
-UNUSED_LOOKS = 60
+MAX_IDLE_SWEEPS = 60
 """Calls of `close_unused` (one per second) after which an unused image is closed."""
-CLOSED_AT_A_TIME = 4
+MAX_CLOSES_PER_SWEEP = 4
 """Maximum images closed per call, since closing stalls the node."""
 CACHE_BYTES = 4 << 20
 """Size of the block cache shared by a node's images."""
@@ -38,63 +38,63 @@ class Openable(Protocol):
 
     def open_for_writing(self) -> None: ...
 
-    def make_place(self) -> None:
+    def ensure_directory(self) -> None:
         """Create the image's directory if needed."""
 
-    def rest(self) -> bool:
+    def close_if_unused(self) -> bool:
         """Close the image unless it is pinned. Return whether it is closed."""
 
 
 class OpenImages:
     """The images of one node that are open."""
 
-    def __init__(self, lock: AbstractContextManager[object] | None = None, most: int = MOST_OPEN) -> None:
+    def __init__(self, lock: AbstractContextManager[object] | None = None, max_open: int = MAX_OPEN) -> None:
         """`lock` must be reentrant (`threading.RLock`); none is needed where there is one thread."""
-        self.most = most
+        self.max_open = max_open
         self.cache = Cache(CACHE_BYTES)
         self.lock = nullcontext() if lock is None else lock
         self._open: dict[Openable, int] = {}
         """The open images in LRU order, each with the sweep count at its last use."""
-        self._looks = 0
+        self._sweeps = 0
 
     def __len__(self) -> int:
         return len(self._open)
 
     def open_first(self, images: Sequence[Openable]) -> None:
-        """Open the first `most` images for writing, and close the others. Each gets its directory, since snapshots
+        """Open the first `max_open` images for writing, and close the others. Each gets its directory, since snapshots
         are received beside it. Raises StorageError, DamagedDataError."""
-        for image in images[: self.most]:
+        for image in images[: self.max_open]:
             image.open_for_writing()
-        for image in images[self.most :]:
-            image.make_place()
-            image.rest()
+        for image in images[self.max_open :]:
+            image.ensure_directory()
+            image.close_if_unused()
 
     def limit_files(self, files: int) -> None:
         """Limit the open images to what fits in `files` descriptors, but at least one."""
         with self.lock:
-            self.most = max(1, min(MOST_OPEN, files // FILES_OF_AN_IMAGE))
+            self.max_open = max(1, min(MAX_OPEN, files // FILES_PER_IMAGE))
             self.close_surplus()
 
     def on_use(self, image: Openable) -> None:
         """Mark an open image as the most recently used."""
         self._open.pop(image, None)
-        self._open[image] = self._looks
+        self._open[image] = self._sweeps
         self.close_surplus()
 
     def close_surplus(self) -> None:
         """Close unused images beyond the limit, but never the one that was used last."""
-        surplus = len(self._open) - self.most
+        surplus = len(self._open) - self.max_open
         for image in [*self._open][:-1] if surplus > 0 else ():
-            if surplus and image.rest():
+            if surplus and image.close_if_unused():
                 surplus -= 1
 
     def close_unused(self, awake: Collection[Openable]) -> None:
         """Close a few long-unused images, except those in `awake`."""
         with self.lock:
-            self._looks += 1
-            old = takewhile(lambda image: self._looks - self._open[image] >= UNUSED_LOOKS, self._open)
-            for image in [*islice((image for image in old if image not in awake), CLOSED_AT_A_TIME)]:
-                image.rest()
+            self._sweeps += 1
+            old = takewhile(lambda image: self._sweeps - self._open[image] >= MAX_IDLE_SWEEPS, self._open)
+            for image in [*islice((image for image in old if image not in awake), MAX_CLOSES_PER_SWEEP)]:
+                image.close_if_unused()
 
     def on_closed(self, image: Openable) -> None:
         """Stop tracking a closed image."""

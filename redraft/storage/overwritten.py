@@ -20,12 +20,12 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from redraft.errors import DamagedDataError
-from redraft.ids import CONFIG_GROUP, GroupId, Index
+from redraft.errors import CorruptDataError
+from redraft.ids import METADATA_GROUP, GroupId, Index
 from redraft.raft.messages import Entry, EntryKind, HardState, Position
 from redraft.storage import wal
 from redraft.storage.log_reader import GroupState, LogReader
-from redraft.storage.log_records import decode_entry, decode_state, place_of
+from redraft.storage.log_records import decode_entry, decode_state, parse_entry_key
 from redraft.storage.rocks import translated
 
 
@@ -76,14 +76,14 @@ def find_overwritten(
     for state in salvaged.groups():
         group = state.group
         base = max(flushed.get(group, Position()), Position(state.start.term, state.start.index))
-        needs_term_starts = sequence is None and group in replicated and group != CONFIG_GROUP
+        needs_term_starts = sequence is None and group in replicated and group != METADATA_GROUP
         found[group] = replays[group].overwritten.union(_by_terms(salvaged, state, base, needs_term_starts))
     return found
 
 
 def _read_tables(path: Path, replays: Mapping[GroupId, _Replay]) -> int | None:
     """Initialize the replays from the tables. Returns their last sequence number, or None if they cannot be opened."""
-    with suppress(DamagedDataError), LogReader(path, only_sorted=True) as tables:
+    with suppress(CorruptDataError), LogReader(path, skip_wal=True) as tables:
         for state in tables.groups():
             replay, last = replays[state.group], next(tables.entries(state, state.last, state.last), None)
             replay.hard_state = state.hard_state or HardState(commit=state.start.index)
@@ -101,7 +101,7 @@ def _replay_wal(path: Path, sequence: int, replays: Mapping[GroupId, _Replay]) -
         if batch.writes.start > sequence + 1:
             for replay in replays.values():
                 replay.on_gap()
-        with suppress(DamagedDataError):  # The batch then counts as a gap.
+        with suppress(CorruptDataError):  # The batch then counts as a gap.
             for group, record in list(_records(batch)):
                 if isinstance(record, Entry):
                     replays[group].on_entry(record)
@@ -116,9 +116,9 @@ def _records(batch: wal.Batch) -> Iterator[tuple[GroupId, Entry | HardState]]:
     """The entries, without sideloaded payloads, and the hard states in a batch. Raises DamagedDataError."""
     for operation, key, value in batch.operations():
         if operation == wal.PUT and key[:1] == b"E":
-            yield place_of(key)[0], decode_entry(key, value, lambda pointer: b"")
+            yield parse_entry_key(key)[0], decode_entry(key, value, lambda pointer: b"")
         elif operation == wal.PUT and key[:1] == b"H":
-            yield place_of(key)[0], decode_state(key, value, HardState)
+            yield parse_entry_key(key)[0], decode_state(key, value, HardState)
 
 
 def _by_terms(log: LogReader, state: GroupState, base: Position, needs_term_starts: bool) -> Iterator[int]:

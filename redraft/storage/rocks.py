@@ -13,12 +13,12 @@ import resource
 import msgspec
 from rocksdict import Options, Rdict
 
-from redraft.errors import DamagedDataError, DirectoryInUseError, DiskFullError, RedraftError, StorageError
+from redraft.errors import CorruptDataError, DirectoryInUseError, DiskFullError, RedraftError, StorageError
 
 log = logging.getLogger("redraft.storage")
 
-MOST_OPEN_FILES = 256
-LEAST_OPEN_FILES = 20
+MAX_OPEN_FILES = 256
+MIN_OPEN_FILES = 20
 """The lowest limit RocksDB accepts. Half is reserved for files other than SSTs."""
 _LOCKED = ("while lock file", "lock is already held", "lock hold by")
 """Fragments of RocksDB's errors for a database that is already open."""
@@ -31,55 +31,55 @@ class _Translation:
     traceback would keep the database open until garbage collection.
     """
 
-    __slots__ = ("_doing",)
+    __slots__ = ("_action",)
 
-    def __init__(self, doing: str) -> None:
-        self._doing = doing
+    def __init__(self, action: str) -> None:
+        self._action = action
 
     def __enter__(self) -> None:
         pass
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: object) -> None:
         if isinstance(error, Exception) and not isinstance(error, RedraftError):
-            raise translate(self._doing, error) from error
+            raise translate(self._action, error) from error
 
 
-def translated(doing: str) -> _Translation:
-    """Return a context manager that re-raises RocksDB errors as StorageError, prefixed with `doing`."""
-    return _Translation(doing)
+def translated(action: str) -> _Translation:
+    """Return a context manager that re-raises RocksDB errors as StorageError, prefixed with `action`."""
+    return _Translation(action)
 
 
-def translate(doing: str, error: Exception) -> StorageError:
-    """Convert a RocksDB error to the matching StorageError, prefixed with `doing`."""
+def translate(action: str, error: Exception) -> StorageError:
+    """Convert a RocksDB error to the matching StorageError, prefixed with `action`."""
     if isinstance(error, msgspec.MsgspecError):
-        return DamagedDataError(f"{doing}: a record is corrupt ({error})")
+        return CorruptDataError(f"{action}: a record is corrupt ({error})")
     if isinstance(error, OSError):
         kind = DiskFullError if error.errno in (errno.ENOSPC, errno.EDQUOT) else StorageError
-        return kind(f"{doing}: {error.strerror or error}")
+        return kind(f"{action}: {error.strerror or error}")
     text = " ".join(str(error).split())
     low = text.lower()
     if "no space left" in low or "file too large" in low:
-        return DiskFullError(f"{doing}: the disk is full ({text})")
+        return DiskFullError(f"{action}: the disk is full ({text})")
     if "corruption" in low or "checksum" in low or "bad table magic" in low or "no such file" in low:
-        return DamagedDataError(f"{doing}: the data is corrupt ({text})")
+        return CorruptDataError(f"{action}: the data is corrupt ({text})")
     if any(words in low for words in _LOCKED):
-        return DirectoryInUseError(f"{doing}: another process has it open ({text})")
+        return DirectoryInUseError(f"{action}: another process has it open ({text})")
     if "permission denied" in low:
-        return StorageError(f"{doing}: permission denied ({text})")
+        return StorageError(f"{action}: permission denied ({text})")
     if "read-only file system" in low:
-        return StorageError(f"{doing}: the file system is read-only ({text})")
-    return StorageError(f"{doing}: {text}")
+        return StorageError(f"{action}: the file system is read-only ({text})")
+    return StorageError(f"{action}: {text}")
 
 
 def is_corruption(error: StorageError) -> bool:
     """Whether a failed read means that the data is lost: it is invalid, or the device cannot read it."""
-    return isinstance(error, DamagedDataError) or os.strerror(errno.EIO) in str(error)
+    return isinstance(error, CorruptDataError) or os.strerror(errno.EIO) in str(error)
 
 
-def close_database(database: Rdict, doing: str) -> None:
+def close_database(database: Rdict, action: str) -> None:
     """Close a database. A failed memtable flush (on a full disk) is only logged, since synced data is unaffected."""
     try:
-        with translated(doing):
+        with translated(action):
             database.close()
     except StorageError as error:
         log.warning("%s; synced data is not affected", error)
@@ -90,10 +90,10 @@ def memtable_bytes(database: Rdict) -> int:
     return database.property_int_value("rocksdb.size-all-mem-tables") or 0
 
 
-def most_open_files(limit: int) -> int:
+def max_open_files(limit: int) -> int:
     """Return a database's open file limit, given the process's descriptor `limit`."""
-    most = MOST_OPEN_FILES if limit == resource.RLIM_INFINITY else min(MOST_OPEN_FILES, limit // 8)
-    return max(LEAST_OPEN_FILES, most)
+    maximum = MAX_OPEN_FILES if limit == resource.RLIM_INFINITY else min(MAX_OPEN_FILES, limit // 8)
+    return max(MIN_OPEN_FILES, maximum)
 
 
 def base_options() -> Options:
@@ -107,6 +107,6 @@ def base_options() -> Options:
     options.set_stats_persist_period_sec(0)
     options.set_max_background_jobs(2)
     options.set_max_file_opening_threads(1)
-    options.set_max_open_files(most_open_files(resource.getrlimit(resource.RLIMIT_NOFILE)[0]))
+    options.set_max_open_files(max_open_files(resource.getrlimit(resource.RLIMIT_NOFILE)[0]))
     options.set_table_cache_num_shard_bits(0)  # otherwise each of 64 cache shards keeps a file open
     return options

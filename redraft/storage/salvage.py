@@ -15,10 +15,10 @@ from typing import Any, NamedTuple
 
 from rocksdict import Rdict, ReadOptions
 
-from redraft.errors import DamagedDataError, StorageError
-from redraft.storage.broken_records import spoil_broken_records
+from redraft.errors import CorruptDataError, StorageError
+from redraft.storage.broken_records import invalidate_broken_records
 from redraft.storage.image_reader import ImageReader
-from redraft.storage.image_records import FIRST_PART, whole_record
+from redraft.storage.image_records import FIRST_PART, assemble_record
 from redraft.storage.log_reader import LogReader
 from redraft.storage.rocks import base_options, translated
 from redraft.storage.synced import FILES
@@ -44,34 +44,34 @@ def open_log(path: Path, scratch: Path) -> tuple[LogReader, str]:
     resort is RocksDB's own repair, which drops everything after the corruption.
     """
     if not path.is_dir():
-        raise DamagedDataError(f"the log {path} is missing: put it back, or restore a backup")
+        raise CorruptDataError(f"the log {path} is missing: put it back, or restore a backup")
     try:
-        reader, reason = LogReader(path, past_damage=True), ""
+        reader, reason = LogReader(path, skip_corruption=True), ""
         if not reader.damage:
             return reader, reason
         reader.close()
-    except DamagedDataError as error:
+    except CorruptDataError as error:
         reason = _reason(error)
     with translated(f"copying the log {path}"):
         shutil.copytree(path, scratch)
         for file in wal_files(scratch):
-            spoil_broken_records(file)
+            invalidate_broken_records(file)
     try:
-        return LogReader(scratch, past_damage=True), reason
-    except DamagedDataError as error:
-        return _put_in_order(path, scratch), reason or _reason(error)
+        return LogReader(scratch, skip_corruption=True), reason
+    except CorruptDataError as error:
+        return _repair_copy(path, scratch), reason or _reason(error)
 
 
-def _reason(error: DamagedDataError) -> str:
+def _reason(error: CorruptDataError) -> str:
     return f"{error}; any writes after the last recovered entry are lost"
 
 
-def _put_in_order(path: Path, scratch: Path) -> LogReader:
+def _repair_copy(path: Path, scratch: Path) -> LogReader:
     with translated(f"repairing a copy of the log {path}"):
         for name in FILES:
             (scratch / name).unlink(missing_ok=True)
         Rdict.repair(str(scratch), base_options())
-    reader = LogReader(scratch, past_damage=True)
+    reader = LogReader(scratch, skip_corruption=True)
     reader.damage.clear()
     return reader
 
@@ -87,14 +87,14 @@ def readable(image: ImageReader) -> Iterator[tuple[bytes, bytes] | LostKeys]:
             if key >= FIRST_PART:
                 return
             try:
-                with image.told():
-                    record = whole_record(image.db.iter(ReadOptions()), key, iterator.value())
+                with image.translate_errors():
+                    record = assemble_record(image.db.iter(ReadOptions()), key, iterator.value())
                 yield key, record
             except StorageError as error:
                 yield LostKeys(last, b"", str(error), key)
             last = key
             iterator.next()
-        reason = _trouble(image, iterator)
+        reason = _iterator_error(image, iterator)
         if not reason:
             return
         place = _next_readable(image, last)
@@ -103,9 +103,9 @@ def readable(image: ImageReader) -> Iterator[tuple[bytes, bytes] | LostKeys]:
             return
 
 
-def _trouble(image: ImageReader, iterator: Any) -> str:
+def _iterator_error(image: ImageReader, iterator: Any) -> str:
     try:
-        with image.told():
+        with image.translate_errors():
             iterator.status()
     except StorageError as error:
         return str(error)
@@ -150,4 +150,4 @@ def _key_at(image: ImageReader, place: bytes) -> bytes:
     if iterator.valid():
         key: bytes = iterator.key()
         return min(key, FIRST_PART)
-    return b"" if _trouble(image, iterator) else FIRST_PART
+    return b"" if _iterator_error(image, iterator) else FIRST_PART

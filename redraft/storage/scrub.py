@@ -24,14 +24,14 @@ from typing import NamedTuple
 
 from rocksdict import Rdict, ReadOptions
 
-from redraft.errors import DamagedDataError, StorageError
+from redraft.errors import CorruptDataError, StorageError
 from redraft.storage import sideloaded, wal
 from redraft.storage.image_records import META_KEY, decode_meta
 from redraft.storage.log_records import check_record, crc_of
 from redraft.storage.log_store import LogStore
 from redraft.storage.mirror import Mirror
-from redraft.storage.rocks import LEAST_OPEN_FILES, is_corruption, translated
-from redraft.storage.synced import read_promise
+from redraft.storage.rocks import MIN_OPEN_FILES, is_corruption, translated
+from redraft.storage.synced import read_sync_state
 
 CHUNK_BYTES = 32 * wal.BLOCK_BYTES
 RECORDS_PER_STEP = 32
@@ -64,7 +64,7 @@ class Verifier:
         def check_meta(database: Rdict) -> None:
             record = database.get(META_KEY)
             if record is None or decode_meta(path, record).applied_index < flushed:
-                raise DamagedDataError(f"scrubbing the image {path}: the flush of entry {flushed} is missing")
+                raise CorruptDataError(f"scrubbing the image {path}: the flush of entry {flushed} is missing")
 
         return self._if_changed(path, flushed, _report(_scan_tables(path, "image", check_meta), is_current))
 
@@ -82,9 +82,9 @@ class Verifier:
             return is_current() and pointer in store.sideloaded_pointers()
 
         def check_manifest(database: Rdict) -> None:
-            read_promise(path)
+            read_sync_state(path)
             if database.latest_sequence_number() < writes.start - 1:
-                raise DamagedDataError(f"scrubbing the log {path}: its MANIFEST is truncated or out of date")
+                raise CorruptDataError(f"scrubbing the log {path}: its MANIFEST is truncated or out of date")
 
         def check_database() -> Check:
             found = yield from _report(_scan_tables(path, "log", check_manifest, check_record), is_current)
@@ -153,7 +153,10 @@ def _scan_tables(
     while True:
         version = _manifest_version(path)
         try:
-            with Mirror(path, what, "scrubbing", only_sorted=True, max_files=LEAST_OPEN_FILES) as mirror, mirror.told():
+            with (
+                Mirror(path, what, "scrubbing", skip_wal=True, max_files=MIN_OPEN_FILES) as mirror,
+                mirror.translate_errors(),
+            ):
                 on_open(mirror.db)
                 iterator, count = mirror.db.iter(options), 0
                 try:
@@ -191,12 +194,12 @@ def _scan_wal(path: Path, writes: range) -> Iterator[int]:
                             expected = found.stop
                     yield 0
     if expected < writes.stop:
-        raise DamagedDataError(f"scrubbing the log {path}: write {expected} in its write-ahead log is unreadable")
+        raise CorruptDataError(f"scrubbing the log {path}: write {expected} in its write-ahead log is unreadable")
 
 
 def _check_batch(batch: wal.Batch) -> None:
     """A misdirected write can join valid fragments of different batches, which only the records' checksums reveal."""
-    if len(batch.pieces) > 1 and not batch.is_abridged:
+    if len(batch.pieces) > 1 and not batch.is_truncated:
         for operation, key, value in batch.operations():
             if operation == wal.PUT:
                 check_record(key, value)
@@ -211,4 +214,4 @@ def _scan_sideloaded(directory: Path, pointer: bytes) -> Iterator[int]:
             crc = crc_of(chunk, crc)
             yield len(chunk)
     if crc != expected:
-        raise DamagedDataError(f"scrubbing {path}: the entry at offset {offset} is missing or has a wrong checksum")
+        raise CorruptDataError(f"scrubbing {path}: the entry at offset {offset} is missing or has a wrong checksum")

@@ -18,7 +18,7 @@ import struct
 from collections.abc import Sequence
 from pathlib import Path
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.ids import GroupId, Index
 from redraft.raft.messages import Entry
 from redraft.storage.directory import sync_directory
@@ -55,9 +55,9 @@ def read_sideloaded(directory: Path, pointer: bytes) -> bytes:
                 file.seek(offset)
                 data = file.read(length)
         except FileNotFoundError:
-            raise DamagedDataError(f"the file {path.name} is missing") from None
+            raise CorruptDataError(f"the file {path.name} is missing") from None
     if len(data) < length or crc_of(data) != crc:
-        raise DamagedDataError(f"its payload in the file {path.name} is truncated or has a wrong checksum")
+        raise CorruptDataError(f"its payload in the file {path.name} is truncated or has a wrong checksum")
     return data
 
 
@@ -107,7 +107,7 @@ class SideloadedFiles:
         """The pointers of all entries that are not compacted."""
         return [pointer for pointers in self._pointers.values() for pointer in pointers.values()]
 
-    def let_go(self, group: GroupId, end: int) -> None:
+    def on_compacted(self, group: GroupId, end: int) -> None:
         """Release a group's entries up to and including `end`."""
         self._pointers[group] = {index: each for index, each in self._pointers.get(group, {}).items() if index > end}
         files = self._last_entries.get(group, {})

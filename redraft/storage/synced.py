@@ -23,7 +23,7 @@ import zlib
 from pathlib import Path
 from typing import NamedTuple
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.storage.directory import sync_directory
 
 FILES = ("SYNCED", "SYNCED.2")
@@ -32,11 +32,11 @@ _RECORD = struct.Struct("<QI")
 PAGE_BYTES = mmap.PAGESIZE
 
 
-class Promise(NamedTuple):
+class SyncState(NamedTuple):
     """The contents of a log's SYNCED files."""
 
     sequence: int
-    whole: tuple[bool, ...]
+    valid: tuple[bool, ...]
     """For each file, whether it is complete and its checksum is right."""
 
 
@@ -45,22 +45,22 @@ def record(sequence: int) -> bytes:
     return _RECORD.pack(sequence, zlib.crc32(NUMBER.pack(sequence)))
 
 
-def read_promise(log: Path) -> Promise:
+def read_sync_state(log: Path) -> SyncState:
     """Read a log's SYNCED files. Raises DamagedDataError if neither is usable, OSError."""
     heads = [_head(log / name) for name in FILES]
-    told = [None if head is None else _number(head) for head in heads]
-    numbers = [number for number in told if number is not None]
-    whole = tuple(number is not None for number in told)
+    decoded = [None if head is None else _number(head) for head in heads]
+    numbers = [number for number in decoded if number is not None]
+    valid = tuple(number is not None for number in decoded)
     if numbers:
-        return Promise(max(numbers), whole)
+        return SyncState(max(numbers), valid)
     first, *others = heads
     if not any(head is not None for head in heads):
-        raise DamagedDataError("its file SYNCED is missing, so lost writes cannot be detected")
+        raise CorruptDataError("its file SYNCED is missing, so lost writes cannot be detected")
     if first is not None and len(first) == _RECORD.size and not any(others):
         sequence, crc = _RECORD.unpack(first)
         if crc == 0:
-            return Promise(sequence, whole)
-    raise DamagedDataError("its file SYNCED and the copy are both corrupt, so lost writes cannot be detected")
+            return SyncState(sequence, valid)
+    raise CorruptDataError("its file SYNCED and the copy are both corrupt, so lost writes cannot be detected")
 
 
 def _head(path: Path) -> bytes | None:
@@ -79,13 +79,13 @@ def _number(head: bytes) -> int | None:
 class SyncedMark:
     """Updates the SYNCED files of a writable log store."""
 
-    def __init__(self, log: Path, promise: Promise) -> None:
+    def __init__(self, log: Path, sync_state: SyncState) -> None:
         """Rewrite any invalid file, then map both. Raises OSError."""
-        self.sequence = promise.sequence
+        self.sequence = sync_state.sequence
         # Write the copy first: a primary file without a checksum is trusted only if there is no copy.
-        for name, is_whole in reversed([*zip(FILES, promise.whole, strict=True)]):
-            if not is_whole:
-                _make(log / name, promise.sequence)
+        for name, is_valid in reversed([*zip(FILES, sync_state.valid, strict=True)]):
+            if not is_valid:
+                _make(log / name, sync_state.sequence)
         self._maps = [_mapped(log / name) for name in FILES]
 
     def raise_to(self, sequence: int) -> None:

@@ -15,10 +15,10 @@ from typing import NamedTuple
 
 import anycrc
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 
 BLOCK_BYTES = 32768
-WHOLE, FIRST, MIDDLE, LAST, DAMAGED = (1, 5), (2, 6), (3, 7), (4, 8), -1
+WHOLE, FIRST, MIDDLE, LAST, CORRUPT = (1, 5), (2, 6), (3, 7), (4, 8), -1
 """Fragment types, in a plain file and in a recyclable one."""
 RECYCLABLE = range(5, 9)
 """Fragments of these types have the file number after their header."""
@@ -48,7 +48,7 @@ class Batch(NamedTuple):
     """A write batch whose fragments all have valid checksums."""
 
     pieces: list[bytes]
-    is_abridged: bool = False
+    is_truncated: bool = False
     """Whether only its first pieces were kept."""
 
     @property
@@ -65,7 +65,7 @@ class Batch(NamedTuple):
             key, at = _read_string(data, at + 1)
             value, at = _read_string(data, at)
             if operation not in (PUT, DELETE_RANGE) or at > len(data):
-                raise DamagedDataError("a batch in the write-ahead log is malformed")
+                raise CorruptDataError("a batch in the write-ahead log is malformed")
             yield operation, key, value
 
 
@@ -84,7 +84,7 @@ class BatchReader:
             is_full = False
             if kind in WHOLE or kind in FIRST:
                 self._pieces = [data]
-            elif kind == DAMAGED:
+            elif kind == CORRUPT:
                 self._pieces = []
             elif self._pieces and not (is_full := len(self._pieces) == self._max_pieces):
                 self._pieces.append(data)
@@ -109,7 +109,7 @@ def fragments(data: bytes, file_number: int) -> Iterator[Fragment]:
             end = begin + length
             is_stale = kind in RECYCLABLE and int.from_bytes(data[at + _HEADER.size : begin], "little") != file_number
             if is_stale or end > block_end or checksum != _masked(_crc32c(data[at + _HEADER.size - 1 : end])):
-                yield Fragment(at, DAMAGED)
+                yield Fragment(at, CORRUPT)
                 break
             yield Fragment(at, kind, data[begin:end])
             at = end

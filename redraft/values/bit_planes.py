@@ -22,10 +22,10 @@ REGISTER_BITS = 6
 PACKED_BYTES = REGISTERS * REGISTER_BITS // 8
 ROW_BYTES = -(-PACKED_BYTES // (REGISTER_BITS * 3)) * 3
 """A sixth of the packed bytes, rounded up to whole registers."""
-PLACES = ROW_BYTES * 8
+PLANE_BITS = ROW_BYTES * 8
 """Bits per plane. The padding beyond the register count is 0."""
 
-_EACH = ((1 << PLACES) - 1) // ((1 << REGISTER_BITS) - 1)
+_EACH = ((1 << PLANE_BITS) - 1) // ((1 << REGISTER_BITS) - 1)
 """A mask of the lowest bit of each register in a row."""
 _HALF = _EACH * 0b000111
 _FIRSTS = _EACH * 0b001001
@@ -60,9 +60,9 @@ def _transposed(rows: list[int]) -> list[int]:
     return [a, b, c, d, e, f]
 
 
-def _swapped(upper: int, lower: int, distance: int, places: int) -> tuple[int, int]:
-    """Swap the bits of `lower` under the mask `places` with the bits of `upper` that are `distance` higher."""
-    differing = (upper >> distance ^ lower) & places
+def _swapped(upper: int, lower: int, distance: int, mask: int) -> tuple[int, int]:
+    """Swap the bits of `lower` under the mask `mask` with the bits of `upper` that are `distance` higher."""
+    differing = (upper >> distance ^ lower) & mask
     return upper ^ differing << distance, lower ^ differing
 
 
@@ -81,20 +81,20 @@ def _higher(first: Planes, second: Planes) -> Planes:
 
 def counts_of(planes: Planes) -> list[int]:
     """How many registers have the value 0, 1, 2 … 63."""
-    groups = [(0, PLACES, (1 << PLACES) - 1)]
+    groups = [(0, PLANE_BITS, (1 << PLANE_BITS) - 1)]
     """Each group is (value prefix, number of registers with that prefix, mask of those registers)."""
     for plane in reversed(planes):
-        parted = []
-        for value, count, places in groups:
-            ones = places & plane
+        split = []
+        for value, count, mask in groups:
+            ones = mask & plane
             with_one = ones.bit_count()
             if with_one:
-                parted.append((value << 1 | 1, with_one, ones))
+                split.append((value << 1 | 1, with_one, ones))
             if with_one < count:
-                parted.append((value << 1, count - with_one, places ^ ones))
-        groups = parted
+                split.append((value << 1, count - with_one, mask ^ ones))
+        groups = split
     counts = [0] * (1 << REGISTER_BITS)
     for value, count, _ in groups:
         counts[value] = count
-    counts[0] -= PLACES - REGISTERS
+    counts[0] -= PLANE_BITS - REGISTERS
     return counts

@@ -7,7 +7,7 @@ in reverse order also restores the member order, on which SPOP depends.
 
 A tracked list keeps its original blocks and copies them on write.
 
-Invariant: an object is tracked exactly while `_NOTES` has an entry for it. Its copies, and values created during
+Invariant: an object is tracked exactly while `_UNDO_LOGS` has an entry for it. Its copies, and values created during
 speculation, have no entry.
 """
 
@@ -21,7 +21,7 @@ from redraft.values.hash import Hash
 from redraft.values.list import List
 from redraft.values.members import Members
 from redraft.values.set import Set
-from redraft.values.sorted_set import SortedSet, place_of
+from redraft.values.sorted_set import SortedSet, sort_key_of
 from redraft.values.thresholds import Thresholds
 from redraft.values.value import AnyValue
 
@@ -29,29 +29,29 @@ LARGE = 256
 """Smaller collections are copied: that takes a few microseconds."""
 
 Undo = Callable[[], Any]
-_NOTES: dict[int, list[Undo]] = {}
+_UNDO_LOGS: dict[int, list[Undo]] = {}
 """The undo actions of each tracked object, by object id."""
 
 
-class NotedSet(Set):
+class TrackedSet(Set):
     """A set whose changes can be undone."""
 
     __slots__ = ()
 
     def append(self, member: bytes) -> None:
         """Append a member and record the undo action."""
-        _note(self, partial(Members.discard, self, member))
+        _record(self, partial(Members.discard, self, member))
         super().append(member)
 
     def discard(self, member: bytes) -> int:
         """Discard a member and record the undo action."""
         position = super().discard(member)
         if position >= 0:
-            _note(self, partial(Members.put_back, self, member, position))
+            _record(self, partial(Members.undo_discard, self, member, position))
         return position
 
 
-class NotedHash(Hash):
+class TrackedHash(Hash):
     """A hash whose changes can be undone."""
 
     __slots__ = ()
@@ -60,25 +60,25 @@ class NotedHash(Hash):
         """Set a field and record the undo action."""
         position = self.position(field)
         if position < 0:
-            _note(self, partial(Hash.remove, self, field))
+            _record(self, partial(Hash.remove, self, field))
         else:
-            _note(self, partial(self.values.__setitem__, position, self.values[position]))
+            _record(self, partial(self.values.__setitem__, position, self.values[position]))
         return super().set(field, value, limits)
 
     def remove(self, field: bytes) -> bool:
         """Remove a field and record the undo action."""
         position = self.position(field)
         if position >= 0:
-            _note(self, partial(_restore_field, self, field, position, self.values[position]))
+            _record(self, partial(_restore_field, self, field, position, self.values[position]))
         return super().remove(field)
 
 
 def _restore_field(value: Hash, field: bytes, position: int, content: bytes) -> None:
-    value.put_back(field, position)
+    value.undo_discard(field, position)
     _insert(value.values, position, content)
 
 
-class NotedSortedSet(SortedSet):
+class TrackedSortedSet(SortedSet):
     """A sorted set whose changes can be undone."""
 
     __slots__ = ()
@@ -87,22 +87,22 @@ class NotedSortedSet(SortedSet):
         """Set a member's score and record the undo action."""
         old = self.maybe_score(member)
         if old is None:
-            _note(self, partial(SortedSet.remove, self, member))
+            _record(self, partial(SortedSet.remove, self, member))
         elif old != score:
-            _note(self, partial(SortedSet.put, self, member, old, limits))
+            _record(self, partial(SortedSet.put, self, member, old, limits))
         return super().put(member, score, limits)
 
     def _forget(self, member: bytes) -> float:
         position = self.position(member)
         score = super()._forget(member)
-        _note(self, partial(_restore_score, self, member, position, score))
+        _record(self, partial(_restore_score, self, member, position, score))
         return score
 
 
 def _restore_score(value: SortedSet, member: bytes, position: int, score: float) -> None:
-    value.put_back(member, position)
+    value.undo_discard(member, position)
     _insert(value.scores, position, score)
-    value._order.add(place_of(score, member))
+    value._order.add(sort_key_of(score, member))
 
 
 def _insert(row: list[Any], position: int, item: Any) -> None:
@@ -114,7 +114,7 @@ def _insert(row: list[Any], position: int, item: Any) -> None:
         row[position] = item
 
 
-class NotedList(List):
+class TrackedList(List):
     """A list whose changes can be undone. It uses a copy of the block list, and `_own` copies a block on write."""
 
     __slots__ = ()
@@ -151,20 +151,20 @@ class NotedList(List):
         super().insert(position, element)
 
 
-_CLASSES: dict[type, type] = {Set: NotedSet, Hash: NotedHash, SortedSet: NotedSortedSet, List: NotedList}
+_CLASSES: dict[type, type] = {Set: TrackedSet, Hash: TrackedHash, SortedSet: TrackedSortedSet, List: TrackedList}
 
 
-def maybe_note(value: AnyValue) -> bool:
+def maybe_track(value: AnyValue) -> bool:
     """Start tracking a value's changes if it is large and its type supports it. Returns whether it is tracked."""
-    noted = _CLASSES.get(type(value))
-    if noted is None or len(value) < LARGE:
+    tracked_class = _CLASSES.get(type(value))
+    if tracked_class is None or len(value) < LARGE:
         return False
     if isinstance(value, List):
-        _NOTES[id(value)] = [partial(_restore_list, value, value.blocks, value.size, value._starts)]
+        _UNDO_LOGS[id(value)] = [partial(_restore_list, value, value.blocks, value.size, value._starts)]
         value.blocks = value.blocks.copy()
     elif isinstance(value, Members):
-        _NOTES[id(value)] = [partial(setattr, value, "compact", value.compact)]
-    value.__class__ = noted
+        _UNDO_LOGS[id(value)] = [partial(setattr, value, "compact", value.compact)]
+    value.__class__ = tracked_class
     return True
 
 
@@ -175,11 +175,11 @@ def _restore_list(value: List, blocks: list[list[bytes]], size: int, starts: lis
 def undo(value: AnyValue) -> None:
     """Roll back a tracked value and stop tracking it."""
     value.__class__ = type(value).__base__  # type: ignore[assignment]
-    for each in reversed(_NOTES.pop(id(value))):
+    for each in reversed(_UNDO_LOGS.pop(id(value))):
         each()
 
 
-def _note(value: object, undo: Undo) -> None:
-    notes = _NOTES.get(id(value))
-    if notes is not None:
-        notes.append(undo)
+def _record(value: object, undo: Undo) -> None:
+    undo_log = _UNDO_LOGS.get(id(value))
+    if undo_log is not None:
+        undo_log.append(undo)

@@ -20,7 +20,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterator
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.values.members import Members
 from redraft.values.value import AnyValue, Frozen, Value
 
@@ -116,7 +116,7 @@ def maybe_strings(records: list[bytes]) -> list[bytes] | None:
 def decode(record: bytes) -> tuple[AnyValue, int | None]:
     """The value and the deadline (ms) of a record. Raises DamagedDataError."""
     if not record:
-        raise DamagedDataError("an image record is empty")
+        raise CorruptDataError("an image record is empty")
     tag = record[0]
     if tag == TAG_STRING:
         return record[1:], None
@@ -124,7 +124,7 @@ def decode(record: bytes) -> tuple[AnyValue, int | None]:
     start = 1
     if tag & HAS_DEADLINE:
         if len(record) < 9:
-            raise DamagedDataError("an image record has a truncated expiry time")
+            raise CorruptDataError("an image record has a truncated expiry time")
         deadline_ms = _DEADLINE.unpack_from(record, 1)[0]
         start = 9
         tag &= ~HAS_DEADLINE
@@ -137,10 +137,10 @@ def decode(record: bytes) -> tuple[AnyValue, int | None]:
         return bytearray(payload), deadline_ms
     collection = COLLECTIONS.get(tag)
     if collection is None:
-        raise DamagedDataError(f"an image record has the unknown type {record[0] & ~HAS_DEADLINE}")
+        raise CorruptDataError(f"an image record has the unknown type {record[0] & ~HAS_DEADLINE}")
     value = collection.decode(payload)
     if isinstance(value, Members):
         value.compact = not has_grown
     elif has_grown:
-        raise DamagedDataError(f"an image record of type {tag} has an invalid encoding flag")
+        raise CorruptDataError(f"an image record of type {tag} has an invalid encoding flag")
     return value, deadline_ms

@@ -132,7 +132,7 @@ def text_of(position: Position) -> bytes:
     """The standard 11-character geohash. The last character is always 0, because only 52 bits are stored."""
     cell = cell_of(position, FINEST_STEP, 90.0)
     bits = _interleaved(cell.row, cell.column)
-    return "".join([_ALPHABET[bits >> (52 - 5 * place) & 31] for place in range(1, 11)]).encode() + b"0"
+    return "".join([_ALPHABET[bits >> (52 - 5 * index) & 31] for index in range(1, 11)]).encode() + b"0"
 
 
 def distance_m(first: Position, second: Position) -> float:
@@ -150,7 +150,7 @@ def _latitude_distance_m(first: float, second: float) -> float:
     return EARTH_RADIUS_M * abs(second * _RADIANS - first * _RADIANS)
 
 
-def _least_cosine(south: float, north: float) -> float:
+def _min_cosine(south: float, north: float) -> float:
     """The minimum cosine over a cell's latitudes, clamped because a cell at the map's edge extends past the pole."""
     return math.cos(min(max(abs(south), abs(north)), 90.0) * _RADIANS)
 
@@ -179,7 +179,7 @@ class Area:
             return None
         return distance_m(centre, position)
 
-    def least_m(self, cell: Cell) -> float:
+    def min_m(self, cell: Cell) -> float:
         """A lower bound, up to rounding, of the distance from the centre to any position in a cell."""
         west, south, east, north = cell.bounds()
         longitude, latitude = self.centre
@@ -187,23 +187,23 @@ class Area:
         if west <= longitude <= east:
             return 2.0 * EARTH_RADIUS_M * math.asin(u)
         # Use the cell's nearest meridian, at the latitude where meridians are closest together.
-        v = math.sin(_beside(west, east, longitude) * _RADIANS / 2)
-        cosine = math.cos(latitude * _RADIANS) * _least_cosine(south, north)
+        v = math.sin(_degrees_to_edge(west, east, longitude) * _RADIANS / 2)
+        cosine = math.cos(latitude * _RADIANS) * _min_cosine(south, north)
         return 2.0 * EARTH_RADIUS_M * math.asin(min(1.0, math.sqrt(u * u + cosine * v * v)))
 
     def misses(self, cell: Cell) -> bool:
         """Whether a cell is certainly outside the area. For a few cells that are outside it answers False."""
         if self._radius is not None:
-            return self.least_m(cell) > self._radius * self.unit_m * ROUNDING
+            return self.min_m(cell) > self._radius * self.unit_m * ROUNDING
         west, south, east, north = cell.bounds()
         longitude, latitude = self.centre
-        away = max(south - latitude, latitude - north, 0.0)
-        if away * _RADIANS * EARTH_RADIUS_M > self._height / 2 * self.unit_m * ROUNDING:
+        offset = max(south - latitude, latitude - north, 0.0)
+        if offset * _RADIANS * EARTH_RADIUS_M > self._height / 2 * self.unit_m * ROUNDING:
             return True
         if west <= longitude <= east:
             return False
-        cosine = _least_cosine(south, north)
-        v = math.sin(_beside(west, east, longitude) * _RADIANS / 2)
+        cosine = _min_cosine(south, north)
+        v = math.sin(_degrees_to_edge(west, east, longitude) * _RADIANS / 2)
         nearest_m = 2.0 * EARTH_RADIUS_M * math.asin(min(1.0, cosine * v))
         return nearest_m > self._width / 2 * self.unit_m * ROUNDING
 
@@ -218,16 +218,16 @@ class Area:
                     yield distance, score, member, position
             return
         # `distance_m` inlined, with loop invariants hoisted.
-        most_m = radius * self.unit_m
+        max_m = radius * self.unit_m
         longitude, latitude = self.centre
         longitude_radians, latitude_radians = longitude * _RADIANS, latitude * _RADIANS
         cosine = math.cos(latitude_radians)
-        most_latitude = most_m / EARTH_RADIUS_M * ROUNDING
+        max_latitude = max_m / EARTH_RADIUS_M * ROUNDING
         sin, cos, asin, sqrt = math.sin, math.cos, math.asin, math.sqrt
         for score, member in pairs:
             position = position_of(score)
             other_radians = position[1] * _RADIANS
-            if abs(other_radians - latitude_radians) > most_latitude:
+            if abs(other_radians - latitude_radians) > max_latitude:
                 continue
             v = sin((position[0] * _RADIANS - longitude_radians) / 2)
             if v == 0.0:
@@ -236,7 +236,7 @@ class Area:
                 u = sin((other_radians - latitude_radians) / 2)
                 root = sqrt(u * u + cosine * cos(other_radians) * v * v)
                 distance = 2.0 * EARTH_RADIUS_M * asin(root if root < 1.0 else 1.0)
-            if distance <= most_m:
+            if distance <= max_m:
                 yield distance, score, member, position
 
     def cells(self) -> Iterator[Cell]:
@@ -245,7 +245,7 @@ class Area:
         radius = self._radius
         if radius is None:
             radius = math.sqrt((self._width / 2) * (self._width / 2) + (self._height / 2) * (self._height / 2))
-        step = _coarsest_needed(radius * self.unit_m, self.centre[1])
+        step = _estimate_step(radius * self.unit_m, self.centre[1])
         middle = cell_of(self.centre, step)
         if step > 1 and (
             middle.moved(0, 1).bounds()[3] < north
@@ -290,7 +290,7 @@ class Area:
         return longitude - wide, latitude - high, longitude + wide, latitude + high
 
 
-def _beside(west: float, east: float, longitude: float) -> float:
+def _degrees_to_edge(west: float, east: float, longitude: float) -> float:
     """Degrees to the nearer of two meridians, either way round."""
     to_west, to_east = abs(west - longitude), abs(east - longitude)
     return min(to_west, to_east, 360.0 - to_west, 360.0 - to_east)
@@ -300,7 +300,7 @@ def _cos(angle: float) -> float:
     return math.cos(angle) if math.isfinite(angle) else math.nan
 
 
-def _coarsest_needed(radius_m: float, latitude: float) -> int:
+def _estimate_step(radius_m: float, latitude: float) -> int:
     """Estimate the step at which nine cells cover a radius (geohashEstimateStepsByRadius)."""
     if radius_m == 0:
         return FINEST_STEP

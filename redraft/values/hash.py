@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import ClassVar, Self
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.values import codec, slices
 from redraft.values.members import Members, longest
 from redraft.values.sizes import list_bytes, strings_bytes
@@ -86,11 +86,11 @@ class Hash(Members):
 
     def copy(self) -> Self:
         """Return an independent copy."""
-        twin = type(self)()
-        self._copy_into(twin)
-        twin.values = self.values.copy()
-        twin.compact = self.compact
-        return twin
+        clone = type(self)()
+        self._copy_into(clone)
+        clone.values = self.values.copy()
+        clone.compact = self.compact
+        return clone
 
     def portion(self, start: int, end: int) -> Self:
         """A hash of the fields from position `start` up to but not including `end`, with its encoding."""
@@ -110,7 +110,7 @@ class Hash(Members):
         fields, values = slices.decode(payload, 2)
         read = cls(fields, values)
         if not read.are_distinct():
-            raise DamagedDataError("a hash has a duplicate field")
+            raise CorruptDataError("a hash has a duplicate field")
         return read
 
     def encoding(self) -> bytes:

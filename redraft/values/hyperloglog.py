@@ -102,7 +102,7 @@ def cache_count(value: bytearray, count: int) -> None:
     value[8:16] = count.to_bytes(8, "little")
 
 
-def forget_count(value: bytearray) -> None:
+def invalidate_count(value: bytearray) -> None:
     """Mark the cached cardinality as stale."""
     value[15] |= STALE
 
@@ -147,8 +147,8 @@ def unpacked(dense: StringValue) -> bytes:
     first, second, third = dense[0::3], dense[1::3], dense[2::3]
     ranks = bytearray(REGISTERS)
     ranks[0::4] = first.translate(_LOW_6)
-    ranks[1::4] = _either(first.translate(_HIGH_2), second.translate(_LOW_4_UP))
-    ranks[2::4] = _either(second.translate(_HIGH_4), third.translate(_LOW_2_UP))
+    ranks[1::4] = _bitwise_or(first.translate(_HIGH_2), second.translate(_LOW_4_UP))
+    ranks[2::4] = _bitwise_or(second.translate(_HIGH_4), third.translate(_LOW_2_UP))
     ranks[3::4] = third.translate(_HIGH_6)
     return bytes(ranks)
 
@@ -157,13 +157,13 @@ def packed(ranks: bytes) -> bytes:
     """Pack one-byte registers into the dense encoding."""
     first, second, third, fourth = (ranks[number::4] for number in range(4))
     dense = bytearray(DENSE_BYTES - HEADER_BYTES)
-    dense[0::3] = _either(first, second.translate(_TO_HIGH_2))
-    dense[1::3] = _either(second.translate(_TO_LOW_4), third.translate(_TO_HIGH_4))
-    dense[2::3] = _either(third.translate(_TO_LOW_2), fourth.translate(_TO_HIGH_6))
+    dense[0::3] = _bitwise_or(first, second.translate(_TO_HIGH_2))
+    dense[1::3] = _bitwise_or(second.translate(_TO_LOW_4), third.translate(_TO_HIGH_4))
+    dense[2::3] = _bitwise_or(third.translate(_TO_LOW_2), fourth.translate(_TO_HIGH_6))
     return bytes(dense)
 
 
-def _either(first: StringValue, second: StringValue) -> bytes:
+def _bitwise_or(first: StringValue, second: StringValue) -> bytes:
     """The bitwise OR of two byte strings."""
     return (int.from_bytes(first, "little") | int.from_bytes(second, "little")).to_bytes(len(first), "little")
 
@@ -175,7 +175,7 @@ def raise_register(value: bytearray, register: int, rank: int) -> bool:
     """Raise a register to at least `rank` and return whether it changed. Does not invalidate the cached cardinality.
     Raises CorruptedError."""
     if value[4] == SPARSE:
-        raised = _raise_sparse(value, register, rank, _Start()) if rank <= SPARSE_MAX_RANK else None
+        raised = _raise_sparse(value, register, rank, _SearchHint()) if rank <= SPARSE_MAX_RANK else None
         if raised is not None:
             return raised
         make_dense(value)
@@ -214,14 +214,14 @@ def raise_all(value: bytearray, wanted: Planes) -> None:
 
 def _raise_all_sparse(value: bytearray, ranks: bytes) -> bool:
     """Raise the registers of a sparse value. Returns False if it must become dense."""
-    start = _Start()
+    start = _SearchHint()
     for register, (old, rank) in enumerate(zip(registers(value), ranks, strict=True)):
         if rank > old and _raise_sparse(value, register, rank, start) is None:
             return False
     return True
 
 
-class _Start:
+class _SearchHint:
     """A search hint: an opcode shortly before the last one found."""
 
     __slots__ = ("before", "first", "position")
@@ -234,15 +234,15 @@ class _Start:
         """The first register that the opcode covers."""
 
 
-def _raise_sparse(value: bytearray, register: int, rank: int, start: _Start) -> bool | None:
+def _raise_sparse(value: bytearray, register: int, rank: int, start: _SearchHint) -> bool | None:
     """Like `raise_register`, but does nothing and returns None if the value must become dense."""
     position, before, first = _locate(value, register, start)
     opcode = value[position]
     size = 1
-    of_rest = 0
+    old_rank = 0
     if opcode & 0x80:
-        of_rest = (opcode >> 2 & 31) + 1
-        if of_rest >= rank:
+        old_rank = (opcode >> 2 & 31) + 1
+        if old_rank >= rank:
             return False
         span = (opcode & 3) + 1
     elif opcode & 0x40:
@@ -251,7 +251,7 @@ def _raise_sparse(value: bytearray, register: int, rank: int, start: _Start) -> 
     else:
         span = opcode + 1
     lower, upper = register - first, first + span - 1 - register
-    opcodes = _run(of_rest, lower) + _run(rank, 1) + _run(of_rest, upper)
+    opcodes = _run(old_rank, lower) + _run(rank, 1) + _run(old_rank, upper)
     length = len(value) + len(opcodes) - size
     if len(opcodes) > size and length > SPARSE_MAX_BYTES:
         return None
@@ -275,7 +275,7 @@ def _run(rank: int, length: int) -> bytes:
     return (0x4000 | length - 1).to_bytes(2, "big") if length > 64 else bytes((length - 1,))
 
 
-def _locate(value: bytearray, register: int, near: _Start) -> tuple[int, int, int]:
+def _locate(value: bytearray, register: int, near: _SearchHint) -> tuple[int, int, int]:
     """Find the opcode that covers a register. Raises CorruptedError.
 
     Returns its offset, the preceding opcode's offset (its own if it is the first) and its first register. Moves `near`
@@ -287,36 +287,36 @@ def _locate(value: bytearray, register: int, near: _Start) -> tuple[int, int, in
         spans = match[1].translate(_SPANS)
         covered = sum(spans)
         if register < first + covered:
-            place, reached = _place(spans, first, covered, register)
+            index, reached = _bisect_opcodes(spans, first, covered, register)
         elif match[2] and register < first + covered + _span(match[2]):
-            place, reached = len(spans), first + covered
+            index, reached = len(spans), first + covered
         else:
             first += covered + (_span(match[2]) if match[2] else 0)
             before = end
             continue
-        position = start + place
-        if place < 2:
+        position = start + index
+        if index < 2:
             near.position, near.before, near.first = start, before, first
         else:
-            near.position, near.before, near.first = position - 1, position - 2, reached - spans[place - 1]
-        return position, position - 1 if place else before, reached
+            near.position, near.before, near.first = position - 1, position - 2, reached - spans[index - 1]
+        return position, position - 1 if index else before, reached
     raise CorruptedError
 
 
-def _place(spans: bytes, first: int, covered: int, register: int) -> tuple[int, int]:
+def _bisect_opcodes(spans: bytes, first: int, covered: int, register: int) -> tuple[int, int]:
     """Bisect one-byte opcodes that start at register `first`. Returns the index and first register of the opcode that
     covers `register`."""
-    place = 0
+    index = 0
     while len(spans) > 1:
         half = len(spans) // 2
-        of_half = sum(spans[:half])
-        if register < first + of_half:
+        half_span = sum(spans[:half])
+        if register < first + half_span:
             spans = spans[:half]
         else:
-            first += of_half
-            place += half
+            first += half_span
+            index += half
             spans = spans[half:]
-    return place, first
+    return index, first
 
 
 def _join_runs(value: bytearray, position: int) -> None:

@@ -15,7 +15,7 @@ from itertools import accumulate, chain
 from typing import ClassVar, Self
 
 from redraft.values import codec, slices
-from redraft.values.sizes import all_bytes, list_bytes, object_bytes, spread, string_bytes
+from redraft.values.sizes import all_bytes, list_bytes, object_bytes, sample_parts, string_bytes
 
 FULL_BLOCK = 1024
 """Pushing onto a block of this size starts a new block."""
@@ -153,33 +153,33 @@ class List:
             passed += len(block)
         return -1
 
-    def positions(self, element: bytes, most: int, *, left: bool) -> Iterator[int]:
-        """Yield the positions of matching elements, searching up to `most` elements from one end."""
+    def positions(self, element: bytes, max_count: int, *, left: bool) -> Iterator[int]:
+        """Yield the positions of matching elements, searching up to `max_count` elements from one end."""
         passed = 0
         for block in self.blocks if left else reversed(self.blocks):
-            if passed >= most:
+            if passed >= max_count:
                 return
             if element in block:
-                for distance, each in enumerate((block if left else block[::-1])[: most - passed], passed):
+                for distance, each in enumerate((block if left else block[::-1])[: max_count - passed], passed):
                     if each == element:
                         yield distance if left else self.size - 1 - distance
             passed += len(block)
 
-    def remove(self, element: bytes, most: int, *, left: bool) -> int:
-        """Remove up to `most` matching elements, starting at one end. Returns the count."""
+    def remove(self, element: bytes, max_count: int, *, left: bool) -> int:
+        """Remove up to `max_count` matching elements, starting at one end. Returns the count."""
         removed = 0
         numbers = range(len(self.blocks))
         for number in numbers if left else reversed(numbers):
-            if removed == most:
+            if removed == max_count:
                 break
             block = self.blocks[number]
             found = block.count(element)
             if not found:
                 continue
-            if removed + found <= most:
+            if removed + found <= max_count:
                 self.blocks[number] = [each for each in block if each != element]
             else:
-                found = most - removed
+                found = max_count - removed
                 self.blocks[number] = _without(block, element, found, left=left)
             removed += found
         if removed:
@@ -239,7 +239,7 @@ class List:
         """Memory usage, estimated by sampling. Block overhead is extrapolated from the first and last block."""
         ends = self.blocks[:1] + self.blocks[1:][-1:]
         of_blocks = sum(map(list_bytes, ends)) * self.size // max(1, sum(map(len, ends)))
-        sample = list(map(string_bytes, spread(self.blocks)))
+        sample = list(map(string_bytes, sample_parts(self.blocks)))
         return object_bytes(self) + list_bytes(self.blocks) + of_blocks + all_bytes(sample, len(sample), self.size)
 
     def check(self) -> None:

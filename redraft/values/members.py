@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from redraft.values.scan_order import PLACES, ScanOrder
+from redraft.values.scan_order import POSITIONS, ScanOrder
 from redraft.values.sizes import SLOT_BYTES, list_bytes, numbers_bytes, object_bytes, strings_bytes, table_bytes
 
 LINEAR_MEMBERS = 16
@@ -99,8 +99,8 @@ class Members:
         self.members += members
         if self._segments and (self._mask or len(self.members) <= ONE_SEGMENT_MEMBERS):
             segments, mask = self._segments, self._mask
-            for place, member in enumerate(members, position):
-                segments[hash(member) >> SEGMENT_SHIFT & mask][member] = place
+            for index, member in enumerate(members, position):
+                segments[hash(member) >> SEGMENT_SHIFT & mask][member] = index
         else:
             self._reindex()
         if self._scan_order is not None:
@@ -124,7 +124,7 @@ class Members:
             self._scan_order.discard(member, position, last, len(members))
         return position
 
-    def put_back(self, member: bytes, position: int) -> None:
+    def undo_discard(self, member: bytes, position: int) -> None:
         """Undo the `discard` that returned `position`. Later changes must have been undone already."""
         order, self._scan_order = self._scan_order, None
         if position == len(self.members):
@@ -134,7 +134,7 @@ class Members:
             self.members[position] = member
             if self._segments:
                 self._segments[hash(member) >> SEGMENT_SHIFT & self._mask][member] = position
-        if order is not None and not order.unplaced:
+        if order is not None and not order.unindexed:
             order.add(member)
             self._scan_order = order
 
@@ -157,10 +157,10 @@ class Members:
         order = self._scan_order
         if order is None:
             order = self._scan_order = ScanOrder(len(self.members))
-            order.settle(self.members, at_once=cursor != 0)
-        elif order.unplaced:
-            order.settle(self.members, at_once=False)
-        found, following = order.members_from(cursor if cursor < PLACES else 0, count)
+            order.index_pending(self.members, at_once=cursor != 0)
+        elif order.unindexed:
+            order.index_pending(self.members, at_once=False)
+        found, following = order.members_from(cursor if cursor < POSITIONS else 0, count)
         return list(map(self.position, found)), following
 
     # Whole-collection operations.
@@ -180,10 +180,10 @@ class Members:
             found += int(SLOT_BYTES * len(members))
         return found
 
-    def _copy_into(self, twin: Members) -> None:
-        twin.members = self.members.copy()
-        twin._segments = [segment.copy() for segment in self._segments]
-        twin._mask = self._mask
+    def _copy_into(self, clone: Members) -> None:
+        clone.members = self.members.copy()
+        clone._segments = [segment.copy() for segment in self._segments]
+        clone._mask = self._mask
 
     def _reindex(self) -> None:
         members = self.members

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 
 _LENGTH = struct.Struct("<I")
 _encode = msgspec.msgpack.Encoder().encode
@@ -25,10 +25,10 @@ def parts(payload: bytes, start: int) -> Iterator[memoryview]:
     view = memoryview(payload)
     while start < len(view):
         if start + _LENGTH.size > len(view):
-            raise DamagedDataError("a collection has a truncated length prefix")
+            raise CorruptDataError("a collection has a truncated length prefix")
         (length,) = _LENGTH.unpack_from(view, start)
         start += _LENGTH.size
         if start + length > len(view):
-            raise DamagedDataError("a collection has a truncated part")
+            raise CorruptDataError("a collection has a truncated part")
         yield view[start : start + length]
         start += length

@@ -30,7 +30,7 @@ class Pending(NamedTuple):
     """The time of the last delivery."""
     deliveries: int
 
-    def delivered_again(self) -> int:
+    def next_delivery_count(self) -> int:
         """The delivery count plus one, wrapping on overflow as in Redis."""
         return self.deliveries + 1 if self.deliveries < INT64_MAX else INT64_MIN
 
@@ -91,20 +91,20 @@ class PendingEntries:
         return self._find(number)[1] >= 0
 
     def __getitem__(self, number: int) -> Pending:
-        place, position = self._find(number)
+        index, position = self._find(number)
         if position < 0:
             raise KeyError(number)
-        return self._chunks[place].states[position]
+        return self._chunks[index].states[position]
 
     def get(self, number: int) -> Pending | None:
         """An entry's state, if it is pending."""
-        place, position = self._find(number)
-        return self._chunks[place].states[position] if position >= 0 else None
+        index, position = self._find(number)
+        return self._chunks[index].states[position] if position >= 0 else None
 
     def irange(self, minimum: int, maximum: int) -> Iterator[int]:
         """Iterate over the ids from `minimum` to `maximum` inclusive. Any change invalidates the iterator."""
-        for place in range(max(bisect_right(self._bounds, minimum) - 1, 0), len(self._chunks)):
-            ids = self._chunks[place].ids
+        for index in range(max(bisect_right(self._bounds, minimum) - 1, 0), len(self._chunks)):
+            ids = self._chunks[index].ids
             if ids[0] > maximum:
                 return
             yield from ids[bisect_left(ids, minimum) : bisect_right(ids, maximum)]
@@ -116,37 +116,37 @@ class PendingEntries:
 
     def put(self, number: int, state: Pending) -> None:
         """Insert or update an entry."""
-        place, position = self._find(number)
+        index, position = self._find(number)
         if position >= 0:
-            self._own(place).states[position] = state
+            self._own(index).states[position] = state
             return
         self._size += 1
         last = len(self._chunks) - 1
-        if place < 0 and last >= 0:
-            place = 0
+        if index < 0 and last >= 0:
+            index = 0
             self._bounds[0] = number
-        if place < 0 or (place == last and len(self._chunks[last]) >= CHUNK_ENTRIES and number > self.ends[1]):
-            self._insert(place + 1, [number], [state])
+        if index < 0 or (index == last and len(self._chunks[last]) >= CHUNK_ENTRIES and number > self.ends[1]):
+            self._insert(index + 1, [number], [state])
             return
-        chunk = self._own(place)
+        chunk = self._own(index)
         position = bisect_left(chunk.ids, number)
         chunk.ids.insert(position, number)
         chunk.states.insert(position, state)
         if len(chunk) > CHUNK_ENTRIES:
             half = len(chunk) // 2
-            self._insert(place + 1, chunk.ids[half:], chunk.states[half:])
+            self._insert(index + 1, chunk.ids[half:], chunk.states[half:])
             del chunk.ids[half:], chunk.states[half:]
 
     def pop(self, number: int) -> Pending | None:
         """Remove an id. Returns its state, or None if it was not pending."""
-        place, position = self._find(number)
+        index, position = self._find(number)
         if position < 0:
             return None
         self._size -= 1
-        chunk = self._own(place)
+        chunk = self._own(index)
         del chunk.ids[position]
         if len(chunk.states) == 1:
-            del self._chunks[place], self._bounds[place]
+            del self._chunks[index], self._bounds[index]
         return chunk.states.pop(position)
 
     def remove_all_of(self, consumer: bytes) -> None:
@@ -177,36 +177,36 @@ class PendingEntries:
 
     def portion(self, start: int, end: int) -> Self:
         """An independent map of the chunks that begin at positions from `start` up to but not including `end`."""
-        twin = type(self)()
-        twin._chunks = within(self.share(), start, end)
-        twin._bounds = [chunk.ids[0] for chunk in twin._chunks]
-        twin._size = sum(map(len, twin._chunks))
-        return twin
+        clone = type(self)()
+        clone._chunks = within(self.share(), start, end)
+        clone._bounds = [chunk.ids[0] for chunk in clone._chunks]
+        clone._size = sum(map(len, clone._chunks))
+        return clone
 
     def copy(self) -> Self:
         """Return an independent copy. Chunks are shared copy-on-write."""
-        twin = type(self)()
-        twin._chunks, twin._bounds, twin._size = self.share(), self._bounds.copy(), self._size
-        return twin
+        clone = type(self)()
+        clone._chunks, clone._bounds, clone._size = self.share(), self._bounds.copy(), self._size
+        return clone
 
     def _find(self, number: int) -> tuple[int, int]:
         """Return an id's chunk index (-1 if it precedes all chunks) and its offset there (-1 if it is absent)."""
-        place = bisect_right(self._bounds, number) - 1
-        if place < 0:
+        index = bisect_right(self._bounds, number) - 1
+        if index < 0:
             return -1, -1
-        ids = self._chunks[place].ids
+        ids = self._chunks[index].ids
         position = bisect_left(ids, number)
-        return place, position if position < len(ids) and ids[position] == number else -1
+        return index, position if position < len(ids) and ids[position] == number else -1
 
-    def _own(self, place: int) -> Chunk:
-        chunk = self._chunks[place]
+    def _own(self, index: int) -> Chunk:
+        chunk = self._chunks[index]
         if chunk.epoch is not self._epoch:
-            chunk = self._chunks[place] = Chunk(self._epoch, chunk.ids.copy(), chunk.states.copy())
+            chunk = self._chunks[index] = Chunk(self._epoch, chunk.ids.copy(), chunk.states.copy())
         return chunk
 
-    def _insert(self, place: int, ids: list[int], states: list[Pending]) -> None:
-        self._chunks.insert(place, Chunk(self._epoch, ids, states))
-        self._bounds.insert(place, ids[0])
+    def _insert(self, index: int, ids: list[int], states: list[Pending]) -> None:
+        self._chunks.insert(index, Chunk(self._epoch, ids, states))
+        self._bounds.insert(index, ids[0])
 
     def check(self) -> None:
         """Assert the invariants."""

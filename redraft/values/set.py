@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import ClassVar, Self
 
 from redraft.common.integers import parse_int64
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.values import codec, slices
 from redraft.values.members import Members
 from redraft.values.thresholds import DEFAULT, Thresholds
@@ -63,10 +63,10 @@ class Set(Members):
 
     def copy(self) -> Self:
         """Return an independent copy."""
-        twin = type(self)()
-        self._copy_into(twin)
-        twin.compact = self.compact
-        return twin
+        clone = type(self)()
+        self._copy_into(clone)
+        clone.compact = self.compact
+        return clone
 
     def portion(self, start: int, end: int) -> Self:
         """A set of the members from position `start` up to but not including `end`, with its encoding."""
@@ -85,7 +85,7 @@ class Set(Members):
         (members,) = slices.decode(payload, 1)
         read = cls(members)
         if not read.are_distinct():
-            raise DamagedDataError("a set has a duplicate member")
+            raise CorruptDataError("a set has a duplicate member")
         return read
 
     def encoding(self) -> bytes:

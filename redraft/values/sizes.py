@@ -57,18 +57,18 @@ def strings_bytes(strings: Sequence[bytes], more: int = 0) -> int:
     return all_bytes(sizes, len(sample), len(strings))
 
 
-def all_bytes(sizes: Sequence[int], looked_at: int, count: int) -> int:
-    """Extrapolate the size of `count` members from the nonzero `sizes` in a sample of `looked_at` members. The largest
+def all_bytes(sizes: Sequence[int], examined: int, count: int) -> int:
+    """Extrapolate the size of `count` members from the nonzero `sizes` in a sample of `examined` members. The largest
     counts only once, since it may be an outlier.
 
     >>> all_bytes([1000, 10, 10], 3, 100)
     1990
     """
     largest = max(sizes, default=0)
-    return largest + (sum(sizes) - largest) * (count - 1) // max(1, looked_at - 1)
+    return largest + (sum(sizes) - largest) * (count - 1) // max(1, examined - 1)
 
 
-def spread(parts: Sequence[Sequence[Member]]) -> list[Member]:
+def sample_parts(parts: Sequence[Sequence[Member]]) -> list[Member]:
     """An evenly spaced sample from a collection stored in parts.
 
     >>> sample_parts([range(100), range(100, 200)])

@@ -20,7 +20,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.values.parts import part, parts
 
 VERSION = 1
@@ -80,16 +80,16 @@ def decode(payload: bytes, rows: int) -> list[list[bytes]]:
 def decode_items(payload: bytes, decode_slice: Callable[[memoryview], list[Item]], rows: int = 1) -> list[Item]:
     """The items of all slices, `rows` of them for each member. Raises DamagedDataError."""
     if len(payload) < _HEADER.size:
-        raise DamagedDataError("a collection has a truncated header")
+        raise CorruptDataError("a collection has a truncated header")
     version, count = _HEADER.unpack_from(payload)
     if version != VERSION:
-        raise DamagedDataError(f"a collection has unknown format version {version}")
+        raise CorruptDataError(f"a collection has unknown format version {version}")
     items: list[Item] = []
     for each in parts(payload, _HEADER.size):
         try:
             items += decode_slice(each)
         except msgspec.DecodeError as error:
-            raise DamagedDataError(f"a collection has a corrupt slice: {error}") from error
+            raise CorruptDataError(f"a collection has a corrupt slice: {error}") from error
     if len(items) != rows * count:
-        raise DamagedDataError(f"a collection has {len(items)} items, expected {rows} x {count}")
+        raise CorruptDataError(f"a collection has {len(items)} items, expected {rows} x {count}")
     return items

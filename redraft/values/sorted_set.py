@@ -32,7 +32,7 @@ from typing import ClassVar, Self
 import msgspec
 from sortedcontainers import SortedList
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.values import codec
 from redraft.values.members import Members, longest
 from redraft.values.sizes import NUMBER_BYTES, SLOT_BYTES, list_bytes, strings_bytes
@@ -51,27 +51,27 @@ NOTHING = range(0)
 
 SCORE_BYTES = 9
 """The length of the score prefix of a sort key."""
-_place_of_positive = struct.Struct(">Bd").pack
-_place_of_negative = struct.Struct(">BQ").pack
+_pack_positive = struct.Struct(">Bd").pack
+_pack_negative = struct.Struct(">BQ").pack
 _score_at = struct.Struct(">d").unpack_from
 _bits_at = struct.Struct(">Q").unpack_from
 _ALL_BITS = (1 << 64) - 1
 
 
-def place_of(score: float, member: bytes = b"") -> bytes:
+def sort_key_of(score: float, member: bytes = b"") -> bytes:
     """Encode an order-preserving sort key. Without a member, it is the lowest key for that score."""
     if score >= 0:
-        return _place_of_positive(1, score) + member
-    (bits,) = _bits_at(_place_of_positive(0, score), 1)
-    return _place_of_negative(0, _ALL_BITS ^ bits) + member
+        return _pack_positive(1, score) + member
+    (bits,) = _bits_at(_pack_positive(0, score), 1)
+    return _pack_negative(0, _ALL_BITS ^ bits) + member
 
 
-def pair_at(place: bytes) -> Pair:
+def pair_at(sort_key: bytes) -> Pair:
     """Decode a sort key into (score, member)."""
-    if place[0]:
-        return _score_at(place, 1)[0], place[SCORE_BYTES:]
-    (bits,) = _bits_at(place, 1)
-    return _score_at(_place_of_negative(0, _ALL_BITS ^ bits), 1)[0], place[SCORE_BYTES:]
+    if sort_key[0]:
+        return _score_at(sort_key, 1)[0], sort_key[SCORE_BYTES:]
+    (bits,) = _bits_at(sort_key, 1)
+    return _score_at(_pack_negative(0, _ALL_BITS ^ bits), 1)[0], sort_key[SCORE_BYTES:]
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,22 +84,22 @@ class ScoreBound:
 
 @dataclass(frozen=True, slots=True)
 class LexBound:
-    """One end of a lexicographic range: `member`, or minus or plus infinity if `side` is -1 or 1."""
+    """One end of a lexicographic range: `member`, or minus or plus infinity if `infinity` is -1 or 1."""
 
-    side: int
+    infinity: int
     member: bytes = b""
     exclusive: bool = False
 
     def is_below(self, member: bytes) -> bool:
         """Whether `member` satisfies this as a lower bound."""
-        if self.side:
-            return self.side < 0
+        if self.infinity:
+            return self.infinity < 0
         return self.member < member or (self.member == member and not self.exclusive)
 
     def is_above(self, member: bytes) -> bool:
         """Whether `member` satisfies this as an upper bound."""
-        if self.side:
-            return self.side > 0
+        if self.infinity:
+            return self.infinity > 0
         return member < self.member or (self.member == member and not self.exclusive)
 
 
@@ -107,19 +107,19 @@ class FrozenPairs:
     """A snapshot of a sorted set. It owns the list and drops each sort key once encoded: the value may have been
     deleted in the meantime, and freeing a million keys at once would stall the node."""
 
-    __slots__ = ("_places",)
+    __slots__ = ("_sort_keys",)
 
-    def __init__(self, places: list[bytes]) -> None:
-        self._places = places
+    def __init__(self, sort_keys: list[bytes]) -> None:
+        self._sort_keys = sort_keys
 
     def pieces(self) -> Iterator[bytes]:
         """Encode the payload incrementally. Call only once."""
-        places = self._places
-        yield header(len(places))
+        sort_keys = self._sort_keys
+        yield header(len(sort_keys))
         freed = [b""] * SLICE_MEMBERS
-        for start in range(0, len(places), SLICE_MEMBERS):
-            part = places[start : start + SLICE_MEMBERS]
-            places[start : start + SLICE_MEMBERS] = freed[: len(part)]
+        for start in range(0, len(sort_keys), SLICE_MEMBERS):
+            part = sort_keys[start : start + SLICE_MEMBERS]
+            sort_keys[start : start + SLICE_MEMBERS] = freed[: len(part)]
             yield from slices(list(map(pair_at, part)), sum(map(len, part)))
 
 
@@ -145,7 +145,7 @@ class SortedSet(Members):
         super().__init__([member for _, member in pairs])
         self.scores: list[float] = [score for score, _ in pairs]
         """The scores, parallel to `members`. Read-only."""
-        self._order: SortedList[bytes] = SortedList([place_of(score, member) for score, member in pairs])
+        self._order: SortedList[bytes] = SortedList([sort_key_of(score, member) for score, member in pairs])
         self.compact = fits_listpack(self.members, limits)
 
     @classmethod
@@ -163,7 +163,7 @@ class SortedSet(Members):
     def maybe_rank(self, member: bytes) -> int | None:
         """The member's rank, or None if it is absent. O(log n)."""
         position = self.position(member)
-        return self._order.index(place_of(self.scores[position], member)) if position >= 0 else None
+        return self._order.index(sort_key_of(self.scores[position], member)) if position >= 0 else None
 
     def put(self, member: bytes, score: float, limits: Thresholds) -> bool:
         """Set a member's score, which must not be NaN. Returns whether the member is new. O(log n)."""
@@ -172,7 +172,7 @@ class SortedSet(Members):
         if position < 0:
             self.append(member)
             self.scores.append(score)
-            self._order.add(place_of(score, member))
+            self._order.add(sort_key_of(score, member))
             if self.compact and (
                 len(self.members) > limits.zset_max_listpack_entries or len(member) > limits.zset_max_listpack_value
             ):
@@ -180,8 +180,8 @@ class SortedSet(Members):
             return True
         old = self.scores[position]
         if old != score:
-            self._order.remove(place_of(old, member))
-            self._order.add(place_of(score, member))
+            self._order.remove(sort_key_of(old, member))
+            self._order.add(sort_key_of(score, member))
             self.scores[position] = score
         return False
 
@@ -190,7 +190,7 @@ class SortedSet(Members):
         position = self.position(member)
         if position < 0:
             return False
-        self._order.remove(place_of(self.scores[position], member))
+        self._order.remove(sort_key_of(self.scores[position], member))
         self._forget(member)
         return True
 
@@ -219,15 +219,15 @@ class SortedSet(Members):
 
     def score_span(self, low: ScoreBound, high: ScoreBound) -> range:
         """The span of the scores between two bounds. O(log n)."""
-        start = self._after(low.score) if low.exclusive else self._order.bisect_left(place_of(low.score + 0.0))
-        stop = self._order.bisect_left(place_of(high.score + 0.0)) if high.exclusive else self._after(high.score)
+        start = self._after(low.score) if low.exclusive else self._order.bisect_left(sort_key_of(low.score + 0.0))
+        stop = self._order.bisect_left(sort_key_of(high.score + 0.0)) if high.exclusive else self._after(high.score)
         return range(start, stop) if start < stop else NOTHING
 
     def _after(self, score: float) -> int:
         """The position of the first score that is greater."""
         if score == math.inf:
             return len(self._order)
-        return self._order.bisect_left(place_of(math.nextafter(score, math.inf) + 0.0))
+        return self._order.bisect_left(sort_key_of(math.nextafter(score, math.inf) + 0.0))
 
     def lex_span(self, low: LexBound, high: LexBound, backwards: bool = False) -> range:
         """The span between two lexicographic bounds.
@@ -242,11 +242,11 @@ class SortedSet(Members):
         if score != order[-1][:SCORE_BYTES]:
             return self._walked_span(low, high, backwards)
         start, stop = 0, len(order)
-        if low.side == 0:
+        if low.infinity == 0:
             start = (order.bisect_right if low.exclusive else order.bisect_left)(score + low.member)
-        if high.side == 0:
+        if high.infinity == 0:
             stop = (order.bisect_left if high.exclusive else order.bisect_right)(score + high.member)
-        return range(start, stop) if start < stop and low.side <= 0 <= high.side else NOTHING
+        return range(start, stop) if start < stop and low.infinity <= 0 <= high.infinity else NOTHING
 
     def _walked_span(self, low: LexBound, high: LexBound, backwards: bool) -> range:
         members = self.members_in(range(len(self)), backwards)
@@ -256,7 +256,7 @@ class SortedSet(Members):
         enters, stays = low.is_below, high.is_above
         if backwards:
             enters, stays = stays, enters
-        start = next((place for place, member in enumerate(members) if enters(member)), len(members))
+        start = next((sort_key for sort_key, member in enumerate(members) if enters(member)), len(members))
         stop = start
         while stop < len(members) and stays(members[stop]):
             stop += 1
@@ -268,12 +268,12 @@ class SortedSet(Members):
 
     def members_in(self, span: range, backwards: bool = False) -> list[bytes]:
         """The members of a span, optionally in reverse."""
-        return [place[SCORE_BYTES:] for place in self._order.islice(span.start, span.stop, reverse=backwards)]
+        return [sort_key[SCORE_BYTES:] for sort_key in self._order.islice(span.start, span.stop, reverse=backwards)]
 
     def between(self, low: float, high: float) -> Iterator[Pair]:
         """Iterate over the pairs with scores in [`low`, `high`). This never has to rebuild the rank index. Any change
         invalidates the iterator."""
-        return map(pair_at, self._order.irange(place_of(low + 0.0), place_of(high + 0.0), (True, False)))
+        return map(pair_at, self._order.irange(sort_key_of(low + 0.0), sort_key_of(high + 0.0), (True, False)))
 
     def remove_span(self, span: range) -> list[Pair]:
         """Remove and return the pairs of a span, in order. O(m log n) for m pairs, or O(n) for a large span."""
@@ -300,12 +300,12 @@ class SortedSet(Members):
 
     def copy(self) -> Self:
         """Return an independent copy."""
-        twin = type(self)()
-        self._copy_into(twin)
-        twin.scores = self.scores.copy()
-        twin._order = self._order.copy()
-        twin.compact = self.compact
-        return twin
+        clone = type(self)()
+        self._copy_into(clone)
+        clone.scores = self.scores.copy()
+        clone._order = self._order.copy()
+        clone.compact = self.compact
+        return clone
 
     def portion(self, start: int, end: int) -> Self:
         """A sorted set of the members from position `start` up to but not including `end`, with its encoding."""
@@ -325,10 +325,10 @@ class SortedSet(Members):
         """Decode a sorted set from its payload. Raises DamagedDataError."""
         pairs = decode_items(payload, _pairs)
         if not all(map(lt, pairs, islice(pairs, 1, None))) or (pairs and pairs[0][0] != pairs[0][0]):
-            raise DamagedDataError("a sorted set is out of order")
+            raise CorruptDataError("a sorted set is out of order")
         value = cls(pairs)
         if not value.are_distinct():
-            raise DamagedDataError("a sorted set has a duplicate member")
+            raise CorruptDataError("a sorted set has a duplicate member")
         return value
 
     def encoding(self) -> bytes:
@@ -337,15 +337,15 @@ class SortedSet(Members):
 
     def memory_bytes(self) -> int:
         """Memory usage, estimated by sampling."""
-        of_scores = list_bytes(self.scores) + NUMBER_BYTES * len(self.scores)
-        of_order = ORDER_BYTES + strings_bytes(self.members, SCORE_BYTES) + int(SLOT_BYTES * len(self.members))
-        return self.memory_of_members() + of_scores + of_order
+        scores_bytes = list_bytes(self.scores) + NUMBER_BYTES * len(self.scores)
+        order_bytes = ORDER_BYTES + strings_bytes(self.members, SCORE_BYTES) + int(SLOT_BYTES * len(self.members))
+        return self.memory_of_members() + scores_bytes + order_bytes
 
     def check(self) -> None:
         """Assert the invariants."""
         super().check()
         assert len(self.scores) == len(self.members)
-        assert list(self._order) == sorted(map(place_of, self.scores, self.members))
+        assert list(self._order) == sorted(map(sort_key_of, self.scores, self.members))
         assert list(self.walk(range(len(self)))) == sorted(zip(self.scores, self.members, strict=True))
         assert all(score == score and (score or math.copysign(1, score) > 0) for score in self.scores)
 

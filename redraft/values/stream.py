@@ -14,11 +14,11 @@ from typing import Any, ClassVar, Self
 
 import msgspec
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.values import codec
 from redraft.values.parts import part, parts
 from redraft.values.pending import Pending, within
-from redraft.values.sizes import SAMPLE, SLOT_BYTES, all_bytes, allocated, object_bytes, spread, string_bytes
+from redraft.values.sizes import SAMPLE, SLOT_BYTES, all_bytes, allocated, object_bytes, sample_parts, string_bytes
 from redraft.values.stream_groups import FrozenGroup, Group
 from redraft.values.stream_node import ID_BYTES, MAX_ID, Fields, Node
 from redraft.values.thresholds import Thresholds
@@ -79,34 +79,34 @@ class Stream:
         self.entries_added += 1
         self.size += 1
 
-    def _own(self, place: int) -> Node:
-        node = self.nodes[place]
+    def _own(self, index: int) -> Node:
+        node = self.nodes[index]
         if node.epoch is not self.epoch:
-            node = self.nodes[place] = node.copy(self.epoch)
+            node = self.nodes[index] = node.copy(self.epoch)
         return node
 
-    def _place(self, number: int) -> int:
+    def _node_index(self, number: int) -> int:
         """The index of the node that may hold an id, or -1 if the id precedes all nodes."""
         return bisect_right(self.nodes, number, key=_first) - 1
 
     def maybe_entry(self, number: int) -> Fields | None:
         """An entry's fields and values, or None if it does not exist."""
-        place = self._place(number)
-        if place < 0:
+        index = self._node_index(number)
+        if index < 0:
             return None
-        node = self.nodes[place]
+        node = self.nodes[index]
         position = node.position(number)
         return node.entries[position] if position >= 0 else None
 
     def delete(self, number: int) -> bool:
         """Delete an entry and return whether it existed."""
-        place = self._place(number)
-        if place < 0 or (position := self.nodes[place].position(number)) < 0:
+        index = self._node_index(number)
+        if index < 0 or (position := self.nodes[index].position(number)) < 0:
             return False
-        node = self._own(place)
+        node = self._own(index)
         node.remove(position, position + 1)
         if not node.ids:
-            del self.nodes[place]
+            del self.nodes[index]
         self.size -= 1
         self.max_deleted_id = max(self.max_deleted_id, number)
         return True
@@ -116,15 +116,15 @@ class Stream:
         if start > end or not self.nodes:
             return
         if backwards:
-            for place in range(self._place(end), -1, -1):
-                node = self.nodes[place]
+            for index in range(self._node_index(end), -1, -1):
+                node = self.nodes[index]
                 for position in range(bisect_right(node.ids, end) - 1, -1, -1):
                     if node.ids[position] < start:
                         return
                     yield node.ids[position], node.entries[position]
             return
-        for place in range(max(self._place(start), 0), len(self.nodes)):
-            node = self.nodes[place]
+        for index in range(max(self._node_index(start), 0), len(self.nodes)):
+            node = self.nodes[index]
             for position in range(bisect_left(node.ids, start), len(node.ids)):
                 if node.ids[position] > end:
                     return
@@ -142,7 +142,7 @@ class Stream:
             count = len(node.ids)
             if limit and deleted + count > limit:
                 break
-            if self._may_go(node, deleted + count, max_length, min_id):
+            if self._can_trim_node(node, deleted + count, max_length, min_id):
                 deleted += count
                 gone += 1
                 continue
@@ -160,7 +160,7 @@ class Stream:
         self.size -= deleted
         return deleted
 
-    def _may_go(self, node: Node, deleted: int, max_length: int | None, min_id: int | None) -> bool:
+    def _can_trim_node(self, node: Node, deleted: int, max_length: int | None, min_id: int | None) -> bool:
         if max_length is not None:
             return self.size - deleted >= max_length
         return node.last < (min_id or 0)
@@ -216,29 +216,29 @@ class Stream:
 
     def copy(self) -> Self:
         """Return an independent copy. Nodes are shared copy-on-write."""
-        twin = type(self)()
+        clone = type(self)()
         self.epoch = object()
-        twin.nodes = self.nodes.copy()
-        twin.size = self.size
-        twin.last_id, twin.max_deleted_id = self.last_id, self.max_deleted_id
-        twin.entries_added = self.entries_added
-        twin.groups = {name: group.copy() for name, group in self.groups.items()}
-        return twin
+        clone.nodes = self.nodes.copy()
+        clone.size = self.size
+        clone.last_id, clone.max_deleted_id = self.last_id, self.max_deleted_id
+        clone.entries_added = self.entries_added
+        clone.groups = {name: group.copy() for name, group in self.groups.items()}
+        return clone
 
     def portion(self, start: int, end: int) -> Self:
         """The portion at positions [`start`, `end`), counting the entries first and then each group's pending entries.
         Nodes and pending chunks are not split: each belongs to the portion in which it starts."""
-        twin = type(self)()
+        clone = type(self)()
         self.epoch = object()
-        twin.last_id, twin.max_deleted_id, twin.entries_added = self.last_id, self.max_deleted_id, self.entries_added
-        twin.nodes = within(self.nodes, start, end)
-        twin.size = sum(map(len, twin.nodes))
-        place = self.size
+        clone.last_id, clone.max_deleted_id, clone.entries_added = self.last_id, self.max_deleted_id, self.entries_added
+        clone.nodes = within(self.nodes, start, end)
+        clone.size = sum(map(len, clone.nodes))
+        index = self.size
         for name, group in sorted(self.groups.items()):
-            if not start or start - len(group) < place < end:
-                twin.groups[name] = group.portion(start - place, end - place, is_first=not start)
-            place += len(group)
-        return twin
+            if not start or start - len(group) < index < end:
+                clone.groups[name] = group.portion(start - index, end - index, is_first=not start)
+            index += len(group)
+        return clone
 
     def join(self, other: Self) -> None:
         """Add the next portion."""
@@ -254,7 +254,7 @@ class Stream:
     def decode(cls, payload: bytes) -> Self:
         """Decode a stream from its payload. Raises DamagedDataError."""
         if payload[:1] != bytes((VERSION,)):
-            raise DamagedDataError("a stream has an unknown format version")
+            raise CorruptDataError("a stream has an unknown format version")
         stream = cls()
         try:
             objects = map(msgspec.msgpack.decode, parts(payload, 1))
@@ -271,7 +271,7 @@ class Stream:
             stream.size = sum(len(node.ids) for node in stream.nodes)
             stream.check()
         except (msgspec.MsgspecError, ValueError, TypeError, StopIteration, KeyError, AssertionError) as error:
-            raise DamagedDataError(f"a stream is corrupt: {error}") from error
+            raise CorruptDataError(f"a stream is corrupt: {error}") from error
         return stream
 
     def encoding(self) -> bytes:
@@ -280,7 +280,7 @@ class Stream:
 
     def memory_bytes(self) -> int:
         """Memory usage, estimated by sampling."""
-        rows = spread([node.entries for node in self.nodes[:: max(1, len(self.nodes) // SAMPLE)]])
+        rows = sample_parts([node.entries for node in self.nodes[:: max(1, len(self.nodes) // SAMPLE)]])
         sample = [ENTRY_BYTES + object_bytes(fields) + sum(map(string_bytes, fields[1::2])) for fields in rows]
         entries = all_bytes(sample, len(sample), self.size)
         return 640 + entries + sum(205 * len(group) + 200 * len(group.seen_ms) for group in self.groups.values())

@@ -15,7 +15,7 @@ from sortedcontainers import SortedList
 
 from redraft.values.pending import Chunk, Pending, PendingEntries
 
-FEW_OF = 16
+BULK_REMOVAL_RATIO = 16
 """A consumer's pending entries are removed one by one if they are at most one in this many of the group's."""
 
 
@@ -40,7 +40,7 @@ class Group:
 
     # Consumers.
 
-    def see(self, consumer: bytes, now_ms: int) -> bool:
+    def touch_consumer(self, consumer: bytes, now_ms: int) -> bool:
         """Update a consumer's last-seen time and return whether the consumer is new."""
         new = consumer not in self.seen_ms
         self.seen_ms[consumer] = now_ms
@@ -61,7 +61,7 @@ class Group:
         owned = self.owned.pop(consumer, None)
         if not owned:
             return 0
-        if len(owned) * FEW_OF > len(self.pending):
+        if len(owned) * BULK_REMOVAL_RATIO > len(self.pending):
             self.pending.remove_all_of(consumer)
         else:
             for number in owned:
@@ -95,22 +95,22 @@ class Group:
 
     def copy(self) -> Group:
         """Return an independent copy."""
-        twin = Group(self.last_id, self.entries_read)
-        twin.pending = self.pending.copy()
-        twin.seen_ms = self.seen_ms.copy()
-        twin.owned = {consumer: ids.copy() for consumer, ids in self.owned.items()}
-        return twin
+        clone = Group(self.last_id, self.entries_read)
+        clone.pending = self.pending.copy()
+        clone.seen_ms = self.seen_ms.copy()
+        clone.owned = {consumer: ids.copy() for consumer, ids in self.owned.items()}
+        return clone
 
     def portion(self, start: int, end: int, *, is_first: bool) -> Group:
         """A group with some of the pending entries (see `PendingEntries.portion`) and their consumers, or, in the first
         portion, all consumers."""
-        twin = Group(self.last_id, self.entries_read)
+        clone = Group(self.last_id, self.entries_read)
         pending = self.pending.portion(start, end)
         named = dict.fromkeys(pending[number].consumer for number in pending)
-        twin.seen_ms = self.seen_ms.copy() if is_first else {each: self.seen_ms[each] for each in named}
+        clone.seen_ms = self.seen_ms.copy() if is_first else {each: self.seen_ms[each] for each in named}
         for number in pending:
-            twin.assign(number, pending[number])
-        return twin
+            clone.assign(number, pending[number])
+        return clone
 
     def freeze(self) -> FrozenGroup:
         """Snapshot the group for later encoding. Pending entries are shared copy-on-write."""

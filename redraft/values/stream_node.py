@@ -27,7 +27,7 @@ Fields = tuple[bytes, ...]
 MASK64 = (1 << 64) - 1
 MAX_ID = (1 << 128) - 1
 ID_BYTES = 16
-MOST_NODE_BYTES = 1 << 30
+MAX_NODE_BYTES = 1 << 30
 """The size limit of a node when `stream-node-max-bytes` is 0."""
 
 _EMPTY_LISTPACK_BYTES = 7
@@ -35,7 +35,7 @@ _SMALL_INTEGER_BYTES = 2
 _INTEGER_TEXT_MAX = 20
 
 
-def show_id(number: int) -> bytes:
+def format_id(number: int) -> bytes:
     """Format an id as `milliseconds-sequence`.
 
     >>> format_id(1526919030474 << 64 | 55)
@@ -75,10 +75,10 @@ class Node:
 
     def has_room(self, content_bytes: int, limits: Thresholds) -> bool:
         """Whether an entry with `content_bytes` of fields and values fits in this node."""
-        if self.size_bytes + content_bytes >= (limits.stream_node_max_bytes or MOST_NODE_BYTES):
+        if self.size_bytes + content_bytes >= (limits.stream_node_max_bytes or MAX_NODE_BYTES):
             return False
-        most = limits.stream_node_max_entries
-        return not most or len(self.ids) + self.deleted < most
+        max_count = limits.stream_node_max_entries
+        return not max_count or len(self.ids) + self.deleted < max_count
 
     def add(self, number: int, fields: Fields) -> None:
         """Append an entry whose id is above all others."""
@@ -106,12 +106,12 @@ class Node:
 
     def copy(self, epoch: object) -> Node:
         """Return a copy owned by the stream with this `epoch`."""
-        twin = Node.__new__(Node)
-        twin.epoch = epoch
-        twin.first, twin.last, twin.names = self.first, self.last, self.names
-        twin.ids, twin.entries = self.ids.copy(), self.entries.copy()
-        twin.deleted, twin.size_bytes = self.deleted, self.size_bytes
-        return twin
+        clone = Node.__new__(Node)
+        clone.epoch = epoch
+        clone.first, clone.last, clone.names = self.first, self.last, self.names
+        clone.ids, clone.entries = self.ids.copy(), self.entries.copy()
+        clone.deleted, clone.size_bytes = self.deleted, self.size_bytes
+        return clone
 
     def _entry_bytes(self, number: int, fields: Fields, same_names: bool) -> int:
         """An entry's size in a listpack: flags, two id deltas, fields, and the element count."""

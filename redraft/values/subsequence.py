@@ -24,12 +24,12 @@ class Match(NamedTuple):
         return self.first[1] - self.first[0] + 1
 
 
-def _places(backwards: bytes, byte: int) -> int:
+def _match_mask(backwards: bytes, byte: int) -> int:
     """A bit mask of the positions of `byte` in a string, which is passed reversed."""
     return int(backwards.translate(b"0" * byte + b"1" + b"0" * (255 - byte)), 2)
 
 
-class Table:
+class LcsTable:
     """The LCS dynamic programming table of two strings."""
 
     def __init__(self, first: bytes, second: bytes) -> None:
@@ -37,12 +37,12 @@ class Table:
         self._second = second
         columns = (1 << len(second)) - 1
         backwards = second[::-1]
-        places = {byte: _places(backwards, byte) for byte in set(first) if byte in second}
+        masks = {byte: _match_mask(backwards, byte) for byte in set(first) if byte in second}
         row = columns
         self._rows = [row]
         for byte in first:
-            place = places.get(byte, 0)
-            row = (row + (row & place) | row & ~place) & columns
+            mask = masks.get(byte, 0)
+            row = (row + (row & mask) | row & ~mask) & columns
             self._rows.append(row)
 
     def length(self) -> int:

@@ -21,7 +21,7 @@ from chaos.heavy import Heavy
 from chaos.members import Members
 from chaos.nodes import Nodes
 from chaos.replicas import shuffle
-from redraft.cluster.descriptions import slots_in_words
+from redraft.cluster.descriptions import format_slots
 from redraft.cluster.even_slots import plan
 from redraft.ids import SLOT_COUNT
 from support.processes import ReplyError
@@ -29,7 +29,7 @@ from support.processes import ReplyError
 SLOW_FSYNC_US = 50_000
 STOP_SECONDS = 10.0
 """How long a node may take to find that its disk is full, or its files damaged."""
-MOST_SHARDS = 12
+MAX_SHARDS = 12
 """No shard is divided any more when there are so many."""
 FEWEST_SHARDS = 2
 """No shards are merged any more when only so many have slots."""
@@ -284,7 +284,7 @@ class Faults:
         """Ask for the moves that `redraft rebalance` would, and wait for none."""
         node = self._random.choice(self._nodes.ids)
         steps = plan(self._nodes.shards.owned(node), {})
-        said = [self._nodes.ask(node, "REDRAFT", "MOVE", slots_in_words(each.slots), str(each.to)) for each in steps]
+        said = [self._nodes.ask(node, "REDRAFT", "MOVE", format_slots(each.slots), str(each.to)) for each in steps]
         self._wait(self._random.choice([0.0, 0.02, 0.1]))
         return f"{said}; {self._kill([self._random.choice(self._nodes.ids)])}"
 
@@ -295,7 +295,7 @@ class Faults:
 
     def _split(self) -> str:
         there = self._nodes.shards.there()
-        if there >= MOST_SHARDS:
+        if there >= MAX_SHARDS:
             return self._move()
         shard = str(self._random.randint(1, there))
         reply = self._nodes.ask(self._random.choice(self._nodes.ids), "REDRAFT", "SPLIT", shard, "AGAIN")
@@ -338,9 +338,9 @@ class Faults:
         return f"node {node} {'hears' if deaf else 'reaches'} nobody"
 
     def _flaky(self) -> str:
-        loss, most_ms = self._random.choice([0.01, 0.05, 0.2]), self._random.choice([2, 20, 50])
-        self._nodes.network.trouble(self._nodes.ids, loss, 0.0, most_ms)
-        return f"{loss:.0%} lost, up to {most_ms} ms late"
+        loss, max_ms = self._random.choice([0.01, 0.05, 0.2]), self._random.choice([2, 20, 50])
+        self._nodes.network.trouble(self._nodes.ids, loss, 0.0, max_ms)
+        return f"{loss:.0%} lost, up to {max_ms} ms late"
 
     # Disks and clocks.
 

@@ -36,7 +36,7 @@ KEY_SECONDS = 4
 TIMEOUT_SECONDS = 3.0
 NOT_EXECUTED = ("CLUSTERDOWN", "LOADING", "MOVED", "EXECABORT", "TRYAGAIN")
 ACCOUNTS = ("a", "b", "c")
-MOST_STEPS = 4
+MAX_STEPS = 4
 """Of a transaction that appends and reads."""
 LONG_SECONDS = 100_000
 """The time to live of keys that never come to their end here, whatever a clock does."""
@@ -224,7 +224,7 @@ class Client:
         """A transaction over several lists."""
         steps: list[Append | Read] = []
         place = self._together(self._key("append"))
-        for _ in range(self._random.randint(1, MOST_STEPS)):
+        for _ in range(self._random.randint(1, MAX_STEPS)):
             key = f"{place}:{self._random.randrange(KEYS_OF_A_KIND)}"
             if self._random.random() < 0.5:
                 self._next_element += self._load.clients

@@ -48,7 +48,7 @@ class Network:
         """What a node sends another is lost from now on. Raises NoCutsError."""
         raise NoCutsError
 
-    def trouble(self, nodes: list[int], loss: float, least_ms: float, most_ms: float) -> None:
+    def trouble(self, nodes: list[int], loss: float, min_ms: float, max_ms: float) -> None:
         """Of what some nodes send each other a share is lost from now on, and the rest is late. Raises NoCutsError."""
         raise NoCutsError
 
@@ -126,10 +126,10 @@ class NamespaceNetwork(Network):
     def can_trouble(self) -> bool:  # type: ignore[override]
         return self._relay is not None
 
-    def trouble(self, nodes: list[int], loss: float, least_ms: float, most_ms: float) -> None:
+    def trouble(self, nodes: list[int], loss: float, min_ms: float, max_ms: float) -> None:
         if self._relay is None:
             raise NoCutsError
-        self._relay.set_trouble(loss, least_ms, most_ms)
+        self._relay.set_trouble(loss, min_ms, max_ms)
         for sender, receiver in permutations(nodes, 2):
             self._roads.add((sender, receiver))
             _ip("-n", self._namespace(sender), "route", "add", *self._road(sender, receiver))

@@ -23,7 +23,7 @@ TUN = Path("/dev/net/tun")
 TUNSETIFF = 0x400454CA
 IFF_TUN_NO_PI = 0x0001 | 0x1000
 CLONE_NEWNET = 0x40000000
-MOST_PACKET_BYTES = 1 << 16
+MAX_PACKET_BYTES = 1 << 16
 DEVICE = "trouble"
 
 
@@ -49,11 +49,11 @@ class Relay:
             self._files[bytes(map(int, address.split(".")))] = descriptor
         self._wake()
 
-    def set_trouble(self, loss: float, least_ms: float, most_ms: float) -> None:
+    def set_trouble(self, loss: float, min_ms: float, max_ms: float) -> None:
         """From now on such a share of all packets is lost, and the others are late."""
         with self._lock:
             self._loss = loss
-            self._delay_seconds = (least_ms / 1000, most_ms / 1000)
+            self._delay_seconds = (min_ms / 1000, max_ms / 1000)
 
     def close(self) -> None:
         """Take the devices away."""
@@ -76,7 +76,7 @@ class Relay:
                 return
             for descriptor in ready:
                 if descriptor != self._wake_reader:
-                    self._take(os.read(descriptor, MOST_PACKET_BYTES))
+                    self._take(os.read(descriptor, MAX_PACKET_BYTES))
             while self._on_their_way and self._on_their_way[0][0] <= time.monotonic():
                 _, _, descriptor, packet = heapq.heappop(self._on_their_way)
                 # A device that is full or down loses packets, as networks do.

@@ -41,10 +41,10 @@ def run(
     kinds: list[str] | None = None,
     arguments: Sequence[str] = (),
     shards: int = 1,
-    least_faults: int = 0,
+    min_faults: int = 0,
     tell: Callable[[str], None] = lambda line: None,
 ) -> Outcome:
-    """Run for so long, and until there were `least_faults`; faults of some kinds only, if they are given, which last as
+    """Run for so long, and until there were `min_faults`; faults of some kinds only, if they are given, which last as
     long as usual times `pace`, and so do the rests between them. The nodes get the arguments besides their own."""
     random_ = random.Random(seed)
     nodes = Nodes(size, directory, network, *arguments, shards=shards)
@@ -61,7 +61,7 @@ def run(
         end = time.monotonic() + seconds
         names = _in_rounds(sorted(kinds or faults.kinds), random_)
         try:
-            while time.monotonic() < end or len(faults.events) < least_faults:
+            while time.monotonic() < end or len(faults.events) < min_faults:
                 load.wait(random_.uniform(0.2, REST_SECONDS) * pace)
                 event = faults.one(load.wait, next(names), pace=pace)
                 began, ended = event.began - load.began, event.ended - load.began

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from redraft.cluster.even_slots import NEAR, SlotPlan, plan
+from redraft.cluster.even_slots import TOLERANCE, SlotPlan, plan
 from redraft.cluster.records import ALL_SLOTS, slot_ranges
 from redraft.ids import SLOT_COUNT, GroupId
 from redraft.slots import SlotRanges, in_ranges, ranges_of
@@ -61,7 +61,7 @@ def test_key_counts_are_balanced_with_minimal_movement(seed: int) -> None:
     steps = plan(owned, keys)
     loads = [sum(keys[slot] for slot in slots) for slots in after(owned, steps).values()]
     share = sum(loads) / shards
-    assert all(abs(load - share) <= NEAR * share for load in loads)
+    assert all(abs(load - share) <= TOLERANCE * share for load in loads)
     too_much = sum(max(0, sum(keys[slot] for slot in in_ranges(ranges)) - share) for ranges in owned.values())
     assert sum(step.keys for step in steps) <= too_much + 40 * shards
     assert len(steps) < 2 * shards
@@ -72,5 +72,5 @@ def test_an_oversized_slot_stays_and_the_other_slots_move_away() -> None:
     keys = {**dict.fromkeys(range(SLOT_COUNT), 1), 5: 100_000}
     slots = after(owned, plan(owned, keys))
     assert 5 in slots[GroupId(1)]
-    assert abs(len(slots[GroupId(2)]) - len(slots[GroupId(3)])) <= 2 * NEAR * SLOT_COUNT
+    assert abs(len(slots[GroupId(2)]) - len(slots[GroupId(3)])) <= 2 * TOLERANCE * SLOT_COUNT
     assert ranges_of(slot for each in slots.values() for slot in each) == ALL_SLOTS

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.cluster.invitation import read_call, read_invitation
+from redraft.cluster.invitation import parse_join_invitation, read_invitation
 from redraft.errors import CommandError
 
 
@@ -26,5 +26,5 @@ def test_an_invalid_bootstrap_invitation_is_rejected(words: bytes, said: str) ->
 
 def test_an_invitation_with_an_invalid_address_is_rejected() -> None:
     with pytest.raises(CommandError, match="ERR 'nonsense' is not HOST:PORT"):
-        read_call([b"REDRAFT", b"INVITE", b"nonsense"])
-    assert read_call([b"REDRAFT", b"INVITE", b"a:1"]).address == "a:1"
+        parse_join_invitation([b"REDRAFT", b"INVITE", b"nonsense"])
+    assert parse_join_invitation([b"REDRAFT", b"INVITE", b"a:1"]).address == "a:1"

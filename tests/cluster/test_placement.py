@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.cluster.placement import HandOver, next_step, next_step_of_shard
+from redraft.cluster.placement import TransferLeadership, next_step, next_step_of_shard
 from redraft.ids import NO_NODE, NodeId
 from redraft.raft.membership import LEAVE_JOINT, ChangeKind, ConfChange, MemberChange, changed
 from redraft.raft.messages import ConfState
@@ -21,7 +21,7 @@ def change(*parts: tuple[str, int]) -> ConfChange:
 
 def step(
     conf: ConfState, wanted: set[int], leaving: dict[int, int] | None = None, caught_up: tuple[int, ...] = (2, 3, 4)
-) -> ConfChange | HandOver | None:
+) -> ConfChange | TransferLeadership | None:
     gone = {NodeId(node): NodeId(successor) for node, successor in (leaving or {}).items()}
     return next_step(conf, {NodeId(node) for node in wanted}, gone, [NodeId(n) for n in caught_up], NodeId(1))
 
@@ -62,14 +62,14 @@ def test_a_departing_member_does_not_wait_for_a_replacement_blocked_by_a_dead_vo
 
 
 def test_a_departing_leader_transfers_leadership() -> None:
-    assert step(conf(1, 2, 3), {1, 2, 3}, {1: NO_NODE}) == HandOver(NodeId(2))
-    assert step(conf(1, 2, 3), {1, 2, 3}, {1: NO_NODE}, caught_up=(3,)) == HandOver(NodeId(3))
+    assert step(conf(1, 2, 3), {1, 2, 3}, {1: NO_NODE}) == TransferLeadership(NodeId(2))
+    assert step(conf(1, 2, 3), {1, 2, 3}, {1: NO_NODE}, caught_up=(3,)) == TransferLeadership(NodeId(3))
     assert step(conf(1, 2, 3), {1, 2, 3}, {1: NO_NODE}, caught_up=()) is None
 
 
 def test_a_sole_voter_promotes_its_replacement_first() -> None:
     assert step(conf(1, learners=(4,)), {1, 4}, {1: 4}) == change(("voter", 4))
-    assert step(conf(1, 4), {1, 4}, {1: 4}) == HandOver(NodeId(4))
+    assert step(conf(1, 4), {1, 4}, {1: 4}) == TransferLeadership(NodeId(4))
 
 
 @pytest.mark.parametrize("leaving", [{}, {1: 0}, {1: 4}, {3: 4}, {3: 0}])
@@ -83,7 +83,7 @@ def test_the_steps_converge_on_the_desired_membership(start: tuple[int, ...], le
         taken = next_step(state, {NodeId(n) for n in wanted}, gone, [NodeId(n) for n in wanted - {own}], NodeId(own))
         if taken is None:
             break
-        if isinstance(taken, HandOver):
+        if isinstance(taken, TransferLeadership):
             assert taken.to in state.voters
             own = taken.to
             continue
@@ -107,7 +107,7 @@ def test_a_shard_moves_to_other_nodes_and_never_has_fewer_replicas_meanwhile(
         taken = next_step_of_shard(state, nodes, caught_up, NodeId(own))
         if taken is None:
             break
-        if isinstance(taken, HandOver):
+        if isinstance(taken, TransferLeadership):
             assert taken.to in nodes & {*state.voters}
             own = taken.to
             continue

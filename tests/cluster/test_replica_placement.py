@@ -7,54 +7,54 @@ from collections import Counter
 from hypothesis import given, note
 from hypothesis import strategies as st
 
-from redraft.cluster.changes import Admit, Cleared, Drop, Found, Left, Place, Retire
-from redraft.cluster.plan import next_place, plan
+from redraft.cluster.changes import Admit, BootstrapCluster, Drop, Left, Place, ReplicaDeleted, Retire
+from redraft.cluster.plan import next_placement, plan
 from redraft.cluster.records import NodeRecord
-from redraft.cluster.replica_placement import first_replicas, homes
-from redraft.cluster.table import Table
+from redraft.cluster.replica_placement import first_replicas, preferred_leaders
+from redraft.cluster.table import ClusterMetadata
 from redraft.ids import GroupId, NodeId
 from redraft.levels import REPLICAS
 
 
-def founded(nodes: int, shards: int, copies: int, zones: int = 0) -> Table:
+def founded(nodes: int, shards: int, copies: int, zones: int = 0) -> ClusterMetadata:
     """Build a cluster whose nodes are assigned to zones round-robin."""
     records = {
         NodeId(n): NodeRecord(f"n{n}:1", f"i{n}", zone=f"z{n % zones}" if zones else "") for n in range(1, nodes + 1)
     }
-    return Table().after(Found(records, shards, copies))
+    return ClusterMetadata().after(BootstrapCluster(records, shards, copies))
 
 
-def able(table: Table) -> dict[NodeId, str]:
+def able(table: ClusterMetadata) -> dict[NodeId, str]:
     return {node: record.zone for node, record in table.nodes.items() if not record.leaving}
 
 
-def settled(table: Table) -> Table:
+def settled(table: ClusterMetadata) -> ClusterMetadata:
     """Return the metadata after the leaders have completed the pending replica changes."""
     for group, shard in table.shards.items():
         for node in shard.leaving:
-            table = table.after(Left(group, node, shard.placed)).after(Cleared(group, node, shard.placed))
+            table = table.after(Left(group, node, shard.placed)).after(ReplicaDeleted(group, node, shard.placed))
     table.check()
     return table
 
 
-def rebalanced(table: Table) -> tuple[Table, int]:
+def rebalanced(table: ClusterMetadata) -> tuple[ClusterMetadata, int]:
     """Run the planner to completion; return the metadata and the number of steps."""
     steps = 0
-    while (place := next_place(table)) is not None:
+    while (place := next_placement(table)) is not None:
         table = settled(table.after(place))
         steps += 1
         assert steps < 1000
     return table, steps
 
 
-def loads(table: Table) -> Counter[NodeId]:
+def loads(table: ClusterMetadata) -> Counter[NodeId]:
     found = Counter(dict.fromkeys(able(table), 0))
     for shard in table.shards.values():
         found.update(shard.replicas)
     return found
 
 
-def check(table: Table, copies: int) -> None:
+def check(table: ClusterMetadata, copies: int) -> None:
     wanted = min(copies, len(able(table)))
     assert all(len({*shard.replicas}) == len(shard.replicas) == wanted for shard in table.shards.values())
     assert {node for shard in table.shards.values() for node in shard.replicas} <= able(table).keys()
@@ -69,7 +69,7 @@ def test_a_new_cluster_is_already_balanced(size: tuple[int, int, int]) -> None:
     table = founded(nodes, shards, copies)
     check(table, copies)
     assert max(loads(table).values()) - min(loads(table).values()) <= 1
-    assert next_place(table) is None
+    assert next_placement(table) is None
 
 
 @given(CLUSTERS)
@@ -116,7 +116,7 @@ def test_replicas_stay_balanced_across_joins_and_removals(
 def test_preferred_leaders_are_balanced_among_eligible_nodes(size: tuple[int, int, int]) -> None:
     nodes, shards, copies = size
     table = founded(nodes, shards, copies)
-    found = homes(table.shards, able(table))
+    found = preferred_leaders(table.shards, able(table))
     assert all(found[group] in shard.replicas for group, shard in table.shards.items())
     led = Counter(dict.fromkeys(able(table), 0)) + Counter(found.values())
     for group, home in found.items():
@@ -127,7 +127,7 @@ def test_leaders_are_balanced_even_when_the_greedy_choice_is_wrong() -> None:
     """Shards 1 and 2 could be led by either node, and shard 3 by the first alone."""
     one, two = NodeId(1), NodeId(2)
     table = founded(2, 4, 2).after(Place(GroupId(3), (one,))).after(Place(GroupId(4), (one,)))
-    assert Counter(homes(table.shards, [one, two]).values()) == {one: 2, two: 2}
+    assert Counter(preferred_leaders(table.shards, [one, two]).values()) == {one: 2, two: 2}
 
 
 def test_replicas_are_assigned_round_robin() -> None:
@@ -140,10 +140,10 @@ def test_a_dead_node_keeps_its_replicas_until_another_node_can_take_them() -> No
     """It may return with its data. Dropping its replica would add no fault tolerance and force a full resync."""
     three = founded(3, 2, 3)
     gone = NodeId(3)
-    assert next_place(three, {gone}) is None
+    assert next_placement(three, {gone}) is None
     four = three.after(Admit("new:1", "new", REPLICAS))
-    assert next_place(four, {gone}, {NodeId(4)}) is None
-    assert next_place(four, {gone}) == Place(GroupId(1), (NodeId(1), NodeId(2), NodeId(4)))
+    assert next_placement(four, {gone}, {NodeId(4)}) is None
+    assert next_placement(four, {gone}) == Place(GroupId(1), (NodeId(1), NodeId(2), NodeId(4)))
 
 
 def test_a_node_that_still_has_the_data_is_preferred_as_a_replica() -> None:
@@ -151,7 +151,7 @@ def test_a_node_that_still_has_the_data_is_preferred_as_a_replica() -> None:
     shard, numbers = GroupId(1), [NodeId(n) for n in range(1, 6)]
     table = founded(5, 1, 3).after(Place(shard, (numbers[0], numbers[1], numbers[3])))
     assert table.shards[shard].leaving == (3,)
-    place = next_place(table, {numbers[3]})
+    place = next_placement(table, {numbers[3]})
     assert place == Place(shard, (numbers[0], numbers[1], numbers[2]))
     back = table.after(place)
     back.check()
@@ -163,11 +163,11 @@ def test_a_second_replacement_inherits_the_replicas_of_an_unresponsive_first_one
     shard, (one, two, three, four, five) = GroupId(1), [NodeId(n) for n in range(1, 6)]
     table = founded(5, 1, 2).after(Retire(two, four))
     assert (table.shards[shard].replicas, table.shards[shard].leaving) == ((one, four), (two,))
-    assert next_place(table, silent={four}) is None
+    assert next_placement(table, silent={four}) is None
     table = table.after(Retire(two, five))
-    assert next_place(table) is None
-    assert next_place(table, silent={four, five}) is None
-    assert next_place(table, silent={four}) == Place(shard, (one, five))
+    assert next_placement(table) is None
+    assert next_placement(table, silent={four, five}) is None
+    assert next_placement(table, silent={four}) == Place(shard, (one, five))
     assert three not in table.shards[shard].replicas
 
 
@@ -177,7 +177,7 @@ def test_a_stale_proposal_from_before_a_replica_was_reassigned_is_ignored() -> N
     shard, (one, two, three) = GroupId(1), map(NodeId, (1, 2, 3))
     away, back = Place(shard, (one, three)), Place(shard, (one, two))
     first = founded(3, 1, 2).after(away)
-    left, cleared = (kind(shard, two, first.shards[shard].placed) for kind in (Left, Cleared))
+    left, cleared = (kind(shard, two, first.shards[shard].placed) for kind in (Left, ReplicaDeleted))
     again = first.after(left).after(cleared).after(back).after(away)
     assert (again.shards[shard].leaving, again.shards[shard].left) == ((two,), ())
     assert again.after(left) is again

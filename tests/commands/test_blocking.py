@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.commands.blocking_pops import asked_again
+from redraft.commands.blocking_pops import with_remaining_timeout
 
 
 @pytest.mark.parametrize(
@@ -22,4 +22,4 @@ from redraft.commands.blocking_pops import asked_again
     ],
 )
 def test_a_command_that_is_asked_again_has_what_is_left_of_its_time(line: str, passed_ms: int, again: str) -> None:
-    assert asked_again(line.encode().split(), passed_ms) == again.encode().split()
+    assert with_remaining_timeout(line.encode().split(), passed_ms) == again.encode().split()

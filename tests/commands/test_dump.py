@@ -210,8 +210,8 @@ def test_a_stream_comes_back_with_its_groups(shell: Shell) -> None:
     for number in (1, 100, 101, 249):
         stream.delete(number << 64)
     group = stream.groups[b"g"] = Group(7 << 64, 7)
-    group.see(b"consumer", NOW_MS)
-    group.see(b"another", NOW_MS + 1)
+    group.touch_consumer(b"consumer", NOW_MS)
+    group.touch_consumer(b"another", NOW_MS + 1)
     group.assign(9 << 64, Pending(b"consumer", NOW_MS, 3))
     shell.context.db.put(b"k", stream, keeps_deadline=False)
     assert shell("RESTORE", "twin", 0, shell("DUMP", "k")) == OK

@@ -10,7 +10,7 @@ import pytest
 from redraft.resp.reply import NIL_ARRAY, DoubleText
 from support.shell import AnyShell, Shell
 
-PLACES = {
+POSITIONS = {
     "Palermo": ("13.361389", "38.115556"),
     "Catania": ("15.087269", "37.502669"),
     "Agrigento": ("13.583333", "37.316667"),
@@ -28,7 +28,7 @@ def plain(reply: Any) -> Any:
 
 @pytest.fixture
 def sicily(either: AnyShell) -> AnyShell:
-    for name, position in PLACES.items():
+    for name, position in POSITIONS.items():
         assert either("GEOADD", "sicily", *position, name) == 1
     return either
 
@@ -202,7 +202,7 @@ def test_members_are_added_by_the_rules_of_zadd(sicily: AnyShell) -> None:
     ],
 )  # fmt: skip
 def test_what_is_refused(either: AnyShell, line: str, text: str) -> None:
-    either("GEOADD", "k", *PLACES["Palermo"], "Palermo")
+    either("GEOADD", "k", *POSITIONS["Palermo"], "Palermo")
     assert either.error(*line.split()) == text
     assert either.run("ZCARD k") == 1
     assert either.run("EXISTS to") == 0

@@ -163,7 +163,7 @@ def test_a_large_collection_that_its_key_loses_is_freed_in_slices(shell: Shell, 
     shell("SADD", "small", "1")
     assert not isinstance(shell.run(line), CommandError)
     assert len(large) == LARGE_MEMBERS + 1
-    assert bury(shell) >= 10
+    assert free_some(shell) >= 10
     assert len(large) == 0
 
 
@@ -172,7 +172,7 @@ def test_a_large_collection_that_is_due_is_freed_in_slices(shell: Shell) -> None
     shell("PEXPIRE", "large", 100)
     shell.now_ms += 100
     assert shell("INCR", "large") == 1
-    assert bury(shell) >= 10
+    assert free_some(shell) >= 10
     assert len(large) == 0
 
 
@@ -180,7 +180,7 @@ def test_a_large_collection_that_is_due_is_freed_in_slices(shell: Shell) -> None
 def test_a_large_collection_that_a_key_keeps_is_whole(shell: Shell, line: str) -> None:
     large = crowded(shell)
     shell.run(line)
-    bury(shell)
+    free_some(shell)
     assert len(large) == LARGE_MEMBERS + 1
 
 
@@ -192,11 +192,11 @@ def crowded(shell: Shell) -> Set:
     return large
 
 
-def bury(shell: Shell) -> int:
+def free_some(shell: Shell) -> int:
     """Free all that nobody needs, a thousand members at a time; how many times."""
     rounds = 0
-    while shell.keyspace.graveyard:
-        shell.keyspace.bury(1000)
+    while shell.keyspace.lazy_free:
+        shell.keyspace.free_some(1000)
         rounds += 1
     return rounds
 

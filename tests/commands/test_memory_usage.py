@@ -76,7 +76,7 @@ def figures(name: str, keys: int, number: int, size: int, key_bytes: int) -> tup
     database.dirty, database.dirty_strings = set(), {}
     database.footprint.count(keys, database.peek)
     database.shrink()
-    member.shard.keyspace.settle(1 << 20)
+    member.shard.keyspace.maintain_indexes(1 << 20)
     gc.collect()
     taken = sum(allocated(trace.size) for trace in tracemalloc.take_snapshot().traces)
     tracemalloc.stop()

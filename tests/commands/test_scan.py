@@ -9,7 +9,7 @@ import pytest
 
 from redraft.commands import keys
 from redraft.keyspace import key_order, scan_index
-from redraft.keyspace.scan_index import place_of
+from redraft.keyspace.scan_index import scan_position
 from redraft.values import scan_order
 from support.shell import AnyShell, Shell
 from support.tries import tries
@@ -29,7 +29,7 @@ def fill(shell: AnyShell, count: int) -> list[bytes]:
     """Set so many keys; they are answered in the order of a scan."""
     names = [b"%03d" % number for number in range(count)]
     shell("MSET", *(word for key in names for word in (key, "v")))
-    return sorted(names, key=place_of)
+    return sorted(names, key=scan_position)
 
 
 @pytest.mark.parametrize("count", [1, 3, 10, 99, 100, 101, 10_000])
@@ -72,7 +72,7 @@ def test_a_walk_may_be_of_one_type(either: AnyShell) -> None:
     assert [key for keys in scan(either, "TYPE", "nothing") for key in keys] == []
 
 
-@pytest.mark.parametrize("cursor", ["18446744073709551615", "-1", "", str(scan_index.PLACES)])
+@pytest.mark.parametrize("cursor", ["18446744073709551615", "-1", "", str(scan_index.POSITIONS)])
 def test_a_cursor_that_no_scan_answers_starts_over(shell: Shell, cursor: str) -> None:
     shell("MSET", "a", 1, "b", 2)
     assert shell("SCAN", cursor)[1] == [b"a", b"b"]
@@ -153,11 +153,11 @@ def test_a_walk_answers_every_key_that_is_there_throughout(
     """Whatever happens meanwhile, and with another COUNT at each call; and it answers no key that is not there."""
     rng = random.Random(seed)
     monkeypatch.setattr(key_order, "RUN_KEYS", rng.choice([8, 1024]))
-    monkeypatch.setattr(scan_index, "ONE_LIST_KEYS", rng.choice([30, 1024]))
-    monkeypatch.setattr(scan_index, "CROWDED_KEYS", rng.choice([10, 100]))
-    monkeypatch.setattr(scan_index, "DELETIONS_A_SWEEP", 5)
+    monkeypatch.setattr(scan_index, "SINGLE_BUCKET_KEYS", rng.choice([30, 1024]))
+    monkeypatch.setattr(scan_index, "MAX_BUCKET_KEYS", rng.choice([10, 100]))
+    monkeypatch.setattr(scan_index, "DELETIONS_PER_SWEEP", 5)
     monkeypatch.setattr(scan_index, "SWEPT_KEYS", 20)
-    monkeypatch.setattr(keys, "SCAN_AT_ONCE", rng.choice([1, 60]))
+    monkeypatch.setattr(keys, "SCAN_BUDGET_KEYS", rng.choice([1, 60]))
     crowd = Crowd(shell, rng)
     for _ in range(60):
         crowd.change()
@@ -174,7 +174,7 @@ def test_a_walk_answers_every_key_that_is_there_throughout(
                 break
             for _ in range(rng.randrange(6)):
                 crowd.change()
-            shell.keyspace.settle(rng.randrange(20))
+            shell.keyspace.maintain_indexes(rng.randrange(20))
         assert cursor == b"0", "it ends"
         assert {key for key in crowd.throughout if key.startswith(first)} <= answered
 
@@ -191,8 +191,8 @@ def test_a_scan_of_a_collection_answers_every_member_that_is_there_throughout(
     """Also if the collection is replaced as a whole, in another order."""
     add, remove, width = SCANNED[name]
     rng = random.Random(seed)
-    monkeypatch.setattr(scan_order, "PLACED_MEMBERS", rng.choice([9, 8192]))
-    monkeypatch.setattr(scan_order, "PART_MEMBERS", rng.choice([4, 128]))
+    monkeypatch.setattr(scan_order, "INDEXED_MEMBERS", rng.choice([9, 8192]))
+    monkeypatch.setattr(scan_order, "BUCKET_MEMBERS", rng.choice([4, 128]))
     universe = [b"%065d" % number for number in range(100)]  # longer than what a listpack holds
 
     def put(member: bytes) -> None:

@@ -155,7 +155,7 @@ def test_a_write_of_a_due_key_leaves_nothing_of_it_in_memory(
         assert shell.in_memory() == [b"k"], "a read changes nothing"
     elif value is not None:
         assert shell.context.db.deadline(b"k") is None
-        assert not shell.context.db.due
+        assert not shell.context.db.expiry_index
 
 
 def test_a_key_is_there_until_its_deadline_and_not_at_it(shell: Shell) -> None:

@@ -17,7 +17,7 @@ from redraft.commands.command import FLAGS, REDIS_CATEGORIES, Command, Kind
 from redraft.commands.described import entry
 from redraft.commands.key_finders import StreamsFinder, numkeys_at
 from redraft.commands.table import CommandTable, command, container
-from redraft.commands.traits import BY_NODE, TRIED
+from redraft.commands.traits import BY_NODE, SPECULATIVE
 from redraft.errors import CommandError
 from redraft.levels import NEWEST
 from redraft.node.commands.all import TABLE
@@ -89,7 +89,7 @@ def test_a_kind_follows_from_the_flags(declared: Command) -> None:
         expected["readonly"] = Kind.DATA_WRITE
     if BY_NODE in declared.traits:
         expected = {}
-    if TRIED in declared.traits:  # what a script does is known when it has been executed
+    if SPECULATIVE in declared.traits:  # what a script does is known when it has been executed
         assert declared.kind is Kind.DATA_WRITE
         return
     assert declared.kind == next((kind for flag, kind in expected.items() if flag in declared.flags), Kind.SESSION)
@@ -126,7 +126,7 @@ INTERNAL = (
 
 def test_a_write_to_keys_is_known_by_them_and_others_are_listed_here() -> None:
     """Routing and WATCH look at key positions; a write without any concerns whole databases, or is a script."""
-    writes = [each for each in EVERY if each.kind is Kind.DATA_WRITE and TRIED not in each.traits]
+    writes = [each for each in EVERY if each.kind is Kind.DATA_WRITE and SPECULATIVE not in each.traits]
     internal = {f"redraft|{name}" for name in INTERNAL if name != "evict"}
     assert {each.name for each in writes if each not in WITH_KEYS} == {"flushall", "flushdb", "swapdb", *internal}
 

@@ -48,7 +48,7 @@ def test_many_stars_take_no_more_time_than_their_number_times_the_text() -> None
     assert matches(b"a" * 400 + b"b")
 
 
-LONG = glob.KEPT_BYTES + 1
+LONG = glob.MAX_CACHED_BYTES + 1
 
 
 @pytest.mark.parametrize("seed", range(8))
@@ -57,7 +57,7 @@ def test_a_long_pattern_matches_as_a_short_one(seed: int) -> None:
     matched = 0
     for _ in range(300):
         pattern = bytes(rng.choices(b"aab**?[]^-\\", k=rng.randint(0, 8)))
-        short, long = glob.matcher(pattern), glob._Pieces(pattern)
+        short, long = glob.matcher(pattern), glob._LongPattern(pattern)
         for _ in range(30):
             text = bytes(rng.choices(b"aab-]*\\", k=rng.randint(0, 6)))
             assert bool(short(text)) == bool(long(text)), (pattern, text)
@@ -85,10 +85,10 @@ def test_long_patterns_match_what_they_say(pattern: bytes, matching: bytes, othe
 
 
 def test_a_long_pattern_is_not_kept() -> None:
-    before = glob._kept_matcher.cache_info().currsize
+    before = glob._cached_matcher.cache_info().currsize
     glob.matcher(b"y*" * LONG)
     assert glob.prefix(b"y" * LONG + b"*") == b"y" * LONG
-    assert glob._kept_matcher.cache_info().currsize == before
+    assert glob._cached_matcher.cache_info().currsize == before
 
 
 @pytest.mark.parametrize(

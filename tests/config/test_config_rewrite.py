@@ -11,9 +11,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from redraft.config.file import quote, split_line
-from redraft.config.list_types import EventClasses, Ints, OutputLimitsKind, Percentiles, Save, Words
+from redraft.config.list_types import EventClasses, Ints, OutputLimitsType, Percentiles, Save, Words
 from redraft.config.options import OPTIONS
-from redraft.config.scalar_types import Bool, Enum, Int, Memory, MemoryOrPercent, Octal, Secret, Switch, Text
+from redraft.config.scalar_types import Bool, BoolFlag, Enum, Int, Memory, MemoryOrPercent, Octal, Secret, Text
 from redraft.config.settings import SIGNATURE, Settings
 from redraft.errors import CommandError
 
@@ -131,7 +131,7 @@ def test_rewrite_of_a_file_that_can_no_longer_be_read_changes_nothing(tmp_path: 
 
 SAMPLES: dict[type, list[str]] = {
     Bool: ["yes", "no"],
-    Switch: ["yes", "no"],
+    BoolFlag: ["yes", "no"],
     Memory: ["1mb", "5000000"],
     MemoryOrPercent: ["5%", "3kb"],
     Octal: ["700"],
@@ -141,7 +141,7 @@ SAMPLES: dict[type, list[str]] = {
     Ints: ["1 2 3"],
     Percentiles: ["", "1 2.5"],
     Save: ["", "1 2 3 4"],
-    OutputLimitsKind: ["normal 1 2 3 pubsub 4kb 5 6"],
+    OutputLimitsType: ["normal 1 2 3 pubsub 4kb 5 6"],
     EventClasses: ["", "KEA", "gx"],
 }
 
@@ -154,7 +154,7 @@ def samples(kind: Any) -> list[str]:
 
 
 @pytest.mark.parametrize(
-    "option", [option for option in OPTIONS if option.mutable and not option.settled], ids=lambda option: option.name
+    "option", [option for option in OPTIONS if option.mutable and not option.is_fixed], ids=lambda option: option.name
 )
 def test_every_option_can_be_set_told_and_written_back(option: Any) -> None:
     for sample in samples(option.kind):

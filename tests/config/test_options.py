@@ -8,10 +8,11 @@ from typing import Any
 
 import pytest
 
-from redraft.config.list_types import EventClasses, Ints, OutputLimitsKind, Percentiles, Renames, Save, Words
+from redraft.config.list_types import EventClasses, Ints, OutputLimitsType, Percentiles, Renames, Save, Words
 from redraft.config.options import BY_NAME, OPTIONS, SECTIONS
 from redraft.config.scalar_types import (
     Bool,
+    BoolFlag,
     Directory,
     Enum,
     Flags,
@@ -23,7 +24,6 @@ from redraft.config.scalar_types import (
     OptionalEnum,
     OptionError,
     Secret,
-    Switch,
     Text,
 )
 from redraft.config.settings import Settings, help_text
@@ -34,7 +34,7 @@ from redraft.config.settings import Settings, help_text
 def test_settings_annotates_what_the_options_declare() -> None:
     types = {
         Bool: "bool",
-        Switch: "bool",
+        BoolFlag: "bool",
         Int: "int",
         IntOrAuto: "int",
         Memory: "int",
@@ -47,11 +47,11 @@ def test_settings_annotates_what_the_options_declare() -> None:
         EventClasses: "str",
         Secret: "bytes",
         Words: "tuple[str, ...]",
-        OutputLimitsKind: "OutputLimits",
+        OutputLimitsType: "OutputLimits",
         Percentiles: "tuple[float, ...]",
         Renames: "tuple[tuple[str, str], ...]",
     }
-    declared = {option.attribute: types[type(option.kind)] for option in OPTIONS if not option.inert}
+    declared = {option.attribute: types[type(option.kind)] for option in OPTIONS if not option.ignored_reason}
     assert Settings.__annotations__ == declared
 
 
@@ -69,8 +69,8 @@ def test_the_defaults_satisfy_the_invariants() -> None:
 def test_every_live_option_is_explained_and_every_section_known() -> None:
     for option in OPTIONS:
         assert option.section in SECTIONS
-        assert option.help or option.inert
-        assert not (option.help and option.inert)
+        assert option.help or option.ignored_reason
+        assert not (option.help and option.ignored_reason)
 
 
 def test_names_are_lower_case_words() -> None:
@@ -148,10 +148,10 @@ WRONG = [
     (Save(), ["60"], "Invalid save parameters"),
     (Save(), ["0", "1"], "Invalid save parameters"),
     (Save(), ["60", "-1"], "Invalid save parameters"),
-    (OutputLimitsKind(), ["normal", "0", "0"], "Wrong number of arguments in buffer limit configuration."),
-    (OutputLimitsKind(), ["x", "0", "0", "0"], "Invalid client class specified in buffer limit configuration."),
+    (OutputLimitsType(), ["normal", "0", "0"], "Wrong number of arguments in buffer limit configuration."),
+    (OutputLimitsType(), ["x", "0", "0", "0"], "Invalid client class specified in buffer limit configuration."),
     (
-        OutputLimitsKind(),
+        OutputLimitsType(),
         ["normal", "1x", "0", "0"],
         "Error in hard, soft or soft_seconds setting in buffer limit configuration.",
     ),
@@ -212,4 +212,4 @@ def test_a_value_is_read_shown_and_written(
 def test_help_lists_every_option_that_has_an_effect() -> None:
     text = help_text()
     for option in OPTIONS:
-        assert (f"  --{option.name} " in text) is not (bool(option.inert) or option.hidden), option.name
+        assert (f"  --{option.name} " in text) is not (bool(option.ignored_reason) or option.hidden), option.name

@@ -13,7 +13,7 @@ import pytest
 import redis
 import trio
 
-from redraft.cli.common.offline import moment
+from redraft.cli.common.offline import format_time
 from redraft.server.sidecars.archiver import Archive
 from support.certificates import Authority
 from support.command_line import redraft
@@ -50,7 +50,7 @@ def wait_archived(client: redis.Redis) -> None:
 
 def restored(place: Path, path: Path, at_ms: int, *keys: str) -> list[bytes | None]:
     """Return the keys' values at a point in time."""
-    status, text = redraft("restore", "--from", place, "--dir", path, "--at", moment(at_ms))
+    status, text = redraft("restore", "--from", place, "--dir", path, "--at", format_time(at_ms))
     assert status == 0, text
     server = Server(path).wait_ready()
     found = server.client().mget(keys)
@@ -82,7 +82,7 @@ def test_any_point_in_time_can_be_restored_including_before_a_crash(tmp_path: Pa
     server.stop()
     assert len(list(place.glob("*.json"))) == 1
     status, text = redraft(
-        "restore", "--from", place, "--dir", tmp_path / "empty", "--at", moment(empty_ms), "--dry-run"
+        "restore", "--from", place, "--dir", tmp_path / "empty", "--at", format_time(empty_ms), "--dry-run"
     )
     assert (status, "shard 1 had no writes yet\n" in text) == (0, True), text
     assert restored(place, tmp_path / "first", first_ms, "a", "b") == [b"2", b"1"]
@@ -125,7 +125,7 @@ def test_entries_compacted_before_archiving_are_reported_as_a_gap(tmp_path: Path
     server.wait_printed("restore is unavailable from then until the next backup")
     last_ms = storage(client)["archive_log_until_ms"]
     server.stop()
-    status, text = redraft("restore", "--from", place, "--dir", tmp_path / "lost", "--at", moment(lost_ms))
+    status, text = redraft("restore", "--from", place, "--dir", tmp_path / "lost", "--at", format_time(lost_ms))
     assert (status, "nearest earlier" in text, "nearest later" in text) == (1, True, True)
     assert restored(place, tmp_path / "last", last_ms, "a") == [b"3"]
 
@@ -171,7 +171,7 @@ def test_entries_lost_in_a_power_failure_are_not_chained_to_later_ones(tmp_path:
     assert restored(place, tmp_path / "lost", lost_ms, "a", "lost", "b") == [b"4", b"5", None]
     assert restored(place, tmp_path / "last", last_ms, "a", "lost", "b") == [b"0", None, b"21"]
     first, _ = redraft("backup", "list", place)[1].splitlines()
-    assert first.split("until ")[1] <= moment(killed_ms), "its log ends where the power failed"
+    assert first.split("until ")[1] <= format_time(killed_ms), "its log ends where the power failed"
 
 
 def test_a_failing_archive_store_is_reported_and_retried(tmp_path: Path) -> None:

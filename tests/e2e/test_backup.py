@@ -17,12 +17,12 @@ from typing import Any
 import pytest
 from storage.test_checkpoints import flip
 
-from redraft.cli.backup.capture import Taker
+from redraft.cli.backup.capture import BackupWriter
 from redraft.cli.backup.follower import Follower
 from redraft.cli.backup.objects import Directory
 from redraft.cli.backup.source import Source
 from redraft.cli.backup.store import Store
-from redraft.cli.common.client import Reacher
+from redraft.cli.common.client import Connector
 from support.command_line import redraft, told
 from support.processes import Server
 from support.real_cluster import eventually, now_ms
@@ -186,12 +186,12 @@ def _steps(server: Server, shard: int) -> dict[str, list[int]]:
     return times
 
 
-def _taker(server: Server, store: Store) -> Taker:
-    return Taker(_source(server), store)
+def _taker(server: Server, store: Store) -> BackupWriter:
+    return BackupWriter(_source(server), store)
 
 
 def _source(server: Server) -> Source:
-    return Source(Reacher(f"127.0.0.1:{server.port}", "", None))
+    return Source(Connector(f"127.0.0.1:{server.port}", "", None))
 
 
 def _follower(server: Server, store: Store) -> Follower:

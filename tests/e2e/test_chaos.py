@@ -29,7 +29,7 @@ def test_histories_are_linearizable_under_process_and_disk_faults(tmp_path: Path
     """Excludes partitions, which need root, and membership changes, which are slow."""
     kinds = ["kill-leader", "pause-leader", "transfer", "restart", "slow-disk", "broken-disk", "clock"]
     outcome = run(
-        tmp_path, Network(), size=3, seconds=3, seed=SEED, clients=4, pause_seconds=0.04, kinds=kinds, least_faults=2
+        tmp_path, Network(), size=3, seconds=3, seed=SEED, clients=4, pause_seconds=0.04, kinds=kinds, min_faults=2
     )
     assert outcome.violations == [], f"seed {SEED}\n{outcome.page}"
     assert len(outcome.load.acknowledged) > 50, outcome.page
@@ -50,7 +50,7 @@ def test_histories_are_linearizable_with_five_partially_replicated_shards(tmp_pa
         pause_seconds=0.05,
         kinds=kinds,
         shards=5,
-        least_faults=2,
+        min_faults=2,
     )
     assert outcome.violations == [], f"seed {seed}\n{outcome.page}"
     assert len(outcome.load.acknowledged) > 50, outcome.page

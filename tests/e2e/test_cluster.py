@@ -13,7 +13,7 @@ import redis
 from redraft.node.transport.handshake import VERSION
 from redraft.shard.entry import pack
 from support.processes import Connection, ReplyError, Server, free_port
-from support.real_cluster import PATIENCE_SECONDS, RealCluster, digest, eventually, insist, tells_of_lost_leader
+from support.real_cluster import PATIENCE_SECONDS, RealCluster, digest, eventually, insist, is_lost_leader_error
 
 
 @pytest.fixture(scope="module")
@@ -54,7 +54,7 @@ def test_a_killed_leader_loses_nothing_that_was_acknowledged(cluster: RealCluste
                 acknowledged += bool(client.incr("n"))
                 break
             except redis.ResponseError as error:
-                if not tells_of_lost_leader(error) or time.monotonic() > deadline:
+                if not is_lost_leader_error(error) or time.monotonic() > deadline:
                     raise
                 unknown += str(error).startswith("UNKNOWN ")
         cluster.start(leader)

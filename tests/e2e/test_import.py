@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from redraft.cli.transfer.loader import Loading
+from redraft.cli.transfer.loader import Loader
 from redraft.cli.transfer.pipeline import Batch
-from redraft.cli.transfer.replay_pipeline import ChangeLane
+from redraft.cli.transfer.replay_pipeline import ReplayPipeline
 from redraft.rdb import file_writer
 from redraft.rdb.contents import ListContent, SetContent, StringContent
 from redraft.rdb.encode import encode
@@ -44,14 +44,14 @@ def test_a_file_import_survives_a_node_failure(tmp_path: Path, monkeypatch: pyte
     monkeypatch.setattr("redraft.rdb.file.LARGE_BYTES", 1000)
     write_file(tmp_path / "dump.rdb")
     cluster = RealCluster(tmp_path)
-    on_done = Loading.on_done
+    on_done = Loader.on_done
 
-    def kill_on_the_way(loading: Loading, batch: Batch) -> None:
+    def kill_on_the_way(loading: Loader, batch: Batch) -> None:
         on_done(loading, batch)
         if loading.keys > STRINGS // 3 and cluster.servers[2].process.poll() is None:
             cluster.servers[2].kill()
 
-    monkeypatch.setattr(Loading, "on_done", kill_on_the_way)
+    monkeypatch.setattr(Loader, "on_done", kill_on_the_way)
     try:
         for node in cluster.ports:
             cluster.start(node, "--initial-shards", "4", "--redirect", "moved")
@@ -89,16 +89,16 @@ def test_command_replay_survives_a_node_failure(tmp_path: Path, monkeypatch: pyt
     rounds += [pack((b"RENAME", b"y", b"x")), pack((b"JSON.SET", b"j", b"$", b"1"))]
     (tmp_path / "appendonly.aof").write_bytes(b"".join(rounds))
     cluster = RealCluster(tmp_path)
-    send = ChangeLane.send
+    send = ReplayPipeline.send
 
-    def kill_on_the_way(lane: ChangeLane) -> None:
+    def kill_on_the_way(lane: ReplayPipeline) -> None:
         send(lane)
         sent.append(lane)
         if len(sent) > 12 and cluster.servers[2].process.poll() is None:
             cluster.servers[2].kill()
 
-    sent: list[ChangeLane] = []
-    monkeypatch.setattr(ChangeLane, "send", kill_on_the_way)
+    sent: list[ReplayPipeline] = []
+    monkeypatch.setattr(ReplayPipeline, "send", kill_on_the_way)
     monkeypatch.setattr("redraft.cli.transfer.replay_pipeline.BATCH_COMMANDS", 50)
     try:
         for node in cluster.ports:

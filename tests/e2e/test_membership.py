@@ -260,7 +260,9 @@ def test_a_cloned_node_is_stopped_and_a_node_of_another_cluster_is_ignored(nodes
     shutil.copytree(servers[1].directory, copied)
     copy = Server(copied, "--cluster-secret", "s", "--loglevel", "verbose")
     assert copy.wait() == 1
-    assert f"is already running at 127.0.0.1:{servers[1].port}; only one copy of a data directory may run" in copy.output
+    assert (
+        f"is already running at 127.0.0.1:{servers[1].port}; only one copy of a data directory may run" in copy.output
+    )
     assert copy.output.count("only one copy") == 1
     assert servers[1].process.poll() is None
     assert "the link to node 2 is lost" not in servers[0].output + servers[2].output

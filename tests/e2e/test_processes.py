@@ -20,11 +20,11 @@ COUNT = 3
 KEYS = [f"key:{number}" for number in range(50)]
 
 
-Start = Callable[..., Server]
+Boot = Callable[..., Server]
 
 
 @pytest.fixture
-def start(tmp_path: Path) -> Iterator[Start]:
+def start(tmp_path: Path) -> Iterator[Boot]:
     """Starts `redraft server` with options, in a directory of the test."""
     with ExitStack() as stack:
 
@@ -40,7 +40,7 @@ def client(port: int, **options: object) -> redis.Redis:
     return redis.Redis(port=port, socket_timeout=PATIENCE_SECONDS, **options)  # type: ignore[arg-type]
 
 
-def test_processes_share_a_keyspace_and_a_port_and_are_restarted_on_failure(start: Start) -> None:
+def test_processes_share_a_keyspace_and_a_port_and_are_restarted_on_failure(start: Boot) -> None:
     port = free_port(COUNT + 1)
     server = start("data", "--port", port, "--processes", COUNT, "--replicas", 1)
     server.wait_printed("ready; try")
@@ -72,13 +72,13 @@ def test_processes_share_a_keyspace_and_a_port_and_are_restarted_on_failure(star
     )
 
 
-def test_processes_with_a_password_become_ready_once_they_know_the_leaders(start: Start) -> None:
+def test_processes_with_a_password_become_ready_once_they_know_the_leaders(start: Boot) -> None:
     server = start("data", "--port", free_port(3), "--processes", 2, "--requirepass", "p")
     server.wait_printed("ready; try")
     assert "shard 1: node" in server.output.partition("ready; try")[0]
 
 
-def test_a_port_shared_by_another_server_is_rejected(start: Start) -> None:
+def test_a_port_shared_by_another_server_is_rejected(start: Boot) -> None:
     """Otherwise clients would reach either of two data sets at random."""
     port = free_port(4)
     start("data", "--port", port, "--processes", 1, "--shared-port", port + 1).wait_ready()
@@ -87,7 +87,7 @@ def test_a_port_shared_by_another_server_is_rejected(start: Start) -> None:
     assert other.output == f"redraft: cannot listen on 127.0.0.1 port {port + 1}: Address already in use"
 
 
-def test_processes_work_with_tls(start: Start, tmp_path: Path) -> None:
+def test_processes_work_with_tls(start: Boot, tmp_path: Path) -> None:
     port, authority = free_port(3), Authority(tmp_path / "ca")
     tls = authority.options("node", "--tls-cluster", "yes")
     server = start("data", "--tls-port", port, *tls, "--processes", 2, "--replicas", 1)
@@ -97,7 +97,7 @@ def test_processes_work_with_tls(start: Start, tmp_path: Path) -> None:
     assert server.stop() == 0
 
 
-def test_the_processes_of_two_machines_are_one_cluster(start: Start) -> None:
+def test_the_processes_of_two_machines_are_one_cluster(start: Boot) -> None:
     """Each shard has a replica on both machines."""
     ports = free_port(3), free_port(3)
     machines = ",".join(f"{number}=127.0.0.1:{port}" for number, port in enumerate(ports, 1))
@@ -113,7 +113,7 @@ def test_the_processes_of_two_machines_are_one_cluster(start: Start) -> None:
     assert [shard["replicas"] for shard in shards] == [[1, 2], [3, 4]] * 2
 
 
-def test_existing_single_node_data_is_not_ignored(start: Start) -> None:
+def test_existing_single_node_data_is_not_ignored(start: Boot) -> None:
     server = start("data").wait_ready()
     assert server.stop() == 0
     status, text = redraft("server", "--dir", server.directory, "--processes", 2)

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.keyspace.flush import RecordWriter
 from redraft.keyspace.keyspace import Keyspace
 from redraft.values import codec
@@ -46,7 +46,7 @@ class Bag:
     @classmethod
     def decode(cls, payload: bytes) -> Bag:
         if payload and not payload.endswith(b"\n"):
-            raise DamagedDataError("a bag ends inside a member")
+            raise CorruptDataError("a bag ends inside a member")
         return cls(payload.splitlines())
 
     def memory_bytes(self) -> int:

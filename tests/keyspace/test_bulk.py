@@ -8,10 +8,10 @@ from unittest import mock
 import pytest
 
 from redraft.keyspace import bulk, scan_index
-from redraft.keyspace.bulk import Gathered, Span
+from redraft.keyspace.bulk import Span, SpanResult
 from redraft.keyspace.database import Database
 from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.scan_index import CRC_BITS, PLACES, place_of
+from redraft.keyspace.scan_index import CRC_BITS, POSITIONS, scan_position
 from redraft.slots import key_slot
 from redraft.values import codec
 from support.tries import tries
@@ -22,8 +22,8 @@ TWINS = [b"{t}plumless", b"{t}buckeroo"]
 
 @pytest.fixture(autouse=True)
 def _short_lists(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(scan_index, "ONE_LIST_KEYS", 300)
-    monkeypatch.setattr(scan_index, "CROWDED_KEYS", 100)
+    monkeypatch.setattr(scan_index, "SINGLE_BUCKET_KEYS", 300)
+    monkeypatch.setattr(scan_index, "MAX_BUCKET_KEYS", 100)
 
 
 def contents(random: Random) -> dict[bytes, tuple[bytes, int | None]]:
@@ -44,11 +44,11 @@ def filled(database: Database, held: dict[bytes, tuple[bytes, int | None]], rand
     return database
 
 
-def spans(database: Database, first: int, end: int, *limits: int) -> list[Gathered]:
+def spans(database: Database, first: int, end: int, *limits: int) -> list[SpanResult]:
     found = []
     while first < end:
         found.append(bulk.gather(database, Span(b"0", first, end, *limits)))
-        first = found[-1].next_place
+        first = found[-1].cursor
     return found
 
 
@@ -56,26 +56,26 @@ def spans(database: Database, first: int, end: int, *limits: int) -> list[Gather
 def test_spans_have_each_key_once_and_are_the_same_on_all_replicas(seed: int) -> None:
     random = Random(seed)
     held, first = contents(random), random.choice((0, key_slot(b"t") << CRC_BITS))
-    end = random.choice((PLACES, key_slot(b"t") + 1 << CRC_BITS))
-    most_keys, most_bytes = random.choice((1, 7, 1000)), random.choice((1, 300, 1 << 20))
-    one, other = (spans(filled(Database(0), held, random), first, end, most_keys, most_bytes, 100) for _ in range(2))
+    end = random.choice((POSITIONS, key_slot(b"t") + 1 << CRC_BITS))
+    max_keys, max_bytes = random.choice((1, 7, 1000)), random.choice((1, 300, 1 << 20))
+    one, other = (spans(filled(Database(0), held, random), first, end, max_keys, max_bytes, 100) for _ in range(2))
     assert one == other
     words = [word for each in one for word in bulk.decode(bulk.encode(each.bulk)).words()]
-    wanted = {key: each for key, each in held.items() if first <= place_of(key) < end}
+    wanted = {key: each for key, each in held.items() if first <= scan_position(key) < end}
     brought = sorted(zip(words[1::3], map(codec.decode, words[2::3]), strict=True))
     assert brought == sorted((key, each) for key, each in wanted.items() if len(each[0]) <= 100)
     assert sorted(key for each in one for key in each.large) == sorted(k for k in wanted if len(wanted[k][0]) > 100)
     for each in one:
-        assert len(each.bulk.all_keys()) + len(each.large) <= most_keys
-        assert sum(len(key) + len(held[key][0]) for key in each.bulk.all_keys()) <= most_bytes + 100
+        assert len(each.bulk.all_keys()) + len(each.large) <= max_keys
+        assert sum(len(key) + len(held[key][0]) for key in each.bulk.all_keys()) <= max_bytes + 100
 
 
 def test_keys_of_one_place_are_in_one_span() -> None:
-    assert place_of(TWINS[0]) == place_of(TWINS[1])
+    assert scan_position(TWINS[0]) == scan_position(TWINS[1])
     database = Database(0)
     database.replace_all([*TWINS, b"{t}other"], [b"v"] * 3)
     for limits in ((1, 1000, 100), (1000, 1, 100)):
-        found = [sorted(each.bulk.all_keys()) for each in spans(database, 0, PLACES, *limits)]
+        found = [sorted(each.bulk.all_keys()) for each in spans(database, 0, POSITIONS, *limits)]
         assert sorted(filter(None, found)) == [sorted(TWINS), [b"{t}other"]]
 
 
@@ -86,7 +86,7 @@ def test_all_replicas_delete_the_same_keys_of_slots_and_their_next_flush_knows(s
     held = contents(random) | dict.fromkeys(TWINS, (b"v", None))
     database = filled(keyspace.databases[0], held, random)
     slots, limit = ((0, 5000), (key_slot(b"t"), key_slot(b"t"))), random.choice((1, 1, 40))
-    left = sorted((place_of(key), key) for key in held if key_slot(key) <= 5000 or key.startswith(b"{t}"))
+    left = sorted((scan_position(key), key) for key in held if key_slot(key) <= 5000 or key.startswith(b"{t}"))
     while left:
         database.dirty.clear()
         assert keyspace.delete_slots(slots, limit) == len(left[:limit])
@@ -98,13 +98,13 @@ def test_all_replicas_delete_the_same_keys_of_slots_and_their_next_flush_knows(s
 
 
 def test_a_list_of_places_is_put_in_order_once_however_few_keys_go_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(scan_index, "ONE_LIST_KEYS", 1000)
+    monkeypatch.setattr(scan_index, "SINGLE_BUCKET_KEYS", 1000)
     database = Database(1)
     keys = [b"%d" % number for number in range(500)]
     database.replace_all(keys, keys)
-    with mock.patch.object(scan_index, "_places_of", side_effect=scan_index._places_of) as places_of:
+    with mock.patch.object(scan_index, "_positions_of", side_effect=scan_index._positions_of) as places_of:
         for gone in range(10, 500, 10):
-            assert database.delete_first(0, scan_index.PLACES, 10) == 10
-            assert {*database.keys_from(b"")} == {*sorted(keys, key=scan_index.place_of)[gone:]}
+            assert database.delete_first(0, scan_index.POSITIONS, 10) == 10
+            assert {*database.keys_from(b"")} == {*sorted(keys, key=scan_index.scan_position)[gone:]}
     assert places_of.call_count == 1
     database.check()

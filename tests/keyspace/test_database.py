@@ -72,7 +72,7 @@ def test_a_deadline_that_is_taken_back_does_nothing(database: Database) -> None:
     database.set_deadline(b"a", None)
     assert database.deadline(b"a") is None
     assert database.get(b"a", NOW_MS) == b"1"
-    assert database.reap(NOW_MS, 10) == 0
+    assert database.delete_expired(NOW_MS, 10) == 0
     database.check()
 
 
@@ -80,8 +80,8 @@ def test_a_new_deadline_takes_the_place_of_the_old(database: Database) -> None:
     database.put(b"a", b"1")
     database.set_deadline(b"a", NOW_MS)
     database.set_deadline(b"a", NOW_MS + 5)
-    assert database.reap(NOW_MS, 10) == 0
-    assert database.reap(NOW_MS + 5, 10) == 1
+    assert database.delete_expired(NOW_MS, 10) == 0
+    assert database.delete_expired(NOW_MS + 5, 10) == 1
     database.check()
 
 
@@ -91,7 +91,7 @@ def test_a_key_that_comes_back_has_no_deadline_of_its_earlier_life(database: Dat
     database.delete(b"a")
     database.put(b"a", b"2")
     assert database.get(b"a", NOW_MS) == b"2"
-    assert database.reap(NOW_MS, 10) == 0
+    assert database.delete_expired(NOW_MS, 10) == 0
     database.check()
 
 
@@ -101,10 +101,10 @@ def test_reap_removes_due_keys_earliest_first_and_no_more_than_asked(database: D
         database.put(key, b"")
         database.set_deadline(key, deadline_ms)
     database.put(b"forever", b"")
-    assert database.reap(35, 2) == 2
+    assert database.delete_expired(35, 2) == 2
     assert keys(database) == [b"30", b"40", b"forever"]
-    assert database.reap(35, 2) == 1
-    assert database.reap(35, 2) == 0
+    assert database.delete_expired(35, 2) == 1
+    assert database.delete_expired(35, 2) == 0
     assert keys(database) == [b"40", b"forever"]
     database.check()
 
@@ -114,7 +114,7 @@ def test_drop_if_due_removes_only_what_is_due(database: Database) -> None:
         database.put(key, b"")
     database.set_deadline(b"due", NOW_MS)
     database.set_deadline(b"later", NOW_MS + 1)
-    assert [database.drop_if_due(key, NOW_MS) for key in (b"due", b"later", b"forever", b"none")] == [True] + [
+    assert [database.delete_if_expired(key, NOW_MS) for key in (b"due", b"later", b"forever", b"none")] == [True] + [
         False
     ] * 3
     assert keys(database) == [b"forever", b"later"]
@@ -169,7 +169,7 @@ def test_every_change_makes_its_key_dirty(database: Database) -> None:
 def test_a_watcher_is_called_before_each_change_and_never_for_a_read(database: Database) -> None:
     seen: list[tuple[bytes, object]] = []
     database.put(b"a", bytearray(b"old"))
-    database.on_change = lambda where, key, told: seen.append((key, where.get(key, 0)))
+    database.on_change = lambda where, key, notify: seen.append((key, where.get(key, 0)))
     database.get(b"a", 0)
     database.exists(b"a", 0)
     keys(database)
@@ -209,7 +209,7 @@ def test_a_database_behaves_as_two_dicts(seed: int) -> None:
                 database.set_deadline(key, deadlines[key])
             case 4:
                 due = sorted((deadline, key) for key, deadline in deadlines.items() if deadline <= now_ms)[:2]
-                assert database.reap(now_ms, 2) == len(due)
+                assert database.delete_expired(now_ms, 2) == len(due)
                 for _, dead in due:
                     del values[dead], deadlines[dead]
             case _:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.undo_log import KeyspaceTrial
+from redraft.keyspace.undo_log import KeyspaceUndoLog
 from redraft.keyspace.waiters import Waiter
 from support.observer import Observer
 
@@ -88,7 +88,7 @@ def test_observers_and_waiters_hear_of_a_database_that_is_made_after_they_came()
 def test_a_trial_sees_what_is_done_in_a_database_that_it_makes_and_leaves_nothing_of_it() -> None:
     keyspace, observer = Keyspace(), Observer()
     keyspace.observe(observer)
-    trial = KeyspaceTrial(keyspace)
+    trial = KeyspaceUndoLog(keyspace)
     keyspace.database(4).put(b"k", b"v")
     assert (trial.touches, trial.is_reshaped) == (1, False)
     trial.undo()
@@ -103,7 +103,7 @@ def test_a_trial_puts_back_a_database_that_it_exchanged_with_one_that_it_made() 
     keyspace = Keyspace()
     keyspace.database(0).put(b"k", b"v")
     meta, walk, first = keyspace.meta(), iter(keyspace.databases.values()), keyspace.database(0)
-    trial = KeyspaceTrial(keyspace)
+    trial = KeyspaceUndoLog(keyspace)
     keyspace.flush_database(0)
     keyspace.swap(0, 4)
     keyspace.database(0).put(b"tried", b"v")

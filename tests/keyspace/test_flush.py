@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from redraft.keyspace import flush as flushes
-from redraft.keyspace.flush import CROWDED_KEYS, HANDFUL, RUN_KEYS
+from redraft.keyspace.flush import BATCH_KEYS, MAX_BUCKET_KEYS, RUN_KEYS
 from redraft.keyspace.image_keys import key_of, slot_of
 from redraft.keyspace.keyspace import Keyspace
 from redraft.slots import key_slot
@@ -101,7 +101,7 @@ def test_a_change_during_a_flush_is_not_in_it_but_in_the_next(image: Any, conten
             value: Any = database.mutable(b"b", 0)
             value += b" and new"
         case "reap":
-            assert database.reap(now_ms=10, limit=3) == 3
+            assert database.delete_expired(now_ms=10, limit=3) == 3
     after = contents(keyspace)
     assert flush.step(1000)
     image.finish()
@@ -194,7 +194,7 @@ def test_emptying_a_database_during_a_flush_does_not_empty_the_flush(image: Any,
     flush.step(20)
     keyspace.flush_all()
     while not flush.step(7):
-        keyspace.bury(50)
+        keyspace.free_some(50)
     image.finish()
     assert contents(Keyspace.load(meta, image.items())) == before
     flush_all(keyspace, image)
@@ -224,7 +224,7 @@ def test_more_keys_than_a_run_are_written_in_order(image: Any, contents: Content
 @pytest.mark.parametrize("pattern", [b"%d", b"{%d}:tagged", b"{one}:%d", b"a key {of %d"])
 def test_keys_are_written_in_order_however_many_are_in_a_slot(image: Any, contents: Contents, pattern: bytes) -> None:
     keyspace = Keyspace(1)
-    numbers = random.Random(2).sample(range(1 << 20), CROWDED_KEYS + RUN_KEYS)
+    numbers = random.Random(2).sample(range(1 << 20), MAX_BUCKET_KEYS + RUN_KEYS)
     keyspace.databases[0].replace_all([pattern % number for number in numbers], [b"%d" % n for n in numbers])
     keyspace.databases[0].delete(pattern % numbers[0])
     flush_all(keyspace, image)
@@ -254,7 +254,7 @@ def test_a_step_does_no_more_than_it_was_asked_for(image: Any) -> None:
     written = [len(image.file)]
     while not flush.step(10):
         written.append(len(image.file))
-    assert max(after - before for before, after in itertools.pairwise(written)) < 10 + HANDFUL
+    assert max(after - before for before, after in itertools.pairwise(written)) < 10 + BATCH_KEYS
     assert flush.remaining() == 0
 
 
@@ -322,9 +322,9 @@ class Life:
             case 2 if rng.random() < 0.2:
                 keyspace.flush_all()
             case 3:
-                keyspace.bury(rng.randrange(5))
+                keyspace.free_some(rng.randrange(5))
             case 4 | 5:
-                database.reap(self.now_ms, rng.randrange(3))
+                database.delete_expired(self.now_ms, rng.randrange(3))
             case 6 | 7 | 8:
                 database.put(key, self.value(), keeps_deadline=False)
             case 24 | 25 | 26:
@@ -407,9 +407,9 @@ def test_slots_that_are_dirty_as_a_whole_are_written_as_they_were_whatever_chang
             case 4:
                 database.delete_first(key_slot(key) << 32, 1 << 46, 30)
             case 5 if new := [each for each in near if database.peek(each) is None]:
-                database.bring_strings(new, [value] * len(new))
+                database.import_strings(new, [value] * len(new))
             case 6:
-                database.bring_strings(near, [value] * len(near))
+                database.import_strings(near, [value] * len(near))
 
     for _ in range(6):
         for _ in range(30):
@@ -429,7 +429,7 @@ def test_slots_that_are_dirty_as_a_whole_are_written_as_they_were_whatever_chang
 def test_keys_that_a_move_brings_are_neither_listed_for_the_flush_nor_looked_at_in_one_step(image: Any) -> None:
     keyspace = Keyspace(1)
     keys = [b"%d" % number for number in range(8 * RUN_KEYS)]
-    keyspace.databases[0].bring_strings(keys, keys)
+    keyspace.databases[0].import_strings(keys, keys)
     assert keyspace.dirty_keys() == 0
     flush, most = keyspace.begin_flush(image), 0
     waiting = 0

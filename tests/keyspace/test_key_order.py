@@ -25,7 +25,7 @@ def limits(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> N
 
 def spread(order: KeyOrder) -> tuple[int, int, int, int]:
     """How many keys are settled, in runs, fresh, and gone."""
-    return len(order._settled), sum(map(len, order.runs)), len(order._fresh), len(order._gone)
+    return len(order._merged), sum(map(len, order.runs)), len(order._fresh), len(order._tombstones)
 
 
 def with_keys_everywhere() -> tuple[KeyOrder, set[bytes]]:
@@ -61,7 +61,7 @@ def test_it_is_a_sorted_set_whatever_is_done_to_it(seed: int) -> None:
             odd = [key for key in sorted(keys) if key >= start and (end is None or key < end) and len(key) % 2]
             assert order.matching(start, end, lambda key: len(key) % 2) == odd
         elif rng.random() < asked:
-            order.settle(rng.randrange(12))
+            order.index_pending(rng.randrange(12))
         elif rng.random() < asked and keys:
             assert order.random(rng) in keys
         else:
@@ -82,14 +82,14 @@ def test_settling_leads_to_a_plain_sorted_list_and_then_has_nothing_to_do() -> N
     order, keys = with_keys_everywhere()
     rounds = 0
     while order.runs:
-        order.settle(5)
+        order.index_pending(5)
         order.check()
-        assert list(order._settled) == sorted(set(order._settled))
+        assert list(order._merged) == sorted(set(order._merged))
         rounds += 1
         assert rounds < 300, "each round settles some"
-    settled, in_runs, fresh, gone = spread(order)
-    assert (settled + fresh, in_runs, gone) == (len(keys), 0, 0)
-    order.settle(5)
+    merged, in_runs, fresh, tombstones = spread(order)
+    assert (merged + fresh, in_runs, tombstones) == (len(keys), 0, 0)
+    order.index_pending(5)
     assert list(order.keys_from(b"")) == sorted(keys)
 
 
@@ -97,7 +97,7 @@ def test_settling_takes_about_as_many_keys_as_it_is_told() -> None:
     order = KeyOrder()
     for number in range(key_order.RUN_KEYS):
         order.add(b"%d" % number)
-    order.settle(100)
+    order.index_pending(100)
     assert spread(order) == (100, key_order.RUN_KEYS - 100, 0, 0)
 
 
@@ -114,12 +114,12 @@ def test_there_are_never_many_more_runs_than_the_limit() -> None:
 @pytest.mark.usefixtures("limits")
 def test_a_key_that_comes_back_while_its_old_place_is_in_a_run_stands_there_once() -> None:
     order, keys = with_keys_everywhere()
-    gone = sorted(order._gone)
-    for key in gone:
+    tombstones = sorted(order._tombstones)
+    for key in tombstones:
         order.add(key)
         order.check()
-    assert not order._gone
-    assert list(order.keys_from(b"")) == sorted(keys | set(gone))
+    assert not order._tombstones
+    assert list(order.keys_from(b"")) == sorted(keys | set(tombstones))
 
 
 @pytest.mark.usefixtures("limits")
@@ -158,10 +158,10 @@ def released(order: KeyOrder, keys: int) -> Iterator[int]:
 @pytest.mark.usefixtures("limits")
 def test_a_set_that_nobody_needs_is_let_go_in_slices_until_nothing_is_left(step: int) -> None:
     order, _ = with_keys_everywhere()
-    settled, in_runs, fresh, _ = spread(order)
-    told = list(released(order, step))
-    assert sum(told) == settled + in_runs + fresh, "deleted keys that still stand in a run are let go of too"
-    assert all(count > 0 for count in told)
+    merged, in_runs, fresh, _ = spread(order)
+    notify = list(released(order, step))
+    assert sum(notify) == merged + in_runs + fresh, "deleted keys that still stand in a run are let go of too"
+    assert all(count > 0 for count in notify)
     assert spread(order) == (0, 0, 0, 0)
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.keyspace.keyspace import Keyspace, KeyspaceMeta
 from redraft.keyspace.lazy_free import LARGE_MEMBERS
 from redraft.values import codec
@@ -32,11 +32,11 @@ def record(generation: int, key: bytes, value: bytes, deadline_ms: int | None = 
 
 
 def bury_all(keyspace: Keyspace, members: int) -> int:
-    """How many rounds of `bury` it takes to free everything."""
+    """How many rounds of `free_some` it takes to free everything."""
     for rounds in range(10_000):
         if not keyspace.statistics()["graveyard"]:
             return rounds
-        keyspace.bury(members)
+        keyspace.free_some(members)
     raise AssertionError("the graveyard is never empty")
 
 
@@ -96,7 +96,7 @@ def test_an_emptied_database_takes_keys_and_deadlines_like_a_new_one() -> None:
     keyspace.flush_database(0)
     keyspace.databases[0].put(b"a", b"2")
     assert keyspace.databases[0].deadline(b"a") is None
-    assert keyspace.databases[0].reap(now_ms=10, limit=10) == 0
+    assert keyspace.databases[0].delete_expired(now_ms=10, limit=10) == 0
     keyspace.check()
 
 
@@ -155,7 +155,7 @@ def test_nothing_that_was_loaded_is_dirty() -> None:
 
 def test_loaded_deadlines_come_due() -> None:
     keyspace = Keyspace.load(KeyspaceMeta([0], 1, 1), [record(0, b"a", b"1", 5), record(0, b"b", b"2", 3)])
-    assert keyspace.databases[0].reap(now_ms=4, limit=10) == 1
+    assert keyspace.databases[0].delete_expired(now_ms=4, limit=10) == 1
     assert keys(keyspace) == [[b"a"]]
 
 
@@ -168,25 +168,25 @@ def test_records_of_a_generation_that_no_database_has_are_passed_by() -> None:
 
 
 def test_two_databases_of_one_generation_are_damage() -> None:
-    with pytest.raises(DamagedDataError, match="same generation"):
+    with pytest.raises(CorruptDataError, match="same generation"):
         Keyspace.load(KeyspaceMeta([0, 1, 0], 2, 3), [])
 
 
 def test_a_record_that_cannot_be_decoded_is_damage() -> None:
-    with pytest.raises(DamagedDataError, match="unknown type 126"):
+    with pytest.raises(CorruptDataError, match="unknown type 126"):
         Keyspace.load(KeyspaceMeta([0], 1, 1), [(b"\0\0\0\0key", b"\x7epayload")])
 
 
 def test_an_empty_record_is_damage() -> None:
-    with pytest.raises(DamagedDataError, match="empty"):
+    with pytest.raises(CorruptDataError, match="empty"):
         Keyspace.load(KeyspaceMeta([0], 1, 1), [(b"\0\0\0\0key", b"")])
 
 
 def test_progress_is_told_every_so_many_keys() -> None:
-    told: list[int] = []
+    notify: list[int] = []
     records = [record(0, b"%03d" % number, b"") for number in range(25)]
-    Keyspace.load(KeyspaceMeta([0], 1, 1), records, told.append, progress_keys=10)
-    assert told == [10, 20]
+    Keyspace.load(KeyspaceMeta([0], 1, 1), records, notify.append, progress_keys=10)
+    assert notify == [10, 20]
 
 
 def test_a_loaded_keyspace_never_gives_a_generation_that_was_used_before_the_restart() -> None:
@@ -220,12 +220,12 @@ def test_an_emptied_database_keeps_no_memory_for_whoever_still_refers_to_it() ->
 
 def test_a_large_collection_is_freed_in_slices_and_a_small_one_at_once(bag_type: Any) -> None:
     keyspace = Keyspace(1)
-    keyspace.graveyard.retire(bag_type([b""] * LARGE_MEMBERS))
-    keyspace.graveyard.retire(b"x" * (LARGE_MEMBERS + 1))
+    keyspace.lazy_free.retire(bag_type([b""] * LARGE_MEMBERS))
+    keyspace.lazy_free.retire(b"x" * (LARGE_MEMBERS + 1))
     assert keyspace.statistics()["graveyard"] == 0
     large = bag_type([b""] * (LARGE_MEMBERS + 1))
-    keyspace.graveyard.retire(large)
-    keyspace.bury(1000)
+    keyspace.lazy_free.retire(large)
+    keyspace.free_some(1000)
     assert len(large) == LARGE_MEMBERS - 999
     assert 10 <= bury_all(keyspace, members=1000) <= 12
     assert len(large) == 0
@@ -246,10 +246,10 @@ def test_a_database_that_is_emptied_during_a_flush_is_freed_once_it_was_written(
     old = keyspace.databases[0]
     flush = keyspace.begin_flush(image)
     keyspace.flush_all()
-    keyspace.bury(10_000)
+    keyspace.free_some(10_000)
     assert sum(map(len, old.segments)) == 1000
     assert flush.step(10_000)
-    keyspace.bury(100)
+    keyspace.free_some(100)
     assert 9 <= bury_all(keyspace, members=100) <= 11
     assert sum(map(len, old.segments)) == 0
     assert len(image.file) == 1000
@@ -257,7 +257,7 @@ def test_a_database_that_is_emptied_during_a_flush_is_freed_once_it_was_written(
 
 def test_burying_nothing_does_nothing() -> None:
     keyspace = keyspace_of({b"a": b"1"})
-    keyspace.bury(1000)
+    keyspace.free_some(1000)
     assert keys(keyspace) == [[b"a"]]
 
 
@@ -276,12 +276,12 @@ def test_statistics_count_keys_deadlines_and_dirty_keys_of_all_databases() -> No
 
 def test_an_empty_keyspace_takes_the_generations_of_another_but_none_that_it_has_dropped() -> None:
     keyspace = Keyspace(3)
-    keyspace.take_generations([1, 0, 7, 8])
+    keyspace.adopt_generations([1, 0, 7, 8])
     assert keyspace.generations == [1, 0, 7]
-    keyspace.take_generations([2, 9, 5])
+    keyspace.adopt_generations([2, 9, 5])
     assert keyspace.generations == [1, 9, 7]
     keyspace.database(2).put(b"key", b"")
-    keyspace.take_generations([20, 21, 22])
+    keyspace.adopt_generations([20, 21, 22])
     assert keyspace.generations == [1, 9, 7]
     keyspace.flush_all()
     assert keyspace.generations == [1, 9, 10]

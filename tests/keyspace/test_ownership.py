@@ -27,14 +27,14 @@ def test_keys_of_a_slot_are_brought_by_one_move_at_a_time() -> None:
     cancelled = Ownership(LOWER).receive(1, 1, UPPER).decline(1, 2, UPPER)
     with pytest.raises(CommandError):
         cancelled.receive(2, 1, UPPER)
-    assert cancelled.left_by(1) == ((100, 199),)
+    assert cancelled.leftover_slots(1) == ((100, 199),)
     assert cancelled.forget(1).receive(2, 1, UPPER).coming.keys() == {2}
 
 
 def test_what_came_by_one_move_and_leaves_by_the_next_is_not_left_by_the_first() -> None:
     passing = Ownership(LOWER).receive(1, 1, UPPER).own(1).seal(2, UPPER)
-    assert passing.left_by(1) == ()
-    assert passing.left_by(2) == ((100, 199),)
+    assert passing.leftover_slots(1) == ()
+    assert passing.leftover_slots(2) == ((100, 199),)
 
 
 def test_a_shard_takes_back_what_it_had_sealed_when_the_move_ended_without_it() -> None:

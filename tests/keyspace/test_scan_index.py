@@ -10,8 +10,8 @@ import pytest
 from redraft.ids import SLOT_COUNT
 from redraft.keyspace import scan_index
 from redraft.keyspace.database import Database
-from redraft.keyspace.lazy_free import Graveyard
-from redraft.keyspace.scan_index import CRC_BITS, PLACES, KeyPlaces, place_of
+from redraft.keyspace.lazy_free import LazyFreeQueue
+from redraft.keyspace.scan_index import CRC_BITS, POSITIONS, ScanIndex, scan_position
 from redraft.slots import key_slot
 from support.tries import tries
 
@@ -19,13 +19,13 @@ from support.tries import tries
 @pytest.fixture
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lists so short that a test divides them, and sweeps so frequent that it sees many."""
-    monkeypatch.setattr(scan_index, "ONE_LIST_KEYS", 40)
-    monkeypatch.setattr(scan_index, "CROWDED_KEYS", 12)
-    monkeypatch.setattr(scan_index, "DELETIONS_A_SWEEP", 10)
+    monkeypatch.setattr(scan_index, "SINGLE_BUCKET_KEYS", 40)
+    monkeypatch.setattr(scan_index, "MAX_BUCKET_KEYS", 12)
+    monkeypatch.setattr(scan_index, "DELETIONS_PER_SWEEP", 10)
     monkeypatch.setattr(scan_index, "SWEPT_KEYS", 30)
 
 
-def walk(places: KeyPlaces, count: int) -> list[bytes]:
+def walk(places: ScanIndex, count: int) -> list[bytes]:
     """All keys, in the order of a scan."""
     found, place = places.keys_from(0, count)
     while place:
@@ -41,7 +41,7 @@ def test_a_scan_sees_what_is_there_in_the_order_of_places(seed: int) -> None:
     tags = [b"", b"{a}", b"{b}"][: 1 + seed % 3]
     universe = [rng.choice(tags) + b"%d" % number for number in range(400)]
     live: set[bytes] = set()
-    places = KeyPlaces(lambda keys: [key for key in keys if key in live])
+    places = ScanIndex(lambda keys: [key for key in keys if key in live])
     for _ in range(300):
         if rng.random() < 0.5:
             new = [key for key in rng.sample(universe, rng.randrange(30)) if key not in live]
@@ -52,36 +52,38 @@ def test_a_scan_sees_what_is_there_in_the_order_of_places(seed: int) -> None:
                 live.remove(key)
                 places.discard(len(live))
         if rng.random() < 0.2:
-            place = rng.choice([0, place_of(rng.choice(universe))])
+            place = rng.choice([0, scan_position(rng.choice(universe))])
             count = rng.randrange(1, 50)
             found, following = places.keys_from(place, count)
-            expected = sorted(key for key in live if place_of(key) >= place)
-            expected.sort(key=place_of)
+            expected = sorted(key for key in live if scan_position(key) >= place)
+            expected.sort(key=scan_position)
             assert [key for key in found if key in live] == [key for key in expected if key in found]
-            assert all(place_of(key) < following or not following for key in found)
-            assert set(expected) - set(found) == {key for key in expected if following and place_of(key) >= following}
+            assert all(scan_position(key) < following or not following for key in found)
+            assert set(expected) - set(found) == {
+                key for key in expected if following and scan_position(key) >= following
+            }
         if rng.random() < 0.1:
             slot = key_slot(rng.choice(universe))
             last = rng.choice([slot, rng.randrange(slot, SLOT_COUNT)])
             found = [key for _, keys in places.keys_between(slot << CRC_BITS, last + 1 << CRC_BITS) for key in keys]
             assert sorted(found) == sorted(key for key in live if slot <= key_slot(key) <= last)
-            assert found == sorted(found, key=place_of)
+            assert found == sorted(found, key=scan_position)
         if rng.random() < 0.1:
             places.check(live)
     places.check(live)
-    assert [key for key in walk(places, 7) if key in live] == sorted(sorted(live), key=place_of)
+    assert [key for key in walk(places, 7) if key in live] == sorted(sorted(live), key=scan_position)
 
 
 def test_keys_of_one_place_are_seen_together(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(scan_index, "_places_of", lambda keys: [1 + key[0] % 4 for key in keys])
-    places = KeyPlaces(list)
+    monkeypatch.setattr(scan_index, "_positions_of", lambda keys: [1 + key[0] % 4 for key in keys])
+    places = ScanIndex(list)
     places.add_all([b"%c" % byte for byte in range(100)])
     assert places.keys_from(0, 1) == ([b"%c" % byte for byte in range(96, -1, -4)], 2)
     assert [len(places.keys_from(place, count)[0]) for place, count in ((0, 26), (2, 25), (4, 1))] == [50, 25, 25]
 
 
 def test_a_scan_ends_though_more_keys_come_than_a_call_deals_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(scan_index, "DEALT_KEYS", 100)
+    monkeypatch.setattr(scan_index, "INDEXED_PER_CALL", 100)
     database = Database(0)
     throughout = {b"first:%d" % number for number in range(3000)}
     for key in throughout:
@@ -89,7 +91,7 @@ def test_a_scan_ends_though_more_keys_come_than_a_call_deals_out(monkeypatch: py
     seen: set[bytes] = set()
     place = calls = 0
     while place or not calls:
-        keys, place = database.keys_by_place(place, 500)
+        keys, place = database.keys_by_position(place, 500)
         seen.update(keys)
         calls += 1
         for number in range(1000):
@@ -106,26 +108,26 @@ def test_deleted_keys_are_forgotten_though_nobody_scans() -> None:
         if number >= 100:
             database.delete(b"%d" % (number - 100))
     database.check()
-    assert len(database.places) < 20_000 / 10
+    assert len(database.positions) < 20_000 / 10
 
 
 @pytest.mark.usefixtures("small_limits")
 def test_the_places_of_a_database_that_nobody_needs_are_freed_in_slices() -> None:
-    graveyard = Graveyard()
-    places = KeyPlaces(list)
+    lazy_free = LazyFreeQueue()
+    places = ScanIndex(list)
     places.add_all([b"{a}%d" % number for number in range(1000)])
-    places.settle(2000)
+    places.index_pending(2000)
     places.add_all([b"%d" % number for number in range(1000)])
-    graveyard.take_in([], places)
-    graveyard.bury(500)
+    lazy_free.retire_database([], places)
+    lazy_free.free_some(500)
     assert 1000 < len(places) < 2000
-    graveyard.bury(10_000)
-    assert len(places) == len(graveyard) == 0
+    lazy_free.free_some(10_000)
+    assert len(places) == len(lazy_free) == 0
 
 
 def test_keys_of_slots_are_made_ready_some_at_a_time() -> None:
     keys = [b"%d" % number for number in range(20_000)]
-    places = KeyPlaces(lambda keys: list(keys))
+    places = ScanIndex(lambda keys: list(keys))
     for first in range(0, len(keys), 1000):
         places.add_all(keys[first : first + 1000])
     rounds = 1
@@ -145,9 +147,9 @@ def test_a_list_that_is_in_order_is_looked_through_again_only_after_a_deletion()
         return [key for key in some if key in keys]
 
     def found() -> set[bytes]:
-        return {key for _, some in places.keys_between(0, PLACES) for key in some}
+        return {key for _, some in places.keys_between(0, POSITIONS) for key in some}
 
-    places = KeyPlaces(held)
+    places = ScanIndex(held)
     places.add_all([*keys])
     assert found() == found() == keys
     assert len(looked_at) == 1
@@ -157,11 +159,11 @@ def test_a_list_that_is_in_order_is_looked_through_again_only_after_a_deletion()
 
 
 def test_lists_that_are_crowded_at_the_same_moment_are_divided_one_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("redraft.keyspace.scan_index.CROWDED_KEYS", 100)
-    places = KeyPlaces(list)
+    monkeypatch.setattr("redraft.keyspace.scan_index.MAX_BUCKET_KEYS", 100)
+    places = ScanIndex(list)
     places.prepare(0)
     for number in range(130):
-        before = places.count_lists()
+        before = places.count_buckets()
         places.add_all([b"{%d}%d" % (tag, number) for tag in range(20)])
-        assert number < 100 or places.count_lists() - before <= 1024
-    assert places.count_lists() == 4096 + 20 * 1024
+        assert number < 100 or places.count_buckets() - before <= 1024
+    assert places.count_buckets() == 4096 + 20 * 1024

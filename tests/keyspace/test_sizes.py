@@ -14,7 +14,7 @@ from redraft.keyspace.sizes import content_bytes
 
 def _sum_of_usages(database: Database) -> int:
     held = [item for segment in database.segments for item in segment.items()]
-    return sum(content_bytes(key, value) for key, value in held) + database.places_bytes()
+    return sum(content_bytes(key, value) for key, value in held) + database.index_bytes()
 
 
 @pytest.mark.parametrize("seed", range(5))

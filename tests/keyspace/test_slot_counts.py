@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from redraft.keyspace.database import Database
-from redraft.keyspace.scan_index import PLACES
+from redraft.keyspace.scan_index import POSITIONS
 from redraft.slots import key_slot
 
 KEYS = [b"%d" % number for number in range(300)] + [b"{tag}%d" % number for number in range(100)]
@@ -29,7 +29,7 @@ def test_keys_come_and_go_while_they_are_counted(seed: int) -> None:
             case 3:
                 database.take_strings(keys)
             case 4:
-                database.delete_first(random.randrange(PLACES), PLACES, 3)
+                database.delete_first(random.randrange(POSITIONS), POSITIONS, 3)
             case _:
                 database.count_slots(5)
         database.check()

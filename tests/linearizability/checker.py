@@ -32,7 +32,7 @@ from typing import Any, NamedTuple, Protocol
 
 from linearizability.history import NEVER_NS, Operation
 
-MOST_STEPS = 5_000_000
+MAX_STEPS = 5_000_000
 """A search that takes longer has no answer."""
 SHOWN = 20
 """Operations of the longest way that are kept to be shown."""
@@ -199,7 +199,7 @@ class _Search:
 
     def _fits(self, operation: Operation) -> tuple[bool, Hashable]:
         self._steps += 1
-        if self._steps > MOST_STEPS:
+        if self._steps > MAX_STEPS:
             raise UndecidedError(f"{operation.key}: {len(self._operations)} operations, undecided")
         return self._model.step(self._state, operation)
 

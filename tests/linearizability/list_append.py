@@ -100,7 +100,7 @@ class _Edge(NamedTuple):
     why: str
 
 
-MOST_TRIES = 1000
+MAX_TRIES = 1000
 """Edges that a shorter cycle is looked for from, once there is one."""
 CYCLES: tuple[tuple[str, frozenset[str], int], ...] = tuple(
     (name + suffix, frozenset(kinds) | more, rw)
@@ -314,7 +314,7 @@ class _History:
         best: list[tuple[int, int, _Edge]] | None = None
         tries = 0
         for start in sorted(members):
-            if best is not None and (len(best) == 2 or tries > MOST_TRIES):
+            if best is not None and (len(best) == 2 or tries > MAX_TRIES):
                 break
             for end in sorted(self._edges[start]):
                 edge = next((each for each in self._edges[start][end] if each.kind in first), None)

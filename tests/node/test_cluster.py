@@ -18,7 +18,7 @@ def test_a_follower_takes_every_command(fleet: Fleet) -> None:
 def test_all_replicas_apply_the_same_entries(fleet: Fleet) -> None:
     say(fleet, fleet[3].connect(), "RPUSH l a b c", "SADD s x y", "SPOP s")
     fleet.pass_time(100)
-    states = [fleet[n].node.sides[0].shard.keyspace for n in (1, 2, 3)]
+    states = [fleet[n].node.shards[0].shard.keyspace for n in (1, 2, 3)]
     assert (
         len(
             {
@@ -28,7 +28,7 @@ def test_all_replicas_apply_the_same_entries(fleet: Fleet) -> None:
         )
         == 1
     )
-    assert len({fleet[n].node.sides[0].shard.applied.index for n in (1, 2, 3)}) == 1
+    assert len({fleet[n].node.shards[0].shard.applied.index for n in (1, 2, 3)}) == 1
 
 
 def test_database_protocol_and_transaction_state_stay_on_the_node_of_the_client(fleet: Fleet) -> None:
@@ -126,7 +126,7 @@ def test_a_paused_leader_answers_no_stale_read(fleet: Fleet) -> None:
     fleet.cut(1)
     fleet.pass_time(2000, paused=(1,))
     assert say(fleet, outside, "SET k new") == [b"OK"]
-    assert fleet[1].node.sides[0].shard.raft.leader is not None
+    assert fleet[1].node.shards[0].shard.raft.leader is not None
     assert say(fleet, inside, "GET k") == []
     fleet.heal()
     fleet.pass_time(500)

@@ -20,7 +20,7 @@ def test_replicas_stay_identical_when_reads_create_databases_on_one() -> None:
     assert say(fleet, writer, "SET k 0", "COPY k k DB 7", script, "SWAPDB 5 3") == [b"OK", 1, None, b"OK"]
     assert say(fleet, reader, "GET k") == [b"1"]
     assert say(fleet, writer, "FLUSHALL") == [b"OK"]
-    keyspaces = [fleet[node].node.sides[0].shard.keyspace for node in (1, 2, 3)]
+    keyspaces = [fleet[node].node.shards[0].shard.keyspace for node in (1, 2, 3)]
     assert [9 in each.databases for each in keyspaces] == [False, True, False]
     assert state(keyspaces[0]) == state(keyspaces[1]) == state(keyspaces[2])
 
@@ -43,12 +43,12 @@ def test_a_migration_includes_databases_created_before_and_during_it() -> None:
     client, slot = fleet[1].connect(), key_slot(b"k")
     to = (fleet[1].node.slot_map.owners[slot] + 1) % 4
     say(fleet, client, "SELECT 1", "SET k 1")
-    fleet[3].node.changes.ask(MoveSlots(ranges_of({slot}), GroupId(to + 1)), lambda error: None)
+    fleet[3].node.changes.propose(MoveSlots(ranges_of({slot}), GroupId(to + 1)), lambda error: None)
     for number in range(2, 16):
         client.ask(f"SELECT {number}", f"SET k {number}")
         fleet.tick_all()
     finish_moves(fleet)
     assert say(fleet, client) == [b"OK"] * 28
     for node in (1, 2, 3):
-        databases = fleet[node].node.sides[to].shard.keyspace.databases
+        databases = fleet[node].node.shards[to].shard.keyspace.databases
         assert [each.peek(b"k") for each in databases.values()] == [None, *(b"%d" % number for number in range(1, 16))]

@@ -22,11 +22,11 @@ ELECTION_MS = 1000
 def test_a_forwarded_write_is_logged_and_executed_once(fleet: Fleet, node: int) -> None:
     """#13: RPUSH through a follower was executed in an infinite loop."""
     client = fleet[node].connect()
-    last = fleet[1].node.sides[0].shard.raft.last_index
+    last = fleet[1].node.shards[0].shard.raft.last_index
     assert say(fleet, client, "RPUSH l x") == [1]
     fleet.pass_time(5000)
     assert say(fleet, client, "LRANGE l 0 -1") == [[b"x"]]
-    assert [fleet[each].node.sides[0].shard.raft.last_index for each in NODES] == [last + 1] * 3
+    assert [fleet[each].node.shards[0].shard.raft.last_index for each in NODES] == [last + 1] * 3
 
 
 def test_every_failover_keeps_all_data(fleet: Fleet) -> None:
@@ -92,8 +92,8 @@ def test_an_isolated_leader_cannot_remove_members() -> None:
     fleet.pass_time(11_000)
     replies = [client.replies() for client in clients]
     assert all(len(each) == 1 and isinstance(each[0], ReplyError) for each in replies), replies
-    assert not fleet[1].node.sides[0].serves
-    assert fleet[1].node.sides[0].shard.raft.conf.voters == fleet[1].node.config.raft.conf.voters == (1, 2, 3, 4, 5)
+    assert not fleet[1].node.shards[0].holds_lease
+    assert fleet[1].node.shards[0].shard.raft.conf.voters == fleet[1].node.config.raft.conf.voters == (1, 2, 3, 4, 5)
     assert say(fleet, fleet[3].connect(), "GET k") == [b"shared"]
     fleet.heal()
     fleet.pass_time(3000)
@@ -123,14 +123,14 @@ def test_a_read_after_a_restart_is_never_older_than_what_was_acknowledged(seed: 
 
 def test_a_healthy_cluster_keeps_its_leader_and_rejects_no_request(fleet: Fleet) -> None:
     """#21: a leader of a healthy cluster began to say that there was none."""
-    term = fleet[1].node.sides[0].shard.raft.term
+    term = fleet[1].node.shards[0].shard.raft.term
     clients = [fleet[node].connect() for node in NODES]
     for count in range(1, 21):
         for number, client in enumerate(clients):
             assert say(fleet, client, f"INCR n{number}", f"GET n{number}") == [count, b"%d" % count]
         fleet.pass_time(500)
     assert fleet.leader() == 1
-    assert [fleet[node].node.sides[0].shard.raft.term for node in NODES] == [term] * 3
+    assert [fleet[node].node.shards[0].shard.raft.term for node in NODES] == [term] * 3
 
 
 @pytest.mark.parametrize("seed", range(tries(3)))
@@ -190,7 +190,7 @@ def test_connections_may_close_at_any_moment(seed: int) -> None:
             fleet.tick_all()
         random_.shuffle(clients)
         for place, each in clients[: random_.randint(0, 2)]:
-            fleet[place].node.desk.close(each.session)
+            fleet[place].node.registry.close(each.session)
         del clients[: random_.randint(0, 2)]
         if step % 20 == 9:
             fleet.cut(random_.choice(NODES))
@@ -202,13 +202,13 @@ def test_connections_may_close_at_any_moment(seed: int) -> None:
             fleet[each_node].node.check()
     fleet.heal()
     for node in NODES:
-        for session in list(fleet[node].node.desk.clients.values()):
+        for session in list(fleet[node].node.registry.clients.values()):
             if session.link is None:
-                fleet[node].node.desk.close(session)
+                fleet[node].node.registry.close(session)
     fleet.pass_time(8000)
     for node in NODES:
         fleet[node].node.check()
-        assert not fleet[node].node.sides[0].shard.keyspace.waiters.replicated()
+        assert not fleet[node].node.shards[0].shard.keyspace.waiters.replicated()
         assert say(fleet, fleet[node].connect(), "SET k v", "GET k") == [b"OK", b"v"], f"seed {seed}"
 
 

@@ -43,7 +43,7 @@ def test_a_newer_command_is_refused_until_the_last_node_is_upgraded(fleet: Fleet
         client = fleet[node].connect()
         assert say(fleet, client, f"SETNEWER key {node}", "GET key") == [b"OK", b"%d" % node]
     for world in fleet.worlds.values():
-        assert world.node.sides[0].shard.keyspace.databases[0].peek(b"key") == b"3"
+        assert world.node.shards[0].shard.keyspace.databases[0].peek(b"key") == b"3"
     (info,) = say(fleet, fleet[1].connect(), "INFO raft")
     assert b"cluster_feature_level:%d" % NEWER in info
 
@@ -90,12 +90,12 @@ def test_logged_commands_are_applied_before_the_new_level_is_known_locally(fleet
         world.node.table.allow(NEWEST)
     (answer,) = say(fleet, client, "SETNEWER key 2")
     assert str(answer) == NOT_YET
-    follower = next(world for world in fleet.worlds.values() if not world.node.sides[0].serves)
+    follower = next(world for world in fleet.worlds.values() if not world.node.shards[0].holds_lease)
     follower.node.table.allow(NEWEST)
     fleet[fleet.leader()].node.table.allow(NEWER)
     assert say(fleet, client, "SETNEWER key 3") == [b"OK"]
     fleet.pass_time(SETTLING_MS)
-    assert follower.node.sides[0].shard.keyspace.databases[0].peek(b"key") == b"3"
+    assert follower.node.shards[0].shard.keyspace.databases[0].peek(b"key") == b"3"
 
 
 def test_a_leader_unaware_of_the_new_level_accepts_commands_from_a_node_that_knows_it(fleet: Fleet) -> None:

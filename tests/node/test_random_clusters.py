@@ -101,10 +101,10 @@ def disturb(fleet: Fleet, random: Random) -> None:
     elif what == 3:
         fleet.heal()
     elif what == 4:
-        fleet[random.choice(up)].node.sides[0].shard.raft.campaign()
+        fleet[random.choice(up)].node.shards[0].shard.raft.campaign()
     elif what == 5:
         for node in up:
-            raft = fleet[node].node.sides[0].shard.raft
+            raft = fleet[node].node.shards[0].shard.raft
             if raft.leader is not None and raft.leader.transferee == 0 and len(up) > 1:
                 fleet[node].connect().ask(f"REDRAFT TRANSFER {random.choice(up)}")
 

@@ -15,7 +15,7 @@ from redraft.node.commands.all import TABLE
 from support.fleet import Fleet, say
 
 DOCUMENT = Path(__file__).parents[2] / "docs" / "architecture.md"
-MOST_STEPS = 12
+MAX_STEPS = 12
 ROADS = {
     "A SET at the leader": (1, "SET k v", b"OK"),
     "A GET at the leader": (1, "GET k", b"v"),
@@ -68,7 +68,7 @@ def test_a_command_follows_its_documented_request_path(fleet: Fleet, road: str) 
     sys.setprofile(None)
     assert client.replies() == [reply]
     steps = described(road)
-    assert 0 < len(steps) <= MOST_STEPS
+    assert 0 < len(steps) <= MAX_STEPS
     position = 0
     for step in steps:
         assert step in called[position:], f"{step} is not called where it is described"

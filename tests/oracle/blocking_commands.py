@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from hypothesis import strategies as st
 
-from oracle.commands import Command, extended, joined, often, words
+from oracle.commands import Command, extended, joined, log_throttle, words
 from oracle.drawing import long_lists
 
 CLIENTS = [b"0", b"1", b"2"]
@@ -21,13 +21,13 @@ IDS = [b"1-1", b"1-2", b"2-0", b"3-5", b"5-0", b"7-7", b"9-1", b"12-*"]
 
 client = st.sampled_from(CLIENTS)
 some_list, other_key = st.sampled_from(LISTS), st.sampled_from(KEYS)
-a_list = often(9, some_list, other_key)
-a_sorted_set = often(9, st.sampled_from(SORTED_SETS), other_key)
-a_stream = often(9, st.sampled_from(STREAMS), other_key)
+a_list = log_throttle(9, some_list, other_key)
+a_sorted_set = log_throttle(9, st.sampled_from(SORTED_SETS), other_key)
+a_stream = log_throttle(9, st.sampled_from(STREAMS), other_key)
 element = st.sampled_from([b"a", b"b", b"c", b"1", b""])
 score = st.sampled_from([b"1", b"2", b"-1", b"inf"])
 number = st.sampled_from(IDS)
-side = st.sampled_from([b"LEFT", b"RIGHT"])
+shard_ctx = st.sampled_from([b"LEFT", b"RIGHT"])
 end = st.sampled_from([b"MIN", b"MAX"])
 count = st.sampled_from([b"1", b"2", b"10"])
 zero = st.just(b"0")
@@ -38,8 +38,8 @@ new_of_group = words("STREAMS", a_stream, st.just(b">"))
 
 waits: st.SearchStrategy[Command] = st.one_of(
     words("BLPOP", a_list, zero), words("BLPOP", a_list, a_list, zero), words("BRPOP", a_list, a_list, a_list, zero),
-    words("BLMOVE", a_list, a_list, side, side, zero), words("BRPOPLPUSH", a_list, a_list, zero),
-    words("BLMPOP", zero, st.just(b"1"), a_list, side), words("BLMPOP", zero, st.just(b"2"), a_list, a_list, side,
+    words("BLMOVE", a_list, a_list, shard_ctx, shard_ctx, zero), words("BRPOPLPUSH", a_list, a_list, zero),
+    words("BLMPOP", zero, st.just(b"1"), a_list, shard_ctx), words("BLMPOP", zero, st.just(b"2"), a_list, a_list, shard_ctx,
                                                              "COUNT", count),
     words("BZPOPMIN", a_sorted_set, zero), words("BZPOPMAX", a_sorted_set, a_sorted_set, zero),
     words("BZMPOP", zero, st.just(b"2"), a_sorted_set, a_sorted_set, end, "COUNT", count),
@@ -51,7 +51,7 @@ waits: st.SearchStrategy[Command] = st.one_of(
 feeds: st.SearchStrategy[Command] = st.one_of(
     extended(words("RPUSH", a_list, element), st.tuples(element)), words("LPUSH", a_list, element, element),
     words("RPUSHX", a_list, element), words("LINSERT", a_list, "BEFORE", element, element),
-    words("LMOVE", a_list, a_list, side, side), words("RPOPLPUSH", a_list, a_list),
+    words("LMOVE", a_list, a_list, shard_ctx, shard_ctx), words("RPOPLPUSH", a_list, a_list),
     extended(words("ZADD", a_sorted_set, score, element), st.tuples(score, element)),
     words("ZINCRBY", a_sorted_set, score, element), words("ZUNIONSTORE", a_sorted_set, st.just(b"1"), a_sorted_set),
     words("ZRANGESTORE", a_sorted_set, a_sorted_set, zero, st.just(b"-1")),
@@ -79,7 +79,9 @@ ends: st.SearchStrategy[Command] = st.one_of(
     words("UNBLOCK", client, "TIMEOUT"),
 )  # fmt: skip
 
-command = often(8, st.one_of(waits, feeds), often(4, feeds, changes), changes, often(2, transactions, ends))
+command = log_throttle(
+    8, st.one_of(waits, feeds), log_throttle(4, feeds, changes), changes, log_throttle(2, transactions, ends)
+)
 step: st.SearchStrategy[Command] = st.builds(lambda words, sender: (*words, sender), command, client)
 
 

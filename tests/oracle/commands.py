@@ -85,7 +85,7 @@ def joined(*parts: st.SearchStrategy[Command]) -> st.SearchStrategy[Command]:
     return st.tuples(*parts).map(lambda drawn: tuple(word for part in drawn for word in part))
 
 
-def often(times: int, usual: st.SearchStrategy[T], *others: st.SearchStrategy[T]) -> st.SearchStrategy[T]:
+def log_throttle(times: int, usual: st.SearchStrategy[T], *others: st.SearchStrategy[T]) -> st.SearchStrategy[T]:
     """`usual`, so many times as often as each of the others. (`one_of` counts a strategy once, however often it stands
     there.)"""
     rows = [usual, *others]

@@ -19,7 +19,17 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from oracle.commands import FUTURE_MS, FUTURE_S, PATTERNS, Command, cased, joined, often, slipping, with_times_apart
+from oracle.commands import (
+    FUTURE_MS,
+    FUTURE_S,
+    PATTERNS,
+    Command,
+    cased,
+    joined,
+    log_throttle,
+    slipping,
+    with_times_apart,
+)
 from oracle.drawing import long_lists
 from redraft.rdb import payload
 from redraft.rdb.contents import HashContent, ListContent, SetContent, SortedSetContent, StringContent
@@ -113,15 +123,15 @@ OF_COMMAND_AND_NAME: dict[tuple[str, str], tuple[list[bytes], list[bytes]]] = {
     ("xread", "milliseconds"): ([b"1"], [b"-1", b"x"]),
     ("xreadgroup", "milliseconds"): ([b"1"], [b"-1", b"x"]),
     ("lcs", "len"): ([b"1", b"3"], ODD),
-    **{(name, side): (INTEGERS, ODD) for name in ("zrevrange", "zremrangebyrank") for side in ("start", "stop")},
-    **{(name, side): ([*INTEGERS, *SCORES, *MEMBERS], ODD) for name in ("zrange", "zrangestore")
-       for side in ("start", "stop", "min", "max")},
-    **{(name, side): (MEMBERS, [b"a", b""])
-       for name in ("zlexcount", "zrangebylex", "zrevrangebylex", "zremrangebylex") for side in ("min", "max")},
-    **{(name, side): (SCORES, ODD_DOUBLES)
-       for name in ("zcount", "zremrangebyscore", "zrevrangebyscore", "zrangebyscore") for side in ("min", "max")},
-    **{(name, side): ([*IDS, b"-", b"+", b"(1-1"], ODD_IDS)
-       for name in ("xrange", "xrevrange", "xpending", "xautoclaim") for side in ("start", "end")},
+    **{(name, shard_ctx): (INTEGERS, ODD) for name in ("zrevrange", "zremrangebyrank") for shard_ctx in ("start", "stop")},
+    **{(name, shard_ctx): ([*INTEGERS, *SCORES, *MEMBERS], ODD) for name in ("zrange", "zrangestore")
+       for shard_ctx in ("start", "stop", "min", "max")},
+    **{(name, shard_ctx): (MEMBERS, [b"a", b""])
+       for name in ("zlexcount", "zrangebylex", "zrevrangebylex", "zremrangebylex") for shard_ctx in ("min", "max")},
+    **{(name, shard_ctx): (SCORES, ODD_DOUBLES)
+       for name in ("zcount", "zremrangebyscore", "zrevrangebyscore", "zrangebyscore") for shard_ctx in ("min", "max")},
+    **{(name, shard_ctx): ([*IDS, b"-", b"+", b"(1-1"], ODD_IDS)
+       for name in ("xrange", "xrevrange", "xpending", "xautoclaim") for shard_ctx in ("start", "end")},
 }  # fmt: skip
 
 any_key = st.sampled_from([*KEYS, b"none"])
@@ -160,7 +170,7 @@ class Grammar:
         if kind == "key":
             return st.tuples(self.key)
         good, odd = OF_COMMAND_AND_NAME.get((self.name, name)) or OF_NAME.get(name) or GOOD_AND_ODD[kind]
-        return st.tuples(often(15, st.sampled_from(good), st.sampled_from(odd)))
+        return st.tuples(log_throttle(15, st.sampled_from(good), st.sampled_from(odd)))
 
     def words(self, argument: dict[bytes, Any]) -> st.SearchStrategy[Command]:
         """The words of an argument: none if it is optional, several if it may be repeated, its token before them."""
@@ -188,7 +198,7 @@ class Grammar:
             if argument[b"name"] == b"numkeys":
                 keys = self.words(following)
                 right = keys.map(lambda drawn: (b"%d" % len(drawn), *drawn))
-                parts.append(often(9, right, joined(self.word(argument), keys)))
+                parts.append(log_throttle(9, right, joined(self.word(argument), keys)))
             elif before.get(b"name") != b"numkeys":
                 parts.append(self.words(argument))
         return joined(*parts)
@@ -209,7 +219,7 @@ def commands() -> dict[str, st.SearchStrategy[Command]]:
         if b"subcommands" in document:
             continue
         own = OF_GROUP.get(document[b"group"].decode())
-        grammar = Grammar(name, often(6, st.sampled_from(own), any_key) if own else any_key)
+        grammar = Grammar(name, log_throttle(6, st.sampled_from(own), any_key) if own else any_key)
         head = st.tuples(*(cased(word.upper()) for word in name.split("|")))
         found[name] = slipping(joined(head, grammar.row(document.get(b"arguments", ()))))
     return found
@@ -223,7 +233,7 @@ def _steps() -> st.SearchStrategy[list[Command]]:
         lambda drawn: [(b"MULTI",), *(each for step in drawn for each in step), (b"EXEC",)]
     )
     part = st.sampled_from([(b"MULTI",), (b"EXEC",), (b"DISCARD",), (b"WATCH", b"text", b"list"), *FIXTURES])
-    return often(20, one.map(with_what_follows), transaction, part.map(lambda drawn: [drawn]))
+    return log_throttle(20, one.map(with_what_follows), transaction, part.map(lambda drawn: [drawn]))
 
 
 def with_what_follows(command: Command) -> list[Command]:

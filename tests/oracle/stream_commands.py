@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from hypothesis import strategies as st
 
-from oracle.commands import Command, extended, joined, often, slipping, with_options, words
+from oracle.commands import Command, extended, joined, log_throttle, slipping, with_options, words
 from oracle.drawing import long_lists
 
 KEYS = [b"s1", b"s1", b"s2", b"text", b"none"]
@@ -47,8 +47,8 @@ CONSUMERS = [b"c1", b"c2", b"c3"]
 
 key = st.sampled_from(KEYS)
 near = st.sampled_from(IDS)
-number = often(2, near, st.sampled_from(ODD_IDS))
-new = often(
+number = log_throttle(2, near, st.sampled_from(ODD_IDS))
+new = log_throttle(
     2, near, st.sampled_from([b"11-*", b"1-*", b"12-1", b"13", b"14-9", b"20-*"]),
     st.sampled_from([word for word in ODD_IDS if word != b"*"]),
 )  # fmt: skip
@@ -163,5 +163,5 @@ command: st.SearchStrategy[Command] = st.one_of(
 
 def sequence(most: int) -> st.SearchStrategy[list[Command]]:
     """From half of `most` steps to `most`: commands, and entries by the dozen."""
-    step = often(30, slipping(command).map(lambda each: [each]), crowd)
+    step = log_throttle(30, slipping(command).map(lambda each: [each]), crowd)
     return long_lists(step, most // 2, most).map(lambda taken: [each for step in taken for each in step])

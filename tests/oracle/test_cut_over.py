@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from oracle.test_live_import_against_redis import everything
-from redraft.cli.transfer.change_applier import Changing
+from redraft.cli.transfer.change_applier import ChangeApplier
 from redraft.cli.transfer.cross_shard import CrossShard
 from redraft.cli.transfer.cut_over import WritePause
 from redraft.cli.transfer.deadlines import Deadlines
-from redraft.cli.transfer.loader import Loading
+from redraft.cli.transfer.loader import Loader
 from redraft.cli.transfer.replay import Replay
 from support.command_line import redraft
 from support.processes import Connection, RedisServer, Server
@@ -148,14 +148,14 @@ def test_a_resumed_import_remembers_failures(migration: Migration) -> None:
             raise KeyboardInterrupt
 
     aborted: list[bool] = []
-    migration.after(Loading, "load", lambda: migration.source("MOVE", "key", 1))
+    migration.after(Loader, "load", lambda: migration.source("MOVE", "key", 1))
     migration.after(Replay, "save_position", abort_once_saved, once=False)
     assert migration.run("--db", 0)[0] == 130
     migration.assert_refused("1 keys or commands failed before the import was resumed", "--db", 0)
 
 
 def test_a_missing_key_prevents_the_cut_over(migration: Migration) -> None:
-    migration.after(Loading, "load", lambda: migration.target("DEL", "key"))
+    migration.after(Loader, "load", lambda: migration.target("DEL", "key"))
     migration.assert_refused("lacks 1 keys")
 
 
@@ -185,7 +185,7 @@ def test_a_key_renewed_while_the_import_lags_survives(migration: Migration) -> N
         eventually(lambda: not migration.target("EXISTS", "timer"))
 
     migration.source("PEXPIRE", "key", 110_000)  # within the horizon, so it stays postponed until the pause
-    migration.after(Loading, "load", write)
+    migration.after(Loader, "load", write)
     migration.after(Deadlines, "restore_distant", lambda: migration.source("RENAME", "key", "renamed"))
     assert migration.run("--cut-over", 600)[0] == 0
     assert migration.target("HGET", "session", "user") == b"7"
@@ -308,9 +308,9 @@ def test_cross_shard_commands_are_replayed(migration: Migration, sharded: Server
 def test_an_import_resumes_after_a_cross_shard_change_but_not_within_it(
     migration: Migration, sharded: Server, is_complete: bool
 ) -> None:
-    migration.after(Loading, "load", lambda: migration.write("MULTI; INCR a; RENAME a b; INCR a; EXEC"))
+    migration.after(Loader, "load", lambda: migration.write("MULTI; INCR a; RENAME a b; INCR a; EXEC"))
     if is_complete:
-        migration.abort_after(Changing, "_complete_cross_shard_change")
+        migration.abort_after(ChangeApplier, "_complete_cross_shard_change")
         assert migration.run("--cut-over", 600)[0] == 0
         assert everything(sharded.port) == everything(migration.source_port)
     else:

@@ -110,13 +110,13 @@ def test_slots_that_move_meanwhile_spoil_it(
     start: Callable[..., Server], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server = start()  # the one that other tests share must keep its single shard
-    address, take = f"127.0.0.1:{server.port}", export_data._take
+    address, take = f"127.0.0.1:{server.port}", export_data._export_shard
 
     def take_and_split(*arguments: Any) -> None:
         take(*arguments)
         eventually(lambda: Connection(server.port)("REDRAFT", "SPLIT", 1) == [1])
 
-    monkeypatch.setattr(export_data, "_take", take_and_split)
+    monkeypatch.setattr(export_data, "_export_shard", take_and_split)
     status, said = redraft("export", "--rdb", tmp_path / "dump.rdb", "-a", address)
     assert (status, said.startswith("redraft: slots migrated during the export")) == (4, True), said
     assert list(tmp_path.glob("dump*")) == []

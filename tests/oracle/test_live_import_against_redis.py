@@ -16,9 +16,9 @@ import pytest
 from oracle.comparing import TypedConnection, state
 from oracle.test_import_against_redis import everything as all_of
 from oracle.test_import_against_redis import fill
-from redraft.cli.transfer.change_applier import Changing
+from redraft.cli.transfer.change_applier import ChangeApplier
 from redraft.cli.transfer.command_stream import Change
-from redraft.cli.transfer.loader import Loading
+from redraft.cli.transfer.loader import Loader
 from support.command_line import redraft, told
 from support.processes import RedisServer, Server, run_redraft
 from support.real_cluster import eventually
@@ -76,15 +76,15 @@ def everything(port: int) -> list[Any]:
 
 def after(done: int, act: Callable[[], None], monkeypatch: pytest.MonkeyPatch) -> None:
     """Have something happen once so many changes have come."""
-    do, came = Changing.do, []
+    do, came = ChangeApplier.apply, []
 
-    def do_and_act(changing: Changing, change: Change, place: bytes = b"") -> None:
+    def do_and_act(changing: ChangeApplier, change: Change, place: bytes = b"") -> None:
         do(changing, change, place)
         came.append(change)
         if len(came) == done:
             act()
 
-    monkeypatch.setattr(Changing, "do", do_and_act)
+    monkeypatch.setattr(ChangeApplier, "apply", do_and_act)
 
 
 def test_key_after_key_where_there_may_be_no_replicas(
@@ -268,15 +268,15 @@ def test_a_source_that_dies_has_left_all_that_came(
     server: Server, source: RedisServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     TypedConnection(server.port)("FLUSHALL")
-    monkeypatch.setattr("redraft.cli.transfer.replica_link.PATIENCE_SECONDS", 1.0)
+    monkeypatch.setattr("redraft.cli.transfer.replica_link.RETRY_TIMEOUT_SECONDS", 1.0)
     after(1, source.stop, monkeypatch)
-    load = Loading.load
+    load = Loader.load
 
-    def load_and_write(loading: Loading, records: Any) -> None:
+    def load_and_write(loading: Loader, records: Any) -> None:
         load(loading, records)
         TypedConnection(source.port)("SET", "last", "word")
 
-    monkeypatch.setattr(Loading, "load", load_and_write)
+    monkeypatch.setattr(Loader, "load", load_and_write)
     status, said = redraft("import", f"redis://127.0.0.1:{source.port}", "-a", f"127.0.0.1:{server.port}")
     assert status == 3
     assert "the source is unreachable" in said
@@ -291,8 +291,8 @@ def test_a_source_that_breaks_off_every_copy_is_given_up(
         raise ConnectionResetError("the source has closed the connection")
 
     TypedConnection(server.port)("FLUSHALL")
-    monkeypatch.setattr("redraft.cli.transfer.replica_link.PAUSE_SECONDS", 0.0)
-    monkeypatch.setattr("redraft.cli.transfer.replica_link.CopyEnd", break_off)
+    monkeypatch.setattr("redraft.cli.transfer.replica_link.RETRY_DELAY_SECONDS", 0.0)
+    monkeypatch.setattr("redraft.cli.transfer.replica_link.RdbTransfer", break_off)
     status, said = redraft("import", f"redis://127.0.0.1:{source.port}", "-a", f"127.0.0.1:{server.port}")
     assert status == 4
     assert "the source aborted 3 snapshot transfers; check its log" in said

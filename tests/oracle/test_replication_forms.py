@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from redraft.cli.transfer.loader import Loading
+from redraft.cli.transfer.loader import Loader
 from support.command_line import redraft, told
 from support.processes import Connection, RedisServer, ReplyError, Server
 from support.releases import RELEASES, server_program
@@ -123,9 +123,9 @@ def test_the_scenarios_cover_every_write_command(redis_server: RedisServer) -> N
 def test_every_write_command_is_imported(
     release: str, source: RedisServer, server: Server, sharded: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    url, load = f"redis://127.0.0.1:{source.port}", Loading.load
+    url, load = f"redis://127.0.0.1:{source.port}", Loader.load
 
-    def load_then_write(loading: Loading, records: Any) -> None:
+    def load_then_write(loading: Loader, records: Any) -> None:
         load(loading, records)
         run_commands(source, [*commands_for(release)])
         peer = RedisServer(tmp_path / "peer", program=server_program(release))
@@ -135,7 +135,7 @@ def test_every_write_command_is_imported(
             peer.stop()
 
     with monkeypatch.context() as patch:
-        patch.setattr(Loading, "load", load_then_write)
+        patch.setattr(Loader, "load", load_then_write)
         report = told("import", url, *emptied(sharded), "--cut-over", 600)
     assert (report["keys"], report["cut-over"]) == (0, True)
     assert_same_contents(source, sharded, release)

@@ -79,7 +79,7 @@ class Waiting:
         self._socket.close()
 
 
-class Room:
+class MemoryQuota:
     """One server with its clients, and one client more that sees to it that a step has been taken."""
 
     def __init__(self, port: int, protocol: int, clients: int) -> None:
@@ -140,8 +140,8 @@ def agree(
     databases: int = 1,
 ) -> None:  # fmt: skip
     """Assert that all clients are answered the same after each step, and that the same keys are there in the end."""
-    ours = Room(ours_port, protocol, 3)
-    theirs = Room(theirs_port, protocol, 3)
+    ours = MemoryQuota(ours_port, protocol, 3)
+    theirs = MemoryQuota(theirs_port, protocol, 3)
     try:
         for position, step in enumerate(steps):
             ours.take(step)
@@ -163,7 +163,7 @@ def agree(
         theirs.close()
 
 
-def assert_same(what: str, ours: Room, theirs: Room) -> None:
+def assert_same(what: str, ours: MemoryQuota, theirs: MemoryQuota) -> None:
     """Assert that all clients of both have been answered the same, or are within a moment."""
     deadline = time.monotonic() + LATE_SECONDS
     while (mine := ours.replies()) != (real := theirs.replies()) and time.monotonic() < deadline:

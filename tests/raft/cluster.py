@@ -18,7 +18,7 @@ from redraft.ids import Index, NodeId, Term
 from redraft.raft.config import RaftConfig
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import (
-    OUTSIDE,
+    NON_MEMBER,
     AnyMessage,
     ConfState,
     Entry,
@@ -58,7 +58,7 @@ class Member:
         """As of what is applied."""
         self.seed += 1000
         self.raft = RaftNode(self.config, self.disk, Index(len(entries)), conf, Random(self.seed))
-        self.raft.had = self.had
+        self.raft.position_at_removal = self.had
         self.reads: list[ReadState] = []
         self.up = True
 
@@ -83,10 +83,10 @@ class Member:
 
     def let_go(self) -> None:
         """It was taken out, and forgets all but its term, its vote, and how far its log went."""
-        self.raft.had = self.had = max(self.had, self.raft.log_end())
-        self.disk.restore(SnapshotMeta(conf=OUTSIDE))
-        self.applied, self.conf, self.image = [], OUTSIDE, ([], OUTSIDE)
-        self.raft.begin_anew()
+        self.raft.position_at_removal = self.had = max(self.had, self.raft.log_end())
+        self.disk.restore(SnapshotMeta(conf=NON_MEMBER))
+        self.applied, self.conf, self.image = [], NON_MEMBER, ([], NON_MEMBER)
+        self.raft.reset()
 
 
 class Cluster:
@@ -122,7 +122,7 @@ class Cluster:
             member.raft.applied_to(ready.committed[-1].index)
         member.reads += ready.reads
         member.unsynced.append(ready)
-        for follower in ready.wanting_snapshot:
+        for follower in ready.snapshot_requests:
             self._send_snapshot(member, follower)
 
     def sync(self, member: Member) -> None:

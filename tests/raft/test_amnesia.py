@@ -36,8 +36,8 @@ def recollecting() -> tuple[RaftNode, MemoryStorage]:
     storage.start = SnapshotMeta(conf=ConfState(voters=(LEADER, FORGETFUL, OTHER)))
     storage.write(HardState(TERM), [])
     raft = RaftNode(RaftConfig(FORGETFUL), storage, Index(0))
-    raft.forget()
-    raft.recollect(FLOOR, TERM, may_stand=False)
+    raft.mark_amnesiac()
+    raft.on_recovery_quorum(FLOOR, TERM, can_campaign=False)
     raft.advance(raft.ready())
     return raft, storage
 
@@ -48,10 +48,10 @@ def test_a_member_is_whole_when_what_it_had_forgotten_is_durable() -> None:
     entries = [Entry(Index(index), TERM, EntryKind.NORMAL, b"") for index in (1, 2)]
     raft.step(Append(LEADER, FORGETFUL, TERM, Index(0), Term(0), entries, Index(0), 0))
     ready = raft.ready()
-    assert raft.forgetful
+    assert raft.amnesiac
     storage.write(ready.hard_state, ready.entries)
     raft.advance(ready)
-    assert not raft.forgetful
+    assert not raft.amnesiac
 
 
 def test_a_member_is_whole_when_the_snapshot_is_installed_that_has_what_it_had_forgotten() -> None:
@@ -59,22 +59,22 @@ def test_a_member_is_whole_when_the_snapshot_is_installed_that_has_what_it_had_f
     meta = SnapshotMeta(Index(2), TERM, ConfState(voters=(LEADER, FORGETFUL, OTHER)))
     raft.step(InstallSnapshot(LEADER, FORGETFUL, TERM, meta, 0))
     ready = raft.ready()
-    assert raft.forgetful
+    assert raft.amnesiac
     storage.restore(meta)
     raft.advance(ready)
-    assert not raft.forgetful
+    assert not raft.amnesiac
 
 
 def test_what_a_member_must_have_does_not_rise_while_it_catches_up() -> None:
     """Its leader's log grows all the time; and each floor was enough by itself."""
     raft, storage = recollecting()
-    raft.recollect(Position(TERM, 100), TERM, may_stand=False)
+    raft.on_recovery_quorum(Position(TERM, 100), TERM, can_campaign=False)
     entries = [Entry(Index(index), TERM, EntryKind.NORMAL, b"") for index in (1, 2)]
     raft.step(Append(LEADER, FORGETFUL, TERM, Index(0), Term(0), entries, Index(0), 0))
     ready = raft.ready()
     storage.write(ready.hard_state, ready.entries)
     raft.advance(ready)
-    assert not raft.forgetful
+    assert not raft.amnesiac
 
 
 def test_a_leader_that_hears_another_of_its_term_stops() -> None:
@@ -100,7 +100,7 @@ def test_a_member_that_has_forgotten_something_gives_no_lease(*, forgets: bool) 
     cluster.settle()
     cluster.cut = lambda message: True
     if forgets:
-        leader.distrust(FORGETFUL, knows_it=True)
+        leader.mark_peer_amnesiac(FORGETFUL, is_aware=True)
     leader.tick(10_000)
     assert leader.leader is not None
     leader.step(HeartbeatReply(FORGETFUL, LEADER, leader.term, leader.leader._rounds.newest))
@@ -115,7 +115,7 @@ def test_a_leader_stays_while_a_forgetful_member_that_it_needs_catches_up(*, has
     raft.campaign()
     cluster.settle()
     cluster.cut = lambda message: True
-    raft.distrust(FORGETFUL, knows_it=True)
+    raft.mark_peer_amnesiac(FORGETFUL, is_aware=True)
     if has_all:
         raft.step(AppendReply(FORGETFUL, LEADER, raft.term, raft.last_index, 0, index_term=raft.term))
     for tick in range(3 * raft.election_ticks):

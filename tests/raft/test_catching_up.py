@@ -13,7 +13,7 @@ from support.memory_log import MemoryStorage
 class OnDisk(MemoryStorage):
     """A log of which only what is not durable yet is in memory."""
 
-    def held_from(self) -> Index:
+    def first_cached_index(self) -> Index:
         return Index(self.last_index() + 1)
 
 
@@ -48,7 +48,7 @@ def behind(*, on_disk: bool) -> Cluster:
     return cluster
 
 
-def most_at_once(cluster: Cluster, lost: int = 0) -> int:
+def max_at_once(cluster: Cluster, lost: int = 0) -> int:
     """Settle; the most messages with entries that were on their way to the third at once. That with number `lost`, from
     1 on, is lost."""
     most = number = 0
@@ -73,7 +73,7 @@ def most_at_once(cluster: Cluster, lost: int = 0) -> int:
 @pytest.mark.parametrize(("on_disk", "expected"), [(False, 19), (True, 1)])
 def test_what_must_be_read_from_disk_is_sent_a_message_at_a_time(on_disk: bool, expected: int) -> None:
     cluster = behind(on_disk=on_disk)
-    assert most_at_once(cluster) == expected
+    assert max_at_once(cluster) == expected
     assert cluster.members[NodeId(3)].raft.last_index == 21
 
 
@@ -100,7 +100,7 @@ def test_a_large_entry_is_read_once_however_long_a_follower_takes_to_make_it_dur
 
 def test_a_message_that_was_lost_is_sent_again_after_the_next_heartbeat() -> None:
     cluster = behind(on_disk=True)
-    most_at_once(cluster, lost=5)
+    max_at_once(cluster, lost=5)
     assert cluster.members[NodeId(3)].raft.last_index < 21
     for _ in range(5):
         cluster.tick()
@@ -164,5 +164,5 @@ def test_a_heartbeat_tells_who_is_behind_how_much_is_committed() -> None:
 
     cluster.cut = cut
     cluster.tick()
-    assert [(beat.commit, beat.whole_commit) for beat in told] == [(1, 21)]
+    assert [(beat.commit, beat.leader_commit) for beat in told] == [(1, 21)]
     assert cluster.members[NodeId(3)].raft.commit_index == 1

@@ -119,7 +119,7 @@ class Interpreter:
         status = self.member(other).raft.status()
         for _ in range(int(count)):
             self.cluster.tick(1, [int(word)])
-            self.member(word).raft.hear_pulse(status.id, status.term, status.leader)
+            self.member(word).raft.on_keepalive(status.id, status.term, status.leader)
 
     def do_take(self, word: str, *options: str) -> None:
         self.cluster.take(self.member(word), entries_first="entries-first" in options)
@@ -128,10 +128,10 @@ class Interpreter:
         self.cluster.network += self.member(word).raft.take_urgent()
 
     def do_hold_commit(self, word: str) -> None:
-        self.member(word).raft.hold_commit()
+        self.member(word).raft.defer_commit_broadcast()
 
     def do_tell_commit(self, word: str) -> None:
-        self.member(word).raft.tell_commit()
+        self.member(word).raft.broadcast_commit()
 
     def do_sync(self, word: str) -> None:
         self.cluster.sync(self.member(word))
@@ -216,18 +216,18 @@ class Interpreter:
         member.start()
 
     def do_forget(self, word: str) -> None:
-        self.member(word).raft.forget()
+        self.member(word).raft.mark_amnesiac()
 
     def do_recollect(self, word: str, term: str, end: str) -> None:
         index, _, last_term = end.partition("/")
         floor = Position(Term(int(last_term)), Index(int(index)))
-        self.member(word).raft.recollect(floor, Term(int(term)), may_stand=False)
+        self.member(word).raft.on_recovery_quorum(floor, Term(int(term)), can_campaign=False)
 
     def do_distrust(self, word: str, other: str, *words: str) -> None:
-        self.member(word).raft.distrust(NodeId(int(other)), knows_it="knows-it" in words)
+        self.member(word).raft.mark_peer_amnesiac(NodeId(int(other)), is_aware="knows-it" in words)
 
     def do_trust(self, word: str, other: str) -> None:
-        self.member(word).raft.trust(NodeId(int(other)))
+        self.member(word).raft.mark_peer_recovered(NodeId(int(other)))
 
     def do_lease(self, word: str) -> Iterator[str]:
         yield "yes" if self.member(word).raft.has_lease(self.cluster.now_ms) else "no"
@@ -243,7 +243,7 @@ class Interpreter:
             yield (
                 f"{status.id}: {status.role.value} of term {status.term}, leader {status.leader or '-'};"
                 f" applied {status.applied_index}, committed {status.commit_index}, last {status.last_index};"
-                f" {shown_conf(member.raft.conf)}{'; forgetful' if member.raft.forgetful else ''}"
+                f" {shown_conf(member.raft.conf)}{'; forgetful' if member.raft.amnesiac else ''}"
             )
 
     def do_log(self, word: str) -> Iterator[str]:
@@ -276,7 +276,7 @@ def shown_message(message: AnyMessage) -> str:
     head = f"{message.sender}->{message.to} {type(message).__name__} of term {message.term}"
     match message:
         case Vote():
-            asks = "pre-vote" if message.pre else "forced vote" if message.handover >= 0 else "vote"
+            asks = "pre-vote" if message.pre else "forced vote" if message.transfer_id >= 0 else "vote"
             return f"{head}: {asks}, log ends at {message.last_index}/{message.last_term}"
         case VoteReply():
             return f"{head}: {'granted' if message.granted else 'refused'}{', pre' if message.pre else ''}"

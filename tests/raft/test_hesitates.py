@@ -23,7 +23,7 @@ def test_those_who_can_win_stand_though_they_hesitate_and_one_that_cannot_does_n
     cluster.members[NodeId(1)].up = True
     cluster.members[NodeId(1)].start()
     members[0] = cluster.members[NodeId(1)].raft
-    members[0].hesitates = members[1].hesitates = True
+    members[0].delays_campaign = members[1].delays_campaign = True
     for _ in range(500):
         for raft in members:
             raft.tick(-1)

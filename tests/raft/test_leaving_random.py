@@ -36,7 +36,7 @@ class Leaving(History):
             self.see_who_left(member)
         for node in sorted(self.left):
             member = members[node]
-            if member.up and not (member.unsynced or member.raft.installs) and self.random.random() < 0.1:
+            if member.up and not (member.unsynced or member.raft.has_pending_snapshot) and self.random.random() < 0.1:
                 member.let_go()
                 self.left.discard(node)
 
@@ -70,7 +70,7 @@ class Leaving(History):
         """The same, but who is taken for forgetful is so no more: messages are reordered here, and links keep their
         order, so what a member acknowledged before it let go may come when it is back."""
         for member in self.cluster.running():
-            member.raft.become_whole()
+            member.raft.mark_recovered()
         super().heal()
 
 

@@ -8,7 +8,7 @@ from raft.cluster import Cluster
 from redraft.ids import NO_NODE, Index, NodeId, Term
 from redraft.raft.errors import NotCaughtUpError
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
-from redraft.raft.messages import OUTSIDE, AnyMessage, Append, AppendReply, HeartbeatReply
+from redraft.raft.messages import NON_MEMBER, AnyMessage, Append, AppendReply, HeartbeatReply
 from redraft.raft.progress import ProgressState
 
 ELECTION = 60
@@ -65,7 +65,7 @@ def test_who_is_outside_stands_for_no_election_and_votes_for_nobody() -> None:
     cluster.tick(ELECTION, of=(4,))
     assert (fourth.raft.term, fourth.raft.leader_id) == (0, NO_NODE)
     fourth.start()
-    assert fourth.raft.conf == OUTSIDE
+    assert fourth.raft.conf == NON_MEMBER
 
 
 def test_who_has_let_go_helps_nobody_who_is_behind_to_lead() -> None:
@@ -109,27 +109,27 @@ def test_nor_does_one_that_is_let_in_again_by_an_older_snapshot() -> None:
 def test_who_had_forgotten_something_when_it_left_has_so_when_it_is_let_in_again() -> None:
     cluster = grown(3)
     third = cluster.members[NodeId(3)]
-    third.raft.forget()
+    third.raft.mark_amnesiac()
     for member in (1, 2):
-        cluster.members[NodeId(member)].raft.distrust(NodeId(3), knows_it=True)
+        cluster.members[NodeId(member)].raft.mark_peer_amnesiac(NodeId(3), is_aware=True)
     change(cluster, ChangeKind.REMOVE, 3)
     third.let_go()
     leader = cluster.members[NodeId(1)].raft
     leader.release(NodeId(3))
-    assert not leader.waits_for_forgetful()
+    assert not leader.has_amnesiac_peer()
     change(cluster, ChangeKind.ADD_LEARNER, 3)
     change(cluster, ChangeKind.ADD_VOTER, 3)
     assert third.raft.conf.voters == (1, 2, 3)
-    assert third.raft.forgetful
-    assert leader.waits_for_forgetful()
+    assert third.raft.amnesiac
+    assert leader.has_amnesiac_peer()
 
 
 def test_who_is_outside_hears_who_leads() -> None:
     cluster = grown(4)
     fourth, term = cluster.members[NodeId(4)].raft, cluster.members[NodeId(1)].raft.term
-    fourth.hear_of_leader(NodeId(1), term)
+    fourth.on_leader_hint(NodeId(1), term)
     assert (fourth.leader_id, fourth.term) == (1, term)
-    fourth.hear_of_leader(NodeId(2), Term(term - 1))
+    fourth.on_leader_hint(NodeId(2), Term(term - 1))
     assert fourth.leader_id == 1
     cluster.tick(ELECTION, of=(4,))
     assert (fourth.leader_id, fourth.term) == (1, term)
@@ -152,11 +152,11 @@ def test_a_leader_that_sends_something_takes_this_member_for_one_whatever_was_sa
     """A node lets go of a shard that its table does not give it only while the leader says so as well."""
     cluster = grown(3)
     third, leader = cluster.members[NodeId(3)].raft, cluster.members[NodeId(1)].raft
-    third.hear_of_leader(NodeId(1), leader.term)
-    assert third.is_told_out
+    third.on_leader_hint(NodeId(1), leader.term)
+    assert third.is_reported_non_member
     leader.propose(b"more")
     cluster.settle()
-    assert not third.is_told_out
+    assert not third.is_reported_non_member
 
 
 def test_a_member_that_stood_in_vain_before_it_heard_of_its_removal_learns_who_leads() -> None:
@@ -167,11 +167,11 @@ def test_a_member_that_stood_in_vain_before_it_heard_of_its_removal_learns_who_l
     third.step(HeartbeatReply(NodeId(2), NodeId(3), Term(first.term + 2), 0))
     cluster.settle()
     cluster.members[NodeId(3)].let_go()
-    third.hear_of_leader(NodeId(1), first.term)
+    third.on_leader_hint(NodeId(1), first.term)
     cluster.settle()
     cluster.tick(4 * ELECTION)
     (leader,) = [each.raft for each in cluster.members.values() if each.raft.leader is not None]
-    third.hear_of_leader(leader.id, leader.term)
+    third.on_leader_hint(leader.id, leader.term)
     assert third.leader_id == leader.id
 
 

@@ -17,7 +17,7 @@ from redraft.ids import NO_NODE, Index, NodeId, Term
 from redraft.raft.config import RaftConfig
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import (
-    NO_HANDOVER,
+    NO_TRANSFER,
     AnyMessage,
     Append,
     AppendReply,
@@ -57,12 +57,12 @@ def started(config: RaftConfig = CONFIG, hard_state: HardState | None = None) ->
     return RaftNode(config, storage, Index(0))
 
 
-def follower(given_up: int = 0) -> RaftNode:
+def follower(aborted_transfers: int = 0) -> RaftNode:
     """It was started long ago, and has just answered its leader, who has given up so many hand-overs."""
     raft = started()
     for _ in range(TICKS):
         raft.tick(0)
-        raft.step(Heartbeat(LEADER, FOLLOWER, TERM, Index(0), 0, given_up=given_up))
+        raft.step(Heartbeat(LEADER, FOLLOWER, TERM, Index(0), 0, aborted_transfers=aborted_transfers))
     said(raft)
     return raft
 
@@ -81,8 +81,8 @@ def votes(raft: RaftNode, vote: Vote) -> bool:
     return any(isinstance(each, VoteReply) and each.granted for each in said(raft))
 
 
-def vote(term: int, *, pre: bool = False, handover: int = NO_HANDOVER) -> Vote:
-    return Vote(OTHER, FOLLOWER, Term(term), Index(9), Term(5), pre, handover)
+def vote(term: int, *, pre: bool = False, transfer_id: int = NO_TRANSFER) -> Vote:
+    return Vote(OTHER, FOLLOWER, Term(term), Index(9), Term(5), pre, transfer_id)
 
 
 def test_a_promise_may_have_been_made_before_a_restart() -> None:
@@ -111,44 +111,44 @@ def test_a_promise_outlives_the_news_of_a_later_term(news: AnyMessage, term: int
 def test_a_leader_that_hands_over_has_ended_its_leases_and_with_them_the_promise() -> None:
     raft = follower()
     assert not votes(raft, vote(LATER))
-    assert votes(raft, vote(LATER, handover=0))
+    assert votes(raft, vote(LATER, transfer_id=0))
 
 
 def test_who_has_heard_that_a_hand_over_was_given_up_takes_no_part_in_it() -> None:
-    raft = follower(given_up=1)
-    assert not votes(raft, vote(LATER, handover=0))
+    raft = follower(aborted_transfers=1)
+    assert not votes(raft, vote(LATER, transfer_id=0))
     raft.step(TimeoutNow(LEADER, FOLLOWER, TERM, 0))
     assert (raft.role, raft.term) == (Role.FOLLOWER, TERM)
-    raft.step(Heartbeat(LEADER, FOLLOWER, TERM, Index(0), 0, given_up=0))
-    assert not votes(raft, vote(LATER, handover=0)), "a late message does not make it forget"
-    assert votes(raft, vote(LATER, handover=1))
+    raft.step(Heartbeat(LEADER, FOLLOWER, TERM, Index(0), 0, aborted_transfers=0))
+    assert not votes(raft, vote(LATER, transfer_id=0)), "a late message does not make it forget"
+    assert votes(raft, vote(LATER, transfer_id=1))
 
 
 def test_the_successor_whom_the_leader_still_wants_campaigns() -> None:
-    raft = follower(given_up=1)
+    raft = follower(aborted_transfers=1)
     raft.step(TimeoutNow(LEADER, FOLLOWER, TERM, 1))
-    assert {message.handover for message in said(raft) if isinstance(message, Vote)} == {1}
+    assert {message.transfer_id for message in said(raft) if isinstance(message, Vote)} == {1}
     assert (raft.role, raft.term) == (Role.CANDIDATE, LATER)
 
 
 def test_who_has_slept_reads_first_what_came_behind_the_hand_over() -> None:
     raft = follower()
     raft.step(TimeoutNow(LEADER, FOLLOWER, TERM, 0))
-    raft.step(Heartbeat(LEADER, FOLLOWER, TERM, Index(0), 0, given_up=0))
-    raft.step(Heartbeat(LEADER, FOLLOWER, TERM, Index(0), 0, given_up=1))
+    raft.step(Heartbeat(LEADER, FOLLOWER, TERM, Index(0), 0, aborted_transfers=0))
+    raft.step(Heartbeat(LEADER, FOLLOWER, TERM, Index(0), 0, aborted_transfers=1))
     assert not any(isinstance(message, Vote) for message in said(raft))
     assert (raft.role, raft.term) == (Role.FOLLOWER, TERM)
 
 
 def test_hand_overs_are_given_up_in_one_term_only() -> None:
-    raft = follower(given_up=1)
+    raft = follower(aborted_transfers=1)
     raft.step(Heartbeat(OTHER, FOLLOWER, LATER, Index(0), 0))
     said(raft)
-    assert votes(raft, vote(LATER + 1, handover=0))
+    assert votes(raft, vote(LATER + 1, transfer_id=0))
 
 
 def test_a_hand_over_may_have_been_given_up_before_a_restart() -> None:
-    for ask in (vote(LATER, handover=0), TimeoutNow(LEADER, FOLLOWER, TERM, 0)):
+    for ask in (vote(LATER, transfer_id=0), TimeoutNow(LEADER, FOLLOWER, TERM, 0)):
         raft = started()
         for tick in range(TICKS):
             raft.step(Heartbeat(LEADER, FOLLOWER, TERM, Index(0), 0))

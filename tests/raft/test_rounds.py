@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from redraft.ids import Index
 from redraft.raft.ready import ReadState
-from redraft.raft.rounds import MOST_ROUNDS, Rounds
+from redraft.raft.rounds import MAX_ROUNDS, Rounds
 
 
 def test_a_read_waits_for_a_round_that_began_after_it() -> None:
@@ -32,8 +32,8 @@ def test_a_lease_counts_from_the_beginning_of_the_round_not_from_its_answer() ->
 
 def test_a_lease_is_not_taken_back_by_a_shorter_one() -> None:
     rounds = Rounds()
-    rounds.hold_until(1100)
-    rounds.hold_until(1050)
+    rounds.extend_lease(1100)
+    rounds.extend_lease(1050)
     assert rounds.lease_until_ms == 1100
 
 
@@ -47,16 +47,16 @@ def test_a_round_of_unknown_beginning_answers_reads_and_gives_no_lease() -> None
 
 def test_rounds_that_nobody_has_heard_of_or_that_are_long_ago_give_no_lease() -> None:
     rounds = Rounds()
-    for now_ms in range(MOST_ROUNDS + 1):
+    for now_ms in range(MAX_ROUNDS + 1):
         rounds.begin(now_ms)
     assert [rounds.began_ms(number) for number in (-1, 0, 1, 2)] == [-1, -1, -1, 1]
-    assert [rounds.began_ms(number) for number in (MOST_ROUNDS + 1, MOST_ROUNDS + 2)] == [MOST_ROUNDS, -1]
+    assert [rounds.began_ms(number) for number in (MAX_ROUNDS + 1, MAX_ROUNDS + 2)] == [MAX_ROUNDS, -1]
 
 
 def test_revoked_leases_come_back_with_a_round_that_begins_later() -> None:
     rounds = Rounds()
     rounds.begin(1000)
-    rounds.hold_until(1100)
+    rounds.extend_lease(1100)
     rounds.begin(1010)
     rounds.revoke_leases()
     assert rounds.lease_until_ms == -1

@@ -24,7 +24,7 @@ from redraft.rdb.contents import (
     StringContent,
 )
 from redraft.rdb.encode import encode
-from redraft.rdb.file import Database, FileError, FileReader, Key, LargeKey, Library, Note
+from redraft.rdb.file import AuxField, Database, FileError, FileReader, Key, LargeKey, Library
 from redraft.rdb.file_writer import FileWriter
 from redraft.rdb.newer import decode_any
 from support.payloads import contents, damaged_bodies, elder_bodies, packed_string, strings
@@ -109,7 +109,7 @@ def test_what_is_written_reads_back(
         (each.name, each.deadline_ms, content_of(each)) if isinstance(each, Key | LargeKey) else each
         for each in reader.records()
     ]
-    assert found[:3] == [Note(b"redis-ver", b"7.0.15"), Library(b"#!lua name=l"), Database(3)]
+    assert found[:3] == [AuxField(b"redis-ver", b"7.0.15"), Library(b"#!lua name=l"), Database(3)]
     assert found[3:] == [(name, deadline_ms, decode_any(body, NOW_MS)) for name, deadline_ms, body in keys]
     assert reader.has_checksum
 
@@ -194,14 +194,14 @@ def timed_hash(*fields: tuple[int, bytes, bytes]) -> bytes:
     rows = [
         writer.length(later and later + 1) + writer.string(name) + writer.string(value) for later, name, value in fields
     ]
-    return bytes((types.HASH_WITH_TIMES,)) + TIMED + writer.length(len(fields)) + b"".join(rows)
+    return bytes((types.HASH_WITH_TTLS,)) + TIMED + writer.length(len(fields)) + b"".join(rows)
 
 
 NEWER: list[tuple[bytes, Content]] = [
     (bytes((types.SET_LISTPACK,)) + writer.string(listpack.write([b"a", b"1"])), SetContent([b"a", b"1"])),
     (timed_hash((0, b"stays", b"1"), (5, b"lives", b"2")), HashContent([b"stays", b"lives"], [b"1", b"2"])),
     (
-        bytes((types.HASH_LISTPACK_WITH_TIMES,)) + TIMED
+        bytes((types.HASH_LISTPACK_WITH_TTLS,)) + TIMED
         + writer.string(listpack.write(
             [b"gone", b"1", b"%d" % NOW_MS, b"lives", b"2", b"%d" % (NOW_MS + 1), b"f", b"3", b"0"]
         )),

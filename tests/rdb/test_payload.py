@@ -24,7 +24,7 @@ from redraft.rdb.contents import (
 )
 from redraft.rdb.decode import decode
 from redraft.rdb.encode import NODE_BYTES, encode
-from redraft.rdb.errors import PayloadError, SealError
+from redraft.rdb.errors import FooterError, PayloadError
 from support.payloads import contents, damaged_bodies, elder_bodies, packed_string, small_contents, ziplist, zipmap
 from support.tries import tries
 
@@ -178,7 +178,7 @@ def test_versions_to_come_are_refused(monkeypatch: pytest.MonkeyPatch, version: 
     monkeypatch.setattr("redraft.rdb.payload.VERSION", version)
     sealed = payload.seal(b"\x00\x01a")
     monkeypatch.undo()
-    with pytest.raises(SealError):
+    with pytest.raises(FooterError):
         payload.load(sealed)
 
 
@@ -187,20 +187,20 @@ def test_every_bit_is_under_the_seal() -> None:
     for position in range(8 * len(sealed)):
         damaged = bytearray(sealed)
         damaged[position // 8] ^= 1 << position % 8
-        with pytest.raises(SealError):
+        with pytest.raises(FooterError):
             payload.load(bytes(damaged))
 
 
 @pytest.mark.parametrize("size", range(10))
 def test_what_is_shorter_than_a_seal_is_refused(size: int) -> None:
-    with pytest.raises(SealError):
+    with pytest.raises(FooterError):
         payload.load(bytes(size))
 
 
 def test_nothing_under_a_good_seal_is_refused() -> None:
     with pytest.raises(PayloadError) as refusal:
         payload.load(payload.seal(b""))
-    assert not isinstance(refusal.value, SealError)
+    assert not isinstance(refusal.value, FooterError)
 
 
 def test_what_follows_a_whole_value_is_let_pass() -> None:

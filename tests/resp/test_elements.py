@@ -7,7 +7,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from redraft.errors import CommandError
-from redraft.resp.elements import array, elements, is_array, so_many, so_many_values
+from redraft.resp.elements import array, elements, is_array, split_replies, split_string_replies
 from redraft.resp.encoder import encode
 from redraft.resp.reply import NIL_ARRAY, OK, BigNumber, Map, SetReply, Status, Verbatim
 
@@ -45,8 +45,8 @@ look_alike = st.lists(st.sampled_from([b"\r\n", b"\r", b"\n", b"$1", b"$-1", b"_
 @example(replies=[b"a\r\n$1", 1], protocol=2)
 def test_replies_are_parted_where_they_were_joined(replies: list[object], protocol: int) -> None:
     parts = [encode(each, protocol) for each in replies]
-    assert so_many(b"".join(parts), len(parts)) == parts
-    assert so_many_values(b"".join(parts), len(parts)) == parts
+    assert split_replies(b"".join(parts), len(parts)) == parts
+    assert split_string_replies(b"".join(parts), len(parts)) == parts
 
 
 @pytest.mark.parametrize("data", [b"", b"*-1\r\n", b"_\r\n", b"-ERR x\r\n", b"+OK\r\n"])

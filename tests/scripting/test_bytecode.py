@@ -5,7 +5,7 @@ from __future__ import annotations
 import lupa.lua51
 import pytest
 
-from redraft.scripting.bytecode import mended
+from redraft.scripting.bytecode import patch_bytecode
 from redraft.scripting.interpreter import Interpreter
 from support.script_host import evaluate
 
@@ -18,7 +18,7 @@ def lua() -> lupa.lua51.LuaRuntime:
 def changes(lua: lupa.lua51.LuaRuntime, source: bytes) -> list[tuple[int, int]]:
     """The bytes that are others in a mended chunk, before and after."""
     dump: bytes = lua.eval("function(text) return string.dump(loadstring(text, '=x')) end")(source)
-    after = mended(dump, source)
+    after = patch_bytecode(dump, source)
     return [] if after is None else [pair for pair in zip(dump, after, strict=True) if pair[0] != pair[1]]
 
 

@@ -90,7 +90,7 @@ def test_a_script_leaves_nothing_for_the_next() -> None:
         )
 
 
-class _Globals(bytecode._Mender):
+class _Globals(bytecode._Patcher):
     """Counts the functions that use global variables."""
 
     found = 0
@@ -101,7 +101,7 @@ class _Globals(bytecode._Mender):
         super().function()
         self.depth -= 1
 
-    def _mend_calls(self, start: int, end: int) -> None:
+    def _patch_calls(self, start: int, end: int) -> None:
         operations = {operation & 0x3F for operation in self.data[start:end:4]}
         self.found += self.depth > 1 and not operations.isdisjoint({5, 7})
 

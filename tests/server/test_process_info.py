@@ -13,7 +13,7 @@ import pytest
 
 from redraft.config.settings import Settings
 from redraft.errors import StorageError
-from redraft.server.process_info import TRIMMED_BYTES, SystemProcess, trim
+from redraft.server.process_info import TRIM_AFTER_SHRINK_BYTES, SystemProcess, trim
 from support.world import World
 
 
@@ -52,7 +52,7 @@ def test_memory_for_pending_writes_of_deleted_keys_is_released_once_they_are_wri
         assert client.replies() == [b"OK"]
 
     process = SystemProcess(Settings(dir=str(tmp_path)), [], nothing, nothing, 0)
-    client("SET", "k", "x" * (TRIMMED_BYTES + 1))
+    client("SET", "k", "x" * (TRIM_AFTER_SHRINK_BYTES + 1))
     assert process.sample(world.node), "the keys have outgrown their tables"
     assert not process.sample(world.node)
     client("FLUSHALL")
@@ -70,19 +70,19 @@ def test_memory_is_released_after_new_keys_are_sorted(tmp_path: Path) -> None:
     world, nothing = World(), cast(Any, Mock())
     client = world.connect()
     process = SystemProcess(Settings(dir=str(tmp_path)), [], nothing, nothing, 0)
-    client("MSET", "large", "x" * TRIMMED_BYTES, *(str(number) for number in range(4000)))
-    keyspace = world.node.sides[0].shard.keyspace
-    assert keyspace.has_unsettled()
+    client("MSET", "large", "x" * TRIM_AFTER_SHRINK_BYTES, *(str(number) for number in range(4000)))
+    keyspace = world.node.shards[0].shard.keyspace
+    assert keyspace.has_index_backlog()
     assert process.sample(world.node)
     assert not process.sample(world.node)
-    while keyspace.has_unsettled():
-        keyspace.settle(1000)
+    while keyspace.has_index_backlog():
+        keyspace.maintain_indexes(1000)
     assert process.sample(world.node)
     assert not process.sample(world.node)
 
 
 def test_a_disk_error_while_releasing_memory_is_not_fatal(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     store = Mock()
-    store.write_out.side_effect = StorageError("the disk is full")
-    SystemProcess(Settings(dir=str(tmp_path)), [], store, Mock(), 0).give_back()
+    store.flush_memtables.side_effect = StorageError("the disk is full")
+    SystemProcess(Settings(dir=str(tmp_path)), [], store, Mock(), 0).trim_memory()
     assert "could not release the log's write buffers: the disk is full" in caplog.text

@@ -35,7 +35,7 @@ def executed(batch: Batch) -> list[tuple[Any, str, list[bytes], int]]:
     """(owner, command, argv, database) of everything in the batch, in the order of its execution."""
     found = []
     for run in batch.items:
-        owners = [owner for owner, count in run.takers for _ in range(count)]
+        owners = [owner for owner, count in run.recipients for _ in range(count)]
         name = "transaction" if isinstance(run.command, Transaction) else run.command.name
         found += [(owner, name, argv, run.database) for owner, argv in zip(owners, run.argvs, strict=True)]
     return found

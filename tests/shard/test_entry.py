@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.shard import entry
 from redraft.shard.entry import LoggedCommand
 from support.tries import tries
@@ -64,13 +64,13 @@ def test_multi_and_exec_mark_a_transaction() -> None:
 
 @pytest.mark.parametrize("size", range(entry.HEADER_BYTES))
 def test_an_entry_with_a_partial_header_is_corrupt(size: int) -> None:
-    with pytest.raises(DamagedDataError, match=f"{size} bytes, less than its header"):
+    with pytest.raises(CorruptDataError, match=f"{size} bytes, less than its header"):
         entry.header(data_of([])[:size])
 
 
 @pytest.mark.parametrize("version", [0, 1, 255])
 def test_an_entry_of_another_format_is_refused(version: int) -> None:
-    with pytest.raises(DamagedDataError, match=f"has the format {version}; this version reads 2"):
+    with pytest.raises(CorruptDataError, match=f"has the format {version}; this version reads 2"):
         entry.header(bytes([version]) + data_of([])[1:])
 
 
@@ -111,7 +111,7 @@ def test_an_entry_of_another_format_is_refused(version: int) -> None:
 def test_a_payload_that_is_not_commands_is_corrupt(fragment: bytes) -> None:
     whole = entry.pack((b"SET", b"k", b"v"))
     for fragments in ([fragment], [whole, fragment]):
-        with pytest.raises(DamagedDataError):
+        with pytest.raises(CorruptDataError):
             list(entry.commands(entry.encode(1, 2, fragments)))
 
 
@@ -125,25 +125,25 @@ SAMPLE = [
 def test_a_truncated_entry_is_corrupt() -> None:
     data = data_of(SAMPLE)
     for size in range(len(data)):
-        with pytest.raises(DamagedDataError):
+        with pytest.raises(CorruptDataError):
             list(entry.commands(data[:size]))
 
 
 def test_an_entry_with_trailing_data_is_corrupt() -> None:
-    with pytest.raises(DamagedDataError):
+    with pytest.raises(CorruptDataError):
         list(entry.commands(data_of(SAMPLE) + entry.pack((b"DEL", b"k"))))
 
 
 @pytest.mark.parametrize("position", range(entry.HEADER_BYTES, len(data_of(SAMPLE))))
 def test_an_entry_with_a_changed_byte_is_corrupt_or_holds_other_commands(position: int) -> None:
-    """The log's checksums detect a changed byte. If they miss one, decoding may raise only `DamagedDataError`."""
+    """The log's checksums detect a changed byte. If they miss one, decoding may raise only `CorruptDataError`."""
     data = bytearray(data_of(SAMPLE))
     for value in (*b"\0\r\n$*:+-0129 S", 0xFF, data[position] ^ 1, data[position] ^ 0x80):
         changed = data.copy()
         changed[position] = value
         try:
             commands = list(entry.commands(bytes(changed)))
-        except DamagedDataError:
+        except CorruptDataError:
             continue
         assert all(type(database) is int and database >= 0 for database, _ in commands)
         assert all(argv and all(type(word) is bytes for word in argv) for _, argv in commands)

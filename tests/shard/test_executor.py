@@ -14,7 +14,7 @@ from redraft.commands.all import TABLE
 from redraft.commands.command import Command
 from redraft.commands.context import Context
 from redraft.commands.table import CommandTable
-from redraft.errors import CommandError, DamagedDataError, DiskFullError, StorageError
+from redraft.errors import CommandError, CorruptDataError, DiskFullError, StorageError
 from redraft.keyspace.flush import Flush, RecordWriter
 from redraft.keyspace.keyspace import Keyspace
 from redraft.resp.reply import OK
@@ -127,7 +127,7 @@ def _raise(error: BaseException) -> Any:
         OSError(28, "No space left on device"),
         PermissionError(1, "no"),
         StorageError("the disk"),
-        DamagedDataError("a bad checksum"),
+        CorruptDataError("a bad checksum"),
         DiskFullError("full"),
         KeyboardInterrupt(),
     ],

@@ -152,14 +152,14 @@ class Driver:
                     member.shard.add_writes(self.owners % 3, command, argvs, number, packed)
             case ("time", ms):
                 member.now_ms += ms
-                member.shard.present.set_clock(member.now_ms)
+                member.shard.read_clock.set_clock(member.now_ms)
                 self.sequence.clock_ms = max(self.sequence.entry_ms, member.now_ms)
             case ("propose",):
                 self.check(member.propose())
             case ("persist",):
                 self.check(member.persist())
             case ("settle keys",):
-                member.keyspace.settle(3)
+                member.keyspace.maintain_indexes(3)
             case ("flush",) if self.point is None:
                 self.point = member.shard.begin_flush(self.image)
             case ("flush",) if member.shard.flush is not None:
@@ -174,7 +174,7 @@ class Driver:
                 (logged,) = self.member.log.entries(batch.index, Index(batch.index + 1), 0)
                 self.sequence.begin(entry.header(logged.data).time_ms)
             for run, answers in zip(batch.items, replies, strict=True):
-                assert sum(count for _, count in run.takers) == len(answers)
+                assert sum(count for _, count in run.recipients) == len(answers)
                 for argv, answer in zip(run.argvs, answers, strict=True):
                     if isinstance(run.command, Transaction):
                         expected = [self.sequence.execute(s.database, s.command, s.argv) for s in run.command.steps]

@@ -22,7 +22,7 @@ from redraft.shard import entry, shard
 from redraft.shard.shard import (
     FEW_WRITES,
     FULL_BYTES,
-    MOST_IN_FLIGHT,
+    MAX_IN_FLIGHT,
     NOT_PROPOSED,
     UNKNOWN_OUTCOME,
     AppliedPoint,
@@ -201,11 +201,11 @@ def test_reads_report_the_current_time_and_hide_keys_expired_by_the_log(member: 
     shard = member.shard
     member("SET", "a", "v", "PX", 10)
     assert member.read("PTTL", "a") == 10
-    shard.present.set_clock(NOW_MS + 4)
+    shard.read_clock.set_clock(NOW_MS + 4)
     assert member.read("PTTL", "a") == 6
-    shard.present.set_clock(NOW_MS - 100)
+    shard.read_clock.set_clock(NOW_MS - 100)
     assert member.read("PTTL", "a") == 10, "the present is no earlier than the last entry"
-    shard.present.set_clock(NOW_MS + 10)
+    shard.read_clock.set_clock(NOW_MS + 10)
     assert (member.read("PTTL", "a"), member.read("GET", "a")) == (0, b"v")
     member.now_ms += 10
     member("SET", "b", 1)
@@ -221,16 +221,16 @@ def test_keys_expired_by_the_clock_but_not_yet_by_the_log_are_found(member: Memb
 
     def due(*words: str) -> bool:
         command, argv = member.lookup(words)
-        return shard.present.finds_due(command, [argv], 0)
+        return shard.read_clock.has_newly_expired(command, [argv], 0)
 
     reads = [("GET", "a"), ("GET", "b"), ("MGET", "c", "a"), ("EXISTS", "c"), ("KEYS", "*"), ("DBSIZE",)]
     assert not any(due(*words) for words in reads)
-    shard.present.set_clock(NOW_MS + 10)
+    shard.read_clock.set_clock(NOW_MS + 10)
     assert [words for words in reads if due(*words)] == [("GET", "a"), ("MGET", "c", "a"), ("KEYS", "*")]
     member.now_ms += 10
     member("SET", "c", "w")
     assert not any(due(*words) for words in reads)
-    shard.present.set_clock(NOW_MS + 20)
+    shard.read_clock.set_clock(NOW_MS + 20)
     assert [words for words in reads if due(*words)] == [("GET", "b"), ("KEYS", "*")], "a is hidden and still there"
 
 
@@ -367,7 +367,7 @@ def refused(outcomes: list[Outcome]) -> bool:
     """Whether another leader may have the batches' entries."""
     replies = answers(outcomes)
     is_told = all(isinstance(reply, CommandError) and reply.text == NOT_PROPOSED for reply in replies)
-    return bool(replies) and is_told and all(outcome.is_free for outcome in outcomes)
+    return bool(replies) and is_told and all(outcome.is_retryable for outcome in outcomes)
 
 
 def test_a_batch_overwritten_by_another_leader_is_not_executed(follower: Follower) -> None:
@@ -420,10 +420,10 @@ def test_writes_arriving_during_an_in_flight_entry_share_the_next_one(follower: 
 
 
 def test_a_full_batch_waits_only_if_too_many_entries_are_in_flight(follower: Follower) -> None:
-    for number in range(MOST_IN_FLIGHT + 2):
+    for number in range(MAX_IN_FLIGHT + 2):
         follower.add("SET", "a", "x" * FULL_BYTES)
         follower.propose()
-        assert len(follower.shard.unapplied()) == min(number + 1, MOST_IN_FLIGHT) + 1
+        assert len(follower.shard.unapplied()) == min(number + 1, MAX_IN_FLIGHT) + 1
     follower.add("SET", "a", 1)
     assert not follower.shard.may_propose()
 
@@ -462,14 +462,14 @@ def test_giving_up_tells_every_client_whether_its_outcome_is_unknown(follower: F
     follower.fake.refuses = NotLeaderError(NodeId(2))
     second = follower.add("SET", "b", 1)
     follower.add("GET", "b")
-    (outcome,) = follower.shard.refuse_gathered()
+    (outcome,) = follower.shard.reject_unproposed()
     assert outcome.batch is second
     assert refused([outcome]), "it was never proposed"
     assert follower.shard.fail_in_flight(Term(4)) == []
     (outcome,) = follower.shard.fail_in_flight(Term(5))
     assert outcome.batch is first
     assert unknown([outcome])
-    assert follower.shard.refuse_gathered() == follower.shard.fail_in_flight(Term(5)) == []
+    assert follower.shard.reject_unproposed() == follower.shard.fail_in_flight(Term(5)) == []
     assert follower.shard.unapplied() == [follower.shard.batch]
     assert follower.commit("SET a 1", index=11) == [], "it is applied all the same, and nobody is told twice"
     assert follower.read("GET", "a") == b"1"

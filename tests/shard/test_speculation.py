@@ -26,7 +26,7 @@ from support.tries import tries
 
 def member(seed: int = 1, **limits: Any) -> Member:
     made = Member(seed=seed, table=table_with_try(), **limits).lead()
-    made.shard.trial.compares = True
+    made.shard.speculator.verifies_replies = True
     return made
 
 

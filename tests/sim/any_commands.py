@@ -36,7 +36,7 @@ DATABASES = 4
 """As many as every node has at least."""
 LONGEST_BYTES = 600
 """Of all words of a command."""
-MOST_WORDS = 40
+MAX_WORDS = 40
 GREATEST_OFFSET = 100_000
 """In bits or bytes: what is larger would be a large value."""
 
@@ -104,7 +104,7 @@ def as_bytes(word: bytes | str) -> bytes:
 
 def _is_allowed(argv: Command) -> bool:
     name = argv[0].upper()
-    if name in _NEVER or len(argv) > MOST_WORDS or sum(map(len, argv)) > LONGEST_BYTES:
+    if name in _NEVER or len(argv) > MAX_WORDS or sum(map(len, argv)) > LONGEST_BYTES:
         return False
     if name == b"CLIENT" and len(argv) > 1 and argv[1].upper() in _NEVER_OF_CLIENT:
         return False

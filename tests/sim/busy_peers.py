@@ -18,8 +18,8 @@ def expects_busy(machine: Machine, request: ForwardedRequest) -> bool:
     if request.commands == [[b"SCRIPT", b"KILL"]]:
         return True
     long_scripts = machine.cluster.long_scripts
-    sessions = [share[0] for share in request.shares] or [request.session]
-    ends = [machine.ends.get(session.whole or session) for session in sessions]
+    sessions = [share[0] for share in request.client_writes] or [request.session]
+    ends = [machine.ends.get(session.parent or session) for session in sessions]
     return all(end and long_scripts and long_scripts.expects_busy(end.connection.wires[1].end) for end in ends)
 
 
@@ -28,13 +28,13 @@ class SelectiveResponder(BusyResponder):
 
     def __init__(self, machine: Machine) -> None:
         node = machine.node
-        super().__init__(node.busy, node.peers, node.desk, node.table, node.clock_word)
+        super().__init__(node.busy, node.peers, node.registry, node.table, node.clock_word)
         self._cluster = machine.cluster
 
     def answer(self, peer: NodeId, request: Request) -> Request | None:
         for sender in [machine for machine in self._cluster.up() if machine.id == peer]:
-            for side in sender.node.sides:
-                origin = side.forwarding._requests.get(request.session)
+            for shard_ctx in sender.node.shards:
+                origin = shard_ctx.forwarder._requests.get(request.session)
                 if origin is not None and expects_busy(sender, origin):
                     return super().answer(peer, request)
         return request

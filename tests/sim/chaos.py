@@ -42,13 +42,13 @@ from contextlib import suppress
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, NO_NODE, NodeId
+from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, NO_NODE, NodeId
 from redraft.node.transport.outbox import Frame, decode_frame
 from redraft.raft.errors import RaftError
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import InstallSnapshot
 from sim.asking import Asking
-from sim.directory_chaos import MOST_NODES, DirectoryChaos
+from sim.directory_chaos import MAX_NODES, DirectoryChaos
 from sim.events import MS, SECOND
 from sim.forgetting_chaos import ForgettingChaos
 from sim.history_chaos import HistoryChaos
@@ -215,7 +215,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
 
     def set_clock(self, machine: Machine) -> None:
         """A rate within the bound: two nodes' clocks drift apart by no more than it within an election's time."""
-        election_ms, drift_ms = self.least_drift_ms()
+        election_ms, drift_ms = self.min_drift_ms()
         bound = drift_ms * 1_000_000 // (election_ms + drift_ms)
         most = 400_000 if self._beyond else bound * 45 // 100
         if self.checks_time or self.only_loads:
@@ -252,7 +252,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         """Whether each shard is led by the node that should lead it, so that no leader hands over."""
         leaders = {group: self._cluster.leader(group) for group in self._cluster.groups[1:]}
         return all(
-            each is not None and each.node.balance.homes().get(group, each.id) == each.id
+            each is not None and each.node.balance.preferred_leaders().get(group, each.id) == each.id
             for group, each in leaders.items()
         )
 
@@ -306,11 +306,11 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         self._lull_ns, self._wants_copy = now_ns, True
         return True
 
-    def _for(self, longest_ns: int, undo: Callable[[], None], least_ns: int = MS) -> None:
+    def _for(self, longest_ns: int, undo: Callable[[], None], min_ns: int = MS) -> None:
         """Take something back after a time."""
         number = self._next_undo = self._next_undo + 1
         self._undo[number] = undo
-        duration_ns = int(self._random.random() ** 2 * longest_ns) + least_ns
+        duration_ns = int(self._random.random() ** 2 * longest_ns) + min_ns
 
         def end(_: object) -> None:
             found = self._undo.pop(number, None)
@@ -505,7 +505,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
                 self._for(2 * SECOND, machine.unwipe)
 
         # Long enough for an election, were there one.
-        self._for(4 * SECOND, find, least_ns=4 * cluster.settings["election_timeout"] * MS)
+        self._for(4 * SECOND, find, min_ns=4 * cluster.settings["election_timeout"] * MS)
         return True
 
     def _is_known_founder(self, machine: Machine) -> bool:
@@ -567,7 +567,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         """Cut the ways between some machines for so long, or until the next lull."""
         self._cut_all(pairs, 0, lasts_ns)
 
-    def _cut_all(self, pairs: list[tuple[int, int]], longest_ns: int, least_ns: int = MS) -> None:
+    def _cut_all(self, pairs: list[tuple[int, int]], longest_ns: int, min_ns: int = MS) -> None:
         network = self._cluster.network
         for sender, to in pairs:
             network.block(sender, to)
@@ -576,7 +576,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
             for sender, to in pairs:
                 network.open(sender, to)
 
-        self._for(longest_ns, heal, least_ns)
+        self._for(longest_ns, heal, min_ns)
 
     def _longest(self) -> int:
         return self._random.choice((SECOND, 6 * SECOND, 12 * SECOND))
@@ -679,7 +679,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
                 return
             random.shuffle(messages)
             delay_ns = random.randint(0, random.choice((5 * MS, 500 * MS, 5 * SECOND)))
-            frame = Frame(raft=messages, is_abridged=frame.is_abridged)
+            frame = Frame(raft=messages, is_elided=frame.is_elided)
             events.after(delay_ns, again, (machine, machine.life, sender, teller.life, frame))
 
         cluster.on_frame = watch
@@ -714,7 +714,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
     def _do_promise(self) -> bool:
         """A follower that has just answered the leader dies and is back at once, and hears only another candidate."""
         # Of the config group: in the shard's, whoever hears nothing for a moment lacks something, and is not elected.
-        leader, numbers = self._cluster.leader(CONFIG_GROUP), self._numbers()
+        leader, numbers = self._cluster.leader(METADATA_GROUP), self._numbers()
         if leader is None or len(numbers) < 3 or leader.number not in numbers:
             return False
         others = [number for number in numbers if number != leader.number]
@@ -803,12 +803,12 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         if leader is None or not leader.running or len(self._numbers()) < 3:
             return False
         others = [number for number in self._numbers() if number != leader.number]
-        slow, most_ns = self._cluster.network.slow, self._random.randint(SECOND // 2, 3 * SECOND)
+        slow, max_ns = self._cluster.network.slow, self._random.randint(SECOND // 2, 3 * SECOND)
 
         def lag(late_ns: int) -> None:
             if self.stopped or not leader.running:
                 end()
-            elif late_ns < most_ns:
+            elif late_ns < max_ns:
                 # Little by little: a leader that hears nothing for long would step down.
                 slow.update({(each, leader.number): late_ns for each in others})
                 events.after(LAG_STEP_NS, lag, late_ns + LAG_STEP_NS)
@@ -828,37 +828,37 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         """What a leader says of a hand-over arrives about when it gives that up, and nobody hears it any more."""
         cluster, random = self._cluster, self._random
         # Of the config group, too: in the shard's there is always something more to send before.
-        leader = cluster.leader(CONFIG_GROUP)
+        leader = cluster.leader(METADATA_GROUP)
         if leader is None or not leader.running:
             return False
         raft = leader.node.config.raft
         if raft.leader is None or raft.leader.transferee != NO_NODE or len(raft.conf.voters) < 3:
             return False
-        heir = cluster.machine_of(random.choice([node for node in raft.conf.voters if node != leader.id]))
-        if heir is not None and heir.id in raft.distrusted:
+        transferee = cluster.machine_of(random.choice([node for node in raft.conf.voters if node != leader.id]))
+        if transferee is not None and transferee.id in raft.amnesiac_peers:
             return False
-        if heir is None or heir.number not in self._numbers() or leader.number not in self._numbers():
+        if transferee is None or transferee.number not in self._numbers() or leader.number not in self._numbers():
             return False
-        if heir.id in raft.distrusted:
+        if transferee.id in raft.amnesiac_peers:
             return False
-        way = (leader.number, heir.number)
+        way = (leader.number, transferee.number)
         cluster.network.block(*way)
         cluster.before(leader)
-        leader.node.sides[0].leadership.hand_over(raft, heir.id)
+        leader.node.shards[0].leadership.transfer_leadership(raft, transferee.id)
         cluster.changed(leader)
         leader.wake()
 
         def late(_: object) -> None:
             others = [number for number in self._numbers() if number != leader.number]
             if not self.stopped:
-                self._tell(f"m{heir.number} is told late, and m{leader.number} is cut off")
+                self._tell(f"m{transferee.number} is told late, and m{leader.number} is cut off")
                 pairs = [pair for each in others for pair in ((leader.number, each), (each, leader.number))]
                 self._cut_all([pair for pair in pairs if pair != way], 4 * SECOND)
             cluster.network.open(*way)
 
         election_ns = cluster.settings["election_timeout"] * MS
         cluster.events.after(int(election_ns * random.uniform(0.9, 1.2)), late)
-        return self._tell(f"m{leader.number} hands over to m{heir.number}, which does not hear of it yet")
+        return self._tell(f"m{leader.number} hands over to m{transferee.number}, which does not hear of it yet")
 
     def _do_expire(self) -> bool:
         """A key falls due by the clock of a leader that has just been cut off; the next leader's clock is behind."""
@@ -895,10 +895,12 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
     def _do_wrong_heir(self) -> bool:
         """A key is to live for some seconds; the wall clock of another node jumps, and it is to lead at once."""
         leader, random, events = self._cluster.leader(), self._random, self._cluster.events
-        heirs = [machine for machine in self._up() if machine.number in self.wrong_clocks and machine is not leader]
-        if leader is None or not leader.running or not heirs:
+        transfer_candidates = [
+            machine for machine in self._up() if machine.number in self.wrong_clocks and machine is not leader
+        ]
+        if leader is None or not leader.running or not transfer_candidates:
             return False
-        heir = random.choice(heirs)
+        transferee = random.choice(transfer_candidates)
         key = self._cluster.in_focus(f"expiring:chaos:{events.count}")
 
         def look(_: object) -> None:
@@ -909,12 +911,12 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         def written() -> None:
             if self.stopped or not leader.running:
                 return
-            heir.clock.wall_offset_ms = random.choice((-3_600_000, 3_600_000, 5000))
-            self._have_lead(leader, heir.id)
+            transferee.clock.wall_offset_ms = random.choice((-3_600_000, 3_600_000, 5000))
+            self._have_lead(leader, transferee.id)
             for after_ms in (300, 600, 1000, 1500, 2000, 5500):
                 events.after((after_ms + random.randint(0, 300)) * MS, look)
 
-        self._tell(f"the wall clock of m{heir.number} jumps, and it is to lead")
+        self._tell(f"the wall clock of m{transferee.number} jumps, and it is to lead")
         self._clients.ask_for_chaos(leader, key, ("setpx", "v", 4000), ("SET", key, "v", "PX", 4000), written)
         return True
 
@@ -934,11 +936,13 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         if self._cluster.stays_whole:
             Asking(self._cluster, leader, ("REDRAFT", "TRANSFER", to))
             return
-        side = next((side for side in leader.node.sides if side.shard.group == self._cluster.focus), None)
-        if side is not None and to != leader.id:  # it may not have heard of a new shard yet
+        shard_ctx = next(
+            (shard_ctx for shard_ctx in leader.node.shards if shard_ctx.shard.group == self._cluster.focus), None
+        )
+        if shard_ctx is not None and to != leader.id:  # it may not have heard of a new shard yet
             self._cluster.before(leader)
             with suppress(RaftError):
-                side.leadership.hand_over(side.shard.raft, to)
+                shard_ctx.leadership.transfer_leadership(shard_ctx.shard.raft, to)
             self._cluster.changed(leader)
             leader.wake()
 
@@ -951,7 +955,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
 
     def _campaign(self, machine: Machine, raft: RaftNode) -> bool:
         # Who has promised a leader to wait does wait; its lease counts on that. And a founder stands still.
-        if raft._holds_on_to_leader() or machine.node.founding.under_way:
+        if raft._is_refusing_votes() or machine.node.founding.in_progress:
             return False
         self._tell(f"node {machine.id} campaigns")
         self._cluster.before(machine)
@@ -962,9 +966,9 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
 
     def _do_flush(self) -> bool:
         machine = self._some()
-        if machine is None or self._cluster.focus - FIRST_SHARD_GROUP >= len(machine.node.sides):  # it has just joined
+        if machine is None or self._cluster.focus - FIRST_SHARD_GROUP >= len(machine.node.shards):  # it has just joined
             return False
-        machine.side(self._cluster.focus).flusher.request()
+        machine.shard_ctx(self._cluster.focus).flusher.request()
         machine.wake()
         return True
 
@@ -999,7 +1003,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
             node = random.choice(members)
             self._tell(f"remove node {node}")
             Asking(cluster, machine, ("REDRAFT", "REMOVE", node), done)
-        elif what == "replace" or len(members) < MOST_NODES:
+        elif what == "replace" or len(members) < MAX_NODES:
             self._tell(f"{what}: a machine joins")
             cluster.join(joined)
         else:

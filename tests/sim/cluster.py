@@ -6,9 +6,9 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-from redraft.cluster.plan import next_place
+from redraft.cluster.plan import next_placement
 from redraft.commands import slot_moves
-from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, SLOT_COUNT, GroupId, NodeId
+from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, SLOT_COUNT, GroupId, NodeId
 from redraft.node.clients import scheduler
 from redraft.node.migration import chunks, task, throttle
 from redraft.node.replica import flusher
@@ -68,15 +68,15 @@ class Cluster:
         # A flush shall take many ticks, with writes between them.
         flusher.SLICE_UNITS, flusher.SLICE_NS = 8, 0
         # So shall a move, with a few dozen keys.
-        chunks.PART_KEYS, chunks.PART_BYTES = 2, 300
-        chunks.QUIET_FACTOR, throttle.BUSY_A_SECOND, task.PACED_CHANGES = 2, 20, 4
+        chunks.CHUNK_KEYS, chunks.CHUNK_BYTES = 2, 300
+        chunks.QUIET_FACTOR, throttle.BUSY_COMMANDS_PER_SECOND, task.THROTTLED_CHANGES = 2, 20, 4
         task.FEW_CHANGES, slot_moves.CLEARED_KEYS = 1, 5
         # Some hundred bytes stand for more than a client's commands are parsed of at once.
         scheduler.PIECE_BYTES, scheduler.SLOW_PIECE_BYTES, scheduler.SMALL_CHUNK_BYTES = (
             PIECES if small_pieces else WHOLE
         )
         self.seed = seed
-        self.groups = (CONFIG_GROUP, *(GroupId(FIRST_SHARD_GROUP + place) for place in range(shards)))
+        self.groups = (METADATA_GROUP, *(GroupId(FIRST_SHARD_GROUP + place) for place in range(shards)))
         self.first_groups = self.groups
         """Those that it is founded with."""
         self.copies = copies
@@ -337,32 +337,35 @@ class Cluster:
         """Whether no slots are on their way, and no member has keys of slots that are not its shard's."""
         there = self._running_members()
         return bool(there) and not any(
-            machine.node.config.table.moves or any(side.shard.keyspace.hidden() for side in machine.node.sides)
+            machine.node.config.table.moves
+            or any(shard_ctx.shard.keyspace.hidden() for shard_ctx in machine.node.shards)
             for machine in there
         )
 
     def takes_writes(self) -> bool:
         """Whether no member refuses writes for want of room on disks."""
-        return not any(side.room.lacks_disk for machine in self._running_members() for side in machine.node.sides)
+        return not any(
+            shard_ctx.room.lacks_disk for machine in self._running_members() for shard_ctx in machine.node.shards
+        )
 
     def has_evicted(self) -> bool:
         """Whether no leader is above its `maxmemory` with keys that it may evict. Nodes with several shards are left
         out: each shard evicts only its share, and others may lead the rest."""
         return not any(
-            0 < node.settings.maxmemory < node.sides[0].shard.keyspace.memory_bytes()
-            and node.sides[0].room.evictable_bytes()
+            0 < node.settings.maxmemory < node.shards[0].shard.keyspace.memory_bytes()
+            and node.shards[0].room.evictable_bytes()
             for node in [machine.node for machine in self._running_members()]
-            if len(node.sides) == 1 and node.sides[0].shard.raft.leader is not None
+            if len(node.shards) == 1 and node.shards[0].shard.raft.leader is not None
         )
 
     def has_reaped(self) -> bool:
         """Whether no leader that is to delete expired keys has one whose time has been over for a second."""
         return not any(
-            database.is_due(side.clocks.now_ms() - 1000)
+            database.has_expired(shard_ctx.clocks.now_ms() - 1000)
             for machine in self._running_members()
-            for side in machine.node.sides
-            if side.shard.raft.leader is not None and side._node.settings.active_expire
-            for database in side.shard.keyspace.databases.values()
+            for shard_ctx in machine.node.shards
+            if shard_ctx.shard.raft.leader is not None and shard_ctx._node.settings.active_expire
+            for database in shard_ctx.shard.keyspace.databases.values()
         )
 
     def settle(self, within_ns: int = 60 * SECOND) -> None:
@@ -374,33 +377,38 @@ class Cluster:
             there = self._running_members()
             if not there:
                 return False
-            if any(len(machine.node.sides) < len(self.groups) - 1 for machine in there):
+            if any(len(machine.node.shards) < len(self.groups) - 1 for machine in there):
                 return False
             versions = {machine.node.config.table.version for machine in there}
             table = there[0].node.config.table
-            sides = [[machine.side(group) for machine in there] for group in self.groups[1:]]
+            shards = [[machine.shard_ctx(group) for machine in there] for group in self.groups[1:]]
             if not self._moves_are_over():
                 return False
-            if not self.copies and not all(side.shard.is_held for each in sides for side in each):
+            if not self.copies and not all(shard_ctx.shard.is_held for each in shards for shard_ctx in each):
                 return False  # who has joined last has yet to get a shard
-            if self.copies and (next_place(table) or any(each.leaving or each.left for each in table.shards.values())):
+            if self.copies and (
+                next_placement(table) or any(each.leaving or each.left for each in table.shards.values())
+            ):
                 return False
-            agreed = all(len({side.shard.applied.index for side in each if side.shard.is_held}) == 1 for each in sides)
-            served = all(sum(side.is_in_charge() for side in each) == 1 for each in sides)
+            agreed = all(
+                len({shard_ctx.shard.applied.index for shard_ctx in each if shard_ctx.shard.is_held}) == 1
+                for each in shards
+            )
+            served = all(sum(shard_ctx.is_effective_leader() for shard_ctx in each) == 1 for each in shards)
             # Also who has nothing of a shard must know where to send its clients' commands.
-            known = all(len({side.shard.raft.leader_id for side in each}) == 1 for each in sides)
+            known = all(len({shard_ctx.shard.raft.leader_id for shard_ctx in each}) == 1 for each in shards)
             # Nobody may have asked the config group anything, and it rests.
             config_leaders = {machine.node.config.raft.leader_id for machine in there}
             known = known and config_leaders == {machine.id for machine in there if machine.node.config.raft.leader}
             leaving = any(machine.node.config.table.leaving() for machine in there)
             # Who has left the group is of no account: it may have forgotten something when it let go.
-            forgetful = any(
-                (raft.forgetful and not raft.conf.is_unknown)
-                or any(each in raft.distrusted for each in raft.conf.members())
+            amnesiac = any(
+                (raft.amnesiac and not raft.conf.is_unknown)
+                or any(each in raft.amnesiac_peers for each in raft.conf.members())
                 for machine in there
                 for _, raft in machine.rafts()
             )
-            return agreed and served and known and len(versions) == 1 and not leaving and not forgetful
+            return agreed and served and known and len(versions) == 1 and not leaving and not amnesiac
 
         self.run_until(agree, within_ns, "the nodes are not of one mind")
         for node in self.members():

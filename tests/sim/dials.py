@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 from redraft.errors import StorageError
 from redraft.ids import NodeId
-from redraft.node.peers.dialer import Call, OutcastError
-from redraft.node.transport.handshake import NONCE_BYTES, GreetingError
+from redraft.node.peers.dialer import FencedError, OutboundHandshake
+from redraft.node.transport.handshake import NONCE_BYTES, HandshakeError
 from redraft.resp.client import NOTHING, ErrorReply, ReplyReader
 from redraft.shard.entry import pack
 from sim.events import SECOND
@@ -139,11 +139,11 @@ class PeerDial(Dial):
         self.peer = peer
         self.proven = False
         self.opened = False
-        self._call = Call(machine.node.caller, peer, self.purpose, machine.random.randbytes(NONCE_BYTES))
+        self._call = OutboundHandshake(machine.node.caller, peer, self.purpose, machine.random.randbytes(NONCE_BYTES))
         super().__init__(machine, to)
 
     def greet(self) -> None:
-        self.ask(*self._call.greeting())
+        self.ask(*self._call.hello_command())
 
     def is_done(self) -> bool:
         return self.over or self.opened
@@ -156,7 +156,7 @@ class PeerDial(Dial):
             return
         try:
             words = self._call.on_answered(reply)
-        except GreetingError as error:
+        except HandshakeError as error:
             self.fail(str(error))
             return
         self.proven = True
@@ -168,11 +168,11 @@ class PeerDial(Dial):
     def refused(self, text: str) -> None:
         try:
             self.ask(*self._call.on_refused(text))
-        except OutcastError as error:
+        except FencedError as error:
             self.fail(str(error))
             self.machine.outcast = True
             self.machine.fail(StorageError(str(error)), told=True)
-        except GreetingError as passing:
+        except HandshakeError as passing:
             self.fail(str(passing))
 
 

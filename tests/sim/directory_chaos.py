@@ -29,10 +29,10 @@ ASK_AGAIN_NS = 3 * SECOND
 MISSED_NS = 5 * SECOND
 COPY_NS = 8 * SECOND
 """How long a copy of a directory may run at most, by the ticks of the other nodes,"""
-MOST_COPY_NS = 60 * SECOND
+MAX_COPY_NS = 60 * SECOND
 """and in true time."""
-MOST_NODES = 5
-TURN_NS = 60 * SECOND
+MAX_NODES = 5
+TIME_SLICE_NS = 60 * SECOND
 """How long a copy that stands in, or its original, may take to catch up."""
 LOOK_NS = SECOND // 4
 
@@ -99,7 +99,7 @@ class DirectoryChaos:
         machine.outcast, machine.forgotten = True, {}
         self._tell(f"the directory of m{machine.number} is damaged: it does not come back")
         self._have_removed(node)
-        if len(self._cluster.members()) <= MOST_NODES:
+        if len(self._cluster.members()) <= MAX_NODES:
             self._cluster.join()
         return True
 
@@ -113,7 +113,7 @@ class DirectoryChaos:
         if any(raft.is_alone for _, raft in machine.rafts()):
             return False  # of a group whose only voter it is, a copy would lead at once: nobody else has a say
         others = [each for each in members if each is not None and each is not machine]
-        if not all(each.node.members.is_heard(machine.id) for each in others):
+        if not all(each.node.members.is_reachable(machine.id) for each in others):
             return False  # what it has sent may still be on its way: then it has no place that a copy could not take
         if cluster.events.now_ns < cluster.network.huge_until_ns + 2 * SECOND:
             return False  # its echoes may wait behind a huge value
@@ -129,12 +129,14 @@ class DirectoryChaos:
             return True
 
         # A node measures in its own ticks how long a copy has run, and one that is held up or crowded has few of those.
-        doors = [(each, each.node.door, each.node.door.now) for each in others]
-        latest_ns = cluster.events.now_ns + MOST_COPY_NS
+        doors = [(each, each.node.fencing, each.node.fencing.now) for each in others]
+        latest_ns = cluster.events.now_ns + MAX_COPY_NS
 
         def end(_: object) -> None:
             ticked_ns = [
-                (door.now - at) * each.node.settings.heartbeat_interval * MS for each, door, at in doors if each.up
+                (fencing.now - at) * each.node.settings.heartbeat_interval * MS
+                for each, fencing, at in doors
+                if each.up
             ]
             if twin.up and min(ticked_ns, default=COPY_NS) < COPY_NS and cluster.events.now_ns < latest_ns:
                 cluster.events.after(SECOND, end)
@@ -165,14 +167,14 @@ class DirectoryChaos:
             goes.kill()
             goes.disk.identity = None
         comes.resume()
-        ends_ns = cluster.events.now_ns + TURN_NS
+        ends_ns = cluster.events.now_ns + TIME_SLICE_NS
 
         def look(_: object) -> None:
             if comes.id in cluster.members() and not self._has_the_place(comes):
                 require(cluster.events.now_ns < ends_ns, f"m{comes.number} does not catch up in its copy's place")
                 require(not comes.outcast, f"m{comes.number} is told to stop, though its copy is silent")
                 comes.start()
-                if cluster.events.now_ns > ends_ns - TURN_NS // 2:
+                if cluster.events.now_ns > ends_ns - TIME_SLICE_NS // 2:
                     cluster.calm()  # it waits for all voters, and one may have stopped that was asked to long ago
                 cluster.events.after(LOOK_NS, look)
             elif turns_left:
@@ -190,7 +192,7 @@ class DirectoryChaos:
             return False
         others = [self._cluster.machine_of(node) for node in self._cluster.members() if node != machine.id]
         links = [each.node.inbound.link_of(machine.id) for each in others if each is not None and each.up]
-        return all(link is not None and link.run_id == machine.node.door.introduction.run_id for link in links)
+        return all(link is not None and link.run_id == machine.node.fencing.introduction.run_id for link in links)
 
     def _leave_one_behind(self, machine: Machine, then: Callable[[], None]) -> None:
         """A follower is cut off while a machine goes on acknowledging. `then` comes when it is back, and the leader is

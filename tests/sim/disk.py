@@ -16,12 +16,12 @@ from typing import NamedTuple
 import msgspec
 
 from redraft.cluster.placement import first_members
-from redraft.errors import DamagedDataError, StorageError
-from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, Index, NodeId
+from redraft.errors import CorruptDataError, StorageError
+from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, Index, NodeId
 from redraft.keyspace.flush import RecordWriter
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.replica.flusher import ImageDigest
-from redraft.raft.messages import OUTSIDE, ConfState, Entry, HardState, SnapshotMeta
+from redraft.raft.messages import NON_MEMBER, ConfState, Entry, HardState, SnapshotMeta
 from redraft.shard.shard import AppliedPoint, FlushPoint
 from sim.log_store import SimGroupLog
 from support.memory_log import MemoryStorage
@@ -82,7 +82,7 @@ class Disk:
         self.logs = {group: MemoryStorage() for group in groups}
         """As the process sees them."""
         self.durable = {group: MemoryStorage() for group in groups}
-        self.images = {group: Image(group=group) for group in groups if group != CONFIG_GROUP}
+        self.images = {group: Image(group=group) for group in groups if group != METADATA_GROUP}
         self._unsynced: list[Operation] = []
         self.fails = False
         """Whether every write and fsync fails from now on."""
@@ -182,11 +182,11 @@ class Disk:
         for group in self.groups:
             self.logs[group] = copy_of(self.durable[group])
 
-    def keep_lives(self, data: bytes) -> None:
+    def save_boot_history(self, data: bytes) -> None:
         """A file that is replaced, durably."""
         self.lives = data
 
-    def keep_promises(self, data: bytes) -> None:
+    def save_watermarks(self, data: bytes) -> None:
         """A file that is replaced."""
         self.promises = data
 
@@ -254,7 +254,7 @@ class SimShardStorage:
         """Read the image, or what a flush reads of it. Raises DamagedDataError."""
         if self.is_damaged and (self._damage_stops_flushes or not for_flush):
             self._damage_is_found = True
-            raise DamagedDataError("a block of the simulated image has a wrong checksum")
+            raise CorruptDataError("a block of the simulated image has a wrong checksum")
 
     def replace(self, image: Image) -> None:
         """Other files take the place of the image's."""
@@ -267,7 +267,7 @@ class SimShardStorage:
         image = self._disk.images[self._group]
         index = image.point.applied.index if image.point else 0
         if not log.start.index <= index <= log.last_index():
-            raise DamagedDataError(f"the image is of {index}, the log of {log.first_index()} to {log.last_index()}")
+            raise CorruptDataError(f"the image is of {index}, the log of {log.first_index()} to {log.last_index()}")
         return image.load()
 
     def writer(self) -> SimImageWriter:
@@ -321,7 +321,7 @@ class SimShardStorage:
         """Read a snapshot that has arrived."""
         loaded = image.load()
         if (loaded[1].index, loaded[1].term) != (meta.index, meta.term):
-            raise DamagedDataError(f"a snapshot of entry {loaded[1].index} instead of {meta.index}")
+            raise CorruptDataError(f"a snapshot of entry {loaded[1].index} instead of {meta.index}")
         self.prepared, self._prepared_keyspace = image, loaded
 
     def forget_prepared(self) -> None:
@@ -347,7 +347,7 @@ class SimShardStorage:
     def clear(self) -> None:
         """Let go of the image and of the log: durable, whole or not at all."""
         disk, group = self._disk, self._group
-        disk.apply(lambda logs: logs[group].restore(SnapshotMeta(conf=OUTSIDE)))
+        disk.apply(lambda logs: logs[group].restore(SnapshotMeta(conf=NON_MEMBER)))
         disk.replace_damaged()  # as above
         disk.sync()
         self._log.on_restored()
@@ -388,7 +388,7 @@ class SimImageWriter(RecordWriter):
         if self._aborted or disk.images[self._group] is not self._image:
             raise StorageError("the file of a flush that was broken off")
         if self.has_damage:
-            raise DamagedDataError("a block of the simulated checkpoint has a wrong checksum")
+            raise CorruptDataError("a block of the simulated checkpoint has a wrong checksum")
         named = point.keyspace.prefixes()
         before = {} if self._is_new else self._image.records
         records = {key: value for key, value in before.items() if key[:4] in named}

@@ -55,7 +55,7 @@ class Expiry:
         leader, events = self._cluster.leader(), self._cluster.events
         if leader is None or not all(leap.agreed for leap in self._cluster.leaps_of(self._cluster.focus)):
             return ""
-        off_ms = leader.side(self._cluster.focus).clocks.now_ms() - START_MS - events.now_ns // MS
+        off_ms = leader.shard_ctx(self._cluster.focus).clocks.now_ms() - START_MS - events.now_ns // MS
         allowed_ms = 1000 + self._allowed_ns(0, events.now_ns) // MS
         return f"the state's time is {off_ms} ms off" if abs(off_ms) > allowed_ms else ""
 

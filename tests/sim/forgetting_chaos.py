@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from redraft.ids import GroupId
-from redraft.node.peers.amnesia import Lives
-from redraft.node.transport.watermarks import Start, has_forgotten
+from redraft.node.peers.amnesia import BootHistory
+from redraft.node.transport.watermarks import Boot, has_lost_state
 from redraft.raft.messages import Position
 from sim.events import SECOND
 from support.memory_log import MemoryStorage
@@ -61,7 +61,7 @@ class ForgettingChaos:
             return True
         lives = _lives(machine)
         ends = {int(group): _end(disk.durable[group]) for group in disk.groups}
-        return self._is_known(machine, [*lives.starts, Start("the next", ends, {}, lives.number + 1)])
+        return self._is_known(machine, [*lives.starts, Boot("the next", ends, {}, lives.number + 1)])
 
     def _do_put_back(self) -> bool:
         machine = self._some()
@@ -95,7 +95,7 @@ class ForgettingChaos:
         if not self._beyond_disks or len(up) < 3:
             return False
         keeper = self._random.choice(up)
-        keeper.node.sides[0].flusher.request()
+        keeper.node.shards[0].flusher.request()
         keeper.wake()
 
         def go(_: object) -> None:
@@ -132,7 +132,7 @@ class ForgettingChaos:
         copy = disk.copy()
         lives = _lives(machine)
         ends = {int(group): _end(disk.durable[group]) for group in disk.groups}
-        starts = [*lives.starts, Start("the next", ends, {}, lives.number + 1)]
+        starts = [*lives.starts, Boot("the next", ends, {}, lives.number + 1)]
 
         def put_back() -> bool:
             # (It has another disk if it was wiped, or if what it had was found again.)
@@ -150,7 +150,7 @@ class ForgettingChaos:
         delay_ns = int(self._random.random() * self._random.choice((SECOND, 5 * SECOND)))
         self._cluster.events.after(delay_ns, lambda _: do())
 
-    def _is_known(self, machine: Machine, starts: list[Start]) -> bool:
+    def _is_known(self, machine: Machine, starts: list[Boot]) -> bool:
         """Whether a copy would be recognised by every other voter, and nobody else is forgetful."""
         cluster = self._cluster
         if not machine.running or self.copied or any(each.forgets() or each.lost for each in cluster.machines.values()):
@@ -171,10 +171,10 @@ class ForgettingChaos:
                 if other is None or not other.running or group not in dict(other.rafts()):
                     return False
                 memory = other.node.memory
-                known = memory.others.known(machine.id, group)
-                if not has_forgotten(starts, int(group), known):
+                known = memory.peer_watermarks.known(machine.id, group)
+                if not has_lost_state(starts, int(group), known):
                     return False
-                other.disk.promises = memory.others.take_unsaved() or other.disk.promises
+                other.disk.promises = memory.peer_watermarks.take_unsaved() or other.disk.promises
         return True
 
 
@@ -182,8 +182,8 @@ def _takes_itself_for_a_voter(machine: Machine, group: GroupId) -> bool:
     return any(each == group and raft.conf.is_voter(raft.id) for each, raft in machine.rafts())
 
 
-def _lives(machine: Machine) -> Lives:
-    return msgspec.json.decode(machine.disk.lives or b"{}", type=Lives)
+def _lives(machine: Machine) -> BootHistory:
+    return msgspec.json.decode(machine.disk.lives or b"{}", type=BootHistory)
 
 
 def _end(log: MemoryStorage) -> Position:

@@ -54,7 +54,7 @@ class FormerHolders(Occasions):
         if machine.node.config.raft.is_alone or not _held(machine):
             return False
         disk, copy, held = machine.disk, machine.disk.copy(), _held(machine).keys()
-        heirs = sorted(self._random.sample(others, cluster.copies))
+        transfer_candidates = sorted(self._random.sample(others, cluster.copies))
         until_ns = self._watched_until_ns = events.now_ns + WATCH_NS
 
         def look(_: object) -> None:
@@ -64,7 +64,7 @@ class FormerHolders(Occasions):
                 self._put_back(machine, copy)
                 return
             for group in _held(machine) if machine.running else ():  # it may have been given another meanwhile
-                Asking(cluster, machine, ("REDRAFT", "REPLICAS", int(group), *heirs))
+                Asking(cluster, machine, ("REDRAFT", "REPLICAS", int(group), *transfer_candidates))
             events.after(LOOK_NS, look)
 
         look(None)
@@ -110,11 +110,15 @@ class FormerHolders(Occasions):
             if self._chaos.stopped or events.now_ns >= until_ns:
                 return
             others = [node for node in cluster.members() if node != machine.id]
-            for side in machine.node.sides if machine.running and len(others) >= cluster.copies - 1 else ():
-                group = side.shard.group
-                if side.shard.raft.is_told_out and not side.shard.raft.conf.is_unknown and not side.replica.is_deaf:
+            for shard_ctx in machine.node.shards if machine.running and len(others) >= cluster.copies - 1 else ():
+                group = shard_ctx.shard.group
+                if (
+                    shard_ctx.shard.raft.is_reported_non_member
+                    and not shard_ctx.shard.raft.conf.is_unknown
+                    and not shard_ctx.replica.ignores_raft
+                ):
                     long_jobs.flush(machine)
-                elif side.replica.is_deaf and group not in given and self._random.random() < 0.03:
+                elif shard_ctx.replica.ignores_raft and group not in given and self._random.random() < 0.03:
                     given.add(group)
                     nodes = sorted([machine.id, *self._random.sample(others, cluster.copies - 1)])
                     Asking(cluster, machine, ("REDRAFT", "REPLICAS", int(group), *nodes))

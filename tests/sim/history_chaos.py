@@ -73,7 +73,7 @@ class HistoryChaos:
 
         def flush(_: object) -> None:
             if other.running and not self.stopped:
-                other.node.sides[0].flusher.request()
+                other.node.shards[0].flusher.request()
                 other.wake()
 
         def restart(_: object) -> None:

@@ -90,18 +90,18 @@ class Hoards:
         """The leader of a shard makes room by one of these keys."""
         group, keys = what
         cluster, machine = self._cluster, self._cluster.leader(group)
-        if machine is None or not machine.running or not machine.side(group).is_in_charge():
+        if machine is None or not machine.running or not machine.shard_ctx(group).is_effective_leader():
             return
-        side = machine.side(group)
-        held = [key.encode() for key in keys if side.shard.keyspace.databases[0].peek(key.encode()) is not None]
-        if side._node.table.level < EVICTIONS or not held:
+        shard_ctx = machine.shard_ctx(group)
+        held = [key.encode() for key in keys if shard_ctx.shard.keyspace.databases[0].peek(key.encode()) is not None]
+        if shard_ctx._node.table.level < EVICTIONS or not held:
             return
-        command, key = side._node.table.find(b"redraft|evict"), self._random.choice(held)
+        command, key = shard_ctx._node.table.find(b"redraft|evict"), self._random.choice(held)
         assert command is not None
         cluster.tell(machine, f"{key.decode()} has to go")
         cluster.before(machine)
-        side.shard.add_write(None, command, [b"REDRAFT", b"EVICT", b"ANY", key], 0)
-        side.stir()
+        shard_ctx.shard.add_write(None, command, [b"REDRAFT", b"EVICT", b"ANY", key], 0)
+        shard_ctx.activate()
         cluster.changed(machine)
         machine.wake()
         self.evicted += 1

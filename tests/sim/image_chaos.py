@@ -30,9 +30,9 @@ class ImageChaos(Occasions):
     def happen(self, machine: Machine) -> bool:
         if self._chaos.only_loads:
             return False  # who finds damage gives up the lead
-        side = self._random.choice(machine.node.sides)
-        group = side.shard.group
-        if machine.disk.images[group].point is None or side.flusher.makes_anew:
+        shard_ctx = self._random.choice(machine.node.shards)
+        group = shard_ctx.shard.group
+        if machine.disk.images[group].point is None or shard_ctx.flusher.needs_rebuild:
             return False
         storage = machine.storages[group]
         storage.damage(stops_flushes=storage.is_damaged or self._random.random() < 0.5)

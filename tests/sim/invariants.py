@@ -40,8 +40,8 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, NO_NODE, GroupId, Index, NodeId, Term
-from redraft.node.peers.amnesia import Lives
+from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, NO_NODE, GroupId, Index, NodeId, Term
+from redraft.node.peers.amnesia import BootHistory
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import AnyMessage, AppendReply, ConfState, Entry, Vote, VoteReply
 from redraft.raft.status import Role
@@ -121,7 +121,7 @@ class Invariants:
         self._owners = Owners()
         self._seen: dict[tuple[int, GroupId], Seen] = {}
         self._count = 0
-        self._most_applied = dict.fromkeys(cluster.groups, Index(0))
+        self._max_applied = dict.fromkeys(cluster.groups, Index(0))
         self.leases_hold = True
         """Whether clocks drift by no more than is stated."""
         self.acknowledged_is_durable = True
@@ -133,7 +133,7 @@ class Invariants:
     def add_group(self, group: GroupId) -> None:
         """The cluster has a new group."""
         self.groups[group] = GroupFacts()
-        self._most_applied[group] = Index(0)
+        self._max_applied[group] = Index(0)
 
     # A process begins and ends.
 
@@ -172,7 +172,7 @@ class Invariants:
         """A node was taken out of a shard's group, and its member begins anew with nothing."""
         record = machine.node.config.table.shards[group]
         # A node may be given the shard while it waits to let go, as long as it takes no entries.
-        holders = () if machine.side(group).replica.is_deaf else (*record.replicas, *record.leaving)
+        holders = () if machine.shard_ctx(group).replica.ignores_raft else (*record.replicas, *record.leaving)
         require(machine.id not in holders, f"node {machine.id} lets go of shard {group}, which it is to hold")
         conf = self.groups[group].conf_of_commit
         require(not conf.is_voter(machine.id), f"node {machine.id} lets go of shard {group}, and votes in its group")
@@ -180,13 +180,13 @@ class Invariants:
 
     def dropped(self, machine: Machine, group: GroupId) -> None:
         """A node is about to drop entries of a damaged log from its disk, and its commit index has gone back."""
-        lives = msgspec.json.decode(machine.disk.lives or b"{}", type=Lives)
+        lives = msgspec.json.decode(machine.disk.lives or b"{}", type=BootHistory)
         require(
             group in lives.forgotten,
             f"node {machine.id} drops entries of shard {group}, and would not know after a crash that it has forgotten",
         )
         seen = self._seen[machine.number, group]
-        seen.commit = min(seen.commit, machine.side(group).shard.raft.commit_index)
+        seen.commit = min(seen.commit, machine.shard_ctx(group).shard.raft.commit_index)
 
     def held_as_the_table_says(self) -> None:
         """With all at rest: each shard is on its nodes, as many as there should be, and on no others."""
@@ -194,7 +194,7 @@ class Invariants:
         table = max((machine.node.config.table for machine in self._cluster.up()), key=lambda table: table.version)
         machines = [machine for machine in self._cluster.up() if machine.id in table.nodes]
         for group, record in table.shards.items():
-            holding = {machine.id for machine in machines if machine.side(group).shard.is_held}
+            holding = {machine.id for machine in machines if machine.shard_ctx(group).shard.is_held}
             require(holding == {*record.replicas}, f"nodes {holding} hold shard {group}, and {record} says who should")
             wanted = min(self._cluster.copies or len(machines), len(machines))
             require(len(holding) == wanted, f"{len(holding)} nodes hold shard {group}, and not {wanted}")
@@ -214,7 +214,11 @@ class Invariants:
     def message(self, machine: Machine, group: GroupId, message: AnyMessage) -> None:
         """One of Raft's messages leaves."""
         if isinstance(message, AppendReply):
-            if group != CONFIG_GROUP and (replica := machine.side(group).replica).lets_go and not replica.is_deaf:
+            if (
+                group != METADATA_GROUP
+                and (replica := machine.shard_ctx(group).replica).drop_pending
+                and not replica.ignores_raft
+            ):
                 record = machine.node.config.table.shards[group]
                 require(machine.id not in record.replicas, f"node {machine.id} takes entries that it will let go of")
             if not message.rejected and self.acknowledged_is_durable:
@@ -248,7 +252,7 @@ class Invariants:
 
     def read(self, machine: Machine, group: GroupId) -> None:
         """A node that leads reads from what it has applied, and has asked nobody."""
-        applied, most = machine.side(group).shard.applied.index, self._most_applied[group]
+        applied, most = machine.shard_ctx(group).shard.applied.index, self._max_applied[group]
         require(
             applied >= most or not self.leases_hold or not self.acknowledged_is_durable,
             f"node {machine.id} reads what it has applied, {applied}; another has applied {most}",
@@ -264,9 +268,9 @@ class Invariants:
         if self._count % self._check_every == 0:
             machine.node.check()
         elif machine is self.releases_waits:
-            for side in machine.node.sides:
-                side.blocking.check()
-        if machine.node.sides[0].rests:  # the first shard does so seldom, and any client ends that
+            for shard_ctx in machine.node.shards:
+                shard_ctx.blocking.check()
+        if machine.node.shards[0].is_quiesced:  # the first shard does so seldom, and any client ends that
             machine.node.resting.check()
 
     def _look(self, machine: Machine, group: GroupId, raft: RaftNode) -> None:
@@ -275,7 +279,7 @@ class Invariants:
         unstable = log._unstable
         fingerprint = (
             raft.term, raft.role, log.committed, raft._applied, log.stable, unstable and unstable[-1],
-            group != CONFIG_GROUP and machine.side(group).rests,
+            group != METADATA_GROUP and machine.shard_ctx(group).is_quiesced,
         )  # fmt: skip
         facts = self.groups[group]
         if fingerprint == seen.fingerprint:
@@ -300,14 +304,14 @@ class Invariants:
         if applied != seen.applied:
             require(applied > seen.applied, f"node {machine.id}: the applied index goes back to {applied}")
             seen.applied = applied
-            if group != CONFIG_GROUP:
-                self._most_applied[group] = max(self._most_applied[group], applied)
-                time_ms = machine.side(group).shard.applied.time_ms
+            if group != METADATA_GROUP:
+                self._max_applied[group] = max(self._max_applied[group], applied)
+                time_ms = machine.shard_ctx(group).shard.applied.time_ms
                 require(time_ms >= seen.time_ms, f"node {machine.id}: the state's time goes back to {time_ms}")
                 seen.time_ms = time_ms
             else:
                 self._require_voters_stay(machine)
-            if group != CONFIG_GROUP and applied % self._digest_every == 0:
+            if group != METADATA_GROUP and applied % self._digest_every == 0:
                 self.digest(machine, group)
         if raft.role is Role.LEADER:
             if seen.leads != raft.term:
@@ -483,7 +487,7 @@ class Invariants:
 
     def digest(self, machine: Machine, group: GroupId = FIRST_SHARD_GROUP) -> str:
         """Compare a node's state machine with others as of the same index; its digest."""
-        index = machine.side(group).shard.applied.index
+        index = machine.shard_ctx(group).shard.applied.index
         digest = digest_of(machine, group)
         if not self.acknowledged_is_durable:
             return digest
@@ -495,8 +499,8 @@ class Invariants:
         """Nodes that follow one leader and have applied the same entries have the same bytes, also where what was
         acknowledged is lost: who finds that its past is another one has stopped, and says so."""
         known: dict[tuple[GroupId, Term, Index], tuple[str, NodeId]] = {}
-        for machine, side in [(each, side) for each in self._cluster.up() for side in each.node.sides]:
-            shard = side.shard
+        for machine, shard_ctx in [(each, shard_ctx) for each in self._cluster.up() for shard_ctx in each.node.shards]:
+            shard = shard_ctx.shard
             if shard.raft.leader_id != NO_NODE:
                 digest = digest_of(machine, shard.group)
                 place = (shard.group, shard.raft.term, shard.applied.index)
@@ -506,10 +510,10 @@ class Invariants:
     def everything(self, machine: Machine) -> None:
         """All that can be looked at of one node."""
         machine.node.check()
-        for side in machine.node.sides:
-            self.digest(machine, side.shard.group)
-            if len(machine.node.sides) > 1:
-                self._require_own_keys(machine, side.shard)
+        for shard_ctx in machine.node.shards:
+            self.digest(machine, shard_ctx.shard.group)
+            if len(machine.node.shards) > 1:
+                self._require_own_keys(machine, shard_ctx.shard)
 
     @staticmethod
     def _require_own_keys(machine: Machine, shard: Shard) -> None:
@@ -524,7 +528,9 @@ class Invariants:
         is pushed would be given to nobody."""
         members = [self._cluster.machine_of(node) for node in self._cluster.members()]
         return all(
-            each and each.up and not any(side.shard.keyspace.waiters.replicated() for side in each.node.sides)
+            each
+            and each.up
+            and not any(shard_ctx.shard.keyspace.waiters.replicated() for shard_ctx in each.node.shards)
             for each in members
         )
 
@@ -540,6 +546,6 @@ def _has(machine: Machine, group: GroupId, entry: Entry) -> bool:
 
 def _rests(machine: Machine, group: GroupId) -> bool:
     """Whether a group rests at a machine, and has not only announced that. The config group has no side."""
-    if group == CONFIG_GROUP:
-        return machine.node.config.raft.rests
-    return machine.side(group).rests and machine.side(group).shard.raft.rests
+    if group == METADATA_GROUP:
+        return machine.node.config.raft.is_quiesced
+    return machine.shard_ctx(group).is_quiesced and machine.shard_ctx(group).shard.raft.is_quiesced

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from redraft.ids import CONFIG_GROUP
+from redraft.ids import METADATA_GROUP
 from sim.events import SECOND
 from sim.occasions import Occasions
 
@@ -31,7 +31,7 @@ class LaggingReplicas(Occasions):
         cluster, random = self._cluster, self._random
         if cluster.stays_whole or self._chaos.only_loads or cluster.lagging is not None:
             return False
-        group = CONFIG_GROUP if random.random() < 0.7 else random.choice(cluster.groups[1:])
+        group = METADATA_GROUP if random.random() < 0.7 else random.choice(cluster.groups[1:])
         lagging = cluster.lagging = (group, machine.id)
 
         def end(_: object) -> None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import NamedTuple
 
-OUTSIDE = ""
+EXTERNAL = ""
 """Stands for the client where a key is expected: pushed elements come from there, and popped ones go there."""
 ANY = ""
 """Stands for an element that only the reply names."""
@@ -40,7 +40,7 @@ class Ledger:
         """A reply says that an element has gone from one place to another."""
         self._balances[source, element] -= 1
         self._balances[to, element] += 1
-        if to == OUTSIDE:
+        if to == EXTERNAL:
             self._delivered[element] += 1
 
     def doubt(self, transfer: Transfer) -> None:
@@ -52,7 +52,7 @@ class Ledger:
         for element, count in self._delivered.items():
             if count > 1:
                 return f"{element} is delivered {count} times"
-        for key in sorted({key for key, _ in self._balances} - {OUTSIDE}):
+        for key in sorted({key for key, _ in self._balances} - {EXTERNAL}):
             balances = Counter({element: count for (each, element), count in self._balances.items() if each == key})
             if lost := _unexcused(+balances, [each for each in self._doubts if key in each.sources]):
                 return f"{lost} went into {key}, and never came out"

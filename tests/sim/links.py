@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.ids import GroupId, NodeId
 from redraft.node.transport.framing import framed
 from sim.dials import PeerDial, host_of
@@ -57,7 +57,7 @@ class LinkKeeper:
         if self._seen[1:] == seen and self._seen[0] == heard:
             return
         self._seen = (heard, *seen)
-        wanted = node.members.others()
+        wanted = node.members.peer_addresses()
         for peer in [peer for peer, address in self.addresses.items() if wanted.get(peer) != address]:
             del self.addresses[peer]
             link = self.links.pop(peer, None)
@@ -104,7 +104,7 @@ class LinkKeeper:
     def send_snapshot(self, group: GroupId, peer: NodeId, done: Callable[[], None]) -> None:
         """Bring a snapshot of a shard to a node and have it installed there."""
         machine = self.machine
-        side = machine.side(group)
+        shard_ctx = machine.shard_ctx(group)
 
         def take() -> None:
             image = machine.disk.images[group]
@@ -113,17 +113,17 @@ class LinkKeeper:
                 return
             try:
                 machine.storages[group].verify()
-            except DamagedDataError as error:
+            except CorruptDataError as error:
                 machine.cluster.before(machine)
-                side.flusher.on_image_damaged(error)
+                shard_ctx.flusher.on_image_corrupt(error)
                 machine.cluster.changed(machine)
                 fail(str(error))
                 return
-            side.flusher.needed_behind[peer] = image.meta().index
+            shard_ctx.flusher.snapshot_pins[peer] = image.meta().index
             SnapshotDial(machine, peer, host_of(machine.node.members.address(peer)), image, brought, fail)
 
         def brought(image: Image) -> None:
-            side.on_snapshot_brought(peer, image.meta())
+            shard_ctx.on_snapshot_delivered(peer, image.meta())
             machine.later(SECOND, end)
 
         def fail(reason: str) -> None:
@@ -131,11 +131,11 @@ class LinkKeeper:
             machine.later(SECOND // 2, give_up)
 
         def give_up() -> None:
-            side.on_snapshot_failed(peer)
+            shard_ctx.on_snapshot_failed(peer)
             end()
 
         def end() -> None:
-            side.flusher.needed_behind.pop(peer, None)
+            shard_ctx.flusher.snapshot_pins.pop(peer, None)
             done()
 
         machine.later(machine.random.randint(*machine.speeds.job_ns), take)

@@ -38,8 +38,8 @@ class LogChaos(Occasions):
             return False  # who finds damage gives up the lead
         random, store = self._random, machine.log_store
         damaged = []
-        for side in machine.node.sides:
-            shard = side.shard
+        for shard_ctx in machine.node.shards:
+            shard = shard_ctx.shard
             first, applied = shard.raft.first_index, shard.applied.index
             if first <= applied and random.random() < 0.7:
                 # The newest entries are those that others are most likely to lack.
@@ -64,7 +64,7 @@ class LostEntriesChaos(Occasions):
         cluster, random, store = self._cluster, self._random, machine.log_store
         if self._chaos.only_loads or cluster.events.now_ns < self._not_before_ns or store.has_gap():
             return False
-        shards = [side.shard for side in machine.node.sides if self._may_lose(machine, side.shard)]
+        shards = [shard_ctx.shard for shard_ctx in machine.node.shards if self._may_lose(machine, shard_ctx.shard)]
         if not shards or any(each.forgets() or each.lost for each in cluster.machines.values()):
             return False
         if cluster.has_lost_member():
@@ -87,7 +87,7 @@ class LostEntriesChaos(Occasions):
         """Whether a shard has unapplied entries on disk, and other voters with them and without."""
         raft = shard.raft
         has_others = len(raft.conf.voters) > 1 and len(raft.applied_conf.voters) > 1
-        is_on_disk = machine.disk.logs[shard.group].start.index <= shard.applied.index and not raft.installs
+        is_on_disk = machine.disk.logs[shard.group].start.index <= shard.applied.index and not raft.has_pending_snapshot
         return has_others and is_on_disk and shard.applied.index < raft.status().stable_index
 
     def _crash(self, machine: Machine, life: int) -> None:

@@ -11,7 +11,7 @@ from typing import Protocol
 
 from redraft.ids import GroupId, Index, Term
 from redraft.raft.errors import CompactedError, UnreadableError
-from redraft.raft.log import Gap, Repair
+from redraft.raft.log import CorruptionHandler, Gap
 from redraft.raft.messages import ConfState, Entry, HardState, Position
 from support.memory_log import MemoryStorage
 
@@ -29,7 +29,7 @@ class Files(Protocol):
 class SimLogStore:
     """The logs of one process."""
 
-    def __init__(self, disk: Files, repair: Callable[[], Repair]) -> None:
+    def __init__(self, disk: Files, repair: Callable[[], CorruptionHandler]) -> None:
         self._disk = disk
         self._repair = repair
         self.logs: dict[GroupId, SimGroupLog] = {}
@@ -55,7 +55,7 @@ class SimLogStore:
         self.refuses_writes = False
         gaps = {group: gap for group, log in self.logs.items() if (gap := log.take_gap()) is not None}
         self._disk.go_aside()
-        starts = self._repair().on_damaged(REASON, gaps)
+        starts = self._repair().on_corruption(REASON, gaps)
         for group, gap in gaps.items():
             self.logs[group].on_gap(gap, starts.get(group))
         self.on_cut()
@@ -142,7 +142,7 @@ class SimGroupLog:
         """The last entry, or the start's index."""
         return self._kept.last_index()
 
-    def held_from(self) -> Index:
+    def first_cached_index(self) -> Index:
         """The first entry that is in memory: damage does not reach those."""
         return Index(max(self.first_index(), self._last_damaged + 1, self._last_unreadable + 1))
 

@@ -50,7 +50,7 @@ def slow_down_jobs(machine: Machine) -> None:
 
 def flush(machine: Machine) -> None:
     """Have a running machine flush all its shards."""
-    for side in machine.node.sides:
-        side.flusher.request()
-        side.visit()
+    for shard_ctx in machine.node.shards:
+        shard_ctx.flusher.request()
+        shard_ctx.visit()
     machine.wake()

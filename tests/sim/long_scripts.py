@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from sim.clients import Clients
     from sim.machine import Machine
 
-MOST_HELD_UP_NS = 1500 * MS
+MAX_HELD_UP_NS = 1500 * MS
 KILLING = 0.7
 """How many of the long scripts somebody tries to kill."""
 
@@ -51,7 +51,7 @@ class LongScripts(Occasions):
     def announce(self, machine: Machine) -> int:
         """A machine is about to run a long script. Returns for how long it is held up before."""
         random = self._random
-        held_up_ns = random.randint(MS, MOST_HELD_UP_NS)
+        held_up_ns = random.randint(MS, MAX_HELD_UP_NS)
         if random.random() < KILLING:
             asked = machine if random.random() < 0.5 else random.choice(self._cluster.up())
             self._cluster.events.after(random.randint(0, held_up_ns), self._kill, asked)

@@ -23,8 +23,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from msgspec import structs
 
 from redraft.config.settings import Settings
-from redraft.errors import DamagedDataError, OldCopyError, RedraftError, StorageError
-from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, NodeId
+from redraft.errors import CorruptDataError, OldCopyError, RedraftError, StorageError
+from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, NodeId
 from redraft.levels import NEWEST
 from redraft.node.base.credentials import Cluster as ClusterName
 from redraft.node.base.jobs import Job
@@ -34,7 +34,7 @@ from redraft.node.lifecycle import begin_to_serve, flush_at_stop
 from redraft.node.loop.raft_timing import raft_config
 from redraft.node.node import Node
 from redraft.node.peers.inbound import IncomingLink
-from redraft.node.shards.context import Side, Stored
+from redraft.node.shards.context import ShardContext, Stored
 from redraft.node.shards.ready_loop import Persist
 from redraft.node.shards.services import Factories
 from redraft.node.transport.handshake import Introduction
@@ -51,7 +51,7 @@ from sim.events import MS, Events
 from sim.full_disks import DiskSpace
 from sim.links import LinkKeeper
 from sim.log_store import SimGroupLog, SimLogStore
-from sim.pulses import PulseKeeper
+from sim.pulses import KeepaliveSupervisor
 from sim.snapshots import SnapshotReceiver
 from sim.watched import (
     OwnClocks,
@@ -77,7 +77,7 @@ WAKE_NS = 30_000
 """From what wakes the reactor to its tick."""
 KEEP_PART = 0.05
 """At how many of Raft's ticks what others have promised is kept."""
-MOST_SLICE_PAUSE_NS = 15 * MS
+MAX_SLICE_PAUSE_NS = 15 * MS
 REST_TICKS = (1, 8, 40)
 """After so many Raft ticks without work shards rest, by machine: most of them soon, so that they often do."""
 FIRST_REST_TICKS = (5, 40, 10, 200)
@@ -170,7 +170,7 @@ class Machine:
         """What it had when its directory was damaged for good: who was told of it may still count on it."""
         self.inline = False
         self.keeper: LinkKeeper
-        self.pulse: PulseKeeper
+        self.pulse: KeepaliveSupervisor
         self.log_store: SimLogStore
         self.storages: dict[GroupId, SimShardStorage] = {}
         self.ends: dict[Session, ServerEnd] = {}
@@ -285,33 +285,35 @@ class Machine:
                 factories=self._factories(),
             )
             node.process = self.space
-            node.busy.look = self._serve_while_busy
+            node.busy.poll_sockets = self._serve_while_busy
             self.with_long_scripts = []
             node.cluster = ClusterName(identity.cluster_id, SECRET)
-            node.door.introduction = Introduction(f"{self.number}/{self.life}")
+            node.fencing.introduction = Introduction(f"{self.number}/{self.life}")
             members = node.members
-            members.first_known = dict(identity.addresses)
-            members.address_here = self.address
+            members.initial_addresses = dict(identity.addresses)
+            members.own_address = self.address
             members.incarnation = identity.incarnation
-            members.first_copies = identity.copies
-            members.met = dict(disk.met)
-            members.remember = disk.met.__setitem__
+            members.initial_replicas = identity.copies
+            members.incarnations = dict(disk.met)
+            members.save_incarnation = disk.met.__setitem__
             node.memory.born_ns = disk.born_ns
             node.memory.read(disk.lives, disk.promises)
-            node.memory.keep_lives = disk.keep_lives
+            node.memory.save_boot_history = disk.save_boot_history
             if identity.founding:
                 node.founding.begin((each for each in identity.first_voters if each != identity.node), disk.founded)
-            node.memory.others.keep = disk.keep_promises
+            node.memory.peer_watermarks.save = disk.save_watermarks
             node.memory.begin()
-            node.moving = SlowMoving(self, node, node.abridging, node.changes, node.desk, node.peers, node.slot_map)
-            node.resting.patience_ticks = REST_TICKS[self.number % len(REST_TICKS)]
-            node.resting.first_patience_ticks = FIRST_REST_TICKS[self.number % len(FIRST_REST_TICKS)]
+            node.moving = SlowMoving(
+                self, node, node.payload_elision, node.changes, node.registry, node.peers, node.slot_map
+            )
+            node.resting.idle_threshold_ticks = REST_TICKS[self.number % len(REST_TICKS)]
+            node.resting.first_idle_threshold_ticks = FIRST_REST_TICKS[self.number % len(FIRST_REST_TICKS)]
             node.resting.many_awake = MANY_AWAKE[(self.cluster.seed + self.number) % len(MANY_AWAKE)]
-            for side in node.sides:
-                side.shard.trial.compares = True
-            shards_rafts = [(side.shard.group, side.shard.raft) for side in node.sides]
-            self._rafts = ((CONFIG_GROUP, node.config.raft), *shards_rafts)
-            node.door.receive_snapshot = lambda session, peer: SnapshotReceiver(self, session, peer)
+            for shard_ctx in node.shards:
+                shard_ctx.shard.speculator.verifies_replies = True
+            shards_rafts = [(shard_ctx.shard.group, shard_ctx.shard.raft) for shard_ctx in node.shards]
+            self._rafts = ((METADATA_GROUP, node.config.raft), *shards_rafts)
+            node.fencing.receive_snapshot = lambda session, peer: SnapshotReceiver(self, session, peer)
             self.up = True
             self.inbox = deque()
             self.ends = {}
@@ -326,7 +328,7 @@ class Machine:
             self._background_waits = False
             self.inline = self.random.random() < 0.5
             self.keeper = LinkKeeper(self)
-            self.pulse = PulseKeeper(self)
+            self.pulse = KeepaliveSupervisor(self)
             self.cluster.opened(self)
             begin_to_serve(node, self._persist_now)
         except StorageError as error:
@@ -363,13 +365,13 @@ class Machine:
             shard=partial(WatchedShard, self),
             clocks=partial(WatchedClocks, self),
             reads=WatchedReads,
-            forwarding=partial(WatchedForwarding, self),
+            forwarder=partial(WatchedForwarding, self),
         )
-        return watched._replace(clocks=OwnClocks, wall_clocks=UnheardClocks) if self.stamps_wall_time else watched
+        return watched._replace(clocks=OwnClocks, clock_offsets=UnheardClocks) if self.stamps_wall_time else watched
 
-    def side(self, group: GroupId) -> Side:
+    def shard_ctx(self, group: GroupId) -> ShardContext:
         """The node's side of a shard."""
-        return self.node.sides[group - FIRST_SHARD_GROUP]
+        return self.node.shards[group - FIRST_SHARD_GROUP]
 
     def wipe(self) -> None:
         """All is lost; its old command makes the node a founder again, if it was one."""
@@ -434,10 +436,10 @@ class Machine:
         for copy in known if self in known else ():
             if copy.id == self.id and copy.level > self.level and f"is at feature level {copy.level}" in str(error):
                 told, self.level = True, copy.level  # a copy of it was upgraded, and now so is it
-        if isinstance(error, DamagedDataError) and self.up:
+        if isinstance(error, CorruptDataError) and self.up:
             # The other voters have left since its log was damaged, perhaps by one of the entries that it has dropped.
             told = told or any(
-                self.side(group).shard.raft.is_alone
+                self.shard_ctx(group).shard.raft.is_alone
                 or self.cluster.invariants.groups[group].conf_of_commit.voters == (self.id,)
                 or self.node.config.table.shards[group].replicas == (self.id,)
                 for group in self._about_to_drop()
@@ -521,7 +523,7 @@ class Machine:
         if told:
             end.connection.wires[0].end = None
         end.connection.close(near=False)
-        self.node.desk.close(end.session)
+        self.node.registry.close(end.session)
 
     # Ticks.
 
@@ -628,7 +630,7 @@ class Machine:
     def _persist(self) -> None:
         if self._pending:
             if not self._synced:
-                self.node.speak()
+                self.node.send_urgent()
                 self._end_tick()
                 return
             persists, self._pending, self._synced = self._pending, [], False
@@ -649,7 +651,7 @@ class Machine:
     def _serve_while_busy(self) -> None:
         """What the reactor does while a script takes long: it answers those who can be answered now, also at other
         nodes."""
-        busy, desk, long_scripts = self.node.busy, self.node.desk, self.cluster.long_scripts
+        busy, registry, long_scripts = self.node.busy, self.node.registry, self.cluster.long_scripts
         responder = SelectiveResponder(self)
         for end in [each for each in self.ends.values() if any(each is other for other, _ in self.inbox)]:
             chunks, link = [data for other, data in self.inbox if other is end], end.session.link
@@ -664,7 +666,7 @@ class Machine:
                 else:
                     self.node.busy_input.receive(end.session, chunks[0])
         self._transmit(responder.take_frames())
-        desk.send_within_tick(self._send_replies)
+        registry.send_within_tick(self._send_replies)
 
     def _collect(self) -> None:
         if self.with_long_scripts and self._is_held_up_by_script():
@@ -746,9 +748,9 @@ class Machine:
         while (job := node.jobs.take()) is not None:
             self._jobs[id(job)] = (job, False)
             self.events.after(self.random.randint(*self.speeds.job_ns), self._run_job, (self.life, job))
-        for side in node.sides:
-            while side.wanting_snapshot:
-                sent = (side.shard.group, side.wanting_snapshot.pop())
+        for shard_ctx in node.shards:
+            while shard_ctx.snapshot_requests:
+                sent = (shard_ctx.shard.group, shard_ctx.snapshot_requests.pop())
                 if sent not in self._sending:
                     self._sending.add(sent)
                     self.keeper.send_snapshot(*sent, partial(self._sending.discard, sent))
@@ -762,8 +764,8 @@ class Machine:
         elif node.wants_tick() and not self._background_waits:
             # What is left is a flush: slices of it are far apart, as on a large keyspace, and other ticks come between.
             self._background_waits = True
-            self.events.after(self.random.randint(MS, MOST_SLICE_PAUSE_NS), self._background, self.life)
-        deadline_ns = node.desk.timers.next_ns()
+            self.events.after(self.random.randint(MS, MAX_SLICE_PAUSE_NS), self._background, self.life)
+        deadline_ns = node.registry.timers.next_ns()
         if deadline_ns is not None and deadline_ns != self._timer_ns:
             self._timer_ns = deadline_ns
             self.events.at(self.clock.true_ns(deadline_ns), self._timer, self.life)
@@ -772,7 +774,7 @@ class Machine:
         """The tick has ended in true time. If the node has gone to sleep, what it expects then still holds."""
         if life == self.life and not self.paused:
             liveness, now_ns = self.node.liveness, self.clock.outside_ns()
-            expected_ns = liveness.board.pulse_for(self.id, now_ns).progress
+            expected_ns = liveness.shared_status.keepalive_for(self.id, now_ns).progress
             liveness.on_progress()
             if expected_ns > self.clock.shown_ns():
                 liveness.expect_progress(expected_ns)
@@ -799,8 +801,8 @@ class Machine:
 
     def _send_replies(self) -> None:
         node = self.node
-        while node.desk.outgoing:
-            sessions = node.desk.take_outgoing()
+        while node.registry.outgoing:
+            sessions = node.registry.take_outgoing()
             for session in sessions:
                 end = self.ends.get(session)
                 if end is None:
@@ -888,7 +890,7 @@ class Machine:
         node = self.node
         node.raft_clock.tick()
         self.keeper.look()
-        if self.random.random() < KEEP_PART and (promises := node.memory.others.take_unsaved()) is not None:
+        if self.random.random() < KEEP_PART and (promises := node.memory.peer_watermarks.take_unsaved()) is not None:
             self.disk.promises = promises
         if node.members.was_removed():
             self.outcast = True
@@ -908,7 +910,7 @@ class Machine:
         if self.up and self._about_to_drop():
             return True
         if self.forgotten and self.up:
-            whole = {group: not raft.forgetful and self._has_caught_up(group) for group, raft in self.rafts()}
+            whole = {group: not raft.amnesiac and self._has_caught_up(group) for group, raft in self.rafts()}
             # The older disk may be from before a shard was made, of which the node learns by the config group.
             if all(whole.values()) and whole.keys() >= self.forgotten.keys():
                 self.forgotten = {}
@@ -916,13 +918,16 @@ class Machine:
 
     def _about_to_drop(self) -> list[GroupId]:
         """The groups of which an unapplied entry is damaged."""
-        logs, shards = self.log_store.logs, [side.shard for side in self.node.sides if hasattr(side, "shard")]
+        logs, shards = (
+            self.log_store.logs,
+            [shard_ctx.shard for shard_ctx in self.node.shards if hasattr(shard_ctx, "shard")],
+        )
         return [shard.group for shard in shards if logs[shard.group].is_damaged_behind(shard.applied.index)]
 
     def catches_up(self) -> bool:
         """Whether it has forgotten something of a group that it is still in."""
         held = [(group, raft) for group, raft in self.rafts() if not raft.conf.is_unknown]
-        return self.forgets() and any(raft.forgetful or not self._has_caught_up(group) for group, raft in held)
+        return self.forgets() and any(raft.amnesiac or not self._has_caught_up(group) for group, raft in held)
 
     def _has_caught_up(self, group: GroupId) -> bool:
         if group not in self.forgotten or group not in self.disk.kept:
@@ -935,7 +940,9 @@ class Machine:
 
     def rafts(self) -> tuple[tuple[GroupId, RaftNode], ...]:
         """The members of its groups."""
-        if len(self._rafts) <= len(self.node.sides):
-            there = [side for side in self.node.sides if hasattr(side, "shard")]  # one may be in the making
-            self._rafts = (self._rafts[0], *((side.shard.group, side.shard.raft) for side in there))
+        if len(self._rafts) <= len(self.node.shards):
+            there = [
+                shard_ctx for shard_ctx in self.node.shards if hasattr(shard_ctx, "shard")
+            ]  # one may be in the making
+            self._rafts = (self._rafts[0], *((shard_ctx.shard.group, shard_ctx.shard.raft) for shard_ctx in there))
         return self._rafts

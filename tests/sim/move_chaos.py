@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from redraft.ids import CONFIG_GROUP, GroupId
+from redraft.ids import METADATA_GROUP, GroupId
 from sim.asking import Asking
 from sim.events import MS, SECOND
 from sim.machine import WAKE_NS, Machine
@@ -24,7 +24,7 @@ HERE = (b"SEAL", b"GIVE", b"UNSEAL")
 LATE = "_at_move_come_late"
 """Has an effect on the word itself, and so must come before it has left; it matters for the one that decides."""
 LONGEST_NS = 4 * SECOND
-MOST_PLANNED = 3
+MAX_PLANNED = 3
 """So many troubles wait for their words at a time; the oldest is given up for a new one."""
 
 
@@ -50,7 +50,7 @@ class MoveChaos:
     def restart_later(self, machine: Machine, longest_ns: int) -> None:
         raise NotImplementedError
 
-    def _for(self, longest_ns: int, undo: Callable[[], None], least_ns: int = MS) -> None:
+    def _for(self, longest_ns: int, undo: Callable[[], None], min_ns: int = MS) -> None:
         raise NotImplementedError
 
     def _do_move(self) -> bool:
@@ -82,7 +82,7 @@ class MoveChaos:
                 self._tell(f"{trouble.removeprefix('_at_move_')} at {wanted.decode()} of move {number}")
                 getattr(self, trouble)(number, move)
 
-        cluster.on_move = [*cluster.on_move[1 - MOST_PLANNED :], hear]
+        cluster.on_move = [*cluster.on_move[1 - MAX_PLANNED :], hear]
         return True
 
     def _leader_to_disturb(self, group: GroupId) -> Machine | None:
@@ -91,7 +91,7 @@ class MoveChaos:
 
     def _at_move_cancel(self, number: int, move: SlotMove) -> None:
         """It is not wanted any more."""
-        machine = self._leader_to_disturb(CONFIG_GROUP)
+        machine = self._leader_to_disturb(METADATA_GROUP)
         if machine is not None:
             Asking(self._cluster, machine, ("REDRAFT", "CANCEL", number))
 
@@ -134,7 +134,7 @@ class MoveChaos:
         machine = self._leader_to_disturb(group)
         if machine is not None:
             self._cluster.before(machine)
-            machine.side(group).leadership.give_up()
+            machine.shard_ctx(group).leadership.resign()
             self._cluster.changed(machine)
             machine.wake()
 

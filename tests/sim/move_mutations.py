@@ -10,8 +10,8 @@ OF_MOVES = (
          "if coming is None:"),
     ), shards=3, only="move"),
     Mutation("changes-not-brought", "what is changed while keys are copied stays behind", (
-        ("node/migration/task.py", "        if key_slot(key) in self._slots:\n            self._note(b",
-         "        if False:\n            self._note(b"),
+        ("node/migration/task.py", "        if key_slot(key) in self._slots:\n            self._track_change(b",
+         "        if False:\n            self._track_change(b"),
     ), shards=3, only="move"),
     Mutation("open-while-sealed", "commands are taken for slots whose seal is on its way", (
         ("node/migration/task.py", "self._side.shard.closed |= self._slots", "pass"),
@@ -22,12 +22,12 @@ OF_MOVES = (
     Mutation("taken-back-though-given", "the source takes slots back that the other shard owns", (
         ("node/migration/task.py", "        if answer == encode(OWNED, 2):\n            yield from self._give()",
          "        if False:\n            yield from self._give()"),
-        ("node/migration/task.py", "        expect(answer, DECLINED)\n        answer = yield self._here(b\"UNSEAL\")",
-         "        answer = yield self._here(b\"UNSEAL\")"),
+        ("node/migration/task.py", "        expect(answer, DECLINED)\n        answer = yield self._for_source(b\"UNSEAL\")",
+         "        answer = yield self._for_source(b\"UNSEAL\")"),
     ), shards=3, only="move"),
     Mutation("table-before-log", "a node goes by its config table, and not by what the shards' logs say of a move", (
         ("node/base/slot_map.py", "            elif given is not None:\n", "            elif False:\n"),
-        ("node/base/slot_map.py", "            if side.shard.closed:\n", "            if False:\n"),
+        ("node/base/slot_map.py", "            if shard_ctx.shard.closed:\n", "            if False:\n"),
     ), shards=3, only="move"),
     Mutation("keys-left-behind", "the keys of a move that is over are not deleted", (
         ("commands/slot_moves.py", "context.keyspace.delete_slots(slots, CLEARED_KEYS)",
@@ -43,14 +43,14 @@ OF_MOVES = (
         ("node/routing/shard_router.py", "if session.map_version != self._node.slot_map.version:", "if False:"),
     ), shards=3, only="move"),
     Mutation("receipts-left-behind", "what writes with names were answered does not go with their keys", (
-        ("keyspace/keyspace.py", " | {RECEIPTS: self.receipts}", ""),
+        ("keyspace/keyspace.py", " | {IDEMPOTENCY_DB: self.idempotency_records}", ""),
     ), shards=3, only="move"),
     Mutation("half-a-value-left", "a large value that goes while its slots are sealed stays half at the other shard", (
-        ("node/migration/task.py", "        for part in self._parts(self._take_changes()):\n            last +=",
-         "        for part in ():\n            last +="),
+        ("node/migration/task.py", "        for chunk in self._chunks(self._take_changes()):\n            last +=",
+         "        for chunk in ():\n            last +="),
     ), shards=3, only="move"),
     Mutation("wait-outlives-destination", "a BLMOVE goes on waiting when the slot of its destination has left", (
-        ("node/migration/task.py", "        self._side.blocking.end_parted(self._slots)\n", ""),
+        ("node/migration/task.py", "        self._side.blocking.end_straddling(self._slots)\n", ""),
     ), shards=3, only="move"),
     Mutation("watch-renews-guests-map", "behind a WATCH that has waited, a guest's writes do not follow their keys", (
         ("node/routing/shard_router.py", "if is_bound or session.watched", "if session.watched"),
@@ -68,7 +68,7 @@ OF_MOVES = (
         ("node/migration/task.py", "self._changed.update({(recipe.database, key): None for key in keys})", "pass"),
     ), shards=3, only="move"),
     Mutation("behind-counts-as-ahead", "a change of a key that was copied already is left to the copy", (
-        ("node/migration/chunks.py", "next_place < PLACES and place_of(key) >= next_place", "next_place < PLACES"),
+        ("node/migration/chunks.py", "cursor < POSITIONS and shard_index_of(key) >= cursor", "cursor < POSITIONS"),
     ), shards=3, only="move"),
     Mutation("brought-keys-are-clean", "no flush writes the strings that a move has brought", (
         ("keyspace/database.py", "        self._dirty_between(min(counts), max(counts))\n", ""),
@@ -86,6 +86,6 @@ OF_MOVES = (
         ("keyspace/ownership.py", "epoch=self.epoch + 1, leaving=given", "leaving=given"),
     ), shards=3, only="move"),
     Mutation("new-log-is-trusted", "who has lost the log of a shard that was added votes with an empty one", (
-        ("node/lifecycle.py", "    node.memory.begin_group(side.shard.group, raft)\n", ""),
+        ("node/lifecycle.py", "    node.memory.begin_group(shard_ctx.shard.group, raft)\n", ""),
     ), shards=2, only="new_shard"),
 )  # fmt: skip

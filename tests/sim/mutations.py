@@ -24,7 +24,7 @@ from sim.mutation import Mutation
 from sim.rest_mutations import OF_REST
 from sim.shard_mutations import OF_SHARDS
 
-MOST_SEEDS = 150
+MAX_SEEDS = 150
 COPIED = (
     "redraft", "tests/sim", "tests/oracle", "tests/linearizability", "tests/support", "tools/in_venv.py",
     "tools/simulate",
@@ -50,11 +50,11 @@ MUTATIONS = (
     )),
     Mutation("votes-twice", "a voter grants every candidate of a term its vote", (
         ("raft/member.py",
-         "free = self._vote == message.sender or (self._vote == NO_NODE and not promised)",
+         "free = self._vote == message.sender or (self._vote == NO_NODE and not watermark)",
          "free = True"),
     )),
     Mutation("votes-for-the-ignorant", "a vote is granted whatever the candidate's log is", (
-        ("raft/member.py", " and self._is_good_log(message)", ""),
+        ("raft/member.py", " and self._is_log_up_to_date(message)", ""),
     )),
     Mutation("old-terms-by-count", "entries of old terms are committed by counting replicas (section 5.4.2)", (
         ("raft/leader.py", "if index <= log.committed or log.term(index) != self.term:", "if index <= log.committed:"),
@@ -77,21 +77,21 @@ MUTATIONS = (
         ("raft/follower.py", "not (message.commit_term and log.contradicts(commit, message.commit_term))", "True"),
     )),
     Mutation("forgetful-votes", "a member that knows that it has forgotten something votes by its own log", (
-        ("raft/member.py", "if not self._forgetting.may_vote_for(end):", "if False:"),
-        ("raft/member.py", "if self.forgetful and not self._forgetting.may_stand:", "if False:"),
+        ("raft/member.py", "if not self._amnesia.may_vote_for(end):", "if False:"),
+        ("raft/member.py", "if self.amnesiac and not self._amnesia.can_campaign:", "if False:"),
     )),
     Mutation("voter-without-witnesses", "one of two voters commits with a third of whom the other has not heard", (
-        ("node/placement/reconciler.py", "if table.level >= WITNESSES:", "if False:"),
+        ("node/placement/reconciler.py", "if table.level >= JOINT_PROMOTION:", "if False:"),
     ), only="change_members narrow_change"),
     Mutation("forgetful-is-believed", "nobody looks whether a node comes back with less than it had promised", (
-        ("node/peers/peer_watermarks.py", "if told.forgetful or has_forgotten(standing.starts, group, known):", "if told.forgetful:"),
-        ("node/peers/amnesia.py", "and has_forgotten(self._lives.starts, told.group, told.of_you):", "and False:"),
+        ("node/peers/peer_watermarks.py", "if report.amnesiac or has_lost_state(watermark.starts, group, known):", "if report.amnesiac:"),
+        ("node/peers/amnesia.py", "and has_lost_state(self._history.starts, report.group, report.of_receiver):", "and False:"),
     ), only="betray"),
     Mutation("copies-are-let-in", "a second copy of a directory is let in beside the first", (
-        ("node/peers/fencing.py", "if self._rival(peer, run_id) is not None or self._elsewhere(peer, run_id):", "if False:"),
+        ("node/peers/fencing.py", "if self._duplicate_link(peer, run_id) is not None or self._duplicate_reports(peer, run_id):", "if False:"),
     ), only="copy"),
     Mutation("overtaken-goes-on", "a process whose place a copy has had goes by what it had heard before", (
-        ("node/peers/amnesia.py", "and is_overtaken(self._lives.starts, told.of_you):", "and False:"),
+        ("node/peers/amnesia.py", "and is_superseded(self._history.starts, report.of_receiver):", "and False:"),
     ), only="copy"),
     Mutation("everysec-forgets-votes", "with appendfsync everysec a term and a vote are not synced either", (
         ("node/shards/ready_loop.py", 'appendfsync == "always" or self.ready.changes_vote', 'appendfsync == "always"'),
@@ -101,13 +101,13 @@ MUTATIONS = (
         ("raft/leader.py", "now_ms + lease_ms)", "now_ms + 2 * lease_ms)"),
     )),
     Mutation("lease-by-own-settings", "a lease counts by the leader's own setting", (
-        ("raft/leader.py", "if message.promise_ms != NOT_TOLD:", "if False:"),
+        ("raft/leader.py", "if message.promise_ms != NOT_REPORTED:", "if False:"),
     )),
     Mutation("lease-while-handing-over", "a leader keeps its lease while it hands over", (
-        ("raft/leader.py", "return -1 if self._handed_over or self._log.committed", "return -1 if self._log.committed"),
+        ("raft/leader.py", "return -1 if self._timeout_now_sent or self._log.committed", "return -1 if self._log.committed"),
     )),
     Mutation("given-up-hand-over", "who has answered the leader that gave a hand-over up still takes part in it", (
-        ("raft/promise.py", "(terms_ahead > 1 or handover >= self._given_up)", "True"),
+        ("raft/promise.py", "(terms_ahead > 1 or transfer_id >= self._aborted_transfers)", "True"),
     )),
     Mutation("lease-of-answers-before-giving-up", "a hand-over that is given up gives the lease back at once", (
         ("raft/leader.py", "self._rounds.revoke_leases()", "pass"),
@@ -123,10 +123,10 @@ MUTATIONS = (
         ("node/replica/leadership.py", "FOREVER_NS if alone else raft.lease_until_ms * 1_000_000", "FOREVER_NS"),
     )),
     Mutation("lease-of-the-latest-round", "an answer to an old heartbeat renews the lease from the newest one on", (
-        ("raft/rounds.py", "_began_ms[number % MOST_ROUNDS] if", "_began_ms[self.newest % MOST_ROUNDS] if"),
+        ("raft/rounds.py", "_began_ms[number % MAX_ROUNDS] if", "_began_ms[self.newest % MAX_ROUNDS] if"),
     )),
     Mutation("restart-forgets-its-promise", "a member that has started anew votes at once, whatever it had promised", (
-        ("raft/member.py", "Promise(hard_state.promise_ms, ticks)", "Promise(hard_state.promise_ms, 0)"),
+        ("raft/member.py", "VotePromise(hard_state.promise_ms, ticks)", "VotePromise(hard_state.promise_ms, 0)"),
     )),
     Mutation("restart-forgets-its-vote", "a member that has started anew does not know for whom it has voted", (
         ("raft/member.py", "self._vote = hard_state.vote", "self._vote = NO_NODE"),
@@ -144,7 +144,7 @@ MUTATIONS = (
          "            elif request.writes:\n                self._hold(request)"),
     )),
     Mutation("watch-does-nothing", "EXEC does not look at watched keys", (
-        ("node/dispatch/transaction.py", "spoiled = host.watches.spoiled(session, host.state_ms)", "spoiled = False"),
+        ("node/dispatch/transaction.py", "spoiled = host.watches.must_abort(session, host.state_ms)", "spoiled = False"),
     )),
     Mutation("applied-twice-after-restart", "the image is told to be of an entry earlier", (
         ("shard/shard.py", "point = FlushPoint(self.applied, self.keyspace.meta())",
@@ -173,7 +173,7 @@ MUTATIONS = (
          "        for waiter in sorted(self.by_token.values(), key=lambda waiter: waiter.local):\n"
          "            if waiter.database == database:\n"
          "                self._touched.update(dict.fromkeys((database, key) for key in waiter.keys))\n",
-         "        self._touched.update(dict.fromkeys(place for place in self.by_place if place[0] == database))\n"),
+         "        self._touched.update(dict.fromkeys(db_key for db_key in self.by_key if db_key[0] == database))\n"),
     ), only="history"),
     Mutation("generation-by-history", "FLUSHDB of an empty database looks at what this replica has still to write", (
         ("keyspace/keyspace.py", "        if old is None or not old.size:\n",
@@ -208,11 +208,11 @@ MUTATIONS = (
          "return self._node.clock.now_ms() * MS"),
     )),
     Mutation("leaps-with-a-majority", "the state's time is not drawn to what a majority's clocks say, but leaps", (
-        ("shard/state_clock.py", "self._offset_ns += min(low_ns - time_ns, most_ns)",
+        ("shard/state_clock.py", "self._offset_ns += min(low_ns - time_ns, max_ns)",
          "self._offset_ns += low_ns - time_ns"),
     )),
     Mutation("leads-with-a-wrong-clock", "a node whose wall clock is wrong goes on leading", (
-        ("node/replica/shard_clock.py", "if walls.is_wrong and node.shard.raft.leader is not None and", "if False and"),
+        ("node/replica/shard_clock.py", "if offsets.is_skewed and node.shard.raft.leader is not None and", "if False and"),
     )),
     Mutation("expire-by-local-clock", "keys expire by the clock of whoever applies", (
         ("shard/executor.py", "self.write_context.begin(header.time_ms, header.seed)",
@@ -236,11 +236,11 @@ MUTATIONS = (
         ("node/dispatch/transaction_plan.py", "            if not command.needs_leader:", "            if False:"),
     )),
     Mutation("reads-by-an-old-look-at-the-lease", "in a long tick the lease is not looked at again", (
-        ("node/replica/leadership.py", "        if now_ns >= self.lease_until_ns:\n            self.follow()\n", ""),
+        ("node/replica/leadership.py", "        if now_ns >= self.lease_until_ns:\n            self.refresh()\n", ""),
     ), only="late_read"),
     Mutation("backlog-by-the-index", "what a session sends behind a read that waits for an index is read by it too", (
-        ("node/forwarding/forwarder.py", "node.router.route(session, commands, None, permission)",
-         "node.router.route(session, commands + later, None, permission)\n        later = []"),
+        ("node/forwarding/forwarder.py", "node.dispatcher.route(session, commands, None, permit)",
+         "node.dispatcher.route(session, commands + later, None, permit)\n        later = []"),
     ), only="late_index"),
     Mutation("bytes-left-lying", "what a follower's client has sent behind a read is not looked at", (
         ("node/forwarding/read_index.py", "            if waited:  # else", "            if later:  # else"),
@@ -254,7 +254,7 @@ MUTATIONS = (
         ("node/dispatch/read_batcher.py", "in zip(sessions, replies, strict=True):", "in zip(sessions, replies[::-1], strict=True):"),
     )),
     Mutation("pulse-excuses-nobody", "a node that is held up counts as gone", (
-        ("node/transport/liveness.py", "        if held_up or pulse.receiving:\n", "        if False:\n"),
+        ("node/transport/liveness.py", "        if is_stalled or keepalive.receiving:\n", "        if False:\n"),
     ), only="hold_up"),
     Mutation("stopped-by-a-database", "a replica stops when the log names a database that it has not", (
         ("node/commands/connection.py", "context.node.databases()", "context.node.settings.databases"),
@@ -272,13 +272,13 @@ MUTATIONS = (
         ("node/placement/reconciler.py", "if raft.conf.is_voter(leaving):", "if False:"),
     )),
     Mutation("scripts-do-not-wait", "a script is tried while writes before it are still under way", (
-        ("shard/shard.py", "if batch.tried and (self._in_flight or self.tries_no_more):",
-         "if batch.tried and self.tries_no_more:"),
-        ("shard/shard.py", "        if self.batch.tried:\n            return False\n", ""),
+        ("shard/shard.py", "if batch.speculative and (self._in_flight or self.is_speculation_paused):",
+         "if batch.speculative and self.is_speculation_paused:"),
+        ("shard/shard.py", "        if self.batch.speculative:\n            return False\n", ""),
         ("shard/shard.py", "FULL_BYTES = 32 * 1024", "FULL_BYTES = 1"),
     )),
     Mutation("trials-leave-traces", "what a script has done to a collection on trial stays at the leader", (
-        ("keyspace/undo_log.py", "value if change_tracking.maybe_note(value) else value.copy()", "value"),
+        ("keyspace/undo_log.py", "value if change_tracking.maybe_track(value) else value.copy()", "value"),
         ("keyspace/undo_log.py", "if value is copy:", "if False:"),
     )),
     Mutation("scripts-draw-anew", "what a script took by chance on trial is not what it takes in earnest", (
@@ -305,7 +305,7 @@ MUTATIONS = (
         ("node/commands/once.py", "scripts.settings.once_window * 1000", "100"),
     )),
     Mutation("damaged-image-stays", "a node that has found its image damaged goes on with it", (
-        ("node/replica/flusher.py", "        self.makes_anew = True\n", ""),
+        ("node/replica/flusher.py", "        self.needs_rebuild = True\n", ""),
     ), only="damage_image"),
     Mutation("new-image-of-changes", "an image that is made anew has only the keys that have changed of late", (
         ("shard/shard.py", "        self.keyspace.dirty_all()\n", ""),
@@ -314,7 +314,7 @@ MUTATIONS = (
         ("node/replica/flusher.py", "if self.gap_end <= flushed:", "if True:"),
     ), only="damage_log"),
     Mutation("gap-stays", "the gap of a damaged log is left to the flushes that come anyway", (
-        ("node/loop/log_repair.py", "side.flusher.cover_gap(starts[group].index)", "pass"),
+        ("node/loop/log_repair.py", "shard_ctx.flusher.cover_gap(starts[group].index)", "pass"),
     ), only="damage_log stop"),
     Mutation("drops-and-counts", "a node that drops entries of a damaged log does not take itself for forgetful", (
         ("node/loop/log_repair.py", "        self._node.memory.on_entries_dropped(group, had)\n", ""),
@@ -323,7 +323,7 @@ MUTATIONS = (
         ("node/node.py", "            self.log_repair.hold(persists)\n            return\n", "            pass\n"),
     ), only="damage_log"),
     Mutation("proof-without-secret", "nodes prove who they are without the secret", (
-        ("node/transport/handshake.py", "key = cluster.key(introduced=told is not None)", 'key = b""'),
+        ("node/transport/handshake.py", "key = cluster.key(introduced=introduction_bytes is not None)", 'key = b""'),
     ), only="stranger"),
     Mutation("anybody-joins", "who asks to join need not know the secret", (
         ("node/transport/handshake.py", "hmac.new(secret, ", 'hmac.new(b"", '),
@@ -378,9 +378,9 @@ def simulate(copy: Path, *arguments: str, hash_seed: str = "0") -> subprocess.Co
     return subprocess.run(command, capture_output=True, text=True, env=environment, check=False)
 
 
-def find(copy: Path, mutation: Mutation, first_seed: int = 1, most_seeds: int = MOST_SEEDS) -> tuple[int, str]:
+def find(copy: Path, mutation: Mutation, first_seed: int = 1, max_seeds: int = MAX_SEEDS) -> tuple[int, str]:
     """After how many seeds a copy with a mutation ends in a violation, and in which; 0 for none."""
-    done = simulate(copy, "--seeds", f"{first_seed}-{first_seed + most_seeds - 1}", *mutation.run_of, "--stop-at-first")
+    done = simulate(copy, "--seeds", f"{first_seed}-{first_seed + max_seeds - 1}", *mutation.run_of, "--stop-at-first")
     lines = [line for line in done.stdout.splitlines() if line.startswith("seed ")]
     if done.returncode == 0:
         return 0, ""
@@ -415,6 +415,6 @@ def check_mutations(root: Path, names: list[str], tell: Callable[[str], None]) -
                 tell(f"{mutation.name:34} found: runs differ with the hash seed")
             else:
                 missed.append(mutation.name)
-                tell(f"{mutation.name:34} NOT FOUND within {MOST_SEEDS} seeds: {mutation.what}")
+                tell(f"{mutation.name:34} NOT FOUND within {MAX_SEEDS} seeds: {mutation.what}")
     tell(f"{len(chosen) - len(missed)} of {len(chosen)} mutations found" + (f"; not {missed}" if missed else ""))
     return 1 if missed else 0

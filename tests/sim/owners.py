@@ -35,7 +35,7 @@ class Owners:
 
     def maybe_fault(self, machine: Machine, group: GroupId, entry: Entry) -> str:
         """What is wrong with an entry that a node has just applied; empty: nothing."""
-        shard = machine.side(group).shard
+        shard = machine.shard_ctx(group).shard
         index, before = self._owned.get(group, (Index(0), first_slots(machine, group)))
         if entry.index <= index:
             return ""

@@ -12,7 +12,7 @@ from sim.trace import Moment, Trace
 LANE_PX = 300
 MARGIN_PX = 110
 TOP_PX = 60
-LEAST_STEP_PX = 16
+MIN_STEP_PX = 16
 ROLE_COLOURS = {"leader": "#2e7d32", "follower": "#90a4ae", "candidate": "#ef6c00", "pre-candidate": "#ffb74d"}
 TERM_COLOURS = ("#1565c0", "#6a1b9a", "#ad1457", "#00838f", "#4e342e", "#558b2f", "#c62828", "#283593")
 MESSAGE_COLOURS = {"Append": "#1565c0", "Vote": "#ef6c00", "Install": "#6a1b9a", "Timeout": "#c62828"}
@@ -55,7 +55,7 @@ def page(moments: list[Moment], states: dict[int, str], title: str) -> str:
     lanes, arrows, texts = [], [], []
     shown = {machine: states.get(machine, "down") for machine in machines}
     for moment in moments:
-        y += LEAST_STEP_PX
+        y += MIN_STEP_PX
         if moment.ns != last_ns:
             rows.append(f'<text x="4" y="{y + 4:.0f}">{moment.ns / 1e9:.6f}</text>')
             last_ns = moment.ns
@@ -121,7 +121,7 @@ def _arrow(start: int, end: int, y: float, text: str) -> str:
     name = text.removeprefix("config ")
     colour = next((colour for prefix, colour in MESSAGE_COLOURS.items() if name.startswith(prefix)), "#555")
     dash = ' stroke-dasharray="4 3"' if text.startswith("config ") else ""
-    down = y + FLIGHT_ROWS * LEAST_STEP_PX
+    down = y + FLIGHT_ROWS * MIN_STEP_PX
     from_x, to_x = (start + 8, end - 8) if end > start else (start - 8, end + 8)
     label_x = min(from_x, to_x) + 8 if abs(to_x - from_x) < 2 * LANE_PX else (from_x + to_x) // 2 - 60
     return (

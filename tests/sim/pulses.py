@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from redraft.ids import NodeId
 from redraft.node.transport.framing import framed
-from redraft.node.transport.keepalive import encode_pulse
+from redraft.node.transport.keepalive import encode_keepalive
 from sim.dials import Dial, PeerDial, host_of
 from sim.events import MS
 
@@ -33,7 +33,7 @@ class PulseDial(PeerDial):
         Dial.failed(self, reason)
 
 
-class PulseKeeper:
+class KeepaliveSupervisor:
     """One process's pulse to all others."""
 
     def __init__(self, machine: Machine) -> None:
@@ -44,7 +44,7 @@ class PulseKeeper:
 
     def _ask_beat(self) -> None:
         machine = self._machine
-        pause_ns = machine.node.liveness.board.pause_ms(machine.clock.outside_ns()) * MS
+        pause_ns = machine.node.liveness.shared_status.pause_ms(machine.clock.outside_ns()) * MS
         machine.events.at(machine.clock.outside_true_ns(pause_ns), self._beat, machine.life)
 
     def _beat(self, life: int) -> None:
@@ -58,9 +58,9 @@ class PulseKeeper:
             return
         now_ns = machine.clock.outside_ns()
         for peer, dial in self._dials.items():
-            pulse = machine.node.liveness.board.pulse_for(peer, now_ns)
-            if dial.opened and not dial.over and pulse.excuses:
-                dial.send(framed(encode_pulse(pulse)))
+            pulse = machine.node.liveness.shared_status.keepalive_for(peer, now_ns)
+            if dial.opened and not dial.over and pulse.explains_silence:
+                dial.send(framed(encode_keepalive(pulse)))
 
     def _look(self) -> None:
         """Dial whoever is not reached."""

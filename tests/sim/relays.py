@@ -23,7 +23,7 @@ from sim.clients import NOT_EXECUTED
 from sim.events import MS, SECOND
 from sim.hoards import name_in
 from sim.invariants import require
-from sim.ledger import OUTSIDE, Ledger, Transfer
+from sim.ledger import EXTERNAL, Ledger, Transfer
 from sim.visit import Visit
 from support.processes import ReplyError
 
@@ -140,7 +140,7 @@ class Relay:
         if self._kind != LISTS:
             self._send([self._push()])
         elif self._pausing is not None:  # one waits in the pause for the key that leaves
-            pop = Errand(("BLPOP", self._keys[0], 4), Transfer((self._keys[0],), OUTSIDE))
+            pop = Errand(("BLPOP", self._keys[0], 4), Transfer((self._keys[0],), EXTERNAL))
             events.after(3 * MS, self._send, [pop])
         for within_ns in (3 * MS, 3 * MS, 10 * MS, BUSY_NS):
             events.after(random.randint(0, within_ns), self._send_any)
@@ -170,7 +170,7 @@ class Relay:
             self._send([self._wait() if self._kind == LISTS and random.random() < 0.8 else self._move()])
 
     def _push(self, key: str = "") -> Errand:
-        transfer = Transfer((OUTSIDE,), key or self._random.choice(self._keys), f"e{len(self._pushed)}")
+        transfer = Transfer((EXTERNAL,), key or self._random.choice(self._keys), f"e{len(self._pushed)}")
         self._pushed.append(transfer)
         return Errand(("SADD" if self._kind == SETS else "RPUSH", transfer.to, transfer.element), transfer)
 
@@ -192,8 +192,8 @@ class Relay:
         errands = (
             Errand(("BLMOVE", first, second, "LEFT", "RIGHT", seconds), Transfer((first,), second)),
             Errand(("BRPOPLPUSH", first, second, seconds), Transfer((first,), second)),
-            Errand(("BLPOP", first, second, seconds), Transfer((first, second), OUTSIDE)),
-            Errand(("BLPOP", self._keys[0], seconds), Transfer((self._keys[0],), OUTSIDE)),
+            Errand(("BLPOP", first, second, seconds), Transfer((first, second), EXTERNAL)),
+            Errand(("BLPOP", self._keys[0], seconds), Transfer((self._keys[0],), EXTERNAL)),
         )
         return self._random.choice(errands)
 
@@ -223,7 +223,7 @@ class Relay:
             if str(reply).startswith("UNKNOWN "):
                 self._ledger.doubt(transfer)
                 return
-            has_several_keys = len({*transfer.sources, transfer.to} - {OUTSIDE}) > 1
+            has_several_keys = len({*transfer.sources, transfer.to} - {EXTERNAL}) > 1
             refusals = (*NOT_EXECUTED, "CROSSSLOT", "ERR no such key") if has_several_keys else NOT_EXECUTED
             require(str(reply).startswith(refusals), f"a relay's {command} is answered {reply!r}")
         elif reply and command[0] == "BLPOP":
@@ -244,7 +244,7 @@ class Relay:
 
     def _empty(self, key: str) -> None:
         """Pop all that a key has, and try again until that is acknowledged. A read would not do: it may be old."""
-        errand = Errand(("SPOP" if self._kind == SETS else "LPOP", key, ALL), Transfer((key,), OUTSIDE, most=ALL))
+        errand = Errand(("SPOP" if self._kind == SETS else "LPOP", key, ALL), Transfer((key,), EXTERNAL, most=ALL))
         running = [machine for machine in self._cluster.up() if machine.running]
         if running:
             Asking(self._cluster, self._random.choice(running), errand.command, partial(self._on_emptied, key, errand))

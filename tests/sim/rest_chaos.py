@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from sim.cluster import Cluster
     from sim.machine import Machine
 
-MOST_GROUPS = 6
+MAX_GROUPS = 6
 """No shard is divided any more when there are so many groups."""
 LOOK_NS = 10 * MS
 LONGEST_NS = 5 * SECOND
@@ -54,7 +54,7 @@ class RestChaos:
     def _cut_all(self, pairs: list[tuple[int, int]], longest_ns: int) -> None:
         raise NotImplementedError
 
-    def _for(self, longest_ns: int, undo: Callable[[], None], least_ns: int = MS) -> None:
+    def _for(self, longest_ns: int, undo: Callable[[], None], min_ns: int = MS) -> None:
         raise NotImplementedError
 
     def _write_elsewhere(self, leader: Machine, key: str, then: Callable[[], None]) -> None:
@@ -84,7 +84,9 @@ class RestChaos:
         groups = self._cluster.groups[1:]
         leaders = [(group, self._cluster.leader(group)) for group in groups]
         return [
-            (group, each) for group, each in leaders if each is not None and each.running and each.side(group).rests
+            (group, each)
+            for group, each in leaders
+            if each is not None and each.running and each.shard_ctx(group).is_quiesced
         ]
 
     def _leave_alone(self, group: GroupId, leader: Machine) -> None:
@@ -121,7 +123,7 @@ class RestChaos:
         if followers and not self.stopped:
             follower = self._random.choice(followers)
             self._cluster.before(follower)
-            follower.side(group).stir()
+            follower.shard_ctx(group).activate()
             self._cluster.changed(follower)
             self._campaign(follower, dict(follower.rafts())[group])
 
@@ -130,7 +132,7 @@ class RestChaos:
         disk back from before there was the shard, and is asked for its vote while the leader is away."""
         cluster, random, groups = self._cluster, self._random, self._cluster.groups
         up = [each for each in cluster.up() if each.running]
-        if not cluster.moves_slots or len(groups) > MOST_GROUPS or len(up) < 3:
+        if not cluster.moves_slots or len(groups) > MAX_GROUPS or len(up) < 3:
             return False
         forgets, behind, *_ = random.sample(up, 3)
 

@@ -11,24 +11,24 @@ from sim.mutation import Mutation
 OF_REST = (
     Mutation("lease-at-rest", "who leads a shard that rests serves by a lease that is over", (
         ("node/replica/leadership.py", "        if now_ns >= self.lease_until_ns:",
-         "        if now_ns >= self.lease_until_ns and not node.rests:  # type: ignore[attr-defined]"),
+         "        if now_ns >= self.lease_until_ns and not node.is_quiesced:  # type: ignore[attr-defined]"),
     ), shards=4, only="rest"),
     Mutation("promise-ends-with-rest", "who wakes has promised its leader nothing", (
         ("raft/member.py", "        self._promise.tick(ticks)\n        if self.leader",
          "        self._promise.ticks = 0\n        if self.leader"),
-        ("raft/member.py", "self._put_off = self._config.election_ticks, None", "self._put_off = 0, None"),
+        ("raft/member.py", "self._deferred_vote = self._config.election_ticks, None", "self._deferred_vote = 0, None"),
     ), shards=4, only="rest"),
     Mutation("rests-without-all", "a member rests although it lacks entries", (
         ("raft/leader.py", "each.state is ProgressState.REPLICATE and each.match == each.commit_sent == last", "True"),
         ("raft/leader.py", "each.active and each.round >= self._waking_round", "each.active"),
-        ("raft/member.py", "self.rests = has_all and not", "self.rests = not"),
+        ("raft/member.py", "self.is_quiesced = has_all and not", "self.is_quiesced = not"),
     ), shards=4, only="break"),
     Mutation("first-rests-for-ever", "a first shard that rests does not wake when its leader is gone", (
-        ("node/loop/quiescence.py", "if sleeper.rests and _follows(raft, (peer,)):",
-         "if sleeper.rests and sleeper is not self._node and _follows(raft, (peer,)):"),
+        ("node/loop/quiescence.py", "if quiescible.is_quiesced and _follows(raft, (peer,)):",
+         "if quiescible.is_quiesced and quiescible is not self._node and _follows(raft, (peer,)):"),
     ), only="rest"),
     Mutation("config-rests-for-ever", "a config group that rests does not wake when its leader is gone", (
-        ("node/loop/quiescence.py", "if sleeper.rests and _follows(raft, (peer,)):",
-         "if sleeper.rests and sleeper is not self.config and _follows(raft, (peer,)):"),
+        ("node/loop/quiescence.py", "if quiescible.is_quiesced and _follows(raft, (peer,)):",
+         "if quiescible.is_quiesced and quiescible is not self.config and _follows(raft, (peer,)):"),
     )),
 )  # fmt: skip

@@ -43,7 +43,7 @@ from sim.talking import Talk
 from sim.trace import Trace
 
 SETTLE_NS = 90 * SECOND
-MOST_COPY_NS = 300 * SECOND
+MAX_COPY_NS = 300 * SECOND
 TALKING = 0.2
 """In how many runs clients publish and subscribe."""
 SILENT = 0.4
@@ -219,7 +219,7 @@ class Run:
             moves.start()
         cluster.run(virtual_ns)
         chaos.stop()
-        cluster.run_until(lambda: chaos.copied is None, MOST_COPY_NS, "two copies of a directory run for ever")
+        cluster.run_until(lambda: chaos.copied is None, MAX_COPY_NS, "two copies of a directory run for ever")
         for moves in self.moves:
             moves.stop()
         cluster.calm()

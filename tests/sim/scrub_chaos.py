@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from sim.events import SECOND
 from sim.occasions import Occasions
 
@@ -22,21 +22,21 @@ class Scrubs(Occasions):
 
     def happen(self, machine: Machine) -> bool:
         node = machine.node
-        sides = [
-            side for side in node.sides
-            if machine.storages[side.shard.group].is_damaged and side.flusher.has_stable_image()
+        shards = [
+            shard_ctx for shard_ctx in node.shards
+            if machine.storages[shard_ctx.shard.group].is_damaged and shard_ctx.flusher.has_stable_image()
         ]  # fmt: skip
         rebuilds_log = machine.log_store.has_latent_damage() and not node.is_repairing_log
-        if not (sides or rebuilds_log):
+        if not (shards or rebuilds_log):
             return False
         self._cluster.tell(machine, "the scrub finds corruption")
         self._cluster.before(machine)
-        for side in sides:
+        for shard_ctx in shards:
             try:
-                machine.storages[side.shard.group].verify()
-            except DamagedDataError as error:
-                side.stir()
-                side.flusher.on_image_damaged(error)
+                machine.storages[shard_ctx.shard.group].verify()
+            except CorruptDataError as error:
+                shard_ctx.activate()
+                shard_ctx.flusher.on_image_corrupt(error)
         if rebuilds_log:
             machine.log_store.renew()
         self._cluster.changed(machine)

@@ -109,7 +109,7 @@ class SettingsChaos:
                 if random.random() < 0.3:
                     machine.settings[name] = int(random.choice(LIVE[name.replace("_", "-")]))
 
-    def least_drift_ms(self) -> tuple[int, int]:
+    def min_drift_ms(self) -> tuple[int, int]:
         """The longest election timeout and the least drift that any machine has: clocks keep within both."""
         settings = self._cluster.settings
         every = [settings | machine.settings for machine in self._cluster.machines.values()]

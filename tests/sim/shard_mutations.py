@@ -6,21 +6,21 @@ from sim.mutation import Mutation
 
 OF_SHARDS = (
     Mutation("permission-of-another-shard", "who leads one shard reads another by the same lease", (
-        ("node/routing/shard_router.py", "if place:\n            permission =", "if False:\n            permission ="),
+        ("node/routing/shard_router.py", "if place:\n            permit =", "if False:\n            permit ="),
     ), shards=3),
     Mutation("read-index-of-another-shard", "a read index of one shard is taken for the first one's", (
-        ("node/loop/peer_input.py", "side.reads.on_read_index(read_index)",
-         "self._node.sides[0].reads.on_read_index(read_index)"),
+        ("node/loop/peer_input.py", "shard_ctx.reads.on_read_index(read_index)",
+         "self._node.shards[0].reads.on_read_index(read_index)"),
     ), shards=3),
     Mutation("answer-of-another-shard", "an answer of one shard is taken for the first one's", (
-        ("node/loop/peer_input.py", "side.forwarding.on_answer(sender, answer)",
-         "self._node.sides[0].forwarding.on_answer(sender, answer)"),
+        ("node/loop/peer_input.py", "shard_ctx.forwarder.on_answer(sender, answer)",
+         "self._node.shards[0].forwarder.on_answer(sender, answer)"),
     ), shards=3),
     Mutation("snapshot-of-another-shard", "a shard installs a snapshot when the first one has got one", (
-        ("node/loop/peer_input.py", "not _can_install(side, message)", "not _can_install(node.sides[0], message)"),
+        ("node/loop/peer_input.py", "not _can_install(shard_ctx, message)", "not _can_install(node.shards[0], message)"),
     ), shards=3),
     Mutation("keys-of-several-shards", "a command whose keys lie in several shards is executed by one", (
-        ("node/routing/shard_router.py", "return places.pop() if len(places) == 1 else SEVERAL if places else 0",
+        ("node/routing/shard_router.py", "return places.pop() if len(places) == 1 else MULTI_SHARD if places else 0",
          "return max(0, min(places, default=0))"),
     ), shards=3),
     Mutation("let-go-too-early", "a node lets go of a shard when it is to leave the group, and not when it has", (
@@ -28,10 +28,10 @@ OF_SHARDS = (
          "return self._node.id not in record.replicas"),
     ), shards=2, copies=3),
     Mutation("let-go-in-words", "a node says that it has let go of a shard, and has not", (
-        ("node/placement/reconciler.py", "if self._has_too_much(side, record):", "if False:"),
+        ("node/placement/reconciler.py", "if self._has_unassigned_replica(shard_ctx, record):", "if False:"),
     ), shards=2, copies=3),
     Mutation("hears-before-it-lets-go", "a node takes entries of a shard again while it waits to let go of it", (
-        ("node/placement/reconciler.py", "if side.replica.lets_go:", "if False:"),
+        ("node/placement/reconciler.py", "if shard_ctx.replica.drop_pending:", "if False:"),
     ), shards=2, copies=1, only="former_holder long_jobs"),
     Mutation("only-voter-goes-on", "a node that is put back to when it alone held a shard leads it at once", (
         ("node/peers/amnesia.py", "return raft.is_alone and self._node.config.raft.is_alone", "return raft.is_alone"),
@@ -40,9 +40,9 @@ OF_SHARDS = (
         ("node/routing/pipeline_batcher.py", "sorted(range(len(places)), key=", "sorted(range(len(places))[::-1], key="),
     ), shards=3, only="crowd"),
     Mutation("pool-answers-early", "a client of a pool is answered when the shard of its first key is done", (
-        ("node/routing/pipeline_batcher.py", "undone.isdisjoint(pool.places[start:end])", "undone.isdisjoint(pool.places[start:][:1])"),
+        ("node/routing/pipeline_batcher.py", "undone.isdisjoint(batch.places[start:end])", "undone.isdisjoint(batch.places[start:][:1])"),
     ), shards=3, only="crowd"),
     Mutation("pool-by-the-first-client", "the clients of a pool get the replies of the first one", (
-        ("node/routing/pipeline_batcher.py", 'b"".join(pool.replies[start:end])', 'b"".join(pool.replies[: end - start])'),
+        ("node/routing/pipeline_batcher.py", 'b"".join(batch.replies[start:end])', 'b"".join(batch.replies[: end - start])'),
     ), shards=3, only="crowd"),
 )  # fmt: skip

@@ -179,7 +179,7 @@ class Shell:
 
     def _flush_action(self, words: list[str]) -> str:
         machine = self._up_machine(words[0])
-        machine.node.sides[0].flusher.request()
+        machine.node.shards[0].flusher.request()
         machine.wake()
         return ""
 
@@ -307,7 +307,11 @@ class Shell:
     # Conditions.
 
     def _serving(self) -> list[Machine]:
-        return [machine for machine in self.cluster.up() if machine.node.sides[0].is_in_charge() and not machine.paused]
+        return [
+            machine
+            for machine in self.cluster.up()
+            if machine.node.shards[0].is_effective_leader() and not machine.paused
+        ]
 
     def holds(self, words: list[str]) -> bool:
         """Whether a condition holds. Raises ScriptError for one that is none."""
@@ -325,33 +329,33 @@ class Shell:
         return not self._serving()
 
     def _is_role(self, number: str, role: str) -> bool:
-        return self._up_machine(number).node.sides[0].shard.raft.role is Role(role)
+        return self._up_machine(number).node.shards[0].shard.raft.role is Role(role)
 
     def _is_not_leading(self, number: str) -> bool:
-        return self._up_machine(number).node.sides[0].shard.raft.role is not Role.LEADER
+        return self._up_machine(number).node.shards[0].shard.raft.role is not Role.LEADER
 
     def _is_term(self, number: str, term: str) -> bool:
-        return self._up_machine(number).node.sides[0].shard.raft.term >= int(term)
+        return self._up_machine(number).node.shards[0].shard.raft.term >= int(term)
 
     def _is_same_term(self) -> bool:
-        return len({machine.node.sides[0].shard.raft.term for machine in self.cluster.up()}) == 1
+        return len({machine.node.shards[0].shard.raft.term for machine in self.cluster.up()}) == 1
 
     def _is_equal(self) -> bool:
         up = self.cluster.up()
-        if len({machine.node.sides[0].shard.applied.index for machine in up}) != 1:
+        if len({machine.node.shards[0].shard.applied.index for machine in up}) != 1:
             return False
         return len({self.cluster.invariants.digest(machine) for machine in up}) == 1
 
     def _is_applied(self, number: str, index: str) -> bool:
-        return self._up_machine(number).node.sides[0].shard.applied.index >= int(index)
+        return self._up_machine(number).node.shards[0].shard.applied.index >= int(index)
 
     def _is_reached(self, number: str) -> bool:
         committed = len(self.cluster.invariants.groups[FIRST_SHARD_GROUP].committed)
-        return self._machine(number).up and self._machine(number).node.sides[0].shard.applied.index == committed
+        return self._machine(number).up and self._machine(number).node.shards[0].shard.applied.index == committed
 
     def _is_voter(self, number: str) -> bool:
         serving = self._serving()
-        return len(serving) == 1 and serving[0].node.sides[0].shard.raft.conf.is_voter(self._machine(number).id)
+        return len(serving) == 1 and serving[0].node.shards[0].shard.raft.conf.is_voter(self._machine(number).id)
 
     def _is_up(self, number: str) -> bool:
         return self._machine(number).up

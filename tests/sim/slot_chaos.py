@@ -7,13 +7,13 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING
 
-from redraft.cluster.descriptions import slots_in_words
+from redraft.cluster.descriptions import format_slots
 from redraft.cluster.even_slots import plan
 from redraft.ids import FIRST_SHARD_GROUP, SLOT_COUNT
 from redraft.slots import key_slot
 from sim.asking import Asking
 from sim.events import SECOND
-from sim.rest_chaos import MOST_GROUPS
+from sim.rest_chaos import MAX_GROUPS
 
 if TYPE_CHECKING:
     from sim.cluster import Cluster
@@ -59,7 +59,7 @@ class SlotChaos:
             moves = [number for machine in up for number in machine.node.config.table.moves]
             if moves and random.random() < 0.3:
                 command = ("REDRAFT", "CANCEL", random.choice(moves))
-            elif random.random() < 0.1 + (len(cluster.groups) == 2) and len(cluster.groups) < MOST_GROUPS:
+            elif random.random() < 0.1 + (len(cluster.groups) == 2) and len(cluster.groups) < MAX_GROUPS:
                 command = ("REDRAFT", "SPLIT", shard, "AGAIN")
             machine = random.choice(up)
             kind, commands = str(command[1]).lower(), [command]
@@ -80,9 +80,7 @@ class SlotChaos:
         if drawn < MERGING:
             return "merge", [("REDRAFT", "MERGE", *self._kinds.sample(sorted(owned), 2))]
         steps = plan(owned, {})
-        commands: list[tuple[object, ...]] = [
-            ("REDRAFT", "MOVE", slots_in_words(each.slots), each.to) for each in steps
-        ]
+        commands: list[tuple[object, ...]] = [("REDRAFT", "MOVE", format_slots(each.slots), each.to) for each in steps]
         return ("rebalance", commands) if commands else None
 
     def counts(self) -> dict[str, int]:
@@ -93,7 +91,9 @@ class SlotChaos:
 
     def _slot_in_use(self, machine: Machine) -> int:
         """The slot of some key that a node has."""
-        keyspaces = [side.shard.keyspace for side in machine.node.sides if side.shard.keyspace.databases[0].size]
+        keyspaces = [
+            shard_ctx.shard.keyspace for shard_ctx in machine.node.shards if shard_ctx.shard.keyspace.databases[0].size
+        ]
         if not keyspaces:
             return self._random.randrange(SLOT_COUNT)
         keys = sorted(self._random.choice(keyspaces).databases[0].keys_from(b""))

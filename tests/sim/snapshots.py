@@ -97,12 +97,12 @@ class SnapshotReceiver:
         if not self._begun and self._data:
             self._begun = True
             self._group = GroupId(FIRST_SHARD_GROUP + self._data.pop(0))
-            if self._group - FIRST_SHARD_GROUP >= len(machine.node.sides):
+            if self._group - FIRST_SHARD_GROUP >= len(machine.node.shards):
                 self.gave_way = True  # there may be more to read that has come already
                 raise FrameError(f"a snapshot of shard {self._group}, which is not here")
             self._take_place()
             machine.storages[self._group].forget_prepared()
-            machine.side(self._group).prepared_snapshot = None
+            machine.shard_ctx(self._group).prepared_snapshot = None
         if len(self._data) < _LENGTH.size:
             return
         (size,) = _LENGTH.unpack_from(self._data)
@@ -111,14 +111,16 @@ class SnapshotReceiver:
         if len(self._data) - _LENGTH.size > size:
             raise FrameError("more bytes than the snapshot has")
         image = _decode_image(bytes(self._data[_LENGTH.size :]))
-        self.is_being_read = machine.side(self._group).reads_snapshot = True
+        self.is_being_read = machine.shard_ctx(self._group).reads_snapshot = True
         storage = machine.storages[self._group]
         machine.node.jobs.add(lambda: storage.prepare(image, image.meta()), lambda: self._done(image))
 
     def _take_place(self) -> None:
         """One at a time has the place beside the image. Raises FrameError."""
         newest = self._machine.receivers.get(self._group)
-        if (newest is not None and newest.is_being_read) or self._machine.side(self._group).shard.raft.installs:
+        if (newest is not None and newest.is_being_read) or self._machine.shard_ctx(
+            self._group
+        ).shard.raft.has_pending_snapshot:
             self.gave_way = True
             raise FrameError("another snapshot is being read or installed")
         if newest is not None:
@@ -126,12 +128,12 @@ class SnapshotReceiver:
         self._machine.receivers[self._group] = self
 
     def _done(self, image: Image) -> None:
-        self.is_being_read = self._machine.side(self._group).reads_snapshot = False
+        self.is_being_read = self._machine.shard_ctx(self._group).reads_snapshot = False
         session = self._session
         if not session.closed:
-            self._machine.side(self._group).prepared_snapshot = image.meta().index
+            self._machine.shard_ctx(self._group).prepared_snapshot = image.meta().index
             session.answer(OK)
-            self._machine.node.desk.outgoing[session] = None
+            self._machine.node.registry.outgoing[session] = None
 
     def close(self) -> None:
         """The connection has ended."""

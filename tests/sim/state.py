@@ -9,7 +9,7 @@ import msgspec
 
 from redraft.cluster.metadata_group import decode_proposal
 from redraft.errors import CommandError
-from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, NO_NODE, GroupId, Index
+from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, NO_NODE, GroupId, Index
 from redraft.keyspace.keyspace import Keyspace, KeyspaceMeta
 from redraft.raft.messages import ConfState, Entry, EntryKind
 from redraft.raft.status import Role
@@ -30,11 +30,11 @@ def replicated_meta(keyspace: Keyspace) -> KeyspaceMeta:
 
 def digest_of(machine: Machine, group: GroupId = FIRST_SHARD_GROUP) -> str:
     """A digest of all that is replicated: as the image would have it, and how collections are held."""
-    shard = machine.side(group).shard
+    shard = machine.shard_ctx(group).shard
     keyspace = shard.keyspace
     meta = msgspec.msgpack.encode((replicated_meta(keyspace), shard.applied.time_ms))
     whole = blake2b(meta, digest_size=16)
-    for number, database in [*keyspace.databases.items(), (len(keyspace.generations), keyspace.receipts)]:
+    for number, database in [*keyspace.databases.items(), (len(keyspace.generations), keyspace.idempotency_records)]:
         if database.size:
             for key in database.keys_from(b""):
                 value = database.peek(key)
@@ -50,9 +50,9 @@ def trace_of(machine: Machine, group: GroupId, entry: Entry) -> int:
     """A hash of what an entry has left, as far as it names keys: cheap enough for every entry."""
     if entry.kind is not EntryKind.NORMAL or not entry.data:
         return 0
-    shard = machine.side(group).shard
+    shard = machine.shard_ctx(group).shard
     keyspace, table = shard.keyspace, machine.node.table
-    found: list[Any] = [replicated_meta(keyspace), shard.applied.time_ms, keyspace.receipts.size]
+    found: list[Any] = [replicated_meta(keyspace), shard.applied.time_ms, keyspace.idempotency_records.size]
     for number, argvs in runs_of(entry.data):
         database = keyspace.maybe_database(number)
         if database is None:
@@ -112,7 +112,7 @@ def state(machine: Machine) -> dict[str, Any]:
     if not machine.up:
         return facts
     node = machine.node
-    names = {CONFIG_GROUP: "config group", FIRST_SHARD_GROUP: "shard"}
+    names = {METADATA_GROUP: "config group", FIRST_SHARD_GROUP: "shard"}
     for group, raft in machine.rafts():
         name = names.get(group, f"shard {group}")
         found = raft.status()
@@ -126,14 +126,14 @@ def state(machine: Machine) -> dict[str, Any]:
                 for member, p in (raft.leader.followers.items() if raft.leader else ())
             },
         }  # fmt: skip
-    facts["serves"] = node.sides[0].serves
+    facts["serves"] = node.shards[0].holds_lease
     facts["monotonic, ms"] = machine.clock.shown_ns() // 1_000_000
     facts["links"] = sorted(peer for peer, link in machine.keeper.links.items() if link.opened)
     facts["links from"] = sorted(node.inbound.linked_from())
-    facts["sessions"] = {str(session.id): session.address for session in node.desk.clients.values()}
-    facts["guests"] = len(node.sides[0].proxies)
-    facts["flush"] = node.sides[0].flusher.phase.value
-    facts["keyspace"] = {**node.sides[0].shard.keyspace.statistics(), "keys": _keys(node)}
+    facts["sessions"] = {str(session.id): session.address for session in node.registry.clients.values()}
+    facts["guests"] = len(node.shards[0].proxies)
+    facts["flush"] = node.shards[0].flusher.phase.value
+    facts["keyspace"] = {**node.shards[0].shard.keyspace.statistics(), "keys": _keys(node)}
     facts["log"] = {str(group): _entries(machine, group) for group in machine.disk.groups}
     facts["digest"] = digest_of(machine)
     facts["table"] = msgspec.to_builtins(node.config.table, str_keys=True)
@@ -150,7 +150,7 @@ def _keys(node: Node) -> dict[str, dict[str, Any]]:
             }
             for key in database.keys_from(b"") if (value := database.peek(key)) is not None
         }
-        for number, database in node.sides[0].shard.keyspace.databases.items() if database.size
+        for number, database in node.shards[0].shard.keyspace.databases.items() if database.size
     }  # fmt: skip
 
 
@@ -166,7 +166,7 @@ def _entries(machine: Machine, group: GroupId) -> list[str]:
 def _content(entry: Entry, group: GroupId) -> str:
     if entry.kind is not EntryKind.NORMAL or not entry.data:
         return entry.kind.name
-    if group == CONFIG_GROUP:
+    if group == METADATA_GROUP:
         return str(decode_proposal(entry.data))
     runs = runs_of(entry.data)
     return "; ".join(" ".join(map(plain, argv)) for _, argvs in runs for argv in argvs)

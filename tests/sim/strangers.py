@@ -11,7 +11,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from redraft.node.peers.dialer import Call, NodeCaller
+from redraft.node.peers.dialer import NodeDialer, OutboundHandshake
 from redraft.node.transport.handshake import NONCE_BYTES, encode_introduction, join_proof, proof
 from redraft.node.transport.link_state import Hello
 from sim.dials import SECRET, address_of
@@ -47,10 +47,10 @@ class Strangers(Occasions):
         caller, nonce = member.node.caller, self._random.randbytes(NONCE_BYTES)
         hello = Hello(member.id, machine.id, nonce, encode_introduction(caller.introduction))
         visit = Visit(machine, partial(self._on_reply, caller, hello, secret))
-        visit.send(Call(caller, machine.id, b"FRAMES", nonce).greeting())
+        visit.send(OutboundHandshake(caller, machine.id, b"FRAMES", nonce).hello_command())
         return True
 
-    def _on_reply(self, caller: NodeCaller, hello: Hello, secret: bytes, visit: Visit) -> None:
+    def _on_reply(self, caller: NodeDialer, hello: Hello, secret: bytes, visit: Visit) -> None:
         reply = visit.replies[-1]
         if len(visit.replies) > 1 or not isinstance(reply, list):
             _require_refusal(visit)

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from sim.machine import Machine
 
 PATIENCE_NS = 15 * SECOND
-MOST_UNANSWERED = 40
+MAX_UNANSWERED = 40
 AT_ONCE = (b"EXEC", b"DISCARD", b"MULTI", b"WATCH", b"QUIT", b"RESET")
 """What MULTI does not queue."""
 KINDS = ("register", "register", "counter", "hash", "set", "expiring", "queue")
@@ -120,7 +120,7 @@ class Stream:
             self._connect()
         elif (self._sent and self._is_late()) or random.random() < 0.01:
             self._hang_up()
-        elif len(self._sent) < MOST_UNANSWERED:
+        elif len(self._sent) < MAX_UNANSWERED:
             self._send([each for _ in range(random.randint(1, 4)) for each in self._step()])
         pause_ns = random.choice((MS, self._clients.pause_ns // 4, self._clients.pause_ns))
         self._clients.after(int(random.expovariate(1.0) * pause_ns), self._work)

@@ -49,7 +49,7 @@ def test_who_was_taken_in_belongs_to_the_cluster_after_a_power_cut() -> None:
     first.start()
     cluster.run(3 * SECOND)
     assert sorted(first.node.config.table.nodes) == [1, 2]
-    assert first.node.sides[0].shard.raft.conf.voters == (1, 2)
+    assert first.node.shards[0].shard.raft.conf.voters == (1, 2)
 
 
 def test_it_is_seen_when_they_do_not(monkeypatch: pytest.MonkeyPatch) -> None:

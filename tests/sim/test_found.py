@@ -58,9 +58,9 @@ def test_a_snapshot_is_not_installed_while_a_flush_is_being_finished() -> None:
     # The snapshot has arrived and is read for as long as a job takes; the flush's job begins a moment before its end.
     shell.cluster.run_until(lambda: bool(follower._jobs), 10 * SECOND, "no snapshot comes")
     shell.cluster.run(LONG_JOB_NS - 50 * MS)
-    follower.node.sides[0].flusher.request()
+    follower.node.shards[0].flusher.request()
     follower.wake()
-    shell.cluster.run_until(lambda: follower.node.sides[0].flusher.phase is Phase.FINISHING, SECOND, "no flush")
+    shell.cluster.run_until(lambda: follower.node.shards[0].flusher.phase is Phase.FINISHING, SECOND, "no flush")
     shell.line("until reached $F1")
     shell.cluster.run(10 * SECOND)
     assert follower.up, follower.why_down
@@ -225,7 +225,7 @@ def test_a_key_that_was_seen_to_be_gone_does_not_come_back() -> None:
     cluster.run(200 * MS)
     asked = ask(cluster, old, "GET", "k")
     cluster.run(100 * MS)
-    assert old.node.sides[0].serves, "it has its lease, and answers reads alone"
+    assert old.node.shards[0].holds_lease, "it has its lease, and answers reads alone"
     assert asked == [], "but that the key is gone is not for it to say alone"
     cluster.run_until(lambda: cluster.leader() in others, 5 * SECOND, "no other leader")
     new = cluster.leader()

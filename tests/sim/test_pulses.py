@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from redraft.ids import CONFIG_GROUP
+from redraft.ids import METADATA_GROUP
 from redraft.raft.status import Role
 from sim.asking import Asking
 from sim.clocks import SimClock
@@ -20,7 +20,7 @@ SLOW = Speeds(fsync_ns=(2 * SECOND, 2 * SECOND))
 
 
 @pytest.fixture(autouse=True, params=["awake", "resting"])
-def rests(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> bool:
+def is_quiesced(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> bool:
     """Each test runs with groups that have heartbeats, and with groups that rest as soon as they can."""
     monkeypatch.setattr("sim.machine.FIRST_REST_TICKS", (5 if request.param == "resting" else 1 << 30,))
     return bool(request.param == "resting")
@@ -36,10 +36,10 @@ class Group:
         self.cluster.run(4 * SECOND)
         leader = self.cluster.leader()
         assert leader is not None
-        assert leader.node.sides[0].is_in_charge()
+        assert leader.node.shards[0].is_effective_leader()
         self.leader = leader
         self.followers = [machine for machine in self.cluster.machines.values() if machine is not leader]
-        self.term = leader.node.sides[0].shard.raft.term
+        self.term = leader.node.shards[0].shard.raft.term
         self.replies: list[Any] = []
 
     def ask(self, machine: Machine, *command: Any) -> None:
@@ -61,8 +61,8 @@ class Group:
 
     def leads_still(self) -> bool:
         """Whether nobody else does, or has since."""
-        terms = {machine.node.sides[0].shard.raft.term for machine in self.cluster.machines.values()}
-        return self.leader.node.sides[0].shard.raft.role is Role.LEADER and terms == {self.term}
+        terms = {machine.node.shards[0].shard.raft.term for machine in self.cluster.machines.values()}
+        return self.leader.node.shards[0].shard.raft.role is Role.LEADER and terms == {self.term}
 
 
 def test_a_leader_that_is_held_up_for_ten_seconds_keeps_its_lead_and_answers_everybody() -> None:
@@ -95,7 +95,7 @@ def test_who_is_held_up_out_of_its_sleep_is_excused_in_time(phase_ms: int) -> No
     """Nothing has happened for a while, so all of them sleep through most ticks of Raft's clock."""
     group = Group()
     group.cluster.run(5 * SECOND + phase_ms * MS)
-    assert all(machine.node.resting.ticks_to_due() > 1 for machine in group.cluster.machines.values())
+    assert all(machine.node.resting.ticks_to_deadline() > 1 for machine in group.cluster.machines.values())
     group.hold_up(group.leader, seconds=3)
     group.cluster.run(5 * SECOND + phase_ms * MS)
     group.hold_up(*group.followers, seconds=3)
@@ -175,7 +175,7 @@ def test_who_is_cut_off_is_missed_and_steps_down_while_it_is_held_up_now_and_the
     for _ in range(6):
         group.hold_up(group.leader, seconds=0.2)
         group.cluster.run(300 * MS)
-    assert group.leader.node.sides[0].shard.raft.role is not Role.LEADER
+    assert group.leader.node.shards[0].shard.raft.role is not Role.LEADER
     assert group.cluster.leader() in group.followers
 
 
@@ -260,7 +260,7 @@ def test_a_node_that_sleeps_after_a_tick_whose_end_took_time_is_not_held_up(monk
     group.cluster.run(5 * SECOND)
     machine = group.leader
     node, end_tick = machine.node, machine.node.end_tick
-    assert node.resting.ticks_to_due() > 1
+    assert node.resting.ticks_to_deadline() > 1
 
     def slow_end(*, idle: bool) -> None:
         end_tick(idle=idle)
@@ -269,30 +269,34 @@ def test_a_node_that_sleeps_after_a_tick_whose_end_took_time_is_not_held_up(monk
     monkeypatch.setattr(node, "end_tick", slow_end)
     for _ in range(200):
         group.cluster.run(10 * MS)
-        assert not node.liveness.board.pulse_for(group.followers[0].id, machine.clock.outside_ns()).excuses
+        assert not node.liveness.shared_status.keepalive_for(
+            group.followers[0].id, machine.clock.outside_ns()
+        ).explains_silence
 
 
-def test_idle_nodes_come_to_beat_in_step(rests: bool) -> None:
+def test_idle_nodes_come_to_beat_in_step(is_quiesced: bool) -> None:
     """Then each wakes once for all beats. Where groups are awake, beats leave with heartbeats."""
     group = Group()
     group.hold_up(group.followers[0], seconds=0.2)
     group.cluster.run(10 * SECOND)
-    doors = [machine.node.door for machine in group.cluster.machines.values()]
+    doors = [machine.node.fencing for machine in group.cluster.machines.values()]
     beats_ns: list[list[int]] = [[] for _ in doors]
     for _ in range(400):
-        before = [door._beaten_at for door in doors]
+        before = [fencing._pinged_at for fencing in doors]
         group.cluster.run(5 * MS)
-        for door, at, found in zip(doors, before, beats_ns, strict=True):
-            found += [group.cluster.events.now_ns] * (door._beaten_at != at)
+        for fencing, at, found in zip(doors, before, beats_ns, strict=True):
+            found += [group.cluster.events.now_ns] * (fencing._pinged_at != at)
     assert all(4 <= len(found) <= 5 for found in beats_ns)
-    assert all(min(abs(beats_ns[0][1] - each) for each in found) <= (60 if rests else 160) * MS for found in beats_ns)
+    assert all(
+        min(abs(beats_ns[0][1] - each) for each in found) <= (60 if is_quiesced else 160) * MS for found in beats_ns
+    )
 
 
 def test_a_value_that_is_on_its_way_costs_no_other_group_the_lead() -> None:
     """The config group has nothing to do with it, and its followers get no whole frame for four seconds."""
     group = Group(max_uncommitted_bytes=1 << 20)
     group.cluster.run(10 * SECOND)
-    leader = group.cluster.leader(CONFIG_GROUP)
+    leader = group.cluster.leader(METADATA_GROUP)
     assert leader is not None
     if leader is not group.leader:
         group.ask(group.leader, "REDRAFT", "TRANSFER", leader.id)

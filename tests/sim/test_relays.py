@@ -7,9 +7,9 @@ import pytest
 from sim.asking import Asking
 from sim.cluster import Cluster
 from sim.events import SECOND
-from sim.ledger import OUTSIDE, Ledger, Transfer
+from sim.ledger import EXTERNAL, Ledger, Transfer
 
-PUSH, MOVE, POP_A, POP_B = (OUTSIDE, "a"), ("a", "b"), ("a", OUTSIDE), ("b", OUTSIDE)
+PUSH, MOVE, POP_A, POP_B = (EXTERNAL, "a"), ("a", "b"), ("a", EXTERNAL), ("b", EXTERNAL)
 
 
 def test_the_simulator_hears_the_words_of_a_move_as_they_are_logged() -> None:
@@ -29,12 +29,12 @@ def test_the_simulator_hears_the_words_of_a_move_as_they_are_logged() -> None:
     [
         ([PUSH, MOVE, POP_B], [], ""),
         ([PUSH, POP_B], [Transfer(("a",), "b")], ""),
-        ([PUSH], [Transfer(("b", "a"), OUTSIDE)], ""),
-        ([POP_A], [Transfer((OUTSIDE,), "a", "e")], ""),
+        ([PUSH], [Transfer(("b", "a"), EXTERNAL)], ""),
+        ([POP_A], [Transfer((EXTERNAL,), "a", "e")], ""),
         ([PUSH, MOVE], [], "['e'] went into b, and never came out"),
-        ([PUSH, MOVE], [Transfer(("a",), OUTSIDE)], "['e'] went into b, and never came out"),
+        ([PUSH, MOVE], [Transfer(("a",), EXTERNAL)], "['e'] went into b, and never came out"),
         ([PUSH, POP_B], [], "['e'] went into a, and never came out"),
-        ([POP_A], [Transfer((OUTSIDE,), "a", "other")], "['e'] came out of a, and never went in"),
+        ([POP_A], [Transfer((EXTERNAL,), "a", "other")], "['e'] came out of a, and never went in"),
         ([PUSH, POP_A, POP_B], [Transfer(("a",), "b")], "e is delivered 2 times"),
     ],
 )

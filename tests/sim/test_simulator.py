@@ -101,7 +101,7 @@ def seeded_bug(name: str) -> Mutation:
 def test_a_seeded_bug_is_found(name: str, first_seed: int, tmp_path: Path) -> None:
     mutation = seeded_bug(name)
     mutate(ROOT, mutation, tmp_path)
-    count, violation = find(tmp_path, mutation, first_seed, most_seeds=20)
+    count, violation = find(tmp_path, mutation, first_seed, max_seeds=20)
     assert count, "no seed shows it"
     assert violation
 
@@ -130,7 +130,7 @@ def test_other_bytes_at_one_index_are_a_violation() -> None:
     cluster.start()
     cluster.run(5 * SECOND)
     cluster.settle()
-    cluster.machines[2].node.sides[0].shard.keyspace.databases[0].put(b"k", b"v")
+    cluster.machines[2].node.shards[0].shard.keyspace.databases[0].put(b"k", b"v")
     with pytest.raises(InvariantError, match="have other bytes"):
         cluster.invariants.digest(cluster.machines[2])
 

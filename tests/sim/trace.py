@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId
+from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId
 from redraft.raft.messages import AnyMessage, Append, Heartbeat, HeartbeatReply
 from sim.state import summary
 
@@ -60,7 +60,7 @@ class Trace:
             return
         other = machine.cluster.machine_of(message.to)
         to = other.number if other is not None else 0
-        where = {FIRST_SHARD_GROUP: "", CONFIG_GROUP: "config "}.get(group, f"shard {group} ")
+        where = {FIRST_SHARD_GROUP: "", METADATA_GROUP: "config "}.get(group, f"shard {group} ")
         self._add(Moment(machine.events.now_ns, machine.number, "send", where + show(message), to))
 
     def tell(self, machine: Machine | None, text: str) -> None:

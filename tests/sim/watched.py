@@ -7,17 +7,17 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from redraft.commands.command import Command, Reply
 from redraft.ids import FIRST_SHARD_GROUP, GroupId
-from redraft.levels import BULKS, MOVES
+from redraft.levels import BULK_MIGRATION, MOVES
 from redraft.node.clients.session import Session
 from redraft.node.dispatch.forward_request import ForwardedRequest
-from redraft.node.forwarding.forwarder import Forwarding
-from redraft.node.forwarding.read_index import Reads
-from redraft.node.migration.manager import Moving
-from redraft.node.peers.clock_offsets import WallClocks
-from redraft.node.replica.shard_clock import Clocks
-from redraft.node.scripts.busy_script import Busy
-from redraft.node.transport.clock_messages import ClockWord, ShardWord, StateWord
-from redraft.node.transport.outbox import Peers
+from redraft.node.forwarding.forwarder import Forwarder
+from redraft.node.forwarding.read_index import ReadIndexReads
+from redraft.node.migration.manager import MigrationManager
+from redraft.node.peers.clock_offsets import ClockOffsets
+from redraft.node.replica.shard_clock import ShardClock
+from redraft.node.scripts.busy_script import BusyScript
+from redraft.node.transport.clock_messages import AnyClockReport, ClockReport, ShardClockReport
+from redraft.node.transport.outbox import Outbox
 from redraft.raft.messages import AnyMessage, Append
 from redraft.raft.ready import ReadState, Ready
 from redraft.shard.batch import Batch
@@ -30,10 +30,10 @@ if TYPE_CHECKING:
 
 TAKES_LONG = b"takes long"
 """Stands in the source of a script whose steps take time."""
-MOST_STEP_NS = 150 * MS
+MAX_STEP_NS = 150 * MS
 
 
-class WatchedPeers(Peers):
+class WatchedPeers(Outbox):
     """The node's queues to others; each of Raft's messages is seen as it leaves."""
 
     def __init__(self, machine: Machine) -> None:
@@ -51,7 +51,7 @@ class WatchedPeers(Peers):
                 queue.raft.append((group, message))
 
 
-class WatchedForwarding(Forwarding):
+class WatchedForwarding(Forwarder):
     """What is held back; it is known when a majority's word is what lets it go."""
 
     def __init__(self, machine: Machine, *parts: Any) -> None:
@@ -78,7 +78,7 @@ class WatchedForwarding(Forwarding):
         self.by_majority = False
 
 
-class WatchedReads(Reads):
+class WatchedReads(ReadIndexReads):
     """Reads for which another leader was asked. They are as new as their question, and no newer, even if this node
     leads by the time that it has applied the index. Nor are those newer of which nothing is demanded."""
 
@@ -109,7 +109,7 @@ class Leap(NamedTuple):
     group: GroupId
 
 
-class WatchedClocks(Clocks):
+class WatchedClocks(ShardClock):
     """The clocks; leaps of the state's time are told."""
 
     def __init__(self, machine: Machine, *parts: Any) -> None:
@@ -117,42 +117,42 @@ class WatchedClocks(Clocks):
         self._cluster = machine.cluster
         self._group = self._shard.group
 
-    def _leap(self, time_ns: int, now_ns: int, *, agreed: bool) -> None:
-        super()._leap(time_ns, now_ns, agreed=agreed)
+    def _step(self, time_ns: int, now_ns: int, *, agreed: bool) -> None:
+        super()._step(time_ns, now_ns, agreed=agreed)
         self._cluster.leaps.append(Leap(self._cluster.events.now_ns, agreed, self.epoch, self._group))
 
     def lead(self) -> None:
         """This node leads from now on; by an earlier epoch, where nobody is left who has heard of the last one."""
         leaps = self._cluster.leaps_of(self._group)
         known = {
-            side.clocks.epoch
+            shard_ctx.clocks.epoch
             for machine in self._cluster.up()
-            for side in machine.node.sides
-            if side.place == self._group - FIRST_SHARD_GROUP
+            for shard_ctx in machine.node.shards
+            if shard_ctx.place == self._group - FIRST_SHARD_GROUP
         }
         if self.state.is_set and leaps and leaps[-1].epoch not in known:
             self._cluster.leaps.append(Leap(self._cluster.events.now_ns, True, self.epoch, self._group))
         super().lead()
 
 
-class SlowMoving(Moving):
+class SlowMoving(MigrationManager):
     """Moves take time, as if there were many keys: clients change some of them meanwhile."""
 
     def __init__(self, machine: Machine, *parts: Any) -> None:
         super().__init__(*parts)
         self._machine = machine
         self._next_ns = 0
-        self._most_ns = machine.random.choice((50, 400)) * MS
+        self._max_ns = machine.random.choice((50, 400)) * MS
 
     def step(self) -> None:
         """Go on, some time after the last step."""
         now_ns = self._machine.cluster.events.now_ns
         if now_ns >= self._next_ns:
-            self._next_ns = now_ns + self._machine.random.randint(0, self._most_ns)
+            self._next_ns = now_ns + self._machine.random.randint(0, self._max_ns)
             super().step()
 
 
-class SlowBusy(Busy):
+class SlowBusy(BusyScript):
     """The script that runs; each step of one that says so takes time."""
 
     def __init__(self, machine: Machine, *parts: Any) -> None:
@@ -162,18 +162,18 @@ class SlowBusy(Busy):
     def step(self) -> None:
         """The script is at work."""
         if self._has_written is not None and TAKES_LONG in self._call[1]:
-            self._machine.clock.spend(self._machine.random.randint(0, MOST_STEP_NS))
+            self._machine.clock.spend(self._machine.random.randint(0, MAX_STEP_NS))
         super().step()
 
 
-class UnheardClocks(WallClocks):
+class UnheardClocks(ClockOffsets):
     """Those of an older version, which compares no clocks."""
 
     def tick(self) -> None:
         pass
 
 
-class OwnClocks(Clocks):
+class OwnClocks(ShardClock):
     """Those of an older version, whose leaders go by their own wall clocks, and which tells of none."""
 
     def now_ns(self, now_ns: int) -> int:
@@ -182,13 +182,13 @@ class OwnClocks(Clocks):
     def lead(self) -> None:
         pass
 
-    def on_word(self, word: ShardWord, *, is_late: bool = False) -> None:
+    def on_report(self, report: AnyClockReport, *, is_late: bool = False) -> None:
         pass
 
     def tick(self) -> None:
         pass
 
-    def word(self, further: list[StateWord]) -> ClockWord:
+    def report(self, other_shards: list[ShardClockReport]) -> ClockReport:
         return None  # type: ignore[return-value]
 
 
@@ -211,7 +211,7 @@ class WatchedShard(Shard):
 
     def add_writes(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int, packed: bytes) -> Batch:
         """Put a run of writes into the open batch. The words of moves come this way, one at a time."""
-        if command.internal and command.level in (MOVES, BULKS):
+        if command.internal and command.level in (MOVES, BULK_MIGRATION):
             self._machine.cluster.watch_move(argvs[0][1], int(argvs[0][2]), is_logged=True)
         return super().add_writes(owner, command, argvs, database, packed)
 
@@ -220,16 +220,19 @@ class WatchedShard(Shard):
         super().clear()
         self._machine.cluster.invariants.let_go(self._machine, self.group)
 
-    def add_tried(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int) -> Batch:
+    def add_speculative(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int) -> Batch:
         """Put scripts into the open batch. Some take long (`sim.long_scripts`)."""
-        if any(TAKES_LONG in word for argv in argvs for word in argv) and self not in self._machine.with_long_scripts:
+        if (
+            any(TAKES_LONG in report for argv in argvs for report in argv)
+            and self not in self._machine.with_long_scripts
+        ):
             self._machine.with_long_scripts.append(self)
-        return super().add_tried(owner, command, argvs, database)
+        return super().add_speculative(owner, command, argvs, database)
 
     def read(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int) -> list[Reply]:
         """Execute a run of reads now."""
-        side: Any = self._machine.side(self.group)
-        has_asked = side.forwarding.by_majority or side.reads.by_index
+        shard_ctx: Any = self._machine.shard_ctx(self.group)
+        has_asked = shard_ctx.forwarder.by_majority or shard_ctx.reads.by_index
         if self.raft.leader is not None and not has_asked:
             self._machine.cluster.invariants.read(self._machine, self.group)
         self._machine.works()

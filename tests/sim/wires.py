@@ -36,7 +36,7 @@ class Delays:
     """What the network is like; chaos changes it."""
 
     def __init__(self) -> None:
-        self.least_ns = 100_000
+        self.min_ns = 100_000
         self.spread_ns = 400_000
         self.slow_part = 0.0
         """How many of the messages take long."""
@@ -65,7 +65,7 @@ class Network:
     def delay_ns(self, sender: Host, to: Host) -> int:
         """How long the next message takes."""
         delays = self.delays
-        delay = delays.least_ns + int(self.random.random() * delays.spread_ns)
+        delay = delays.min_ns + int(self.random.random() * delays.spread_ns)
         if delays.slow_part and self.random.random() < delays.slow_part:
             delay += int(self.random.random() * delays.slow_ns)
         return delay + self.slow.get((sender, to), 0)

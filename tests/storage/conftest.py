@@ -17,7 +17,7 @@ import hiredis
 import pytest
 
 from redraft.config.settings import Settings
-from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, NodeId
+from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, NodeId
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.clients import scheduler
 from redraft.node.commands.all import TABLE
@@ -124,7 +124,7 @@ class ShardNode:
             images.append(Image(self.directory.image_path(group)))
             self.storages[group] = DiskShardStorage(images[-1], self.store, group)
             shards[group] = self._stored(self.storages[group])
-        logs = {group: self.store.group(group) for group in (CONFIG_GROUP, *shards)}
+        logs = {group: self.store.group(group) for group in (METADATA_GROUP, *shards)}
         first_shards = self.directory.identity.first_shards
         self.node = Node(
             self.settings,
@@ -137,16 +137,16 @@ class ShardNode:
             open_shard=self._add_shard,
             first_shards=first_shards,
         )
-        self.node.memory.read(self.directory.lives(), None)
+        self.node.memory.read(self.directory.read_boot_history(), None)
         self.node.memory.begin()
-        self.shard = self.node.sides[0].shard
+        self.shard = self.node.shards[0].shard
         assert not self.node.drive_raft()
         self.store.open_for_writing()
         for image in images:
             image.open_for_writing()
         begin_to_serve(self.node, self._write)
-        self.node.memory.keep_lives = self.directory.keep_lives
-        self.store.survive_damage(self.node.log_repair)
+        self.node.memory.save_boot_history = self.directory.save_boot_history
+        self.store.enable_rebuild(self.node.log_repair)
         self.session = self.node.open_session("client", "node")
         self.answered = 0
         """The replies delivered to the client."""
@@ -171,7 +171,7 @@ class ShardNode:
         replies = self._take_replies()
         self.answered += len(replies)
         self.node.end_tick()
-        if self.node.sides[0].flusher.phase is Phase.WRITING:
+        if self.node.shards[0].flusher.phase is Phase.WRITING:
             self.at("flushing")
         while (job := self.node.jobs.take()) is not None:
             job.run()
@@ -186,7 +186,7 @@ class ShardNode:
     def _take_replies(self) -> list[object]:
         self._reader.feed(b"".join(self.session.out))
         self.session.out.clear()
-        self.node.desk.outgoing.clear()
+        self.node.registry.outgoing.clear()
         replies: list[object] = []
         while (reply := self._reader.gets()) is not False:
             replies.append(reply)
@@ -200,10 +200,10 @@ class ShardNode:
 
     def flush(self) -> None:
         """Flush the whole memtable to the image."""
-        self.node.sides[0].flusher.request()
+        self.node.shards[0].flusher.request()
         for _ in range(10_000):
             self.tick()
-            if not self.node.sides[0].flusher.active() and self.node.sides[0].flusher.phase is Phase.IDLE:
+            if not self.node.shards[0].flusher.active() and self.node.shards[0].flusher.phase is Phase.IDLE:
                 self.node.check()
                 return
         raise AssertionError("the flush does not end")
@@ -326,7 +326,7 @@ def wait_until_quiet(database: Any) -> None:
 @pytest.fixture(autouse=True)
 def _turns_without_end(monkeypatch: pytest.MonkeyPatch) -> None:
     """With `FakeClock`, every command would use up a client's time slice."""
-    monkeypatch.setattr(scheduler, "TURN_NS", 1 << 60)
+    monkeypatch.setattr(scheduler, "TIME_SLICE_NS", 1 << 60)
 
 
 @pytest.fixture(scope="session", name="wait_until_quiet")

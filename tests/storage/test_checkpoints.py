@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from storage.test_repair_shards import KEYS, is_at_rest, say, served, tick, until, value, write
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.node.replica.flusher import Phase
 from redraft.slots import key_slot
 from redraft.storage import checkpoint_writer
@@ -112,7 +112,7 @@ def test_checkpoint_corruption_is_reported_on_finish(tmp_path: Path, size: int) 
     records = {b"\0\0\0\0%04d" % number: b"\0" + random.Random(number).randbytes(size) for number in range(100)}
     image_of(tmp_path, records).close()
     flip(tmp_path, records[b"\0\0\0\0" + b"0050"][100:120])
-    with closing(Image(tmp_path)) as image, pytest.raises(DamagedDataError, match="checksum"):
+    with closing(Image(tmp_path)) as image, pytest.raises(CorruptDataError, match="checksum"):
         fill(CheckpointWriter(image), records)
 
 
@@ -145,8 +145,8 @@ def filled(open_node: Callable[..., Any], *first: list[bytes]) -> Any:
 def split(node: Any) -> Any:
     """The new shard's flusher after the migration has finished."""
     say(node, [b"REDRAFT", b"SPLIT", b"1"])
-    until(node, lambda: len(node.node.sides) == 2 and is_at_rest(node))
-    return node.node.sides[1].flusher
+    until(node, lambda: len(node.node.shards) == 2 and is_at_rest(node))
+    return node.node.shards[1].flusher
 
 
 @pytest.mark.parametrize(
@@ -172,7 +172,7 @@ def test_a_split_writes_only_the_keys_that_the_image_of_the_source_lacks(
 def test_a_move_to_a_shard_with_keys_is_flushed_once_when_it_is_over(
     open_node: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("redraft.node.migration.chunks.PART_KEYS", 1)
+    monkeypatch.setattr("redraft.node.migration.chunks.CHUNK_KEYS", 1)
     node = filled(open_node)
     flusher = split(node)
     until(node, lambda: flusher.flushes)
@@ -189,21 +189,21 @@ def test_a_move_to_a_shard_with_keys_is_flushed_once_when_it_is_over(
 def test_a_split_survives_a_crash_at_any_step_of_its_flush(open_node: Callable[..., Any], tmp_path: Path) -> None:
     node, copies = filled(open_node), list[Path]()
     say(node, [b"REDRAFT", b"SPLIT", b"1"])
-    until(node, lambda: (node.path / "shard-2" / "new-image").exists() or node.node.sides[-1].flusher._next_source)
+    until(node, lambda: (node.path / "shard-2" / "new-image").exists() or node.node.shards[-1].flusher._next_source)
 
     def copy(place: str = "") -> None:
         copies.append(Path(shutil.copytree(node.path, tmp_path / f"copy-{len(copies)}")))
 
     node.at = lambda place: copy() if place in ("image finished", "log compacted") else None
-    while not node.node.sides[1].flusher.flushes:
-        if node.node.sides[1].flusher.phase is Phase.WRITING and len(copies) < 2:
+    while not node.node.shards[1].flusher.flushes:
+        if node.node.shards[1].flusher.phase is Phase.WRITING and len(copies) < 2:
             copy()
         tick(node)
     assert any((each / "shard-2" / "new-image").exists() for each in copies)
     for path in copies:
         again = open_node(path)
         assert served(again) == {*KEYS}
-        again.node.sides[1].flusher.run_to_end()
+        again.node.shards[1].flusher.run_to_end()
         assert not (path / "shard-2" / "new-image").exists()
 
 
@@ -232,8 +232,8 @@ def test_corruption_in_a_shared_file_rebuilds_both_images(
     shared = max(each for each in node.image.path.glob("*.sst") if each.stat().st_nlink > 1)
     with shared.open("r+b") as opened:
         opened.write(bytes(100))
-    node.node.sides[finder].flusher.on_image_damaged(DamagedDataError("the data is corrupt"))
-    node.node.sides[finder].visit()
+    node.node.shards[finder].flusher.on_image_corrupt(CorruptDataError("the data is corrupt"))
+    node.node.shards[finder].visit()
     until(node, lambda: caplog.text.count("image was rebuilt") == 2)
     node.close()
     assert served(open_node()) == {*KEYS}

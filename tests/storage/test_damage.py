@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from redraft.errors import DamagedDataError, RedraftError, StorageError
+from redraft.errors import CorruptDataError, RedraftError, StorageError
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index, Term
 from redraft.raft.messages import ConfState, Entry, EntryKind, HardState
 from redraft.storage import log_records, log_store, synced
@@ -123,7 +123,7 @@ def refused_once(path: Path) -> str:
     try:
         with untouched_if_refused(path):
             LogStore(path)
-    except DamagedDataError as error:
+    except CorruptDataError as error:
         return str(error)
     raise AssertionError("a damaged log was opened")
 
@@ -169,7 +169,7 @@ def test_a_refused_log_is_intact_once_the_corruption_is_undone(log: Path) -> Non
     flip(path, 0.1)
     refusal(log)
     path.write_bytes(whole)
-    test_an_undamaged_log_is_read_whole(log)
+    test_an_intact_log_is_read_completely(log)
 
 
 def test_log_files_without_a_current_file_are_not_taken_for_a_new_log(tmp_path: Path) -> None:
@@ -200,7 +200,7 @@ def test_a_bit_flip_in_a_synced_marker_neither_prevents_startup_nor_hides_loss(l
     flip_bit(log / name, bit)
     copy = shutil.copytree(log, log.parent / "copy")
     assert start_of(log) == 300
-    assert [synced.read_promise(log).whole] == [(True, True)], "the first who writes makes both whole again"
+    assert [synced.read_sync_state(log).valid] == [(True, True)], "the first who writes makes both whole again"
     cut(newest_wal(copy), 0.3)
     assert "writes up to 300 were synced, only those up to" in refusal(copy)
 
@@ -232,7 +232,7 @@ def test_a_synced_marker_without_a_checksum_is_trusted_and_rewritten(log: Path) 
     (log / "SYNCED.2").unlink()
     copy = shutil.copytree(log, log.parent / "copy")
     assert start_of(log) == 300
-    assert synced.read_promise(log).whole == (True, True)
+    assert synced.read_sync_state(log).valid == (True, True)
     cut(newest_wal(copy), 0.3)
     assert "writes up to 300 were synced, only those up to" in refusal(copy)
 
@@ -322,7 +322,7 @@ def test_a_log_manifest_without_its_newest_records_is_refused_or_harmless(log: P
         assert only(copy, "MANIFEST-*").read_bytes() != whole
         try:
             store = LogStore(copy)
-        except DamagedDataError:
+        except CorruptDataError:
             continue
         assert store.read(ONE, Index(1), Index(301), 1 << 30) == [log_entry(index) for index in range(1, 301)]
         store.close()
@@ -354,7 +354,7 @@ def test_a_state_record_that_cannot_be_read_is_refused(log: Path, key: bytes, re
     store.open_for_writing()
     store._db.put(key, record)
     store.close()
-    with pytest.raises(DamagedDataError, match="opening the log"):
+    with pytest.raises(CorruptDataError, match="opening the log"):
         LogStore(log)
 
 
@@ -363,7 +363,7 @@ def test_an_unreadable_entry_is_corruption(log: Path, record: bytes) -> None:
     store = LogStore(log)
     store.open_for_writing()
     store._db.put(log_records.entry_key(ONE, 150), record)
-    with pytest.raises(DamagedDataError, match="reading the log"):
+    with pytest.raises(CorruptDataError, match="reading the log"):
         store.read(ONE, Index(140), Index(160), 1 << 30)
     store.close()
 
@@ -411,7 +411,7 @@ def test_a_corrupt_sst_file_of_the_image_is_refused(image: Path, at: float) -> N
     for path in sorted(image.glob("*.sst")):
         whole = path.read_bytes()
         flip(path, at)
-        with pytest.raises(DamagedDataError, match="the data is corrupt"):
+        with pytest.raises(CorruptDataError, match="the data is corrupt"):
             read_image(image)
         path.write_bytes(whole)
 
@@ -419,34 +419,34 @@ def test_a_corrupt_sst_file_of_the_image_is_refused(image: Path, at: float) -> N
 @pytest.mark.parametrize("to", [0.0, 0.5, 0.999])
 def test_a_truncated_sst_file_of_the_image_is_refused(image: Path, to: float) -> None:
     cut(min(image.glob("*.sst")), to)
-    with pytest.raises(DamagedDataError, match="the data is corrupt"):
+    with pytest.raises(CorruptDataError, match="the data is corrupt"):
         read_image(image)
 
 
 def test_a_missing_sst_file_of_the_image_is_refused(image: Path) -> None:
     for path in sorted(image.glob("*.sst")):
         hidden = path.rename(image / "hidden")
-        with pytest.raises(DamagedDataError, match="the data is corrupt"):
+        with pytest.raises(CorruptDataError, match="the data is corrupt"):
             read_image(image)
         hidden.rename(path)
 
 
 def test_an_image_without_its_current_file_is_refused(image: Path) -> None:
     (image / "CURRENT").unlink()
-    with pytest.raises(DamagedDataError, match="it has data files but no CURRENT file"):
+    with pytest.raises(CorruptDataError, match="it has data files but no CURRENT file"):
         read_image(image)
 
 
 def test_an_image_without_its_manifest_is_refused(image: Path) -> None:
     only(image, "MANIFEST-*").unlink()
-    with pytest.raises(DamagedDataError, match="the data is corrupt"):
+    with pytest.raises(CorruptDataError, match="the data is corrupt"):
         read_image(image)
 
 
 @pytest.mark.parametrize("at", [0.0, 0.3, 0.6])
 def test_a_corrupt_image_manifest_is_refused(image: Path, at: float) -> None:
     flip(only(image, "MANIFEST-*"), at)
-    with pytest.raises(DamagedDataError, match="the data is corrupt"):
+    with pytest.raises(CorruptDataError, match="the data is corrupt"):
         read_image(image)
 
 
@@ -475,13 +475,13 @@ def test_a_node_starts_with_all_its_keys(stopped_node: Path, open_node: Callable
 
 def test_a_node_whose_image_is_gone_is_refused(stopped_node: Path, open_node: Callable[..., Any]) -> None:
     shutil.rmtree(stopped_node / SHARD_IMAGE)
-    with pytest.raises(DamagedDataError, match=r"the log of shard 1 begins after entry \d+, but its image is empty"):
+    with pytest.raises(CorruptDataError, match=r"the log of shard 1 begins after entry \d+, but its image is empty"):
         open_node(stopped_node)
 
 
 def test_a_node_whose_log_is_gone_is_refused(stopped_node: Path, open_node: Callable[..., Any]) -> None:
     shutil.rmtree(stopped_node / "log")
-    with pytest.raises(DamagedDataError, match="has data but no log"):
+    with pytest.raises(CorruptDataError, match="has data but no log"):
         open_node(stopped_node)
 
 
@@ -496,7 +496,7 @@ def test_a_node_whose_image_was_rolled_back_is_refused(open_node: Callable[..., 
     node.close()
     shutil.rmtree(tmp_path / "data" / SHARD_IMAGE)
     shutil.copytree(tmp_path / "old", tmp_path / "data" / SHARD_IMAGE)
-    with pytest.raises(DamagedDataError, match=r"ends at entry \d+, but its log begins after entry \d+"):
+    with pytest.raises(CorruptDataError, match=r"ends at entry \d+, but its log begins after entry \d+"):
         open_node(tmp_path / "data")
 
 
@@ -537,7 +537,7 @@ def test_an_image_whose_state_cannot_be_read_is_refused(
     stopped_node: Path, open_node: Callable[..., Any], state: bytes
 ) -> None:
     rewrite_meta(stopped_node / SHARD_IMAGE, lambda meta: ImageMeta(meta.format, meta.applied_index, state))
-    with pytest.raises(DamagedDataError, match="has no readable state"):
+    with pytest.raises(CorruptDataError, match="has no readable state"):
         open_node(stopped_node)
 
 
@@ -579,7 +579,7 @@ def test_an_entry_with_invalid_commands_is_refused(
 def test_a_log_without_its_synced_marker_is_refused(stopped_node: Path, open_node: Callable[..., Any]) -> None:
     for name in synced.FILES:
         (stopped_node / "log" / name).unlink()
-    with pytest.raises(DamagedDataError, match="SYNCED is missing"):
+    with pytest.raises(CorruptDataError, match="SYNCED is missing"):
         open_node(stopped_node)
 
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.ids import FIRST_SHARD_GROUP
 from redraft.node.replica.flusher import Phase
 from redraft.server.store import shard_storage
@@ -72,13 +72,13 @@ def assert_made_anew(node: Any, open_node: Callable[..., Any], caplog: pytest.Lo
 def test_a_snapshot_is_verified_before_it_is_sent(
     node: Any, open_node: Callable[..., Any], caplog: pytest.LogCaptureFixture, tmp_path: Path
 ) -> None:
-    with pytest.raises(DamagedDataError, match="the data is corrupt"):
+    with pytest.raises(CorruptDataError, match="the data is corrupt"):
         node.storage.checkpoint(tmp_path / "sending")
     try:
         node.storage.checkpoint(tmp_path / "sending")
-    except DamagedDataError as error:
-        node.node.flusher.on_image_damaged(error)
-        node.node.flusher.on_image_damaged(error)
+    except CorruptDataError as error:
+        node.node.flusher.on_image_corrupt(error)
+        node.node.flusher.on_image_corrupt(error)
     run_until_idle(node)
     assert node.storage.checkpoint(tmp_path / "sending").index == node.shard.flushed
     assert_made_anew(node, open_node, caplog)
@@ -100,7 +100,7 @@ def test_a_flush_that_hits_corruption_writes_a_new_image(
 
     def refuse(image: Image, *arguments: Any) -> None:
         if image is node.image:
-            raise DamagedDataError("finishing a flush: the data is corrupt (Corruption: block checksum mismatch)")
+            raise CorruptDataError("finishing a flush: the data is corrupt (Corruption: block checksum mismatch)")
         ingest(image, *arguments)
 
     monkeypatch.setattr(Image, "ingest", refuse)
@@ -132,24 +132,24 @@ def test_the_log_is_kept_until_an_intact_image_exists(node: Any, monkeypatch: py
     assert flusher.phase is Phase.WRITING
     while flusher.phase is Phase.WRITING:
         flusher.step()
-    flusher.on_image_damaged(DamagedDataError("seen by another thread while the flush is being finished"))
+    flusher.on_image_corrupt(CorruptDataError("seen by another thread while the flush is being finished"))
     job = node.node.jobs.take()
     job.run()
     job.done()
-    assert flusher.makes_anew
+    assert flusher.needs_rebuild
     assert node.store.group(FIRST_SHARD_GROUP).first_index() == first
     run_until_idle(node)
-    assert not flusher.makes_anew
+    assert not flusher.needs_rebuild
     assert node.store.group(FIRST_SHARD_GROUP).first_index() > first
 
 
 def test_corruption_of_the_rebuilt_image_stops_the_node(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     def damaged(*arguments: Any, **options: Any) -> None:
-        raise DamagedDataError("the data is corrupt")
+        raise CorruptDataError("the data is corrupt")
 
     monkeypatch.setattr(shard_storage, "_check_snapshot", damaged)
-    node.node.flusher.on_image_damaged(DamagedDataError("the data is corrupt"))
-    with pytest.raises(DamagedDataError):
+    node.node.flusher.on_image_corrupt(CorruptDataError("the data is corrupt"))
+    with pytest.raises(CorruptDataError):
         run_until_idle(node)
 
 
@@ -178,7 +178,7 @@ def test_a_power_failure_while_swapping_in_the_new_image_is_safe(
 
     monkeypatch.setattr(shard_storage, "sync_directory", cut)
     monkeypatch.setattr(shard_storage, "write_file", mark)
-    node.node.flusher.on_image_damaged(DamagedDataError("the data is corrupt"))
+    node.node.flusher.on_image_corrupt(CorruptDataError("the data is corrupt"))
     if steps < 3:
         with pytest.raises(PowerCut):
             run_until_idle(node)

@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from redraft.errors import DamagedDataError, DirectoryInUseError, StorageError
+from redraft.errors import CorruptDataError, DirectoryInUseError, StorageError
 from redraft.ids import GroupId
 from redraft.storage.directory import FORMAT, IDENTITY_FILES, DataDirectory, NodeIdentity, read_identity
 from redraft.storage.image import Image
@@ -138,7 +138,7 @@ def test_an_identity_with_both_copies_corrupt_is_refused(path: Path, text: bytes
     identity(path)
     for name in IDENTITY_FILES:
         (path / name).write_bytes(text)
-    with pytest.raises(DamagedDataError, match=r"node\.json is corrupt"):
+    with pytest.raises(CorruptDataError, match=r"node\.json is corrupt"):
         DataDirectory(path)
 
 
@@ -147,7 +147,7 @@ def test_a_log_without_an_identity_is_refused(path: Path) -> None:
     (path / "log").mkdir()
     for name in IDENTITY_FILES:
         (path / name).unlink()
-    with pytest.raises(DamagedDataError, match=r"has a log but no node\.json"):
+    with pytest.raises(CorruptDataError, match=r"has a log but no node\.json"):
         DataDirectory(path)
 
 
@@ -162,7 +162,7 @@ def test_any_bit_set_in_an_identity_is_detected_and_its_copy_is_used(path: Path,
     (path / name).unlink()
     with DataDirectory(path) as directory:
         assert directory.identity == before
-        directory.keep_lives(b"{}")
+        directory.save_boot_history(b"{}")
     assert (path / name).read_bytes() == whole
 
 
@@ -172,7 +172,7 @@ def test_an_identity_of_an_older_version_has_no_checksum(path: Path) -> None:
     (path / "node.json").write_bytes(msgspec.json.encode(first))
     with DataDirectory(path) as directory:
         assert directory.identity == first
-        directory.keep_lives(b"{}")
+        directory.save_boot_history(b"{}")
     (path / "node.json").unlink()
     assert read_identity(path) == first
 
@@ -182,7 +182,7 @@ def test_a_refused_directory_is_not_left_locked(path: Path) -> None:
     for name in IDENTITY_FILES:
         (path / name).write_bytes(b"damaged")
     for _ in range(2):
-        with pytest.raises(DamagedDataError):
+        with pytest.raises(CorruptDataError):
             DataDirectory(path)
 
 
@@ -195,5 +195,5 @@ def test_an_identity_torn_by_a_crash_is_recreated(path: Path) -> None:
 def test_a_deleted_log_is_detected(path: Path) -> None:
     with DataDirectory(path) as directory:
         directory.image_path(GroupId(1)).mkdir(parents=True)
-    with pytest.raises(DamagedDataError, match="has data but no log"):
+    with pytest.raises(CorruptDataError, match="has data but no log"):
         DataDirectory(path)

@@ -9,7 +9,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from redraft.errors import DamagedDataError, StorageError
+from redraft.errors import CorruptDataError, StorageError
 from redraft.storage.image import NEW_FILE, Image
 from redraft.storage.image_records import FORMAT, META_KEY, PART_BYTES, ImageMeta
 from support.tries import tries
@@ -210,14 +210,14 @@ def write_meta_record(image: Image, record: bytes) -> None:
 
 def test_a_meta_record_of_a_newer_format_is_refused(image: Image) -> None:
     write_meta_record(image, msgspec.msgpack.encode(ImageMeta(FORMAT + 1, 5, b"")))
-    with pytest.raises(DamagedDataError, match=f"has the format {FORMAT + 1}; this version reads up to {FORMAT}"):
+    with pytest.raises(CorruptDataError, match=f"has the format {FORMAT + 1}; this version reads up to {FORMAT}"):
         image.meta()
 
 
 @pytest.mark.parametrize("record", [b"", b"\xc1", b"\x93\x01", msgspec.msgpack.encode(["1", 2, b""])])
 def test_an_unreadable_meta_record_is_corruption(image: Image, record: bytes) -> None:
     write_meta_record(image, record)
-    with pytest.raises(DamagedDataError, match="no readable meta record"):
+    with pytest.raises(CorruptDataError, match="no readable meta record"):
         image.meta()
 
 
@@ -294,7 +294,7 @@ def test_parts_are_dropped_with_their_generation(image: Image, open_image: Calla
 def test_a_missing_part_is_corruption(image: Image) -> None:
     flush(image, 1, {b"\0\0\0\0a": bytes(PART_BYTES * 3)})
     del image._db[b"\x80\0\0\0a\0\0\0\0\0\1"]
-    with pytest.raises(DamagedDataError, match="is missing part 2 of 3"):
+    with pytest.raises(CorruptDataError, match="is missing part 2 of 3"):
         list(image.items())
 
 

@@ -15,11 +15,11 @@ from typing import Any
 
 import pytest
 
-from redraft.errors import DAMAGE_ADVICE, DamagedDataError
-from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, Index, NodeId, Term
+from redraft.errors import CORRUPTION_ADVICE, CorruptDataError
+from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, Index, NodeId, Term
 from redraft.node.base.state import ShutdownRequest
 from redraft.node.lifecycle import flush_at_stop
-from redraft.raft.messages import OUTSIDE, Append, ConfState, Entry, EntryKind, Position, SnapshotMeta
+from redraft.raft.messages import NON_MEMBER, Append, ConfState, Entry, EntryKind, Position, SnapshotMeta
 from redraft.server.store.shard_storage import DiskShardStorage, new_shard, open_shard
 from redraft.storage import log_copy, log_store
 from redraft.storage.directory import DataDirectory
@@ -42,8 +42,8 @@ def node(open_node: Callable[..., Any], caplog: pytest.LogCaptureFixture, monkey
     node = open_node()
     for key, value in VALUES.items():
         node.call(b"SET", key, value)
-    node.store.write_out()
-    node.store.empty_memory()
+    node.store.flush_memtables()
+    node.store.clear_cache()
     return node
 
 
@@ -120,7 +120,7 @@ def test_the_metadata_log_is_rebuilt_from_memory(
     flip(node.path / "log", None)
     read_all(node)
     come_to_rest(node)
-    assert node.store.group(CONFIG_GROUP).first_index() == 1
+    assert node.store.group(METADATA_GROUP).first_index() == 1
     assert_whole(node, open_node, caplog)
 
 
@@ -153,14 +153,14 @@ def test_a_corrupt_unapplied_entry_stops_a_single_node_and_keeps_its_files(node:
     persists = node.node.drive_raft()
     node._write(persists)
     node.node.on_persisted(persists)
-    node.store.write_out()
-    node.store.empty_memory()
+    node.store.flush_memtables()
+    node.store.clear_cache()
     flip(node.path / "log", value)
     assert node.tick() == []
     index = node.shard.raft.last_index
-    with pytest.raises(DamagedDataError, match=f"entry {index} of shard 1 cannot be read, is not applied"):
+    with pytest.raises(CorruptDataError, match=f"entry {index} of shard 1 cannot be read, is not applied"):
         node.tick()
-    assert "redraft repair" in DAMAGE_ADVICE, "the server adds it to each such error"
+    assert "redraft repair" in CORRUPTION_ADVICE, "the server adds it to each such error"
     node.close()
     assert [path.name for path in node.path.glob("log*")] == ["log"]
     flip_back(node.path / "log", value)
@@ -189,7 +189,7 @@ class Cuts:
         """Each copy, and how many replies the client had by then."""
         for owner, name in self.STEPS:
             patch.setattr(owner, name, self._with_cut(getattr(owner, name)))
-        node.node.memory.keep_lives = node.directory.keep_lives
+        node.node.memory.save_boot_history = node.directory.save_boot_history
 
     def _with_cut(self, step: Callable[..., None]) -> Callable[..., None]:
         def do(*arguments: object, **options: object) -> None:
@@ -209,7 +209,7 @@ def start_after_cut(open_node: Callable[..., Any], path: Path, damaged: bytes) -
     """Start a node and return whether it found the old store, which must be intact except for the flipped bit."""
     try:
         return open_node(path), False
-    except DamagedDataError:
+    except CorruptDataError:
         flip_back(path / "log", damaged)
         return open_node(path), True
 
@@ -246,7 +246,7 @@ def append(follower: Any, entries: list[Entry], commit: int) -> None:
     raft = follower.shard.raft
     end = raft.log_end()
     raft.step(Append(NodeId(2), raft.id, Term(3), end.index, end.term, entries, Index(commit), 0))
-    follower.node.stir()
+    follower.node.activate()
 
 
 @pytest.fixture
@@ -254,13 +254,13 @@ def follower(open_node: Callable[..., Any], tmp_path: Path) -> Any:
     """One of three voters. It has applied the first of `ENTRIES`, and an earlier process has written all of them."""
     with DataDirectory(tmp_path / "follower") as directory:
         store = LogStore(directory.log_path)
-        for group in (CONFIG_GROUP, FIRST_SHARD_GROUP):
+        for group in (METADATA_GROUP, FIRST_SHARD_GROUP):
             store.restore(group, SnapshotMeta(conf=ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))))
         store.close()
     first = open_node(tmp_path / "follower")
     append(first, ENTRIES, commit=1)
     first.tick()
-    first.store.write_out()
+    first.store.flush_memtables()
     first.close()
     return open_node(tmp_path / "follower")
 
@@ -274,14 +274,14 @@ def test_after_a_crash_at_any_step_a_follower_has_its_entries_or_is_amnesiac(
         follower.store.rebuild("a block had a wrong checksum when it was read")
         append(follower, [Entry(Index(5), Term(3), EntryKind.NORMAL, b"")], commit=1)
         come_to_rest(follower)
-    assert follower.shard.raft.forgetful
+    assert follower.shard.raft.amnesiac
     assert follower.shard.raft.log_end() == Position(Term(1), Index(2))
     follower.store.check()
     found = set()
     for path, _ in cuts.left:
         again, is_old = start_after_cut(open_node, path, LAST)
         assert again.shard.raft.unapplied() == (ENTRIES[1:] if is_old else ENTRIES[1:2])
-        found.add((is_old, again.shard.raft.forgetful))
+        found.add((is_old, again.shard.raft.amnesiac))
         again.close()
     assert found == {(True, False), (True, True), (False, True)}
 
@@ -308,7 +308,7 @@ def test_corruption_of_the_rebuilt_log_stops_the_node(node: Any, monkeypatch: py
 
     monkeypatch.setattr(log_copy, "_write", write_badly)
     flip(node.path / "log", MIDDLE)
-    with pytest.raises(DamagedDataError, match="rebuilding the log"):
+    with pytest.raises(CorruptDataError, match="rebuilding the log"):
         read_all(node)
     assert [path.name for path in node.path.glob("log*")] == ["log"]
 
@@ -318,7 +318,7 @@ def test_corruption_found_while_dropping_entries_also_drops_the_earlier_ones(fol
     flip(follower.path / "log", LAST)
     store.rebuild("a block had a wrong checksum when it was read")
     store.write([GroupUpdate(FIRST_SHARD_GROUP, store.group(FIRST_SHARD_GROUP).hard_state, [])])
-    store.write_out()
+    store.flush_memtables()
     flip(follower.path / "log.aside-1", MIDDLE)
     store._db.compact_range(None, None)
     for _ in range(5):
@@ -354,7 +354,7 @@ def test_a_log_reset_during_repair_also_applies_to_the_old_store(node: Any, *, i
         store = LogStore(directory.log_path)
         open_shard(directory, store, group).image.close()
         store.close()
-    assert store.group(group).start.conf == (OUTSIDE if is_cleared else conf)
+    assert store.group(group).start.conf == (NON_MEMBER if is_cleared else conf)
     for path in (node.path, cut):
         assert [each.name for each in (path / f"shard-{group}").iterdir()] == ["image"]
 

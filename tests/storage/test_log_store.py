@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from redraft.errors import DamagedDataError, StorageError
+from redraft.errors import CorruptDataError, StorageError
 from redraft.ids import GroupId, Index, NodeId, Term
 from redraft.raft.errors import CompactedError, UnavailableError
 from redraft.raft.messages import ConfState, Entry, EntryKind, HardState, SnapshotMeta
@@ -193,11 +193,11 @@ def test_an_idle_group_yields_cache_space_to_new_groups(monkeypatch: pytest.Monk
 def test_clearing_the_cache_does_not_change_the_log(store: LogStore) -> None:
     write(store, [entry(1, data=b"x" * 1000), entry(2)])
     before = store.memory_bytes()
-    store.empty_memory()
+    store.clear_cache()
     assert store.memory_bytes() <= before - 1000
     assert read(store) == [entry(1, data=b"x" * 1000), entry(2)]
     write(store, [entry(3)])
-    assert store.group(ONE).held_from() == 3
+    assert store.group(ONE).first_cached_index() == 3
     assert [each.index for each in read(store)] == [1, 2, 3]
     store.check()
 
@@ -206,9 +206,9 @@ def test_a_flushed_log_uses_no_memory_and_is_unchanged(open_store: Callable[[], 
     store = open_store()
     written = [entry(index, data=b"x" * 50_000) for index in range(1, 30)]
     write(store, written)
-    store.empty_memory()
+    store.clear_cache()
     assert store.memory_bytes() > 1_000_000
-    store.write_out()
+    store.flush_memtables()
     assert store.memory_bytes() < 100_000
     write(store, [entry(30)])
     assert read(store) == [*written, entry(30)]
@@ -222,7 +222,7 @@ def test_the_total_cache_size_is_independent_of_the_group_count(
     for log in logs:
         for index in range(1, 101):
             write(store, [entry(index, data=b"x" * 100)], log.group)
-    held = [log.last_index() + 1 - log.held_from() for log in logs]
+    held = [log.last_index() + 1 - log.first_cached_index() for log in logs]
     assert 0 < min(held) <= sum(held) <= 40
 
 
@@ -278,7 +278,7 @@ def test_an_oversized_entry_is_not_read_until_it_comes_first(monkeypatch: pytest
     monkeypatch.setattr(group_log, "LARGE_BYTES", 100)
     written = [entry(1), entry(2), entry(3, data=b"x" * 1000), entry(4), entry(5, data=b"y" * 1000)]
     write(store, written)
-    store.empty_memory()
+    store.clear_cache()
     records: list[bytes] = []
     decode = log_records.decode_entry
     monkeypatch.setattr(log_store, "decode_entry", lambda *given: records.append(given[1]) or decode(*given))
@@ -500,5 +500,5 @@ def test_a_hole_found_at_the_start_is_refused(open_store: Callable[[], LogStore]
     store = open_store()
     write(store, entries(1, 9))
     store._db.delete(log_records.entry_key(ONE, 4))
-    with pytest.raises(DamagedDataError, match="group 1 lacks the entries 4 to 4"):
+    with pytest.raises(CorruptDataError, match="group 1 lacks the entries 4 to 4"):
         open_store()

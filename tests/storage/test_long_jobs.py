@@ -14,7 +14,7 @@ from storage.test_repair_shards import KEYS, flush, move, say, served, tick, val
 
 from redraft.ids import FIRST_SHARD_GROUP, NodeId
 from redraft.server.transfer import snapshots
-from redraft.server.transfer.rdb_sync import Copies
+from redraft.server.transfer.rdb_sync import CheckpointExporter
 from redraft.storage.directory import FORMAT, DataDirectory, NodeIdentity
 
 REACTOR = cast(Any, SimpleNamespace(wake=lambda: None, peer_context=lambda: None))
@@ -26,8 +26,8 @@ async def test_a_replica_dropped_during_a_job_is_not_reported_as_empty(
 ) -> None:
     node = filled(open_node)
     async with trio.open_nursery() as nursery:
-        node.node.copier = Copies(
-            node.node, node.node.sides[0], REACTOR, {FIRST_SHARD_GROUP: node.storage}, nursery.start_soon
+        node.node.copier = CheckpointExporter(
+            node.node, node.node.shards[0], REACTOR, {FIRST_SHARD_GROUP: node.storage}, nursery.start_soon
         )
         node.execute(words.split())
         node.node.replica.let_go()
@@ -65,7 +65,9 @@ async def test_an_export_is_not_sent_if_slots_migrated_between_its_shards(
 
     monkeypatch.setattr(node.storages[2], "checkpoint", copy_between_two_moves)
     async with trio.open_nursery() as nursery:
-        node.node.copier = Copies(node.node, node.node.sides[0], REACTOR, node.storages, nursery.start_soon)
+        node.node.copier = CheckpointExporter(
+            node.node, node.node.shards[0], REACTOR, node.storages, nursery.start_soon
+        )
         node.execute([b"SYNC"])
         while not (replies := node.tick()):
             await trio.lowlevel.checkpoint()
@@ -78,7 +80,9 @@ async def test_a_single_shard_export_is_not_sent_as_complete_after_a_split(
 ) -> None:
     node = filled(open_node)
     async with trio.open_nursery() as nursery:
-        node.node.copier = Copies(node.node, node.node.sides[0], REACTOR, node.storages, nursery.start_soon)
+        node.node.copier = CheckpointExporter(
+            node.node, node.node.shards[0], REACTOR, node.storages, nursery.start_soon
+        )
         node.execute([b"SYNC"])
         asker, node.session = node.session, node.node.open_session("other", "node")
         move(node, b"REDRAFT SPLIT 1")
@@ -120,5 +124,5 @@ async def test_the_log_after_a_snapshot_is_retained_while_the_snapshot_is_read(
 
     monkeypatch.setattr(node.storage, "checkpoint", read_for_long)
     monkeypatch.setattr(snapshots, "dial", refuse)
-    await snapshots.send_snapshot(node.node, node.node.sides[0], REACTOR, node.storage, NodeId(2))
+    await snapshots.send_snapshot(node.node, node.node.shards[0], REACTOR, node.storage, NodeId(2))
     assert node.store.group(FIRST_SHARD_GROUP).start.index == taken < node.shard.flushed

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.ids import GroupId, Index, NodeId, Term
 from redraft.raft.messages import Entry, EntryKind, HardState
 from redraft.storage.log_records import ENTRY_HEAD, HAS_CHECKSUM
@@ -78,7 +78,7 @@ def test_a_log_with_a_misplaced_block_is_refused(tmp_path: Path, entry_bytes: in
         try:
             LogStore(tmp_path / "log").close()
             opened.append(places)
-        except DamagedDataError:
+        except CorruptDataError:
             pass
     assert opened == []
 
@@ -116,7 +116,7 @@ def test_a_block_that_clears_the_checksum_flag_is_detected(tmp_path: Path) -> No
     assert HAS_CHECKSUM | EntryKind.NORMAL in data[block(1)][11 : 11 + ENTRY_HEAD.size]
     data[block(1)] = data[block(4)]
     path.write_bytes(data)
-    with pytest.raises(DamagedDataError, match="entry 2 is corrupt"):
+    with pytest.raises(CorruptDataError, match="entry 2 is corrupt"):
         LogStore(tmp_path / "log")
     assert salvaged(tmp_path / "log") == [written[0], written[2]]
 
@@ -132,7 +132,7 @@ def test_a_zeroed_block_that_held_the_last_entry_of_a_quiet_group_is_found(tmp_p
     assert len(data) == 3 * BLOCK_BYTES
     data[block(1)] = bytes(BLOCK_BYTES)
     path.write_bytes(data)
-    with pytest.raises(DamagedDataError, match="1 of the 3 writes that were synced are missing"):
+    with pytest.raises(CorruptDataError, match="1 of the 3 writes that were synced are missing"):
         LogStore(tmp_path / "log")
 
 
@@ -140,11 +140,11 @@ def test_a_vote_in_an_sst_file_missing_from_an_older_manifest_is_detected_as_los
     running, log = tmp_path / "running", tmp_path / "log"
     with closing(LogStore(running)) as store:
         store.write([GroupUpdate(TWO, HardState(Term(1)), [])])
-        store.write_out()
+        store.flush_memtables()
         (manifest,) = running.glob("MANIFEST-*")
         older = manifest.read_bytes()
         store.write([GroupUpdate(TWO, HardState(Term(2), NodeId(3)), [])])
-        store.write_out()
+        store.flush_memtables()
         store.write([GroupUpdate(ONE, None, [Entry(Index(1), Term(1))])])
         store.sync()
         shutil.copytree(running, log)
@@ -152,7 +152,7 @@ def test_a_vote_in_an_sst_file_missing_from_an_older_manifest_is_detected_as_los
         path.unlink()  # as when RocksDB has recycled it
     LogStore(log).close()
     (log / manifest.name).write_bytes(older)
-    with pytest.raises(DamagedDataError, match="1 of the 3 writes that were synced are missing"):
+    with pytest.raises(CorruptDataError, match="1 of the 3 writes that were synced are missing"):
         LogStore(log)
 
 

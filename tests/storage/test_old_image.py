@@ -23,8 +23,8 @@ LARGE = b"large" * PART_BYTES
 FAR_MS = 1 << 50
 IN_IMAGE = b"in the image: %s"
 KEYS = [b"key%03d" % number for number in range(300)]
-RECEIPTS = {b"short": b"+answered\r\n", b"long": b"$%d\r\n%b\r\n" % (len(LARGE), LARGE)}
-OTHERS = 2 + len(RECEIPTS)
+IDEMPOTENT_WRITES = {b"short": b"+answered\r\n", b"long": b"$%d\r\n%b\r\n" % (len(LARGE), LARGE)}
+OTHERS = 2 + len(IDEMPOTENT_WRITES)
 """Records beside those of `KEYS`."""
 
 
@@ -48,8 +48,8 @@ def node(open_node: Callable[..., Any]) -> Any:
     for key, record in sorted(records.items()):
         writer.put(key, record)
     large = {old_key(7, b"zlarge"): codec.encode(LARGE, None)}
-    for name, answer in RECEIPTS.items():
-        place = idempotency.place(key_slot(KEYS[0]), name)
+    for name, answer in IDEMPOTENT_WRITES.items():
+        place = idempotency.record_key(key_slot(KEYS[0]), name)
         large[old_key(idempotency.GENERATION, place)] = codec.encode(idempotency.pack(answer, answer), FAR_MS)
     for key, record in sorted(large.items()):
         for _ in writer.put_pieces(key, [record]):

@@ -11,7 +11,7 @@ import pytest
 
 from redraft.storage.image import Image
 from redraft.storage.image_records import FORMAT, ImageMeta
-from redraft.storage.open_images import UNUSED_LOOKS, OpenImages
+from redraft.storage.open_images import MAX_IDLE_SWEEPS, OpenImages
 from support.tries import tries
 
 MOST = 2
@@ -71,11 +71,11 @@ def test_the_image_of_a_quiesced_shard_is_closed_after_an_idle_period(images: li
     for image in (resting, awake):
         flush(image, 1, {b"k": b"v"})
     for _ in range(2):
-        for _ in range(UNUSED_LOOKS - 1):
+        for _ in range(MAX_IDLE_SWEEPS - 1):
             opened.close_unused({awake})
         assert len(opened) == 2
         resting.meta()
-    for _ in range(UNUSED_LOOKS):
+    for _ in range(MAX_IDLE_SWEEPS):
         opened.close_unused({awake})
     assert len(opened) == 1
     assert [*resting.items()] == [(b"k", b"v")]

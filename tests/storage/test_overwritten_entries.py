@@ -49,7 +49,7 @@ def test_offline_repair_does_not_execute_overwritten_writes(
     old = entries(term, *range(last + 1, last + 1 + rejected), data=template.replace(b"before", b"zombie"))
     store.write([GroupUpdate(SHARD, HardState(term, commit=last), old)])
     if is_in_table:
-        store.write_out()
+        store.flush_memtables()
     store.write([GroupUpdate(SHARD, HardState(term + 1, commit=last), entries(term + 1, last + 1, data=LOST))])
     new = entries(term + 1, last + 2, data=template.replace(b"before", b"latest"))
     store.write([GroupUpdate(SHARD, HardState(term + 1, commit=last + 2), new)])
@@ -79,7 +79,7 @@ def test_entries_that_a_missing_table_had_overwritten_are_discarded(tmp_path: Pa
     with closing(LogStore(tmp_path / "log")) as store:
         for batch in (entries(1, 1, 2, 3, 4), entries(2, 1, 2), entries(2, 3)):
             store.write([GroupUpdate(SHARD, None, batch)])
-            store.write_out()
+            store.flush_memtables()
     sorted(store.path.glob("*.sst"))[1].unlink()
     for file in store.path.glob("*.log"):
         file.unlink()
@@ -95,7 +95,7 @@ def test_a_running_node_neither_serves_nor_copies_an_overwritten_entry(open_node
     old = structs.replace(entry, term=entry.term - 1, data=entry.data.replace(b"current", b"refused"))
     key = entry_key(SHARD, entry.index)
     node.store._db[key] = encode_entry(key, old)
-    node.store.empty_memory()
+    node.store.clear_cache()
     assert node.call(b"REDRAFT", b"CHANGES", b"1", b"FROM", b"%d" % entry.index).startswith("GONE")
     node.flush()
     node.close()

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from redraft.config.settings import Settings
-from redraft.errors import DAMAGE_ADVICE, RedraftError
+from redraft.errors import CORRUPTION_ADVICE, RedraftError
 from redraft.ids import FIRST_SHARD_GROUP, Index
 from redraft.raft.messages import Entry, EntryKind, HardState, SnapshotMeta
 from redraft.server.app import App
@@ -59,7 +59,7 @@ def test_refusing_a_corrupt_image_changes_nothing(directory: Path) -> None:
     flip(next((directory / SHARD / "image").glob("*.sst")))
     said = refusal(directory)
     assert "the data is corrupt" in said
-    assert said.endswith(DAMAGE_ADVICE)
+    assert said.endswith(CORRUPTION_ADVICE)
 
 
 def test_refusing_a_corrupt_log_changes_nothing(directory: Path) -> None:

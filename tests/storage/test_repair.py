@@ -352,7 +352,7 @@ def test_corrupt_metadata_that_prevents_a_start_is_repaired(
     assert said.endswith("left in the old directory: notes.txt\n")
     assert directory.stat().st_mode & 0o777 == 0o700
     node = open_node(directory)
-    assert (len(keys_of(node)), node.directory.met()) == (KEYS, {})
+    assert (len(keys_of(node)), node.directory.peer_incarnations()) == (KEYS, {})
 
 
 @pytest.mark.parametrize("flag", ["unfinished", "removed", "outdated"])
@@ -360,7 +360,7 @@ def test_a_directory_that_a_node_refuses_is_not_called_intact(
     tmp_path: Path, repair: Callable[..., Any], flag: str
 ) -> None:
     with DataDirectory(tmp_path / "data") as data:
-        data.become(structs.replace(data.identity, **{flag: True}))
+        data.set_identity(structs.replace(data.identity, **{flag: True}))
     status, said = repair(tmp_path / "data", "--yes")
     assert (status, "cannot be repaired" in said) == (1, True)
 
@@ -398,7 +398,7 @@ def test_a_member_whose_membership_entries_are_lost_is_not_repaired(
     directory: Path, repair: Callable[..., Any]
 ) -> None:
     with DataDirectory(directory) as data:
-        data.remember(NodeId(2), "incarnation")
+        data.save_incarnation(NodeId(2), "incarnation")
     flip(max((directory / "log").glob("*.log")), 0.9)
     status, said = repair(directory, "--yes")
     assert (status, "members 1 2" in said) == (1, True)

@@ -12,7 +12,7 @@ import pytest
 from rocksdict import Rdict
 
 from redraft.cli.main import main
-from redraft.ids import CONFIG_GROUP, GroupId, Index
+from redraft.ids import METADATA_GROUP, GroupId, Index
 from redraft.raft.messages import Entry
 from redraft.slots import key_slot
 from redraft.storage import log_store
@@ -58,8 +58,8 @@ def write(node: Any, keys: list[bytes]) -> None:
 
 
 def is_at_rest(node: Any) -> bool:
-    table, sides = node.node.config.table, node.node.sides
-    return not (table.recovery or table.moves or any(side.shard.keyspace.hidden() for side in sides))
+    table, shards = node.node.config.table, node.node.shards
+    return not (table.recovery or table.moves or any(shard_ctx.shard.keyspace.hidden() for shard_ctx in shards))
 
 
 def move(node: Any, words: bytes) -> None:
@@ -68,8 +68,8 @@ def move(node: Any, words: bytes) -> None:
 
 
 def flush(node: Any) -> None:
-    for side in node.node.sides:
-        side.flusher.run_to_end()
+    for shard_ctx in node.node.shards:
+        shard_ctx.flusher.run_to_end()
 
 
 def served(node: Any) -> set[bytes]:
@@ -78,7 +78,7 @@ def served(node: Any) -> set[bytes]:
     values = say(node, *[[b"GET", key] for key in KEYS])
     there = {key for key, found in zip(KEYS, values, strict=True) if found is not None}
     assert [found for found in values if found is not None] == [value(key) for key in sorted(there)]
-    assert sum(side.shard.keyspace.databases[0].size for side in node.node.sides) == len(there)
+    assert sum(shard_ctx.shard.keyspace.databases[0].size for shard_ctx in node.node.shards) == len(there)
     assert sorted(say(node, [b"KEYS", b"*"])[0]) == sorted(there)
     write(node, KEYS)
     return there
@@ -190,7 +190,7 @@ def test_a_lost_write_after_a_split_loses_only_its_key(case: Case) -> None:
 def test_a_lost_metadata_change_loses_no_key(case: Case, word: bytes) -> None:
     write(case.split(), KEYS[100:])
     case.kill()
-    case.lose(CONFIG_GROUP, word)
+    case.lose(METADATA_GROUP, word)
     assert "lost: group 0's entry" in case.repair()
     assert case.served() == set(KEYS)
 
@@ -242,7 +242,7 @@ def test_stale_metadata_does_not_drop_imported_keys(case: Case) -> None:
     move(node, b"REDRAFT MERGE 1 2")
     write(node, LOW[:1])
     case.kill()
-    for group, word in ((1, b"RECEIVE"), (1, b"OWN\r\n"), (CONFIG_GROUP, b"\xa3end")):
+    for group, word in ((1, b"RECEIVE"), (1, b"OWN\r\n"), (METADATA_GROUP, b"\xa3end")):
         case.lose(group, word)
     assert "imports keys for a migration whose earlier steps are lost" in case.refusal()
 
@@ -263,5 +263,5 @@ def test_a_lost_image_is_refused_if_the_metadata_cannot_determine_its_slots(case
     case.kill()
     (case.path / "shard-2" / "image" / "CURRENT").unlink()
     assert "it had a slot migration in progress" in case.refusal()
-    case.lose(CONFIG_GROUP, b"found")
+    case.lose(METADATA_GROUP, b"found")
     assert "the cluster metadata may be stale" in case.refusal()

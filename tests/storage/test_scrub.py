@@ -31,9 +31,9 @@ def node(open_node: Callable[..., Any]) -> Any:
         if key == b"40":
             node.flush()
         if key == b"80":
-            node.store.write_out()
+            node.store.flush_memtables()
     node.store.sync()
-    node.store.empty_memory()
+    node.store.clear_cache()
     node.scrubber = Scrubber(node.node, node.store, node.storages, lambda: None)
     return node
 
@@ -41,7 +41,7 @@ def node(open_node: Callable[..., Any]) -> Any:
 def run_pass(node: Any) -> tuple[int, int]:
     """Scrub, finish the repairs, and return the corruptions found and repaired so far."""
     trio.run(node.scrubber.run_pass)
-    while node.node.is_repairing_log or node.node.flusher.makes_anew:
+    while node.node.is_repairing_log or node.node.flusher.needs_rebuild:
         node.tick()
     return node.node.integrity.found, node.node.integrity.repaired
 
@@ -85,10 +85,10 @@ def test_files_that_are_compacted_away_during_a_check_are_not_corrupt(node: Any)
             while next(check) >= 0:
                 node.call(b"INCR", b"counter")
                 node.flush()
-                node.store.write_out()
+                node.store.flush_memtables()
                 for database in (node.store._db, node.image._db):
                     database.compact_range(None, None)
-                if tidy := node.store.maybe_tidy():
+                if tidy := node.store.take_cleanup_job():
                     tidy()
         assert end.value.value is None or not end.value.value.is_current()
 

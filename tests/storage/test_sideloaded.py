@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from redraft.cli.main import main
-from redraft.errors import DamagedDataError, DiskFullError, StorageError
+from redraft.errors import CorruptDataError, DiskFullError, StorageError
 from redraft.ids import GroupId, Index, Term
 from redraft.raft.messages import ConfState, Entry, SnapshotMeta
 from redraft.storage import log_store, sideloaded
@@ -46,7 +46,7 @@ def read(store: LogStore, group: GroupId = ONE) -> list[Entry]:
 
 def tidy(store: LogStore, path: Path) -> list[int]:
     """The files that are left."""
-    if (remove := store.maybe_tidy()) is not None:
+    if (remove := store.take_cleanup_job()) is not None:
         remove()
     return sorted(numbers_in(path))
 
@@ -130,7 +130,7 @@ def test_startup_refuses_a_corrupt_file_and_a_reader_skips_its_entry(tmp_path: P
     with closing(LogStore(tmp_path)) as store:
         write(store, entry(1), entry(2), entry(3), entry(4, 10))
     DAMAGES[damage](path_of(tmp_path, 2))
-    with pytest.raises(DamagedDataError, match=r"group 1's entry 3 is corrupt .*entries-000002"):
+    with pytest.raises(CorruptDataError, match=r"group 1's entry 3 is corrupt .*entries-000002"):
         LogStore(tmp_path)
     with LogReader(tmp_path) as reader:
         found = [*reader.entries(reader.groups()[0], Index(1), Index(LAST_NUMBER))]
@@ -141,7 +141,7 @@ def test_startup_refuses_a_corrupt_file_and_a_reader_skips_its_entry(tmp_path: P
 
 def test_a_log_with_only_sideloaded_files_is_not_treated_as_new(tmp_path: Path) -> None:
     path_of(tmp_path, 1).write_bytes(entry(1).data)
-    with pytest.raises(DamagedDataError, match="no CURRENT file"):
+    with pytest.raises(CorruptDataError, match="no CURRENT file"):
         LogStore(tmp_path)
 
 
@@ -173,7 +173,7 @@ def large_values(node: Any) -> dict[bytes, bytes]:
 def test_a_running_node_survives_a_corrupt_file(open_node: Callable[..., Any], damage: str) -> None:
     node = open_node()
     values = large_values(node)
-    node.store.empty_memory()
+    node.store.clear_cache()
     DAMAGES[damage](path_of(node.path / "log", 2))
     assert node.call(b"REDRAFT", b"CHANGES", b"1", b"FROM", b"1").startswith("GONE ")
     while node.node.is_repairing_log:

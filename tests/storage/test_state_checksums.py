@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.raft.messages import ConfState, HardState, SnapshotMeta
 from redraft.storage.log_records import decode_state, state_record
 from redraft.storage.log_store import LogStore
@@ -23,7 +23,7 @@ def test_every_flipped_bit_and_a_record_of_another_group_are_detected(state: Any
     assert decode_state(key, record, type(state)) == state
     flipped = [(int.from_bytes(record) ^ 1 << bit).to_bytes(len(record)) for bit in range(8 * len(record))]
     for wrong in (*flipped, state_record(2, state)[1], b""):
-        with pytest.raises(DamagedDataError):
+        with pytest.raises(CorruptDataError):
             decode_state(key, wrong, type(state))
 
 
@@ -43,5 +43,5 @@ def test_a_log_with_a_changed_vote_does_not_open(tmp_path: Path) -> None:
     with closing(LogStore(tmp_path)) as store:
         store.open_for_writing()
         store._db[key] = record.replace(b"\x07\x02", b"\x07\x03")
-    with pytest.raises(DamagedDataError, match="record H is corrupt: checksum mismatch"):
+    with pytest.raises(CorruptDataError, match="record H is corrupt: checksum mismatch"):
         LogStore(tmp_path)

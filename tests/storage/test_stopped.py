@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from redraft.errors import DamagedDataError, DirectoryInUseError, UserError
+from redraft.errors import CorruptDataError, DirectoryInUseError, UserError
 from redraft.ids import GroupId, Index, NodeId, Term
 from redraft.raft.messages import ConfState, Entry, EntryKind, HardState
 from redraft.storage import log_records, log_store, synced
@@ -165,7 +165,7 @@ def test_a_corrupt_file_does_not_hide_the_contents_of_others(tmp_path: Path, mon
 @pytest.mark.parametrize("name", ["CURRENT", "MANIFEST-*", "*.sst"])
 def test_a_log_that_cannot_be_opened_is_corrupt(node: Path, name: str) -> None:
     next((node / "log").glob(name)).unlink()
-    with StoppedDirectory(node) as directory, pytest.raises(DamagedDataError, match="reading the log"):
+    with StoppedDirectory(node) as directory, pytest.raises(CorruptDataError, match="reading the log"):
         directory.log()
 
 
@@ -209,6 +209,6 @@ def test_missing_synced_entries_are_reported(node: Path) -> None:
 
 def test_a_corrupt_image_is_read_up_to_the_corruption(node: Path) -> None:
     flip(next((node / "shard-1" / "image").glob("*.sst")), 0)
-    refused = pytest.raises(DamagedDataError, match="reading the image")
+    refused = pytest.raises(CorruptDataError, match="reading the image")
     with StoppedDirectory(node) as directory, directory.image(ONE) as image, refused:
         list(image.items())

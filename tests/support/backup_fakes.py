@@ -12,8 +12,8 @@ from typing import Any
 
 import msgspec
 
-from redraft.cli.backup.capture import Taker
-from redraft.cli.backup.continuous import Reporter, Upkeep
+from redraft.cli.backup.capture import BackupWriter
+from redraft.cli.backup.continuous import BackupScheduler, Reporter
 from redraft.cli.backup.coverage import Coverage, coverage
 from redraft.cli.backup.objects import MissingError, Objects, StoreError
 from redraft.cli.backup.plan import plan_restore
@@ -125,14 +125,14 @@ class MemoryObjects(Objects):
 
 
 class Archiver(Reporter):
-    """The real `Upkeep`, whose background tasks run when the test says so."""
+    """The real `BackupScheduler`, whose background tasks run when the test says so."""
 
     def __init__(self, cluster: FakeCluster, objects: Objects, keep: int = 0) -> None:
         self.cluster, self.store = cluster, Store(objects)
         self.until_ms, self.trouble, self.gaps, self._seconds = 0, "", list[str](), 0.0
         self._tasks: list[tuple[Callable[[], None], Future[None]]] = []
-        self.upkeep = Upkeep(
-            self.store, cluster, Taker(cluster, self.store), self, keep=keep, spawn=self._spawn,
+        self.scheduler = BackupScheduler(
+            self.store, cluster, BackupWriter(cluster, self.store), self, keep=keep, spawn=self._spawn,
             clock=lambda: self._seconds,
         )  # fmt: skip
 
@@ -140,7 +140,7 @@ class Archiver(Reporter):
         self._tasks.append((task, Future()))
         return self._tasks[-1][1]
 
-    def on_followed(self, until_ms: int, count: int, trouble: str) -> None:
+    def on_archived(self, until_ms: int, count: int, trouble: str) -> None:
         self.until_ms, self.trouble = until_ms, trouble
 
     def on_gap(self, message: str) -> None:
@@ -152,7 +152,7 @@ class Archiver(Reporter):
     def step(self, *, backup: bool = False, background: bool = True) -> float:
         """One round, late enough for an audit. Return the pause that the archiver asks for."""
         self._seconds += 1000
-        pause = self.upkeep.step(0 if backup else float("inf"))
+        pause = self.scheduler.step(0 if backup else float("inf"))
         if background and self._tasks:
             task, future = self._tasks.pop()
             try:

@@ -46,7 +46,7 @@ class Fleet:
         """Tell a node where all are."""
         members = self.worlds[node].node.members
         members.configured = {each: f"10.0.0.{each}:7000" for each in self.worlds}
-        members.address_here = members.configured[node]
+        members.own_address = members.configured[node]
 
     def _link_all(self, sender: NodeId) -> None:
         for to in self.worlds:
@@ -79,22 +79,22 @@ class Fleet:
 
     def _carry_snapshots(self, world: World) -> None:
         """Bring copies of a node's images to those who want them."""
-        for side in world.node.sides:
-            while side.wanting_snapshot:
-                to, group = side.wanting_snapshot.pop(), side.shard.group
+        for shard_ctx in world.node.shards:
+            while shard_ctx.snapshot_requests:
+                to, group = shard_ctx.snapshot_requests.pop(), shard_ctx.shard.group
                 if to in self.down or (world.id, to) in self.cuts:
-                    side.on_snapshot_failed(to)
+                    shard_ctx.on_snapshot_failed(to)
                     continue
                 meta = self.worlds[to].storages[group].prepare(world.storages[group])
-                self.worlds[to].node.sides[side.place].prepared_snapshot = meta.index
-                side.on_snapshot_brought(to, meta)
+                self.worlds[to].node.shards[shard_ctx.place].prepared_snapshot = meta.index
+                shard_ctx.on_snapshot_delivered(to, meta)
 
     def settle(self) -> None:
         """Until nobody says anything more, and those who follow have heard of all that is committed."""
         self._come_to_rest()
-        rafts = [world.node.sides[0].shard.raft for node, world in self.worlds.items() if node not in self.down]
+        rafts = [world.node.shards[0].shard.raft for node, world in self.worlds.items() if node not in self.down]
         for raft in rafts:
-            raft.tell_commit()
+            raft.broadcast_commit()
         if any(raft.has_ready() for raft in rafts):
             self._come_to_rest()
 
@@ -119,10 +119,10 @@ class Fleet:
     def elect(self, node: int = 1) -> None:
         """Have a node lead, both groups."""
         self[node].node.config.raft.campaign()
-        self[node].node.sides[0].shard.raft.campaign()
+        self[node].node.shards[0].shard.raft.campaign()
         self.settle()
         self.pass_time(RAFT_TICK_MS)
-        assert self[node].node.sides[0].is_in_charge()
+        assert self[node].node.shards[0].is_effective_leader()
 
     # Faults.
 
@@ -181,7 +181,7 @@ class Fleet:
     def leader(self) -> int:
         """Who serves, or will when it is asked."""
         running = [world for node, world in self.worlds.items() if node not in self.down]
-        serving = [world.id for world in running if world.node.sides[0].is_in_charge()]
+        serving = [world.id for world in running if world.node.shards[0].is_effective_leader()]
         assert len(serving) == 1, f"serving: {serving}"
         return serving[0]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hiredis
 
 from redraft.ids import NodeId
-from redraft.node.peers.dialer import Call
+from redraft.node.peers.dialer import OutboundHandshake
 from redraft.node.transport.framing import framed
 from redraft.node.transport.handshake import NONCE_BYTES
 from redraft.node.transport.outbox import Frame, decode_frame, encode_frame
@@ -16,8 +16,8 @@ from support.world import Client, World
 def greet(caller: World, answerer: World, purpose: bytes = b"FRAMES") -> Client:
     """Greet, up to the proof; its answer, if it has come, is among the replies. Raises GreetingError, OutcastError."""
     client = answerer.connect("10.0.0.99:40000")
-    call = Call(caller.node.caller, NodeId(answerer.node.id), purpose, b"n" * NONCE_BYTES)
-    reply = ask(client, call.greeting())
+    call = OutboundHandshake(caller.node.caller, NodeId(answerer.node.id), purpose, b"n" * NONCE_BYTES)
+    reply = ask(client, call.hello_command())
     if isinstance(reply, ReplyError):
         reply = ask(client, call.on_refused(str(reply)))
     client.send(hiredis.pack_command(tuple(call.on_answered(reply))))
@@ -35,13 +35,13 @@ def ask(client: Client, words: list[bytes]) -> object:
 
 def beat_of(world: World, to: int) -> int:
     """The last beat that a node has sent to another."""
-    beats = [frame.beat for each, data in world.frames if each == to and (frame := decode_frame(data)).beat]
+    beats = [frame.ping for each, data in world.frames if each == to and (frame := decode_frame(data)).ping]
     return beats[-1] if beats else 0
 
 
-def speak(client: Client, run_ids: dict[NodeId, str] | None = None, *, echo: int | None = None) -> None:
+def speak(client: Client, run_ids: dict[NodeId, str] | None = None, *, pong: int | None = None) -> None:
     """Say something, as a node does that is there: whom it hears, and the last beat that it has heard."""
     assert client.session.link is not None
-    beat = beat_of(client.world, client.session.link.peer) if echo is None else echo
-    client.send(framed(encode_frame(Frame(run_ids=run_ids, beat=1, echo=beat))))
+    ping = beat_of(client.world, client.session.link.peer) if pong is None else pong
+    client.send(framed(encode_frame(Frame(run_ids=run_ids, ping=1, pong=ping))))
     client.world.settle()

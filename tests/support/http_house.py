@@ -45,7 +45,7 @@ def fetch(port: int, method: str, path: str, body: bytes | None = None, **header
 
 
 class MemoryDisk:
-    """A `server.store.log_writer.Persistence` without a disk."""
+    """A `server.store.log_writer.LogWriter` without a disk."""
 
     threaded = False
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from redraft.node.peers.inbound import IncomingLink, PulseLink
+from redraft.node.peers.inbound import IncomingLink, KeepaliveLink
 
 
 def frame_link(node, peer):
-    return IncomingLink(node.inbound, node.liveness, node.door.now, peer)
+    return IncomingLink(node.inbound, node.liveness, node.fencing.now, peer)
 
 
 def keepalive_link(node, peer):
-    return PulseLink(node.inbound, node.liveness, peer)
+    return KeepaliveLink(node.inbound, node.liveness, peer)

@@ -23,7 +23,7 @@ from redraft.values import codec
 from support.memory_log import MemoryStorage
 
 NOW_MS = 1_700_000_000_000
-MOST_ROUNDS = 1000
+MAX_ROUNDS = 1000
 CHECK_EVERY = 4
 """Rounds, after which the invariants are looked at."""
 
@@ -65,20 +65,20 @@ class Member:
             lambda: self.clock_ns,
             Random(seed),
         )
-        self.shard.trial.surroundings = self
+        self.shard.speculator.services = self
         self.now_ms = NOW_MS
 
     # Where there is a node, it is asked this.
 
-    gives_up = False
+    is_aborting = False
 
     def answer(self, command: Command, argv: list[bytes]) -> Any:
         raise AssertionError(f"{command.name} is the node's")
 
-    def on_tried(self, batch: Batch) -> None:
+    def on_speculated(self, batch: Batch) -> None:
         pass
 
-    def end_turn(self, owner: object, spent_ns: int, take_out: object) -> bool:
+    def charge_time_slice(self, owner: object, spent_ns: int, take_out: object) -> bool:
         return False
 
     def lead(self) -> Member:
@@ -96,8 +96,8 @@ class Member:
     def add(self, *words: Any, database: int = 0, owner: Any = "client") -> Batch:
         """Take a command as a node does whose client has something pending: writes are logged, reads stand behind."""
         command, argv = self.lookup(words)
-        if command.tried:
-            return self.shard.add_tried(owner, command, [argv], database)
+        if command.is_speculative:
+            return self.shard.add_speculative(owner, command, [argv], database)
         if command.kind is Kind.DATA_WRITE:
             return self.shard.add_write(owner, command, argv, database)
         return self.shard.add_unlogged(owner, command, argv, database)
@@ -143,7 +143,7 @@ class Member:
     def settle(self) -> list[Outcome]:
         """Propose, write and apply until there is nothing left to do."""
         outcomes = self.propose()
-        for _ in range(MOST_ROUNDS):
+        for _ in range(MAX_ROUNDS):
             if not self.raft.has_ready() and not self.shard.congested:
                 return outcomes
             outcomes += self.persist()

@@ -31,7 +31,7 @@ class MemoryStorage:
         """The last entry, or the start's index."""
         return Index(self.start.index + len(self._entries))
 
-    def held_from(self) -> Index:
+    def first_cached_index(self) -> Index:
         """The first entry: all are in memory."""
         return self.first_index()
 

@@ -134,11 +134,11 @@ def insist(client: redis.Redis, *words: object) -> object:
         try:
             return client.execute_command(*words)  # type: ignore[no-untyped-call]
         except redis.ResponseError as error:
-            if not tells_of_lost_leader(error) or time.monotonic() > deadline:
+            if not is_lost_leader_error(error) or time.monotonic() > deadline:
                 raise
 
 
-def tells_of_lost_leader(error: redis.ResponseError) -> bool:
+def is_lost_leader_error(error: redis.ResponseError) -> bool:
     """Whether an error is UNKNOWN or CLUSTERDOWN; redis-py has a class for the latter, and drops the word."""
     return isinstance(error, ClusterDownError) or str(error).startswith("UNKNOWN ")
 

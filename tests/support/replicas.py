@@ -19,7 +19,7 @@ from redraft.commands.table import CommandTable
 from redraft.errors import CommandError
 from redraft.keyspace.flush import Flush, RecordWriter
 from redraft.keyspace.keyspace import Keyspace, KeyspaceMeta
-from redraft.keyspace.usage import Frequency, KeyspaceUses
+from redraft.keyspace.usage import Frequency, KeyspaceUsage
 from redraft.keyspace.waiters import Waiter
 from redraft.resp.encoder import encode
 from redraft.shard import entry
@@ -108,7 +108,7 @@ class Replica:
         self.time_ms = header.time_ms
         if self.random.random() < 0.2:  # by whatever policy keys are evicted here
             frequency = self.random.choice([None, Frequency(self.random, 10, 1)])
-            self.executor.note_uses(self.random.choice([None, KeyspaceUses(frequency, self.index)]))
+            self.executor.track_usage(self.random.choice([None, KeyspaceUsage(frequency, self.index)]))
         at_once: dict[int, bytes] = {}
         replies: list[Any] | None = None
         if batch is None:
@@ -117,7 +117,7 @@ class Replica:
             every = self.executor.apply_batch(batch, header)
             replies = [shown(reply) for answers in every for reply in answers]
             for run, answers in zip(batch.items, every, strict=True):
-                if (token := run.takers[0][0]) and not isinstance(answers[0], Waiter):
+                if (token := run.recipients[0][0]) and not isinstance(answers[0], Waiter):
                     at_once[token] = shown(answers[0])
         served = [(token, shown(reply)) for token, reply in self.executor.take_served() if token < LOCAL_TOKENS]
         order = [token for token, _ in served if token != ALL_WAITS]
@@ -156,9 +156,9 @@ class Replica:
                     self._start()
                     self.catch_up(log)
             case "settle":
-                keyspace.settle(self.random.randrange(1, 5))
+                keyspace.maintain_indexes(self.random.randrange(1, 5))
             case "bury":
-                keyspace.bury(3)
+                keyspace.free_some(3)
             case "wait":
                 self._wait()
             case "watch":

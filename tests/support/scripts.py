@@ -10,9 +10,9 @@ import msgspec
 from redraft.commands.all import TABLE
 from redraft.commands.command import Command, Kind
 from redraft.commands.table import CommandTable
-from redraft.commands.traits import TRIED
+from redraft.commands.traits import SPECULATIVE
 from redraft.errors import CommandError
-from redraft.shard.speculation import Trial
+from redraft.shard.speculation import Speculator
 
 
 @cache
@@ -22,7 +22,7 @@ def table_with_try() -> CommandTable:
     table.add(
         Command(
             "try", call_all, -1, frozenset({"noscript"}), "scripting", "7.0.0", "Call some commands",
-            traits=frozenset({TRIED}),
+            traits=frozenset({SPECULATIVE}),
         )
     )  # fmt: skip
     return table
@@ -37,7 +37,7 @@ def _word(word: Any) -> bytes:
     return word if isinstance(word, bytes) else str(word).encode()
 
 
-def call_all(trial: Trial, argv: list[bytes]) -> list[Any]:
+def call_all(trial: Speculator, argv: list[bytes]) -> list[Any]:
     """TRY: the replies of the commands that it calls."""
     replies = []
     for packed in argv[1:]:

@@ -11,7 +11,7 @@ from redraft.cluster.placement import first_members
 from redraft.ids import FIRST_SHARD_GROUP, SLOT_COUNT, GroupId
 from redraft.keyspace.keyspace import Keyspace
 from redraft.levels import NEWEST
-from redraft.node.migration.throttle import MovePace
+from redraft.node.migration.throttle import MigrationThrottle
 from redraft.node.shards.context import Stored
 from redraft.node.shards.ready_loop import Persist
 from redraft.raft.messages import ConfState, SnapshotMeta
@@ -39,10 +39,10 @@ class SplitWorld(World):
                 storage.log.start = SnapshotMeta(conf=conf)
         images |= self.images
         super()._add_groups(images)
-        self.node.members.first_copies = self.copies
+        self.node.members.initial_replicas = self.copies
 
     def _open_shard(self, group: GroupId, conf: ConfState) -> tuple[MemoryStorage, Stored]:
-        self.first_shards = self.first_shards or len(self.node.sides)
+        self.first_shards = self.first_shards or len(self.node.shards)
         storage = self.images[group] = self.storages[group] = DictStorage(MemoryStorage())
         storage.log.start = SnapshotMeta(conf=conf)
         return storage.log, Stored(storage.load(), storage)
@@ -81,7 +81,7 @@ class WorldOfFew(WorldOfFour):
     copies = 2
 
 
-def place_of(key: bytes, world: SplitWorld) -> int:
+def shard_index_of(key: bytes, world: SplitWorld) -> int:
     """The place of a key's shard among those of a world, before any slot was moved."""
     return key_slot(key) * world.shards // SLOT_COUNT
 
@@ -99,9 +99,9 @@ def fleet_of_four() -> Fleet:
     """Three nodes and four shards; the first leads the first shard, the second all others."""
     fleet = Fleet(world=WorldOfFour)
     fleet.elect()
-    for side in fleet[2].node.sides[1:]:
-        side.shard.raft.campaign()
-        side.stir()
+    for shard_ctx in fleet[2].node.shards[1:]:
+        shard_ctx.shard.raft.campaign()
+        shard_ctx.activate()
     fleet.settle()
     know_each_other(fleet)
     return fleet
@@ -121,9 +121,9 @@ def fleet_of_two_shards() -> Fleet:
     """Three nodes and two shards, both led by the first node; the key `a` is in the second shard."""
     fleet = Fleet(world=SplitWorld)
     fleet.elect()
-    side = fleet[1].node.sides[1]
-    side.shard.raft.campaign()
-    side.stir()
+    shard_ctx = fleet[1].node.shards[1]
+    shard_ctx.shard.raft.campaign()
+    shard_ctx.activate()
     know_each_other(fleet)
     return fleet
 
@@ -133,6 +133,6 @@ def no_move_begins() -> Iterator[None]:
     """The nodes never finish finding keys by slot. They count as busy, or they would tick for that without a rest."""
     with (
         mock.patch.object(Keyspace, "prepare_slots", return_value=True),
-        mock.patch.object(MovePace, "is_quiet", return_value=False),
+        mock.patch.object(MigrationThrottle, "is_quiet", return_value=False),
     ):
         yield

@@ -11,7 +11,10 @@ EVERY = [
     each
     for declared in TABLE
     for each in (declared, *declared.subcommands.values())
-    if each.kind is not Kind.SESSION and each.handler is not None and each.group != "scripting" and not each.tried
+    if each.kind is not Kind.SESSION
+    and each.handler is not None
+    and each.group != "scripting"
+    and not each.is_speculative
 ]
 """Of the data commands. Scripts and what is tried like them are left out: they need a node, and only what they did is
 ever logged."""

@@ -71,7 +71,7 @@ def measure(name: str, keys: int) -> tuple[float, float]:
         executor.write(None, TABLE.lookup(argvs[0]), argvs, 0)
         database.dirty.clear()
         database.dirty_strings.clear()
-        keyspace.settle(RUN)
+        keyspace.maintain_indexes(RUN)
         database.footprint.count(RUN, database.peek)
     keys = count - uncounted
     return (resident_bytes() - before[0]) / keys, (database.memory_bytes() - before[1]) / keys

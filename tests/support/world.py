@@ -15,7 +15,7 @@ from typing import Any
 import hiredis
 
 from redraft.config.settings import Settings
-from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, Index, NodeId
+from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, Index, NodeId
 from redraft.keyspace.flush import RecordWriter
 from redraft.keyspace.keyspace import Keyspace
 from redraft.levels import NEWEST
@@ -26,7 +26,7 @@ from redraft.node.node import Node
 from redraft.node.replica.flusher import ImageDigest
 from redraft.node.shards.context import Stored
 from redraft.node.shards.ready_loop import Persist
-from redraft.raft.messages import OUTSIDE, ConfState, SnapshotMeta
+from redraft.raft.messages import NON_MEMBER, ConfState, SnapshotMeta
 from redraft.shard.shard import AppliedPoint, FlushPoint
 from support.memory_log import MemoryStorage
 from support.newer import commands_of
@@ -35,7 +35,7 @@ from support.processes import NOTHING, ReplyError, as_bytes
 START_MS = 1_700_000_000_000
 CHECK_EVERY = 32
 """Ticks; and always when a world has settled."""
-MOST_TICKS = 1000
+MAX_TICKS = 1000
 """After so many ticks without rest something is wrong."""
 
 
@@ -112,7 +112,7 @@ class DictStorage:
     def clear(self) -> None:
         self.records.clear()
         self.point = None
-        self.log.restore(SnapshotMeta(conf=OUTSIDE))
+        self.log.restore(SnapshotMeta(conf=NON_MEMBER))
 
     def load(self) -> tuple[Keyspace, AppliedPoint]:
         """The keyspace as the image has it."""
@@ -254,13 +254,13 @@ class World:
         self._add_groups(self.storages)
         self.node.memory.read(self.lives, self.promises)
         self.node.memory.born_ns = self.born_ns
-        self.node.memory.keep_lives = lambda data: setattr(self, "lives", data)
-        self.node.memory.others.keep = lambda data: setattr(self, "promises", data)
+        self.node.memory.save_boot_history = lambda data: setattr(self, "lives", data)
+        self.node.memory.peer_watermarks.save = lambda data: setattr(self, "promises", data)
         self.node.memory.begin()
         begin_to_serve(self.node, self._write)
 
     def _add_groups(self, images: dict[GroupId, DictStorage]) -> None:
-        logs = {CONFIG_GROUP: self.config_log, **{group: image.log for group, image in images.items()}}
+        logs = {METADATA_GROUP: self.config_log, **{group: image.log for group, image in images.items()}}
         shards = {group: Stored(image.load(), image) for group, image in images.items()}
         self.node = Node(
             self.settings,
@@ -294,7 +294,7 @@ class World:
     def restart(self) -> None:
         """Lose the process and all its memory, and start again from the log and the image."""
         if not self._is_put_back:
-            self.promises = self.node.memory.others.take_unsaved() or self.promises
+            self.promises = self.node.memory.peer_watermarks.take_unsaved() or self.promises
         self._is_put_back = False
         for client in list(self.clients.values()):
             client.closed = True
@@ -307,7 +307,7 @@ class World:
 
     def connect(self, address: str = "", *, unix: bool = False) -> Client:
         """A client connects."""
-        address = address or f"127.0.0.1:{40_000 + len(self.node.desk.clients)}"
+        address = address or f"127.0.0.1:{40_000 + len(self.node.registry.clients)}"
         session = self.node.open_session(address, "127.0.0.1:6379", unix=unix)
         client = self.clients[session] = Client(self, session)
         return client
@@ -316,7 +316,7 @@ class World:
         """A connection ends, whoever ended it."""
         client.closed = True
         if self.clients.pop(client.session, None) is not None:
-            self.node.desk.close(client.session)
+            self.node.registry.close(client.session)
 
     # A tick.
 
@@ -332,7 +332,7 @@ class World:
         self._persist()
         self._send()
         node.end_tick(idle=not inbox)
-        if node.desk.outgoing:
+        if node.registry.outgoing:
             self._send()
         while (job := node.jobs.take()) is not None:
             self.jobs.append(job)
@@ -362,17 +362,19 @@ class World:
 
     def _write(self, persists: list[Persist]) -> None:
         for group, _, ready in persists:
-            log = self.config_log if group == CONFIG_GROUP else self.log
+            log = self.config_log if group == METADATA_GROUP else self.log
             log.write(ready.hard_state, ready.entries)
 
     def _send(self) -> None:
         node = self.node
         self.frames += node.take_frames()
-        while node.desk.outgoing:
-            sessions = node.desk.take_outgoing()
+        while node.registry.outgoing:
+            sessions = node.registry.take_outgoing()
             for session in sessions:
-                assert session.id not in node.desk.parts, "the node talks to itself here, and to nobody outside"
-                assert session.closed or not session.is_guest, "what a guest is answered leaves with the frames"
+                assert session.id not in node.registry.sub_sessions, (
+                    "the node talks to itself here, and to nobody outside"
+                )
+                assert session.closed or not session.is_internal, "what a guest is answered leaves with the frames"
                 client = self.clients.get(session)
                 if client is None:
                     continue
@@ -408,7 +410,7 @@ class World:
 
     def settle(self) -> None:
         """Tick until nothing is left to be done before time passes, a disk that is held lets go, or a job runs."""
-        for _ in range(MOST_TICKS):
+        for _ in range(MAX_TICKS):
             self.tick()
             if not self.wants_tick():
                 if self._unchecked:

@@ -77,7 +77,7 @@ def test_all_changes_are_taken_back(make: Any, change: Any, size: int) -> None:
         while value.scan(0, 10)[0] == []:
             pass
     for changes in (0, 1, 50, 500):
-        assert change_tracking.maybe_note(value)
+        assert change_tracking.maybe_track(value)
         for _ in range(changes):
             change(value, random)
         value.check()
@@ -89,5 +89,5 @@ def test_all_changes_are_taken_back(make: Any, change: Any, size: int) -> None:
 
 
 def test_small_collections_and_streams_are_copied_instead() -> None:
-    assert not change_tracking.maybe_note(Set([b"a"]))
-    assert not change_tracking.maybe_note(b"a" * 1000)
+    assert not change_tracking.maybe_track(Set([b"a"]))
+    assert not change_tracking.maybe_track(b"a" * 1000)

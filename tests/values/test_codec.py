@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import redraft.commands.all  # noqa: F401 - registers every collection type
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.values import codec
 from redraft.values.value import AnyValue
 
@@ -55,7 +55,7 @@ class Words:
         while rest:
             length, rest = rest[0], rest[1:]
             if len(rest) < length:
-                raise DamagedDataError("a word is cut short")
+                raise CorruptDataError("a word is cut short")
             words.append(rest[:length])
             rest = rest[length:]
         return cls(*words)
@@ -144,12 +144,12 @@ def test_the_tags_of_strings_are_not_for_collections(tag: int) -> None:
 
 @pytest.mark.parametrize("record", [b"\x7dpayload", b"\xfd" + bytes(8) + b"payload"])
 def test_an_unknown_type_is_refused_by_name(record: bytes) -> None:
-    with pytest.raises(DamagedDataError, match="unknown type 125"):
+    with pytest.raises(CorruptDataError, match="unknown type 125"):
         codec.decode(record)
 
 
 def test_an_empty_record_is_refused() -> None:
-    with pytest.raises(DamagedDataError, match="empty"):
+    with pytest.raises(CorruptDataError, match="empty"):
         codec.decode(b"")
 
 
@@ -157,12 +157,12 @@ def test_an_empty_record_is_refused() -> None:
 def test_a_record_that_ends_inside_its_deadline_is_refused(value: Any) -> None:
     record = codec.encode(value, 1)
     for length in range(1, 9):
-        with pytest.raises(DamagedDataError, match="truncated expiry time"):
+        with pytest.raises(CorruptDataError, match="truncated expiry time"):
             codec.decode(record[:length])
 
 
 def test_damage_that_a_type_finds_is_let_through() -> None:
-    with pytest.raises(DamagedDataError, match="cut short"):
+    with pytest.raises(CorruptDataError, match="cut short"):
         codec.decode(codec.encode(Words(b"one"), 5)[:-1])
 
 
@@ -175,6 +175,6 @@ def test_random_bytes_are_a_value_or_damage_and_nothing_else(seed: int) -> None:
         record += rng.randbytes(rng.randint(0, 30))
         try:
             codec.decode(record)
-        except DamagedDataError:
+        except CorruptDataError:
             refused += 1
     assert refused > 100

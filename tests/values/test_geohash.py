@@ -97,9 +97,9 @@ def test_what_is_inside_is_what_is_near_enough_and_no_cell_of_it_is_missed(
             for step in range(1, geohash.FINEST_STEP + 1):
                 cell = geohash.cell_of(geohash.position_of(score), step)
                 assert not area.misses(cell)
-                assert area.least_m(cell) <= distance * geohash.ROUNDING
+                assert area.min_m(cell) <= distance * geohash.ROUNDING
     assert list(area.inside(pairs)) == near
-    assert all(area.least_m(cell) >= 0 for cell in area.cells())
+    assert all(area.min_m(cell) >= 0 for cell in area.cells())
 
 
 @given(st.integers(1, geohash.FINEST_STEP - 1), anywhere)

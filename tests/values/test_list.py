@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from redraft.commands.lists import lpos
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.values.list import FULL_BLOCK, SPLIT_BLOCK, List
 from support.shell import Shell
 from support.tries import tries
@@ -121,7 +121,7 @@ def test_the_estimate_of_memory_is_near_the_truth() -> None:
 
 @pytest.mark.parametrize("payload", [b"", b"\x01", b"\x02\0\0\0\0", b"\x01\1\0\0\0", b"\x01\1\0\0\0\xff\0\0\0\x91"])
 def test_damage_is_refused(payload: bytes) -> None:
-    with pytest.raises(DamagedDataError):
+    with pytest.raises(CorruptDataError):
         List.decode(payload)
 
 

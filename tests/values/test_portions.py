@@ -35,7 +35,7 @@ def stream(entries: int) -> Stream:
     for name, share in ((b"first", 2), (b"other", 5)):
         group = value.groups[name] = Group(entries << 64, entries)
         for consumer in (b"zoe", b"adam", b"mary", b"idle"):
-            group.see(consumer, 7)
+            group.touch_consumer(consumer, 7)
         for number in range(1, entries, share):
             group.assign(number << 64, Pending((b"zoe", b"adam", b"mary")[number % 3], number, 1))
     return value

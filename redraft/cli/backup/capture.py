@@ -23,7 +23,7 @@ Progress = Callable[[int, int, int], None]
 """Called with a shard, the bytes of it that are stored, and its total bytes."""
 
 
-class Taker:
+class BackupWriter:
     """Copies a cluster's images to a store."""
 
     def __init__(self, source: Source, store: Store, bytes_per_second: float = 0) -> None:

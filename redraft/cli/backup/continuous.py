@@ -15,7 +15,7 @@ from contextlib import ExitStack
 from functools import partial
 from typing import Protocol
 
-from redraft.cli.backup.capture import Taker
+from redraft.cli.backup.capture import BackupWriter
 from redraft.cli.backup.coverage import Coverage, coverage
 from redraft.cli.backup.follower import Follower, start_chain
 from redraft.cli.backup.objects import InUseError, StoreError
@@ -43,7 +43,7 @@ class Reporter(Protocol):
     def on_taken(self, backup: Backup, copied: int, seconds: float) -> None:
         """A backup is complete; `copied` bytes were new."""
 
-    def on_followed(self, until_ms: int, count: int, trouble: str) -> None:
+    def on_archived(self, until_ms: int, count: int, trouble: str) -> None:
         """A round has archived `count` entries. `until_ms` is the latest restorable time, or 0 if that is not known
         yet. `trouble` describes any remaining problem."""
 
@@ -80,14 +80,14 @@ class _Chain:
         self.is_abandoned = False
 
 
-class Upkeep:
-    """Takes backups of a cluster and archives its logs. `source` must not be the one that `taker` uses."""
+class BackupScheduler:
+    """Takes backups of a cluster and archives its logs. `source` must not be the one that `writer` uses."""
 
     def __init__(
         self,
         store: Store,
         source: Source,
-        taker: Taker,
+        writer: BackupWriter,
         reporter: Reporter,
         *,
         keep: int,
@@ -95,7 +95,7 @@ class Upkeep:
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         """`keep` is the number of backups to keep, 0 for all."""
-        self._store, self._source, self._taker, self._reporter = store, source, taker, reporter
+        self._store, self._source, self._writer, self._reporter = store, source, writer, reporter
         self._keep, self._spawn, self._clock = keep, spawn, clock
         self._lock = ExitStack()
         self._chain: _Chain | None = None
@@ -146,7 +146,7 @@ class Upkeep:
         if self._task is None and (self._clock() >= self._task_due or (is_due and not self._task_backoff)):
             self._task = chain, self._spawn(partial(self._maintain, chain, is_due))
         until_ms = chain.covered.extended(chain.follower.head).until_ms if chain.covered else 0
-        self._reporter.on_followed(until_ms, count, self._trouble)
+        self._reporter.on_archived(until_ms, count, self._trouble)
         return 0 if chain.follower.is_behind else max(0, began + ROUND_SECONDS - self._clock())
 
     def _attach(self) -> _Chain:
@@ -246,9 +246,9 @@ class Upkeep:
     def _take(self, chain: _Chain | None) -> Backup:
         """Take a backup. It is finished even if its chain breaks meanwhile: the images alone can be restored."""
         with self._store.objects.lock("take", waits=True):
-            before, began = self._taker.copied_bytes, self._clock()
-            backup = self._taker.take(self._reporter.on_copying, chain.follower.head if chain else None)
-        self._reporter.on_taken(backup, self._taker.copied_bytes - before, self._clock() - began)
+            before, began = self._writer.copied_bytes, self._clock()
+            backup = self._writer.take(self._reporter.on_copying, chain.follower.head if chain else None)
+        self._reporter.on_taken(backup, self._writer.copied_bytes - before, self._clock() - began)
         return backup
 
     def _prune(self) -> None:

@@ -47,7 +47,7 @@ class Coverage:
     """The backup's images, and empty ones for newer shards."""
     config_key: str
     logs: dict[int, LogScan]
-    damaged_files: list[str]
+    corrupt_files: list[str]
     """Missing or corrupt files, without which nothing can be restored."""
     log_problems: list[str]
     until_ms: int
@@ -62,11 +62,11 @@ class Coverage:
     @property
     def problems(self) -> list[str]:
         """A description of each missing or corrupt file and log."""
-        return [f"{key} is missing or corrupt" for key in self.damaged_files] + self.log_problems
+        return [f"{key} is missing or corrupt" for key in self.corrupt_files] + self.log_problems
 
     def includes(self, time_ms: int) -> bool:
         """Whether all shards can be restored as of a time."""
-        return not self.damaged_files and self.from_ms <= time_ms <= self.until_ms
+        return not self.corrupt_files and self.from_ms <= time_ms <= self.until_ms
 
     def extended(self, head: Head) -> Coverage:
         """The coverage after the caller has appended to the chain up to `head`, without reading that back."""

@@ -11,7 +11,7 @@ from redraft.cli.backup.records import Backup, ShardCopy
 from redraft.cli.backup.restore_point import unsafe_deletes
 from redraft.cli.backup.segments import BrokenLogError
 from redraft.cli.backup.store import Store
-from redraft.cli.common.offline import moment
+from redraft.cli.common.offline import format_time
 from redraft.errors import UserError
 from redraft.raft.messages import Entry
 
@@ -57,14 +57,14 @@ def plan_restore(store: Store, name: str = "", at_ms: int | None = None, *, part
         if covered.includes(at_ms) if at_ms is not None else _is_latest(covered, rejected):
             return _plan(covered, at_ms, is_partial=at_ms is None and bool(unreadable))
         rejected.append(covered)
-    salvage = [each for each in rejected if not each.damaged_files]
+    salvage = [each for each in rejected if not each.corrupt_files]
     if partial and salvage:
         return _plan(salvage[0], at_ms, is_partial=True)
-    lines = [] if at_ms is None else [f"{moment(at_ms)} cannot be restored for all shards"]
+    lines = [] if at_ms is None else [f"{format_time(at_ms)} cannot be restored for all shards"]
     if not usable:
-        lines.append(f"the oldest backup is from {moment(named[0].time_ms())}, after the requested time")
+        lines.append(f"the oldest backup is from {format_time(named[0].time_ms())}, after the requested time")
     lines += [f"backup {each.backup.name} is corrupt: {'; '.join(each.problems)}" for each in rejected if each.problems]
-    ruined = [each.backup for each in rejected if each.damaged_files]
+    ruined = [each.backup for each in rejected if each.corrupt_files]
     lines += _nearest(list(_coverage_of(store, backups, [each for each in named if each not in ruined])), at_ms)
     raise UserError("redraft: " + "\n".join(lines + [PARTIAL_ADVICE] * bool(salvage)))
 
@@ -107,10 +107,12 @@ def _nearest(found: list[Coverage], at_ms: int | None) -> list[str]:
     times = [time_ms for each in found for time_ms in (each.from_ms, each.until_ms) if each.includes(time_ms)]
     lines = []
     if earlier := [time_ms for time_ms in times if at_ms is None or time_ms < at_ms]:
-        lines.append(f"the nearest earlier restorable time is {moment(max(earlier))}")
+        lines.append(f"the nearest earlier restorable time is {format_time(max(earlier))}")
     if later := [time_ms for time_ms in times if at_ms is not None and time_ms > at_ms]:
-        lines.append(f"the nearest later restorable time is {moment(min(later))}")
+        lines.append(f"the nearest later restorable time is {format_time(min(later))}")
     if images := [each for each in found if not each.problems and each.until_ms < each.from_ms]:
         nearest = images[0] if at_ms is None else min(images, key=lambda each: abs(each.until_ms - at_ms))
-        lines.append(f"--backup {nearest.backup.name} without --at has all writes until {moment(nearest.until_ms)}")
+        lines.append(
+            f"--backup {nearest.backup.name} without --at has all writes until {format_time(nearest.until_ms)}"
+        )
     return lines

@@ -15,7 +15,7 @@ from redraft.cli.backup.objects import UNFINISHED
 from redraft.cli.backup.records import Backup
 from redraft.cli.backup.segments import batches, segments_in
 from redraft.cli.backup.store import CHAINS, FILES, LOG, Store, file_key
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 
 _IMAGE_FILE = re.compile(
     r"files/\d+/(?:config|CURRENT|IDENTITY|LOCK|LOG(?:\.old\.\d+)?|(?:MANIFEST|OPTIONS)-\d+|\d+\.(?:sst|log|blob)"
@@ -29,7 +29,7 @@ def prune(store: Store, keep: int) -> None:
     corrupt manifest leaves it unknown which files are needed."""
     backups, corrupt = store.catalog()
     if corrupt:
-        raise DamagedDataError(f"old backups are not removed while {corrupt[0]} is corrupt: repair or delete it")
+        raise CorruptDataError(f"old backups are not removed while {corrupt[0]} is corrupt: repair or delete it")
     if not backups:
         return
     cluster = backups[-1].cluster
@@ -40,7 +40,7 @@ def prune(store: Store, keep: int) -> None:
         store.delete(f"{backup.name}.json")
     kept = store.catalog().backups if removed else backups  # includes renamed manifests
     if backups[-1] not in kept:
-        raise DamagedDataError(f"backup {backups[-1].name} has disappeared from {store.name}")
+        raise CorruptDataError(f"backup {backups[-1].name} has disappeared from {store.name}")
     chain_files = {key: name[1] for key in store.objects.sizes(CHAINS) if (name := _CHAIN_FILE.fullmatch(key))}
     in_use = {each.chain for each in kept}
     heads = filter(None, map(store.head, set(chain_files.values()) - in_use))

@@ -123,7 +123,7 @@ class Backup(msgspec.Struct, frozen=True):
             yield from ((shard.shard, file) for file in shard.files)
 
 
-class ConfigLog(msgspec.Struct, frozen=True, array_like=True):
+class MetadataLog(msgspec.Struct, frozen=True, array_like=True):
     """The metadata group's initial members and its whole log, which is never truncated."""
 
     conf: ConfState
@@ -131,7 +131,7 @@ class ConfigLog(msgspec.Struct, frozen=True, array_like=True):
 
 
 def config_file(data: bytes) -> File:
-    """The file record of an encoded `ConfigLog`."""
+    """The file record of an encoded `MetadataLog`."""
     return File("config", len(data), zlib.crc32(data))
 
 

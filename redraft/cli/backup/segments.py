@@ -21,7 +21,7 @@ import msgspec
 from redraft.cli.backup.objects import MissingError, StoreError
 from redraft.cli.backup.records import Position, frame, frames
 from redraft.cli.backup.store import LOG, Store
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.raft.messages import Entry
 
 SEGMENT_BYTES = 16 << 20
@@ -32,7 +32,7 @@ DELETES_PER_WRITE = 2
 _KEY = re.compile(r"log/(\d+)/(\d{20})(?:-(\d{20}))?-([0-9a-f]{16})-[0-9a-f]{8}")
 
 
-class BrokenLogError(DamagedDataError):
+class BrokenLogError(CorruptDataError):
     """Entries that must be in the archive are missing, corrupt or from another log."""
 
 

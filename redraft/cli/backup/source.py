@@ -11,8 +11,8 @@ from typing import Any
 
 import msgspec
 
-from redraft.cli.backup.records import Checkpoint, ConfigLog, Position, ShardCopy
-from redraft.cli.common.client import NO_ANSWER, NodeClient, Reacher, RefusedError, maps, pairs
+from redraft.cli.backup.records import Checkpoint, MetadataLog, Position, ShardCopy
+from redraft.cli.common.client import EXIT_UNREACHABLE, Connector, NodeClient, RefusedError, maps, pairs
 from redraft.errors import UserError
 from redraft.raft.messages import ConfState, Entry
 from redraft.server.store.snapshot_files import File
@@ -57,7 +57,7 @@ class NoLeaderError(UserError):
     """A shard has no leader, so no checkpoint can be made. `indexes` are known to be committed nevertheless."""
 
     def __init__(self, shard: int, indexes: dict[int, int]) -> None:
-        super().__init__(f"redraft: shard {shard} has no leader", exit_code=NO_ANSWER)
+        super().__init__(f"redraft: shard {shard} has no leader", exit_code=EXIT_UNREACHABLE)
         self.indexes = indexes
 
 
@@ -65,8 +65,8 @@ class Source:
     """Connections to a cluster. All methods raise UserError, after which the caller must `disconnect`. Only `read` and
     `wait_for` may be called concurrently."""
 
-    def __init__(self, reach: Reacher) -> None:
-        self._reach = reach
+    def __init__(self, connector: Connector) -> None:
+        self._connector = connector
         self._lock = threading.Lock()
         self._cluster = ""
         self._nodes: dict[int, NodeClient] = {}
@@ -150,13 +150,13 @@ class Source:
         return b"stale" in self._entry()("CONFIG", "GET", "read-consistency")
 
     def config(self) -> bytes:
-        """The encoded `ConfigLog`."""
+        """The encoded `MetadataLog`."""
         found = list[Entry]()
         while True:
             conf, entries, commit = self._entry()("REDRAFT", "ENTRIES", "0", str(len(found) + 1))
             found += _entries.decode(entries)
             if len(found) >= commit:
-                return msgspec.msgpack.encode(ConfigLog(msgspec.msgpack.decode(conf, type=ConfState), found))
+                return msgspec.msgpack.encode(MetadataLog(msgspec.msgpack.decode(conf, type=ConfState), found))
 
     def read(self, shard: int, after: Position) -> list[Entry]:
         """About a megabyte of the committed entries after a position. Raises GapError."""
@@ -212,7 +212,7 @@ class Source:
     def image(self, shard: int, index: int) -> Iterator[tuple[ShardCopy, Callable[[File], Iterator[bytes]]]]:
         """A copy of a shard's image that includes the entry `index`, and a function that reads its files."""
         self.wait_for(shard, index)
-        with self._reach(self._replica(shard).address) as node:  # the node keeps the copy until this closes
+        with self._connector(self._replica(shard).address) as node:  # the node keeps the copy until this closes
             node.wait(COPY_SECONDS)
             index, term, time_ms, listed, slots = node("REDRAFT", "IMAGE", str(shard))
             files = [File(name.decode(), size, crc) for name, size, crc in listed]
@@ -223,7 +223,7 @@ class Source:
         return next(iter(self._nodes.values()), None) or self._connect("")
 
     def _connect(self, addresses: str) -> NodeClient:
-        node = self._reach(addresses)
+        node = self._connector(addresses)
         try:
             node.wait(REPLY_SECONDS)
             status = pairs(node("REDRAFT", "STATUS"))
@@ -263,7 +263,7 @@ def _view(node: NodeClient) -> View:
 
 
 def _unavailable(reason: str) -> UserError:
-    return UserError(f"redraft: {reason}", exit_code=NO_ANSWER)
+    return UserError(f"redraft: {reason}", exit_code=EXIT_UNREACHABLE)
 
 
 def _pieces(node: NodeClient, file: File) -> Iterator[bytes]:

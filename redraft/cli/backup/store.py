@@ -30,7 +30,7 @@ from redraft.cli.backup.s3 import Bucket
 from redraft.cli.common.temp_dir import scratch
 from redraft.config.archive_location import parse_location
 from redraft.config.scalar_types import OptionError
-from redraft.errors import DamagedDataError, UserError
+from redraft.errors import CorruptDataError, UserError
 from redraft.server.store.snapshot_files import File, crc_of
 
 FILES, LOG, CHAINS = "files/", "log/", "chains/"
@@ -178,7 +178,7 @@ class Store:
                 crc = zlib.crc32(piece, crc)
                 yield piece
             if crc != file.crc:
-                raise DamagedDataError(f"the file {file.name} of shard {shard} was corrupted in transfer")
+                raise CorruptDataError(f"the file {file.name} of shard {shard} was corrupted in transfer")
 
         self.objects.put(file_key(shard, file), checked())
         self._expected[file_key(shard, file)] = file.size

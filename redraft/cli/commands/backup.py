@@ -13,14 +13,14 @@ from contextlib import suppress
 from typing import Any
 
 from redraft.cli.backup import legacy
-from redraft.cli.backup.capture import Taker
-from redraft.cli.backup.continuous import Reporter, Upkeep
+from redraft.cli.backup.capture import BackupWriter
+from redraft.cli.backup.continuous import BackupScheduler, Reporter
 from redraft.cli.backup.coverage import Coverage, coverage
 from redraft.cli.backup.records import Backup
 from redraft.cli.backup.source import Source
 from redraft.cli.backup.store import opened
-from redraft.cli.common.client import Reacher, add_node_options, tls_of
-from redraft.cli.common.offline import moment
+from redraft.cli.common.client import Connector, add_node_options, tls_of
+from redraft.cli.common.offline import format_time
 from redraft.cli.common.parser import Parser
 from redraft.cli.common.progress import ProgressLine, bar
 from redraft.cli.common.tables import size
@@ -78,15 +78,15 @@ def run(words: list[str]) -> int:
     options = parser.parse_args(words)
     if options.every is not None and not options.follow:
         parser.error("--every needs --follow")
-    reach = Reacher(options.node_address, options.password, tls_of(parser, options))
+    connector = Connector(options.node_address, options.password, tls_of(parser, options))
     with opened(options.to, create=True) as store:
-        taker, reporter = Taker(Source(reach), store, options.limit * 1e6), _Reporter(as_json=options.json)
-        upkeep = Upkeep(store, Source(reach), taker, reporter, keep=options.keep)
+        writer, reporter = BackupWriter(Source(connector), store, options.limit * 1e6), _Reporter(as_json=options.json)
+        scheduler = BackupScheduler(store, Source(connector), writer, reporter, keep=options.keep)
         try:
             if options.follow:
-                upkeep.follow((DEFAULT_HOURS if options.every is None else options.every) * 3600)
+                scheduler.follow((DEFAULT_HOURS if options.every is None else options.every) * 3600)
             else:
-                upkeep.take()
+                scheduler.take()
         except BrokenPipeError:
             raise UserError("redraft: stopped, because standard output was closed") from None
         finally:
@@ -100,7 +100,7 @@ class _Reporter(Reporter):
     def __init__(self, *, as_json: bool) -> None:
         self._as_json = as_json
         self._last_trouble = ""
-        self.line = ProgressLine(tells_when_piped=True)
+        self.line = ProgressLine(prints_when_piped=True)
 
     def on_copying(self, shard: int, done: int, total: int) -> None:
         percent = 100 * done // max(1, total)
@@ -109,15 +109,15 @@ class _Reporter(Reporter):
     def on_taken(self, backup: Backup, copied: int, seconds: float) -> None:
         self.line.clear()
         if self._as_json:
-            print(json.dumps({**_told(backup), "copied": copied, "seconds": round(seconds, 1)}), flush=True)
+            print(json.dumps({**_backup_fields(backup), "copied": copied, "seconds": round(seconds, 1)}), flush=True)
         else:
             text = f"backup {backup.name}: {size(backup.size())}, {size(copied)} of it new, in {seconds:.1f} s"
             print(text, flush=True)
 
-    def on_followed(self, until_ms: int, count: int, trouble: str) -> None:
+    def on_archived(self, until_ms: int, count: int, trouble: str) -> None:
         self.on_waiting(trouble)
         if until_ms:
-            self.line.show(f"archived until {moment(until_ms)}, {count} new entries")
+            self.line.show(f"archived until {format_time(until_ms)}, {count} new entries")
 
     def on_gap(self, message: str) -> None:
         self.on_waiting(message)
@@ -141,10 +141,10 @@ def _amount(word: str) -> float:
     raise argparse.ArgumentTypeError(f"expected a number that is not negative, not {word!r}")
 
 
-def _told(backup: Backup) -> dict[str, Any]:
+def _backup_fields(backup: Backup) -> dict[str, Any]:
     return {
         "backup": backup.name,
-        "until": moment(backup.time_ms()),
+        "until": format_time(backup.time_ms()),
         "shards": len(backup.shards),
         "bytes": backup.size(),
         "cluster": backup.cluster,
@@ -177,19 +177,19 @@ def _inspect(location: str, *, checksums: bool) -> tuple[list[Coverage], list[st
 
 def _fields(covered: Coverage) -> dict[str, Any]:
     return {
-        "restorable-from": moment(covered.from_ms) if covered.includes(covered.from_ms) else None,
-        "restorable-until": None if covered.damaged_files else moment(covered.until_ms),
+        "restorable-from": format_time(covered.from_ms) if covered.includes(covered.from_ms) else None,
+        "restorable-until": None if covered.corrupt_files else format_time(covered.until_ms),
         "problems": covered.problems,
     }
 
 
 def _range(covered: Coverage) -> str:
-    if covered.damaged_files:
+    if covered.corrupt_files:
         return "not restorable"
     if not covered.includes(covered.from_ms):
-        return f"not point-in-time consistent, but has all writes until {moment(covered.until_ms)}"
-    start = f"from {moment(covered.from_ms)} " if covered.from_ms else ""
-    return f"restorable {start}until {moment(covered.until_ms)}"
+        return f"not point-in-time consistent, but has all writes until {format_time(covered.until_ms)}"
+    start = f"from {format_time(covered.from_ms)} " if covered.from_ms else ""
+    return f"restorable {start}until {format_time(covered.until_ms)}"
 
 
 def _list(words: list[str]) -> int:
@@ -198,7 +198,7 @@ def _list(words: list[str]) -> int:
     for covered in found:
         backup, count = covered.backup, len(covered.copies)
         if options.json:
-            print(json.dumps({**_told(backup), "shards": count, **_fields(covered)}))
+            print(json.dumps({**_backup_fields(backup), "shards": count, **_fields(covered)}))
             continue
         print(f"{backup.name}  {size(backup.size()):>9}  {count} shard{'s' * (count > 1)}  {_range(covered)}")
         for problem in covered.problems:
@@ -216,13 +216,13 @@ def _verify(words: list[str]) -> int:
     for covered in found:
         name = covered.backup.name
         if options.json:
-            print(json.dumps({"backup": name, "damaged": covered.damaged_files, **_fields(covered)}))
+            print(json.dumps({"backup": name, "damaged": covered.corrupt_files, **_fields(covered)}))
         elif covered.problems:
             print(f"{name}  damaged: {'; '.join(covered.problems)} ({_range(covered)})")
         else:
             print(f"{name}  intact")
         if not covered.backup.chain:
             print(f"redraft: backup {name} was {legacy.CAVEAT}", file=sys.stderr)
-    if any(covered.damaged_files for covered in found):
+    if any(covered.corrupt_files for covered in found):
         print("redraft: delete the corrupt files: the next backup copies them again", file=sys.stderr)
     return int(bool(corrupt) or any(covered.problems for covered in found))

@@ -17,22 +17,22 @@ from typing import Any
 
 from redraft.cli.common.argument_types import non_negative
 from redraft.cli.common.client import (
-    NO_ANSWER,
+    EXIT_UNREACHABLE,
+    Connector,
     NodeClient,
-    Reacher,
     RefusedError,
     add_node_options,
     maps,
     pairs,
     tls_of,
 )
-from redraft.cli.common.offline import json_bytes, moment, print_json, words
+from redraft.cli.common.offline import format_time, json_bytes, print_json, words
 from redraft.cli.common.parser import Parser
 from redraft.cli.common.read_barrier import catch_up, shard_status
 from redraft.errors import UserError
 
 BLOCK_MS = 5000
-AGAIN_SECONDS = 0.5
+RETRY_DELAY_SECONDS = 0.5
 """The delay between connection attempts."""
 
 
@@ -57,26 +57,26 @@ def run(arguments: list[str]) -> int:
     """Run `redraft changes` and return the exit status. Raises UserError."""
     parser = build_parser()
     options = parser.parse_args(arguments)
-    reach = Reacher(options.node_address, options.password, tls_of(parser, options))
-    with _reach_replica(reach, options.shard) as first_node:
-        first = _start(reach, first_node, options.shard, options.first, follow=options.follow)
+    connector = Connector(options.node_address, options.password, tls_of(parser, options))
+    with _connect_to_replica(connector, options.shard) as first_node:
+        first = _start(connector, first_node, options.shard, options.first, follow=options.follow)
     node: NodeClient | None = None
     last: list[Any] | None = None
-    is_there, has_caught_up = True, False
+    is_verified, has_caught_up = True, False
     block = ["BLOCK", str(BLOCK_MS)] if options.follow else []
     while True:
         try:
             if node is None:
-                node, is_there = _reach_replica(reach, options.shard), last is None
-            if last is not None and not is_there:
-                is_there = _has(node, options.shard, last)
+                node, is_verified = _connect_to_replica(connector, options.shard), last is None
+            if last is not None and not is_verified:
+                is_verified = _has_change(node, options.shard, last)
                 continue
             found = node("REDRAFT", "CHANGES", str(options.shard), "FROM", first, *block)
         except UserError as error:
-            if error.exit_code != NO_ANSWER or not options.follow:
+            if error.exit_code != EXIT_UNREACHABLE or not options.follow:
                 raise
             node = None
-            time.sleep(AGAIN_SECONDS)
+            time.sleep(RETRY_DELAY_SECONDS)
             continue
         for change in found:
             _show(*change, as_json=options.json)
@@ -85,27 +85,27 @@ def run(arguments: list[str]) -> int:
         if not found and not options.follow:
             if has_caught_up:
                 return 0
-            catch_up(reach, node, options.shard)
+            catch_up(connector, node, options.shard)
             has_caught_up = True
 
 
-def _reach_replica(reach: Reacher, shard: int) -> NodeClient:
+def _connect_to_replica(connector: Connector, shard: int) -> NodeClient:
     """Connect to a node that holds the shard, preferring the one that was named. Raises UserError."""
-    node = reach()
+    node = connector()
     if shard_status(node, shard)["applied-index"] is not None:
         return node
     with node:
         table = pairs(node("REDRAFT", "TABLE"))
     replicas = [replica for row in maps(table["shards"]) if row["id"] == shard for replica in row["replicas"]]
-    return reach(",".join(row["address"] for row in maps(table["nodes"]) if row["id"] in replicas))
+    return connector(",".join(row["address"] for row in maps(table["nodes"]) if row["id"] in replicas))
 
 
-def _start(reach: Reacher, node: NodeClient, shard: int, first: int, *, follow: bool) -> str:
+def _start(connector: Connector, node: NodeClient, shard: int, first: int, *, follow: bool) -> str:
     """The first FROM argument; `first` is 0 if none was given. Raises UserError if it is beyond the log."""
     if not first:
         return str(_end(node, shard)) if follow else "-"
     if first > _end(node, shard):
-        catch_up(reach, node, shard)
+        catch_up(connector, node, shard)
         if first > (end := _end(node, shard)):
             raise UserError(
                 f"redraft: --from {first} is beyond the log of shard {shard}, which ends at entry {end - 1}; the index"
@@ -115,7 +115,7 @@ def _start(reach: Reacher, node: NodeClient, shard: int, first: int, *, follow: 
     return str(first)
 
 
-def _has(node: NodeClient, shard: int, last: list[Any]) -> bool:
+def _has_change(node: NodeClient, shard: int, last: list[Any]) -> bool:
     """Whether the node's log contains the last printed change or is compacted beyond it; False if the log has not
     reached it yet. Raises UserError if a different entry has that index."""
     try:
@@ -139,8 +139,8 @@ def _end(node: NodeClient, shard: int) -> int:
 
 def _show(index: int, time_ms: int, commands: list[list[Any]], *, as_json: bool) -> None:
     if as_json:
-        told = [{"database": number, "argv": [json_bytes(word) for word in argv]} for number, *argv in commands]
-        print_json(index=index, time_ms=time_ms, commands=told)
+        fields = [{"database": number, "argv": [json_bytes(word) for word in argv]} for number, *argv in commands]
+        print_json(index=index, time_ms=time_ms, commands=fields)
         return
     for number, *argv in commands:
-        print(f"{index}  {moment(time_ms)}  [{number}] {words(argv)}")
+        print(f"{index}  {format_time(time_ms)}  [{number}] {words(argv)}")

@@ -13,7 +13,7 @@ import time
 import uuid
 
 from redraft.cli.common.argument_types import duration
-from redraft.cli.common.client import NO_ANSWER, TIMEOUT_SECONDS, Reacher, add_node_options, tls_of
+from redraft.cli.common.client import EXIT_UNREACHABLE, TIMEOUT_SECONDS, Connector, add_node_options, tls_of
 from redraft.cli.common.parser import Parser
 from redraft.errors import UserError
 from redraft.resp.client import ErrorReply
@@ -45,9 +45,9 @@ def run(words: list[str]) -> int:
     options = parser.parse_args(words)
     if options.clients < 1:
         parser.error("--clients must be at least 1")
-    reach = Reacher(options.node_address, options.password, tls_of(parser, options))
-    one = _writes(reach, 1, min(1.0, options.seconds / 3))
-    many = _writes(reach, options.clients, options.seconds)
+    connector = Connector(options.node_address, options.password, tls_of(parser, options))
+    one = _writes(connector, 1, min(1.0, options.seconds / 3))
+    many = _writes(connector, options.clients, options.seconds)
     alone_ms, p50_ms = statistics.median(one), statistics.median(many)
     seconds = max(options.seconds, sum(many) / options.clients / 1000)  # The last writes end after the deadline.
     p99_ms = sorted(many)[len(many) * 99 // 100]
@@ -56,50 +56,52 @@ def run(words: list[str]) -> int:
         f"{options.clients} clients: {len(many) / seconds:,.0f} writes/s, p50 {p50_ms:.1f} ms, p99 {p99_ms:.1f} ms, "
         f"max {max(many):.0f} ms"
     )
-    wrong = []
+    problems = []
     if alone_ms > SLOW_FSYNC_MS:
-        wrong.append(f"a single write takes {alone_ms:.1f} ms; check fsync time and network latency")
+        problems.append(f"a single write takes {alone_ms:.1f} ms; check fsync time and network latency")
     if p99_ms > SLOW_MS:
-        wrong.append(f"p99 write latency exceeds {SLOW_MS:.0f} ms; check for other load on the machines")
-    for sentence in wrong:
+        problems.append(f"p99 write latency exceeds {SLOW_MS:.0f} ms; check for other load on the machines")
+    for sentence in problems:
         print(f"slow: {sentence}")
-    if not wrong:
+    if not problems:
         print("well")
-    return 1 if wrong else 0
+    return 1 if problems else 0
 
 
-def _writes(reach: Reacher, clients: int, seconds: float) -> list[float]:
+def _writes(connector: Connector, clients: int, seconds: float) -> list[float]:
     """Run the write load and return the latency of each write in ms. Raises UserError."""
-    name, took = uuid.uuid4().hex, list[float]()
-    nodes = [reach() for _ in range(clients)]
+    name, latencies_ms = uuid.uuid4().hex, list[float]()
+    nodes = [connector() for _ in range(clients)]
     keys = [f"redraft:check:{name}:{number}" for number in range(clients)]
     commands = [pack((b"SET", key.encode(), b"x" * VALUE_BYTES, b"EX", b"60")) for key in keys]
     try:
         with selectors.DefaultSelector() as selector:
-            said = [0.0] * clients
+            sent_at = [0.0] * clients
             for number, node in enumerate(nodes):
                 selector.register(node.detach(), selectors.EVENT_READ, number)
-                said[number] = time.monotonic()
+                sent_at[number] = time.monotonic()
                 node.send(commands[number])
-            end, under_way = time.monotonic() + seconds, clients
-            while under_way:
+            end, in_flight = time.monotonic() + seconds, clients
+            while in_flight:
                 if not (ready := selector.select(TIMEOUT_SECONDS)):
-                    raise UserError(f"redraft: no write was answered for {TIMEOUT_SECONDS:.0f} s", exit_code=NO_ANSWER)
+                    raise UserError(
+                        f"redraft: no write was answered for {TIMEOUT_SECONDS:.0f} s", exit_code=EXIT_UNREACHABLE
+                    )
                 for key, _ in ready:
                     number = key.data
                     reply = nodes[number].read()
                     if isinstance(reply, ErrorReply):
                         raise UserError(f"redraft: a write was refused: {reply}")
                     now = time.monotonic()
-                    took.append((now - said[number]) * 1000)
+                    latencies_ms.append((now - sent_at[number]) * 1000)
                     if now < end:
-                        said[number] = now
+                        sent_at[number] = now
                         nodes[number].send(commands[number])
                     else:
-                        under_way -= 1
+                        in_flight -= 1
         for node, name in zip(nodes, keys, strict=True):
             node("DEL", name)
     finally:
         for node in nodes:
             node.close()
-    return took
+    return latencies_ms

@@ -6,24 +6,24 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
-from redraft.cli.commands.local import check_whose
+from redraft.cli.commands.local import check_directory_mode
 from redraft.cli.commands.processes import check as check_processes
 from redraft.commands.table import CommandTable
 from redraft.config.settings import Settings
 from redraft.errors import UserError
 from redraft.node.commands.all import TABLE
 from redraft.server.net.certificates import Certificates
-from redraft.server.startup.identity import check_may_bootstrap, founder, members_to_found
+from redraft.server.startup.identity import check_may_bootstrap, initial_member_id, parse_initial_members
 from redraft.storage.directory import read_identity
 
 
 def validate(settings: Settings) -> None:
     """The checks that precede every start. Raises UserError, StorageError."""
-    members_to_found(settings)
+    parse_initial_members(settings)
     if settings.rename_command:
         CommandTable(TABLE).rename(settings.rename_command)
     if settings.processes == 1:
-        check_whose(Path(settings.dir))
+        check_directory_mode(Path(settings.dir))
     else:
         check_processes(settings)
 
@@ -69,9 +69,9 @@ def _check_first_start(settings: Settings) -> None:
     path = Path(settings.dir)
     if any(read_identity(each) for each in ([path] if settings.processes == 1 else path.glob("p[0-9]*"))):
         return
-    if members := members_to_found(settings):
+    if members := parse_initial_members(settings):
         if settings.node_id or settings.announce_address:  # Otherwise it depends on the address that gets bound.
-            founder(settings, members, settings.announce_address)
+            initial_member_id(settings, members, settings.announce_address)
     elif not (settings.join or settings.await_cluster):
         check_may_bootstrap(settings)
 

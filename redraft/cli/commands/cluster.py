@@ -15,27 +15,34 @@ from socket import gethostname
 from typing import Any
 
 from redraft.cli.commands.leaders import balance_leaders, transfer_leader
-from redraft.cli.commands.replicas import differences, in_words, promote, rebalance_replicas, replicas, take_out
+from redraft.cli.commands.replicas import (
+    differences,
+    format_replica_move,
+    promote,
+    rebalance_replicas,
+    remove_node,
+    replicas,
+)
 from redraft.cli.commands.slots import (
     MEASURES,
-    all_done,
     cancel,
-    cancel_in_words,
-    ended_in_words,
-    for_people,
+    format_cancellation,
+    format_completed,
+    format_step,
     move,
     moves,
     rebalance_slots,
+    require_completed,
     split,
-    step_in_words,
+    table_rows,
     wait,
 )
 from redraft.cli.common.client import (
-    LOOK_SECONDS,
-    NO_ANSWER,
-    AnyNode,
+    EXIT_UNREACHABLE,
+    PROBE_TIMEOUT_SECONDS,
+    Connector,
+    FailoverClient,
     NodeClient,
-    Reacher,
     RefusedError,
     Tls,
     add_node_options,
@@ -44,9 +51,17 @@ from redraft.cli.common.client import (
     pairs,
     tls_of,
 )
-from redraft.cli.common.health_check import NO_LEADER, NO_MAJORITY, STATUSES, Survey, members, survey, survey_here
+from redraft.cli.common.health_check import (
+    NO_LEADER,
+    NO_MAJORITY,
+    STATUSES,
+    HealthReport,
+    check_cluster,
+    check_node,
+    members,
+)
 from redraft.cli.common.parser import Parser
-from redraft.cli.common.tables import lines_of
+from redraft.cli.common.tables import format_table
 from redraft.cli.common.versions import (
     is_unsupported,
     read_shards,
@@ -57,7 +72,7 @@ from redraft.cli.common.versions import (
 )
 from redraft.errors import UserError
 
-SHOWN_OF_ASKED = (
+STATUS_HEADER_FIELDS = (
     "cluster-id", "node-id", "leader-id", "term", "commit-index", "applied-index", "last-index", "feature-level",
 )  # fmt: skip
 """The queried node's fields that `status` prints above the node table."""
@@ -167,19 +182,19 @@ def run(name: str, words: list[str]) -> int:
     if name == "leave" and options.if_scaled_down:
         from redraft.cli.common import kubernetes  # loading it takes as long as all else
 
-        if not kubernetes.is_for_good(kubernetes.ask(options.if_scaled_down), gethostname()):
+        if not kubernetes.is_scaled_down(kubernetes.ask(options.if_scaled_down), gethostname()):
             print(json.dumps({"removed": None}) if options.json else f"{gethostname()} stays in the cluster")
             return 0
-    again = Reacher(options.node_address, options.password, tls)
+    again = Connector(options.node_address, options.password, tls)
     try:
         if name in ("leave", "remove", "replace"):
             with again() as node:
-                answer = _take_out(name, node, again, options)
+                answer = _remove_node(name, node, again, options)
         elif name in ("members", "status", "shards", "table", "diff"):
             with again() as node:
-                answer = _look(name, node, options, tls)
+                answer = _query(name, node, options, tls)
         else:
-            with AnyNode(again) as cluster:
+            with FailoverClient(again) as cluster:
                 if name in ("move", "split", "merge", "rebalance"):
                     warn_of_eviction(cluster)
                 answer = _change(name, cluster, again, options)
@@ -195,16 +210,19 @@ def run(name: str, words: list[str]) -> int:
     elif name == "moves" and not answer:
         print("no slots have moved")
     elif name == "moves" or (name == "move" and options.no_wait and answer):
-        _print_table(for_people(answer, with_bars=sys.stdout.isatty()))
+        _print_table(table_rows(answer, with_bars=sys.stdout.isatty()))
     elif name == "diff":
         print("\n".join(answer) or "nothing has changed")
     elif name in ("move", "split", "merge"):
-        print("\n".join(map(ended_in_words, answer)) or f"shard {options.shard} {_already(name, options)}")
+        print("\n".join(map(format_completed, answer)) or f"shard {options.shard} {_no_op_reason(name, options)}")
     elif name == "cancel":
-        print("\n".join(map(cancel_in_words, answer)) or "no slot migration is in progress")
+        print("\n".join(map(format_cancellation, answer)) or "no slot migration is in progress")
     elif name == "rebalance":
         if options.dry_run:
-            for line in (*map(in_words, answer.get("replicas", [])), *map(step_in_words, answer.get("slots", []))):
+            for line in (
+                *map(format_replica_move, answer.get("replicas", [])),
+                *map(format_step, answer.get("slots", [])),
+            ):
                 print(line)
         parts = ", ".join(f"{len(found)} for {kind}" for kind, found in answer.items())
         print(f"moves {'planned' if options.dry_run else 'completed'}: {parts}")
@@ -235,7 +253,7 @@ def _check_options(parser: Parser, name: str, options: argparse.Namespace) -> No
         parser.error("--by applies to slots, which --only replicas excludes")
 
 
-def _already(name: str, options: argparse.Namespace) -> str:
+def _no_op_reason(name: str, options: argparse.Namespace) -> str:
     """Why a move, a split or a merge had nothing to do."""
     if name != "split":
         return "already owns these slots"
@@ -244,19 +262,19 @@ def _already(name: str, options: argparse.Namespace) -> str:
     return "was already split this way; use --again to split it further"
 
 
-def _look(name: str, node: NodeClient, options: argparse.Namespace, tls: Tls | None) -> Any:
+def _query(name: str, node: NodeClient, options: argparse.Namespace, tls: Tls | None) -> Any:
     """Run a read-only subcommand against one node."""
     if name == "members":
-        found, is_leaders = members(node, _asking(node, tls))
+        found, is_leaders = members(node, _peer_connector(node, tls))
         if not is_leaders:
             print("redraft: no leader; showing the queried node's view", file=sys.stderr)
         return found
     if name == "status":
-        seen = _survey(node, tls)
-        here = {key: seen.here[key] for key in SHOWN_OF_ASKED}
+        seen = _check_cluster(node, tls)
+        here = {key: seen.here[key] for key in STATUS_HEADER_FIELDS}
         forgotten = seen.here.get("forgotten", "")
         here |= {key: seen.here.get(key, 0) for key in ("moves", "last-move-pause-us")}
-        return here | {"forgotten": forgotten, "nodes": seen.nodes, "health": seen.state, "wrong": seen.wrong}
+        return here | {"forgotten": forgotten, "nodes": seen.nodes, "health": seen.state, "wrong": seen.problems}
     if name == "shards":
         require_sharding(node, name)
         return read_shards(node)
@@ -265,7 +283,7 @@ def _look(name: str, node: NodeClient, options: argparse.Namespace, tls: Tls | N
     return list(differences(read_table(node, options.old), read_table(node, options.new)))
 
 
-def _change(name: str, node: AnyNode, again: Reacher, options: argparse.Namespace) -> Any:
+def _change(name: str, node: FailoverClient, again: Connector, options: argparse.Namespace) -> Any:
     """Run a cluster-wide subcommand, which any node can accept."""
     if name not in ("promote", "transfer-leader"):
         require_sharding(node, name)
@@ -278,7 +296,7 @@ def _change(name: str, node: AnyNode, again: Reacher, options: argparse.Namespac
         how = ("INTO", str(parts)) if options.at is None else ("AT", str(options.at))
         return split(node, options.shard, *how, *(["AGAIN"] if options.again else []))
     if name == "merge":
-        return all_done(wait(node, node("REDRAFT", "MERGE", str(options.shard), str(options.other))))
+        return require_completed(wait(node, node("REDRAFT", "MERGE", str(options.shard), str(options.other))))
     if name == "moves":
         return moves(node)
     if name == "cancel":
@@ -286,7 +304,7 @@ def _change(name: str, node: AnyNode, again: Reacher, options: argparse.Namespac
     if name == "rebalance":
         answer = {}
         if options.only != "slots":
-            answer["replicas"] = rebalance_replicas(node, partial(AnyNode, again), dry_run=options.dry_run)
+            answer["replicas"] = rebalance_replicas(node, partial(FailoverClient, again), dry_run=options.dry_run)
         if options.only != "replicas":
             answer["slots"] = rebalance_slots(node, options.by or "keys", again, dry_run=options.dry_run)
         return answer
@@ -299,26 +317,26 @@ def _change(name: str, node: AnyNode, again: Reacher, options: argparse.Namespac
     return promote(node, options.node)
 
 
-def _take_out(name: str, node: NodeClient, again: Reacher, options: argparse.Namespace) -> Any:
+def _remove_node(name: str, node: NodeClient, again: Connector, options: argparse.Namespace) -> Any:
     if name == "leave":
         number = pairs(node("REDRAFT", "STATUS"))["node-id"]
-        take_out(node, again, number, "LEAVE")
+        remove_node(node, again, number, "LEAVE")
     elif name == "remove":
         number = options.node
-        take_out(node, again, number, "REMOVE", str(number))
+        remove_node(node, again, number, "REMOVE", str(number))
     else:
         number = options.old
-        take_out(node, again, number, "REPLACE", str(number), str(options.new), successor=options.new)
+        remove_node(node, again, number, "REPLACE", str(number), str(options.new), successor=options.new)
     return {"removed": number}
 
 
-def _survey(node: NodeClient, tls: Tls | None) -> Survey:
-    return survey(node, _asking(node, tls))
+def _check_cluster(node: NodeClient, tls: Tls | None) -> HealthReport:
+    return check_cluster(node, _peer_connector(node, tls))
 
 
-def _asking(node: NodeClient, tls: Tls | None) -> Callable[[str], NodeClient]:
+def _peer_connector(node: NodeClient, tls: Tls | None) -> Callable[[str], NodeClient]:
     """A function that connects to other nodes with this connection's password and TLS settings."""
-    return lambda address: NodeClient(address, node.password, tls, LOOK_SECONDS)
+    return lambda address: NodeClient(address, node.password, tls, PROBE_TIMEOUT_SECONDS)
 
 
 def _health(options: argparse.Namespace, tls: Tls | None) -> int:
@@ -327,18 +345,18 @@ def _health(options: argparse.Namespace, tls: Tls | None) -> int:
         with hide_unresolved():
             node = connect_any(options.node_address, options.password, tls)
         with node:
-            seen = survey_here(node) if options.here else _survey(node, tls)
-        nodes, state, wrong, line = seen.nodes, seen.state, seen.wrong, seen.in_a_line()
+            seen = check_node(node) if options.here else _check_cluster(node, tls)
+        nodes, state, problems, line = seen.nodes, seen.state, seen.problems, seen.status_line()
         warnings = seen.warnings
     except UserError as error:
-        if error.exit_code != NO_ANSWER:
+        if error.exit_code != EXIT_UNREACHABLE:
             raise
-        nodes, state, wrong = [], NO_LEADER, str(error).replace("redraft: ", "").splitlines()
-        line, warnings = f"{state}: {'; '.join(wrong)}", ()
+        nodes, state, problems = [], NO_LEADER, str(error).replace("redraft: ", "").splitlines()
+        line, warnings = f"{state}: {'; '.join(problems)}", ()
     if options.json:
         leader = next((row["id"] for row in nodes if row["role"] == "leader"), None)
         answer = len([row for row in nodes if row["answers"]])
-        report = {"health": state, "leader-id": leader, "nodes": len(nodes), "answer": answer, "wrong": wrong}
+        report = {"health": state, "leader-id": leader, "nodes": len(nodes), "answer": answer, "wrong": problems}
         print(json.dumps({**report, "warnings": warnings}))
     else:
         print(line)
@@ -356,7 +374,7 @@ def _explained(error: RefusedError) -> UserError:
 
 
 def _print_status(answer: dict[str, Any]) -> None:
-    print(", ".join(f"{key} {answer[key]}" for key in SHOWN_OF_ASKED))
+    print(", ".join(f"{key} {answer[key]}" for key in STATUS_HEADER_FIELDS))
     if answer["forgotten"]:
         print(f"forgotten: {answer['forgotten']}")
     if answer["moves"] or answer["last-move-pause-us"]:
@@ -371,5 +389,5 @@ def _print_status(answer: dict[str, Any]) -> None:
 
 
 def _print_table(rows: list[dict[str, Any]]) -> None:
-    for line in lines_of(rows):
+    for line in format_table(rows):
         print(line)

@@ -11,8 +11,8 @@ import sys
 import time
 
 from redraft.cli.common.client import (
-    LOOK_SECONDS,
-    NO_ANSWER,
+    EXIT_UNREACHABLE,
+    PROBE_TIMEOUT_SECONDS,
     MismatchError,
     NodeAddresses,
     NodeClient,
@@ -25,13 +25,13 @@ from redraft.cli.common.client import (
 )
 from redraft.cli.common.parser import Parser
 from redraft.cli.common.progress import ProgressLine
-from redraft.cluster.invitation import MOST_REPLICAS, SHARED_PORT
+from redraft.cluster.invitation import MAX_REPLICAS, SHARED_PORT
 from redraft.common.addresses import is_loopback, split_address
 from redraft.errors import UserError
-from redraft.ids import MOST_SHARDS
+from redraft.ids import MAX_SHARDS
 
 DEFAULT_REPLICAS = 3
-FOUNDING_SECONDS = 60.0
+BOOTSTRAP_SECONDS = 60.0
 STARTING_SECONDS = 30.0
 """How long to wait for a node to listen, since scripts run this command right after starting the nodes. Six nodes on
 two busy cores can take more than ten seconds."""
@@ -66,8 +66,8 @@ def run(words: list[str]) -> int:
     parser = build_parser()
     options = parser.parse_args(words)
     replicas = DEFAULT_REPLICAS if options.replicas is None else options.replicas
-    if not 1 <= options.shards <= MOST_SHARDS or not 1 <= replicas <= MOST_REPLICAS:
-        parser.error(f"a cluster has 1 to {MOST_SHARDS} shards, each on 1 to {MOST_REPLICAS} nodes")
+    if not 1 <= options.shards <= MAX_SHARDS or not 1 <= replicas <= MAX_REPLICAS:
+        parser.error(f"a cluster has 1 to {MAX_SHARDS} shards, each on 1 to {MAX_REPLICAS} nodes")
     addresses = options.addresses.split(",")
     _check(parser, addresses)
     if options.replicas and options.shards == 1 and replicas < len(addresses):
@@ -89,19 +89,19 @@ def run(words: list[str]) -> int:
 def _check(parser: Parser, addresses: list[str]) -> None:
     """Raise a usage error for addresses with which bootstrap would never complete."""
     hosts = [split_address(address)[0] for address in addresses]
-    here = [address for address, host in zip(addresses, hosts, strict=True) if is_loopback(host)]
-    if here and len(here) < len(addresses):
-        parser.error(f"{here[0]} is a loopback address; use an address that the other nodes can reach")
-    places: set[object] = set()
+    loopback = [address for address, host in zip(addresses, hosts, strict=True) if is_loopback(host)]
+    if loopback and len(loopback) < len(addresses):
+        parser.error(f"{loopback[0]} is a loopback address; use an address that the other nodes can reach")
+    endpoints: set[object] = set()
     for address, host in zip(addresses, hosts, strict=True):
         try:
             known = socket.getaddrinfo(host, split_address(address)[1], type=socket.SOCK_STREAM)
         except (OSError, UnicodeError):
             continue  # the attempt to connect reports it
-        found = {place for *_, place in known}
-        if found & places:
+        found = {endpoint for *_, endpoint in known}
+        if found & endpoints:
             parser.error("a node is named twice")
-        places |= found
+        endpoints |= found
 
 
 def create(addresses: list[str], shards: int, replicas: int, password: str, tls: Tls | None) -> None:
@@ -140,23 +140,23 @@ def _wait_for_node(address: str, password: str, tls: Tls | None) -> NodeClient:
         try:
             return connect_any(address, password, tls)
         except UserError as error:
-            if error.exit_code != NO_ANSWER or isinstance(error, MismatchError) or time.monotonic() > deadline:
+            if error.exit_code != EXIT_UNREACHABLE or isinstance(error, MismatchError) or time.monotonic() > deadline:
                 raise
             line.say(f"{error}; waiting up to {STARTING_SECONDS:.0f} s for it to start")
         time.sleep(0.2)
 
 
 def _wait_for_leaders(address: str, password: str, tls: Tls | None) -> None:
-    deadline = time.monotonic() + FOUNDING_SECONDS
+    deadline = time.monotonic() + BOOTSTRAP_SECONDS
     while True:
         try:
-            with NodeClient(address, password, tls, LOOK_SECONDS) as node:
+            with NodeClient(address, password, tls, PROBE_TIMEOUT_SECONDS) as node:
                 if all(shard["leader-id"] for shard in maps(node("REDRAFT", "SHARDS"))):
                     return
         except UserError as error:
-            told = str(error)
+            problem = str(error)
         else:
-            told = "redraft: not every shard has a leader yet"
+            problem = "redraft: not every shard has a leader yet"
         if time.monotonic() > deadline:
-            raise UserError(f"{told}; bootstrap will complete once all nodes can reach each other", exit_code=5)
+            raise UserError(f"{problem}; bootstrap will complete once all nodes can reach each other", exit_code=5)
         time.sleep(0.2)

@@ -12,10 +12,10 @@ import time
 from typing import Any
 
 from redraft.cli.common.client import (
-    LOOK_SECONDS,
-    NO_ANSWER,
+    EXIT_UNREACHABLE,
+    PROBE_TIMEOUT_SECONDS,
+    Connector,
     NodeClient,
-    Reacher,
     Tls,
     add_node_options,
     maps,
@@ -28,7 +28,7 @@ from redraft.cli.common.progress import ProgressLine
 from redraft.cli.common.tables import size
 from redraft.cli.common.versions import require_sharding
 from redraft.cli.transfer import report
-from redraft.cli.transfer.eof_marker import CopyEnd
+from redraft.cli.transfer.eof_marker import RdbTransfer
 from redraft.cli.transfer.rdb_source import RdbSource
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.shards import Shards
@@ -39,7 +39,7 @@ from redraft.shard.entry import pack
 
 READ_BYTES = 1 << 18
 LINE_MAX = 1 << 10
-SILENCE_SECONDS = 600.0
+READ_TIMEOUT_SECONDS = 600.0
 """The read timeout. A node may have to flush a large memtable before it sends anything."""
 _MOVED = (
     "redraft: slots migrated during the export, or the queried node has stale metadata; retry, if necessary through "
@@ -65,28 +65,28 @@ def run(words: list[str]) -> int:
     options = parser.parse_args(words)
     path = output_path(options.rdb)
     tls = tls_of(parser, options)
-    reach = Reacher(options.node_address, options.password, tls)
-    with reach() as node:
+    connector = Connector(options.node_address, options.password, tls)
+    with connector() as node:
         require_sharding(node, "export")
         table, cluster_id = _table(node), _cluster_id(node)
     if table["moves"]:  # their keys might be missed, or be exported twice
         raise UserError("redraft: cannot export during a slot migration; see redraft moves", exit_code=4)
-    shards = Shards(reach)
-    line = ProgressLine(tells_when_piped=True)
+    shards = Shards(connector)
+    line = ProgressLine(prints_when_piped=True)
     began = time.monotonic()
     try:
         with replacing(path) as part:
             with part.open("wb") as out:
                 _write(file_writer.FileWriter(out.write), shards, cluster_id, line)
-            if _have_slots_moved(reach, table, tls):
+            if _have_slots_moved(connector, table, tls):
                 raise UserError(_MOVED, exit_code=4)
-            found = RdbSource(part, Selection((), ())).look(lambda done: line.show(f"verifying {100 * done:.0f} %"))
+            found = RdbSource(part, Selection((), ())).validate(lambda done: line.show(f"verifying {100 * done:.0f} %"))
     except OSError as error:
         raise UserError(f"redraft: {path}: {error.strerror or error}") from error
     finally:
         line.clear()
-    told = {"source": options.rdb, **report.of_found(found), "seconds": round(time.monotonic() - began, 1)}
-    report.tell(told, as_json=options.json)
+    header = {"source": options.rdb, **report.snapshot_fields(found), "seconds": round(time.monotonic() - began, 1)}
+    report.print_report(header, as_json=options.json)
     return 0
 
 
@@ -102,7 +102,7 @@ def _write(file: file_writer.FileWriter, shards: Shards, cluster_id: str, line: 
                     exit_code=4,
                 )
             require_sharding(node, "export")
-            _take(node, number, file, line)
+            _export_shard(node, number, file, line)
     file.end()
 
 
@@ -110,14 +110,14 @@ def _cluster_id(node: NodeClient) -> str:
     return str(pairs(node("REDRAFT", "STATUS"))["cluster-id"])
 
 
-def _have_slots_moved(reach: Reacher, first: dict[str, Any], tls: Tls | None) -> bool:
+def _have_slots_moved(connector: Connector, first: dict[str, Any], tls: Tls | None) -> bool:
     """Whether any node knows of a migration that is missing from the metadata `first`. All nodes are queried, because
     the one that supplied `first` may be partitioned. Raises UserError."""
-    with reach() as node:
+    with connector() as node:
         tables, members = [_table(node)], maps(first["nodes"])
     for member in members if len(members) > 1 else ():
         try:
-            with NodeClient(member["address"], node.password, tls, LOOK_SECONDS) as other:
+            with NodeClient(member["address"], node.password, tls, PROBE_TIMEOUT_SECONDS) as other:
                 table = _table(other)
         except UserError as error:
             print(f"{error}; cannot check that node for slot migrations", file=sys.stderr)
@@ -137,9 +137,9 @@ def _layout(table: dict[str, Any]) -> object:
     return table.get("moves", []), table.get("last-move", 0), [shard["slots"] for shard in maps(table["shards"])]
 
 
-def _take(node: NodeClient, number: int, file: file_writer.FileWriter, line: ProgressLine) -> None:
+def _export_shard(node: NodeClient, number: int, file: file_writer.FileWriter, line: ProgressLine) -> None:
     """Add a shard's records to a file. Raises UserError."""
-    node.wait(SILENCE_SECONDS)
+    node.wait(READ_TIMEOUT_SECONDS)
     node.send(pack((b"REDRAFT", b"EXPORT", b"%d" % number)))
     connection = node.detach()
     try:
@@ -148,15 +148,15 @@ def _take(node: NodeClient, number: int, file: file_writer.FileWriter, line: Pro
             if len(head) > LINE_MAX:
                 raise UserError("redraft: invalid reply to REDRAFT EXPORT; check the node's address", exit_code=4)
             head += _received(connection.recv(READ_BYTES))
-        told, _, data = head.partition(b"\n")
-        end = CopyEnd(told.strip())
+        header, _, data = head.partition(b"\n")
+        end = RdbTransfer(header.strip())
         file.add(end.take(data))
-        while not end.is_over:
+        while not end.is_complete:
             file.add(end.take(_received(connection.recv(READ_BYTES))))
             line.show(f"shard {number}: {size(end.taken)}")
     except (TimeoutError, ConnectionError) as error:
         raise UserError(
-            f"redraft: the export of shard {number} was interrupted: {error}", exit_code=NO_ANSWER
+            f"redraft: the export of shard {number} was interrupted: {error}", exit_code=EXIT_UNREACHABLE
         ) from error
 
 

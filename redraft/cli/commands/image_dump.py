@@ -14,10 +14,10 @@ from typing import Any
 from redraft.cli.common import value_format
 from redraft.cli.common.argument_types import local_directory, non_negative
 from redraft.cli.common.offline import (
+    format_time,
     json_bytes,
     json_members,
     members,
-    moment,
     opened,
     print_json,
     print_node,
@@ -26,10 +26,10 @@ from redraft.cli.common.offline import (
 from redraft.cli.common.parser import Parser
 from redraft.commands.dump_contents import content_of
 from redraft.common import glob
-from redraft.errors import DamagedDataError, StorageError, UserError
-from redraft.ids import CONFIG_GROUP, GroupId
+from redraft.errors import CorruptDataError, StorageError, UserError
+from redraft.ids import METADATA_GROUP, GroupId
 from redraft.keyspace.image_keys import key_of
-from redraft.raft.messages import OUTSIDE
+from redraft.raft.messages import NON_MEMBER
 from redraft.rdb import payload
 from redraft.resp.quoting import quoted
 from redraft.server.store.shard_storage import point_of
@@ -82,7 +82,7 @@ class _Dump:
         self._matches = glob.matcher(options.match.encode(errors="surrogateescape"))
         self._left = options.limit
         self._now_ms = time.time_ns() // 1_000_000
-        self._damaged = False
+        self._is_corrupt = False
 
     def run(self) -> int:
         logs, present = self._shard_logs(), self._directory.groups()
@@ -92,23 +92,23 @@ class _Dump:
             raise UserError(f"redraft: there is no shard {self._options.group} in {self._directory.path}")
         for group in groups:
             if self._directory.installs_snapshot(group):
-                self._tell_installation(group)
+                self._print_installation(group)
             try:
                 if group not in present or self._directory.was_never_written(group):
-                    self._tell_nothing(group, logs.get(group))
+                    self._print_empty(group, logs.get(group))
                     continue
                 with self._directory.image(group) as image:
                     self._show_image(group, image, logs.get(group))
             except StorageError as error:
-                self._tell_damage(group, str(error))
+                self._print_corruption(group, str(error))
         refuse_unfinished(self._directory)
-        return 1 if self._damaged else 0
+        return 1 if self._is_corrupt else 0
 
     def _shard_logs(self) -> dict[GroupId, GroupState]:
         """The extent of each shard's log. Images can still be dumped if the log is unreadable."""
         try:
             with self._directory.log() as log:
-                return {state.group: state for state in log.groups() if state.group != CONFIG_GROUP}
+                return {state.group: state for state in log.groups() if state.group != METADATA_GROUP}
         except StorageError as error:
             if not self._directory.groups():
                 raise
@@ -120,7 +120,7 @@ class _Dump:
         if log is None or self._directory.has_obsolete_log(log.group):
             return
         if applied < log.start.index:
-            raise DamagedDataError(
+            raise CorruptDataError(
                 f"the image of shard {log.group} is missing or stale: entries {applied + 1} to {log.start.index} are"
                 " in neither the image nor the log"
             )
@@ -128,26 +128,26 @@ class _Dump:
             later = f"entries {applied + 1} to {log.last} of shard {log.group}"
             print(f"redraft: {later} are not in the image yet; see redraft log dump", file=sys.stderr)
 
-    def _tell_damage(self, group: GroupId, sentence: str, **fields: Any) -> None:
-        self._damaged = True
+    def _print_corruption(self, group: GroupId, sentence: str, **fields: Any) -> None:
+        self._is_corrupt = True
         if self._options.json:
             print_json(record="damage", group=group, sentence=sentence, **fields)
         else:
             print(f"damaged: {sentence}")
 
-    def _tell_installation(self, group: GroupId) -> None:
+    def _print_installation(self, group: GroupId) -> None:
         sentence = "the node stopped while installing a snapshot; the installation resumes at the next start"
         if self._options.json:
             print_json(record="installation", group=group, sentence=sentence)
         else:
             print(f"group {group}: {sentence}")
 
-    def _tell_nothing(self, group: GroupId, log: GroupState | None) -> None:
+    def _print_empty(self, group: GroupId, log: GroupState | None) -> None:
         self._check_current(log, 0)
         if self._options.json:
             installs = self._directory.installs_snapshot(group)
             print_json(record="image", group=group, applied=None, installs_snapshot=installs)
-        elif log is not None and log.start.conf == OUTSIDE and not log.last:
+        elif log is not None and log.start.conf == NON_MEMBER and not log.last:
             print(f"group {group}: this node holds no replica of the shard")
         else:
             print(f"group {group}: the image is empty: nothing was flushed yet, everything is in the log")
@@ -155,7 +155,7 @@ class _Dump:
     def _show_image(self, group: GroupId, image: ImageReader, log: GroupState | None) -> None:
         meta = image.meta()
         if meta is None:
-            self._tell_nothing(group, log)
+            self._print_empty(group, log)
             return
         point = point_of(image.path, meta)
         self._show_point(group, meta.format, point)
@@ -172,7 +172,7 @@ class _Dump:
                 waiting=len(keyspace.waiters),
             )  # fmt: skip
             return
-        print(f"group {group}: as of entry {applied.index} of term {applied.term}, {moment(applied.time_ms)}")
+        print(f"group {group}: as of entry {applied.index} of term {applied.term}, {format_time(applied.time_ms)}")
         print(f"  format {form}; {members(applied.conf)}; {keyspace.limit} databases")
         for waiter in keyspace.waiters:
             print(f"  waiting in database {waiter.database}: {' '.join(map(quoted, waiter.argv))}")
@@ -193,8 +193,8 @@ class _Dump:
             shown += 1
             try:
                 self._show_key(group, number, key, record)
-            except DamagedDataError as error:
-                self._tell_damage(
+            except CorruptDataError as error:
+                self._print_corruption(
                     group, f"the key {quoted(key)} of database {number}: {error}", database=number, key=json_bytes(key)
                 )
         if not self._options.json:
@@ -225,7 +225,7 @@ class _Dump:
         if deadline_ms is None:
             return ""
         left = (deadline_ms - self._now_ms) / 1000
-        return f", until {moment(deadline_ms)} ({f'{left:.0f} s from now' if left > 0 else 'expired'})"
+        return f", until {format_time(deadline_ms)} ({f'{left:.0f} s from now' if left > 0 else 'expired'})"
 
 
 def _payload(value: AnyValue) -> str:

@@ -16,16 +16,16 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from redraft.cli.common.client import NodeClient, Reacher, Tls, add_node_options, tls_of
+from redraft.cli.common.client import Connector, NodeClient, Tls, add_node_options, tls_of
 from redraft.cli.common.parser import Parser
 from redraft.cli.common.progress import ProgressLine, bar
 from redraft.cli.common.temp_dir import scratch
 from redraft.cli.transfer import agreement, report, source_files
 from redraft.cli.transfer.change_applier import marker_name
 from redraft.cli.transfer.file_import import FileImport
-from redraft.cli.transfer.file_source import Saved
+from redraft.cli.transfer.file_source import FileSource
 from redraft.cli.transfer.live import LiveImport
-from redraft.cli.transfer.loader import KEEP, NOT_ALL, REFUSE, add_existing
+from redraft.cli.transfer.loader import EXIT_INCOMPLETE, KEEP, REFUSE, add_existing
 from redraft.cli.transfer.selection import Selection, add_selection
 from redraft.cli.transfer.source import connect_source
 from redraft.common.addresses import is_url, parse_endpoint
@@ -93,12 +93,12 @@ def _pause_seconds(text: str) -> int:
 
 def run(words: list[str]) -> int:
     """Run `redraft import`, and return the exit status. Raises UserError."""
-    status = NOT_ALL
+    status = EXIT_INCOMPLETE
     try:
         with _interrupted_by(signal.SIGTERM), _interrupted_by(signal.SIGHUP):
             result, as_json = _import(words)
-        status = 0 if report.is_complete(result) else NOT_ALL
-        report.tell(result, as_json=as_json)
+        status = 0 if report.is_complete(result) else EXIT_INCOMPLETE
+        report.print_report(result, as_json=as_json)
         sys.stdout.flush()
     except BrokenPipeError:  # `main` would turn this into success
         for stream in (sys.stdout, sys.stderr):
@@ -130,13 +130,13 @@ def _import(words: list[str]) -> tuple[dict[str, Any], bool]:
     selection = Selection(options.db, options.match, options.exclude, drops_field_ttls=options.drop_field_ttls)
     if selection.merges_databases and options.existing == REFUSE and not options.dry_run:
         parser.error("--db merges databases whose keys may collide; choose --existing replace or keep")
-    reach = Reacher(options.node_address, options.password, tls_of(parser, options))
-    line = ProgressLine(tells_when_piped=True)
+    connector = Connector(options.node_address, options.password, tls_of(parser, options))
+    line = ProgressLine(prints_when_piped=True)
     try:
         if connect is None:
-            result = _import_files(options, reach, selection, line)
+            result = _import_files(options, connector, selection, line)
         else:
-            result = _import_live(options, connect, reach, selection, line)
+            result = _import_live(options, connect, connector, selection, line)
         if not options.dry_run and result.get("brought") == 0 and not result["keys"] and not result.get("executed"):
             line.say("redraft: warning: no keys were imported; the source has none, or none is selected")
     finally:
@@ -152,15 +152,15 @@ def _reject(parser: Parser, options: argparse.Namespace, names: tuple[str, ...],
 
 
 def _import_files(
-    options: argparse.Namespace, reach: Reacher, selection: Selection, line: ProgressLine
+    options: argparse.Namespace, connector: Connector, selection: Selection, line: ProgressLine
 ) -> dict[str, Any]:
     unmapped = Selection([(number, number) for number, _ in options.db], options.match, options.exclude)
     compare = partial(agreement.difference, unmapped, lambda _: line.show("comparing the AOF with the dump"))
     files = source_files.resolve(Path(options.source), lambda sentence: line.say(f"redraft: {sentence}"), compare)
-    saved = Saved(files, selection, lambda part: line.show(f"validating {_percent(part)}"))
+    saved = FileSource(files, selection, lambda part: line.show(f"validating {_percent(part)}"))
     line.clear()
-    result = report.of_saved(saved)
-    return result if options.dry_run else result | FileImport(saved, reach, selection, line).run(options.existing)
+    result = report.file_fields(saved)
+    return result if options.dry_run else result | FileImport(saved, connector, selection, line).run(options.existing)
 
 
 def _source(parser: Parser, options: argparse.Namespace) -> Callable[[], NodeClient]:
@@ -193,7 +193,7 @@ def _source(parser: Parser, options: argparse.Namespace) -> Callable[[], NodeCli
 def _import_live(
     options: argparse.Namespace,
     connect: Callable[[], NodeClient],
-    reach: Reacher,
+    connector: Connector,
     selection: Selection,
     line: ProgressLine,
 ) -> dict[str, Any]:
@@ -202,7 +202,7 @@ def _import_live(
             "redraft: --existing keep needs an RDB file or --scan: replicated writes would modify the kept keys"
         )
     with scratch("import", options.spool) as directory:
-        live = LiveImport(connect, reach, selection, line, directory)
+        live = LiveImport(connect, connector, selection, line, directory)
         if options.scan:
             return live.scan(options.existing)
         name = marker_name(repr((options.source, options.db, options.match, *options.exclude)).encode())

@@ -6,9 +6,9 @@ import time
 from contextlib import suppress
 from typing import NamedTuple
 
-from redraft.cli.common.client import Asked, RefusedError, pairs
+from redraft.cli.common.client import CommandSender, RefusedError, pairs
 from redraft.cli.common.versions import read_shards, read_table
-from redraft.cluster.replica_placement import homes
+from redraft.cluster.replica_placement import preferred_leaders
 from redraft.errors import UserError
 from redraft.ids import GroupId, NodeId
 
@@ -21,7 +21,7 @@ class _Placement(NamedTuple):
     replicas: tuple[NodeId, ...]
 
 
-def transfer_leader(node: Asked, target: int) -> None:
+def transfer_leader(node: CommandSender, target: int) -> None:
     """Make `target` the leader of the only shard. Raises UserError."""
     node("REDRAFT", "TRANSFER", str(target))
     deadline = time.monotonic() + TRANSFER_SECONDS
@@ -31,7 +31,7 @@ def transfer_leader(node: Asked, target: int) -> None:
         time.sleep(POLL_SECONDS)
 
 
-def balance_leaders(node: Asked) -> None:
+def balance_leaders(node: CommandSender) -> None:
     """Transfer every shard to its preferred leader. Raises UserError."""
     node("REDRAFT", "BALANCE-LEADERS")
     fewest, deadline = None, 0.0
@@ -46,10 +46,10 @@ def balance_leaders(node: Asked) -> None:
             node("REDRAFT", "BALANCE-LEADERS")  # a leader skips the transfer while the target lags
 
 
-def _pending_transfers(node: Asked) -> dict[GroupId, NodeId]:
+def _pending_transfers(node: CommandSender) -> dict[GroupId, NodeId]:
     """The preferred leader of each shard that has slots and another leader."""
     table = read_table(node)
     placements = {shard["id"]: _Placement(tuple(shard["replicas"])) for shard in table["shards"]}
-    preferred = homes(placements, [each["id"] for each in table["nodes"] if not each["leaving"]])
+    preferred = preferred_leaders(placements, [each["id"] for each in table["nodes"] if not each["leaving"]])
     leaders = {shard["id"]: shard["leader-id"] for shard in read_shards(node) if shard["slots"]}
     return {shard: target for shard, target in preferred.items() if leaders.get(shard, target) != target}

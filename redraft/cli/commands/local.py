@@ -25,17 +25,17 @@ from redraft.storage.directory import make_directory, read_identity
 
 FILE, PROCESSES_FILE = "local.json", "processes.json"
 """The files in which `redraft local` and `redraft server --processes` store their `Plan`."""
-WHOSE = {
+DIRECTORY_MODES = {
     FILE: "a local cluster; start it with redraft local",
     PROCESSES_FILE: "a multi-process server; start it with --processes",
 }
-OWN = (
+PER_NODE_OPTIONS = (
     "port", "tls-port", "dir", "unixsocket", "node-id", "initial-cluster", "bootstrap", "await-cluster", "join",
     "rejoin", "announce-address", "processes",
 )  # fmt: skip
 """Options that differ from node to node: `redraft local` sets them, so the user may not."""
 FIRST_PORT = 7001
-MOST_NODES = 99
+MAX_NODES = 99
 
 
 class Plan(msgspec.Struct, frozen=True):
@@ -74,7 +74,7 @@ def run(arguments: list[str]) -> int:
     options = parser.parse_args(arguments)
     settings = _settings(options.options)
     path = Path(options.dir)
-    check_whose(path, FILE)
+    check_directory_mode(path, FILE)
     try:
         make_directory(path)
         _check_complete(path, options.nodes)
@@ -97,11 +97,11 @@ def run(arguments: list[str]) -> int:
 
 
 def _settings(words: list[str]) -> Settings:
-    """Parse the options that all nodes get. Raises UserError, also for an option in `OWN`."""
+    """Parse the options that all nodes get. Raises UserError, also for an option in `PER_NODE_OPTIONS`."""
     if words and not words[0].startswith("--"):
         raise UserError("redraft: only server options may follow --, not a config file", exit_code=2)
     for name in (word.partition("=")[0].removeprefix("--").lower() for word in words if word.startswith("--")):
-        if name in OWN:
+        if name in PER_NODE_OPTIONS:
             raise UserError(f"redraft: {name} is set per node; remove it from the options after --", exit_code=2)
     return Settings.from_command_line(words)
 
@@ -117,12 +117,12 @@ def _http_port(settings: Settings, number: int) -> int:
     return settings.http_port + (number - 1 if settings.http_port > 0 else 0)
 
 
-def check_whose(path: Path, file: str = "") -> None:
+def check_directory_mode(path: Path, file: str = "") -> None:
     """Raise UserError if the directory was created in another mode, so that the nodes would not find its data. `file`
     identifies the current mode: `FILE`, `PROCESSES_FILE`, or empty for a single node."""
-    for other, whose in WHOSE.items():
+    for other, mode in DIRECTORY_MODES.items():
         if other != file and os.path.exists(path / other):  # Path.exists may raise PermissionError
-            raise UserError(f"redraft: {path} belongs to {whose}")
+            raise UserError(f"redraft: {path} belongs to {mode}")
     if file and read_identity(path) is not None:
         raise UserError(f"redraft: {path} belongs to a single node; start that node alone, or use another directory")
 
@@ -134,14 +134,14 @@ def make_plan(
     gets a random secret if `has_secret`. Raises UserError, StorageError, OSError."""
     known = _read(path)
     count = nodes if nodes is not None else len(known.ports) if known is not None else 3
-    if not 1 <= count <= MOST_NODES:
-        raise UserError(f"redraft: --nodes must be from 1 to {MOST_NODES}", exit_code=2)
+    if not 1 <= count <= MAX_NODES:
+        raise UserError(f"redraft: --nodes must be from 1 to {MAX_NODES}", exit_code=2)
     if known is not None and len(known.ports) != count:
         raise UserError(f"redraft: {path.parent} has a cluster of {len(known.ports)} nodes, not {count}", exit_code=2)
     if port is None:
-        ports = known.ports if known is not None else _from(FIRST_PORT, count)
+        ports = known.ports if known is not None else _consecutive_ports(FIRST_PORT, count)
     else:
-        ports = _free(count) if port == 0 else _from(port, count)
+        ports = _free_ports(count) if port == 0 else _consecutive_ports(port, count)
     check(ports)
     plan = Plan(ports, known.secret if known is not None else secrets.token_hex(20) if has_secret else "")
     temporary = path.with_suffix(".new")
@@ -164,13 +164,13 @@ def _read(path: Path) -> Plan | None:
     return plan
 
 
-def _from(first: int, count: int) -> list[int]:
+def _consecutive_ports(first: int, count: int) -> list[int]:
     if not 1 <= first <= 65536 - count:
         raise UserError(f"redraft: {count} ports starting at {first} do not fit in the range 1-65535", exit_code=2)
     return list(range(first, first + count))
 
 
-def _free(count: int) -> list[int]:
+def _free_ports(count: int) -> list[int]:
     """Ports that are free now."""
     with ExitStack() as stack:
         found = []

@@ -15,10 +15,10 @@ import msgspec
 
 from redraft.cli.common.argument_types import local_directory, non_negative
 from redraft.cli.common.offline import (
+    format_time,
     json_bytes,
     json_members,
     members,
-    moment,
     opened,
     print_json,
     print_node,
@@ -26,12 +26,12 @@ from redraft.cli.common.offline import (
     words,
 )
 from redraft.cli.common.parser import Parser
-from redraft.cluster.descriptions import change_in_words
+from redraft.cluster.descriptions import describe_change
 from redraft.errors import UserError
 from redraft.keyspace import bulk
 from redraft.raft.membership import ChangeKind
 from redraft.resp.quoting import quoted
-from redraft.server.recovery.entry_decoding import Shown, decoded
+from redraft.server.recovery.entry_decoding import DecodedEntry, decode_stored_entry
 from redraft.shard.entry import LoggedCommand
 from redraft.storage.log_reader import LAST_NUMBER, GroupState, Hole, LogReader
 from redraft.storage.stopped import StoppedDirectory
@@ -102,13 +102,13 @@ class _Dump:
         self._directory = directory
         self._log = log
         self._left = options.limit
-        self._damaged = False
+        self._is_corrupt = False
 
     def run(self) -> int:
         print_node(self._directory, as_json=self._options.json)
         states = self._log.groups()
         for sentence in self._log.damage:
-            self._damaged = True
+            self._is_corrupt = True
             if self._options.json:
                 print_json(record="damage", sentence=sentence)
             else:
@@ -120,23 +120,25 @@ class _Dump:
             self._show_state(state)
             self._show_entries(state)
         refuse_unfinished(self._directory)
-        return 1 if self._damaged else 0
+        return 1 if self._is_corrupt else 0
 
     def _show_state(self, state: GroupState) -> None:
         hard, start = state.hard_state, state.start
         installs = self._directory.installs_snapshot(state.group)
         if self._options.json:
-            told = None if hard is None else {"term": hard.term, "vote": hard.vote, "commit": hard.commit}
+            hard_state_fields = None if hard is None else {"term": hard.term, "vote": hard.vote, "commit": hard.commit}
             begins = {"index": start.index, "term": start.term, "members": json_members(start.conf)}
             print_json(
-                record="group", group=state.group, hard_state=told, start=begins, last=state.last,
+                record="group", group=state.group, hard_state=hard_state_fields, start=begins, last=state.last,
                 installs_snapshot=installs,
             )  # fmt: skip
             return
         vote = "nobody" if hard is None or not hard.vote else f"node {hard.vote}"
-        says = "no term yet" if hard is None else f"term {hard.term}, vote for {vote}, committed up to {hard.commit}"
-        there = f"entries {start.index + 1} to {state.last}" if state.last > start.index else "no entries"
-        print(f"group {state.group}: {says}; {there}")
+        state_text = (
+            "no term yet" if hard is None else f"term {hard.term}, vote for {vote}, committed up to {hard.commit}"
+        )
+        extent = f"entries {start.index + 1} to {state.last}" if state.last > start.index else "no entries"
+        print(f"group {state.group}: {state_text}; {extent}")
         begun_with = f"begun with {members(start.conf)}" if start.conf.members() else members(start.conf)
         print(f"  the log begins after entry {start.index} of term {start.term}; {begun_with}")
         if installs:
@@ -148,41 +150,41 @@ class _Dump:
             print(f"redraft: warning: {compacted}, so requested entries are missing", file=sys.stderr)
         for found in self._log.entries(state, self._options.first, self._options.last):
             if isinstance(found, Hole):
-                shown = Shown("damaged", found.first, found.last, damage=found.reason)
+                record = DecodedEntry("damaged", found.first, found.last, damage=found.reason)
             else:
-                shown = decoded(state.group, found)
-            self._damaged = self._damaged or shown.kind == "damaged"
-            if self._options.kind and shown.kind not in self._options.kind:
+                record = decode_stored_entry(state.group, found)
+            self._is_corrupt = self._is_corrupt or record.kind == "damaged"
+            if self._options.kind and record.kind not in self._options.kind:
                 continue
             if self._left is not None:
                 if self._left <= 0:
                     return
                 self._left -= 1
             if self._options.json:
-                _print_json(state, shown)
+                _print_json(state, record)
             else:
-                _print_human(shown)
+                _print_human(record)
 
 
-def _print_human(shown: Shown) -> None:
-    index = f"{shown.first}" if shown.first == shown.last else f"{shown.first} to {shown.last}"
-    term = "" if shown.term is None else f"  term {shown.term}"
-    time = "" if shown.header is None else f"  {moment(shown.header.time_ms)}"
-    print(f"{index}{term}  {shown.kind}{time}{_after(shown)}")
-    for database, argv in shown.commands:
-        print(f"    [{database}] {_command_in_words(argv)}")
+def _print_human(record: DecodedEntry) -> None:
+    index = f"{record.first}" if record.first == record.last else f"{record.first} to {record.last}"
+    term = "" if record.term is None else f"  term {record.term}"
+    time = "" if record.header is None else f"  {format_time(record.header.time_ms)}"
+    print(f"{index}{term}  {record.kind}{time}{_details(record)}")
+    for database, argv in record.commands:
+        print(f"    [{database}] {_format_command(argv)}")
 
 
-def _command_in_words(argv: list[bytes]) -> str:
+def _format_command(argv: list[bytes]) -> str:
     if _is_bulk(argv) and not any(argv[7:]):
         return f"{words(argv[:6])} without its keys"
-    if (brought := _maybe_bulk(argv)) is None:
+    if (payload := _maybe_bulk(argv)) is None:
         return words(argv)
-    keys, number = brought.all_keys(), brought.database.removesuffix(bulk.MORE_OF_IT)
-    more = "" if number == brought.database else "more of "
+    keys, number = payload.all_keys(), payload.database.removesuffix(bulk.CONTINUATION_SUFFIX)
+    more = "" if number == payload.database else "more of "
     where = (
         ("the idempotency records of REDRAFT ONCE")
-        if number == bulk.RECEIPTS
+        if number == bulk.IDEMPOTENCY_DB
         else f"database {number.decode('latin-1')}"
     )
     head = f"{words(argv[:6])} with {more}{len(keys)} {'key' if len(keys) == 1 else 'keys'} of {where}"
@@ -204,39 +206,39 @@ def _maybe_bulk(argv: list[bytes]) -> bulk.Bulk | None:
 def _json_command(command: LoggedCommand) -> dict[str, Any]:
     database, argv = command
     fields: dict[str, Any] = {"database": database, "argv": [json_bytes(word) for word in argv]}
-    if (brought := _maybe_bulk(argv)) is not None:
-        fields["bulk"] = {"database": json_bytes(brought.database), "keys": [*map(json_bytes, brought.all_keys())]}
+    if (payload := _maybe_bulk(argv)) is not None:
+        fields["bulk"] = {"database": json_bytes(payload.database), "keys": [*map(json_bytes, payload.all_keys())]}
     return fields
 
 
-def _after(shown: Shown) -> str:
-    if shown.damage:
-        return f": {shown.damage}"
-    if shown.proposal is not None:
-        return f": {change_in_words(shown.proposal.change)}"
-    if shown.change is None:
+def _details(record: DecodedEntry) -> str:
+    if record.damage:
+        return f": {record.damage}"
+    if record.proposal is not None:
+        return f": {describe_change(record.proposal.change)}"
+    if record.change is None:
         return ""
-    if not shown.change.changes:
+    if not record.change.changes:
         return ": leave joint configuration"
     verbs = {ChangeKind.ADD_VOTER: "voter", ChangeKind.ADD_LEARNER: "learner", ChangeKind.REMOVE: "removed"}
-    return ": " + ", ".join(f"node {each.node} {verbs[each.kind]}" for each in shown.change.changes)
+    return ": " + ", ".join(f"node {each.node} {verbs[each.kind]}" for each in record.change.changes)
 
 
-def _print_json(state: GroupState, shown: Shown) -> None:
-    fields: dict[str, Any] = {"record": "entry", "group": state.group, "index": shown.first, "kind": shown.kind}
-    if shown.last != shown.first:
-        fields["last"] = shown.last
-    if shown.term is not None:
-        fields["term"] = shown.term
-    if shown.header is not None:
-        fields["time_ms"], fields["seed"] = shown.header[:2]
-        fields["commands"] = [*map(_json_command, shown.commands)]
-    if shown.change is not None:
+def _print_json(state: GroupState, record: DecodedEntry) -> None:
+    fields: dict[str, Any] = {"record": "entry", "group": state.group, "index": record.first, "kind": record.kind}
+    if record.last != record.first:
+        fields["last"] = record.last
+    if record.term is not None:
+        fields["term"] = record.term
+    if record.header is not None:
+        fields["time_ms"], fields["seed"] = record.header[:2]
+        fields["commands"] = [*map(_json_command, record.commands)]
+    if record.change is not None:
         fields["changes"] = [
-            {"kind": each.kind.name.lower().replace("_", "-"), "node": each.node} for each in shown.change.changes
+            {"kind": each.kind.name.lower().replace("_", "-"), "node": each.node} for each in record.change.changes
         ]
-    if shown.proposal is not None:
-        fields["proposal"] = msgspec.to_builtins(shown.proposal.change)
-    if shown.damage:
-        fields["damage"] = shown.damage
+    if record.proposal is not None:
+        fields["proposal"] = msgspec.to_builtins(record.proposal.change)
+    if record.damage:
+        fields["damage"] = record.damage
     print_json(**fields)

@@ -15,7 +15,7 @@ import socket
 from collections.abc import Collection
 from pathlib import Path
 
-from redraft.cli.commands.local import PROCESSES_FILE, Plan, check_whose, make_plan
+from redraft.cli.commands.local import PROCESSES_FILE, Plan, check_directory_mode, make_plan
 from redraft.common.addresses import LAST_PORT, split_address
 from redraft.config.file import quote
 from redraft.config.options import MAX_PROCESSES, OPTIONS
@@ -26,8 +26,13 @@ from redraft.server.net.certificates import Certificates
 from redraft.server.net.listeners import borrowed_ports, check_ports
 from redraft.server.processes.control_server import ControlServer
 from redraft.server.processes.local_cluster import Child, LocalCluster
-from redraft.server.startup.identity import are_on_one_host, check_may_bootstrap, founder, members_to_found
-from redraft.server.startup.member_probe import listen_for_members
+from redraft.server.startup.identity import (
+    are_on_one_host,
+    check_may_bootstrap,
+    initial_member_id,
+    parse_initial_members,
+)
+from redraft.server.startup.member_probe import probe_for_members
 from redraft.server.system.cgroups import usable_cpus
 from redraft.storage.directory import make_directory, read_identity
 
@@ -38,7 +43,7 @@ ANY_HOST = {"*": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::*": "::1", "::": "::1"}
 def check(settings: Settings) -> None:
     """Refuse options that do not work with several processes. Raises UserError, StorageError."""
     port = _port(settings)
-    machines = members_to_found(settings)
+    machines = parse_initial_members(settings)
     if machines and not settings.processes:
         raise UserError(
             "redraft: initial-cluster needs the same process count on all machines; set processes to a number, not "
@@ -47,37 +52,39 @@ def check(settings: Settings) -> None:
         )
     if max(port + 1, settings.http_port) + settings.processes - 1 > LAST_PORT:
         raise UserError(f"redraft: the ports of {settings.processes} processes would exceed {LAST_PORT}", exit_code=2)
-    check_whose(Path(settings.dir), PROCESSES_FILE)
+    check_directory_mode(Path(settings.dir), PROCESSES_FILE)
     _machine(settings, port, machines)
 
 
 def run(settings: Settings) -> int:
     """Run the nodes of a configuration that passed `check`; return the exit status. Raises UserError, StorageError."""
     port = _port(settings)
-    machines = members_to_found(settings)
+    machines = parse_initial_members(settings)
     context = Certificates(settings).peer
     path = Path(settings.dir)
     file = path / PROCESSES_FILE
 
     def probe(ports: list[int]) -> None:
         check_ports(settings, [port, *ports])
-        if not _asks(settings) and are_on_one_host(machines):
-            _check_nobody_is_missed(settings, ports, _members(machines, len(ports)))
+        if not _joins_cluster(settings) and are_on_one_host(machines):
+            _probe_for_members(settings, ports, _members(machines, len(ports)))
 
     try:
         make_directory(path)
         cores = min(usable_cpus(), MAX_PROCESSES)
         count = settings.processes or (None if file.exists() else cores)
-        plan = make_plan(file, count, port + 1, probe, has_secret=not _asks(settings))
+        plan = make_plan(file, count, port + 1, probe, has_secret=not _joins_cluster(settings))
     except OSError as error:
         raise StorageError(f"the directory {path} cannot be used: {error.strerror or error}") from error
     host = _bound_host(settings)
-    near = ANY_HOST.get(host, host)
-    children = _children(settings, plan, port, near, machines)
-    return LocalCluster(children, settings.requirepass, _address(near, port), context, ControlServer(settings)).run()
+    local_host = ANY_HOST.get(host, host)
+    children = _children(settings, plan, port, local_host, machines)
+    return LocalCluster(
+        children, settings.requirepass, _address(local_host, port), context, ControlServer(settings)
+    ).run()
 
 
-def _check_nobody_is_missed(settings: Settings, ports: list[int], founders: Collection[int]) -> None:
+def _probe_for_members(settings: Settings, ports: list[int], founders: Collection[int]) -> None:
     """Before bootstrapping from empty directories, listen on the ports for members of an existing cluster, as a single
     node does (`server.startup.member_probe`). Raises UserError, StorageError."""
     if any(read_identity(Path(settings.dir) / f"p{number}") for number in range(1, len(ports) + 1)):
@@ -85,7 +92,7 @@ def _check_nobody_is_missed(settings: Settings, ports: list[int], founders: Coll
     if not settings.initial_cluster:
         check_may_bootstrap(settings)
     with borrowed_ports(settings, ports) as listeners:
-        for listener in listen_for_members(listeners, 0, founders, Certificates(settings)):
+        for listener in probe_for_members(listeners, 0, founders, Certificates(settings)):
             for sock, _ in listener.early:
                 sock.close()
 
@@ -104,27 +111,29 @@ def _port(settings: Settings) -> int:
 def _machine(settings: Settings, port: int, machines: dict[NodeId, str]) -> tuple[NodeId, str]:
     """This machine's number and the announced address of its shared port. Raises UserError."""
     here = settings.announce_address or _address(_bound_host(settings), port)
-    machine = founder(settings, machines, here) if machines else NodeId(1)
+    machine = initial_member_id(settings, machines, here) if machines else NodeId(1)
     here = machines.get(machine, here)
     if split_address(here)[0] in ANY_HOST:
         raise UserError("redraft: other nodes cannot connect to a wildcard address; set --announce-address")
     return machine, here
 
 
-def _children(settings: Settings, plan: Plan, port: int, near: str, machines: dict[NodeId, str]) -> list[Child]:
+def _children(settings: Settings, plan: Plan, port: int, local_host: str, machines: dict[NodeId, str]) -> list[Child]:
     """The child processes to run on this machine. Raises UserError."""
     count = len(plan.ports)
     machine, here = _machine(settings, port, machines)
-    common = settings.text() + settings.overrides(each for each in OPTIONS if each.inert or each.hidden)
-    most = max(machines, default=machine)
+    common = settings.text() + settings.overrides(each for each in OPTIONS if each.ignored_reason or each.hidden)
+    max_machine = max(machines, default=machine)
     members = _members(machines or {machine: here}, count)
     shared: dict[str, object] = {
         "shared-port": port, "processes": 1, "zone": settings.zone or socket.gethostname(), "bootstrap": "no",
         "node-id": 0, "aclfile": "",  # Its rules are already in requirepass, which may change before a restart.
     }  # fmt: skip
-    if not _asks(settings):
-        if joined := _joined(Path(settings.dir), [(number - 1) * most + machine for number in range(1, count + 1)]):
-            members = {node: _behind(here, number) for number, node in enumerate(joined, 1)}
+    if not _joins_cluster(settings):
+        if joined := _joined(
+            Path(settings.dir), [(number - 1) * max_machine + machine for number in range(1, count + 1)]
+        ):
+            members = {node: _process_address(here, number) for number, node in enumerate(joined, 1)}
         else:
             shared["initial-shards"] = max(settings.initial_shards, len(members))
         shared["initial-cluster"] = ",".join(f"{node}={address}" for node, address in members.items())
@@ -134,26 +143,26 @@ def _children(settings: Settings, plan: Plan, port: int, near: str, machines: di
     for number, own_port in enumerate(plan.ports, 1):
         own = {
             **shared, "tls-port" if settings.tls_port else "port": own_port, "dir": Path(settings.dir) / f"p{number}",
-            "announce-address": _behind(here, number),
+            "announce-address": _process_address(here, number),
             "logfile": f"{settings.logfile}.p{number}" if settings.logfile else "",
             "unixsocket": settings.unixsocket if number == 1 else "",
             "http-port": settings.http_port + (number - 1 if settings.http_port > 0 else 0),
         }  # fmt: skip
         lines = "".join(f"{name} {quote(str(value))}\n" for name, value in own.items())
-        children.append(Child(f"p{number}", _address(near, own_port), (), common + lines))
+        children.append(Child(f"p{number}", _address(local_host, own_port), (), common + lines))
     return children
 
 
 def _members(machines: dict[NodeId, str], count: int) -> dict[int, str]:
     """The address of each initial member, given `count` processes per machine."""
     return {
-        (number - 1) * max(machines) + each: _behind(address, number)
+        (number - 1) * max(machines) + each: _process_address(address, number)
         for each, address in sorted(machines.items())
         for number in range(1, count + 1)
     }
 
 
-def _asks(settings: Settings) -> bool:
+def _joins_cluster(settings: Settings) -> bool:
     """Whether new nodes learn their cluster from others, by `join` or `await-cluster`."""
     return bool(settings.join or settings.await_cluster)
 
@@ -164,8 +173,8 @@ def _joined(path: Path, founders: list[int]) -> list[int]:
     found = [read_identity(path / f"p{number}") for number in range(1, len(founders) + 1)]
     settled = [each if each is not None and not each.founding else None for each in found]
     if all(
-        each is None or (each.node_id == founder and founder in each.first_voters)
-        for each, founder in zip(settled, founders, strict=True)
+        each is None or (each.node_id == initial_member_id and initial_member_id in each.first_voters)
+        for each, initial_member_id in zip(settled, founders, strict=True)
     ):
         return []
     if None in settled:
@@ -184,7 +193,7 @@ def _address(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def _behind(address: str, number: int) -> str:
+def _process_address(address: str, number: int) -> str:
     """The address of process `number`: the shared address with `number` added to its port."""
     host, port = split_address(address)
     return _address(host, port + number)

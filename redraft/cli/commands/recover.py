@@ -15,14 +15,20 @@ from redraft.cli.common.parser import Parser
 from redraft.errors import DirectoryInUseError, UserError
 from redraft.ids import GroupId
 from redraft.server.recovery import merge_survivors
-from redraft.server.recovery.force_new_cluster import Survivor, complete_recovery, look, recover, shards_elsewhere
+from redraft.server.recovery.force_new_cluster import (
+    Survivor,
+    complete_recovery,
+    missing_shards,
+    read_survivor,
+    recover,
+)
 from redraft.server.recovery.restore import require_empty
 from redraft.server.store.shard_storage import open_shard, shard_groups
 from redraft.storage.directory import DataDirectory, read_identity
 from redraft.storage.log_store import LogStore
 
 CONFIRMATION = "recover"
-TOGETHER = """
+MERGE_WARNING = """
 This creates a single-node cluster from these shards. The source directories are not modified.
   * Writes that reached only unlisted nodes are lost. List every surviving node.
   * The last entries may never have been acknowledged, but will be committed.
@@ -75,24 +81,24 @@ def run(arguments: list[str]) -> int:
         if identity.removed or identity.outdated:
             print(f"warning: {path} is stale: its cluster continued without it, so it lacks the later writes")
     try:
-        return _unite(paths, Path(options.to), yes=options.yes) if options.to else _recover(path, yes=options.yes)
+        return _merge(paths, Path(options.to), yes=options.yes) if options.to else _recover(path, yes=options.yes)
     except DirectoryInUseError as error:
         raise UserError(f"redraft: {error}: stop the node first", exit_code=3) from error
 
 
-def _unite(paths: list[Path], new: Path, *, yes: bool) -> int:
+def _merge(paths: list[Path], new: Path, *, yes: bool) -> int:
     """Merge the surviving directories into a new node. Raises UserError, StorageError."""
     require_empty(new)
     with ExitStack() as stack:
-        left = [stack.enter_context(merge_survivors.opened(path)) for path in paths]
-        chosen = merge_survivors.choose(left)
-        images = merge_survivors.choose_images(chosen, left)
+        survivors = [stack.enter_context(merge_survivors.open_survivor(path)) for path in paths]
+        chosen = merge_survivors.choose(survivors)
+        images = merge_survivors.choose_images(chosen, survivors)
         count = max(each.directory.identity.shards for each in chosen.values())
         for shard in map(GroupId, range(1, count + 1)):
             print(f"shard {shard}: {_origin(shard, chosen.get(shard), images.get(shard))}")
-        print(TOGETHER, end="")
+        print(MERGE_WARNING, end="")
         confirm(CONFIRMATION, yes=yes)
-        merge_survivors.unite(chosen, images, new)
+        merge_survivors.merge(chosen, images, new)
     if not all(image.is_whole for image in images.values()):
         print(_repair_first(new))
     print(f"start it with: redraft server --dir {new}")
@@ -100,19 +106,19 @@ def _unite(paths: list[Path], new: Path, *, yes: bool) -> int:
     return 0
 
 
-def _origin(shard: GroupId, log: merge_survivors.Remains | None, image: merge_survivors.ChosenImage | None) -> str:
+def _origin(shard: GroupId, log: merge_survivors.SurvivorData | None, image: merge_survivors.ChosenImage | None) -> str:
     """Describe which survivors supply a shard's log and image."""
     if log is None or image is None:
         return "no replica survives; it will be empty"
     term, last = log.end(shard)
-    told = f"from {log.directory.path}, whose log ends with entry {last} of term {term}"
+    origin = f"from {log.directory.path}, whose log ends with entry {last} of term {term}"
     if not image.is_whole:
-        return f"{told}; its image is corrupt and has no replacement: a repair may lose keys"
+        return f"{origin}; its image is corrupt and has no replacement: a repair may lose keys"
     if image.survivor is None:
-        return f"{told}; its image is corrupt, but can be rebuilt from the log"
+        return f"{origin}; its image is corrupt, but can be rebuilt from the log"
     if image.survivor is not log:
-        return f"{told}; its image is corrupt, so the one in {image.survivor.directory.path} is used"
-    return told
+        return f"{origin}; its image is corrupt, so the one in {image.survivor.directory.path} is used"
+    return origin
 
 
 def _repair_first(path: Path) -> str:
@@ -134,8 +140,8 @@ def _recover(path: Path, *, yes: bool) -> int:
         if complete_recovery(directory, store, images):
             print("completed the interrupted recovery")
         else:
-            elsewhere = shards_elsewhere(directory, store)
-            survivor = look(directory, store, images)
+            elsewhere = missing_shards(directory, store)
+            survivor = read_survivor(directory, store, images)
             if not survivor.last:
                 raise UserError(f"redraft: the log of {path} is empty: there is nothing to recover")
             if survivor.is_alone and not (directory.identity.outdated or elsewhere):

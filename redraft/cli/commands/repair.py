@@ -18,7 +18,7 @@ from redraft.ids import GroupId
 from redraft.keyspace.image_keys import key_of, slot_of
 from redraft.keyspace.keyspace import KeyspaceMeta
 from redraft.resp.quoting import quoted
-from redraft.server.recovery.repair import RepairResult, make_anew, members_of
+from redraft.server.recovery.repair import RepairResult, members_of, rebuild_directory
 from redraft.server.store.shard_storage import shard_groups
 from redraft.storage.directory import OWN_NAMES, sync_directory
 from redraft.storage.salvage import LostKeys
@@ -58,7 +58,7 @@ def run(arguments: list[str]) -> int:
         try:
             _require_alone(directory, scratch)
             shutil.rmtree(scratch, ignore_errors=True)
-            found = make_anew(directory, new, scratch)
+            found = rebuild_directory(directory, new, scratch)
             if found.is_whole:
                 print(f"no corruption found in {path}: start the node")
                 return 0

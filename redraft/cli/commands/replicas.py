@@ -7,74 +7,84 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from redraft.cli.common.client import NO_ANSWER, AnyNode, Asked, NodeClient, RefusedError, maps, pairs
+from redraft.cli.common.client import (
+    EXIT_UNREACHABLE,
+    CommandSender,
+    FailoverClient,
+    NodeClient,
+    RefusedError,
+    maps,
+    pairs,
+)
 from redraft.cli.common.progress import ProgressLine, bar
-from redraft.cli.common.tables import shown
+from redraft.cli.common.tables import format_cell
 from redraft.errors import UserError
 
-NOT_IN_TIME = "UNKNOWN it was not done in time"
-NOBODY_LEADS = "but nobody leads"
-UNDER_WAY = "a change is under way: "
-PAUSE_SECONDS = 0.5
+TIMED_OUT = "UNKNOWN it was not done in time"
+NO_LEADER = "but nobody leads"
+CHANGE_IN_PROGRESS = "a change is under way: "
+RETRY_DELAY_SECONDS = 0.5
 STUCK_SECONDS = 600
 """How long to wait without a metadata change. Copying a large shard to a node is a single step."""
 
 
-def replicas(node: Asked, shard: int, nodes: list[int]) -> dict[str, Any]:
+def replicas(node: CommandSender, shard: int, nodes: list[int]) -> dict[str, Any]:
     """Place a shard's replicas on exactly `nodes`, and wait for completion. Raises UserError."""
     if len({*nodes}) < len(nodes):
         raise UserError("redraft: a node is given twice; it can hold only one replica of a shard", exit_code=2)
-    _insist(node, ("REPLICAS", str(shard), *map(str, nodes)), lambda _: None)
+    _retry_while_progressing(node, ("REPLICAS", str(shard), *map(str, nodes)), lambda _: None)
     return {"shard": shard, "nodes": sorted({*nodes})}
 
 
-def promote(node: AnyNode, number: int) -> dict[str, Any]:
+def promote(node: FailoverClient, number: int) -> dict[str, Any]:
     """Promote a learner. Raises UserError, also if the node is already a voter, unless the command was retried after a
     lost connection."""
     try:
         node("REDRAFT", "PROMOTE", str(number))
     except RefusedError as error:
-        if not node.asked_again or "is a voter already" not in str(error):
+        if not node.has_retried or "is a voter already" not in str(error):
             raise
     return {"promoted": number}
 
 
-def rebalance_replicas(node: Asked, watched: Callable[[], AnyNode], *, dry_run: bool) -> list[dict[str, Any]]:
+def rebalance_replicas(
+    node: CommandSender, watched: Callable[[], FailoverClient], *, dry_run: bool
+) -> list[dict[str, Any]]:
     """Balance replicas across nodes. The plan is printed first, and returned. `watched` opens a second connection,
     which polls the progress. Raises UserError."""
     moves = maps(node("REDRAFT", "REBALANCE", "PLAN"))
     if dry_run:
         return moves
     for move in moves:
-        print(in_words(move), file=sys.stderr)
-    line, began = ProgressLine(tells_when_piped=True), time.monotonic()
+        print(format_replica_move(move), file=sys.stderr)
+    line, began = ProgressLine(prints_when_piped=True), time.monotonic()
     with watched() as other:
 
-        def look() -> None:
+        def show_progress() -> None:
             shards = maps(pairs(other("REDRAFT", "TABLE"))["shards"])
-            done = sum(_is_made(move, shards) for move in moves)
-            line.show(_in_a_line(done, len(moves), time.monotonic() - began))
+            done = sum(_is_complete(move, shards) for move in moves)
+            line.show(_status_line(done, len(moves), time.monotonic() - began))
 
         try:
-            _insist(node, ("REBALANCE",), lambda _: None, look)
+            _retry_while_progressing(node, ("REBALANCE",), lambda _: None, show_progress)
         finally:
             line.clear()
     return moves
 
 
-def in_words(move: dict[str, Any]) -> str:
+def format_replica_move(move: dict[str, Any]) -> str:
     """Format one step of the plan of `rebalance_replicas`."""
-    return f"shard {move['id']}: from nodes {shown(move['from'])} to {shown(move['to'])}"
+    return f"shard {move['id']}: from nodes {format_cell(move['from'])} to {format_cell(move['to'])}"
 
 
-def _is_made(move: dict[str, Any], shards: list[dict[str, Any]]) -> bool:
+def _is_complete(move: dict[str, Any], shards: list[dict[str, Any]]) -> bool:
     """Whether the shard is on its target nodes, and its former replicas have been dropped."""
     return any(
         shard["id"] == move["id"] and {*shard["replicas"]} == {*move["to"]} and not shard["leaving"] for shard in shards
     )
 
 
-def _in_a_line(done: int, count: int, seconds: float) -> str:
+def _status_line(done: int, count: int, seconds: float) -> str:
     """Format the progress of a replica rebalance.
 
     >>> _in_a_line(1, 4, 20.0)
@@ -84,16 +94,16 @@ def _in_a_line(done: int, count: int, seconds: float) -> str:
     return f"{bar(100 * done // max(1, count))} {done} of {count} shards{left}"
 
 
-def take_out(
+def remove_node(
     node: NodeClient, others: Callable[[], NodeClient], number: int, *words: str, successor: int | None = None
 ) -> None:
     """Drain a node and remove it, optionally replacing it with `successor`. Waits if another node is being removed. If
     the queried node fails, reconnects through `others`. Raises UserError."""
-    is_told = waits = False
+    is_announced = waits = False
 
-    def tell(table: dict[str, Any]) -> None:
-        nonlocal is_told
-        is_told, is_new = True, not is_told
+    def check_successor(table: dict[str, Any]) -> None:
+        nonlocal is_announced
+        is_announced, is_new = True, not is_announced
         for each in maps(table.get("nodes", [])):
             if each["id"] == number and each["leaving"] and each["successor"] != successor:
                 other = f"node {each['successor']}" if each["successor"] else "no other node"
@@ -103,59 +113,62 @@ def take_out(
 
     while True:
         try:
-            return _insist(node, words, tell)
+            return _retry_while_progressing(node, words, check_successor)
         except UserError as error:
-            if is_told and f"node {number} is not a member" in str(error):
+            if is_announced and f"node {number} is not a member" in str(error):
                 return None  # the earlier request completed
-            if UNDER_WAY in str(error):
+            if CHANGE_IN_PROGRESS in str(error):
                 if not waits:
-                    print(f"{str(error).partition(UNDER_WAY)[2]}; waiting to remove node {number}", file=sys.stderr)
+                    print(
+                        f"{str(error).partition(CHANGE_IN_PROGRESS)[2]}; waiting to remove node {number}",
+                        file=sys.stderr,
+                    )
                 waits = True
-                time.sleep(PAUSE_SECONDS)
+                time.sleep(RETRY_DELAY_SECONDS)
                 continue
-            if error.exit_code != NO_ANSWER:
+            if error.exit_code != EXIT_UNREACHABLE:
                 raise
         try:
             node = others()
         except UserError as error:
-            if is_told and words == ("LEAVE",):
+            if is_announced and words == ("LEAVE",):
                 advice = f"node {number} may still be a member; check redraft members before deleting its data"
                 raise UserError(f"{error}; {advice}", exit_code=5) from error
             raise
         if all(each["id"] != number for each in maps(pairs(node("REDRAFT", "TABLE"))["nodes"])):
             return None
-        is_told, words = True, ("REMOVE", str(number)) if words == ("LEAVE",) else words
+        is_announced, words = True, ("REMOVE", str(number)) if words == ("LEAVE",) else words
 
 
-def _insist(
-    node: Asked,
+def _retry_while_progressing(
+    node: CommandSender,
     words: tuple[str, ...],
-    again: Callable[[dict[str, Any]], None],
-    meanwhile: Callable[[], None] | None = None,
+    before_retry: Callable[[dict[str, Any]], None],
+    on_wait: Callable[[], None] | None = None,
 ) -> None:
     """Retry a REDRAFT command after a timeout, as long as the cluster metadata keeps changing (`STUCK_SECONDS`).
 
-    A retry is harmless unless a conflicting request was made in between. So `again` is called with the metadata before
-    each retry, and may raise UserError. `meanwhile` is called periodically while waiting for a reply.
+    A retry is harmless unless a conflicting request was made in between. So `before_retry` is called with the metadata before
+    each retry, and may raise UserError. `on_wait` is called periodically while waiting for a reply.
     """
-    version, since, is_told = -1, 0.0, False
+    version, since, is_announced = -1, 0.0, False
     while True:
         try:
-            node("REDRAFT", *words, meanwhile=meanwhile)
+            node("REDRAFT", *words, on_wait=on_wait)
             return
         except RefusedError as error:
             table = pairs(node("REDRAFT", "TABLE"))
-            if NOT_IN_TIME not in str(error):
+            if TIMED_OUT not in str(error):
                 raise
             if table["version"] != version:
                 version, since = table["version"], time.monotonic()
-            elif NOBODY_LEADS in str(error) or time.monotonic() - since >= STUCK_SECONDS:
+            elif NO_LEADER in str(error) or time.monotonic() - since >= STUCK_SECONDS:
                 raise
-            elif not is_told:
-                is_told = True
-                doing = str(error).partition(f"{NOT_IN_TIME}: ")[2]
+            elif not is_announced:
+                is_announced = True
+                doing = str(error).partition(f"{TIMED_OUT}: ")[2]
                 print(f"{doing}: still in progress; see redraft status", file=sys.stderr)
-            again(table)
+            before_retry(table)
 
 
 def differences(before: dict[str, Any], after: dict[str, Any]) -> Iterator[str]:
@@ -171,4 +184,4 @@ def differences(before: dict[str, Any], after: dict[str, Any]) -> Iterator[str]:
                 yield f"{kind} {number} was added"
             for name, value in new.get(number, {}).items():
                 if number in old and old[number].get(name) != value:
-                    yield f"{kind} {number}: {name} {shown(value)}, was {shown(old[number].get(name))}"
+                    yield f"{kind} {number}: {name} {format_cell(value)}, was {format_cell(old[number].get(name))}"

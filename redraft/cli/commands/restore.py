@@ -19,20 +19,20 @@ import msgspec
 
 from redraft.cli.backup import legacy
 from redraft.cli.backup.plan import plan_restore
-from redraft.cli.backup.records import ConfigLog, ShardCopy, time_of
+from redraft.cli.backup.records import MetadataLog, ShardCopy, time_of
 from redraft.cli.backup.store import Store, file_key, opened
 from redraft.cli.backup.times import parse_time
-from redraft.cli.common.client import NodeAddresses, Reacher, add_access_options, tls_of
-from redraft.cli.common.offline import moment
+from redraft.cli.common.client import Connector, NodeAddresses, add_access_options, tls_of
+from redraft.cli.common.offline import format_time
 from redraft.cli.common.parser import Parser
 from redraft.cli.common.progress import ProgressLine
 from redraft.cli.common.tables import size
 from redraft.cli.common.temp_dir import scratch
 from redraft.cli.transfer import report
 from redraft.cli.transfer.live import LiveImport
-from redraft.cli.transfer.loader import NOT_ALL, add_existing
+from redraft.cli.transfer.loader import EXIT_INCOMPLETE, add_existing
 from redraft.cli.transfer.selection import Selection, add_selection
-from redraft.cli.transfer.temp_server import served
+from redraft.cli.transfer.temp_server import temporary_server
 from redraft.errors import DirectoryInUseError
 from redraft.ids import GroupId
 from redraft.raft.messages import Entry
@@ -99,18 +99,18 @@ def run(words: list[str]) -> int:
         )
         print(json.dumps(result) if options.json else "\n".join(lines))
         return 0
-    reach = Reacher(options.into, options.password, tls_of(parser, options))
+    connector = Connector(options.into, options.password, tls_of(parser, options))
     with scratch("restore") as path:
-        line = ProgressLine(tells_when_piped=True)
+        line = ProgressLine(prints_when_piped=True)
         result, lines = _restore(options, path / "node")
         line.say("\n".join(lines))
-        with served(path / "node") as connect:
+        with temporary_server(path / "node") as connect:
             selection = Selection(options.db, options.match)
-            done = LiveImport(connect, reach, selection, line, path).scan(options.existing, only_reads=options.dry_run)
+            done = LiveImport(connect, connector, selection, line, path).scan(options.existing, dry_run=options.dry_run)
     line.clear()
     done["written-by"] = "all keys" if selection.is_whole else "selected keys"
-    report.tell({"source": f"backup {result['backup']}", **done}, as_json=options.json)
-    return 0 if report.is_complete(done) else NOT_ALL
+    report.print_report({"source": f"backup {result['backup']}", **done}, as_json=options.json)
+    return 0 if report.is_complete(done) else EXIT_INCOMPLETE
 
 
 def _restore(options: argparse.Namespace, path: Path, *, dry_run: bool = False) -> tuple[dict[str, Any], list[str]]:
@@ -127,7 +127,7 @@ def _restore(options: argparse.Namespace, path: Path, *, dry_run: bool = False) 
                 times[copy.shard] = time_of(entry) or times[copy.shard]
                 yield entry
 
-        config = msgspec.msgpack.decode(store.read(covered.config_key), type=ConfigLog)
+        config = msgspec.msgpack.decode(store.read(covered.config_key), type=MetadataLog)
         shards = [RestoredShard(GroupId(copy.shard), [*_files(store, copy)], replayed(copy)) for copy in covered.copies]
         lines = [] if backup.chain else [f"backup {backup.name} was {legacy.CAVEAT}: check the times below"]
         if dry_run:
@@ -138,8 +138,8 @@ def _restore(options: argparse.Namespace, path: Path, *, dry_run: bool = False) 
                 restore(path, config.conf, config.entries, shards)
     for shard, time_ms in times.items():
         empty = "has no restorable writes" if plan.is_partial else "had no writes yet"
-        lines.append(f"shard {shard} is as of {moment(time_ms)}" if time_ms else f"shard {shard} {empty}")
-    until = moment(covered.until_ms if options.at is None else min(options.at, covered.until_ms))
+        lines.append(f"shard {shard} is as of {format_time(time_ms)}" if time_ms else f"shard {shard} {empty}")
+    until = format_time(covered.until_ms if options.at is None else min(options.at, covered.until_ms))
     if plan.is_partial:
         lines += [*covered.problems, f"partial restore: some shards may lack writes after {until}"]
     elif backup.chain:

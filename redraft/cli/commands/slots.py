@@ -11,19 +11,19 @@ from collections.abc import Collection
 from contextlib import suppress
 from typing import Any
 
-from redraft.cli.common.client import NO_ANSWER, Asked, RefusedError, maps, pairs, read_ranges
+from redraft.cli.common.client import EXIT_UNREACHABLE, CommandSender, RefusedError, maps, pairs, read_ranges
 from redraft.cli.common.progress import ProgressLine, bar
-from redraft.cli.common.slot_weights import NEAR_LOAD, Reach, load_by_slot, told_by_slot
+from redraft.cli.common.slot_weights import LOAD_TOLERANCE, Connect, load_by_slot, weights_by_slot
 from redraft.cli.common.tables import size
-from redraft.cluster.descriptions import slots_in_words
+from redraft.cluster.descriptions import format_slots
 from redraft.cluster.even_slots import SlotPlan, plan
-from redraft.cluster.slot_moves import HAVE_BEGUN, IS_DIVIDED
+from redraft.cluster.slot_moves import ALREADY_SPLIT, STALE_SPLIT
 from redraft.errors import UserError
 from redraft.ids import GroupId
 from redraft.slots import bits_of, in_ranges, ranges_of
 
-LOOK_SECONDS = 0.2
-OVER = ("done", "cancelled")
+POLL_SECONDS = 0.2
+FINAL_STATES = ("done", "cancelled")
 MEASURES = ("keys", "bytes", "load", "slots")
 """The metrics that `rebalance` can balance."""
 NO_LEADER = ("CLUSTERDOWN", "UNKNOWN")
@@ -34,25 +34,25 @@ CROSSSLOT_WARNING = (
 )
 
 
-def moves(node: Asked) -> list[dict[str, Any]]:
+def moves(node: CommandSender) -> list[dict[str, Any]]:
     """The active and recently finished migrations, in order of id."""
     return sorted(maps(node("REDRAFT", "MOVES")), key=lambda each: int(each["id"]))
 
 
-def move(node: Asked, slots: str, shard: int, *, waits: bool) -> list[dict[str, Any]]:
+def move(node: CommandSender, slots: str, shard: int, *, waits: bool) -> list[dict[str, Any]]:
     """Move slots to a shard, and return the moves: none if the shard owns the slots already. Raises UserError."""
     numbers = node("REDRAFT", "MOVE", slots, str(shard))
     if waits:
-        return all_done(wait(node, numbers))
+        return require_completed(wait(node, numbers))
     while True:  # the source's leader may learn of the migration later than the queried node
-        under_way = {*pairs(node("REDRAFT", "TABLE"))["moves"]}.intersection(numbers)
+        in_flight = {*pairs(node("REDRAFT", "TABLE"))["moves"]}.intersection(numbers)
         found = [each for each in moves(node) if each["id"] in numbers]
-        if under_way <= {each["id"] for each in found}:
+        if in_flight <= {each["id"] for each in found}:
             return found
-        time.sleep(LOOK_SECONDS)
+        time.sleep(POLL_SECONDS)
 
 
-def split(node: Asked, shard: int, *how: str) -> list[dict[str, Any]]:
+def split(node: CommandSender, shard: int, *how: str) -> list[dict[str, Any]]:
     """Split a shard and return the migrations; none if it was already split this way. Raises UserError."""
     print(CROSSSLOT_WARNING, file=sys.stderr)
     last = pairs(node("REDRAFT", "TABLE")).get("last-move")
@@ -61,15 +61,15 @@ def split(node: Asked, shard: int, *how: str) -> list[dict[str, Any]]:
     try:
         numbers = node(*words)
     except RefusedError as error:
-        if IS_DIVIDED in str(error):
+        if ALREADY_SPLIT in str(error):
             return []
-        if HAVE_BEGUN not in str(error):
+        if STALE_SPLIT not in str(error):
             raise
         numbers = node(*words)  # the node now knows the newer migrations, and whether they belong to this split
-    return all_done(wait(node, numbers))
+    return require_completed(wait(node, numbers))
 
 
-def cancel(node: Asked, numbers: Collection[int] | None) -> list[dict[str, Any]]:
+def cancel(node: CommandSender, numbers: Collection[int] | None) -> list[dict[str, Any]]:
     """Cancel migrations (all active ones if `numbers` is None) and return them. Raises UserError if it was too late for
     one; the others are still cancelled."""
     numbers = sorted({*(pairs(node("REDRAFT", "TABLE"))["moves"] if numbers is None else numbers)})
@@ -83,16 +83,16 @@ def cancel(node: Asked, numbers: Collection[int] | None) -> list[dict[str, Any]]
             if "is over" not in str(error):
                 raise
     known |= {each["id"]: each for each in wait(node, numbers)}
-    over = _as_ended(node, [known[number] for number in sorted(known)])
+    finished = _with_outcomes(node, [known[number] for number in sorted(known)])
     lines = [f"move {number} has ended with an unknown outcome" for number in numbers if number not in known]
-    is_late = any(each["state"] == "done" for each in over)
+    is_late = any(each["state"] == "done" for each in finished)
     if is_late or lines:
-        text = "\n".join(f"redraft: {line}" for line in (*map(cancel_in_words, over), *lines))
+        text = "\n".join(f"redraft: {line}" for line in (*map(format_cancellation, finished), *lines))
         raise UserError(text, exit_code=4 if is_late else 5)
-    return over
+    return finished
 
 
-def _as_ended(node: Asked, over: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def _with_outcomes(node: CommandSender, finished: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Fill in the outcomes of finished migrations. The cluster keeps only a short history, so polling can miss an
     outcome; it is then inferred from slot ownership. Raises UserError."""
     shards = maps(pairs(node("REDRAFT", "TABLE"))["shards"])
@@ -101,58 +101,61 @@ def _as_ended(node: Asked, over: list[dict[str, Any]]) -> list[dict[str, Any]]:
     def outcome(each: dict[str, Any]) -> str:
         return "cancelled" if bits_of(read_ranges([each["slots"].encode()])) & owned[each["from"]] else "done"
 
-    return [each if each["state"] in OVER else each | {"state": outcome(each)} for each in over]
+    return [each if each["state"] in FINAL_STATES else each | {"state": outcome(each)} for each in finished]
 
 
-def cancel_in_words(each: dict[str, Any]) -> str:
+def format_cancellation(each: dict[str, Any]) -> str:
     """Describe the outcome of a cancellation."""
     if each["state"] == "cancelled":
         return f"move {each['id']} was cancelled: the slots {each['slots']} were not migrated"
     return f"it is too late for move {each['id']}: shard {each['to']} has the slots {each['slots']}"
 
 
-def all_done(over: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Return the finished moves `over` as they are. Raises UserError if one was cancelled."""
-    for each in over:
+def require_completed(finished: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the finished moves `finished` as they are. Raises UserError if one was cancelled."""
+    for each in finished:
         if each["state"] == "cancelled":
-            raise UserError(f"redraft: {cancel_in_words(each)}", exit_code=4)
-    return over
+            raise UserError(f"redraft: {format_cancellation(each)}", exit_code=4)
+    return finished
 
 
-def wait(node: Asked, numbers: Collection[int]) -> list[dict[str, Any]]:
+def wait(node: CommandSender, numbers: Collection[int]) -> list[dict[str, Any]]:
     """Wait for migrations to finish, showing their progress, and return their outcomes. Raises UserError."""
     line = ProgressLine()
     known: dict[int, dict[str, Any]] = {}
     try:
         while numbers:
             try:
-                under_way = {*pairs(node("REDRAFT", "TABLE"))["moves"]}
+                in_flight = {*pairs(node("REDRAFT", "TABLE"))["moves"]}
                 found = {each["id"]: each for each in moves(node)}
             except RefusedError as error:
                 if not any(word in str(error) for word in NO_LEADER):
                     raise
             else:
                 known |= {number: each for number, each in found.items() if number in numbers}
-                left = [each for each in known.values() if each["state"] not in OVER and each["id"] in found]
-                line.show("; ".join(map(in_a_line, left)))
-                if not left and under_way.isdisjoint(numbers):
+                left = [each for each in known.values() if each["state"] not in FINAL_STATES and each["id"] in found]
+                line.show("; ".join(map(status_line, left)))
+                if not left and in_flight.isdisjoint(numbers):
                     break
-            time.sleep(LOOK_SECONDS)
+            time.sleep(POLL_SECONDS)
     except KeyboardInterrupt:
         line.clear()
-        if going := {*numbers} - {number for number, each in known.items() if each["state"] in OVER}:
+        if running := {*numbers} - {number for number, each in known.items() if each["state"] in FINAL_STATES}:
             print(
-                f"redraft: {_named(going)} still running; cancel with redraft cancel MOVE... or --all", file=sys.stderr
+                f"redraft: {_named(running)} still running; cancel with redraft cancel MOVE... or --all",
+                file=sys.stderr,
             )
         raise
     except UserError as error:
-        if error.exit_code != NO_ANSWER:
+        if error.exit_code != EXIT_UNREACHABLE:
             raise
-        raise UserError(f"{error}; {_named(numbers)} still running; see redraft moves", exit_code=NO_ANSWER) from error
+        raise UserError(
+            f"{error}; {_named(numbers)} still running; see redraft moves", exit_code=EXIT_UNREACHABLE
+        ) from error
     finally:
         line.clear()
-    over = [known[number] for number in sorted(known)]
-    return over if all(each["state"] in OVER for each in over) else _as_ended(node, over)
+    finished = [known[number] for number in sorted(known)]
+    return finished if all(each["state"] in FINAL_STATES for each in finished) else _with_outcomes(node, finished)
 
 
 def _named(numbers: Collection[int]) -> str:
@@ -161,7 +164,7 @@ def _named(numbers: Collection[int]) -> str:
     return f"move {listed} is" if len(numbers) == 1 else f"moves {listed} are"
 
 
-def in_a_line(each: dict[str, Any]) -> str:
+def status_line(each: dict[str, Any]) -> str:
     """Format a migration's progress as one line."""
     left = seconds_left(each)
     time_left = "" if left is None else f", about {left:.0f} s left"
@@ -172,11 +175,11 @@ def in_a_line(each: dict[str, Any]) -> str:
     )
 
 
-def ended_in_words(each: dict[str, Any]) -> str:
+def format_completed(each: dict[str, Any]) -> str:
     """Summarize a completed migration."""
-    figures = f"{each['keys']} keys, {size(each['bytes'])} in {each['milliseconds'] / 1000:.1f} s"
+    summary = f"{each['keys']} keys, {size(each['bytes'])} in {each['milliseconds'] / 1000:.1f} s"
     pause = f"commands paused for {each['pause-us'] / 1000:.1f} ms"
-    return f"slots {each['slots']}: from shard {each['from']} to {each['to']}, {figures}; {pause}"
+    return f"slots {each['slots']}: from shard {each['from']} to {each['to']}, {summary}; {pause}"
 
 
 def seconds_left(each: dict[str, Any]) -> float | None:
@@ -191,7 +194,7 @@ def rate(each: dict[str, Any]) -> str:
     return f"{size(each['bytes'] * 1000 // max(1, each['milliseconds']))}/s"
 
 
-def for_people(found: list[dict[str, Any]], *, with_bars: bool = False) -> list[dict[str, Any]]:
+def table_rows(found: list[dict[str, Any]], *, with_bars: bool = False) -> list[dict[str, Any]]:
     """Format migrations as table rows. "gap" is the number of keys modified since they were copied."""
     return [
         {
@@ -213,13 +216,13 @@ def for_people(found: list[dict[str, Any]], *, with_bars: bool = False) -> list[
 # Rebalancing.
 
 
-def plan_slots(node: Asked, by: str, reach: Reach) -> list[SlotPlan]:
+def plan_slots(node: CommandSender, by: str, connector: Connect) -> list[SlotPlan]:
     """Plan the migrations that balance the shards by one of `MEASURES`. Active migrations count as complete. Raises
     UserError."""
     table = pairs(node("REDRAFT", "TABLE"))
     owned = {GroupId(each["id"]): read_ranges(each["slots"]) for each in maps(table["shards"])}
     for each in moves(node) if table["moves"] else ():
-        if each["state"] not in (*OVER, "is cancelled"):
+        if each["state"] not in (*FINAL_STATES, "is cancelled"):
             moved = in_ranges(read_ranges([each["slots"].encode()]))
             owned[each["from"]] = ranges_of(in_ranges(owned.get(each["from"], ())) - moved)
             owned[each["to"]] = ranges_of(in_ranges(owned.get(each["to"], ())) | moved)
@@ -229,37 +232,39 @@ def plan_slots(node: Asked, by: str, reach: Reach) -> list[SlotPlan]:
     if by == "slots":
         return plan(owned, {}, by_slots=True)
     if by == "load":
-        weights = load_by_slot(node, reach)
-        return plan(owned, told_by_slot(node, "SLOT-KEYS"), weights=weights, within=NEAR_LOAD)
+        weights = load_by_slot(node, connector)
+        return plan(owned, weights_by_slot(node, "SLOT-KEYS"), weights=weights, within=LOAD_TOLERANCE)
     return plan(
-        owned, told_by_slot(node, "SLOT-KEYS"), weights=told_by_slot(node, "SLOT-BYTES") if by == "bytes" else None
+        owned,
+        weights_by_slot(node, "SLOT-KEYS"),
+        weights=weights_by_slot(node, "SLOT-BYTES") if by == "bytes" else None,
     )
 
 
-def rebalance_slots(node: Asked, by: str, reach: Reach, *, dry_run: bool) -> list[dict[str, Any]]:
+def rebalance_slots(node: CommandSender, by: str, connector: Connect, *, dry_run: bool) -> list[dict[str, Any]]:
     """Migrate slots to balance the shards by one of `MEASURES`. The plan is printed first, and returned.
 
     Waits for active migrations before planning: they may belong to an interrupted rebalance, and their slots cannot
     migrate again until they finish. Raises UserError.
     """
-    if not dry_run and (under_way := pairs(node("REDRAFT", "TABLE"))["moves"]):
-        print(f"{_named(under_way)} still running; waiting before rebalancing slots", file=sys.stderr)
-        wait(node, under_way)
+    if not dry_run and (in_flight := pairs(node("REDRAFT", "TABLE"))["moves"]):
+        print(f"{_named(in_flight)} still running; waiting before rebalancing slots", file=sys.stderr)
+        wait(node, in_flight)
     steps: list[dict[str, Any]] = [
-        {"slots": slots_in_words(step.slots), "from": step.source, "to": step.to, "keys": step.keys}
-        for step in plan_slots(node, by, reach)
+        {"slots": format_slots(step.slots), "from": step.source, "to": step.to, "keys": step.keys}
+        for step in plan_slots(node, by, connector)
     ]
     if dry_run:
         return steps
     numbers: set[int] = set()
     for step in steps:
-        print(step_in_words(step), file=sys.stderr)
+        print(format_step(step), file=sys.stderr)
     for step in steps:
         numbers |= {*node("REDRAFT", "MOVE", step["slots"], str(step["to"]))}
-    all_done(wait(node, numbers))
+    require_completed(wait(node, numbers))
     return steps
 
 
-def step_in_words(step: dict[str, Any]) -> str:
+def format_step(step: dict[str, Any]) -> str:
     """Format one step of the plan of `rebalance_slots`."""
     return f"slots {step['slots']}: from shard {step['from']} to {step['to']}, {step['keys']} keys"

@@ -12,10 +12,10 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from redraft.cli.common.argument_types import duration
-from redraft.cli.common.client import Reacher, add_node_options, tls_of
-from redraft.cli.common.health_check import MOST_ASKED_AT_ONCE, STATUSES, Survey, survey
+from redraft.cli.common.client import Connector, add_node_options, tls_of
+from redraft.cli.common.health_check import MAX_PARALLEL_QUERIES, STATUSES, HealthReport, check_cluster
 from redraft.cli.common.parser import Parser
-from redraft.cli.common.tables import lines_of, size
+from redraft.cli.common.tables import format_table, size
 from redraft.cli.common.versions import read_shards
 from redraft.errors import UserError
 
@@ -44,9 +44,9 @@ def run(words: list[str]) -> int:
     options = parser.parse_args(words)
     if options.every and not sys.stdout.isatty():
         print("redraft: --every needs a terminal; printing one sample", file=sys.stderr)
-    reach = Reacher(options.node_address, options.password, tls_of(parser, options))
+    connector = Connector(options.node_address, options.password, tls_of(parser, options))
     while True:
-        found, lines = _look(reach)
+        found, lines = _sample(connector)
         if not sys.stdout.isatty():
             print("\n".join(lines))
             return STATUSES[found.state]
@@ -54,15 +54,15 @@ def run(words: list[str]) -> int:
         time.sleep(options.every or INTERVAL_SECONDS)
 
 
-def _look(reach: Reacher) -> tuple[Survey, list[str]]:
+def _sample(connector: Connector) -> tuple[HealthReport, list[str]]:
     """Sample the cluster, and return its health and the lines to display. Raises UserError."""
-    with reach() as node:
-        found = survey(node, reach)
+    with connector() as node:
+        found = check_cluster(node, connector)
         shards = read_shards(node) or [{"leader-id": found.here["leader-id"]}]
     leads = Counter(shard["leader-id"] for shard in shards)
 
     def row(member: dict[str, Any]) -> dict[str, Any]:
-        info = _info(reach, member["address"]) if member["answers"] else {}
+        info = _info(connector, member["address"]) if member["answers"] else {}
         return {
             "node": member["id"],
             "address": member["address"],
@@ -74,15 +74,15 @@ def _look(reach: Reacher) -> tuple[Survey, list[str]]:
             "behind": member["lag"],
         }
 
-    with ThreadPoolExecutor(MOST_ASKED_AT_ONCE) as pool:
+    with ThreadPoolExecutor(MAX_PARALLEL_QUERIES) as pool:
         rows = list(pool.map(row, found.nodes))
-    return found, [f"{time.strftime('%H:%M:%S')}  {found.in_a_line()}", "", *lines_of(rows)]
+    return found, [f"{time.strftime('%H:%M:%S')}  {found.status_line()}", "", *format_table(rows)]
 
 
-def _info(reach: Reacher, address: str) -> dict[str, str]:
+def _info(connector: Connector, address: str) -> dict[str, str]:
     """A node's INFO fields; empty if it is unreachable."""
     try:
-        with reach(address) as node:
+        with connector(address) as node:
             lines = node("INFO", "clients", "memory", "stats").decode().splitlines()
     except UserError:
         return {}

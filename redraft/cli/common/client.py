@@ -23,18 +23,18 @@ from redraft.shard.entry import pack
 from redraft.slots import SlotRanges, ranges_of
 
 TIMEOUT_SECONDS = 30.0
-LOOK_SECONDS = 2.0
+PROBE_TIMEOUT_SECONDS = 2.0
 """The timeout for a node that may be down, if there are others to try."""
-MEANWHILE_SECONDS = 0.2
-"""The interval at which `meanwhile` is called while a reply is awaited."""
-MOST_LOST = 3
+PROGRESS_SECONDS = 0.2
+"""The interval at which `on_wait` is called while a reply is awaited."""
+MAX_FAILOVERS = 3
 """Stop retrying a command after this many nodes have failed during it: the command may be the cause."""
 PASSWORD_VARIABLE = "REDISCLI_AUTH"
 """The same variable as redis-cli's. Other users of the machine can see arguments, but not the environment."""
 PASSWORD_HINT = f"unlike in redis-cli, -a names a node; for a password, set {PASSWORD_VARIABLE} or use --password"
 
 
-NO_ANSWER = 3
+EXIT_UNREACHABLE = 3
 """The exit status if no node is reachable."""
 
 
@@ -61,16 +61,16 @@ def hide_unresolved() -> Iterator[None]:
         ) from None
 
 
-def _no_answer(text: str, cause: Exception) -> UserError:
+def _unreachable_error(text: str, cause: Exception) -> UserError:
     """The error for a connection that has failed."""
     if isinstance(cause, socket.gaierror):
-        return UnresolvedError(text, exit_code=NO_ANSWER)
-    is_broken_off = isinstance(cause, ssl.SSLEOFError | ssl.SSLZeroReturnError | ssl.SSLSyscallError)
-    is_mismatch = isinstance(cause, ssl.SSLError | BadReplyError) and not is_broken_off
-    return (MismatchError if is_mismatch else UserError)(text, exit_code=NO_ANSWER)
+        return UnresolvedError(text, exit_code=EXIT_UNREACHABLE)
+    is_disconnect = isinstance(cause, ssl.SSLEOFError | ssl.SSLZeroReturnError | ssl.SSLSyscallError)
+    is_mismatch = isinstance(cause, ssl.SSLError | BadReplyError) and not is_disconnect
+    return (MismatchError if is_mismatch else UserError)(text, exit_code=EXIT_UNREACHABLE)
 
 
-class Encryption(Protocol):
+class TlsProvider(Protocol):
     """A source of client TLS contexts."""
 
     def context(self) -> ssl.SSLContext:
@@ -119,7 +119,7 @@ class NodeClient:
         self,
         address: str,
         password: str = "",
-        tls: Encryption | None = None,
+        tls: TlsProvider | None = None,
         timeout: float = TIMEOUT_SECONDS,
         user: str = "",
     ) -> None:
@@ -140,7 +140,9 @@ class NodeClient:
         except UnicodeError as error:
             raise UnresolvedError(f"redraft: '{host}' is not a valid host name", exit_code=2) from error
         except OSError as error:
-            raise _no_answer(f"redraft: no node answers at {address}: {error.strerror or error}", error) from error
+            raise _unreachable_error(
+                f"redraft: no node answers at {address}: {error.strerror or error}", error
+            ) from error
         self.password = password
         """The password, which is the same at all nodes of the cluster."""
         if password:
@@ -150,14 +152,14 @@ class NodeClient:
                 if "without any password configured" not in str(error):
                     raise
 
-    def __call__(self, *words: str | bytes, meanwhile: Callable[[], None] | None = None) -> Any:
-        """Send a command and return its reply, calling `meanwhile` periodically while waiting. Raises RefusedError,
+    def __call__(self, *words: str | bytes, on_wait: Callable[[], None] | None = None) -> Any:
+        """Send a command and return its reply, calling `on_wait` periodically while waiting. Raises RefusedError,
         UserError."""
         self.send(
             pack(tuple(word if isinstance(word, bytes) else word.encode(errors="surrogateescape") for word in words))
         )
-        while meanwhile is not None and not select.select([self._socket], [], [], MEANWHILE_SECONDS)[0]:
-            meanwhile()
+        while on_wait is not None and not select.select([self._socket], [], [], PROGRESS_SECONDS)[0]:
+            on_wait()
         reply = self.read()
         if isinstance(reply, ErrorReply):
             raise RefusedError(f"redraft: {reply}", exit_code=4)
@@ -168,7 +170,7 @@ class NodeClient:
         try:
             self._socket.sendall(data)
         except OSError as error:
-            raise self._silent(error) from error
+            raise self._connection_error(error) from error
 
     def read(self) -> Any:
         """Read the next reply. An error reply is returned, not raised. Raises UserError."""
@@ -177,15 +179,17 @@ class NodeClient:
                 data = self._socket.recv(1 << 16)
                 if not data:
                     hint = "" if self._is_answered or self._is_encrypted else "; if that is a tls-port, use --tls"
-                    raise UserError(f"redraft: {self.address} has closed the connection{hint}", exit_code=NO_ANSWER)
+                    raise UserError(
+                        f"redraft: {self.address} has closed the connection{hint}", exit_code=EXIT_UNREACHABLE
+                    )
                 self._is_answered = True
                 self._reader.feed(data)
         except (OSError, BadReplyError) as error:
-            raise self._silent(error) from error
+            raise self._connection_error(error) from error
         return reply
 
-    def _silent(self, error: Exception) -> UserError:
-        return _no_answer(f"redraft: {self.address} does not answer: {error}", error)
+    def _connection_error(self, error: Exception) -> UserError:
+        return _unreachable_error(f"redraft: {self.address} does not answer: {error}", error)
 
     def wait(self, seconds: float) -> None:
         """Set the timeout for subsequent replies."""
@@ -273,10 +277,10 @@ def _listed(addresses: str) -> list[str]:
     return [with_port(address.strip()) for address in addresses.split(",")]
 
 
-def connect_any(addresses: str, password: str, tls: Encryption | None, told: set[str] | None = None) -> NodeClient:
+def connect_any(addresses: str, password: str, tls: TlsProvider | None, reported: set[str] | None = None) -> NodeClient:
     """Connect to the first reachable node in a comma-separated list of `HOST[:PORT]`.
 
-    Skipped nodes are reported on standard error, unless the message is already in `told`. If `password` is empty, it is
+    Skipped nodes are reported on standard error, unless the message is already in `reported`. If `password` is empty, it is
     read from the environment, or prompted for if the node requires one. Raises UserError.
     """
     each = _listed(addresses)
@@ -284,39 +288,39 @@ def connect_any(addresses: str, password: str, tls: Encryption | None, told: set
     dead = []
     for address in each:
         try:
-            node = NodeClient(address, password, tls, TIMEOUT_SECONDS if len(each) == 1 else LOOK_SECONDS)
+            node = NodeClient(address, password, tls, TIMEOUT_SECONDS if len(each) == 1 else PROBE_TIMEOUT_SECONDS)
             try:
-                _greet(node)
+                _handshake(node)
             except BaseException:
                 node.close()
                 raise
         except RefusedError:
             raise
         except UserError as error:
-            if error.exit_code != NO_ANSWER or len(each) == 1:
+            if error.exit_code != EXIT_UNREACHABLE or len(each) == 1:
                 raise
             dead.append(error)
             continue
-        told = set() if told is None else told
+        reported = set() if reported is None else reported
         for text in map(str, dead):
-            if text not in told:
+            if text not in reported:
                 print(text, file=sys.stderr)
-        told |= {*map(str, dead)}
+        reported |= {*map(str, dead)}
         node.wait(TIMEOUT_SECONDS)
         return node
     kind = UnresolvedError if all(isinstance(error, UnresolvedError) for error in dead) else UserError
-    raise kind("\n".join(map(str, dead)), exit_code=NO_ANSWER)
+    raise kind("\n".join(map(str, dead)), exit_code=EXIT_UNREACHABLE)
 
 
-class Reacher:
+class Connector:
     """Opens connections to the nodes given by the user, falling back to the other members of their cluster. It prompts
     for the password once, and reports each unreachable node once."""
 
-    def __init__(self, addresses: str, password: str, tls: Encryption | None) -> None:
+    def __init__(self, addresses: str, password: str, tls: TlsProvider | None) -> None:
         self.addresses = addresses
         self._password = password
         self._tls = tls
-        self._told: set[str] = set()
+        self._reported: set[str] = set()
         self._others: list[str] = []
         """The addresses of all members, as of the last connection."""
 
@@ -325,7 +329,7 @@ class Reacher:
         named = _listed(self.addresses)
         others = [each for each in self._others if each not in named]
         with nullcontext() if address or self._others else hide_unresolved():
-            node = connect_any(address or ",".join(named + others), self._password, self._tls, self._told)
+            node = connect_any(address or ",".join(named + others), self._password, self._tls, self._reported)
         self._password = node.password
         if not address:
             with suppress(RefusedError):
@@ -334,58 +338,58 @@ class Reacher:
         return node
 
 
-class Asked(Protocol):
+class CommandSender(Protocol):
     """A node or a cluster that answers commands."""
 
-    def __call__(self, *words: str | bytes, meanwhile: Callable[[], None] | None = None) -> Any:
+    def __call__(self, *words: str | bytes, on_wait: Callable[[], None] | None = None) -> Any:
         """Send a command, and return its reply. Raises RefusedError, UserError."""
 
 
-class AnyNode:
+class FailoverClient:
     """A cluster client with failover; a context manager. If a node fails before it replies, the command is retried on
     another, so use this only for idempotent commands."""
 
-    def __init__(self, reach: Reacher) -> None:
+    def __init__(self, connector: Connector) -> None:
         """Connect. Raises UserError."""
-        self._reach = reach
-        self._node = reach()
-        self.asked_again = False
+        self._connector = connector
+        self._node = connector()
+        self.has_retried = False
         """Whether a command was retried after the failure of a node that may have executed it."""
 
-    def __call__(self, *words: str | bytes, meanwhile: Callable[[], None] | None = None) -> Any:
+    def __call__(self, *words: str | bytes, on_wait: Callable[[], None] | None = None) -> Any:
         """Send a command to any node that answers, and return the reply. Raises RefusedError, UserError."""
         lost = 0
         while True:
             try:
-                return self._node(*words, meanwhile=meanwhile)
+                return self._node(*words, on_wait=on_wait)
             except UserError as error:
                 lost += 1
-                if error.exit_code != NO_ANSWER or lost == MOST_LOST:
+                if error.exit_code != EXIT_UNREACHABLE or lost == MAX_FAILOVERS:
                     raise
                 print(f"{error}; retrying on another node", file=sys.stderr)
-            self.asked_again = True
+            self.has_retried = True
             self._node.close()
-            self._node = self._reach()
+            self._node = self._connector()
 
-    def __enter__(self) -> AnyNode:
+    def __enter__(self) -> FailoverClient:
         return self
 
     def __exit__(self, *_: object) -> None:
         self._node.close()
 
 
-def _greet(node: NodeClient) -> None:
+def _handshake(node: NodeClient) -> None:
     """Ping the node, authenticate if required, and ask it to proxy commands instead of redirecting them."""
     try:
         node("PING")
     except RefusedError as error:
         if "NOAUTH" in str(error):  # any other error reply still shows that the node is up
-            _give_password(node, error)
+            _authenticate(node, error)
     with suppress(RefusedError):  # unsupported by Redis and older releases
         node("CLIENT", "REDIRECT", "PROXY")
 
 
-def _give_password(node: NodeClient, error: RefusedError) -> None:
+def _authenticate(node: NodeClient, error: RefusedError) -> None:
     try:
         node.password = getpass.getpass("Password: ") if sys.stdin.isatty() else ""
     except EOFError:

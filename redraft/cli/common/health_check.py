@@ -13,25 +13,25 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
 from redraft.cli.common.client import NodeClient, RefusedError, pairs
-from redraft.cli.common.tables import shown
+from redraft.cli.common.tables import format_cell
 from redraft.cli.common.versions import Row, read_shards, read_view
 from redraft.errors import UserError
-from redraft.node.status.readiness import BEHIND_ENTRIES, FREE_PERCENT
+from redraft.node.status.readiness import FREE_PERCENT, MAX_LAG_ENTRIES
 
-CLOCK_MS = 1000
+MAX_CLOCK_OFFSET_MS = 1000
 """A larger clock offset prevents a node from being leader."""
-MOST_ASKED_AT_ONCE = 16
+MAX_PARALLEL_QUERIES = 16
 
-WELL, DEGRADED, NO_LEADER = "well", "degraded", "no leader"
-STATUSES = {WELL: 0, DEGRADED: 1, NO_LEADER: 2}
+HEALTHY, DEGRADED, NO_LEADER = "well", "degraded", "no leader"
+STATUSES = {HEALTHY: 0, DEGRADED: 1, NO_LEADER: 2}
 """Exit statuses of `redraft health`."""
 
 NO_MAJORITY = "no majority"
-REFUSES = "rejected the status query"
-THOUGH_THERE = "although a majority is reachable: an election is in progress, or the nodes cannot reach each other"
+QUERY_REJECTED = "rejected the status query"
+DESPITE_QUORUM = "although a majority is reachable: an election is in progress, or the nodes cannot reach each other"
 
 
-class Survey(NamedTuple):
+class HealthReport(NamedTuple):
     """The result of one health check."""
 
     here: Row
@@ -40,21 +40,21 @@ class Survey(NamedTuple):
     """A row for each member, as `redraft status` shows it."""
     state: str
     """WELL, DEGRADED or NO_LEADER."""
-    wrong: list[str]
+    problems: list[str]
     """A description of each problem."""
-    is_of_one: bool = False
+    is_single_node: bool = False
     """Whether only the queried node was checked."""
     warnings: Sequence[str] = ()
     """What needs attention but does not degrade the cluster."""
 
-    def in_a_line(self) -> str:
+    def status_line(self) -> str:
         """A one-line summary, including warnings."""
         return "; warning: ".join([self._summary(), *self.warnings])
 
     def _summary(self) -> str:
-        if self.wrong:
-            return f"{self.state}: {'; '.join(self.wrong)}"
-        if self.is_of_one:
+        if self.problems:
+            return f"{self.state}: {'; '.join(self.problems)}"
+        if self.is_single_node:
             return f"{self.state}: node {self.nodes[0]['id']} answers"
         leader = next(row["id"] for row in self.nodes if row["role"] == "leader")
         count = len(self.nodes)
@@ -63,23 +63,23 @@ class Survey(NamedTuple):
         )
 
 
-Ask = Callable[[str], NodeClient]
+Connect = Callable[[str], NodeClient]
 """Connects to the node at an address."""
 
 
-def members(node: NodeClient, ask: Ask) -> tuple[list[Row], bool]:
+def members(node: NodeClient, connect: Connect) -> tuple[list[Row], bool]:
     """The cluster's members, and whether the list is the leader's view rather than this node's."""
     here = pairs(node("REDRAFT", "STATUS"))
     known = read_view(node, here)
-    return _told_by_leader(known, _look_at_all(here, known, ask))
+    return _leader_view(known, _probe_all(here, known, connect))
 
 
-class _Look(NamedTuple):
+class _NodeProbe(NamedTuple):
     """The replies collected from one node."""
 
-    own: Row
+    status: Row
     """The node's REDRAFT STATUS reply; empty if the query failed."""
-    silence: str = ""
+    failure: str = ""
     """Why the query failed."""
     shards: Sequence[Row] = ()
     """The node's view of the shards, if there are several."""
@@ -88,176 +88,180 @@ class _Look(NamedTuple):
 
     def is_leader(self) -> bool:
         """Whether the node leads the Raft group that includes all nodes."""
-        return any(member["role"] == "leader" and member["id"] == self.own["node-id"] for member in self.view)
+        return any(member["role"] == "leader" and member["id"] == self.status["node-id"] for member in self.view)
 
     def leads(self) -> set[int]:
         """The shards that the node itself leads. Its view of other leaders may be stale if it holds no replica."""
-        return {shard["id"] for shard in self.shards if shard["leader-id"] == self.own["node-id"]}
+        return {shard["id"] for shard in self.shards if shard["leader-id"] == self.status["node-id"]}
 
 
-def survey(node: NodeClient, ask: Ask) -> Survey:
+def check_cluster(node: NodeClient, connect: Connect) -> HealthReport:
     """Query all members and assess the cluster's health."""
     here = pairs(node("REDRAFT", "STATUS"))
     shards = read_shards(node)
     known = read_view(node, here)
-    looks = _look_at_all(here, known, ask, shards)
-    told, has_leader = _told_by_leader(known, looks)
-    if [member["id"] for member in told] != [member["id"] for member in known]:  # the node's view is stale
-        looks = _look_at_all(here, told, ask, shards)
-    lags = _lags(looks)
-    known = [{**member, "lag": lags.get(member["id"], member["lag"])} for member in told]
-    rows, wrong = [], []
-    for member, (own, silence, *_) in zip(known, looks, strict=True):
-        another = _is_another(own, member["id"], here["cluster-id"])
-        if another:
-            own, silence = {}, f"is missing: the process at that address is {another}"
-        rows.append(_row(member, own, another))
-        wrong += _wrong(member, own, silence, has_leader=has_leader)
-    archivers = {each.own.get("archive-status", "off") for each in looks}
+    probes = _probe_all(here, known, connect, shards)
+    leader_view, has_leader = _leader_view(known, probes)
+    if [member["id"] for member in leader_view] != [member["id"] for member in known]:  # the node's view is stale
+        probes = _probe_all(here, leader_view, connect, shards)
+    lags = _lags(probes)
+    known = [{**member, "lag": lags.get(member["id"], member["lag"])} for member in leader_view]
+    rows, problems = [], []
+    for member, (status, failure, *_) in zip(known, probes, strict=True):
+        mismatch = _identity_mismatch(status, member["id"], here["cluster-id"])
+        if mismatch:
+            status, failure = {}, f"is missing: the process at that address is {mismatch}"
+        rows.append(_row(member, status, mismatch))
+        problems += _node_problems(member, status, failure, has_leader=has_leader)
+    archivers = {each.status.get("archive-status", "off") for each in probes}
     if has_leader and "standby" in archivers and archivers <= {"standby", "off"}:
-        wrong.append("the log is not archived: the metadata leader has no archive-log; set it on all nodes")
-    leaderless = _leaderless(shards, looks, rows) if len(shards) > 1 else []
+        problems.append("the log is not archived: the metadata leader has no archive-log; set it on all nodes")
+    leaderless = _leaderless(shards, probes, rows) if len(shards) > 1 else []
     if not (has_leader or leaderless):
-        leaderless = [_why_nobody_leads(rows, looks)]
-    state = NO_LEADER if leaderless else DEGRADED if wrong else WELL
-    return Survey(here, rows, state, leaderless + wrong, warnings=_warnings([look.own for look in looks]))
+        leaderless = [_no_leader_reason(rows, probes)]
+    state = NO_LEADER if leaderless else DEGRADED if problems else HEALTHY
+    return HealthReport(
+        here, rows, state, leaderless + problems, warnings=_warnings([probe.status for probe in probes])
+    )
 
 
 def _warnings(statuses: list[Row]) -> list[str]:
     return [
-        f"node {own['node-id']} has repaired corrupt files ({count} since its start): check its disk"
-        for own in statuses
-        if (count := own.get("corruptions-repaired"))
+        f"node {status['node-id']} has repaired corrupt files ({count} since its start): check its disk"
+        for status in statuses
+        if (count := status.get("corruptions-repaired"))
     ]
 
 
-def _look_at_all(here: Row, known: list[Row], ask: Ask, shards: Sequence[Row] = ()) -> list[_Look]:
+def _probe_all(here: Row, known: list[Row], connect: Connect, shards: Sequence[Row] = ()) -> list[_NodeProbe]:
     """Query the other members in parallel; `here` is the first node's status. If there are several `shards`, also fetch
     each member's view of them."""
 
-    def look(member: Row) -> _Look:
+    def probe(member: Row) -> _NodeProbe:
         if member["id"] == here["node-id"]:
-            return _Look(here, shards=shards, view=known)
+            return _NodeProbe(here, shards=shards, view=known)
         try:
-            with ask(member["address"]) as other:
-                own = pairs(other("REDRAFT", "STATUS"))
-                if own["cluster-id"] != here["cluster-id"]:
-                    return _Look(own)  # its leader and shards say nothing about this cluster
+            with connect(member["address"]) as other:
+                status = pairs(other("REDRAFT", "STATUS"))
+                if status["cluster-id"] != here["cluster-id"]:
+                    return _NodeProbe(status)  # its leader and shards say nothing about this cluster
                 others = read_shards(other) if len(shards) > 1 else ()
-                return _Look(own, shards=others, view=read_view(other, own))
+                return _NodeProbe(status, shards=others, view=read_view(other, status))
         except RefusedError as error:
-            return _Look({}, f"{REFUSES} ({str(error).removeprefix('redraft: ')})")
+            return _NodeProbe({}, f"{QUERY_REJECTED} ({str(error).removeprefix('redraft: ')})")
         except UserError as error:
-            return _Look({}, f"does not answer ({str(error).rpartition(': ')[2]})")
+            return _NodeProbe({}, f"does not answer ({str(error).rpartition(': ')[2]})")
 
-    with ThreadPoolExecutor(MOST_ASKED_AT_ONCE) as pool:
-        return list(pool.map(look, known))
+    with ThreadPoolExecutor(MAX_PARALLEL_QUERIES) as pool:
+        return list(pool.map(probe, known))
 
 
-def _told_by_leader(known: list[Row], looks: list[_Look]) -> tuple[list[Row], bool]:
+def _leader_view(known: list[Row], probes: list[_NodeProbe]) -> tuple[list[Row], bool]:
     """The leader's view of the members (`known` if there is no leader), and whether there is a leader. If two nodes
     claim leadership, the one that reaches more members wins: the other is a partitioned, stale leader."""
-    views = [[*look.view] for look in looks if look.is_leader()]
+    views = [[*probe.view] for probe in probes if probe.is_leader()]
     return max(views, key=lambda view: sum(member["reachable"] or 0 for member in view), default=known), bool(views)
 
 
-def _lags(looks: list[_Look]) -> dict[int, int]:
+def _lags(probes: list[_NodeProbe]) -> dict[int, int]:
     """For each node, how many committed entries it has not applied, in the shard where it is furthest behind."""
     committed = {
-        shard["id"]: shard["commit-index"] for look in looks for shard in look.shards if shard["id"] in look.leads()
+        shard["id"]: shard["commit-index"] for probe in probes for shard in probe.shards if shard["id"] in probe.leads()
     }
     found: dict[int, int] = {}
-    for look in looks:
-        for shard in look.shards:
+    for probe in probes:
+        for shard in probe.shards:
             if shard["id"] in committed and shard["applied-index"] is not None:
                 lag = max(0, committed[shard["id"]] - shard["applied-index"])
-                found[look.own["node-id"]] = max(lag, found.get(look.own["node-id"], 0))
+                found[probe.status["node-id"]] = max(lag, found.get(probe.status["node-id"], 0))
     return found
 
 
-def survey_here(node: NodeClient) -> Survey:
+def check_node(node: NodeClient) -> HealthReport:
     """Check a single node, using no command that it would forward. It can be healthy without its peers or a leader."""
     here = pairs(node("REDRAFT", "STATUS"))
     member = next((each for each in read_view(node, here) if each["id"] == here["node-id"]), None)
     if member is None:
         problem = f"node {here['node-id']} is not a member: it is still joining, or was removed"
-        return Survey(here, [], DEGRADED, [problem], is_of_one=True)
-    wrong = _wrong(member, here, "", has_leader=False)
-    state = DEGRADED if wrong else WELL
-    return Survey(here, [_row(member, here, "")], state, wrong, is_of_one=True, warnings=_warnings([here]))
+        return HealthReport(here, [], DEGRADED, [problem], is_single_node=True)
+    problems = _node_problems(member, here, "", has_leader=False)
+    state = DEGRADED if problems else HEALTHY
+    return HealthReport(
+        here, [_row(member, here, "")], state, problems, is_single_node=True, warnings=_warnings([here])
+    )
 
 
-def _row(member: Row, own: Row, another: str) -> Row:
-    row = {"id": member["id"], "address": member["address"], "role": member["role"], "answers": int(bool(own))}
-    row |= {name: own.get(name) for name in ("term", "commit-index", "applied-index")}
+def _row(member: Row, status: Row, mismatch: str) -> Row:
+    row = {"id": member["id"], "address": member["address"], "role": member["role"], "answers": int(bool(status))}
+    row |= {name: status.get(name) for name in ("term", "commit-index", "applied-index")}
     # For a node that does not answer, the leader's match index is a lower bound.
-    row["last-index"] = own.get("last-index", member["match-index"])
-    row |= {"lag": member["lag"], "state": another or member["state"]}
+    row["last-index"] = status.get("last-index", member["match-index"])
+    row |= {"lag": member["lag"], "state": mismatch or member["state"]}
     row |= {name: member.get(name) for name in ("reachable", "snapshot", "forgetful")}
-    return row | {name: own.get(name) for name in ("version", "clock-offset-ms", "disk-free-percent")}
+    return row | {name: status.get(name) for name in ("version", "clock-offset-ms", "disk-free-percent")}
 
 
-def _is_another(own: Row, node: int, cluster_id: str) -> str:
+def _identity_mismatch(status: Row, node: int, cluster_id: str) -> str:
     """Describe the process at a member's address if it is not that member, as when two clusters share an address by
     mistake; otherwise return an empty string."""
-    if own and own["cluster-id"] != cluster_id:
+    if status and status["cluster-id"] != cluster_id:
         return "of another cluster"
-    return f"node {own['node-id']}" if own and own["node-id"] != node else ""
+    return f"node {status['node-id']}" if status and status["node-id"] != node else ""
 
 
-def _wrong(member: Row, own: Row, silence: str, *, has_leader: bool) -> list[str]:
+def _node_problems(member: Row, status: Row, failure: str, *, has_leader: bool) -> list[str]:
     """Describe the problems of one node."""
     name = f"node {member['id']} at {member['address']}"
-    if silence:
-        return [f"{name} {silence}"]
+    if failure:
+        return [f"{name} {failure}"]
     found = []
     if has_leader and member["reachable"] == 0:
         found.append(f"{name} is up, but its leader cannot reach it")
-    if own.get("forgotten") or member.get("forgetful"):
-        found.append(f"{name} has lost Raft state ({own.get('forgotten') or 'it is catching up'})")
+    if status.get("forgotten") or member.get("forgetful"):
+        found.append(f"{name} has lost Raft state ({status.get('forgotten') or 'it is catching up'})")
     elif member["snapshot"]:
         found.append(f"{name} is behind: it is being sent a snapshot ({member['snapshot']} bytes)")
-    elif (member["lag"] or 0) > BEHIND_ENTRIES:
+    elif (member["lag"] or 0) > MAX_LAG_ENTRIES:
         found.append(f"{name} is behind by {member['lag']} entries")
-    if abs(offset := own.get("clock-offset-ms", 0)) > CLOCK_MS:
+    if abs(offset := status.get("clock-offset-ms", 0)) > MAX_CLOCK_OFFSET_MS:
         found.append(f"the clock of {name} is {abs(offset)} ms {'ahead' if offset > 0 else 'behind'}")
-    if hold := own.get("eviction-hold"):
+    if hold := status.get("eviction-hold"):
         found.append(f"{name}: {hold}")
-    if corrupt := own.get("corrupt"):
+    if corrupt := status.get("corrupt"):
         found.append(f"{name} has unrepaired corruption in {corrupt}: do not restart it, and see its log")
-    if (free := own.get("disk-free-percent", 100)) < FREE_PERCENT:
+    if (free := status.get("disk-free-percent", 100)) < FREE_PERCENT:
         found.append(f"the disk of {name} is nearly full: {free} % free")
-    if trouble := own.get("archive-trouble"):
+    if trouble := status.get("archive-trouble"):
         found.append(f"{name} cannot archive the log: {trouble}")
     return found
 
 
-def _leaderless(shards: list[Row], looks: list[_Look], rows: list[Row]) -> list[str]:
+def _leaderless(shards: list[Row], probes: list[_NodeProbe], rows: list[Row]) -> list[str]:
     """Describe the shards that have no leader, and why. `shards` is the first queried node's view."""
-    there = {row["id"]: look for look, row in zip(looks, rows, strict=True) if row["answers"]}
-    untold = {row["id"] for look, row in zip(looks, rows, strict=True) if look.silence.startswith(REFUSES)}
-    led = {shard["id"] for shard in shards if shard["leader-id"] in untold}
+    reachable = {row["id"]: probe for probe, row in zip(probes, rows, strict=True) if row["answers"]}
+    refusing = {row["id"] for probe, row in zip(probes, rows, strict=True) if probe.failure.startswith(QUERY_REJECTED)}
+    led = {shard["id"] for shard in shards if shard["leader-id"] in refusing}
     replicas: dict[int, list[int]] = {shard["id"]: [] for shard in shards}
-    for look in there.values():
-        led |= look.leads()
+    for probe in reachable.values():
+        led |= probe.leads()
         # Only a replica knows the shard's current replica set.
-        replicas |= {shard["id"]: shard["replicas"] for shard in look.shards if shard["applied-index"] is not None}
+        replicas |= {shard["id"]: shard["replicas"] for shard in probe.shards if shard["applied-index"] is not None}
     lost, has_majority = list[int](), list[int]()
     for shard, nodes in replicas.items():
         if shard not in led:
-            (has_majority if 2 * len((there.keys() | untold) & {*nodes}) > len(nodes) else lost).append(shard)
+            (has_majority if 2 * len((reachable.keys() | refusing) & {*nodes}) > len(nodes) else lost).append(shard)
     return [
-        f"no node leads shard{'s' if len(each) > 1 else ''} {shown(each)}{why}"
-        for each, why in ((lost, f": {NO_MAJORITY} of its nodes answers"), (has_majority, f", {THOUGH_THERE}"))
+        f"no node leads shard{'s' if len(each) > 1 else ''} {format_cell(each)}{why}"
+        for each, why in ((lost, f": {NO_MAJORITY} of its nodes answers"), (has_majority, f", {DESPITE_QUORUM}"))
         if each
     ]
 
 
-def _why_nobody_leads(rows: list[Row], looks: list[_Look]) -> str:
+def _no_leader_reason(rows: list[Row], probes: list[_NodeProbe]) -> str:
     voters = [row for row in rows if row["role"] != "learner"]
-    there = sum(row["answers"] for row in voters)
-    if 2 * there > len(voters):
-        return f"no node leads, {THOUGH_THERE}"
-    if any(look.silence.startswith(REFUSES) for look in looks):
+    reachable = sum(row["answers"] for row in voters)
+    if 2 * reachable > len(voters):
+        return f"no node leads, {DESPITE_QUORUM}"
+    if any(probe.failure.startswith(QUERY_REJECTED) for probe in probes):
         return "no leader was found, but some running nodes refused the query"
-    return f"there is {NO_MAJORITY}: {there} of {len(voters)} voters answer"
+    return f"there is {NO_MAJORITY}: {reachable} of {len(voters)} voters answer"

@@ -17,7 +17,7 @@ from redraft.errors import UserError, reason_of
 
 ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 """Where Kubernetes mounts a pod's namespace, its token, and the certificate of the API server's CA."""
-PATIENCE_SECONDS = 10.0
+RETRY_TIMEOUT_SECONDS = 10.0
 
 
 class _Metadata(msgspec.Struct):
@@ -40,7 +40,7 @@ class StatefulSet(msgspec.Struct):
     metadata: _Metadata = msgspec.field(default_factory=_Metadata)
 
 
-def is_for_good(stateful_set: StatefulSet, pod: str) -> bool:
+def is_scaled_down(stateful_set: StatefulSet, pod: str) -> bool:
     """Whether a scale-down removes this pod permanently while other pods remain. Raises UserError.
 
     >>> three = StatefulSet(_Spec(replicas=3))
@@ -69,7 +69,7 @@ def ask(name: str) -> StatefulSet:
             headers={"Authorization": f"Bearer {token}", "Accept": "application/json"},
         )
         context = context_for(ACCOUNT / "ca.crt")
-        with urlopen(request, timeout=PATIENCE_SECONDS, context=context) as reply:
+        with urlopen(request, timeout=RETRY_TIMEOUT_SECONDS, context=context) as reply:
             return msgspec.json.decode(reply.read(), type=StatefulSet)
     except HTTPError as error:
         raise UserError(f"redraft: Kubernetes rejected the request for StatefulSet {name}: {error}") from error

@@ -98,7 +98,7 @@ def words(argv: list[bytes]) -> str:
     return " ".join(map(quoted, argv))
 
 
-def moment(unix_ms: int) -> str:
+def format_time(unix_ms: int) -> str:
     """Format a Unix time in ms as ISO 8601 UTC, or as a number if it is out of range."""
     try:
         seconds = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(unix_ms // 1000))

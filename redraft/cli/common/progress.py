@@ -24,13 +24,13 @@ def bar(percent: int) -> str:
 class ProgressLine:
     """A progress line on standard error."""
 
-    def __init__(self, *, tells_when_piped: bool = False) -> None:
-        """Progress is shown only on a terminal, unless `tells_when_piped` is set."""
-        self._said = ""
+    def __init__(self, *, prints_when_piped: bool = False) -> None:
+        """Progress is shown only on a terminal, unless `prints_when_piped` is set."""
+        self._last_message = ""
         self._is_shown = False
         self._is_terminal = sys.stderr.isatty()
-        self._tells = tells_when_piped
-        self._told_at = time.monotonic()
+        self._prints_when_piped = prints_when_piped
+        self._printed_at = time.monotonic()
 
     def show(self, text: str) -> None:
         """Replace the text of the progress line."""
@@ -38,15 +38,15 @@ class ProgressLine:
             columns = shutil.get_terminal_size().columns
             print(f"\r\x1b[K{text[: columns - 1]}", end="", file=sys.stderr, flush=True)
             self._is_shown = True
-        elif self._tells and text and time.monotonic() - self._told_at >= PIPED_SECONDS:
-            self._told_at = time.monotonic()
+        elif self._prints_when_piped and text and time.monotonic() - self._printed_at >= PIPED_SECONDS:
+            self._printed_at = time.monotonic()
             print(text, file=sys.stderr, flush=True)
 
     def say(self, sentence: str) -> None:
         """Print a message on its own line, unless it repeats the previous one."""
-        if sentence == self._said:
+        if sentence == self._last_message:
             return
-        self._said = sentence
+        self._last_message = sentence
         self.clear()
         print(sentence, file=sys.stderr, flush=True)
 

@@ -11,7 +11,7 @@ import time
 from itertools import count
 from typing import Any
 
-from redraft.cli.common.client import NodeClient, Reacher, maps, pairs, read_ranges
+from redraft.cli.common.client import Connector, NodeClient, maps, pairs, read_ranges
 from redraft.cli.common.versions import read_shards, upgrade_needed
 from redraft.errors import UserError
 from redraft.slots import in_ranges, key_slot
@@ -30,10 +30,10 @@ def shard_status(node: NodeClient, shard: int) -> dict[str, Any]:
     return rows[shard]
 
 
-def catch_up(reach: Reacher, node: NodeClient, shard: int) -> None:
+def catch_up(connector: Connector, node: NodeClient, shard: int) -> None:
     """Wait until the node has committed the shard's acknowledged writes. Raises UserError."""
     try:
-        target = _read_index(reach, node, shard)
+        target = _read_index(connector, node, shard)
         deadline = time.monotonic() + CATCH_UP_SECONDS
         while (own := shard_status(node, shard)["commit-index"]) < target:
             if time.monotonic() > deadline:
@@ -45,7 +45,7 @@ def catch_up(reach: Reacher, node: NodeClient, shard: int) -> None:
         ) from error
 
 
-def _read_index(reach: Reacher, node: NodeClient, shard: int) -> int:
+def _read_index(connector: Connector, node: NodeClient, shard: int) -> int:
     """The leader's commit index, or the node's own, with a warning, if only the node can reach the leader."""
     _read_at_leader(node, shard)
     own, identity = shard_status(node, shard), pairs(node("REDRAFT", "STATUS"))
@@ -55,7 +55,7 @@ def _read_index(reach: Reacher, node: NodeClient, shard: int) -> int:
     if not (address := addresses.get(own["leader-id"])):
         raise UserError(f"redraft: shard {shard} has no leader", exit_code=4)
     try:
-        with reach(address) as leader:
+        with connector(address) as leader:
             if pairs(leader("REDRAFT", "STATUS"))["cluster-id"] != identity["cluster-id"]:
                 raise UserError(f"redraft: {address} belongs to another cluster", exit_code=4)
             return int(shard_status(leader, shard)["commit-index"])

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 
-def shown(value: Any) -> str:
+def format_cell(value: Any) -> str:
     """Format a table cell.
 
     >>> shown(None), shown(0), shown([1, 2])
@@ -16,7 +16,7 @@ def shown(value: Any) -> str:
     return "-" if value in (None, "") else str(value)
 
 
-def lines_of(rows: list[dict[str, Any]]) -> list[str]:
+def format_table(rows: list[dict[str, Any]]) -> list[str]:
     """Format rows with identical keys as aligned lines under a header.
 
     >>> lines_of([{"id": 1, "role": "leader"}, {"id": 12, "role": None}])
@@ -24,7 +24,7 @@ def lines_of(rows: list[dict[str, Any]]) -> list[str]:
     """
     if not rows:
         return []
-    table = [list(rows[0])] + [[shown(value) for value in row.values()] for row in rows]
+    table = [list(rows[0])] + [[format_cell(value) for value in row.values()] for row in rows]
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]
     return ["  ".join(word.ljust(width) for word, width in zip(line, widths, strict=True)).rstrip() for line in table]
 

@@ -18,13 +18,13 @@ def scratch(name: str, where: str | None = None) -> Iterator[Path]:
     Call this from the main thread. Raises UserError."""
     before = signal.signal(signal.SIGTERM, _interrupt)
     try:
-        with _made(name, where) as directory:
+        with _create(name, where) as directory:
             yield Path(directory)
     finally:
         signal.signal(signal.SIGTERM, before)
 
 
-def _made(name: str, where: str | None) -> TemporaryDirectory[str]:
+def _create(name: str, where: str | None) -> TemporaryDirectory[str]:
     try:
         return TemporaryDirectory(prefix=f"redraft-{name}-", dir=where)
     except OSError as error:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import Any
 
-from redraft.cli.common.offline import json_bytes, moment
+from redraft.cli.common.offline import format_time, json_bytes
 from redraft.rdb.contents import (
     Content,
     HashContent,
@@ -16,7 +16,7 @@ from redraft.rdb.contents import (
     StringContent,
 )
 from redraft.resp.quoting import quoted
-from redraft.values.stream_node import show_id
+from redraft.values.stream_node import format_id
 
 
 def lines(content: Content) -> list[str]:
@@ -44,7 +44,7 @@ def _lines_of_stream(stream: StreamContent) -> list[str]:
     for group in stream.groups:
         shown.append(f"group {quoted(group.name)}: delivered up to {_id(group.last_id)}")
         for consumer, seen_ms in group.seen_ms.items():
-            shown.append(f"  consumer {quoted(consumer)}, last seen at {moment(seen_ms)}")
+            shown.append(f"  consumer {quoted(consumer)}, last seen at {format_time(seen_ms)}")
         for each in group.pending:
             times = "once" if each.deliveries == 1 else f"{each.deliveries} times"
             shown.append(f"  pending {_id(each.number)} of {quoted(each.consumer)}, delivered {times}")
@@ -92,4 +92,4 @@ def _json_of_stream(stream: StreamContent) -> dict[str, Any]:
 
 
 def _id(number: int) -> str:
-    return show_id(number).decode()
+    return format_id(number).decode()

@@ -10,7 +10,7 @@ import sys
 from contextlib import suppress
 from typing import Any
 
-from redraft.cli.common.client import Asked, RefusedError, maps, pairs
+from redraft.cli.common.client import CommandSender, RefusedError, maps, pairs
 from redraft.errors import UserError
 from redraft.levels import NEWEST, USAGE_HISTORY
 
@@ -22,7 +22,7 @@ def is_unsupported(error: UserError) -> bool:
     return "unknown subcommand" in str(error) or "needs feature level" in str(error)
 
 
-def read_table(node: Asked, version: int | None = None) -> Row:
+def read_table(node: CommandSender, version: int | None = None) -> Row:
     """The cluster metadata, by default the newest version that the node has. Raises UserError."""
     table = pairs(node("REDRAFT", "TABLE", *([] if version is None else [str(version)])))
     table["nodes"] = maps(table["nodes"])
@@ -36,12 +36,12 @@ def read_table(node: Asked, version: int | None = None) -> Row:
     return table
 
 
-def read_shards(node: Asked) -> list[Row]:
+def read_shards(node: CommandSender) -> list[Row]:
     """REDRAFT SHARDS; empty if the node predates sharding. Raises UserError."""
     return _read_if_supported(node, "SHARDS") or []
 
 
-def read_view(node: Asked, status: Row) -> list[Row]:
+def read_view(node: CommandSender, status: Row) -> list[Row]:
     """The members as the node knows them, given its REDRAFT STATUS. Needs no leader. Raises UserError."""
     view = _read_if_supported(node, "VIEW")
     if view is not None:
@@ -61,21 +61,21 @@ def read_view(node: Asked, status: Row) -> list[Row]:
     ]  # fmt: skip
 
 
-def require_sharding(node: Asked, subcommand: str) -> None:
+def require_sharding(node: CommandSender, subcommand: str) -> None:
     """Raise UserError if the node predates sharding."""
     if "moves" not in pairs(node("REDRAFT", "TABLE")):
         number = pairs(node("REDRAFT", "STATUS"))["node-id"]
         raise upgrade_needed(node, f"redraft: the version of node {number} does not support {subcommand}")
 
 
-def upgrade_needed(node: Asked, problem: str) -> UserError:
+def upgrade_needed(node: CommandSender, problem: str) -> UserError:
     """An error that states `problem` and names the nodes that run an older version."""
     nodes = read_table(node)["nodes"]
     older = ", ".join(f"node {each['id']} at {each['address']}" for each in nodes if each["level"] < NEWEST)
     return UserError(f"{problem}; upgrade {older}" if older else problem, exit_code=4)
 
 
-def warn_of_eviction(node: Asked) -> None:
+def warn_of_eviction(node: CommandSender) -> None:
     """Warn before migrating slots of a cache if older nodes, which count migrating keys twice, could evict keys."""
     with suppress(RefusedError):  # The migration itself reports a node that refuses commands.
         if all(each["level"] >= USAGE_HISTORY for each in read_table(node)["nodes"]):
@@ -86,7 +86,7 @@ def warn_of_eviction(node: Asked) -> None:
             print(upgrade_needed(node, problem), file=sys.stderr)
 
 
-def _read_if_supported(node: Asked, subcommand: str) -> list[Row] | None:
+def _read_if_supported(node: CommandSender, subcommand: str) -> list[Row] | None:
     try:
         return maps(node("REDRAFT", subcommand))
     except RefusedError as error:

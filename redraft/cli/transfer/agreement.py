@@ -13,8 +13,8 @@ from hashlib import sha256
 from pathlib import Path
 
 from redraft.cli.transfer.command_keys import DatabaseKey, named_keys
-from redraft.cli.transfer.file_source import Saved
-from redraft.cli.transfer.key_writer import appending, members
+from redraft.cli.transfer.file_source import FileSource
+from redraft.cli.transfer.key_writer import append_commands, members
 from redraft.cli.transfer.local_data import LocalData
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.translation import translate_change
@@ -31,7 +31,7 @@ def difference(selection: Selection, progress: Callable[[float], None], aof: lis
     now_ms = time.time_ns() // 1_000_000
     try:
         (keys, libraries), (dumped_keys, dumped_libraries) = (
-            _summary(Saved(files, selection, progress, keeps_expired=True), now_ms) for files in (aof, [dump])
+            _summary(FileSource(files, selection, progress, keeps_expired=True), now_ms) for files in (aof, [dump])
         )
     except (UserError, PayloadError, CommandError) as error:
         return f"they cannot be compared: {str(error).removeprefix('redraft: ')}"
@@ -42,7 +42,7 @@ def difference(selection: Selection, progress: Callable[[float], None], aof: lis
     return "" if libraries == dumped_libraries else "their functions may differ"
 
 
-def _summary(saved: Saved, now_ms: int) -> tuple[dict[DatabaseKey, tuple[Content, int]], dict[bytes, bytes]]:
+def _summary(saved: FileSource, now_ms: int) -> tuple[dict[DatabaseKey, tuple[Content, int]], dict[bytes, bytes]]:
     """The digest and deadline of each unexpired key, and the code of each library."""
     named = {key for change in saved.changes() for each in translate_change(change) for _, key in named_keys(*each)}
     data = LocalData()
@@ -75,7 +75,7 @@ def _load(data: LocalData, database: int, record: Key | LargeKey) -> None:
     else:
         count = 0
         for part in record.parts:
-            for command in appending(record.name, part, count):
+            for command in append_commands(record.name, part, count):
                 data.execute(database, *command)
             count += members(part)
     if record.deadline_ms is not None:

@@ -10,11 +10,11 @@ import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from redraft.cli.transfer.command_stream import BadStreamError, Change, Changes, CommandStream
+from redraft.cli.transfer.command_stream import BadStreamError, Change, ChangeBuilder, CommandStream
 from redraft.errors import UserError
 from redraft.rdb.file import HEADER_BYTES, VERSIONS
 
-LOOK_CHANGES = 5000
+PROGRESS_CHANGES = 5000
 """The number of changes between two progress updates."""
 _COMMAND_START = re.compile(rb"\r\n\*\d+\r\n\$\d+\r\n[A-Za-z]+\r\n")
 
@@ -37,25 +37,25 @@ class AppendOnlyFile:
         self._begin = begin
         self._is_last = is_last
         self.commands = 0
-        """How many commands the file has; known after `look`."""
+        """How many commands the file has; known after `validate`."""
         self.databases: set[int] = set()
-        self.left_out_bytes = 0
-        """The length of the truncated tail; known after `look`."""
+        self.truncated_bytes = 0
+        """The length of the truncated tail; known after `validate`."""
 
-    def look(self, progress: Callable[[float], None]) -> None:
+    def validate(self, progress: Callable[[float], None]) -> None:
         """Validate the file and count its commands. `progress` receives the fraction read. Raises UserError."""
         size, end = self.path.stat().st_size, self._begin
         for number, change in enumerate(self.changes()):
             self.commands += len(change.commands)
             self.databases.update(database for database, _ in change.commands)
             end = change.end
-            if number % LOOK_CHANGES == 0:
+            if number % PROGRESS_CHANGES == 0:
                 progress(end / size)
-        self.left_out_bytes = size - end
+        self.truncated_bytes = size - end
 
     def changes(self) -> Iterator[Change]:
         """Yield all complete changes. Raises UserError."""
-        changes = Changes()
+        changes = ChangeBuilder()
         try:
             with self.path.open("rb", buffering=0) as file:
                 file.seek(self._begin)
@@ -73,7 +73,7 @@ class AppendOnlyFile:
                 f"redraft: {self.path}: at byte {stream.offset}: other commands follow an incomplete one, so the file"
                 " is corrupt; redis-check-aof --fix truncates it there"
             )
-        if (stream.left or changes.is_inside) and not self._is_last:
+        if (stream.left or changes.is_in_transaction) and not self._is_last:
             raise UserError(
                 f"redraft: {self.path}: at byte {stream.offset}: the file ends early, and is not the last one"
             )

@@ -12,22 +12,22 @@ from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from hashlib import sha256
 
-from redraft.cli.common.client import Reacher, RefusedError
+from redraft.cli.common.client import Connector, RefusedError
 from redraft.cli.transfer.command_keys import Command, database_positions
 from redraft.cli.transfer.command_stream import Change
 from redraft.cli.transfer.cross_shard import CrossShard
 from redraft.cli.transfer.deadlines import Deadlines
 from redraft.cli.transfer.early_expiry import ExpiryWatch
-from redraft.cli.transfer.replay_pipeline import ChangeLane
+from redraft.cli.transfer.replay_pipeline import ReplayPipeline
 from redraft.cli.transfer.resume_offset import PARTIAL
 from redraft.cli.transfer.selection import Selection
-from redraft.cli.transfer.shards import Shards, see_database
+from redraft.cli.transfer.shards import Shards, select_database
 from redraft.cli.transfer.translation import FIELD_EXPIRY, translate_change
 from redraft.commands.table import TABLE
 from redraft.errors import CommandError
 from redraft.resp.quoting import quoted
 
-NAMED = 10
+MAX_REPORTED_ERRORS = 10
 """How many failed commands are quoted in the report."""
 SHOWN_WORDS = 3
 
@@ -44,15 +44,15 @@ def marker_name(what: bytes) -> bytes:
     return b"redraft:import:" + sha256(what).hexdigest()[:16].encode()
 
 
-class Changing:
+class ChangeApplier:
     """Routes changes to the target's shards and counts failures."""
 
     def __init__(
         self,
-        reach: Reacher,
+        connector: Connector,
         shards: Shards,
         selection: Selection,
-        tell: Callable[[str], None],
+        notify: Callable[[str], None],
         name: bytes = b"",
         done: Sequence[int] = (),
         *,
@@ -66,8 +66,8 @@ class Changing:
         self._deadlines = deadlines
         self._protected = protected
         self._watch = watch
-        self._cross_shard = CrossShard(reach, watch)
-        self._reach = reach
+        self._cross_shard = CrossShard(connector, watch)
+        self._connector = connector
         self._shards = shards
         self._selection = selection
         self._matches = selection.matches
@@ -76,82 +76,82 @@ class Changing:
         """The target databases used so far, which are known to exist."""
         name = name or marker_name(secrets.token_bytes())
         self._done = done or [-1] * shards.count
-        self._place = b""
+        self._position = b""
         """The encoded source position after the last change."""
-        self._lanes = [
-            ChangeLane(partial(shards.connect, index), shards.key_in(index, name), self._on_refused, tell, watch)
+        self._pipelines = [
+            ReplayPipeline(partial(shards.connect, index), shards.key_in(index, name), self._on_refused, notify, watch)
             for index in range(shards.count)
         ]
         self.commands = 0
         """How many commands were executed or attempted."""
         self.split = 0
         """The number of changes that were split across shards."""
-        self.undone = 0
+        self.failed_count = 0
         self.errors: list[str] = []
         """The errors of the first commands that failed."""
 
-    def do(self, change: Change, place: bytes = b"") -> None:
-        """Queue a change; it is applied before `finish` returns. `place` is the source position after it, encoded for
+    def apply(self, change: Change, position: bytes = b"") -> None:
+        """Queue a change; it is applied before `finish` returns. `position` is the source position after it, encoded for
         the markers. Raises UserError."""
         found: dict[int, list[Command]] = {}
         concerns_all = is_partial = False
         for database, argv in translate_change(change):
-            here = self._selection.database(database)
+            target_db = self._selection.database(database)
             name = argv[0].upper()
             if self._deadlines is not None:
                 self._deadlines.postpone_command(argv)
-            if here is not None and here not in self.databases:
-                self._see_that_there_is(here)
+            if target_db is not None and target_db not in self.databases:
+                self._require_database(target_db)
             try:
                 declared = TABLE.lookup(argv)
                 positions = declared.key_positions(argv)
             except CommandError as error:
-                if here is not None:
+                if target_db is not None:
                     self._on_unsupported(argv, error.text)
                 continue
-            if not positions and self._affects_protected(argv, here):
+            if not positions and self._affects_protected(argv, target_db):
                 self._on_refused(argv, "it would affect keys that the target had before the import")
                 continue
-            if not self._map_databases(argv, here):
+            if not self._map_databases(argv, target_db):
                 continue
             if self._takes_all:
                 for word in argv[1:] if name == b"SWAPDB" else ():
                     if word.isdigit():
-                        self._see_that_there_is(int(word))
+                        self._require_database(int(word))
                 found.setdefault(0, []).append((database, argv))
             elif not positions:
-                self._hand_over(found, change.end)
+                self._enqueue(found, change.end)
                 if change.end > max(self._done):  # otherwise an earlier attempt applied it before any shard advanced
-                    self._do_everywhere(database, argv)
+                    self._apply_keyless(database, argv)
                 concerns_all = True
-            elif here is not None:
+            elif target_db is not None:
                 for part in self._parts(argv, positions):
                     keys = [part[at] for at in (positions if part is argv else [1])]
                     shards = self._shards_of(part, keys)
                     if len(shards) == 1:
-                        found.setdefault(shards.pop(), []).append((here, part))
+                        found.setdefault(shards.pop(), []).append((target_db, part))
                     elif shards and change.end > max(self._done):
                         is_partial = True
-                        self._place = place and b"%b %b" % (place, PARTIAL)
-                        self._hand_over(found, change.end)
-                        self._do_across_shards(found, here, part)
+                        self._position = position and b"%b %b" % (position, PARTIAL)
+                        self._enqueue(found, change.end)
+                        self._apply_across_shards(found, target_db, part)
         if not is_partial:
-            self._place = place
-        self._hand_over(found, change.end)
-        self._place = place
-        if concerns_all and place:
-            self.note(place, change.end)
-        elif is_partial and place:
+            self._position = position
+        self._enqueue(found, change.end)
+        self._position = position
+        if concerns_all and position:
+            self.save_marker(position, change.end)
+        elif is_partial and position:
             self._complete_cross_shard_change()
 
     def _complete_cross_shard_change(self) -> None:
         """Make the import resumable again. Once any marker is past the change, all shards have applied it."""
         self.finish()
-        for lane in self._lanes:
-            if lane.is_partial:
-                lane.note(self._place)
+        for pipeline in self._pipelines:
+            if pipeline.is_partial:
+                pipeline.save_marker(self._position)
 
-    def _do_across_shards(self, found: dict[int, list[Command]], database: int, argv: list[bytes]) -> None:
+    def _apply_across_shards(self, found: dict[int, list[Command]], database: int, argv: list[bytes]) -> None:
         self.finish()
         try:
             for number, effect in self._cross_shard.effects(database, argv):
@@ -169,8 +169,8 @@ class Changing:
         for key, deadline_ms in deadlines.items():
             self._watch.track(database, key, deadline_ms)
         if self._watch.earliest_ms < earliest_ms:
-            for lane in self._lanes:
-                lane.refresh_marker()
+            for pipeline in self._pipelines:
+                pipeline.refresh_marker()
 
     def _on_unsupported(self, argv: list[bytes], text: str) -> None:
         """Report a command that redraft lacks, unless the selection leaves out what it writes."""
@@ -183,46 +183,48 @@ class Changing:
         elif not self._selection.drops_field_ttls:
             self._on_refused(argv, FIELD_TTLS)
 
-    def _affects_protected(self, argv: list[bytes], here: int | None) -> bool:
+    def _affects_protected(self, argv: list[bytes], target_db: int | None) -> bool:
         match argv[0].upper():
             case b"FLUSHALL":
-                return any(database in self._protected for database in self._selection.places() or self._protected)
+                return any(
+                    database in self._protected for database in self._selection.target_databases() or self._protected
+                )
             case b"FLUSHDB":
-                return here in self._protected
+                return target_db in self._protected
             case b"SWAPDB":
                 return any(word.isdigit() and int(word) in self._protected for word in argv[1:])
         return False
 
-    def _map_databases(self, argv: list[bytes], here: int | None) -> bool:
-        """Rewrite a command's database arguments for the target, and return whether it can be applied. `here` is the
+    def _map_databases(self, argv: list[bytes], target_db: int | None) -> bool:
+        """Rewrite a command's database arguments for the target, and return whether it can be applied. `target_db` is the
         target database in which it runs. Raises UserError."""
         for at in database_positions(argv):
             other = self._selection.database(int(argv[at]))
-            if (other is None) != (here is None):
+            if (other is None) != (target_db is None):
                 self._on_refused(argv, "only one of its databases is selected")
                 return False
             if other is not None:
                 argv[at] = b"%d" % other
                 if other not in self.databases:
-                    self._see_that_there_is(other)
+                    self._require_database(other)
         return True
 
-    def _hand_over(self, found: dict[int, list[Command]], end: int) -> None:
+    def _enqueue(self, found: dict[int, list[Command]], end: int) -> None:
         """Queue each shard's part of a change, unless an earlier attempt applied it."""
         self.split += len(found) > 1
         for index, commands in found.items():
             if end > self._done[index]:
                 self.commands += len(commands)
-                self._lanes[index].add(commands, self._place)
+                self._pipelines[index].add(commands, self._position)
         found.clear()
 
-    def note(self, place: bytes, offset: int) -> None:
-        """Wait until all changes up to `offset` are applied, and set the markers to `place`, which encodes that offset.
+    def save_marker(self, position: bytes, offset: int) -> None:
+        """Wait until all changes up to `offset` are applied, and set the markers to `position`, which encodes that offset.
         A shard that got further in an earlier attempt keeps its marker. Raises UserError."""
         self.finish()
-        for lane, done in zip(self._lanes, self._done, strict=True):
+        for pipeline, done in zip(self._pipelines, self._done, strict=True):
             if offset >= done:
-                lane.note(place)
+                pipeline.save_marker(position)
 
     def _parts(self, argv: list[bytes], positions: list[int]) -> list[list[bytes]]:
         """Split a command into one command per key, if these have the same effect."""
@@ -240,10 +242,10 @@ class Changing:
             return set()
         return {self._shards.index_of(key) for key in keys}
 
-    def _do_everywhere(self, database: int, argv: list[bytes]) -> None:
+    def _apply_keyless(self, database: int, argv: list[bytes]) -> None:
         """Apply a keyless command after all earlier changes have been applied."""
         name = argv[0].upper()
-        here = self._selection.database(database)
+        target_db = self._selection.database(database)
         calls: list[tuple[int, list[bytes]]] = []
         if (name == b"FLUSHALL" and self._selection.is_whole) or name in (b"FUNCTION", b"SCRIPT"):
             calls = [(0, argv)]
@@ -252,43 +254,43 @@ class Changing:
             and self._matches is None
             and (name == b"FLUSHALL" or not self._selection.merges_databases)
         ):
-            places = self._selection.places() if name == b"FLUSHALL" else [here]
-            calls = [(place, [b"FLUSHDB"]) for place in places if place is not None]
-        elif name != b"FLUSHDB" or here is not None:
+            target_databases = self._selection.target_databases() if name == b"FLUSHALL" else [target_db]
+            calls = [(position, [b"FLUSHDB"]) for position in target_databases if position is not None]
+        elif name != b"FLUSHDB" or target_db is not None:
             self._on_refused(argv, "it affects data outside the selection, or several shards at once")
         if calls:
             self.finish()
-            with self._reach() as node:
-                for place, call in calls:
+            with self._connector() as node:
+                for position, call in calls:
                     try:
-                        node("SELECT", str(place))
+                        node("SELECT", str(position))
                         node(*call)
                         if self._watch is not None:
-                            self._watch.record_keyless(place, call)
+                            self._watch.record_keyless(position, call)
                     except RefusedError as error:
                         self._on_refused(argv, str(error).removeprefix("redraft: "))
             self.commands += 1
 
-    def _see_that_there_is(self, database: int) -> None:
-        with self._reach() as node:
-            see_database(node, database)
+    def _require_database(self, database: int) -> None:
+        with self._connector() as node:
+            select_database(node, database)
         self.databases.add(database)
 
     def _on_refused(self, argv: list[bytes], text: str) -> None:
-        self.undone += 1
-        if len(self.errors) < NAMED:
+        self.failed_count += 1
+        if len(self.errors) < MAX_REPORTED_ERRORS:
             shown = " ".join(map(quoted, argv[:SHOWN_WORDS])) + (" …" if len(argv) > SHOWN_WORDS else "")
             self.errors.append(f"{shown}: {text}")
 
     def finish(self) -> None:
         """Wait until all queued changes are applied. Raises UserError."""
-        for lane in self._lanes:
-            lane.send()
-        for lane in self._lanes:
-            lane.wait()
+        for pipeline in self._pipelines:
+            pipeline.send()
+        for pipeline in self._pipelines:
+            pipeline.wait()
 
     def close(self) -> None:
         """Delete the markers, and close the connections."""
         self._cross_shard.close()
-        for lane in self._lanes:
-            lane.close()
+        for pipeline in self._pipelines:
+            pipeline.close()

@@ -20,7 +20,7 @@ CHUNK_BYTES = 1 << 20
 HEAD_MAX = 64
 """The maximum length of an array or bulk string header."""
 WORD_MAX = 512 << 20
-NOTE = b"#"
+ANNOTATION = b"#"
 
 
 class Change(NamedTuple):
@@ -35,7 +35,7 @@ class BadStreamError(UserError):
     """The stream contains a malformed command."""
 
 
-class _MoreError(Exception):
+class _IncompleteError(Exception):
     """The command is incomplete: at least `count` bytes are missing."""
 
     def __init__(self, count: int) -> None:
@@ -65,7 +65,7 @@ class CommandStream:
         while True:
             try:
                 argv, end = self._command(data, at)
-            except _MoreError as missing:
+            except _IncompleteError as missing:
                 self.incomplete = data[at:]
                 more = self._read(max(CHUNK_BYTES, missing.count))
                 if not more:
@@ -80,10 +80,10 @@ class CommandStream:
     def _command(self, data: bytes, at: int) -> tuple[list[bytes], int]:
         """Parse the command at `at`, and return its arguments and end. An annotation has no arguments."""
         kind = data[at : at + 1]
-        if kind == NOTE:
+        if kind == ANNOTATION:
             end = data.find(b"\r\n", at)
             if end < 0:
-                raise _MoreError(1)
+                raise _IncompleteError(1)
             return [], end + 2
         count, at = self._number(data, at, b"*", MULTIBULK_MAX)
         argv = []
@@ -91,7 +91,7 @@ class CommandStream:
             size, at = self._number(data, at, b"$", WORD_MAX)
             end = at + size
             if end + 2 > len(data):
-                raise _MoreError(end + 2 - len(data))
+                raise _IncompleteError(end + 2 - len(data))
             if not data.startswith(b"\r\n", end):
                 raise BadStreamError(f"at byte {self.offset}: an argument does not have its declared length")
             argv.append(data[at:end])
@@ -106,11 +106,11 @@ class CommandStream:
             if number <= most:
                 return number, end + 2
         elif end < 0 and len(data) - at < HEAD_MAX and data[at : at + 1] in (b"", kind):
-            raise _MoreError(1)
+            raise _IncompleteError(1)
         raise BadStreamError(f"at byte {self.offset}: malformed command")
 
 
-class Changes:
+class ChangeBuilder:
     """Groups commands into changes, tracking SELECT, MULTI and EXEC."""
 
     def __init__(self, database: int = 0) -> None:
@@ -119,7 +119,7 @@ class Changes:
         self._transaction: list[tuple[int, list[bytes]]] | None = None
 
     @property
-    def is_inside(self) -> bool:
+    def is_in_transaction(self) -> bool:
         """Whether a transaction is open."""
         return self._transaction is not None
 

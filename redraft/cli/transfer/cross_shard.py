@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from redraft.cli.common.client import Reacher
+from redraft.cli.common.client import Connector
 from redraft.cli.transfer.command_keys import Command, DatabaseKey, named_keys
 from redraft.cli.transfer.deadlines import TargetDatabase
 from redraft.cli.transfer.early_expiry import MISSING, ExpiryWatch
@@ -18,8 +18,8 @@ from redraft.errors import CommandError
 class CrossShard:
     """Computes the effects of cross-shard commands."""
 
-    def __init__(self, reach: Reacher, watch: ExpiryWatch | None) -> None:
-        self._reach = reach
+    def __init__(self, connector: Connector, watch: ExpiryWatch | None) -> None:
+        self._connector = connector
         self._watch = watch
         self._databases: dict[int, TargetDatabase] = {}
 
@@ -56,7 +56,7 @@ class CrossShard:
     def _read(self, key: DatabaseKey, command: bytes, *arguments: bytes) -> tuple[Any, int]:
         """The reply to a read command, and the key's deadline."""
         number, name = key
-        target = self._databases.setdefault(number, TargetDatabase(self._reach, number))
+        target = self._databases.setdefault(number, TargetDatabase(self._connector, number))
         reply, deadline_ms = target.execute([(command, name, *arguments), (b"PEXPIRETIME", name)])
         if self._watch is not None and not self._watch.is_reliable(key, exists=deadline_ms != MISSING):
             raise CommandError("a key may have expired at the target before this arrived")

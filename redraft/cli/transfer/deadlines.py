@@ -18,9 +18,9 @@ from dataclasses import replace
 from typing import Any
 from zlib import crc32
 
-from redraft.cli.common.client import NodeClient, Reacher, RefusedError
-from redraft.cli.transfer.pipeline import is_passing
-from redraft.cli.transfer.target import PATIENCE_SECONDS, PAUSE_SECONDS
+from redraft.cli.common.client import Connector, NodeClient, RefusedError
+from redraft.cli.transfer.pipeline import is_transient
+from redraft.cli.transfer.target import RETRY_DELAY_SECONDS, RETRY_TIMEOUT_SECONDS
 from redraft.common.integers import parse_int64
 from redraft.errors import UserError
 from redraft.rdb.file import Key, LargeKey, Library
@@ -31,7 +31,7 @@ POSTPONED_MS = 7 << 48
 """Some 60,000 years: no client sets such a deadline, so `restore` knows the postponed ones by their size."""
 FAR_MS = 1 << 42
 """The year 2109. Later deadlines need no postponing."""
-KEYS_AT_ONCE = 1000
+BATCH_KEYS = 1000
 OFFSETS = 1 << 18
 """Imports use different offsets, so that concurrent ones do not restore each other's keys."""
 
@@ -60,7 +60,7 @@ class Deadlines:
     ) -> None:
         """`name` identifies a live import. One that `is_resumed` may have left postponed deadlines at the target.
         `on_restore` is called with a database and real deadlines before the target gets them."""
-        self._say = say
+        self._notify = say
         self._on_restore = on_restore
         self._offset_ms = POSTPONED_MS + crc32(name) % OFFSETS * FAR_MS
         self._has_postponed = is_resumed
@@ -77,13 +77,13 @@ class Deadlines:
         return self._earliest_ms <= time.time() * 1000
 
     @contextmanager
-    def warning_if_broken_off(self) -> Iterator[None]:
+    def warning_if_interrupted(self) -> Iterator[None]:
         """Enclose an import up to its `restore`. If it ends early, the user learns that deadlines stay postponed."""
         try:
             yield
         except BaseException:
             if self._has_postponed:
-                self._say(
+                self._notify(
                     "the import ended early, and some keys will never expire: empty the target and start over, unless"
                     " you resume a live import"
                 )
@@ -94,7 +94,7 @@ class Deadlines:
             self._earliest_ms = min(self._earliest_ms, deadline_ms)
             return deadline_ms
         if not self._has_postponed:  # warn in advance, since a killed process cannot
-            self._say("expiry is suspended while the import catches up; if it is killed, keys keep very large TTLs")
+            self._notify("expiry is suspended while the import catches up; if it is killed, keys keep very large TTLs")
         self._has_postponed = True
         if self._candidates is not None:
             self._candidates.add(key)
@@ -120,29 +120,29 @@ class Deadlines:
                     self._candidates.add(destination)
 
     def restore_distant(
-        self, reach: Reacher, databases: Iterable[int], horizon_ms: int, tick: Callable[[], None]
+        self, connector: Connector, databases: Iterable[int], horizon_ms: int, tick: Callable[[], None]
     ) -> None:
         """Restore the deadlines from `horizon_ms` on, and stop postponing such deadlines. `tick` is called after each
         batch. Raises UserError."""
         self._horizon_ms = horizon_ms
         remaining: set[bytes] = set()
         for database in sorted(databases) if self._has_postponed else ():
-            with closing(TargetDatabase(reach, database)) as target:
+            with closing(TargetDatabase(connector, database)) as target:
                 for keys in target.scan():
                     remaining.update(self._restore_keys(target, keys))
                     tick()
         self._candidates = remaining
 
-    def restore(self, reach: Reacher, databases: Iterable[int], tick: Callable[[], None] = lambda: None) -> None:
+    def restore(self, connector: Connector, databases: Iterable[int], tick: Callable[[], None] = lambda: None) -> None:
         """Restore all deadlines, and stop postponing. Raises UserError."""
         if self._candidates is None:
-            self.restore_distant(reach, databases, 0, tick)
+            self.restore_distant(connector, databases, 0, tick)
         self._horizon_ms = 0
         keys = sorted(self._candidates or ())
         for database in sorted(databases):  # in each, since MOVE and SWAPDB are not tracked
-            with closing(TargetDatabase(reach, database)) as target:
-                for at in range(0, len(keys), KEYS_AT_ONCE):
-                    self._restore_keys(target, keys[at : at + KEYS_AT_ONCE])
+            with closing(TargetDatabase(connector, database)) as target:
+                for at in range(0, len(keys), BATCH_KEYS):
+                    self._restore_keys(target, keys[at : at + BATCH_KEYS])
                     tick()
         self._has_postponed, self._candidates = False, set()
 
@@ -165,8 +165,8 @@ class Deadlines:
 class TargetDatabase:
     """Executes idempotent commands in one database of the target, and retries them if a node is lost."""
 
-    def __init__(self, reach: Reacher, number: int) -> None:
-        self._reach = reach
+    def __init__(self, connector: Connector, number: int) -> None:
+        self._connector = connector
         self.number = number
         self._node: NodeClient | None = None
 
@@ -176,14 +176,14 @@ class TargetDatabase:
         while True:
             try:
                 if self._node is None:
-                    self._node = self._reach()
+                    self._node = self._connector()
                     self._node("SELECT", str(self.number))
                 return _pipelined(self._node, commands)
             except UserError as error:
                 self.close()
-                if not is_passing(error) or time.monotonic() - began > PATIENCE_SECONDS:
+                if not is_transient(error) or time.monotonic() - began > RETRY_TIMEOUT_SECONDS:
                     raise
-                time.sleep(PAUSE_SECONDS)
+                time.sleep(RETRY_DELAY_SECONDS)
 
     def deadlines(self, keys: list[bytes]) -> dict[bytes, int]:
         """The PEXPIRETIME of each key. Raises UserError."""
@@ -193,7 +193,7 @@ class TargetDatabase:
         """All keys, in batches. Raises UserError."""
         cursor = b"0"
         while True:
-            ((cursor, keys),) = self.execute([(b"SCAN", cursor, b"COUNT", b"%d" % KEYS_AT_ONCE)])
+            ((cursor, keys),) = self.execute([(b"SCAN", cursor, b"COUNT", b"%d" % BATCH_KEYS)])
             yield keys
             if cursor == b"0":
                 return

@@ -11,7 +11,7 @@ MARK_BYTES = 40
 _MARKED = b"$EOF:"
 
 
-class CopyEnd:
+class RdbTransfer:
     """Extracts one RDB payload from a byte stream."""
 
     def __init__(self, head: bytes) -> None:
@@ -25,7 +25,7 @@ class CopyEnd:
         """The payload's length in bytes; 0 if unknown."""
         self.taken = 0
         """The payload bytes received so far."""
-        self.is_over = not self._mark and not self.size
+        self.is_complete = not self._mark and not self.size
         self.rest = b""
         """The bytes received after the end of the payload."""
         self._tail = b""
@@ -36,13 +36,13 @@ class CopyEnd:
         if self._mark:
             data = self._tail + data
             at = data.find(self._mark)
-            self.is_over = at >= 0
-            end = at if self.is_over else max(0, len(data) - MARK_BYTES + 1)
+            self.is_complete = at >= 0
+            end = at if self.is_complete else max(0, len(data) - MARK_BYTES + 1)
             self._tail = data[end:]
-            self.rest = data[end + MARK_BYTES :] if self.is_over else b""
+            self.rest = data[end + MARK_BYTES :] if self.is_complete else b""
         else:
             end = self.size - self.taken
             self.rest = data[end:]
-            self.is_over = len(data) >= end
+            self.is_complete = len(data) >= end
         self.taken += len(data[:end])
         return data[:end]

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import Any
 
-from redraft.cli.common.client import Reacher
+from redraft.cli.common.client import Connector
 from redraft.cli.common.progress import ProgressLine, bar
 from redraft.cli.transfer import report
-from redraft.cli.transfer.change_applier import Changing
+from redraft.cli.transfer.change_applier import ChangeApplier
 from redraft.cli.transfer.command_keys import written_keys
 from redraft.cli.transfer.command_stream import Change
 from redraft.cli.transfer.deadlines import Deadlines
-from redraft.cli.transfer.file_source import Saved
-from redraft.cli.transfer.loader import KEEP, Loading, see_that_it_fits
+from redraft.cli.transfer.file_source import FileSource
+from redraft.cli.transfer.loader import KEEP, Loader, check_target
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.shards import Shards
 from redraft.cli.transfer.target_checks import EvictionWatch, occupied_databases
@@ -26,9 +26,9 @@ PROGRESS_CHANGES = 1000
 class FileImport:
     """One import from files."""
 
-    def __init__(self, saved: Saved, reach: Reacher, selection: Selection, line: ProgressLine) -> None:
+    def __init__(self, saved: FileSource, connector: Connector, selection: Selection, line: ProgressLine) -> None:
         self._saved = saved
-        self._reach = reach
+        self._connector = connector
         self._selection = selection
         self._line = line
 
@@ -37,49 +37,51 @@ class FileImport:
         saved = self._saved
         if saved.commands and existing == KEEP:
             raise UserError("redraft: --existing keep needs an RDB file: the AOF's commands would modify the kept keys")
-        see_that_it_fits(self._reach, existing, saved.databases, can_keep=not saved.commands)
-        shards = Shards(self._reach)
+        check_target(self._connector, existing, saved.databases, can_keep=not saved.commands)
+        shards = Shards(self._connector)
         evictions = EvictionWatch(shards)
-        loading = Loading(self._reach, shards, existing, self._line, saved.found.keys.total(), saved.part)
+        loader = Loader(self._connector, shards, existing, self._line, saved.found.keys.total(), saved.part)
         if saved.commands:
-            result = self._import_aof(shards, loading)
+            result = self._import_aof(shards, loader)
         else:
-            loading.load(saved.records())
-            result = report.of_loading(loading)
+            loader.load(saved.records())
+            result = report.loader_fields(loader)
         return result | {"evicted": evictions.has_evicted()}
 
-    def _import_aof(self, shards: Shards, loading: Loading) -> dict[str, Any]:
-        saved, deadlines = self._saved, Deadlines(self._say)
-        occupied = occupied_databases(self._reach)
+    def _import_aof(self, shards: Shards, loader: Loader) -> dict[str, Any]:
+        saved, deadlines = self._saved, Deadlines(self._notify)
+        occupied = occupied_databases(self._connector)
         if occupied & saved.databases:
             self._delete_replaced_keys(shards)
-            occupied = occupied_databases(self._reach)
-        changing = Changing(self._reach, shards, self._selection, self._say, deadlines=deadlines, protected=occupied)
-        with deadlines.warning_if_broken_off():
-            loading.load((database, deadlines.postpone_record(record)) for database, record in saved.records())
-            result = report.of_loading(loading)
+            occupied = occupied_databases(self._connector)
+        applier = ChangeApplier(
+            self._connector, shards, self._selection, self._notify, deadlines=deadlines, protected=occupied
+        )
+        with deadlines.warning_if_interrupted():
+            loader.load((database, deadlines.postpone_record(record)) for database, record in saved.records())
+            result = report.loader_fields(loader)
             for number, change in enumerate(saved.changes()):
-                changing.do(change)
+                applier.apply(change)
                 if number % PROGRESS_CHANGES == 0:
-                    percent = min(100, 100 * changing.commands // saved.commands)
-                    self._line.show(f"executing {bar(percent)} {percent} %, {changing.commands:,} commands")
-            changing.finish()
-            changing.close()
+                    percent = min(100, 100 * applier.commands // saved.commands)
+                    self._line.show(f"executing {bar(percent)} {percent} %, {applier.commands:,} commands")
+            applier.finish()
+            applier.close()
             self._line.show("restoring TTLs")
-            deadlines.restore(self._reach, saved.databases | changing.databases)
-        return result | report.of_changing(changing)
+            deadlines.restore(self._connector, saved.databases | applier.databases)
+        return result | report.applier_fields(applier)
 
     def _delete_replaced_keys(self, shards: Shards) -> None:
         """Delete the keys that the AOF writes. RPUSH or INCR would otherwise build on the target's old values."""
         self._line.show("deleting the keys to be replaced")
-        deleting = Changing(self._reach, shards, self._selection, self._say)
+        deleting = ChangeApplier(self._connector, shards, self._selection, self._notify)
         for change in self._saved.changes():
             keys = [key for command in translate_change(change) for key in written_keys(*command)]
-            deleting.do(Change([(database, [b"UNLINK", key]) for database, key in keys], change.end))
+            deleting.apply(Change([(database, [b"UNLINK", key]) for database, key in keys], change.end))
         deleting.finish()
         deleting.close()
-        if deleting.undone:
+        if deleting.failed_count:
             raise UserError(f"redraft: existing keys could not be replaced: {deleting.errors[0]}", exit_code=4)
 
-    def _say(self, sentence: str) -> None:
+    def _notify(self, sentence: str) -> None:
         self._line.say(f"redraft: {sentence}")

@@ -8,13 +8,13 @@ from pathlib import Path
 
 from redraft.cli.transfer.aof import AppendOnlyFile, begins_with_rdb
 from redraft.cli.transfer.command_stream import Change
-from redraft.cli.transfer.rdb_source import Found, RdbSource
+from redraft.cli.transfer.rdb_source import RdbSource, SourceSummary
 from redraft.cli.transfer.selection import Selection
 from redraft.errors import UserError
 from redraft.rdb.file import Key, LargeKey, Library
 
 
-class Saved:
+class FileSource:
     """The source files of an import, validated on construction."""
 
     def __init__(
@@ -22,7 +22,7 @@ class Saved:
     ) -> None:
         """`progress` receives the fraction read of each file. Set `keeps_expired` for a snapshot that is followed by a
         replication stream. Raises UserError."""
-        self.found = Found()
+        self.found = SourceSummary()
         self.logs: list[AppendOnlyFile] = []
         self._rdb: RdbSource | None = None
         for file in files:
@@ -30,18 +30,18 @@ class Saved:
             if file == files[0] and begins_with_rdb(file):
                 self._rdb = RdbSource(file, selection)
                 self._rdb.keeps_expired = keeps_expired
-                self.found = self._rdb.look(progress)
+                self.found = self._rdb.validate(progress)
                 begin = self.found.end
             if begin < file.stat().st_size:
                 log = AppendOnlyFile(file, begin, is_last=file == files[-1])
-                log.look(progress)
+                log.validate(progress)
                 self.logs.append(log)
         self.commands = sum(log.commands for log in self.logs)
         if self._rdb is None and self.logs and not self.commands:
             raise UserError(f"redraft: {self.logs[0].path}: at byte 0: neither RDB data nor a complete command")
-        if self._rdb is not None and self.commands and self.found.over:
+        if self._rdb is not None and self.commands and self.found.expired:
             self._rdb.keeps_expired = True
-            self.found = self._rdb.look(progress)
+            self.found = self._rdb.validate(progress)
         there = {number for log in self.logs for number in log.databases}
         here = {selection.database(number) for number in there}
         self.databases = {*self.found.keys, *(number for number in here if number is not None)}

@@ -29,7 +29,7 @@ from redraft.rdb.encode import encode
 from redraft.rdb.file import Key, LargeKey
 from redraft.rdb.reader import Reader
 from redraft.rdb.writer import length
-from redraft.values.stream_node import show_id
+from redraft.values.stream_node import format_id
 
 Command = tuple[bytes, ...]
 
@@ -38,11 +38,11 @@ ONE_STRING = frozenset((
     types.HASH_LISTPACK, types.ZSET_LISTPACK,
 ))  # fmt: skip
 """RDB types stored as one string. If it is compressed, the importer decompresses it rather than the node."""
-PACKED = 0xC3
-CLAIMED = 1000
+LZF_COMPRESSED = 0xC3
+MAX_CLAIMED_IDS = 1000
 """One XCLAIM names at most this many pending entries of a stream."""
 
-SAID_TWICE = ("equal or smaller than the target stream top item", "BUSYGROUP")
+DUPLICATE_ERRORS = ("equal or smaller than the target stream top item", "BUSYGROUP")
 """Substrings of the errors that stream commands return when a batch is retried."""
 
 
@@ -63,56 +63,56 @@ class KeyWriter:
 
     def put(self, database: int, key: Key | LargeKey) -> None:
         """Write a key, blocking while its pipeline is full. Raises UserError, FileError."""
-        lane = self._target.lane_of(key.name)
+        pipeline = self._target.pipeline_of(key.name)
         if isinstance(key, LargeKey):
             self._put_large(database, key)
         elif key.body[0] == types.STRING:
             body = key.body
             data = body[2:] if body[1] < 0x40 else Reader(body[1:]).string()
             if key.deadline_ms is None:
-                lane.add(database, key.name, (b"SET", key.name, data, *self._set_options), kind=b"SET")
+                pipeline.add(database, key.name, (b"SET", key.name, data, *self._set_options), kind=b"SET")
             else:
                 until = b"PXAT", b"%d" % key.deadline_ms
-                lane.add(database, key.name, (b"SET", key.name, data, *until, *self._set_options), kind=b"SET PXAT")
+                pipeline.add(database, key.name, (b"SET", key.name, data, *until, *self._set_options), kind=b"SET PXAT")
         elif self._is_empty and key.deadline_ms is None and types.NAMES[key.body[0]] != "stream":
             content = newer.decode_any(key.body, time.time_ns() // 1_000_000)
             if members(content):
-                (command,) = appending(key.name, content, 0)
-                lane.add(database, key.name, command, kind=command[0], makes=True)
+                (command,) = append_commands(key.name, content, 0)
+                pipeline.add(database, key.name, command, kind=command[0], creates_key=True)
         else:
             sealed = restore_payload(key.body)
             if sealed:
                 deadline = b"%d" % (key.deadline_ms or 0)
                 restore = (b"RESTORE", key.name, deadline, sealed, *self._restore_options)
-                lane.add(database, key.name, restore, kind=b"RESTORE")
-        if lane.is_full:
-            self._target.make_room(lane)
+                pipeline.add(database, key.name, restore, kind=b"RESTORE")
+        if pipeline.is_full:
+            self._target.wait_for_capacity(pipeline)
 
     def _put_large(self, database: int, key: LargeKey) -> None:
         if self._keeps and self._has(database, key.name):
             self.kept += 1
             return
-        lane = self._target.lane_of(key.name)
+        pipeline = self._target.pipeline_of(key.name)
         commands: list[Command] = [(b"DEL", key.name)]
         count = 0
         for part in key.parts:
             if count:
-                lane.add(database, key.name, *commands, keys=0)
+                pipeline.add(database, key.name, *commands, keys=0)
                 commands.clear()
-                if lane.is_full:
-                    self._target.make_room(lane)
-            commands += appending(key.name, part, count)
+                if pipeline.is_full:
+                    self._target.wait_for_capacity(pipeline)
+            commands += append_commands(key.name, part, count)
             count += members(part)
         if key.deadline_ms is not None:
             commands.append((b"PEXPIREAT", key.name, b"%d" % key.deadline_ms))
-        lane.add(database, key.name, *commands)
+        pipeline.add(database, key.name, *commands)
 
 
 def restore_payload(body: bytes) -> bytes:
     """The RESTORE payload of a value; empty if it has no members, such as a hash whose fields have all expired. Raises
     PayloadError."""
     kind = body[0]
-    if kind in ONE_STRING and body[1] == PACKED:
+    if kind in ONE_STRING and body[1] == LZF_COMPRESSED:
         data = Reader(body[1:]).string()
         body = body[:1] + length(len(data)) + data
     elif kind >= types.SET_LISTPACK:
@@ -140,7 +140,7 @@ def members(part: Content) -> int:
             return sum(len(node.entries) for node in nodes)
 
 
-def appending(name: bytes, part: Content, before: int) -> Iterator[Command]:
+def append_commands(name: bytes, part: Content, before: int) -> Iterator[Command]:
     """The commands that append a chunk to a key that has `before` elements so far."""
     match part:
         case StringContent(data):
@@ -169,24 +169,24 @@ def _alternating(first: list[bytes], second: list[bytes]) -> list[bytes]:
 def _of_stream(name: bytes, part: StreamContent) -> Iterator[Command]:
     for node in part.nodes:
         for number, fields in node.entries:
-            yield b"XADD", name, show_id(number), *fields
+            yield b"XADD", name, format_id(number), *fields
     if part.nodes:
         return
     for group in part.groups:
         yield from _of_group(name, group)
-    counted = b"ENTRIESADDED", b"%d" % part.entries_added, b"MAXDELETEDID", show_id(part.max_deleted_id)
-    yield b"XSETID", name, show_id(part.last_id), *counted
+    counted = b"ENTRIESADDED", b"%d" % part.entries_added, b"MAXDELETEDID", format_id(part.max_deleted_id)
+    yield b"XSETID", name, format_id(part.last_id), *counted
 
 
 def _of_group(name: bytes, group: StreamGroup) -> Iterator[Command]:
     read = b"%d" % (-1 if group.entries_read is None else group.entries_read)
-    yield b"XGROUP", b"CREATE", name, group.name, show_id(group.last_id), b"MKSTREAM", b"ENTRIESREAD", read
+    yield b"XGROUP", b"CREATE", name, group.name, format_id(group.last_id), b"MKSTREAM", b"ENTRIESREAD", read
     for consumer in group.seen_ms:
         yield b"XGROUP", b"CREATECONSUMER", name, group.name, consumer
     alike: dict[tuple[bytes, int, int], list[bytes]] = {}
     for each in group.pending:
-        alike.setdefault((each.consumer, each.delivered_ms, each.deliveries), []).append(show_id(each.number))
+        alike.setdefault((each.consumer, each.delivered_ms, each.deliveries), []).append(format_id(each.number))
     for (consumer, delivered_ms, deliveries), numbers in alike.items():
         how = b"TIME", b"%d" % delivered_ms, b"RETRYCOUNT", b"%d" % deliveries, b"FORCE", b"JUSTID"
-        for at in range(0, len(numbers), CLAIMED):
-            yield b"XCLAIM", name, group.name, consumer, b"0", *numbers[at : at + CLAIMED], *how
+        for at in range(0, len(numbers), MAX_CLAIMED_IDS):
+            yield b"XCLAIM", name, group.name, consumer, b"0", *numbers[at : at + MAX_CLAIMED_IDS], *how

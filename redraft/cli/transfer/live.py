@@ -11,22 +11,22 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
-from redraft.cli.common.client import NodeClient, Reacher
+from redraft.cli.common.client import Connector, NodeClient
 from redraft.cli.common.progress import ProgressLine, bar
 from redraft.cli.common.tables import size
 from redraft.cli.transfer import report, resume_offset
-from redraft.cli.transfer.change_applier import FIELD_TTLS, Changing
+from redraft.cli.transfer.change_applier import FIELD_TTLS, ChangeApplier
 from redraft.cli.transfer.cut_over import CutOverError, WritePause
 from redraft.cli.transfer.deadlines import Deadlines, TargetDatabase
 from redraft.cli.transfer.early_expiry import SUSPECT, ExpiryWatch, may_have_passed
-from redraft.cli.transfer.eof_marker import CopyEnd
-from redraft.cli.transfer.file_source import Saved
-from redraft.cli.transfer.loader import KEEP, REFUSE, REPLACE, Loading, keys_in, see_that_it_fits
-from redraft.cli.transfer.rdb_source import Found
+from redraft.cli.transfer.eof_marker import RdbTransfer
+from redraft.cli.transfer.file_source import FileSource
+from redraft.cli.transfer.loader import KEEP, REFUSE, REPLACE, Loader, check_target, keys_in
+from redraft.cli.transfer.rdb_source import SourceSummary
 from redraft.cli.transfer.replay import Replay
-from redraft.cli.transfer.replica_link import MissedError, ReplicaLink
-from redraft.cli.transfer.resume_offset import Place
-from redraft.cli.transfer.scan_source import Scanned
+from redraft.cli.transfer.replica_link import BacklogLostError, ReplicaLink
+from redraft.cli.transfer.resume_offset import StreamPosition
+from redraft.cli.transfer.scan_source import ScanSource
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.shards import Shards
 from redraft.cli.transfer.source import Source
@@ -46,11 +46,11 @@ class _Replication:
     """The state of an import after its snapshot."""
 
     shards: Shards
-    changing: Changing
+    applier: ChangeApplier
     replay: Replay
     deadlines: Deadlines
     evictions: EvictionWatch
-    snapshot: Found | None
+    snapshot: SourceSummary | None
     """None if the import was resumed."""
 
 
@@ -60,7 +60,7 @@ class LiveImport:
     def __init__(
         self,
         connect: Callable[[], NodeClient],
-        reach: Reacher,
+        connector: Connector,
         selection: Selection,
         line: ProgressLine,
         directory: Path,
@@ -68,14 +68,14 @@ class LiveImport:
         """`connect` opens a connection to the source; `directory` buffers its snapshot and backlog. Raises
         UserError."""
         self._source = Source(connect)
-        self._reach = reach
+        self._connector = connector
         self._selection = selection
         self._line = line
-        self._link = ReplicaLink(connect, directory, self._say)
-        self._is_asked_to_end = False
+        self._link = ReplicaLink(connect, directory, self._notify)
+        self._is_stop_requested = False
         self._watch = ExpiryWatch()
 
-    def _say(self, sentence: str) -> None:
+    def _notify(self, sentence: str) -> None:
         self._line.say(f"redraft: {sentence}")
 
     def run(self, name: bytes, existing: str, pause_seconds: int | None) -> dict[str, Any]:
@@ -84,54 +84,56 @@ class LiveImport:
         `pause_seconds` is the length of the source's write pause at cut-over; with None, replication continues until
         Ctrl-C. `name` is the marker name: an import of that name that was interrupted during replication is resumed.
         """
-        self._source.check(self._say)
+        self._source.check(self._notify)
         pause = None if pause_seconds is None else WritePause(self._source, pause_seconds)
         if pause is not None:
             pause.check()
-        shards = Shards(self._reach)
+        shards = Shards(self._connector)
         evictions = EvictionWatch(shards)
         done = resume_offset.find(shards, name)
 
         def track(database: int, restored: dict[bytes, int]) -> None:
-            changing.track_deadlines(database, restored)
+            applier.track_deadlines(database, restored)
 
-        deadlines = Deadlines(self._say, name, is_resumed=bool(done), on_restore=track)
+        deadlines = Deadlines(self._notify, name, is_resumed=bool(done), on_restore=track)
         if done:
             failures = max(each.failures + each.suspects for each in done)
             start = min(done, key=lambda each: each.offset)._replace(failures=failures)
             self._watch.earliest_ms = min(each.earliest_ms for each in done)
-            self._link.go_on(start)
+            self._link.resume_at(start)
         else:
-            see_that_it_fits(self._reach, existing, self._databases(), can_keep=False)
-        protected = occupied = occupied_databases(self._reach)
+            check_target(self._connector, existing, self._databases(), can_keep=False)
+        protected = occupied = occupied_databases(self._connector)
         if done and existing == REFUSE:  # the import's own databases were empty when it began; 0 has its markers
             protected = occupied - self._databases() - {0}
-        changing = Changing(
-            self._reach, shards, self._selection, self._say, name, [place.offset for place in done],
+        applier = ChangeApplier(
+            self._connector, shards, self._selection, self._notify, name, [position.offset for position in done],
             deadlines=deadlines, protected=protected, watch=self._watch,
         )  # fmt: skip
         self._link.start()
         try:
             if done:
-                resume_offset.see_that_it_has_ended(shards, name)
-                self._say("resuming the earlier import; to start over, empty the target first")
-            with deadlines.warning_if_broken_off():
+                resume_offset.require_not_running(shards, name)
+                self._notify("resuming the earlier import; to start over, empty the target first")
+            with deadlines.warning_if_interrupted():
                 if done:
                     self._check_field_ttls(start.timed_hashes, cuts_over=pause is not None)
                     snapshot = None
-                    result = report.of_found(Found(timed_hashes=start.timed_hashes))
+                    result = report.snapshot_fields(SourceSummary(timed_hashes=start.timed_hashes))
                     result |= {"refused": 0, "earlier-failures": start.failures}
-                    changing.databases |= occupied
+                    applier.databases |= occupied
                 else:
                     snapshot, result = self._load(shards, existing, deadlines, cuts_over=pause is not None)
-                    start = Place(self._link.id, self._link.began_at, 0, result["refused"], snapshot.timed_hashes)
-                    changing.databases |= {*snapshot.keys}
-                replay = Replay(self._link, changing, shards, start, self._line)
-                result |= self._replicate(_Replication(shards, changing, replay, deadlines, evictions, snapshot), pause)
+                    start = StreamPosition(
+                        self._link.id, self._link.began_at, 0, result["refused"], snapshot.timed_hashes
+                    )
+                    applier.databases |= {*snapshot.keys}
+                replay = Replay(self._link, applier, shards, start, self._line)
+                result |= self._replicate(_Replication(shards, applier, replay, deadlines, evictions, snapshot), pause)
         finally:
             self._link.stop()
             self._line.clear()
-        return result | report.of_changing(changing) | report.of_expiry(self._watch)
+        return result | report.applier_fields(applier) | report.early_expiry_fields(self._watch)
 
     def _check_field_ttls(self, timed_hashes: int, *, cuts_over: bool) -> None:
         if cuts_over and timed_hashes and not self._selection.drops_field_ttls:
@@ -139,42 +141,44 @@ class LiveImport:
 
     def _load(
         self, shards: Shards, existing: str, deadlines: Deadlines, *, cuts_over: bool
-    ) -> tuple[Found, dict[str, Any]]:
+    ) -> tuple[SourceSummary, dict[str, Any]]:
         """Import the snapshot, and return its summary and the report so far. Raises UserError."""
-        saved = self._take_copy()
+        saved = self._receive_snapshot()
         self._check_field_ttls(saved.found.timed_hashes, cuts_over=cuts_over)
-        loading = Loading(self._reach, shards, existing, self._line, saved.found.keys.total(), saved.part)
-        loading.load((database, deadlines.postpone_record(record)) for database, record in saved.records())
+        loader = Loader(self._connector, shards, existing, self._line, saved.found.keys.total(), saved.part)
+        loader.load((database, deadlines.postpone_record(record)) for database, record in saved.records())
         self._link.copy.unlink()
-        return saved.found, report.of_saved(saved) | report.of_loading(loading)
+        return saved.found, report.file_fields(saved) | report.loader_fields(loader)
 
-    def scan(self, existing: str, *, only_reads: bool = False) -> dict[str, Any]:
+    def scan(self, existing: str, *, dry_run: bool = False) -> dict[str, Any]:
         """Import the source key by key, without later changes, and return the report. Raises UserError."""
-        self._source.check(self._say)
-        if not only_reads:
-            see_that_it_fits(self._reach, existing, self._databases(), can_keep=True)
+        self._source.check(self._notify)
+        if not dry_run:
+            check_target(self._connector, existing, self._databases(), can_keep=True)
         counts = {number: count.keys for number, count in self._source.key_counts().items()}
-        scanned = Scanned(self._source.connect, counts, self._selection)
-        if only_reads:
+        scanned = ScanSource(self._source.connect, counts, self._selection)
+        if dry_run:
             for _ in scanned.records():
                 pass
-            return report.of_found(scanned.found)
+            return report.snapshot_fields(scanned.found)
         existing = KEEP if existing == KEEP else REPLACE  # SCAN may return a key twice
-        shards = Shards(self._reach)
+        shards = Shards(self._connector)
         evictions = EvictionWatch(shards)
-        loading = Loading(self._reach, shards, existing, self._line, sum(counts.values()), scanned.part)
-        loading.load(scanned.records())
-        return report.of_found(scanned.found) | report.of_loading(loading) | self._outcome(evictions)
+        loader = Loader(self._connector, shards, existing, self._line, sum(counts.values()), scanned.part)
+        loader.load(scanned.records())
+        return report.snapshot_fields(scanned.found) | report.loader_fields(loader) | self._outcome(evictions)
 
-    def _take_copy(self) -> Saved:
+    def _receive_snapshot(self) -> FileSource:
         """Wait for the snapshot and validate it. Raises UserError."""
         link = self._link
-        while not link.has_copy.wait(SHOW_SECONDS):
-            self._line.show("waiting for the snapshot" if link.end is None else f"receiving {how_far(link.end)}")
+        while not link.has_snapshot.wait(SHOW_SECONDS):
+            self._line.show(
+                "waiting for the snapshot" if link.end is None else f"receiving {format_transfer(link.end)}"
+            )
         if link.error is not None:
             raise link.error
         try:
-            return Saved(
+            return FileSource(
                 [link.copy],
                 self._selection,
                 lambda part: self._line.show(f"validating {100 * part:.0f} %"),
@@ -185,36 +189,36 @@ class LiveImport:
 
     def _replicate(self, state: _Replication, pause: WritePause | None) -> dict[str, Any]:
         """Apply the source's writes until the cut-over or Ctrl-C, and return the outcome. Raises UserError."""
-        replay, changing = state.replay, state.changing
+        replay, applier = state.replay, state.applier
         try:
-            with self._ends_when_asked():
+            with self._graceful_interrupt():
                 replay.save_position()
                 if state.snapshot is None:
                     self._resume_watch(state)
                 self._catch_up(state)
                 if pause is not None:
                     return self._cut_over(state, pause)
-                state.deadlines.restore(self._reach, changing.databases, replay.tick)
-                replay.run_until(lambda: self._is_asked_to_end)
+                state.deadlines.restore(self._connector, applier.databases, replay.tick)
+                replay.run_until(lambda: self._is_stop_requested)
                 replay.run_to(self._source.offset())
         except UserError as error:
             with suppress(UserError):  # the first error is the one to report
-                state.deadlines.restore(self._reach, changing.databases)
-            if isinstance(error, MissedError | CutOverError):
-                changing.close()  # the import must start over
+                state.deadlines.restore(self._connector, applier.databases)
+            if isinstance(error, BacklogLostError | CutOverError):
+                applier.close()  # the import must start over
             if not isinstance(error, CutOverError):
                 raise
             self._line.say(str(error))
             return self._outcome(state.evictions) | {"cut-over": False}
-        changing.close()
+        applier.close()
         return self._outcome(state.evictions)
 
     def _resume_watch(self, state: _Replication) -> None:
         """Find the keys that have real deadlines, and apply the writes that may concern keys that are already gone."""
-        for database in sorted(state.changing.databases):
-            with closing(TargetDatabase(self._reach, database)) as target:
+        for database in sorted(state.applier.databases):
+            with closing(TargetDatabase(self._connector, database)) as target:
                 for keys in target.scan():
-                    state.changing.track_deadlines(database, target.deadlines(keys))
+                    state.applier.track_deadlines(database, target.deadlines(keys))
                     state.replay.tick()
         if may_have_passed(self._watch.earliest_ms):
             self._watch.has_unknown_expiries = True
@@ -223,47 +227,47 @@ class LiveImport:
 
     def _catch_up(self, state: _Replication) -> None:
         """Work off the backlog, and restore the deadlines that will not pass in the meantime."""
-        state.replay.catch_up(lambda: self._is_asked_to_end)
-        with self._reach() as target:
-            keys = sum(keys_in(target, database) for database in state.changing.databases)
+        state.replay.catch_up(lambda: self._is_stop_requested)
+        with self._connector() as target:
+            keys = sum(keys_in(target, database) for database in state.applier.databases)
         horizon_ms = int(time.time() * 1000 + HORIZON_MS + keys * HORIZON_MS_PER_KEY)
-        state.deadlines.restore_distant(self._reach, state.changing.databases, horizon_ms, state.replay.tick)
-        state.replay.catch_up(lambda: self._is_asked_to_end)
+        state.deadlines.restore_distant(self._connector, state.applier.databases, horizon_ms, state.replay.tick)
+        state.replay.catch_up(lambda: self._is_stop_requested)
 
     def _cut_over(self, state: _Replication, pause: WritePause) -> dict[str, Any]:
         """Pause writes, apply the last ones, verify the target, and only then tell the user to switch. Raises
         CutOverError, UserError."""
-        replay, changing = state.replay, state.changing
+        replay, applier = state.replay, state.applier
         self._check_no_failures(replay)
         with pause.held():
             self._drain(state, pause)
             self._check_no_missing_keys(state)
-            state.deadlines.restore(self._reach, changing.databases, replay.tick)
-            changing.close()
+            state.deadlines.restore(self._connector, applier.databases, replay.tick)
+            applier.close()
             outcome = self._outcome(state.evictions)
             if outcome["evicted"]:
                 raise CutOverError(EVICTED)
             ends_at = self._drain(state, pause)
-            changing.close()  # the markers may have been set again
+            applier.close()  # the markers may have been set again
         until = time.strftime("%H:%M:%S", time.localtime(ends_at))
-        self._say(f"writes to the source are paused until {until}: switch its clients to the target by then")
+        self._notify(f"writes to the source are paused until {until}: switch its clients to the target by then")
         return outcome | {"cut-over": True}
 
     def _drain(self, state: _Replication, pause: WritePause) -> float:
         """Renew the pause and apply writes until there are no new ones. Returns the Unix time when the pause ends."""
         for _ in range(1 + CONFIRMATIONS):
-            applied = state.changing.commands
+            applied = state.applier.commands
             offset, ends_at = pause.renew(self._link.id)
             state.replay.run_to(offset)
             self._check_no_failures(state.replay)
             if self._watch.suspects:
                 raise CutOverError(f"{len(self._watch.suspects):,} keys {SUSPECT}")
-            if state.changing.commands == applied and time.time() < ends_at:
+            if state.applier.commands == applied and time.time() < ends_at:
                 return ends_at
         raise CutOverError("the source accepts writes despite CLIENT PAUSE")
 
     def _check_no_failures(self, replay: Replay) -> None:
-        if self._is_asked_to_end:
+        if self._is_stop_requested:
             raise CutOverError("the import was interrupted")
         if replay.failures:
             raise CutOverError(f"{replay.failures:,} keys or commands were not imported")
@@ -275,7 +279,7 @@ class LiveImport:
         if self._selection.matches is not None:
             return
         state.replay.save_position()
-        with self._reach() as target:
+        with self._connector() as target:
             for number, count in self._source.key_counts().items():
                 if (database := self._selection.database(number)) is None:
                     continue
@@ -286,11 +290,11 @@ class LiveImport:
                     raise CutOverError(f"database {database} of the target lacks {expected - found:,} keys")
 
     @contextmanager
-    def _ends_when_asked(self) -> Iterator[None]:
+    def _graceful_interrupt(self) -> Iterator[None]:
         """Make the first Ctrl-C stop the import after it has caught up, and the second stop it immediately."""
 
         def ask(_number: int, _frame: FrameType | None) -> None:
-            self._is_asked_to_end = True
+            self._is_stop_requested = True
             signal.signal(signal.SIGINT, before)
 
         before = signal.signal(signal.SIGINT, ask)
@@ -311,15 +315,15 @@ class LiveImport:
         counts: dict[str, list[int]] = {}
         if self._selection.matches is not None:
             return counts
-        with self._reach() as target:
+        with self._connector() as target:
             for number, count in self._source.key_counts().items():
-                here = self._selection.database(number)
-                if here is not None:
-                    counts.setdefault(str(here), [0, keys_in(target, here)])[0] += count.keys
+                target_db = self._selection.database(number)
+                if target_db is not None:
+                    counts.setdefault(str(target_db), [0, keys_in(target, target_db)])[0] += count.keys
         return counts
 
 
-def how_far(copy: CopyEnd) -> str:
+def format_transfer(copy: RdbTransfer) -> str:
     """Format the progress of a snapshot transfer."""
     if not copy.size:
         return size(copy.taken)

@@ -6,11 +6,11 @@ import argparse
 import time
 from collections.abc import Callable, Collection, Iterator
 
-from redraft.cli.common.client import NodeClient, Reacher, RefusedError
+from redraft.cli.common.client import Connector, NodeClient, RefusedError
 from redraft.cli.common.progress import ProgressLine, bar
-from redraft.cli.transfer.key_writer import SAID_TWICE, KeyWriter
-from redraft.cli.transfer.pipeline import HOPELESS, Batch
-from redraft.cli.transfer.shards import Shards, see_database
+from redraft.cli.transfer.key_writer import DUPLICATE_ERRORS, KeyWriter
+from redraft.cli.transfer.pipeline import FATAL_ERRORS, Batch
+from redraft.cli.transfer.shards import Shards, select_database
 from redraft.cli.transfer.target import Target
 from redraft.errors import UserError
 from redraft.rdb.errors import PayloadError
@@ -19,19 +19,25 @@ from redraft.resp.quoting import quoted
 
 REFUSE, REPLACE, KEEP = "refuse", "replace", "keep"
 """The policies for keys that already exist at the target."""
-NOT_ALL = 4
+EXIT_INCOMPLETE = 4
 """The exit status of an incomplete import."""
 BUSY = "BUSYKEY"
-NAMED_ERRORS = 10
+MAX_REPORTED_ERRORS = 10
 """How many errors are quoted in the report."""
 SHOW_SECONDS = 0.2
 
 
-class Loading:
+class Loader:
     """Writes records to the target, and counts the results that its pipelines report."""
 
     def __init__(
-        self, reach: Reacher, shards: Shards, existing: str, line: ProgressLine, total: int, part: Callable[[], float]
+        self,
+        connector: Connector,
+        shards: Shards,
+        existing: str,
+        line: ProgressLine,
+        total: int,
+        part: Callable[[], float],
     ) -> None:
         """`total` is the expected number of keys; `part` returns the fraction of the source read. Raises UserError."""
         self._line = line
@@ -44,16 +50,16 @@ class Loading:
         """How many keys existed before and were kept."""
         self.refused = 0
         self.errors: list[str] = []
-        self._asked = reach()
-        self.target = Target(shards, self, self._say)
+        self._control = connector()
+        self.target = Target(shards, self, self._notify)
         self._writer = KeyWriter(self.target, is_empty=existing == REFUSE, keeps=existing == KEEP, has=self._has)
 
-    def _say(self, sentence: str) -> None:
+    def _notify(self, sentence: str) -> None:
         self._line.say(f"redraft: {sentence}")
 
     def _has(self, database: int, key: bytes) -> bool:
-        self._asked("SELECT", str(database))
-        return bool(self._asked("EXISTS", key))
+        self._control("SELECT", str(database))
+        return bool(self._control("EXISTS", key))
 
     def load(self, records: Iterator[tuple[int, Key | LargeKey | Library]]) -> None:
         """Write all records and wait for the replies. Raises UserError."""
@@ -68,17 +74,17 @@ class Loading:
                     raise UserError(f"redraft: the key {quoted(record.name)} cannot be read: {error}") from error
             self.target.finish()
         except KeyboardInterrupt:
-            self._say(f"interrupted after {self.keys:,} keys; empty the target before you retry")
+            self._notify(f"interrupted after {self.keys:,} keys; empty the target before you retry")
             raise
         finally:
             self.target.close()
-            self._asked.close()
+            self._control.close()
             self._line.clear()
         self.kept += self._writer.kept
 
     def _load_library(self, library: Library) -> None:
         try:
-            self._asked("FUNCTION", "LOAD", "REPLACE", library.code)
+            self._control("FUNCTION", "LOAD", "REPLACE", library.code)
         except RefusedError as error:
             self.refused += 1
             self.errors.append(f"function library: {str(error).removeprefix('redraft: ')}")
@@ -87,31 +93,31 @@ class Loading:
         """Count the results of a completed batch. Raises UserError on a fatal error reply."""
         refused = set()
         for name, text in batch.errors:
-            if text.startswith(HOPELESS):
+            if text.startswith(FATAL_ERRORS):
                 raise UserError(
                     f"redraft: the target stopped accepting writes after {self.keys} keys: {text}", exit_code=4
                 )
             if text.startswith(BUSY):
                 self.kept += 1
                 self.keys -= 1
-            elif not any(words in text for words in SAID_TWICE):
+            elif not any(words in text for words in DUPLICATE_ERRORS):
                 refused.add(name)
-                if len(self.errors) < NAMED_ERRORS:
+                if len(self.errors) < MAX_REPORTED_ERRORS:
                     self.errors.append(f"{quoted(name)}: {text}")
         self.refused += len(refused)
-        self.kept += batch.nothing
-        self.keys += batch.keys - batch.nothing - len(refused)
+        self.kept += batch.nil_replies
+        self.keys += batch.keys - batch.nil_replies - len(refused)
         now = time.monotonic()
         if now - self._shown_at >= SHOW_SECONDS:
             self._shown_at = now
-            self._line.show(self._in_a_line(now))
+            self._line.show(self._status_line(now))
 
     @property
     def seconds(self) -> float:
         """The time since loading began."""
         return time.monotonic() - self._began
 
-    def _in_a_line(self, now: float) -> str:
+    def _status_line(self, now: float) -> str:
         done, part, seconds = self.keys + self.kept + self.refused, self._part(), now - self._began
         left = f", about {seconds * (1 - part) / part:.0f} s left" if 0 < part < 1 else ""
         return (
@@ -122,14 +128,14 @@ class Loading:
 
 def keys_in(node: NodeClient, database: int) -> int:
     """The number of keys in a database. Raises UserError if the database does not exist."""
-    see_database(node, database)
+    select_database(node, database)
     return int(node("DBSIZE"))
 
 
-def see_that_it_fits(reach: Reacher, existing: str, databases: Collection[int], *, can_keep: bool) -> None:
+def check_target(connector: Connector, existing: str, databases: Collection[int], *, can_keep: bool) -> None:
     """Raises UserError if the target lacks one of the databases, or has keys in them while `existing` is REFUSE.
     `can_keep` says whether the message may suggest `--existing keep`."""
-    with reach() as node:
+    with connector() as node:
         counts = {number: keys_in(node, number) for number in sorted(databases)}
     found = [f"{count} keys in database {number}" for number, count in counts.items() if count]
     if existing == REFUSE and found:

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from socket import socket
 from typing import Protocol
 
-from redraft.cli.common.client import NO_ANSWER
+from redraft.cli.common.client import EXIT_UNREACHABLE
 from redraft.errors import UserError
 from redraft.resp.client import NOTHING, BadReplyError, ErrorReply, ReplyReader
 from redraft.shard.entry import pack
@@ -23,26 +23,26 @@ BATCH_BYTES = 32 * 1024
 WINDOW_BYTES = 512 * 1024
 """A pipeline is full while more than this many bytes of commands are unanswered."""
 READ_BYTES = 1 << 16
-AGAIN = ("MOVED", "ASK", "CLUSTERDOWN", "UNKNOWN", "LOADING", "TRYAGAIN", "MASTERDOWN", "BUSY ")
+RETRYABLE_ERRORS = ("MOVED", "ASK", "CLUSTERDOWN", "UNKNOWN", "LOADING", "TRYAGAIN", "MASTERDOWN", "BUSY ")
 """Retryable error codes: the node cannot execute the command now, or the outcome is unknown."""
 
-HOPELESS = ("OOM", "NOPERM", "NOAUTH", "READONLY", "MISCONF")
+FATAL_ERRORS = ("OOM", "NOPERM", "NOAUTH", "READONLY", "MISCONF")
 """Fatal error codes, which all further commands would also get."""
 
 
-def is_passing(error: UserError) -> bool:
+def is_transient(error: UserError) -> bool:
     """Whether an error is transient: a connection failure or a retryable error reply."""
-    return error.exit_code == NO_ANSWER or str(error).removeprefix("redraft: ").startswith(AGAIN)
+    return error.exit_code == EXIT_UNREACHABLE or str(error).removeprefix("redraft: ").startswith(RETRYABLE_ERRORS)
 
 
-class BrokenLaneError(Exception):
+class BrokenPipelineError(Exception):
     """The connection must be reopened; the message gives the reason."""
 
 
 class Batch:
     """Commands that are executed consecutively in one database."""
 
-    __slots__ = ("answered", "data", "database", "errors", "keys", "made", "names", "nothing", "size")
+    __slots__ = ("answered", "created_keys", "data", "database", "errors", "keys", "names", "nil_replies", "size")
 
     def __init__(self, database: int) -> None:
         self.database = database
@@ -51,11 +51,11 @@ class Batch:
         """The key of each command, in reply order."""
         self.keys = 0
         """How many keys are completely written once the batch is answered."""
-        self.made: list[bytes] = []
+        self.created_keys: list[bytes] = []
         """Keys that the batch creates by appending; they are deleted before it is sent again."""
         self.size = 0
         self.answered = 0
-        self.nothing = 0
+        self.nil_replies = 0
         """How many replies were nil: SET NX found its key, and kept it."""
         self.errors: list[tuple[bytes, str]] = []
 
@@ -67,7 +67,7 @@ class Listener(Protocol):
         """Handle a batch whose replies have all arrived. May raise to abort the import."""
 
 
-class Lane:
+class Pipeline:
     """A non-blocking connection and its pending batches."""
 
     def __init__(self, connect: Callable[[], socket], listener: Listener) -> None:
@@ -95,31 +95,31 @@ class Lane:
         *commands: tuple[bytes, ...],
         kind: bytes = b"",
         keys: int = 1,
-        makes: bool = False,
+        creates_key: bool = False,
     ) -> None:
-        """Add commands for the key `name` to one batch. Order is preserved within a `kind`. Set `makes` if the commands
+        """Add commands for the key `name` to one batch. Order is preserved within a `kind`. Set `creates_key` if the commands
         create the key."""
-        place = database, kind
-        batch = self._open.get(place)
+        batch_key = database, kind
+        batch = self._open.get(batch_key)
         if batch is None:
-            batch = self._open[place] = Batch(database)
+            batch = self._open[batch_key] = Batch(database)
         data = b"".join(map(pack, commands))
         batch.data.append(data)
         batch.names += [name] * len(commands)
         batch.keys += keys
         batch.size += len(data)
-        if makes:
-            batch.made.append(name)
+        if creates_key:
+            batch.created_keys.append(name)
         if batch.size >= BATCH_BYTES:
-            self._close(place)
+            self._close(batch_key)
 
     def close_batches(self) -> None:
         """Close all open batches, so that they are sent."""
-        for place in list(self._open):
-            self._close(place)
+        for batch_key in list(self._open):
+            self._close(batch_key)
 
-    def _close(self, place: tuple[int, bytes]) -> None:
-        batch = self._open.pop(place)
+    def _close(self, batch_key: tuple[int, bytes]) -> None:
+        batch = self._open.pop(batch_key)
         if self.is_idle:
             self.advanced_at = time.monotonic()
         self._unanswered.append(batch)
@@ -134,7 +134,7 @@ class Lane:
             self._outgoing += pack((b"SELECT", b"%d" % batch.database))
             self._expected.append(None)
             self._selected = batch.database
-        for name in batch.made if again else ():
+        for name in batch.created_keys if again else ():
             self._outgoing += pack((b"DEL", name))
             self._expected.append(None)
         self._outgoing += b"".join(batch.data)
@@ -164,11 +164,11 @@ class Lane:
         self._expected.clear()
         self._selected = 0
         for batch in self._unanswered:
-            batch.answered = batch.nothing = 0
+            batch.answered = batch.nil_replies = 0
             batch.errors.clear()
             self._put(batch, again=True)
 
-    def hang_up(self) -> None:
+    def disconnect(self) -> None:
         """Close the connection, keeping the unanswered batches."""
         if self.socket is not None:
             self.socket.close()
@@ -183,7 +183,7 @@ class Lane:
         except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
             return
         except OSError as error:
-            raise BrokenLaneError(error.strerror or str(error)) from error
+            raise BrokenPipelineError(error.strerror or str(error)) from error
 
     def read(self) -> None:
         """Process the available replies. Raises BrokenLaneError."""
@@ -194,9 +194,9 @@ class Lane:
             except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
                 return
             except OSError as error:
-                raise BrokenLaneError(error.strerror or str(error)) from error
+                raise BrokenPipelineError(error.strerror or str(error)) from error
             if not data:
-                raise BrokenLaneError("the node has closed the connection")
+                raise BrokenPipelineError("the node has closed the connection")
             self.heard_at = time.monotonic()
             self._reader.feed(data)
             self._take_replies()
@@ -207,13 +207,13 @@ class Lane:
                 batch = self._expected.popleft()
                 if isinstance(reply, ErrorReply):
                     text = str(reply)
-                    if text.startswith(AGAIN):
-                        raise BrokenLaneError(text)
+                    if text.startswith(RETRYABLE_ERRORS):
+                        raise BrokenPipelineError(text)
                     if batch is None:
                         raise UserError(f"redraft: the target rejected a command: {text}", exit_code=4)
                     batch.errors.append((batch.names[batch.answered], text))
                 elif reply is None and batch is not None:
-                    batch.nothing += 1
+                    batch.nil_replies += 1
                 if batch is None:
                     continue
                 batch.answered += 1
@@ -223,4 +223,4 @@ class Lane:
                     self.advanced_at = self.heard_at
                     self._listener.on_done(batch)
         except (BadReplyError, IndexError) as error:
-            raise BrokenLaneError(f"invalid reply: {error}") from error
+            raise BrokenPipelineError(f"invalid reply: {error}") from error

@@ -16,6 +16,7 @@ from redraft.rdb import newer, types
 from redraft.rdb.errors import PayloadError
 from redraft.rdb.file import (
     CHECKSUM_SINCE,
+    AuxField,
     Database,
     FileError,
     FileReader,
@@ -23,7 +24,6 @@ from redraft.rdb.file import (
     LargeKey,
     Library,
     ModuleMetadata,
-    Note,
     UnsupportedKey,
 )
 from redraft.resp.quoting import quoted
@@ -34,7 +34,7 @@ SERVERS = {b"redis-ver": "Redis", b"valkey-ver": "Valkey"}
 
 
 @dataclass
-class Found:
+class SourceSummary:
     """Statistics on the selected contents of a source."""
 
     written_by: str = ""
@@ -45,7 +45,7 @@ class Found:
     """The number of keys for each of the target's databases."""
     kinds: Counter[str] = field(default_factory=Counter)
     expire: int = 0
-    over: int = 0
+    expired: int = 0
     """How many keys have expired already and are not imported."""
     libraries: int = 0
     end: int = 0
@@ -96,9 +96,9 @@ class RdbSource:
         except FileError as error:
             raise UserError(f"redraft: {self.path}: {error}") from error
 
-    def look(self, progress: Callable[[float], None]) -> Found:
+    def validate(self, progress: Callable[[float], None]) -> SourceSummary:
         """Validate the file and summarize it. `progress` receives the fraction read. Raises UserError."""
-        found = Found()
+        found = SourceSummary()
         self._progress = progress
         with self._reader() as reader:
             found.size_bytes = self.path.stat().st_size
@@ -111,13 +111,13 @@ class RdbSource:
                 if isinstance(record, Key):
                     kind = record.body[0]
                     if is_unchecked:
-                        self._see_that_it_can_be_read(reader, record)
+                        self._validate_value(reader, record)
                 else:
                     kind = record.kind
                     for _ in record.parts if is_unchecked else ():
                         pass
                 found.kinds[types.NAMES[kind]] += 1
-                found.timed_hashes += kind in newer.WITH_TIMES
+                found.timed_hashes += kind in newer.WITH_TTLS
                 found.keys[database] += 1
                 found.expire += record.deadline_ms is not None
             found.has_checksum, found.end = reader.has_checksum, reader.offset
@@ -127,9 +127,9 @@ class RdbSource:
     def records(self) -> Iterator[tuple[int, Key | LargeKey | Library]]:
         """Yield each selected record with its target database. Raises UserError."""
         with self._reader() as reader:
-            yield from self._selected(reader, Found())
+            yield from self._selected(reader, SourceSummary())
 
-    def _selected(self, reader: FileReader, found: Found) -> Iterator[tuple[int, Key | LargeKey | Library]]:
+    def _selected(self, reader: FileReader, found: SourceSummary) -> Iterator[tuple[int, Key | LargeKey | Library]]:
         matches, now_ms = self._selection.matches, self.now_ms
         database = self._selection.database(0)
         for record in reader.records():
@@ -137,7 +137,7 @@ class RdbSource:
                 if database is None or not (matches is None or matches(record.name)):
                     found.unselected += 1
                 elif record.deadline_ms is not None and record.deadline_ms <= now_ms and not self.keeps_expired:
-                    found.over += 1
+                    found.expired += 1
                 elif isinstance(record, UnsupportedKey):
                     raise FileError(reader.offset, unsupported_key(record.name, record.type_name))
                 else:
@@ -148,7 +148,7 @@ class RdbSource:
                 yield 0, record
             elif isinstance(record, ModuleMetadata):
                 found.modules.add(record.type_name)
-            elif isinstance(record, Note) and record.name in SERVERS:
+            elif isinstance(record, AuxField) and record.name in SERVERS:
                 found.written_by += f" of {SERVERS[record.name]} {record.text.decode(errors='replace')}"
 
     def _ends_without_checksum(self) -> bool:
@@ -158,7 +158,7 @@ class RdbSource:
             file.seek(-min(CHECKSUM_BYTES, file.seek(0, os.SEEK_END)), os.SEEK_END)
             return not any(file.read())
 
-    def _see_that_it_can_be_read(self, reader: FileReader, key: Key) -> None:
+    def _validate_value(self, reader: FileReader, key: Key) -> None:
         try:
             newer.decode_any(key.body, self.now_ms)
         except PayloadError as error:

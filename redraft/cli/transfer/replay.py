@@ -8,10 +8,10 @@ from collections.abc import Callable
 from redraft.cli.common.progress import ProgressLine
 from redraft.cli.common.tables import size
 from redraft.cli.transfer import resume_offset
-from redraft.cli.transfer.change_applier import Changing
-from redraft.cli.transfer.command_stream import Changes, CommandStream
+from redraft.cli.transfer.change_applier import ChangeApplier
+from redraft.cli.transfer.command_stream import ChangeBuilder, CommandStream
 from redraft.cli.transfer.replica_link import ReplicaLink
-from redraft.cli.transfer.resume_offset import Place
+from redraft.cli.transfer.resume_offset import StreamPosition
 from redraft.cli.transfer.shards import Shards
 
 POLL_SECONDS = 0.5
@@ -22,14 +22,16 @@ CAUGHT_UP_BYTES = 1 << 20
 class Replay:
     """The stream from `start` on. Methods raise UserError if the source or the target is lost."""
 
-    def __init__(self, link: ReplicaLink, changing: Changing, shards: Shards, start: Place, line: ProgressLine) -> None:
+    def __init__(
+        self, link: ReplicaLink, applier: ChangeApplier, shards: Shards, start: StreamPosition, line: ProgressLine
+    ) -> None:
         self._link = link
-        self._changing = changing
+        self._applier = applier
         self._shards = shards
         self._line = line
         self._earlier_failures = start.failures
         self._timed_hashes = start.timed_hashes
-        self._changes = Changes(start.database)
+        self._changes = ChangeBuilder(start.database)
         self._stream = CommandStream(link.changes.read, start.offset)
         self._commands = self._stream.commands()
         self._shown_at = self._saved_at = 0.0
@@ -37,27 +39,29 @@ class Replay:
     @property
     def failures(self) -> int:
         """How many keys and commands were not imported, in this run and in those that it resumes."""
-        return self._earlier_failures + self._changing.undone
+        return self._earlier_failures + self._applier.failed_count
 
     def run_until(self, is_done: Callable[[], bool]) -> None:
         """Apply changes until the condition holds between two transactions, and wait for the target's replies."""
-        while self._changes.is_inside or not is_done():
+        while self._changes.is_in_transaction or not is_done():
             argv = next(self._commands, None)
             if argv is None:
                 self._wait_for_more()
             elif change := self._changes.take(argv, self._stream.offset):
-                self._changing.do(change, self._position())
+                self._applier.apply(change, self._position())
             self.tick()
-        self._changing.finish()
+        self._applier.finish()
 
     def run_to(self, offset: int) -> None:
         """Apply all changes up to a replication offset."""
         self.run_until(lambda: self._stream.offset >= offset)
 
-    def catch_up(self, gives_up: Callable[[], bool]) -> None:
+    def catch_up(self, is_aborting: Callable[[], bool]) -> None:
         """Apply all that has been received, and continue until the lag is small."""
         received = self._link.offset
-        self.run_until(lambda: self._stream.offset >= max(received, self._link.offset - CAUGHT_UP_BYTES) or gives_up())
+        self.run_until(
+            lambda: self._stream.offset >= max(received, self._link.offset - CAUGHT_UP_BYTES) or is_aborting()
+        )
 
     def tick(self) -> None:
         """Show progress and save the position, if these are due."""
@@ -66,22 +70,24 @@ class Replay:
             self._shown_at = now
             lag = size(self._link.offset - self._stream.offset)
             failed = f", {self.failures:,} failed" if self.failures else ""
-            self._line.show(f"following: {self._changing.commands:,} commands executed{failed}, {lag} behind")
-        if now - self._saved_at > resume_offset.NOTE_SECONDS and not self._changes.is_inside:
+            self._line.show(f"following: {self._applier.commands:,} commands executed{failed}, {lag} behind")
+        if now - self._saved_at > resume_offset.MARKER_INTERVAL_SECONDS and not self._changes.is_in_transaction:
             self.save_position()
 
     def save_position(self) -> None:
         """Set the marker of every shard."""
-        self._changing.finish()  # so that the position counts the failures of the last batch
-        self._changing.note(self._position(), self._stream.offset)
+        self._applier.finish()  # so that the position counts the failures of the last batch
+        self._applier.save_marker(self._position(), self._stream.offset)
         self._saved_at = time.monotonic()
 
     def _position(self) -> bytes:
-        place = Place(self._link.id, self._stream.offset, self._changes.database, self.failures, self._timed_hashes)
-        return place.encode(self._shards)
+        position = StreamPosition(
+            self._link.id, self._stream.offset, self._changes.database, self.failures, self._timed_hashes
+        )
+        return position.encode(self._shards)
 
     def _wait_for_more(self) -> None:
-        self._changing.finish()
+        self._applier.finish()
         error, spool = self._link.error, self._link.changes
         if error is not None and spool.taken == spool.written:
             outcome = f"{self.failures:,} earlier writes failed" if self.failures else "all earlier writes were applied"

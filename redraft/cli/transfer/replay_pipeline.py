@@ -10,13 +10,13 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
-from redraft.cli.common.client import NO_ANSWER, NodeClient, RefusedError
+from redraft.cli.common.client import EXIT_UNREACHABLE, NodeClient, RefusedError
 from redraft.cli.transfer.command_keys import Command
 from redraft.cli.transfer.deadlines import keeps_key_alive
 from redraft.cli.transfer.early_expiry import ExpiryWatch, Step
-from redraft.cli.transfer.pipeline import AGAIN, HOPELESS, is_passing
+from redraft.cli.transfer.pipeline import FATAL_ERRORS, RETRYABLE_ERRORS, is_transient
 from redraft.cli.transfer.resume_offset import PARTIAL, expiry_fields
-from redraft.cli.transfer.target import PATIENCE_SECONDS, PAUSE_SECONDS
+from redraft.cli.transfer.target import RETRY_DELAY_SECONDS, RETRY_TIMEOUT_SECONDS
 from redraft.errors import UserError
 from redraft.resp.client import ErrorReply
 from redraft.shard.entry import EXEC, MULTI, pack
@@ -27,7 +27,7 @@ MARKER_MS = 24 * 3600 * 1000
 """A marker's time to live, so that one that was left behind expires."""
 
 
-class ChangeLane:
+class ReplayPipeline:
     """The connection that carries changes to one shard."""
 
     def __init__(
@@ -35,19 +35,19 @@ class ChangeLane:
         connect: Callable[[], NodeClient],
         marker: bytes,
         on_refused: Callable[[list[bytes], str], None],
-        tell: Callable[[str], None],
+        notify: Callable[[str], None],
         watch: ExpiryWatch | None = None,
     ) -> None:
         """`marker` is a key in the shard. `on_refused` is called for each command that gets an error reply."""
         self._connect = connect
         self._marker = marker
         self._on_refused = on_refused
-        self._tell = tell
+        self._notify = notify
         self._watch = watch
         self._steps: list[Step] = []
         self._node: NodeClient | None = None
         self._number = 0
-        self._place = b""
+        self._position = b""
         """The source position after the last added change."""
         self._mark = b""
         """The most recently generated marker value."""
@@ -56,14 +56,14 @@ class ChangeLane:
         self._sent: list[Command] = []
         """The batch in flight."""
 
-    def add(self, commands: list[Command], place: bytes) -> None:
-        """Queue commands to execute atomically; `place` is the source position after them. Raises UserError if the
+    def add(self, commands: list[Command], position: bytes) -> None:
+        """Queue commands to execute atomically; `position` is the source position after them. Raises UserError if the
         target stays unreachable."""
         for command in commands:
             if command[1][0].upper() == b"SWAPDB":  # it would leave the marker behind in another database
                 self._next.append((0, [b"DEL", self._marker]))
             self._next.append(command)
-        self._place = place
+        self._position = position
         self._next_bytes += sum(len(word) for _, argv in commands for word in argv)
         if len(self._next) >= BATCH_COMMANDS or self._next_bytes >= BATCH_BYTES:
             self.send()
@@ -92,24 +92,24 @@ class ChangeLane:
                     if self._is_done():
                         return
                     self._put()
-                if self._take_answers():
+                if self._read_replies():
                     return
             except UserError as error:
                 self._on_lost(error)
-                if time.monotonic() - began > PATIENCE_SECONDS:
-                    raise UserError(f"{error}; the target is unreachable", exit_code=NO_ANSWER) from error
-                time.sleep(PAUSE_SECONDS)
+                if time.monotonic() - began > RETRY_TIMEOUT_SECONDS:
+                    raise UserError(f"{error}; the target is unreachable", exit_code=EXIT_UNREACHABLE) from error
+                time.sleep(RETRY_DELAY_SECONDS)
 
-    def note(self, place: bytes) -> None:
+    def save_marker(self, position: bytes) -> None:
         """Set the marker to a position up to which all changes are applied. Raises UserError."""
-        self._place = place
+        self._position = position
         self._make_mark()
         try:
             if self._node is None:
                 self._node = self._connect()
-            self._node(*self._setting())
+            self._node(*self._marker_command())
         except RefusedError as error:
-            if not is_passing(error):
+            if not is_transient(error):
                 raise
         except UserError as error:
             self._on_lost(error)
@@ -117,16 +117,16 @@ class ChangeLane:
     @property
     def is_partial(self) -> bool:
         """Whether the position is inside a cross-shard change."""
-        return self._place.endswith(PARTIAL)
+        return self._position.endswith(PARTIAL)
 
     def refresh_marker(self) -> None:
         """Rewrite the marker at the same position, if this run has set it. Raises UserError."""
-        if self._place:
-            self.note(self._place)
+        if self._position:
+            self.save_marker(self._position)
 
     def _make_mark(self) -> None:
         self._number += 1
-        self._mark = b"%d %b" % (self._number, self._place)
+        self._mark = b"%d %b" % (self._number, self._position)
         if self._watch is not None:  # if the import dies now, nobody reads the probes of this batch
             suspects = len(self._watch.suspects) + sum(step.is_at_risk for step in self._steps)
             self._mark += expiry_fields(self._watch.earliest_ms, suspects)
@@ -136,7 +136,7 @@ class ChangeLane:
             self._watch.record(self._steps, replies)
         self._sent, self._steps = [], []
 
-    def _setting(self) -> tuple[bytes, ...]:
+    def _marker_command(self) -> tuple[bytes, ...]:
         """The command that sets the marker."""
         return b"SET", self._marker, self._mark, b"PX", b"%d" % MARKER_MS
 
@@ -150,10 +150,10 @@ class ChangeLane:
 
     def _on_lost(self, error: UserError) -> None:
         """Close the connection, so that the next use makes a new one. Raises `error` if trying again cannot help."""
-        if not is_passing(error):
+        if not is_transient(error):
             raise error
         if self._node is not None:
-            self._tell(f"reconnecting to the target: {str(error).removeprefix('redraft: ')}")
+            self._notify(f"reconnecting to the target: {str(error).removeprefix('redraft: ')}")
             self._node.close()
             self._node = None
 
@@ -177,10 +177,10 @@ class ChangeLane:
             parts.append(pack(tuple(argv)))
         if selected:
             parts.append(pack((b"SELECT", b"0")))
-        parts += pack(self._setting()), EXEC
+        parts += pack(self._marker_command()), EXEC
         self._node.send(b"".join(parts))
 
-    def _take_answers(self) -> bool:
+    def _read_replies(self) -> bool:
         """Read the batch's replies, and return whether it is done. If the node refuses to queue some commands, they are
         reported and left out, and the others are sent again. Raises UserError."""
         assert self._node is not None
@@ -195,12 +195,12 @@ class ChangeLane:
         done = self._node.read()
         for reply in (begun, *queued, done):
             text = str(reply) if isinstance(reply, ErrorReply) else ""
-            if text.startswith(AGAIN):
-                raise UserError(f"redraft: {text}", exit_code=NO_ANSWER)
-            if text.startswith(HOPELESS):
+            if text.startswith(RETRYABLE_ERRORS):
+                raise UserError(f"redraft: {text}", exit_code=EXIT_UNREACHABLE)
+            if text.startswith(FATAL_ERRORS):
                 raise UserError(f"redraft: the target stopped accepting writes: {text}", exit_code=4)
         if done is None:
-            raise UserError("redraft: the shard's leader has changed", exit_code=NO_ANSWER)
+            raise UserError("redraft: the shard's leader has changed", exit_code=EXIT_UNREACHABLE)
         refused = {at for at, reply in enumerate(queued) if isinstance(reply, ErrorReply)}
         if isinstance(done, ErrorReply) and not refused:
             raise UserError(f"redraft: the target refuses a transaction: {done}", exit_code=4)
@@ -209,7 +209,7 @@ class ChangeLane:
                 if owner is None:
                     raise UserError(f"redraft: the target refuses a transaction: {reply}", exit_code=4)
                 self._on_refused(owner, str(reply))
-            elif reply == 0 and self._place and owner is not None and keeps_key_alive(owner):
+            elif reply == 0 and self._position and owner is not None and keeps_key_alive(owner):
                 self._on_refused(owner, "the key expired at the target, or was deleted there, before this arrived")
         if not refused:
             self._on_executed(dict(zip(map(id, owners), done, strict=True)))

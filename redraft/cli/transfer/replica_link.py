@@ -23,9 +23,9 @@ from pathlib import Path
 from socket import socket
 from threading import Event, Thread
 
-from redraft.cli.common.client import NO_ANSWER, NodeClient, RefusedError
-from redraft.cli.transfer.eof_marker import CopyEnd
-from redraft.cli.transfer.resume_offset import Place
+from redraft.cli.common.client import EXIT_UNREACHABLE, NodeClient, RefusedError
+from redraft.cli.transfer.eof_marker import RdbTransfer
+from redraft.cli.transfer.resume_offset import StreamPosition
 from redraft.cli.transfer.spool import Spool
 from redraft.errors import UserError
 from redraft.node.commands.sync import NO_REPLICAS
@@ -33,35 +33,35 @@ from redraft.shard.entry import pack
 
 READ_BYTES = 1 << 18
 ACK_SECONDS = 1.0
-PAUSE_SECONDS = 1.0
+RETRY_DELAY_SECONDS = 1.0
 """The delay between connection attempts."""
-PATIENCE_SECONDS = 120.0
+RETRY_TIMEOUT_SECONDS = 120.0
 """The import fails if the source is unreachable for this long."""
-SILENCE_SECONDS = 120.0
+READ_TIMEOUT_SECONDS = 120.0
 """The read timeout. An idle source pings every ten seconds (`repl-ping-replica-period`)."""
 LINE_MAX = 1 << 10
-COPIES = 3
+MAX_TRANSFERS = 3
 """The import fails after this many aborted snapshot transfers."""
 
 
-class MissedError(UserError):
+class BacklogLostError(UserError):
     """Part of the replication stream is permanently lost."""
 
 
 class ReplicaLink(Thread):
     """The thread that receives the source's snapshot and replication stream."""
 
-    def __init__(self, connect: Callable[[], NodeClient], directory: Path, tell: Callable[[str], None]) -> None:
+    def __init__(self, connect: Callable[[], NodeClient], directory: Path, notify: Callable[[str], None]) -> None:
         """`directory` holds the snapshot and the spool; nothing else may use it."""
         super().__init__(daemon=True)
         self._connect = connect
-        self._tell = tell
+        self._notify = notify
         self.copy = directory / "copy.rdb"
-        self._copies = 0
+        self._transfers = 0
         """The number of snapshot transfers started."""
-        self.end: CopyEnd | None = None
+        self.end: RdbTransfer | None = None
         """The state of the current snapshot transfer."""
-        self.has_copy = Event()
+        self.has_snapshot = Event()
         """Set when the snapshot is complete or the thread has ended."""
         self.changes = Spool(directory)
         self.error: UserError | None = None
@@ -72,7 +72,7 @@ class ReplicaLink(Thread):
         """The source's replication id."""
         self._socket: socket | None = None
         self._buffer = b""
-        self._ends = False
+        self._is_stopping = False
         self._heard_at = time.monotonic()
 
     @property
@@ -80,15 +80,15 @@ class ReplicaLink(Thread):
         """The replication offset up to which everything has been received."""
         return self.began_at + self.changes.written
 
-    def go_on(self, place: Place) -> None:
+    def resume_at(self, position: StreamPosition) -> None:
         """Resume the stream at a position, without a snapshot. Call this before `start`."""
-        self.id, self.began_at = place.id, place.offset
-        self.has_copy.set()
+        self.id, self.began_at = position.id, position.offset
+        self.has_snapshot.set()
 
     def run(self) -> None:
         """Receive data, reconnecting as needed, until `stop`."""
         try:
-            while not self._ends:
+            while not self._is_stopping:
                 try:
                     self._sync()
                     self._follow()
@@ -97,29 +97,30 @@ class ReplicaLink(Thread):
         except UserError as error:
             self.error = error
         finally:
-            self.has_copy.set()
+            self.has_snapshot.set()
             if self._socket is not None:
                 self._socket.close()
 
     def stop(self) -> None:
         """Ask the thread to stop, and wait briefly for it."""
-        self._ends = True
+        self._is_stopping = True
         self.join(2 * ACK_SECONDS)
 
     def _recover(self, error: OSError | UserError) -> None:
         """Pause before reconnecting. Raises UserError if the error is fatal or the retries are exhausted."""
-        if self._ends:
+        if self._is_stopping:
             return
-        if isinstance(error, UserError) and error.exit_code != NO_ANSWER:
+        if isinstance(error, UserError) and error.exit_code != EXIT_UNREACHABLE:
             raise error
-        if time.monotonic() - self._heard_at > PATIENCE_SECONDS:
-            raise UserError(f"redraft: the source is unreachable: {error}", exit_code=NO_ANSWER) from error
-        if self._copies >= COPIES and not self.has_copy.is_set():
+        if time.monotonic() - self._heard_at > RETRY_TIMEOUT_SECONDS:
+            raise UserError(f"redraft: the source is unreachable: {error}", exit_code=EXIT_UNREACHABLE) from error
+        if self._transfers >= MAX_TRANSFERS and not self.has_snapshot.is_set():
             raise UserError(
-                f"redraft: the source aborted {COPIES} snapshot transfers; check its log, or use --scan", exit_code=4
+                f"redraft: the source aborted {MAX_TRANSFERS} snapshot transfers; check its log, or use --scan",
+                exit_code=4,
             )
-        self._tell(f"reconnecting to the source: {str(error).removeprefix('redraft: ')}")
-        time.sleep(PAUSE_SECONDS)
+        self._notify(f"reconnecting to the source: {str(error).removeprefix('redraft: ')}")
+        time.sleep(RETRY_DELAY_SECONDS)
 
     def _sync(self) -> None:
         """Connect, and perform a partial or the initial full synchronization. Raises OSError, UserError."""
@@ -135,26 +136,26 @@ class ReplicaLink(Thread):
         self._socket = node.detach()
         self._socket.settimeout(ACK_SECONDS)
         self._buffer = b""
-        since = (self.id, b"%d" % (self.offset + 1)) if self.has_copy.is_set() else (b"?", b"-1")
+        since = (self.id, b"%d" % (self.offset + 1)) if self.has_snapshot.is_set() else (b"?", b"-1")
         self._socket.sendall(pack((b"PSYNC", *since)))
         answer = self._line().split()
-        if answer[0] == b"+CONTINUE" and self.has_copy.is_set():
+        if answer[0] == b"+CONTINUE" and self.has_snapshot.is_set():
             self.id = answer[1] if len(answer) > 1 else self.id
         elif answer[0] != b"+FULLRESYNC" or len(answer) < 3:
             text = b" ".join(answer).decode(errors="replace").lstrip("-")
             is_busy = text.startswith(("LOADING", "NOMASTERLINK")) and text != NO_REPLICAS
             advice = "" if is_busy else "; see --scan"
-            code = NO_ANSWER if is_busy else 4
+            code = EXIT_UNREACHABLE if is_busy else 4
             raise UserError(f"redraft: the source rejected PSYNC: {text}{advice}", exit_code=code)
-        elif self.has_copy.is_set():
-            raise MissedError(
+        elif self.has_snapshot.is_set():
+            raise BacklogLostError(
                 "redraft: the source's backlog no longer has the writes made while the link was down; increase its "
                 "repl-backlog-size and start over",
                 exit_code=4,
             )
         else:
             self.id, self.began_at = answer[1], int(answer[2])
-            self._take_copy()
+            self._receive_snapshot()
 
     def _receive(self) -> bytes:
         """The next bytes from the source; empty if none come within `ACK_SECONDS`. Raises OSError."""
@@ -165,8 +166,8 @@ class ReplicaLink(Thread):
         try:
             data = self._socket.recv(READ_BYTES)
         except TimeoutError:
-            if time.monotonic() - self._heard_at > SILENCE_SECONDS:
-                raise ConnectionResetError(f"no data received for {SILENCE_SECONDS:.0f} s") from None
+            if time.monotonic() - self._heard_at > READ_TIMEOUT_SECONDS:
+                raise ConnectionResetError(f"no data received for {READ_TIMEOUT_SECONDS:.0f} s") from None
             return b""
         if not data:
             raise ConnectionResetError("the source has closed the connection")
@@ -177,7 +178,7 @@ class ReplicaLink(Thread):
         """The next line that is not empty. Raises OSError, UserError."""
         line = b""
         while not line.endswith(b"\n") or not line.strip():
-            if self._ends:
+            if self._is_stopping:
                 raise ConnectionResetError("the import was stopped")
             found, newline, self._buffer = (line.lstrip() + self._receive()).partition(b"\n")
             line = found + newline
@@ -185,25 +186,25 @@ class ReplicaLink(Thread):
                 raise UserError("redraft: invalid reply to PSYNC; check that the source is a Redis server", exit_code=4)
         return line
 
-    def _take_copy(self) -> None:
+    def _receive_snapshot(self) -> None:
         """Receive the snapshot into its file. Raises OSError, UserError."""
-        self._copies += 1
-        self.end = end = CopyEnd(self._line().strip())
+        self._transfers += 1
+        self.end = end = RdbTransfer(self._line().strip())
         with self.copy.open("wb") as file:
-            while not end.is_over:
-                if self._ends:
+            while not end.is_complete:
+                if self._is_stopping:
                     raise ConnectionResetError("the import was stopped")
                 file.write(end.take(self._receive()))
         self._buffer = end.rest
-        self.has_copy.set()
+        self.has_snapshot.set()
 
     def _follow(self) -> None:
         """Spool the replication stream and acknowledge its offset. Raises OSError."""
         assert self._socket is not None
-        told_at = 0.0
-        while not self._ends:
+        acked_at = 0.0
+        while not self._is_stopping:
             data = self._receive()
             self.changes.write(data)
-            if time.monotonic() - told_at >= ACK_SECONDS or b"GETACK" in data:
-                told_at = time.monotonic()
+            if time.monotonic() - acked_at >= ACK_SECONDS or b"GETACK" in data:
+                acked_at = time.monotonic()
                 self._socket.sendall(pack((b"REPLCONF", b"ACK", b"%d" % self.offset)))

@@ -7,16 +7,16 @@ from collections.abc import Iterator
 from typing import Any
 
 from redraft.cli.common.tables import size
-from redraft.cli.transfer.change_applier import NAMED, Changing
+from redraft.cli.transfer.change_applier import MAX_REPORTED_ERRORS, ChangeApplier
 from redraft.cli.transfer.early_expiry import SUSPECT, ExpiryWatch
-from redraft.cli.transfer.file_source import Saved
-from redraft.cli.transfer.loader import Loading
-from redraft.cli.transfer.rdb_source import Found
+from redraft.cli.transfer.file_source import FileSource
+from redraft.cli.transfer.loader import Loader
+from redraft.cli.transfer.rdb_source import SourceSummary
 from redraft.cli.transfer.target_checks import EVICTED
 from redraft.resp.quoting import quoted
 
 
-def of_found(found: Found) -> dict[str, Any]:
+def snapshot_fields(found: SourceSummary) -> dict[str, Any]:
     """The report fields that describe a snapshot."""
     return {
         "written-by": found.written_by,
@@ -26,7 +26,7 @@ def of_found(found: Found) -> dict[str, Any]:
         "databases": {str(number): count for number, count in sorted(found.keys.items())},
         "types": dict(sorted(found.kinds.items())),
         "expire": found.expire,
-        "over": found.over,
+        "over": found.expired,
         "functions": found.libraries,
         "hashes-with-timed-fields": found.timed_hashes,
         "unselected": found.unselected,
@@ -34,31 +34,31 @@ def of_found(found: Found) -> dict[str, Any]:
     }
 
 
-def of_saved(saved: Saved) -> dict[str, Any]:
+def file_fields(saved: FileSource) -> dict[str, Any]:
     """The report fields that describe the source files."""
-    left_out = sum(log.left_out_bytes for log in saved.logs)
-    return of_found(saved.found) | {"commands": saved.commands, "left-out-bytes": left_out}
+    left_out = sum(log.truncated_bytes for log in saved.logs)
+    return snapshot_fields(saved.found) | {"commands": saved.commands, "left-out-bytes": left_out}
 
 
-def of_loading(loading: Loading) -> dict[str, Any]:
+def loader_fields(loader: Loader) -> dict[str, Any]:
     """The report fields for the imported keys."""
     return {
-        "brought": loading.keys, "kept": loading.kept, "refused": loading.refused, "errors": loading.errors,
-        "seconds": round(loading.seconds, 1),
+        "brought": loader.keys, "kept": loader.kept, "refused": loader.refused, "errors": loader.errors,
+        "seconds": round(loader.seconds, 1),
     }  # fmt: skip
 
 
-def of_changing(changing: Changing) -> dict[str, Any]:
+def applier_fields(applier: ChangeApplier) -> dict[str, Any]:
     """The report fields for the replayed commands."""
     return {
-        "executed": changing.commands, "undone": changing.undone, "undone-commands": changing.errors,
-        "split-transactions": changing.split,
+        "executed": applier.commands, "undone": applier.failed_count, "undone-commands": applier.errors,
+        "split-transactions": applier.split,
     }  # fmt: skip
 
 
-def of_expiry(watch: ExpiryWatch) -> dict[str, Any]:
+def early_expiry_fields(watch: ExpiryWatch) -> dict[str, Any]:
     """The keys that may be wrong because they expired too early."""
-    names = [f"{quoted(key)} in database {database}" for database, key in sorted(watch.suspects)[:NAMED]]
+    names = [f"{quoted(key)} in database {database}" for database, key in sorted(watch.suspects)[:MAX_REPORTED_ERRORS]]
     return {"expired-early": len(watch.suspects), "expired-early-keys": names}
 
 
@@ -68,7 +68,7 @@ def is_complete(report: dict[str, Any]) -> bool:
     return not any(map(report.get, failures)) and report.get("cut-over", True)
 
 
-def tell(report: dict[str, Any], *, as_json: bool) -> None:
+def print_report(report: dict[str, Any], *, as_json: bool) -> None:
     """Print a report as text or JSON."""
     print(json.dumps(report) if as_json else "\n".join(_lines(report)))
 

@@ -2,7 +2,7 @@
 
 The position is stored at the target: each shard has a *marker* key that is set in the same transaction as the changes
 (`replay_pipeline`). After any crash, a shard has therefore applied exactly the changes up to its marker. Every
-`NOTE_SECONDS` all markers are advanced, including those of idle shards.
+`MARKER_INTERVAL_SECONDS` all markers are advanced, including those of idle shards.
 """
 
 from __future__ import annotations
@@ -13,15 +13,15 @@ from typing import NamedTuple
 from redraft.cli.transfer.shards import Shards
 from redraft.errors import UserError
 
-NOTE_SECONDS = 2.0
+MARKER_INTERVAL_SECONDS = 2.0
 """How often the markers of all shards are set to the import's position."""
-SILENT_SECONDS = 3 * NOTE_SECONDS
+SILENT_SECONDS = 3 * MARKER_INTERVAL_SECONDS
 """An import whose markers have not changed for this long has ended."""
 PARTIAL = b"partial=1"
 """Flags a marker while a cross-shard command is being applied. Its inputs change, so it cannot be repeated."""
 
 
-class Place(NamedTuple):
+class StreamPosition(NamedTuple):
     """A position between two changes of a replication stream."""
 
     id: bytes
@@ -48,7 +48,7 @@ def expiry_fields(earliest_ms: int, suspects: int) -> bytes:
     return b" earliest=%d suspects=%d" % (earliest_ms, suspects)
 
 
-def find(shards: Shards, name: bytes) -> list[Place]:
+def find(shards: Shards, name: bytes) -> list[StreamPosition]:
     """Each shard's position in an earlier import; empty if there was none. Raises UserError."""
     places = []
     found = _read(shards, name)
@@ -68,11 +68,11 @@ def find(shards: Shards, name: bytes) -> list[Place]:
             )
         fields = dict(word.partition(b"=")[::2] for word in words[4:])
         numbers = (int(fields.get(name, 0)) for name in (b"failures", b"timed-hashes", b"earliest", b"suspects"))
-        places.append(Place(words[0], int(words[1]), int(words[2]), *numbers))
+        places.append(StreamPosition(words[0], int(words[1]), int(words[2]), *numbers))
     return places
 
 
-def see_that_it_has_ended(shards: Shards, name: bytes) -> None:
+def require_not_running(shards: Shards, name: bytes) -> None:
     """Raise UserError if another process is still running this import."""
     before = _read(shards, name)
     time.sleep(SILENT_SECONDS)

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterator
 
 from redraft.cli.common.client import NodeClient, RefusedError
-from redraft.cli.transfer.rdb_source import Found, unsupported_key
+from redraft.cli.transfer.rdb_source import SourceSummary, unsupported_key
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.source import read_info
 from redraft.errors import UserError
@@ -23,12 +23,12 @@ from redraft.resp.client import ErrorReply
 from redraft.resp.quoting import quoted
 from redraft.shard.entry import pack
 
-KEYS_AT_ONCE = 200
-GONE_MS = -2
+BATCH_KEYS = 200
+MISSING_KEY = -2
 """The reply of PEXPIRETIME and PTTL for a missing key."""
 
 
-class Scanned:
+class ScanSource:
     """An import source based on SCAN and DUMP."""
 
     def __init__(self, connect: Callable[[], NodeClient], counts: dict[int, int], selection: Selection) -> None:
@@ -36,27 +36,27 @@ class Scanned:
         self._connect = connect
         self._counts = counts
         self._selection = selection
-        self._looked_at = 0
-        self.found = Found(written_by="keys read with SCAN")
+        self._scanned = 0
+        self.found = SourceSummary(written_by="keys read with SCAN")
 
     def part(self) -> float:
         """The fraction of the keys that has been scanned."""
-        return min(1.0, self._looked_at / max(1, sum(self._counts.values())))
+        return min(1.0, self._scanned / max(1, sum(self._counts.values())))
 
     def records(self) -> Iterator[tuple[int, Key | LargeKey | Library]]:
         """Yield each selected record with its target database. Raises UserError."""
         with self._connect() as node:
             yield from ((0, library) for library in self._libraries(node))
             for number in sorted(self._counts):
-                here = self._selection.database(number)
-                if here is None:
+                target_db = self._selection.database(number)
+                if target_db is None:
                     self.found.unselected += self._counts[number]
                 else:
                     node("SELECT", str(number))
                     for key in self._keys(node):
-                        self.found.keys[here] += 1
+                        self.found.keys[target_db] += 1
                         self.found.expire += key.deadline_ms is not None
-                        yield here, key
+                        yield target_db, key
 
     def _libraries(self, node: NodeClient) -> list[Library]:
         try:
@@ -81,8 +81,8 @@ class Scanned:
         except RefusedError:
             time_of = b"PTTL"
         while True:
-            cursor, names = node("SCAN", cursor, "COUNT", str(KEYS_AT_ONCE))
-            self._looked_at += len(names)
+            cursor, names = node("SCAN", cursor, "COUNT", str(BATCH_KEYS))
+            self._scanned += len(names)
             if matches is not None:
                 selected = [name for name in names if matches(name)]
                 self.found.unselected += len(names) - len(selected)
@@ -94,8 +94,8 @@ class Scanned:
                 for reply in (dumped, end_ms):
                     if isinstance(reply, ErrorReply):
                         raise UserError(f"redraft: the source refuses to read {quoted(name)}: {reply}", exit_code=4)
-                if dumped is not None and end_ms != GONE_MS:
-                    yield self._key(name, None if end_ms < 0 else since_ms + end_ms, dumped[: -payload.SEAL_BYTES])
+                if dumped is not None and end_ms != MISSING_KEY:
+                    yield self._key(name, None if end_ms < 0 else since_ms + end_ms, dumped[: -payload.FOOTER_BYTES])
             if cursor == b"0":
                 return
 
@@ -105,7 +105,7 @@ class Scanned:
         if kind not in types.NAMES:
             raise UserError(f"redraft: {unsupported_key(name, f'number {kind}')}", exit_code=4)
         self.found.kinds[types.NAMES[kind]] += 1
-        self.found.timed_hashes += kind in newer.WITH_TIMES
+        self.found.timed_hashes += kind in newer.WITH_TTLS
         if len(body) <= LARGE_BYTES:
             return Key(name, deadline_ms, body)
         return LargeKey(name, deadline_ms, kind, split(newer.decode_any(body, time.time_ns() // 1_000_000)))

@@ -36,7 +36,7 @@ class Selection:
         """The target database for a source database; None if it is not selected."""
         return self._databases.get(number) if self._databases else number
 
-    def places(self) -> list[int]:
+    def target_databases(self) -> list[int]:
         """The target's databases that `--db` names."""
         return sorted({*self._databases.values()})
 
@@ -54,7 +54,7 @@ class Selection:
     @property
     def merges_databases(self) -> bool:
         """Whether several databases have the same destination."""
-        return len(self.places()) < len(self._databases)
+        return len(self.target_databases()) < len(self._databases)
 
     @property
     def is_whole(self) -> bool:
@@ -78,7 +78,7 @@ def add_selection(parser: argparse._ActionsContainer) -> None:
 
 
 def _database(text: str) -> tuple[int, int]:
-    there, colon, here = text.partition(":")
-    if not there.isdecimal() or (colon and not here.isdecimal()):
+    there, colon, target_db = text.partition(":")
+    if not there.isdecimal() or (colon and not target_db.isdecimal()):
         raise argparse.ArgumentTypeError(f"'{text}' is not a database number N, or N:M")
-    return int(there), int(here if colon else there)
+    return int(there), int(target_db if colon else there)

@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Any
 from zlib import crc32
 
-from redraft.cli.common.client import NodeClient, Reacher, RefusedError, maps, pairs, read_ranges
+from redraft.cli.common.client import Connector, NodeClient, RefusedError, maps, pairs, read_ranges
 from redraft.errors import UserError
 from redraft.ids import SLOT_COUNT
 from redraft.slots import in_ranges, key_slot
@@ -16,10 +16,10 @@ class Shards:
     """The target's shard map at construction time. Slots that migrate later remain reachable, because nodes forward
     commands."""
 
-    def __init__(self, reach: Reacher) -> None:
+    def __init__(self, connector: Connector) -> None:
         """Fetch the shard map. Raises UserError."""
-        self._reach = reach
-        with reach() as node:
+        self._connector = connector
+        with connector() as node:
             shards = _shards(node)
         self.numbers = [shard["id"] for shard in shards] or [0]
         """The shard ids; [0] if the target is not redraft."""
@@ -47,12 +47,12 @@ class Shards:
 
     def connect(self, index: int) -> NodeClient:
         """Connect to a shard's leader, or failing that to a node that forwards to it. Raises UserError."""
-        node = self._reach()
+        node = self._connector()
         shard = self.numbers[index]
         with suppress(UserError):  # the leader is changing, or only its peers can reach it
             address = _leader_of(node, shard) if shard else ""
             if address:
-                leader = self._reach(address)
+                leader = self._connector(address)
                 node.close()
                 node = leader
         with suppress(RefusedError):  # unsupported by Redis
@@ -77,7 +77,7 @@ def _leader_of(node: NodeClient, shard: int) -> str:
     return next((each["address"] for each in maps(node("REDRAFT", "MEMBERS")) if each["id"] == leader), "")
 
 
-def see_database(node: NodeClient, database: int) -> None:
+def select_database(node: NodeClient, database: int) -> None:
     """Select a database. Raises UserError if it does not exist."""
     try:
         node("SELECT", str(database))

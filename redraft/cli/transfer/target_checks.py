@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from redraft.cli.common.client import Reacher, RefusedError
-from redraft.cli.transfer.pipeline import is_passing
+from redraft.cli.common.client import Connector, RefusedError
+from redraft.cli.transfer.pipeline import is_transient
 from redraft.cli.transfer.shards import Shards
 from redraft.cli.transfer.source import read_info
 from redraft.errors import UserError
@@ -14,15 +14,15 @@ MAX_PROBED_DATABASES = 256
 EVICTED = "the target evicted keys during the import; raise its maxmemory"
 
 
-def occupied_databases(reach: Reacher) -> set[int]:
+def occupied_databases(connector: Connector) -> set[int]:
     """The databases that have keys. DBSIZE covers all shards, INFO all database numbers. Raises UserError."""
-    with reach() as node:
+    with connector() as node:
         occupied = {int(name.removeprefix("db")) for name in read_info(node, "keyspace")}
         for database in range(MAX_PROBED_DATABASES):
             try:
                 node("SELECT", str(database))
             except RefusedError as error:
-                if is_passing(error):
+                if is_transient(error):
                     raise
                 break
             if node("DBSIZE"):

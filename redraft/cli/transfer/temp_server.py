@@ -20,7 +20,7 @@ _READY = re.compile(r"Ready to accept connections on ([^,\s]+)")
 
 
 @contextmanager
-def served(path: Path) -> Iterator[Callable[[], NodeClient]]:
+def temporary_server(path: Path) -> Iterator[Callable[[], NodeClient]]:
     """Serve the directory, and yield a function that connects to it. Only this process knows the password. Raises
     UserError."""
     password = secrets.token_hex(16)

@@ -131,7 +131,7 @@ def _restore(argv: Argv) -> list[Argv]:
     if int(ttl) and b"ABSTTL" not in map(bytes.upper, options):
         ttl = _deadline_ms(b"PX", ttl)
     commands = [[b"RESTORE", key, ttl, converted, b"ABSTTL", b"REPLACE"]]
-    if body[0] in newer.WITH_TIMES:
+    if body[0] in newer.WITH_TTLS:
         commands.append([FIELD_EXPIRY, key])
     return commands
 

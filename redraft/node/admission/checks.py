@@ -13,20 +13,20 @@ from redraft.commands.traits import EXECUTES_QUEUE, FROM_NODES, NOT_QUEUED, WHIL
 from redraft.errors import CommandError
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.session import Session
-from redraft.node.replica.memory_quota import Room
+from redraft.node.replica.memory_quota import MemoryQuota
 
 
 class Admission:
     """Decides which commands a node rejects."""
 
-    def __init__(self, node: NodeState[ShardState], room: Room) -> None:
+    def __init__(self, node: NodeState[ShardState], room: MemoryQuota) -> None:
         self._node = node
         self._room = room
 
     def admit(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Raise CommandError if a command may not run now, checking in the order of Redis's processCommand."""
         flags = command.flags
-        if session.is_surplus and FROM_NODES not in command.traits:
+        if session.is_over_limit and FROM_NODES not in command.traits:
             session.close_when_answered()
             raise CommandError(errors.TOO_MANY_CLIENTS)
         if not session.authenticated and "no_auth" not in flags:
@@ -41,8 +41,8 @@ class Admission:
             raise CommandError(errors.OUT_OF_MEMORY)  # queuing any command takes memory
         if command.denies_oom or queued:
             self.admit_queue([command, *queued])
-        if session.only_listens and WHILE_SUBSCRIBED not in command.traits:
-            raise CommandError(errors.ONLY_LISTENS.format(name=command.name))
+        if session.is_resp2_subscriber and WHILE_SUBSCRIBED not in command.traits:
+            raise CommandError(errors.SUBSCRIBER_MODE.format(name=command.name))
         if self._node.loading and "loading" not in flags:
             raise CommandError(errors.LOADING)
         if session.monitor and command.kind is not Kind.SESSION:

@@ -9,20 +9,20 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from redraft.commands.command import Command
-from redraft.common.addresses import is_anywhere
+from redraft.common.addresses import is_wildcard
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId, Slot
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.session import Session
 from redraft.node.peers.members import Members
-from redraft.node.transport.outbox import Peers
+from redraft.node.transport.outbox import Outbox
 from redraft.slots import key_slot
 
 
 class Redirect:
     """Builds the redirects to one shard's leader."""
 
-    def __init__(self, node: NodeState[ShardState], state: ShardState, members: Members, peers: Peers) -> None:
+    def __init__(self, node: NodeState[ShardState], state: ShardState, members: Members, peers: Outbox) -> None:
         self._node = node
         self._shard = state.shard
         self._members = members
@@ -35,22 +35,22 @@ class Redirect:
     @property
     def mode(self) -> str:
         """The server mode reported by HELLO and INFO."""
-        return "cluster" if self._node.settings.redirect == "moved" or len(self._node.sides) > 1 else "standalone"
+        return "cluster" if self._node.settings.redirect == "moved" or len(self._node.shards) > 1 else "standalone"
 
     @property
     def role(self) -> str:
         """The node's role in Redis's terms. A forwarding node reports master, because it accepts writes and clients
         would not send them to a replica."""
         node = self._node
-        leads = node.loading or any(side.shard.raft.leader is not None for side in node.sides)
+        leads = node.loading or any(shard_ctx.shard.raft.leader is not None for shard_ctx in node.shards)
         return "master" if leads or node.settings.redirect == "proxy" else "slave"
 
     def leader(self) -> NodeId:
         """The leader, if it is known, has an address and can be reached; else NO_NODE."""
-        leader = self.reached_leader()
+        leader = self.reachable_leader()
         return leader if self._members.address(leader) else NO_NODE
 
-    def reached_leader(self) -> NodeId:
+    def reachable_leader(self) -> NodeId:
         """The leader, if it is known and can be reached; else NO_NODE."""
         leader = self._shard.raft.leader_id
         return leader if leader == self._node.id or self._peers.linked(leader) else NO_NODE
@@ -76,7 +76,7 @@ def host_and_port(address: str) -> tuple[str, int]:
     """Split an address for clients, without IPv6 brackets. Unknown parts are empty or 0; with an empty host, clients
     keep using the one they connected to."""
     host, _, port = address.rpartition(":")
-    if is_anywhere(address):
+    if is_wildcard(address):
         host = ""
     return host.strip("[]"), int(port or 0)
 

@@ -9,12 +9,12 @@ from typing import Any
 
 from redraft.commands.command import Command
 from redraft.errors import CommandError
-from redraft.node.base.read_permit import Permission
+from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.incremental import Slices
+from redraft.node.clients.incremental import IncrementalRunner
 from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.stats.counters import NodeStatistics
-from redraft.node.stats.recorder import Observer
+from redraft.node.stats.recorder import StatsRecorder
 from redraft.shard.executor import INTERNAL_ERROR, depends_on_machine
 
 log = logging.getLogger("redraft.node")
@@ -25,7 +25,7 @@ class CallContext:
 
     def __init__(self) -> None:
         self.session: Session = None  # type: ignore[assignment]
-        self.permission: Permission | None = None
+        self.permit: ReadPermit | None = None
         """The permit to read and write locally; None without one, and inside a transaction or script."""
         self.in_transaction = False
         """Whether the command is part of an EXEC, and so must reply immediately."""
@@ -37,8 +37,8 @@ class SessionCommands:
     def __init__(
         self,
         node: NodeState[ShardState],
-        observer: Observer,
-        slices: Slices,
+        observer: StatsRecorder,
+        slices: IncrementalRunner,
         statistics: NodeStatistics,
         context: CallContext,
     ) -> None:
@@ -53,7 +53,7 @@ class SessionCommands:
         session: Session,
         command: Command,
         argv: list[bytes],
-        permission: Permission | None,
+        permit: ReadPermit | None,
         *,
         in_transaction: bool = False,
         handler: Callable[[Any, list[bytes]], Any] | None = None,
@@ -62,7 +62,7 @@ class SessionCommands:
         the command's handler."""
         node = self._node
         context = self._context
-        context.session, context.permission, context.in_transaction = session, permission, in_transaction
+        context.session, context.permit, context.in_transaction = session, permit, in_transaction
         started = node.clock.monotonic_ns()
         try:
             reply = (handler or command.handler)(context, argv)  # type: ignore[misc]
@@ -79,7 +79,7 @@ class SessionCommands:
         took = node.clock.monotonic_ns() - started
         command.calls += 1
         command.nanoseconds += took
-        command.took[took.bit_length()] += 1
+        command.latency_buckets[took.bit_length()] += 1
         if reply is NO_REPLY and session.blocked is not None:
             self._slices.measure(session, took, partial(self._observer.on_slow, session, command, argv))
         elif took >= self._observer.slow_ns:

@@ -6,13 +6,13 @@ import hashlib
 from functools import lru_cache
 from typing import NamedTuple
 
-STRETCHES = 100_000
+PBKDF2_ITERATIONS = 100_000
 """Rounds of PBKDF2, so that each guess at a password takes some tens of milliseconds."""
 
 
 @lru_cache(maxsize=4)
 def _stretched(password: bytes, cluster_id: str) -> bytes:
-    return hashlib.pbkdf2_hmac("sha256", password, cluster_id.encode(), STRETCHES)
+    return hashlib.pbkdf2_hmac("sha256", password, cluster_id.encode(), PBKDF2_ITERATIONS)
 
 
 class Cluster(NamedTuple):

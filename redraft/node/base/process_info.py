@@ -7,21 +7,21 @@ from typing import Any, Protocol
 FSYNC_BUCKETS = 32
 
 
-class Fsyncs:
+class FsyncHistogram:
     """The fsync latency histogram."""
 
     def __init__(self) -> None:
-        self.by_bits = [0] * FSYNC_BUCKETS
+        self.log2_buckets = [0] * FSYNC_BUCKETS
         """Bucket b counts fsyncs that took [2**(b-1), 2**b) microseconds."""
         self.total_ns = 0
 
-    def took(self, nanoseconds: int) -> None:
+    def record(self, nanoseconds: int) -> None:
         """Record the duration of an fsync."""
         self.total_ns += nanoseconds
-        self.by_bits[min((nanoseconds // 1000).bit_length(), FSYNC_BUCKETS - 1)] += 1
+        self.log2_buckets[min((nanoseconds // 1000).bit_length(), FSYNC_BUCKETS - 1)] += 1
 
 
-class ProcessFacts(Protocol):
+class ProcessInfo(Protocol):
     """Process and disk statistics."""
 
     peak_rss_bytes: int
@@ -39,7 +39,7 @@ class ProcessFacts(Protocol):
         """The port that clients connect to."""
 
     @property
-    def fsyncs(self) -> Fsyncs:
+    def fsyncs(self) -> FsyncHistogram:
         """The fsync latency histogram."""
 
     def rss_bytes(self) -> int:
@@ -63,7 +63,7 @@ class ProcessFacts(Protocol):
     def archive_status(self) -> str:
         """The state of archive-log on this node: off, standby, starting, ok or failing."""
 
-    def archive_trouble(self) -> str:
+    def archive_error(self) -> str:
         """The error that stops archive-log from making progress; empty if there is none."""
 
     def archive_until_ms(self) -> int:
@@ -82,7 +82,7 @@ class ProcessFacts(Protocol):
 class NoProcess:
     """A stub for nodes without their own process or disk, as in tests. All statistics are zero."""
 
-    fsyncs = Fsyncs()
+    fsyncs = FsyncHistogram()
     peak_rss_bytes = startup_rss_bytes = system_bytes = 0
     pid = 0
     tcp_port = 0
@@ -118,7 +118,7 @@ class NoProcess:
         """No time is restorable."""
         return 0
 
-    def archive_trouble(self) -> str:
+    def archive_error(self) -> str:
         """Report no archiver error."""
         return ""
 

@@ -3,7 +3,7 @@
 Little changes in a quiescent shard (see `quiescence`), so each poll visits all active shards but only a rotating subset
 of the others.
 
-Invariant: while the shard count N is constant, every shard is visited within ceil(N / `AT_A_TIME`) polls.
+Invariant: while the shard count N is constant, every shard is visited within ceil(N / `SHARDS_PER_POLL`) polls.
 """
 
 from __future__ import annotations
@@ -11,22 +11,22 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TypeVar
 
-AT_A_TIME = 64
+SHARDS_PER_POLL = 64
 """The size of the rotating subset. A node with at most this many shards visits all of them in every poll."""
 
-_Side = TypeVar("_Side")
+_Shard = TypeVar("_Shard")
 
 
-class Rota:
+class RoundRobin:
     """One component's position in the rotation."""
 
     def __init__(self) -> None:
         self._next = 0
 
-    def take(self, sides: Sequence[_Side], awake: Sequence[_Side] = ()) -> Sequence[_Side]:
+    def take(self, shards: Sequence[_Shard], awake: Sequence[_Shard] = ()) -> Sequence[_Shard]:
         """Return the next shards in the rotation plus the `awake` ones, without duplicates."""
-        if len(sides) <= AT_A_TIME:
-            return sides
-        first = self._next if self._next < len(sides) else 0
-        self._next = first + AT_A_TIME
-        return [*dict.fromkeys([*sides[first : self._next], *awake])]
+        if len(shards) <= SHARDS_PER_POLL:
+            return shards
+        first = self._next if self._next < len(shards) else 0
+        self._next = first + SHARDS_PER_POLL
+        return [*dict.fromkeys([*shards[first : self._next], *awake])]

@@ -24,11 +24,11 @@ from redraft.node.base.state import NodeState, ShardState
 from redraft.shard.shard import Shard
 from redraft.slots import SlotRanges, bits_of, in_ranges, ranges_in, ranges_of
 
-SHUT = -2
+FROZEN = -2
 """The shard index of a frozen slot."""
 
 
-def place_of(group: GroupId) -> int:
+def shard_index_of(group: GroupId) -> int:
     """The index of a shard in the node's list of shards."""
     return group - FIRST_SHARD_GROUP
 
@@ -39,53 +39,53 @@ class SlotMap:
     def __init__(self, node: NodeState[ShardState], shards: int) -> None:
         """`shards` is the cluster's initial shard count."""
         self._node = node
-        self._first_shards = shards
+        self._initial_shards = shards
         self.version = 1
         """Incremented when a slot changes owner, freezes or unfreezes, or a locally led shard logs a slot change."""
-        self.places = [0] * SLOT_COUNT
-        """The shard index of each slot, or `SHUT`."""
-        self.owners = self.places
-        """Like `places`, but with the last owner instead of `SHUT`."""
+        self.shard_indexes = [0] * SLOT_COUNT
+        """The shard index of each slot, or `FROZEN`."""
+        self.owners = self.shard_indexes
+        """Like `shard_indexes`, but with the last owner instead of `FROZEN`."""
         self._ranges: list[SlotRanges] = []
-        self._ranges_of = (0, 0)
+        self._ranges_key = (0, 0)
         """The map version and shard count for which the ranges were cached."""
-        self.done: set[int] = set()
+        self.completed_moves: set[int] = set()
         """Migrations that this node has completed but the cluster metadata does not reflect yet."""
         self._logged: dict[GroupId, SlotRanges | None] = {}
         """The slots of each shard according to its local log, as of the last `refresh`."""
         self._epochs: dict[GroupId, int] = {}
-        self._made_of: tuple[list[tuple[int, SlotRanges]], int, int] | None = None
+        self._inputs: tuple[list[tuple[int, SlotRanges]], int, int] | None = None
         """The inputs of the last `refresh`: the slots per shard index (later pairs override earlier ones), a bitmap of
         frozen slots, and the shard count."""
-        for place, (first, last) in enumerate(slot_ranges(shards)):
-            self.places[first : last + 1] = [place] * (last + 1 - first)
+        for shard_index, (first, last) in enumerate(slot_ranges(shards)):
+            self.shard_indexes[first : last + 1] = [shard_index] * (last + 1 - first)
 
     def ranges(self) -> list[SlotRanges]:
         """The slot ranges of each shard. Cached, because computing them takes milliseconds."""
-        if self._ranges_of != (self.version, len(self._node.sides)):
-            self._ranges_of, self._ranges = (self.version, len(self._node.sides)), self._find_ranges()
+        if self._ranges_key != (self.version, len(self._node.shards)):
+            self._ranges_key, self._ranges = (self.version, len(self._node.shards)), self._find_ranges()
         return self._ranges
 
     def _find_ranges(self) -> list[SlotRanges]:
-        slots: list[list[int]] = [[] for _ in self._node.sides]
-        for slot, place in enumerate(self.owners):
-            if place < len(slots):
-                slots[place].append(slot)
+        slots: list[list[int]] = [[] for _ in self._node.shards]
+        for slot, shard_index in enumerate(self.owners):
+            if shard_index < len(slots):
+                slots[shard_index].append(slot)
         return list(map(ranges_of, slots))
 
-    def began_with(self, group: GroupId) -> SlotRanges:
+    def initial_slots(self, group: GroupId) -> SlotRanges:
         """A shard's initial slots. Works without the cluster metadata, which a leader may not have received yet."""
         table = self._node.config.table
-        return table.began_with(group) if table.shards else first_slots(group, self._first_shards)
+        return table.initial_slots(group) if table.shards else first_slots(group, self._initial_shards)
 
     def slots_by_log(self, shard: Shard) -> AbstractSet[int]:
         """A shard's slots according to its locally applied log."""
         ownership = shard.keyspace.ownership
-        return in_ranges(self.began_with(shard.group) if ownership is None else ownership.slots)
+        return in_ranges(self.initial_slots(shard.group) if ownership is None else ownership.slots)
 
-    def is_any_shut(self) -> bool:
+    def is_any_frozen(self) -> bool:
         """Whether any slot is frozen."""
-        return self.places is not self.owners
+        return self.shard_indexes is not self.owners
 
     def epoch_of(self, group: GroupId) -> int:
         """The shard epoch by which commands are routed; 0 if unknown. The leader trusts the routing unless it has a
@@ -95,7 +95,7 @@ class SlotMap:
     def refresh(self) -> bool:
         """Update the map after a change to the metadata, a shard's slots, or the set of local replicas. Returns whether
         the version changed, in which case waiting commands must be routed again."""
-        has_changed = self._refresh_places()
+        has_changed = self._refresh_indexes()
         if self._have_led_slots_changed() and not has_changed:
             self.version += 1
             return True
@@ -105,87 +105,91 @@ class SlotMap:
         """Whether a locally led shard has applied a slot change since the last call. The map may already reflect it,
         but forwarded requests are checked against the log, which a new leader has not fully applied."""
         has_changed = False
-        for side in self._node.sides:
-            shard = side.shard
+        for shard_ctx in self._node.shards:
+            shard = shard_ctx.shard
             slots = None if shard.keyspace.ownership is None else shard.keyspace.ownership.slots
             if slots != self._logged.get(shard.group):
                 self._logged[shard.group] = slots
                 has_changed |= shard.raft.leader is not None
         return has_changed
 
-    def _refresh_places(self) -> bool:
+    def _refresh_indexes(self) -> bool:
         node = self._node
         table = node.config.table
         if not table.shards:
             return self._refresh_without_table()
         self._epochs = {group: record.epoch for group, record in table.shards.items()}
-        owned, moved, shut = list[tuple[int, SlotRanges]](), 0, 0
+        owned, moved, frozen = list[tuple[int, SlotRanges]](), 0, 0
         arrived: dict[GroupId, int] = {}
-        self.done &= table.moves.keys()
+        self.completed_moves &= table.moves.keys()
         for group, record in table.shards.items():
-            owned.append((place_of(group), record.slots))
+            owned.append((shard_index_of(group), record.slots))
         for number, move in table.moves.items():
             coming = self._ownership_of(move.to)
             leaving = self._ownership_of(move.source)
             given = leaving.leaving.get(number) if leaving is not None else None
             taken = coming.coming.get(number) if coming is not None else None
-            is_given = number in self.done or (given is not None and given.is_given)
-            if is_given or (taken is not None and taken.is_owned):
-                owned.append((place_of(move.to), move.slots))
+            is_transferred = number in self.completed_moves or (given is not None and given.is_transferred)
+            if is_transferred or (taken is not None and taken.is_owned):
+                owned.append((shard_index_of(move.to), move.slots))
                 moved |= bits_of(move.slots)
                 arrived[move.to] = arrived.get(move.to, 0) | bits_of(move.slots)
             elif given is not None:
-                shut |= bits_of(given.slots)
-        for side in node.sides:
-            if side.shard.closed:
-                shut |= bits_of(ranges_of(side.shard.closed))
-            ownership = self._ownership_of(side.shard.group)
+                frozen |= bits_of(given.slots)
+        for shard_ctx in node.shards:
+            if shard_ctx.shard.closed:
+                frozen |= bits_of(ranges_of(shard_ctx.shard.closed))
+            ownership = self._ownership_of(shard_ctx.shard.group)
             if ownership is None:
                 continue
-            told = table.shards.get(side.shard.group)
-            if told is not None and ownership.epoch > told.epoch:
-                routed_here = bits_of(told.slots) & ~moved | arrived.get(side.shard.group, 0)
-                shut |= routed_here & ~bits_of(ownership.slots)
-            is_current = told is not None and ownership.epoch >= told.epoch
+            recorded = table.shards.get(shard_ctx.shard.group)
+            if recorded is not None and ownership.epoch > recorded.epoch:
+                routed_here = bits_of(recorded.slots) & ~moved | arrived.get(shard_ctx.shard.group, 0)
+                frozen |= routed_here & ~bits_of(ownership.slots)
+            is_current = recorded is not None and ownership.epoch >= recorded.epoch
             for number, each in ownership.leaving.items():
-                is_to_be_undone = is_current and not each.is_given and number not in table.moves
+                is_to_be_undone = is_current and not each.is_transferred and number not in table.moves
                 if number > table.last_move or is_to_be_undone:
-                    shut |= bits_of(each.slots)
+                    frozen |= bits_of(each.slots)
         if table.recovery:
-            shut = bits_of(((0, SLOT_COUNT - 1),))
-        sides = len(node.sides)
-        if self._made_of == (owned, shut, sides):
+            frozen = bits_of(((0, SLOT_COUNT - 1),))
+        shards = len(node.shards)
+        if self._inputs == (owned, frozen, shards):
             return False
-        self._made_of = (owned, shut, sides)
+        self._inputs = (owned, frozen, shards)
         owners = [0] * SLOT_COUNT
-        for place, ranges in owned:
-            _give(owners, ranges, place)
-        places = owners
-        if any(place >= sides for place, _ in owned) and max(owners) >= sides:  # the shard is not created yet
-            places = [place if place < sides else SHUT for place in owners]
-        if shut:
-            places = places.copy()
-            _give(places, ranges_in(shut), SHUT)
-        if places == self.places:
+        for shard_index, ranges in owned:
+            _assign(owners, ranges, shard_index)
+        shard_indexes = owners
+        if (
+            any(shard_index >= shards for shard_index, _ in owned) and max(owners) >= shards
+        ):  # the shard is not created yet
+            shard_indexes = [shard_index if shard_index < shards else FROZEN for shard_index in owners]
+        if frozen:
+            shard_indexes = shard_indexes.copy()
+            _assign(shard_indexes, ranges_in(frozen), FROZEN)
+        if shard_indexes == self.shard_indexes:
             return False
-        self.places, self.owners = places, owners
+        self.shard_indexes, self.owners = shard_indexes, owners
         self.version += 1
         return True
 
     def _refresh_without_table(self) -> bool:
         """Update the map before the cluster metadata has arrived. The initial assignment is correct for a new cluster;
         if slots may have migrated, all are frozen until the metadata arrives."""
-        if self.is_any_shut() or all(self._ownership_of(side.shard.group) is None for side in self._node.sides):
+        if self.is_any_frozen() or all(
+            self._ownership_of(shard_ctx.shard.group) is None for shard_ctx in self._node.shards
+        ):
             return False
-        self.places = [SHUT] * SLOT_COUNT
+        self.shard_indexes = [FROZEN] * SLOT_COUNT
         self.version += 1
         return True
 
     def _ownership_of(self, group: GroupId) -> Ownership | None:
         """The slot ownership recorded by the local replica of a shard, if any."""
-        if place_of(group) >= len(self._node.sides):
+        if shard_index_of(group) >= len(self._node.shards):
             return None
-        shard = self._node.sides[place_of(group)].shard
+        shard = self._node.shards[shard_index_of(group)].shard
         return shard.keyspace.ownership if shard.is_held else None
 
     def check(self) -> None:
@@ -194,6 +198,6 @@ class SlotMap:
         assert not has_changed, "the slot map is out of date"
 
 
-def _give(places: list[int], ranges: SlotRanges, place: int) -> None:
+def _assign(shard_indexes: list[int], ranges: SlotRanges, shard_index: int) -> None:
     for first, last in ranges:
-        places[first : last + 1] = [place] * (last + 1 - first)
+        shard_indexes[first : last + 1] = [shard_index] * (last + 1 - first)

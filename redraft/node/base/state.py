@@ -9,15 +9,15 @@ from collections.abc import Sequence
 from random import Random
 from typing import Generic, NamedTuple, TypeVar
 
-from redraft.cluster.metadata_group import ConfigGroup
+from redraft.cluster.metadata_group import MetadataGroup
 from redraft.commands.table import CommandTable
 from redraft.common.clock import Clock
-from redraft.common.log_throttle import Often
+from redraft.common.log_throttle import LogThrottle
 from redraft.config.settings import Settings
 from redraft.ids import FIRST_SHARD_GROUP, Index, NodeId
 from redraft.node.base.credentials import Cluster
 from redraft.node.base.events import Event
-from redraft.node.base.process_info import NoProcess, ProcessFacts
+from redraft.node.base.process_info import NoProcess, ProcessInfo
 from redraft.shard.shard import Shard
 
 S_co = TypeVar("S_co", bound="ShardState", covariant=True)
@@ -33,7 +33,7 @@ class NodeState(Generic[S_co]):
     """A node's identity, environment, mode and shards. Layers below `node.shards` see each shard as a `ShardState`."""
 
     def __init__(
-        self, settings: Settings, clock: Clock, random: Random, table: CommandTable, config: ConfigGroup, run_id: str
+        self, settings: Settings, clock: Clock, random: Random, table: CommandTable, config: MetadataGroup, run_id: str
     ) -> None:
         self.settings = settings
         self.clock = clock
@@ -45,8 +45,8 @@ class NodeState(Generic[S_co]):
         self.run_id = run_id
         """Random identifier of this process, shown by INFO."""
         self.cluster = Cluster("", b"")
-        self.often = Often(clock.monotonic_ns)
-        self.process: ProcessFacts = NoProcess()
+        self.log_throttle = LogThrottle(clock.monotonic_ns)
+        self.process: ProcessInfo = NoProcess()
         """Information about the process; set by the server."""
         self.started_ns = clock.monotonic_ns()
         self.started_us = clock.now_us()
@@ -65,7 +65,7 @@ class NodeState(Generic[S_co]):
         """Whether the log store is being rebuilt. Nothing becomes durable meanwhile."""
         self.shutdown_requested: ShutdownRequest | None = None
 
-        self.sides: list[S_co] = []
+        self.shards: list[S_co] = []
         """All shards of the cluster in group order, including those without a replica on this node."""
         self.visited: list[S_co] = []
         """The shards with pending work. A tick visits only these."""
@@ -93,12 +93,12 @@ class ShardState:
         self._node = node
         self.shard = shard
         self.place = shard.group - FIRST_SHARD_GROUP
-        """The shard's index in `NodeState.sides`."""
+        """The shard's index in `NodeState.shards`."""
         self.state_ms = node.now_ms
         """This node's estimate of the shard's replicated clock in this tick."""
-        self.governs = False
+        self.is_ready_leader = False
         """Whether this node is the leader, has applied all earlier terms and is not transferring leadership."""
-        self.serves = False
+        self.holds_lease = False
         """Whether this node is the ready leader and holds a lease, so that it may read and write locally."""
         self.is_leaderless = False
         """Whether a request timed out waiting for a leader and none has appeared since. Later ones fail at once."""
@@ -106,9 +106,9 @@ class ShardState:
         """When the leader was last heard from; 0 if never."""
 
         self.is_visited = False
-        self.is_stirred = False
+        self.is_activated = False
         """Whether the shard got work since the last tick began, so that at least the next tick visits it."""
-        self.rests = False
+        self.is_quiesced = False
         """Whether the group is quiesced: it has no heartbeats and no elections."""
         self.idle_ticks = 0
         """Raft ticks since the shard last had work."""
@@ -117,7 +117,7 @@ class ShardState:
         """Index of a received snapshot that is ready to install."""
         self.reads_snapshot = False
         """Whether a thread is working on an incoming snapshot."""
-        self.wanting_snapshot: list[NodeId] = []
+        self.snapshot_requests: list[NodeId] = []
         """Peers to which the server should send a snapshot."""
         self.sending_snapshots: dict[NodeId, tuple[int, int]] = {}
         """Bytes sent and total bytes of each outgoing snapshot."""
@@ -129,14 +129,14 @@ class ShardState:
         self.flushed: Event[[]] = Event()
         """A flush completed."""
 
-    def stir(self) -> None:
+    def activate(self) -> None:
         """Mark the shard as having work: wake it if quiesced, and schedule it."""
         self.idle_ticks = 0
-        if self.rests:
-            self.rise()
+        if self.is_quiesced:
+            self.unquiesce()
         self.visit()
 
-    def rise(self, silent_ticks: int = 0) -> None:
+    def unquiesce(self, silent_ticks: int = 0) -> None:
         """Leave quiescence. The leader's node has been silent for `silent_ticks`."""
         self._node.group_waking.emit()
         if self.place:
@@ -146,7 +146,7 @@ class ShardState:
 
     def visit(self) -> None:
         """Schedule the shard for the next tick, without resetting its idle time."""
-        self.is_stirred = True
+        self.is_activated = True
         if not self.is_visited:
             self.is_visited = True
             self._node.visited.append(self)
@@ -159,14 +159,16 @@ class ShardState:
             return -1
         return (self._node.clock.monotonic_ns() - self.leader_heard_ns) // 1_000_000
 
-    def is_in_charge(self) -> bool:
+    def is_effective_leader(self) -> bool:
         """Whether this node is the shard's effective leader: it holds the lease, lacks it only because of quiescence,
         or is a ready leader with recent quorum contact. Not sufficient for serving reads."""
         leader = self.shard.raft.leader
-        if self.serves or leader is None:
-            return self.serves
+        if self.holds_lease or leader is None:
+            return self.holds_lease
         return (
-            self.rests or leader.is_waking() or (self.governs and leader.was_answered_lately(self._node.monotonic_ms()))
+            self.is_quiesced
+            or leader.is_waking()
+            or (self.is_ready_leader and leader.has_recent_quorum(self._node.monotonic_ms()))
         )
 
     def databases(self) -> int:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable
 
-FEW = 64
+MIN_COMPACTION_SIZE = 64
 """Heaps up to this size are never compacted."""
 
 
@@ -52,7 +52,7 @@ class Timers:
     def on_cancelled(self) -> None:
         """Count a cancellation, and compact the heap if most of it is cancelled."""
         self._cancelled += 1
-        if self._cancelled * 2 > len(self._heap) > FEW:
+        if self._cancelled * 2 > len(self._heap) > MIN_COMPACTION_SIZE:
             self._heap = [each for each in self._heap if each[2].callback is not None]
             heapq.heapify(self._heap)
             self._cancelled = 0

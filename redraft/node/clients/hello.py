@@ -16,7 +16,7 @@ _NEEDS_AUTH = (
 )
 
 
-class Greeting(NamedTuple):
+class HelloArguments(NamedTuple):
     """A HELLO's arguments."""
 
     protocol: int
@@ -24,7 +24,7 @@ class Greeting(NamedTuple):
     credentials: tuple[bytes, bytes] | None
 
 
-def greeting(argv: list[bytes], protocol: int) -> Greeting:
+def parse_hello(argv: list[bytes], protocol: int) -> HelloArguments:
     """Parse HELLO's arguments; `protocol` is the session's current RESP version. Raises CommandError."""
     position = 2
     if len(argv) > 1:
@@ -45,7 +45,7 @@ def greeting(argv: list[bytes], protocol: int) -> Greeting:
         else:
             text = argv[position].decode("latin-1")
             raise CommandError(f"ERR Syntax error in HELLO option '{text}'")
-    return Greeting(protocol, name, credentials)
+    return HelloArguments(protocol, name, credentials)
 
 
 def check_credentials(settings: Settings, user: bytes, password: bytes) -> None:
@@ -56,7 +56,7 @@ def check_credentials(settings: Settings, user: bytes, password: bytes) -> None:
         raise CommandError(errors.WRONG_PASS)
 
 
-def check_is_in(session: Session) -> None:
+def check_authenticated(session: Session) -> None:
     """Raise HELLO's NOAUTH error if the session is not authenticated."""
     if not session.authenticated:
         raise CommandError(_NEEDS_AUTH)
@@ -72,7 +72,7 @@ def checked_name(name: bytes) -> bytes:
 def protocol_after(settings: Settings, argv: list[bytes], protocol: int) -> int:
     """The protocol that an authenticated session speaks after a HELLO."""
     try:
-        asked = greeting(argv, protocol)
+        asked = parse_hello(argv, protocol)
         if asked.credentials is not None:
             check_credentials(settings, *asked.credentials)
         if asked.name is not None:

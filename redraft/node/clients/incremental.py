@@ -19,7 +19,7 @@ from typing import Any
 
 from redraft.common.clock import Clock
 from redraft.errors import CommandError
-from redraft.node.clients.registry import Desk
+from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
 from redraft.shard.executor import INTERNAL_ERROR, depends_on_machine
 
@@ -45,23 +45,23 @@ class _Work:
         """Called on completion with the total execution time in nanoseconds."""
 
 
-class Slices:
+class IncrementalRunner:
     """Runs a node's incremental commands."""
 
-    def __init__(self, clock: Clock, desk: Desk) -> None:
+    def __init__(self, clock: Clock, registry: SessionRegistry) -> None:
         self._clock = clock
-        self._desk = desk
+        self._registry = registry
         self.unfinished: deque[_Work] = deque()
         """The commands waiting for their next time slice, in order."""
 
     def answer(self, session: Session, steps: Steps, *, whole: bool) -> Any:
         """Run a command for one time slice, or to completion if `whole` is set. Returns the reply, or blocks the
         session and returns NO_REPLY. Raises CommandError."""
-        reply = self._go_on(steps, whole=whole)
+        reply = self._run_slice(steps, whole=whole)
         if reply is NO_REPLY:
             work = _Work(session, steps)
             self.unfinished.append(work)
-            self._desk.block(session, Blocked("work", on_cancel=lambda: self.unfinished.remove(work)))
+            self._registry.block(session, Blocked("work", on_cancel=lambda: self.unfinished.remove(work)))
         return reply
 
     def measure(self, session: Session, took_ns: int, on_end: Callable[[int], None]) -> None:
@@ -76,7 +76,7 @@ class Slices:
             return
         work, began_ns = self.unfinished[0], self._clock.monotonic_ns()
         try:
-            reply = self._go_on(work.steps)
+            reply = self._run_slice(work.steps)
         except CommandError as error:
             reply = error
         except Exception as error:
@@ -91,9 +91,9 @@ class Slices:
             return
         if work.on_end is not None:
             work.on_end(work.took_ns)
-        self._desk.unblock(work.session, reply)
+        self._registry.unblock(work.session, reply)
 
-    def _go_on(self, steps: Steps, *, whole: bool = False) -> Any:
+    def _run_slice(self, steps: Steps, *, whole: bool = False) -> Any:
         """Run one time slice. Returns the reply, or NO_REPLY if the command is unfinished."""
         ends_ns = self._clock.monotonic_ns() + SLICE_NS
         try:

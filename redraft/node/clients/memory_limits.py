@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from redraft.config.settings import Settings
 from redraft.ids import GroupId
-from redraft.node.clients.registry import Desk
+from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Segment, Session
 from redraft.resp.budget import UNLIMITED, ReplyBudget
 from redraft.shard.shard import AppliedPoint, Shard
@@ -24,8 +24,8 @@ WRITE_COPIES = 4
 class MemoryLimits:
     """Computes the limits of one node."""
 
-    def __init__(self, settings: Settings, desk: Desk) -> None:
-        self._desk = desk
+    def __init__(self, settings: Settings, registry: SessionRegistry) -> None:
+        self._registry = registry
         self._settings = settings
         self.machine_bytes = UNLIMITED
         """The memory of the machine or container; the server sets it."""
@@ -33,7 +33,7 @@ class MemoryLimits:
         """What the process's resource limits leave; the server sets it."""
         self.measure_free: Callable[[int], int] = lambda capacity_bytes: capacity_bytes
         """Returns how much of the capacity the process really has left; the server sets it."""
-        self.replies = ReplyBudget(self.reply_limit_bytes, _owed_bytes, self._held_bytes)
+        self.replies = ReplyBudget(self.reply_limit_bytes, _pending_reply_bytes, self._held_bytes)
         self._shards: dict[GroupId, Shard] = {}
         self._used: dict[GroupId, tuple[AppliedPoint, int]] = {}
 
@@ -50,7 +50,7 @@ class MemoryLimits:
         """The size of all keys, including speculative writes. Only shards that have changed are measured again."""
         total = 0
         for group, shard in self._shards.items():
-            if shard.keyspace.trial is not None:
+            if shard.keyspace.undo_log is not None:
                 total += shard.keyspace.memory_bytes()
                 continue
             cached = self._used.get(group)
@@ -83,9 +83,14 @@ class MemoryLimits:
         return max(MIN_REPLY_LIMIT_BYTES, (self.capacity_bytes() - self.used_bytes()) // REPLY_COPIES)
 
     def _held_bytes(self) -> int:
-        return sum([session.owed_bytes() for session in (*self._desk.guests, *self._desk.parts.values())])
+        return sum(
+            [
+                session.pending_reply_bytes()
+                for session in (*self._registry.proxies, *self._registry.sub_sessions.values())
+            ]
+        )
 
 
-def _owed_bytes(owner: object) -> int:
+def _pending_reply_bytes(owner: object) -> int:
     session = owner.session if isinstance(owner, Segment) else owner
-    return session.owed_bytes() if isinstance(session, Session) else 0
+    return session.pending_reply_bytes() if isinstance(session, Session) else 0

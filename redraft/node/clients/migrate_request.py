@@ -1,6 +1,6 @@
 """Parsing of MIGRATE, and the interface to the server component that executes it.
 
-The node only parses the command and blocks the session. The server's `Carrier` moves the keys as a client of both
+The node only parses the command and blocks the session. The server's `KeyMigrator` moves the keys as a client of both
 sides. It reads and deletes them like any other client, so this node need not be the leader.
 """
 
@@ -40,11 +40,11 @@ class Migration:
     """The arguments of AUTH."""
 
 
-CARRIER_ADDRESS = "migrate"
+MIGRATE_CLIENT_ADDRESS = "migrate"
 """The address of the internal client that carries out a MIGRATE."""
 
 
-class Carrier(Protocol):
+class KeyMigrator(Protocol):
     """Moves keys to another server."""
 
     @property
@@ -55,8 +55,8 @@ class Carrier(Protocol):
         """Move keys; `done` is called with the reply later, on the node's thread."""
 
 
-class NoCarrier:
-    """A `Carrier` stub for nodes without a network."""
+class NoKeyMigrator:
+    """A `KeyMigrator` stub for nodes without a network."""
 
     cached_connections = 0
 
@@ -65,22 +65,22 @@ class NoCarrier:
         done(CommandError(IO_ERROR.format(step=CONNECTING)))
 
 
-def migration_of(argv: list[bytes], database: int) -> Migration:
+def parse_migrate(argv: list[bytes], database: int) -> Migration:
     """Parse MIGRATE's arguments. Raises CommandError, checking in the order of Redis's migrateCommand."""
-    keys, words = [argv[3]], set()
+    keys, flags = [argv[3]], set()
     credentials: tuple[bytes, ...] = ()
     at = 6
     while at < len(argv):
-        word = argv[at].lower()
+        argument = argv[at].lower()
         at += 1
-        if word in (b"copy", b"replace"):
-            words.add(word)
-        elif word in (b"auth", b"auth2"):
-            end = at + (1 if word == b"auth" else 2)
+        if argument in (b"copy", b"replace"):
+            flags.add(argument)
+        elif argument in (b"auth", b"auth2"):
+            end = at + (1 if argument == b"auth" else 2)
             if end > len(argv):
                 raise CommandError(errors.SYNTAX)
             credentials, at = tuple(argv[at:end]), end
-        elif word == b"keys":
+        elif argument == b"keys":
             if argv[3]:
                 raise CommandError(KEY_WITH_KEYS)
             keys, at = argv[at:], len(argv)
@@ -89,10 +89,10 @@ def migration_of(argv: list[bytes], database: int) -> Migration:
     timeout_ms, destination = parse.integer(argv[5]), parse.integer(argv[4])
     return Migration(
         argv[1].decode("latin-1"), _port(argv[2]), database, destination,
-        timeout_ms if timeout_ms > 0 else DEFAULT_TIMEOUT_MS, keys, b"copy" in words, b"replace" in words, credentials,
+        timeout_ms if timeout_ms > 0 else DEFAULT_TIMEOUT_MS, keys, b"copy" in flags, b"replace" in flags, credentials,
     )  # fmt: skip
 
 
-def _port(word: bytes) -> int:
+def _port(argument: bytes) -> int:
     """Parse a port. An invalid one becomes 0, so that connecting fails."""
-    return int(word) if word.isdigit() and len(word) <= 5 and int(word) < 1 << 16 else 0
+    return int(argument) if argument.isdigit() and len(argument) <= 5 and int(argument) < 1 << 16 else 0

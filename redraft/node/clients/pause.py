@@ -14,16 +14,16 @@ from collections.abc import Callable
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import DURING_PAUSE, EXECUTES_QUEUE, PAUSES_WITH_WRITES
 from redraft.common.clock import Clock
-from redraft.node.clients.registry import Desk
+from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
 
 
 class Pause:
     """A node's CLIENT PAUSE state."""
 
-    def __init__(self, desk: Desk, clock: Clock, on_change: Callable[[], None]) -> None:
+    def __init__(self, registry: SessionRegistry, clock: Clock, on_change: Callable[[], None]) -> None:
         """`on_change` is called when a pause begins or ends, before any session resumes."""
-        self._desk = desk
+        self._registry = registry
         self._clock = clock
         self._on_change = on_change
         self._until_ns = 0
@@ -31,7 +31,7 @@ class Pause:
         self._sessions: list[Session] = []
 
     @property
-    def in_force(self) -> bool:
+    def is_active(self) -> bool:
         """Whether a pause is active."""
         return bool(self._until_ns)
 
@@ -43,7 +43,7 @@ class Pause:
         self._writes_only = writes_only
         self._until_ns = max(until, self._until_ns)
         self._on_change()
-        self._desk.timers.at(self._until_ns, self._end_when_over)
+        self._registry.timers.at(self._until_ns, self._end_when_over)
 
     def end(self) -> None:
         """End the pause and resume the paused sessions."""
@@ -52,13 +52,13 @@ class Pause:
         sessions, self._sessions = self._sessions, []
         for session in sessions:
             if session.blocked is not None and session.blocked.kind == "pause":
-                self._desk.unblock(session, NO_REPLY)
+                self._registry.unblock(session, NO_REPLY)
 
     def _end_when_over(self) -> None:
         if self._until_ns and self._clock.monotonic_ns() >= self._until_ns:
             self.end()
 
-    def puts_off(self, command: Command, session: Session) -> bool:
+    def defers(self, command: Command, session: Session) -> bool:
         """Whether an active pause defers this command."""
         if not self._until_ns or DURING_PAUSE in command.traits:
             return False
@@ -68,10 +68,10 @@ class Pause:
             return any(_is_write(queued) for queued, _ in session.multi or ())
         return _is_write(command)
 
-    def put_off(self, session: Session) -> None:
+    def defer(self, session: Session) -> None:
         """Block a session until the pause ends; its command stays in its backlog."""
         self._sessions.append(session)
-        self._desk.block(session, Blocked("pause"))
+        self._registry.block(session, Blocked("pause"))
 
 
 def _is_write(command: Command) -> bool:

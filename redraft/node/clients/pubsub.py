@@ -8,7 +8,7 @@ peer link breaks. The publishing node delivers to its own clients and sends to a
 client's messages arrive everywhere in the order sent. Messages from scripts originate on a leader (see `pubsub_order`).
 
 A message is encoded once per RESP version, and subscribers share the bytes. Sending dominates the cost, so each tick
-sends to only a few hundred subscribers (`Desk.send_soon`).
+sends to only a few hundred subscribers (`SessionRegistry.schedule_fanout`).
 
 Invariant (`check`): `Session.subscriptions` is None or non-empty, and mirrors the subscribers of each channel.
 """
@@ -24,9 +24,9 @@ from redraft.commands.traits import TO_SHARD_CHANNEL
 from redraft.common.glob import Matcher, matcher
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.pubsub_order import MessageOrder
-from redraft.node.clients.registry import Desk
+from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.subscriptions import KINDS, NAMED, PATTERN, SHARD, ChannelKind, Subscriptions
-from redraft.node.transport.outbox import Peers, Published
+from redraft.node.transport.outbox import Outbox, Published
 from redraft.resp.budget import ReplyBudget
 from redraft.resp.encoder import encode
 from redraft.resp.reply import Push
@@ -45,15 +45,17 @@ def kind_of(command: Command) -> ChannelKind:
 class Channels:
     """A node's Pub/Sub channels and their subscribers."""
 
-    def __init__(self, node: NodeState[ShardState], desk: Desk, peers: Peers, replies: ReplyBudget) -> None:
-        self._desk = desk
+    def __init__(
+        self, node: NodeState[ShardState], registry: SessionRegistry, peers: Outbox, replies: ReplyBudget
+    ) -> None:
+        self._registry = registry
         self._peers = peers
         self._replies = replies
-        self._listeners: dict[ChannelKind, dict[bytes, dict[Session, None]]] = {kind: {} for kind in KINDS}
+        self._subscribers: dict[ChannelKind, dict[bytes, dict[Session, None]]] = {kind: {} for kind in KINDS}
         """Subscribers by kind and channel, in subscription order."""
         self._matchers: dict[bytes, Matcher] = {}
         """The compiled matcher of each subscribed pattern."""
-        self.order = MessageOrder(node, desk, peers, self._on_turn)
+        self.order = MessageOrder(node, registry, peers, self._on_deliverable)
 
     # Subscribing.
 
@@ -61,30 +63,30 @@ class Channels:
         """Subscribe a session to channels. Returns the confirmation for each."""
         subscriptions = session.subscriptions or Subscriptions()
         session.set_subscriptions(subscriptions)
-        listeners = self._listeners[kind]
-        told = []
+        subscribers = self._subscribers[kind]
+        confirmations = []
         for name in names:
             subscriptions.by_kind[kind][name] = None
-            listeners.setdefault(name, {})[session] = None
+            subscribers.setdefault(name, {})[session] = None
             if kind is PATTERN and name not in self._matchers:
                 self._matchers[name] = matcher(name)
-            told.append(Push([kind.subscribed, name, subscriptions.told(kind)]))
-        return told
+            confirmations.append(Push([kind.subscribed, name, subscriptions.reported_count(kind)]))
+        return confirmations
 
     def unsubscribe(self, session: Session, kind: ChannelKind, names: list[bytes]) -> list[Push]:
         """Unsubscribe a session from these channels, or from all of the kind if none is named. Returns the
         confirmations."""
         subscriptions = session.subscriptions or Subscriptions()
         held = subscriptions.by_kind[kind]
-        told = []
+        confirmations = []
         for name in names or list(held):
             if name in held:
                 del held[name]
                 self._remove(session, kind, name)
-            told.append(Push([kind.unsubscribed, name, subscriptions.told(kind)]))
+            confirmations.append(Push([kind.unsubscribed, name, subscriptions.reported_count(kind)]))
         if not subscriptions:
             session.set_subscriptions(None)
-        return told or [Push([kind.unsubscribed, None, subscriptions.told(kind)])]
+        return confirmations or [Push([kind.unsubscribed, None, subscriptions.reported_count(kind)])]
 
     def forget(self, session: Session) -> None:
         """Remove all subscriptions of a session."""
@@ -95,58 +97,58 @@ class Channels:
             session.set_subscriptions(None)
 
     def _remove(self, session: Session, kind: ChannelKind, name: bytes) -> None:
-        listeners = self._listeners[kind]
-        del listeners[name][session]
-        if not listeners[name]:
-            del listeners[name]
+        subscribers = self._subscribers[kind]
+        del subscribers[name][session]
+        if not subscribers[name]:
+            del subscribers[name]
             if kind is PATTERN:
                 del self._matchers[name]
 
     # Publishing.
 
-    def publish(self, kind: ChannelKind, channel: bytes, message: bytes, *, by_proxy: bool) -> int:
+    def publish(self, kind: ChannelKind, channel: bytes, message: bytes, *, is_proxied: bool) -> int:
         """Deliver a message to the subscribers at every node. Returns how many subscriptions at this node got it."""
-        published = self.order.stamp(channel, message, sharded=kind is SHARD, by_proxy=by_proxy)
+        published = self.order.stamp(channel, message, sharded=kind is SHARD, is_proxied=is_proxied)
         self._peers.publish(published)
         if self.order.hold_own(published):
-            return self.audience(kind, channel)
-        return self.publish_here(kind, channel, message)
+            return self.count_receivers(kind, channel)
+        return self.publish_locally(kind, channel, message)
 
-    def _on_turn(self, published: Published) -> None:
-        self.publish_here(SHARD if published.sharded else NAMED, published.channel, published.message)
+    def _on_deliverable(self, published: Published) -> None:
+        self.publish_locally(SHARD if published.sharded else NAMED, published.channel, published.message)
 
-    def publish_here(self, kind: ChannelKind, channel: bytes, message: bytes) -> int:
+    def publish_locally(self, kind: ChannelKind, channel: bytes, message: bytes) -> int:
         """Deliver a message to local subscribers, and return the number of matching subscriptions. O(subscribers), plus
         O(patterns) for a named channel."""
         count = 0
-        listeners = self._listeners[kind].get(channel)
-        if listeners is not None:
-            self._deliver(listeners, Push([kind.message, channel, message]))
-            count = len(listeners)
+        subscribers = self._subscribers[kind].get(channel)
+        if subscribers is not None:
+            self._deliver(subscribers, Push([kind.message, channel, message]))
+            count = len(subscribers)
         if kind is NAMED:
             for pattern, matches in self._matchers.items():
                 if matches(channel):
-                    listeners = self._listeners[PATTERN][pattern]
+                    subscribers = self._subscribers[PATTERN][pattern]
                     # Each pattern needs its own copy of the message.
-                    if self._replies.admits(next(iter(listeners)), len(channel) + len(message)):
-                        self._deliver(listeners, Push([PATTERN.message, pattern, channel, message]))
+                    if self._replies.admits(next(iter(subscribers)), len(channel) + len(message)):
+                        self._deliver(subscribers, Push([PATTERN.message, pattern, channel, message]))
                     else:
-                        self._disconnect(listeners)
-                    count += len(listeners)
+                        self._disconnect(subscribers)
+                    count += len(subscribers)
         return count
 
-    def _disconnect(self, listeners: dict[Session, None]) -> None:
+    def _disconnect(self, subscribers: dict[Session, None]) -> None:
         """Close subscribers that would otherwise miss a message without noticing."""
-        for session in listeners:
+        for session in subscribers:
             if not session.killed:
                 log.warning(
                     "disconnecting client %s: its Pub/Sub messages do not fit in this node's memory", session.address
                 )
-                self._desk.hang_up(session)
+                self._registry.disconnect(session)
 
-    def _deliver(self, listeners: dict[Session, None], message: Push) -> None:
+    def _deliver(self, subscribers: dict[Session, None], message: Push) -> None:
         encoded: dict[int, bytes] = {}
-        for session in listeners:
+        for session in subscribers:
             data = encoded.get(session.protocol)
             if data is None:
                 data = encoded[session.protocol] = encode(message, session.protocol)
@@ -154,39 +156,39 @@ class Channels:
                 session.answer_encoded(data)
             else:
                 session.out.append(data)
-        self._desk.send_soon(listeners)
+        self._registry.schedule_fanout(subscribers)
 
     # Introspection.
 
     def names(self, kind: ChannelKind) -> list[bytes]:
         """The channels of a kind that have local subscribers."""
-        return list(self._listeners[kind])
+        return list(self._subscribers[kind])
 
-    def listeners(self, kind: ChannelKind, name: bytes) -> int:
+    def subscribers(self, kind: ChannelKind, name: bytes) -> int:
         """The number of local subscribers of a channel."""
-        return len(self._listeners[kind].get(name, ()))
+        return len(self._subscribers[kind].get(name, ()))
 
-    def audience(self, kind: ChannelKind, channel: bytes) -> int:
+    def count_receivers(self, kind: ChannelKind, channel: bytes) -> int:
         """How many subscriptions of this node a message would reach."""
         patterns = [name for name, matches in self._matchers.items() if kind is NAMED and matches(channel)]
-        return self.listeners(kind, channel) + sum(self.listeners(PATTERN, name) for name in patterns)
+        return self.subscribers(kind, channel) + sum(self.subscribers(PATTERN, name) for name in patterns)
 
     def count(self, kind: ChannelKind) -> int:
         """The number of channels of a kind that have local subscribers."""
-        return len(self._listeners[kind])
+        return len(self._subscribers[kind])
 
     def check(self) -> None:
         """Assert the invariant."""
         self.order.check()
-        assert self._matchers.keys() == self._listeners[PATTERN].keys()
-        for kind, channels in self._listeners.items():
-            for name, listeners in channels.items():
-                assert listeners
-                for session in listeners:
+        assert self._matchers.keys() == self._subscribers[PATTERN].keys()
+        for kind, channels in self._subscribers.items():
+            for name, subscribers in channels.items():
+                assert subscribers
+                for session in subscribers:
                     assert session.subscriptions is not None
                     assert name in session.subscriptions.by_kind[kind]
-        for session in self._desk.clients.values():
+        for session in self._registry.clients.values():
             if session.subscriptions is not None:
                 assert session.subscriptions
                 for kind, names in session.subscriptions.by_kind.items():
-                    assert all(session in self._listeners[kind][name] for name in names)
+                    assert all(session in self._subscribers[kind][name] for name in names)

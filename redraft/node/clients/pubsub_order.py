@@ -24,12 +24,12 @@ from collections.abc import Callable
 
 from redraft.ids import NodeId
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.registry import Desk
-from redraft.node.transport.outbox import Peers, Published
+from redraft.node.clients.registry import SessionRegistry
+from redraft.node.transport.outbox import Outbox, Published
 
 HOLD_NS = 500_000_000
 """The maximum wait for a dependency: long enough for a TCP retransmission."""
-LOOK_NS = 20_000_000
+POLL_NS = 20_000_000
 """The interval at which held messages are checked for lost links and timeouts."""
 
 
@@ -37,35 +37,39 @@ class MessageOrder:
     """Numbers outgoing messages, and holds incoming ones until their dependencies are delivered."""
 
     def __init__(
-        self, node: NodeState[ShardState], desk: Desk, peers: Peers, deliver: Callable[[Published], None]
+        self,
+        node: NodeState[ShardState],
+        registry: SessionRegistry,
+        peers: Outbox,
+        deliver: Callable[[Published], None],
     ) -> None:
         self._node = node
-        self._desk = desk
+        self._registry = registry
         self._peers = peers
         self._deliver = deliver
         self._number = 0
         self._received: dict[NodeId, int] = {}
         """The number of each node's last message."""
-        self._unnamed: dict[NodeId, tuple[int, int]] = {}
+        self._dependencies: dict[NodeId, tuple[int, int]] = {}
         """The number and arrival time of each node's last message, until a local proxied message depends on it."""
-        self._unnamed_by_proxy: dict[NodeId, tuple[int, int]] = {}
+        self._proxied_dependencies: dict[NodeId, tuple[int, int]] = {}
         """The number and arrival time of each node's last proxied message, until any local message depends on it."""
         self._held: dict[NodeId, deque[tuple[Published, int]]] = {}
         """Held messages and their deadlines, by origin (including this node)."""
         self._timer_runs = False
 
-    def stamp(self, channel: bytes, message: bytes, *, sharded: bool, by_proxy: bool) -> Published:
+    def stamp(self, channel: bytes, message: bytes, *, sharded: bool, is_proxied: bool) -> Published:
         """Build an outgoing message with its sequence number and dependencies."""
         # Start at the time in microseconds, so that numbers keep increasing across restarts.
         self._number = (self._number or self._node.clock.now_us()) + 1
-        unnamed = self._unnamed if by_proxy else self._unnamed_by_proxy
+        dependencies = self._dependencies if is_proxied else self._proxied_dependencies
         follows: tuple[tuple[NodeId, int], ...] = ()
-        if unnamed:
+        if dependencies:
             since_ns = self._node.clock.monotonic_ns() - HOLD_NS  # older ones have arrived by now, or never will
-            follows = tuple(sorted([(node, last[0]) for node, last in unnamed.items() if last[1] >= since_ns]))
-            unnamed.clear()
-            self._unnamed_by_proxy.clear()
-        return Published(sharded, channel, message, self._number, by_proxy, follows)
+            follows = tuple(sorted([(node, last[0]) for node, last in dependencies.items() if last[1] >= since_ns]))
+            dependencies.clear()
+            self._proxied_dependencies.clear()
+        return Published(sharded, channel, message, self._number, is_proxied, follows)
 
     def hold_own(self, published: Published) -> bool:
         """Hold a message of this node if it must follow one that is held. Returns whether it was held."""
@@ -74,9 +78,9 @@ class MessageOrder:
     def on_published(self, sender: NodeId, published: Published) -> None:
         """Deliver a peer's message, or hold it until its dependencies are delivered."""
         self._received[sender] = published.number
-        self._unnamed[sender] = published.number, self._node.clock.monotonic_ns()
-        if published.by_proxy:
-            self._unnamed_by_proxy[sender] = self._unnamed[sender]
+        self._dependencies[sender] = published.number, self._node.clock.monotonic_ns()
+        if published.is_proxied:
+            self._proxied_dependencies[sender] = self._dependencies[sender]
         if not self._hold_if_early(sender, published):
             self._deliver(published)
         if self._held:
@@ -86,7 +90,7 @@ class MessageOrder:
         if sender not in self._held and not self._is_early(published):
             return False
         self._held.setdefault(sender, deque()).append((published, self._node.clock.monotonic_ns() + HOLD_NS))
-        self._look_later()
+        self._schedule_poll()
         return True
 
     def _is_early(self, published: Published) -> bool:
@@ -117,15 +121,15 @@ class MessageOrder:
                 overdue, first_ns = sender, until_ns
         return overdue
 
-    def _look_later(self) -> None:
+    def _schedule_poll(self) -> None:
         if self._held and not self._timer_runs:
             self._timer_runs = True
-            self._desk.timers.at(self._node.clock.monotonic_ns() + LOOK_NS, self._on_timer)
+            self._registry.timers.at(self._node.clock.monotonic_ns() + POLL_NS, self._on_timer)
 
     def _on_timer(self) -> None:
         self._timer_runs = False
         self._release()
-        self._look_later()
+        self._schedule_poll()
 
     def check(self) -> None:
         """Assert the invariant."""

@@ -6,7 +6,7 @@ immediately, because the dispatcher may be on the call stack.
 
 Only the registry modifies `Session.blocked` (`tests/test_owners.py`).
 
-Invariants (`check`): a session with ready replies is in `outgoing` or `soon`; a blocked session's timer stays set while
+Invariants (`check`): a session with ready replies is in `outgoing` or `fanout`; a blocked session's timer stays set while
 it is blocked.
 """
 
@@ -21,19 +21,19 @@ from redraft.config.settings import Settings
 from redraft.node.base.events import Event
 from redraft.node.base.timers import Timers
 from redraft.node.clients.session import NO_REPLY, Blocked, ReplyMode, Session
-from redraft.node.clients.unknown_outcome import ends_with_lost_leader, tells_of_lost_leader, without_lost_leader
+from redraft.node.clients.unknown_outcome import ends_with_lost_leader, is_lost_leader_error, without_lost_leader
 from redraft.resp.encoder import encode
 from redraft.resp.parser import Limits, RequestParser
 from redraft.resp.reply import NIL_ARRAY
 
-_NOTHING = (encode(NIL_ARRAY, 2), encode(NIL_ARRAY, 3))
+_NIL_REPLIES = (encode(NIL_ARRAY, 2), encode(NIL_ARRAY, 3))
 HELD = Blocked("leader")
-"""The value of `Session.blocked` after `Desk.hold`."""
-SENT_SOON = 512
-"""The maximum number of sessions moved from `soon` to `outgoing` per tick: a few milliseconds of sending."""
+"""The value of `Session.blocked` after `SessionRegistry.hold`."""
+MAX_FANOUT_PER_TICK = 512
+"""The maximum number of sessions moved from `fanout` to `outgoing` per tick: a few milliseconds of sending."""
 
 
-class Desk:
+class SessionRegistry:
     """The sessions of one node."""
 
     def __init__(self, settings: Settings, clock: Clock) -> None:
@@ -42,23 +42,23 @@ class Desk:
         self._clock = clock
         self.clients: dict[int, Session] = {}
         """Client sessions by id, in connection order. Excludes proxy sessions."""
-        self.parts: dict[int, Session] = {}
+        self.sub_sessions: dict[int, Session] = {}
         """Internal sessions that execute a sub-request on one shard (`scatter_gather`) or the node's own commands
         (`node.migration`)."""
-        self.guests: dict[Session, Callable[[Session], None]] = {}
+        self.proxies: dict[Session, Callable[[Session], None]] = {}
         """Proxy sessions for clients of other nodes, each with its response callback (see `request_handler`)."""
         self.outgoing: dict[Session, None] = {}
         """An ordered set of the sessions that have output to send or must be closed."""
-        self.soon: dict[Session, None] = {}
+        self.fanout: dict[Session, None] = {}
         """An ordered set of the sessions with Pub/Sub messages, moved to `outgoing` over the next ticks."""
         self.timers = Timers()
         self.session_closed: Event[[Session]] = Event()
         """Callbacks for each closed session, including proxy sessions."""
         self.woken: dict[Session, None] = {}
         """An ordered set of the unblocked sessions that are waiting to resume."""
-        self.is_crowded = False
+        self.should_batch_reads = False
         """Whether enough clients sent input at once to make read batching worthwhile (`read_batcher`)."""
-        self.moments: Iterator[int] = count(1)
+        self.sequence: Iterator[int] = count(1)
         """Sequence numbers that order input chunks and read permits (`read_permit`)."""
         self._next_id = 1
         self.batched_calls: dict[int, Callable[[], list[tuple[Session, list[bytes]]]]] = {}
@@ -96,10 +96,10 @@ class Desk:
         if session.closed:
             return
         session.mark_closed()
-        if not session.is_guest:
+        if not session.is_internal:
             del self.clients[session.id]
         self.outgoing.pop(session, None)
-        self.soon.pop(session, None)
+        self.fanout.pop(session, None)
         self.woken.pop(session, None)
         self.session_closed.emit(session)
         if session.link is not None:
@@ -114,44 +114,44 @@ class Desk:
         session.backlog.clear()
         session.unread.clear()
 
-    def hangs_up_on(self, session: Session) -> bool:
+    def should_disconnect(self, session: Session) -> bool:
         """Whether to disconnect a session instead of sending it a lost-leader error. Never true for a proxy session,
         because the client's own node decides."""
         chosen = session.on_unknown_outcome or self._settings.on_unknown_outcome
-        return chosen == "close" and not session.is_guest
+        return chosen == "close" and not session.is_internal
 
-    def hang_up(self, session: Session) -> None:
+    def disconnect(self, session: Session) -> None:
         """Close a session after sending its ready replies. Its later commands get no reply."""
         session.drain()
         session.segments.clear()
         session.backlog.clear()
         session.unread.clear()
-        session.cut_off()
+        session.kill()
         self.outgoing[session] = None
 
-    def follow_query_buffer_limit(self) -> None:
+    def apply_query_buffer_limit(self) -> None:
         """Apply a new `client-query-buffer-limit` to all clients."""
         for session in self.clients.values():
             session.parser.query_buffer_limit = self._settings.client_query_buffer_limit
 
-    def let_all_in(self) -> None:
+    def authenticate_all(self) -> None:
         """Mark all clients as authenticated, because no password is required any more."""
         for session in self.clients.values():
             session.set_authenticated(True)
 
-    def answer_guests(self) -> None:
+    def answer_proxies(self) -> None:
         """Remove proxy sessions from `outgoing` and send their responses. A proxy session may resume in a tick that
         does not visit its shard: after a pause, in a later time slice, or after its slots have migrated."""
-        guests = self.guests
-        for guest in [session for session in self.outgoing if session in guests]:
-            del self.outgoing[guest]
-            guests[guest](guest)
+        proxies = self.proxies
+        for proxy in [session for session in self.outgoing if session in proxies]:
+            del self.outgoing[proxy]
+            proxies[proxy](proxy)
 
     def take_outgoing(self) -> dict[Session, None]:
         """Drain `outgoing`, and return the client sessions that have output, in order."""
         taken, self.outgoing = self.outgoing, {}
-        for part in self.parts.values():  # their replies are consumed internally
-            taken.pop(part, None)
+        for sub_session in self.sub_sessions.values():  # their replies are consumed internally
+            taken.pop(sub_session, None)
         return taken
 
     def send_within_tick(self, send: Callable[[], None]) -> None:
@@ -164,25 +164,25 @@ class Desk:
         send()
         self.outgoing = {each: None for each in (*marked, *self.outgoing) if not each.closed}
 
-    def send_soon(self, sessions: dict[Session, None]) -> None:
+    def schedule_fanout(self, sessions: dict[Session, None]) -> None:
         """Schedule the output of these subscribers over the next ticks, since there may be too many for one."""
-        self.soon.update(sessions)
+        self.fanout.update(sessions)
 
-    def hand_out(self) -> None:
-        """Move up to `SENT_SOON` sessions from `soon` to `outgoing`."""
-        if len(self.soon) <= SENT_SOON:
-            self.outgoing.update(self.soon)
-            self.soon.clear()
+    def advance_fanout(self) -> None:
+        """Move up to `MAX_FANOUT_PER_TICK` sessions from `fanout` to `outgoing`."""
+        if len(self.fanout) <= MAX_FANOUT_PER_TICK:
+            self.outgoing.update(self.fanout)
+            self.fanout.clear()
             return
-        for session in list(islice(self.soon, SENT_SOON)):
-            del self.soon[session]
+        for session in list(islice(self.fanout, MAX_FANOUT_PER_TICK)):
+            del self.fanout[session]
             self.outgoing[session] = None
 
     # Blocking.
 
     def block(self, session: Session, blocked: Blocked) -> None:
         """Suspend a session until `unblock`. If it is already blocked, this continues the same wait."""
-        blocked.is_given_up = session.blocked is not None and session.blocked.is_given_up
+        blocked.is_abandoned = session.blocked is not None and session.blocked.is_abandoned
         session.blocked = blocked
         if blocked.deadline_ns is not None and blocked.on_timeout is not None:
             blocked.timer = self.timers.at(blocked.deadline_ns, lambda: self._time_out(session, blocked))
@@ -197,17 +197,17 @@ class Desk:
         """End a wait that has no deadline, without a reply. The caller is responsible for resuming the session."""
         session.blocked = None
 
-    def set_backlog_aside(self, session: Session) -> list[list[bytes]]:
+    def detach_backlog(self, session: Session) -> list[list[bytes]]:
         """Release a session so that its waiting commands can be dispatched. Removes and returns its backlog, which the
-        caller restores afterwards with `go_on_with`."""
+        caller restores afterwards with `resume_with`."""
         self.release(session)
         self.outgoing[session] = None
         later = list(session.backlog)
         session.backlog.clear()
         return later
 
-    def go_on_with(self, session: Session, later: list[list[bytes]]) -> None:
-        """Restore the backlog removed by `set_backlog_aside`, and resume the session immediately."""
+    def resume_with(self, session: Session, later: list[list[bytes]]) -> None:
+        """Restore the backlog removed by `detach_backlog`, and resume the session immediately."""
         session.backlog.extend(later)
         self.resume(session)
 
@@ -218,9 +218,9 @@ class Desk:
             blocked.timer.cancel()
         if session.closed:
             return
-        was_in_vain = blocked is not None and blocked.is_given_up and reply is NIL_ARRAY
-        if was_in_vain or (tells_of_lost_leader(reply) and self.hangs_up_on(session)):
-            self.hang_up(session)
+        was_abandoned = blocked is not None and blocked.is_abandoned and reply is NIL_ARRAY
+        if was_abandoned or (is_lost_leader_error(reply) and self.should_disconnect(session)):
+            self.disconnect(session)
         elif reply is not NO_REPLY:
             session.reply(reply)
         self.outgoing[session] = None
@@ -228,17 +228,17 @@ class Desk:
 
     def finish(self, session: Session, data: bytes) -> None:
         """Give a blocked session its encoded replies and schedule it to resume."""
-        hangs_up = ends_with_lost_leader(data) and self.hangs_up_on(session)
-        if hangs_up:
+        disconnects = ends_with_lost_leader(data) and self.should_disconnect(session)
+        if disconnects:
             data = without_lost_leader(data)
-        elif session.blocked is not None and session.blocked.is_given_up and data in _NOTHING:
-            hangs_up, data = True, b""
+        elif session.blocked is not None and session.blocked.is_abandoned and data in _NIL_REPLIES:
+            disconnects, data = True, b""
         if session.reply_mode is ReplyMode.ON:
             session.answer_encoded(data)
         elif session.reply_mode is ReplyMode.SKIP_NEXT:
             session.set_reply_mode(ReplyMode.ON)
-        if hangs_up:
-            self.hang_up(session)
+        if disconnects:
+            self.disconnect(session)
         self.unblock(session, NO_REPLY)
 
     def answer(self, session: Session, data: bytes) -> None:
@@ -257,9 +257,9 @@ class Desk:
         just served, the client gets that reply; otherwise the session closes without executing later commands, as in
         Redis."""
         blocked = session.blocked
-        if blocked is None or blocked.on_timeout is None or blocked.kind == "sleep" or blocked.is_given_up:
+        if blocked is None or blocked.on_timeout is None or blocked.kind == "sleep" or blocked.is_abandoned:
             return False
-        blocked.is_given_up = True
+        blocked.is_abandoned = True
         blocked.on_timeout()
         return True
 
@@ -284,5 +284,5 @@ class Desk:
         """Assert the invariants."""
         for session in self.clients.values():
             session.check()
-            assert not session.out or session in self.outgoing or session in self.soon
+            assert not session.out or session in self.outgoing or session in self.fanout
         self.timers.check()

@@ -1,7 +1,7 @@
 """Fair scheduling of clients by time slices.
 
 A client may pipeline a million commands, yet every tick must serve the other clients and Raft. So each client's input
-is processed for about `TURN_NS` at a time. Unparsed bytes remain in `Session.unread`, and parsed commands in the
+is processed for about `TIME_SLICE_NS` at a time. Unparsed bytes remain in `Session.unread`, and parsed commands in the
 backlog. The client is then *preempted*: its socket is not read, and it gets another slice in each following tick.
 
 Commands are atomic, so time is checked between them. A write executes later, when its entry is applied, so it is
@@ -10,7 +10,7 @@ values (SORT, SUNIONSTORE) are charged by value size instead, and large ones wai
 mean is also unreliable for reads without the `fast` flag, so the first of a run is timed separately.
 
 A script's duration depends on its arguments, so it is timed during speculative execution (`shard.speculation`). Scripts
-that remain when the slice ends return to the backlog (`take_back`), provided that none of the client's later commands
+that remain when the slice ends return to the backlog (`requeue`), provided that none of the client's later commands
 has been logged, answered or added to another batch.
 
 The parser consumes all input given to it, so it is fed in pieces: large ones for hiredis, and small ones before AUTH
@@ -28,23 +28,23 @@ from collections.abc import Callable
 from redraft.commands.command import Command
 from redraft.commands.traits import WALKS_VALUES
 from redraft.common.clock import Clock
-from redraft.common.log_throttle import Often
+from redraft.common.log_throttle import LogThrottle
 from redraft.config.settings import Settings
 from redraft.errors import CommandError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.base.events import Event
-from redraft.node.clients.registry import Desk
+from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Segment, Session
 
 log = logging.getLogger("redraft.node")
 
-TURN_NS = 5_000_000
+TIME_SLICE_NS = 5_000_000
 """One client's time slice per tick."""
 ROUND_NS = 20_000_000
 """The time budget per tick for all preempted clients."""
-LOOK_NS = 500_000
+CHECK_INTERVAL_NS = 500_000
 """The target interval between time slice checks during a run of reads."""
-MOST_READS_A_LOOK = 64
+MAX_READS_PER_CHECK = 64
 """The maximum number of reads between time slice checks."""
 MEMBER_NS = 500
 """The estimated cost of traversing one collection member. A string costs 1 ns per byte."""
@@ -65,7 +65,7 @@ def walk_ns(keyspace: Keyspace, session: Session, command: Command, argv: list[b
     Also 0 for a proxy session, whose origin node forwards such writes one at a time: a partly executed request could
     not be retried on the next leader.
     """
-    if WALKS_VALUES not in command.traits or session.is_guest:
+    if WALKS_VALUES not in command.traits or session.is_internal:
         return 0
     if (db := keyspace.maybe_database(session.database)) is None:
         return 0
@@ -76,18 +76,18 @@ def walk_ns(keyspace: Keyspace, session: Session, command: Command, argv: list[b
     return sum([len(each) * (1 if isinstance(each, bytes | bytearray) else MEMBER_NS) for each in values if each])
 
 
-class Turns:
+class Scheduler:
     """Assigns time slices to a node's sessions."""
 
-    def __init__(self, settings: Settings, clock: Clock, desk: Desk, often: Often) -> None:
+    def __init__(self, settings: Settings, clock: Clock, registry: SessionRegistry, log_throttle: LogThrottle) -> None:
         """`parse` processes one piece of a session's input."""
         self._settings = settings
         self._clock = clock
-        self._desk = desk
-        self._often = often
+        self._registry = registry
+        self._log_throttle = log_throttle
         self._ends_ns = 0
         """When the current time slice ends."""
-        self.resting: dict[Session, None] = {}
+        self.preempted: dict[Session, None] = {}
         """An ordered set of the sessions waiting for their next time slice."""
         self._paused: dict[Session, bool] = {}
         """The sessions under backpressure, and whether each has missed a time slice."""
@@ -96,51 +96,53 @@ class Turns:
 
     def begin(self) -> None:
         """Start a session's time slice."""
-        self._ends_ns = self._clock.monotonic_ns() + TURN_NS
+        self._ends_ns = self._clock.monotonic_ns() + TIME_SLICE_NS
 
-    def is_over(self) -> bool:
+    def is_exhausted(self) -> bool:
         """Whether the current time slice is used up."""
         return self._clock.monotonic_ns() >= self._ends_ns
 
-    def charge(self, command: Command, least_ns: int = 0) -> None:
+    def charge(self, command: Command, min_ns: int = 0) -> None:
         """Deduct the estimated duration of a write, which executes later, from the current time slice."""
         mean_ns = command.nanoseconds // (command.calls or 1)
-        self._ends_ns -= mean_ns if mean_ns > least_ns else least_ns
+        self._ends_ns -= mean_ns if mean_ns > min_ns else min_ns
 
     @staticmethod
-    def most(command: Command) -> int:
+    def max_calls(command: Command) -> int:
         """How many calls of a write command fit in a time slice, based on its mean duration; at least one."""
         if not command.nanoseconds:
             return 1 << 30
-        return max(1, TURN_NS * command.calls // command.nanoseconds)
+        return max(1, TIME_SLICE_NS * command.calls // command.nanoseconds)
 
     @staticmethod
-    def next_look(command: Command) -> int:
+    def reads_until_check(command: Command) -> int:
         """How many reads may run before the next time check: based on the mean for a fast command, otherwise one."""
         if "fast" not in command.flags:
             return 1
-        return max(1, min(MOST_READS_A_LOOK, LOOK_NS * command.calls // (command.nanoseconds or 1)))
+        return max(1, min(MAX_READS_PER_CHECK, CHECK_INTERVAL_NS * command.calls // (command.nanoseconds or 1)))
 
-    def look_after(self, reads: int, began_ns: int) -> int:
-        """Like `next_look`, but based on the duration of the preceding reads in the same run."""
-        return max(1, min(MOST_READS_A_LOOK, LOOK_NS * reads // (self._clock.monotonic_ns() - began_ns + 1)))
+    def adapt_reads_until_check(self, reads: int, began_ns: int) -> int:
+        """Like `reads_until_check`, but based on the duration of the preceding reads in the same run."""
+        return max(
+            1, min(MAX_READS_PER_CHECK, CHECK_INTERVAL_NS * reads // (self._clock.monotonic_ns() - began_ns + 1))
+        )
 
-    def rest(self, session: Session) -> None:
+    def preempt(self, session: Session) -> None:
         """Preempt a session until the next tick."""
-        self.resting[session] = None
+        self.preempted[session] = None
 
-    def take_back(self, segment: Segment, take_out: Callable[[], list[list[bytes]]]) -> None:
+    def requeue(self, segment: Segment, take_out: Callable[[], list[list[bytes]]]) -> None:
         """Preempt a session whose time slice ended during speculative execution. If it has nothing in flight after
         `segment`, the commands that `take_out` removes from the batch return to its backlog."""
         session = segment.session
         is_last = bool(session.segments) and session.segments[-1] is segment and session.blocked is None
-        if is_last and session.plain and session.whole is None and (commands := take_out()):
+        if is_last and session.plain and session.parent is None and (commands := take_out()):
             session.backlog.extendleft(reversed(commands))
-            self.rest(session)
+            self.preempt(session)
 
-    def rests(self, session: Session) -> bool:
+    def is_preempted(self, session: Session) -> bool:
         """Whether a session is waiting for its next time slice."""
-        return session in self.resting or self._paused.get(session, False)
+        return session in self.preempted or self._paused.get(session, False)
 
     def pause(self, session: Session) -> None:
         """Give a session no further time slices until `unpause`."""
@@ -149,12 +151,12 @@ class Turns:
     def unpause(self, session: Session) -> bool:
         """End a pause, if any. Returns whether the session has work for the next tick."""
         if self._paused.pop(session, False) and (session.backlog or session.unread):
-            self.rest(session)
-        return session in self.resting
+            self.preempt(session)
+        return session in self.preempted
 
     def forget(self, session: Session) -> None:
         """Remove a closed session."""
-        self.resting.pop(session, None)
+        self.preempted.pop(session, None)
         self._paused.pop(session, None)
         session.unread.clear()
 
@@ -166,32 +168,32 @@ class Turns:
             limit = min(limit, UNAUTHENTICATED_BYTES)
         size = session.input_bytes() + (session.multi_bytes if session.multi else 0)
         if size > limit and not session.killed:
-            self._often.warning(
+            self._log_throttle.warning(
                 log,
                 session.host,
                 "disconnecting client %s: %d bytes of pending commands exceed the query buffer limit",
                 session.address,
                 size,
             )
-            session.cut_off()
-            self._desk.outgoing[session] = None
+            session.kill()
+            self._registry.outgoing[session] = None
 
     def feed(self, session: Session, data: bytes) -> None:
         """Buffer a session's input and, unless it is preempted, process it for one time slice."""
         session.unread.append(memoryview(data))
-        if not self.rests(session):
+        if not self.is_preempted(session):
             self.begin()
-            self.go_on_reading(session)
+            self.process_input(session)
 
-    def go_on_reading(self, session: Session) -> None:
+    def process_input(self, session: Session) -> None:
         """Parse and dispatch a session's buffered input for the rest of its time slice."""
         unread = session.unread
         while unread and not session.backlog and session.blocked is None:
             if session.closed or session.close_after_reply:
                 unread.clear()
                 return
-            if self.is_over():
-                self.rest(session)
+            if self.is_exhausted():
+                self.preempt(session)
                 return
             data = unread.popleft()
             wanted = session.parser.wanted_bytes
@@ -201,28 +203,28 @@ class Turns:
                 unread.appendleft(data[size:])
             self.chunk_ready.emit(session, bytes(data[:size]))
 
-    def go_on(self) -> None:
+    def run_preempted(self) -> None:
         """Give preempted sessions another time slice within the tick's budget. The rest run first in the next tick."""
-        if not self.resting:
+        if not self.preempted:
             return
         ends_ns = self._clock.monotonic_ns() + ROUND_NS
-        for session in list(self.resting):
-            del self.resting[session]
+        for session in list(self.preempted):
+            del self.preempted[session]
             if session in self._paused:
                 self._paused[session] = True
                 continue
-            self._desk.resume(session)
+            self._registry.resume(session)
             if session.out or session.close_after_reply:
-                self._desk.outgoing[session] = None
+                self._registry.outgoing[session] = None
             if self._clock.monotonic_ns() >= ends_ns:
                 return
 
     def check(self) -> None:
         """Assert the invariant."""
-        for session in self._desk.clients.values():
+        for session in self._registry.clients.values():
             # Pending input must always have an event that will resume its processing.
             if (session.backlog or session.unread) and not session.close_after_reply:
                 waits = session.blocked is not None or session.segments
-                assert waits or self._desk.is_woken(session) or self.rests(session)
-        for session in self.resting:
+                assert waits or self._registry.is_woken(session) or self.is_preempted(session)
+        for session in self.preempted:
             assert session.backlog or session.unread

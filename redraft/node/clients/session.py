@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from redraft.node.transport.link_state import Hello, Link
 
 
-MAY_NOT_COME = ("members", "pause", "peer")
+UNBOUNDED_WAITS = ("members", "pause", "peer")
 """The reasons for blocking that may last long and cannot be ended early."""
 NO_REPLY: Any = object()
 """Returned by a handler that has already replied, will reply later (the session is blocked), or must not reply."""
@@ -64,7 +64,7 @@ class Segment:
 class Blocked:
     """The reason a session is blocked, and the callbacks that end the wait early."""
 
-    __slots__ = ("deadline_ns", "is_given_up", "kind", "on_cancel", "on_error", "on_timeout", "timer")
+    __slots__ = ("deadline_ns", "is_abandoned", "kind", "on_cancel", "on_error", "on_timeout", "timer")
 
     def __init__(
         self,
@@ -84,8 +84,8 @@ class Blocked:
         """Called by CLIENT UNBLOCK … ERROR if the error cannot be returned immediately."""
         self.timer: Timer | None = None
         """The timer that calls `on_timeout`."""
-        self.is_given_up = False
-        """Whether the client has stopped sending, so that the wait is being ended (`Desk.end_wait`)."""
+        self.is_abandoned = False
+        """Whether the client has stopped sending, so that the wait is being ended (`SessionRegistry.end_wait`)."""
 
 
 class Session:
@@ -105,11 +105,11 @@ class Session:
         "database",
         "encrypted",
         "flags",
-        "guest_places",
+        "forwarded_shards",
         "hello",
         "id",
-        "is_guest",
-        "is_surplus",
+        "is_internal",
+        "is_over_limit",
         "killed",
         "last_active_ms",
         "last_command",
@@ -125,15 +125,16 @@ class Session:
         "name",
         "on_unknown_outcome",
         "out",
+        "parent",
         "parser",
         "plain",
         "protocol",
         "reads_stale",
         "redirect",
+        "redirected_ms",
         "reply_mode",
         "segments",
-        "sent_away_ms",
-        "side",
+        "shard_ctx",
         "subscriptions",
         "transport",
         "unix",
@@ -145,7 +146,6 @@ class Session:
         "watch_suspect",
         "watched",
         "watches_remotely",
-        "whole",
         "written",
     )
 
@@ -171,7 +171,7 @@ class Session:
         self.connected_ms = steady_ms
         """The monotonic time at which the client connected."""
         self.last_active_ms = steady_ms
-        self.sent_away_ms = -1
+        self.redirected_ms = -1
         """The monotonic time of the last MOVED redirect; -1 if never."""
         self.last_command: Command | None = None
         self.name = b""
@@ -208,19 +208,19 @@ class Session:
         """How to handle commands for shards led by other nodes (CLIENT REDIRECT); empty to use the node's setting."""
         self.written: dict[GroupId, int] = {}
         """The log index of the session's last acknowledged write in each shard, if recorded."""
-        self.guest_places: tuple[int, ...] = ()
+        self.forwarded_shards: tuple[int, ...] = ()
         """The indexes of the shards to which it forwarded commands. Only their leaders can have a proxy session."""
-        self.side = 0
+        self.shard_ctx = 0
         """The index of the shard whose keys the session watches or, for a proxy session, of its target shard."""
         self.map_version = 0
         """The slot map version with which a proxy session's commands were routed, or a client's WATCH began."""
-        self.is_guest = False
+        self.is_internal = False
         """Whether the session is internal, such as a proxy for another node's client (see `request_handler`)."""
-        self.whole: Session | None = None
+        self.parent: Session | None = None
         """The parent session, if this one executes a sub-request on one shard (see `scatter_gather`)."""
         self.asker: tuple[NodeId, int] | None = None
         """For a proxy session: the forwarding node, and the id of the session there."""
-        self.is_surplus = False
+        self.is_over_limit = False
         """Whether the connection was accepted beyond `maxclients` because it may be a peer."""
         self.wait_began_ms = 0
         """When the next command first blocked, on the replicated clock, if under an earlier leader; otherwise 0."""
@@ -256,10 +256,10 @@ class Session:
             and self.multi is None
             and self.reply_mode is ReplyMode.ON
             and not self.monitor
-            and not self.only_listens
+            and not self.is_resp2_subscriber
             and not self.close_after_reply
             and not self.closed
-            and not self.is_surplus
+            and not self.is_over_limit
         )
 
     def set_authenticated(self, authenticated: bool) -> None:
@@ -278,7 +278,7 @@ class Session:
         self.plain = self._is_plain()
 
     def set_monitor(self, monitor: bool) -> None:
-        """Set whether the client is in MONITOR mode (`Observer.add_monitor`)."""
+        """Set whether the client is in MONITOR mode (`StatsRecorder.add_monitor`)."""
         self.monitor = monitor
         self.plain = self._is_plain()
 
@@ -298,9 +298,9 @@ class Session:
         self.multi_failed = False
         self.plain = self._is_plain()
 
-    def mark_surplus(self) -> None:
+    def mark_over_limit(self) -> None:
         """Record that the connection was accepted beyond `maxclients`."""
-        self.is_surplus = True
+        self.is_over_limit = True
         self.plain = False
 
     def close_when_answered(self) -> None:
@@ -308,19 +308,24 @@ class Session:
         self.close_after_reply = True
         self.plain = False
 
-    def cut_off(self) -> None:
+    def kill(self) -> None:
         """Stop executing commands, and close the connection without waiting for replies."""
         self.killed = True
         self.close_when_answered()
 
     def mark_closed(self) -> None:
-        """Record that the connection has closed (`Desk.close`)."""
+        """Record that the connection has closed (`SessionRegistry.close`)."""
         self.closed = True
         self.plain = False
 
-    def stand_in_for(self, session: Session, place: int, map_version: int) -> None:
+    def inherit_from(self, session: Session, place: int, map_version: int) -> None:
         """Become a sub-session of `session` for one shard, inheriting its state (see `scatter_gather`)."""
-        self.is_guest, self.side, self.map_version, self.whole = True, place, map_version, session.whole or session
+        self.is_internal, self.shard_ctx, self.map_version, self.parent = (
+            True,
+            place,
+            map_version,
+            session.parent or session,
+        )
         self.address, self.arrival, self.database = session.address, session.arrival, session.database
         self.flags, self.reads_stale, self.written = session.flags, session.reads_stale, session.written
         if self.protocol != session.protocol:
@@ -343,17 +348,17 @@ class Session:
             size += sum(sum(map(len, argv)) for argv in self.backlog) + sum(map(len, self.unread))
         return size
 
-    def owed_bytes(self) -> int:
+    def pending_reply_bytes(self) -> int:
         """The size of its encoded replies that were not handed to the connection yet."""
         return sum(map(len, self.out)) + sum([sum(map(len, segment.parts)) for segment in self.segments])
 
-    def is_owed(self) -> bool:
+    def has_pending_replies(self) -> bool:
         """Whether replies are pending, not counting a wait that may never end."""
-        comes = self.blocked is not None and self.blocked.kind not in MAY_NOT_COME
+        comes = self.blocked is not None and self.blocked.kind not in UNBOUNDED_WAITS
         return bool(self.segments or self.backlog or self.unread or comes)
 
     @property
-    def only_listens(self) -> bool:
+    def is_resp2_subscriber(self) -> bool:
         """Whether the session is in RESP2 subscriber mode, where messages are indistinguishable from replies."""
         return self.subscriptions is not None and self.protocol == 2
 
@@ -393,7 +398,7 @@ class Session:
         elif self.reply_mode is ReplyMode.SKIP_NEXT:
             self.set_reply_mode(ReplyMode.ON)
 
-    def taker_of(self, batch: Batch) -> Segment:
+    def reply_segment(self, batch: Batch) -> Segment:
         """The segment that receives the current command's reply when `batch` is applied. If replies are off, its
         content is discarded, but later commands are still ordered after this one."""
         segment = self.segment_for(batch)
@@ -418,7 +423,7 @@ class Session:
             self.segments.append(last)
         last.parts.append(data)
 
-    def refuse_protocol(self) -> None:
+    def fail_protocol(self) -> None:
         """Report a protocol error after the replies to all earlier commands, then close the connection."""
         if self.close_after_reply or self.backlog or self.blocked is not None:
             return

@@ -35,6 +35,6 @@ class Subscriptions:
         """The number of subscriptions of a kind."""
         return len(self.by_kind[kind])
 
-    def told(self, kind: ChannelKind) -> int:
+    def reported_count(self, kind: ChannelKind) -> int:
         """The count reported to the client: channels and patterns together, shard channels separately."""
         return self.count(SHARD) if kind is SHARD else self.count(NAMED) + self.count(PATTERN)

@@ -14,20 +14,22 @@ from redraft.ids import GroupId
 from redraft.node.clients.session import Session
 
 
-class Parts(NamedTuple):
+class RdbContents(NamedTuple):
     """Selects the contents of an RDB file."""
 
     keys: bool = True
     functions: bool = True
 
 
-EVERYTHING = Parts()
+EVERYTHING = RdbContents()
 
 
-class Copier(Protocol):
+class RdbExporter(Protocol):
     """The part of the server that sends clients a copy of the data."""
 
-    def begin(self, session: Session, groups: Sequence[GroupId], parts: Parts = EVERYTHING, *, is_file: bool) -> None:
+    def begin(
+        self, session: Session, groups: Sequence[GroupId], parts: RdbContents = EVERYTHING, *, is_file: bool
+    ) -> None:
         """Send shards to a session, as a complete RDB file or as bare records, then unblock it. Raises CommandError."""
 
     def keep(self, session: Session, group: GroupId) -> None:
@@ -38,10 +40,12 @@ class Copier(Protocol):
         """Reply with a byte range of a file in the session's checkpoint. Raises CommandError."""
 
 
-class NoCopier:
-    """A `Copier` stub for nodes without a network."""
+class NoRdbExporter:
+    """A `RdbExporter` stub for nodes without a network."""
 
-    def begin(self, session: Session, groups: Sequence[GroupId], parts: Parts = EVERYTHING, *, is_file: bool) -> None:
+    def begin(
+        self, session: Session, groups: Sequence[GroupId], parts: RdbContents = EVERYTHING, *, is_file: bool
+    ) -> None:
         """Refuse, since there is no network. Raises CommandError."""
         raise CommandError("ERR this node cannot export its data")
 

@@ -24,12 +24,12 @@ _TEXTS = {UNKNOWN_OUTCOME, NOT_PROPOSED, NO_LEADER, IS_MOVING, UNBLOCKED_BY_CHAN
 _ENCODED = tuple(encode(CommandError(text), 2) for text in sorted(_TEXTS))
 
 
-def tells_of_lost_leader(reply: Any) -> bool:
+def is_lost_leader_error(reply: Any) -> bool:
     """Whether a reply is a lost-leader error."""
     return type(reply) is CommandError and reply.text in _TEXTS
 
 
-def mentions_lost_leader(data: bytes) -> bool:
+def may_contain_lost_leader(data: bytes) -> bool:
     """Whether encoded replies may contain a lost-leader error. A value with the same bytes also matches."""
     return any(each in data for each in _ENCODED)
 

@@ -20,13 +20,13 @@ from redraft.resp.reply import OK, DoubleText, Map, SetReply
 DEFAULT_USER = b"default"
 _COMMANDS, _KEYS, _CHANNELS = b"+@all", b"~*", b"&*"
 
-_anyone = partial(command, flags="noscript loading stale", group="server", since="6.0.0")
+_user_command = partial(command, flags="noscript loading stale", group="server", since="6.0.0")
 _admin = partial(command, flags="admin noscript loading stale", group="server", since="6.0.0")
 DEFAULT_PASSWORD_BITS = 256
-MOST_PASSWORD_BITS = 4096
+MAX_PASSWORD_BITS = 4096
 DEFAULT_LOG_ENTRIES = 10
-_LOGGED = "O(N) with N being the number of entries shown."
-_PER_USER = "O(N) where N is the number of users: one."
+_LOG_COMPLEXITY = "O(N) with N being the number of entries shown."
+_USERS_COMPLEXITY = "O(N) where N is the number of users: one."
 
 container("ACL", -2, group="server", since="6.0.0", summary="Access control commands", help_since="6.0.0")
 
@@ -37,12 +37,12 @@ def _passwords(context: SessionContext) -> list[bytes]:
     return [password_digest(required).encode()] if required else []
 
 
-@_anyone("ACL WHOAMI", 2, summary="Return this connection's user name")
+@_user_command("ACL WHOAMI", 2, summary="Return this connection's user name")
 def whoami(context: SessionContext, argv: list[bytes]) -> Any:
     return context.session.user
 
 
-@_anyone(
+@_user_command(
     "ACL CAT", -2, summary="List the ACL categories, or the commands in one", complexity="O(1)",
     syntax="[categoryname]",
 )  # fmt: skip
@@ -57,15 +57,15 @@ def cat(context: SessionContext, argv: list[bytes]) -> Any:
     return [each.name.encode() for each in public_commands(context) if wanted in each.acl_categories()]
 
 
-@_admin("ACL USERS", 2, summary="List the names of users", complexity=_PER_USER)
+@_admin("ACL USERS", 2, summary="List the names of users", complexity=_USERS_COMPLEXITY)
 def users(context: SessionContext, argv: list[bytes]) -> Any:
     return [DEFAULT_USER]
 
 
-@_admin("ACL LIST", 2, summary="List users and their rules in ACL file format", complexity=_PER_USER)
+@_admin("ACL LIST", 2, summary="List users and their rules in ACL file format", complexity=_USERS_COMPLEXITY)
 def list_(context: SessionContext, argv: list[bytes]) -> Any:
-    proof = [b"#" + password for password in _passwords(context)] or [b"nopass"]
-    return [b" ".join([b"user", DEFAULT_USER, b"on", *proof, _KEYS, _CHANNELS, _COMMANDS])]
+    credentials = [b"#" + password for password in _passwords(context)] or [b"nopass"]
+    return [b" ".join([b"user", DEFAULT_USER, b"on", *credentials, _KEYS, _CHANNELS, _COMMANDS])]
 
 
 @_admin(
@@ -88,7 +88,7 @@ def getuser(context: SessionContext, argv: list[bytes]) -> Any:
     )
 
 
-@_anyone(
+@_user_command(
     "ACL GENPASS", -2, summary="Generate a random hexadecimal password (256 bits by default)",
     syntax="[bits]",
 )  # fmt: skip
@@ -96,24 +96,24 @@ def genpass(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) > 3:
         raise errors.wrong_subcommand(argv)
     bits = DEFAULT_PASSWORD_BITS if len(argv) == 2 else parse.integer(argv[2])
-    if not 0 < bits <= MOST_PASSWORD_BITS:
+    if not 0 < bits <= MAX_PASSWORD_BITS:
         raise CommandError(
             "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to"
-            f" {MOST_PASSWORD_BITS}"
+            f" {MAX_PASSWORD_BITS}"
         )
-    letters = (bits + 3) // 4
-    return context.node.process.secret_bytes((letters + 1) // 2).hex()[:letters].encode()
+    digits = (bits + 3) // 4
+    return context.node.process.secret_bytes((digits + 1) // 2).hex()[:digits].encode()
 
 
 @_admin(
-    "ACL LOG", -2, summary="List failed logins, newest first, or clear the list", complexity=_LOGGED,
+    "ACL LOG", -2, summary="List failed logins, newest first, or clear the list", complexity=_LOG_COMPLEXITY,
     syntax="operation=[count|RESET]",
 )  # fmt: skip
 def log(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) > 3:
         raise errors.wrong_subcommand(argv)
     node = context.node
-    entries = node.observer.access_log.entries
+    entries = node.observer.acl_log.entries
     count = DEFAULT_LOG_ENTRIES
     if len(argv) == 3:
         if argv[2].lower() == b"reset":

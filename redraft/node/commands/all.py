@@ -32,10 +32,10 @@ from redraft.node.commands import (
     wait,
 )
 
-FAMILIES = (
+COMMAND_MODULES = (
     acl, changes, client, membership, cluster, cluster_migration, cluster_slots, config, connection, sync, debug,
     functions, info, command, memory, migrate, moves, slowlog_latency, once, peers, pubsub, replicas, scripting,
     server, transactions, wait,
 )  # fmt: skip
 
-__all__ = ["FAMILIES", "TABLE"]
+__all__ = ["COMMAND_MODULES", "TABLE"]

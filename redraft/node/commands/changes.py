@@ -14,7 +14,7 @@ from redraft.commands import parse
 from redraft.commands.errors import SYNTAX
 from redraft.commands.table import command
 from redraft.errors import CommandError
-from redraft.ids import CONFIG_GROUP, Index
+from redraft.ids import METADATA_GROUP, Index
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
 from redraft.node.node import Node, SessionContext
 from redraft.raft.errors import CompactedError
@@ -23,20 +23,20 @@ from redraft.raft.messages import Entry, EntryKind
 from redraft.shard import entry as entries
 
 _FLAGS = "noscript no_multi admin"
-MOST_BYTES = 1 << 20
+MAX_BYTES = 1 << 20
 """Approximate limit on the log bytes read for one reply."""
 DEFAULT_COUNT = 1000
-LOOK_NS = 20_000_000
+POLL_NS = 20_000_000
 """How often the log is polled for a client that waits for a change."""
-MOST_PIECE_BYTES = 4 << 20
+MAX_CHUNK_BYTES = 4 << 20
 
 
 def _group(node: Node, word: bytes, first: int) -> RaftNode:
     """Parse a group number and return its local Raft member. Raises CommandError if there is no local replica."""
-    number = parse.integer_in(word, first, len(node.sides), f"ERR shard must be between 1 and {len(node.sides)}")
-    if number == CONFIG_GROUP:
+    number = parse.integer_in(word, first, len(node.shards), f"ERR shard must be between 1 and {len(node.shards)}")
+    if number == METADATA_GROUP:
         return node.config.raft
-    shard = node.sides[number - 1].shard
+    shard = node.shards[number - 1].shard
     if not shard.is_held:
         raise CommandError(f"ERR this node has no replica of shard {number}; see REDRAFT TABLE")
     return shard.raft
@@ -45,21 +45,21 @@ def _group(node: Node, word: bytes, first: int) -> RaftNode:
 def _read(raft: RaftNode, first: int) -> list[Entry]:
     """Read committed entries from index `first`. Raises CommandError if they were compacted."""
     try:
-        return raft.committed(Index(first), MOST_BYTES)
+        return raft.committed(Index(first), MAX_BYTES)
     except CompactedError as error:
         raise CommandError(f"GONE {error}: start from a full copy (redraft backup, redraft export)") from error
 
 
-def _told(found: list[Entry], count: int) -> list[Any]:
+def _format_changes(found: list[Entry], count: int) -> list[Any]:
     """Format up to `count` changes as [index, Unix ms, commands]; each command starts with its database number."""
-    told: list[Any] = []
+    reply: list[Any] = []
     for entry in found:
         if entry.kind is EntryKind.NORMAL and entry.data:
             commands = [[each.database, *each.argv] for each in entries.commands(entry.data)]
-            told.append([entry.index, entries.header(entry.data).time_ms, commands])
-            if len(told) == count:
+            reply.append([entry.index, entries.header(entry.data).time_ms, commands])
+            if len(reply) == count:
                 break
-    return told
+    return reply
 
 
 @command(
@@ -81,33 +81,33 @@ def changes(context: SessionContext, argv: list[bytes]) -> Any:
     while found and not any(each.kind is EntryKind.NORMAL and each.data for each in found):
         first = found[-1].index + 1  # An empty reply means the end of the log, so skip batches without a change.
         found = _read(raft, first)
-    if b"BLOCK" not in options or (told := _told(found, count)):
-        return _told(found, count)
+    if b"BLOCK" not in options or (reply := _format_changes(found, count)):
+        return _format_changes(found, count)
     now_ns = node.clock.monotonic_ns()
     deadline_ns = now_ns + options[b"BLOCK"] * 1_000_000 if options[b"BLOCK"] else None
-    blocked = Blocked("changes", deadline_ns, lambda: node.desk.unblock(session, told))
-    node.desk.block(session, blocked)
-    _look_later(node, session, blocked, raft, Index(max(first, *(each.index + 1 for each in found), 1)), count)
+    blocked = Blocked("changes", deadline_ns, lambda: node.registry.unblock(session, reply))
+    node.registry.block(session, blocked)
+    _schedule_poll(node, session, blocked, raft, Index(max(first, *(each.index + 1 for each in found), 1)), count)
     return NO_REPLY
 
 
-def _look_later(node: Node, session: Session, blocked: Blocked, raft: RaftNode, first: Index, count: int) -> None:
+def _schedule_poll(node: Node, session: Session, blocked: Blocked, raft: RaftNode, first: Index, count: int) -> None:
     """Poll the log until there is a change."""
 
-    def look() -> None:
+    def poll() -> None:
         if session.blocked is not blocked or session.closed:
             return
         try:
             found = _read(raft, first)
         except CommandError as error:
-            node.desk.unblock(session, error)
+            node.registry.unblock(session, error)
             return
-        if told := _told(found, count):
-            node.desk.unblock(session, told)
+        if reply := _format_changes(found, count):
+            node.registry.unblock(session, reply)
         else:
-            _look_later(node, session, blocked, raft, found[-1].index + 1 if found else first, count)  # type: ignore[arg-type]
+            _schedule_poll(node, session, blocked, raft, found[-1].index + 1 if found else first, count)  # type: ignore[arg-type]
 
-    node.desk.timers.at(node.clock.monotonic_ns() + LOOK_NS, look)
+    node.registry.timers.at(node.clock.monotonic_ns() + POLL_NS, poll)
 
 
 @command(
@@ -118,16 +118,16 @@ def _look_later(node: Node, session: Session, blocked: Blocked, raft: RaftNode, 
     ),
 )  # fmt: skip
 def raw_entries(context: SessionContext, argv: list[bytes]) -> Any:
-    raft = _group(context.node, argv[2], CONFIG_GROUP)
+    raft = _group(context.node, argv[2], METADATA_GROUP)
     if [word.upper() for word in argv[4:]] not in ([], [b"BEFORE"]):
         raise CommandError(SYNTAX)
     first = Index(max(1, parse.positive(argv[3])))
     found = _read(raft, first)
-    told = [msgspec.msgpack.encode(raft.first_conf), msgspec.msgpack.encode(found), raft.commit_index]
+    reply = [msgspec.msgpack.encode(raft.first_conf), msgspec.msgpack.encode(found), raft.commit_index]
     if argv[4:]:
         before = raft.committed_before(first)
-        told += [before.index, before.term]
-    return told
+        reply += [before.index, before.term]
+    return reply
 
 
 @command(
@@ -140,9 +140,9 @@ def raw_entries(context: SessionContext, argv: list[bytes]) -> Any:
 def image(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
     _group(node, argv[2], 1)
-    group = node.sides[int(argv[2]) - 1].shard.group
+    group = node.shards[int(argv[2]) - 1].shard.group
     node.copier.keep(context.session, group)
-    node.desk.block(context.session, Blocked("copy"))
+    node.registry.block(context.session, Blocked("copy"))
     return NO_REPLY
 
 
@@ -151,7 +151,7 @@ def image(context: SessionContext, argv: list[bytes]) -> Any:
     summary="For backups: read from a file of the pinned checkpoint: <name> <offset> <size>",
 )  # fmt: skip
 def image_read(context: SessionContext, argv: list[bytes]) -> Any:
-    node, size = context.node, min(MOST_PIECE_BYTES, parse.positive(argv[4]))
+    node, size = context.node, min(MAX_CHUNK_BYTES, parse.positive(argv[4]))
     node.copier.read(context.session, argv[2].decode("latin-1"), parse.positive(argv[3]), size)
-    node.desk.block(context.session, Blocked("copy"))
+    node.registry.block(context.session, Blocked("copy"))
     return NO_REPLY

@@ -21,7 +21,7 @@ CLIENT_TYPES = (b"normal", b"master", b"replica", b"slave", b"pubsub")
 
 _NO_TRACKING = "ERR Client-side caching is not supported: this server sends no invalidation messages"
 
-_anyone = partial(command, flags="noscript loading stale", group="connection", acl="connection")
+_user_command = partial(command, flags="noscript loading stale", group="connection", acl="connection")
 _admin = partial(command, flags="admin noscript loading stale", group="connection", acl="connection")
 
 container(
@@ -30,42 +30,42 @@ container(
 )  # fmt: skip
 
 
-def _listing(context: SessionContext, sessions: list[Session], argv: list[bytes]) -> Any:
-    return context.answer(_describing(context.session, context.node.steady_ms, sessions, argv))
+def _list_reply(context: SessionContext, sessions: list[Session], argv: list[bytes]) -> Any:
+    return context.answer(_describe_steps(context.session, context.node.steady_ms, sessions, argv))
 
 
-def _describing(asking: Session, now_ms: int, sessions: list[Session], argv: list[bytes]) -> Steps:
-    own = describe(asking, now_ms, argv)
+def _describe_steps(caller: Session, now_ms: int, sessions: list[Session], argv: list[bytes]) -> Steps:
+    own = describe(caller, now_ms, argv)
     lines = []
     for session in sessions:
         if not session.closed:
-            lines.append(own if session is asking else describe(session, now_ms))
+            lines.append(own if session is caller else describe(session, now_ms))
         yield
     return Verbatim("txt", "".join(lines).encode("latin-1"))
 
 
-def _by_age(node: Node) -> list[Session]:
-    clients = (session for session in node.desk.clients.values() if session.link is None)
+def _clients_by_id(node: Node) -> list[Session]:
+    clients = (session for session in node.registry.clients.values() if session.link is None)
     return sorted(clients, key=lambda session: session.id)
 
 
-@_anyone("CLIENT ID", 2, since="5.0.0", summary="Return the connection's id")
+@_user_command("CLIENT ID", 2, since="5.0.0", summary="Return the connection's id")
 def client_id(context: SessionContext, argv: list[bytes]) -> Any:
     return context.session.id
 
 
-@_anyone("CLIENT GETNAME", 2, since="2.6.9", summary="Return the connection's name")
+@_user_command("CLIENT GETNAME", 2, since="2.6.9", summary="Return the connection's name")
 def client_getname(context: SessionContext, argv: list[bytes]) -> Any:
     return context.session.name or None
 
 
-@_anyone("CLIENT SETNAME", 3, since="2.6.9", summary="Name the connection", syntax="connection-name")
+@_user_command("CLIENT SETNAME", 3, since="2.6.9", summary="Name the connection", syntax="connection-name")
 def client_setname(context: SessionContext, argv: list[bytes]) -> Any:
     context.session.name = checked_name(argv[2])
     return OK
 
 
-@_anyone("CLIENT SETINFO", 4, since="7.2.0", summary="Record the name or version of the client library")
+@_user_command("CLIENT SETINFO", 4, since="7.2.0", summary="Record the name or version of the client library")
 def client_setinfo(context: SessionContext, argv: list[bytes]) -> Any:
     option = argv[2].lower()
     if option not in (b"lib-name", b"lib-ver"):
@@ -79,9 +79,9 @@ def client_setinfo(context: SessionContext, argv: list[bytes]) -> Any:
     return OK
 
 
-@_anyone("CLIENT INFO", 2, since="6.2.0", summary="Describe this connection", tips=("nondeterministic_output",))
+@_user_command("CLIENT INFO", 2, since="6.2.0", summary="Describe this connection", tips=("nondeterministic_output",))
 def client_info(context: SessionContext, argv: list[bytes]) -> Any:
-    return _listing(context, [context.session], argv)
+    return _list_reply(context, [context.session], argv)
 
 
 @_admin(
@@ -92,16 +92,16 @@ def client_info(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def client_list(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
-    sessions = _by_age(node)
+    sessions = _clients_by_id(node)
     if len(argv) == 4 and argv[2].lower() == b"type":
         wanted = _client_type(argv[3])
         sessions = [session for session in sessions if _type_of(session) == wanted]
     elif len(argv) > 3 and argv[2].lower() == b"id":
         ids = [parse.integer(word, "ERR Invalid client ID") for word in argv[3:]]
-        sessions = [node.desk.clients[number] for number in ids if number in node.desk.clients]
+        sessions = [node.registry.clients[number] for number in ids if number in node.registry.clients]
     elif len(argv) != 2:
         raise CommandError(errors.SYNTAX)
-    return _listing(context, sessions, argv)
+    return _list_reply(context, sessions, argv)
 
 
 def _client_type(word: bytes) -> bytes:
@@ -123,7 +123,7 @@ def _type_of(session: Session) -> bytes:
 )  # fmt: skip
 def client_kill(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) == 3:
-        victims = [s for s in _by_age(context.node) if s.address.encode() == argv[2]]
+        victims = [s for s in _clients_by_id(context.node) if s.address.encode() == argv[2]]
         if not victims:
             raise CommandError("ERR No such client")
         _kill(context, victims)
@@ -151,7 +151,7 @@ def client_kill(context: SessionContext, argv: list[bytes]) -> Any:
             skip_me = value.lower() == b"yes"
         else:
             raise CommandError(errors.SYNTAX)
-    victims = [s for s in _by_age(context.node) if all(matches(s) for matches in filters)]
+    victims = [s for s in _clients_by_id(context.node) if all(matches(s) for matches in filters)]
     if skip_me:
         victims = [session for session in victims if session is not context.session]
     _kill(context, victims)
@@ -163,13 +163,13 @@ def _kill(context: SessionContext, victims: list[Session]) -> None:
     for session in victims:
         if session is context.session:
             session.close_when_answered()
-        elif any(side.forwarding.is_waiting_elsewhere(session) for side in context.node.sides):
+        elif any(shard_ctx.forwarder.is_blocked_remotely(session) for shard_ctx in context.node.shards):
             # Finish its blocking command first: the reply may hold a popped element that would otherwise be lost.
-            context.node.desk.end_wait(session)
+            context.node.registry.end_wait(session)
             session.close_when_answered()
         else:
             session.killed = True
-        context.node.desk.outgoing[session] = None
+        context.node.registry.outgoing[session] = None
 
 
 @_admin(
@@ -197,7 +197,7 @@ def client_unpause(context: SessionContext, argv: list[bytes]) -> Any:
     return OK
 
 
-@_anyone(
+@_user_command(
     "CLIENT REPLY",
     3,
     since="3.2.0",
@@ -220,7 +220,7 @@ def client_reply(context: SessionContext, argv: list[bytes]) -> Any:
     return OK if mode == b"on" else NO_REPLY
 
 
-@_anyone(
+@_user_command(
     "CLIENT ON-UNKNOWN-OUTCOME", 3, since="7.0.0", syntax="notices=(ERROR|CLOSE)",
     summary="Choose between an error and a disconnect when the leader fails with a command in flight",
 )  # fmt: skip
@@ -232,7 +232,7 @@ def client_on_unknown_outcome(context: SessionContext, argv: list[bytes]) -> Any
     return OK
 
 
-@_anyone(
+@_user_command(
     "CLIENT REDIRECT", 3, since="7.0.0", syntax="where=(PROXY|MOVED)",
     summary="Choose whether commands for other nodes' keys are forwarded or answered with MOVED",
 )  # fmt: skip
@@ -249,15 +249,15 @@ def client_redirect(context: SessionContext, argv: list[bytes]) -> Any:
     syntax="enabled=(ON|OFF)",
 )  # fmt: skip
 def client_no_evict(context: SessionContext, argv: list[bytes]) -> Any:
-    return _switch(context.session, "no-evict", argv[2])
+    return _set_flag(context.session, "no-evict", argv[2])
 
 
-@_anyone("CLIENT NO-TOUCH", 3, since="7.2.0", summary="Choose whether this connection's reads affect LRU and LFU")
+@_user_command("CLIENT NO-TOUCH", 3, since="7.2.0", summary="Choose whether this connection's reads affect LRU and LFU")
 def client_no_touch(context: SessionContext, argv: list[bytes]) -> Any:
-    return _switch(context.session, "no-touch", argv[2])
+    return _set_flag(context.session, "no-touch", argv[2])
 
 
-def _switch(session: Session, flag: str, word: bytes) -> Any:
+def _set_flag(session: Session, flag: str, word: bytes) -> Any:
     if word.lower() not in (b"on", b"off"):
         raise CommandError(errors.SYNTAX)
     if word.lower() == b"on":
@@ -267,17 +267,17 @@ def _switch(session: Session, flag: str, word: bytes) -> Any:
     return OK
 
 
-@_anyone("CLIENT GETREDIR", 2, since="6.0.0", summary="Return -1: client tracking is not supported")
+@_user_command("CLIENT GETREDIR", 2, since="6.0.0", summary="Return -1: client tracking is not supported")
 def client_getredir(context: SessionContext, argv: list[bytes]) -> Any:
     return -1
 
 
-@_anyone("CLIENT TRACKINGINFO", 2, since="6.2.0", summary="Report that client tracking is off")
+@_user_command("CLIENT TRACKINGINFO", 2, since="6.2.0", summary="Report that client tracking is off")
 def client_trackinginfo(context: SessionContext, argv: list[bytes]) -> Any:
     return Map([(b"flags", SetReply([b"off"])), (b"redirect", -1), (b"prefixes", [])])
 
 
-@_anyone(
+@_user_command(
     "CLIENT TRACKING", -3, since="6.0.0", summary="Turn client-side caching off; it cannot be turned on",
     syntax="status=(ON|OFF) [REDIRECT client-id] [PREFIX prefix]... [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
 )  # fmt: skip
@@ -290,7 +290,7 @@ def client_tracking(context: SessionContext, argv: list[bytes]) -> Any:
         if option == b"redirect" and has_value:
             if option in found:
                 raise CommandError("ERR A client can only redirect to a single other client")
-            if parse.integer(argv[position + 1]) not in context.node.desk.clients:
+            if parse.integer(argv[position + 1]) not in context.node.registry.clients:
                 raise CommandError("ERR The client ID you want redirect to does not exist")
             position += 1
         elif option == b"prefix" and has_value:
@@ -312,7 +312,7 @@ def client_tracking(context: SessionContext, argv: list[bytes]) -> Any:
     raise CommandError(_NO_TRACKING)
 
 
-@_anyone(
+@_user_command(
     "CLIENT CACHING", 3, since="6.0.0", summary="Return an error: client-side caching is not supported",
     syntax="mode=(YES|NO)",
 )  # fmt: skip
@@ -335,11 +335,11 @@ def client_unblock(context: SessionContext, argv: list[bytes]) -> Any:
     elif len(argv) == 4:
         raise CommandError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
     node = context.node
-    session = node.desk.clients.get(parse.integer(argv[2]))
+    session = node.registry.clients.get(parse.integer(argv[2]))
     if session is None:
         return 0
     if not context.in_transaction and any(
-        side.blocking.end_and_tell(session, context.session, by_error=by_error) for side in node.sides
+        shard_ctx.blocking.unblock_and_reply(session, context.session, by_error=by_error) for shard_ctx in node.shards
     ):
         return NO_REPLY
-    return int(end_early(node.desk, session, by_error=by_error))
+    return int(end_early(node.registry, session, by_error=by_error))

@@ -23,28 +23,28 @@ from redraft.node.admission.redirect import host_and_port
 from redraft.node.clients.session import NO_REPLY
 from redraft.node.dispatch.forward_request import ForwardedRequest
 from redraft.node.node import Node, SessionContext
-from redraft.node.shards.context import Side
+from redraft.node.shards.context import ShardContext
 from redraft.resp.reply import OK, Map, Verbatim
 
-_BY_TABLE = "epochs are managed automatically; see redraft table"
-_BY_SHARDS = "use redraft move (REDRAFT MOVE) to migrate slots, or redraft rebalance to even them out"
-_OTHERWISE = {
-    "ADDSLOTS": _BY_SHARDS,
-    "ADDSLOTSRANGE": _BY_SHARDS,
-    "BUMPEPOCH": _BY_TABLE,
-    "DELSLOTS": _BY_SHARDS,
-    "DELSLOTSRANGE": _BY_SHARDS,
-    "FLUSHSLOTS": _BY_SHARDS,
+_EPOCH_HINT = "epochs are managed automatically; see redraft table"
+_SLOTS_HINT = "use redraft move (REDRAFT MOVE) to migrate slots, or redraft rebalance to even them out"
+_UNSUPPORTED_HINTS = {
+    "ADDSLOTS": _SLOTS_HINT,
+    "ADDSLOTSRANGE": _SLOTS_HINT,
+    "BUMPEPOCH": _EPOCH_HINT,
+    "DELSLOTS": _SLOTS_HINT,
+    "DELSLOTSRANGE": _SLOTS_HINT,
+    "FLUSHSLOTS": _SLOTS_HINT,
     "FORGET": "use redraft remove, or redraft replace to swap in another node",
     "MEET": "start the new node with redraft server --join",
     "REPLICATE": "replicas are placed automatically, or with redraft replicas (REDRAFT REPLICAS)",
     "RESET": "use redraft leave, then rejoin with an empty data directory",
-    "SET-CONFIG-EPOCH": _BY_TABLE,
-    "SETSLOT": _BY_SHARDS,
+    "SET-CONFIG-EPOCH": _EPOCH_HINT,
+    "SETSLOT": _SLOTS_HINT,
 }
 """The hints for clients that try to change the cluster with Redis Cluster's commands."""
 
-_anyone = partial(command, flags="stale", group="cluster")
+_user_command = partial(command, flags="stale", group="cluster")
 
 container("CLUSTER", -2, group="cluster", since="3.0.0", summary="Redis Cluster compatibility commands")
 
@@ -59,55 +59,59 @@ def _host_and_port(node: Node, member: NodeId) -> tuple[bytes, int]:
     return host.encode(), port
 
 
-def _members(node: Node, side: Side) -> list[NodeId]:
+def _members(node: Node, shard_ctx: ShardContext) -> list[NodeId]:
     """Return a shard's leader, then its replicas that lead no shard. Nodes with unknown addresses are omitted.
 
     Without a reachable leader, return all its nodes, reachable ones first: cluster clients treat a shard without nodes
     as an error.
     """
-    leader = side.redirect.reached_leader()
-    masters = {each.shard.raft.leader_id for each in node.sides} - {leader} if leader != NO_NODE else set()
-    members = {*node.members.of_shard(side.shard), leader} - masters - {NO_NODE}
+    leader = shard_ctx.redirect.reachable_leader()
+    masters = {each.shard.raft.leader_id for each in node.shards} - {leader} if leader != NO_NODE else set()
+    members = {*node.members.of_shard(shard_ctx.shard), leader} - masters - {NO_NODE}
     known = filter(node.members.address, members)
     return sorted(known, key=lambda member: (member != leader, not _is_online(node, member), member))
 
 
 def _all_members(node: Node) -> list[NodeId]:
     """Return the members of all shards that have a known address, starting with the first shard's leader."""
-    return list(dict.fromkeys(member for side in node.sides for member in _members(node, side)))
+    return list(dict.fromkeys(member for shard_ctx in node.shards for member in _members(node, shard_ctx)))
 
 
-def _led(node: Node, member: NodeId) -> list[tuple[int, int]]:
+def _led_ranges(node: Node, member: NodeId) -> list[tuple[int, int]]:
     """Return the slot ranges of the shards that `member` leads."""
-    return [each for side, each in _ranges(node) if side.shard.raft.leader_id == member]
+    return [each for shard_ctx, each in _ranges(node) if shard_ctx.shard.raft.leader_id == member]
 
 
-def _ranges(node: Node) -> list[tuple[Side, tuple[int, int]]]:
+def _ranges(node: Node) -> list[tuple[ShardContext, tuple[int, int]]]:
     """Return every slot range with its shard context, in shard order."""
-    return [(side, each) for side, slots in zip(node.sides, node.slot_map.ranges(), strict=True) for each in slots]
+    return [
+        (shard_ctx, each)
+        for shard_ctx, slots in zip(node.shards, node.slot_map.ranges(), strict=True)
+        for each in slots
+    ]
 
 
 def _is_online(node: Node, member: NodeId) -> bool:
     return member == node.id or node.peers.linked(member)
 
 
-@_anyone("CLUSTER MYID", 2, since="3.0.0", summary="Return this node's cluster name")
+@_user_command("CLUSTER MYID", 2, since="3.0.0", summary="Return this node's cluster name")
 def myid(context: SessionContext, argv: list[bytes]) -> Any:
     return name_of(context.node, context.node.id)
 
 
-@_anyone(
+@_user_command(
     "CLUSTER MYSHARDID", 2, since="7.2.0", tips=("nondeterministic_output",),
     summary="Return the id of the first shard that this node leads or replicates",
 )  # fmt: skip
 def myshardid(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
-    led = [side.shard.group for side in node.sides if side.shard.raft.leader_id == node.id]
-    group = (led or [context.side.shard.group])[0]
+    led = [shard_ctx.shard.group for shard_ctx in node.shards if shard_ctx.shard.raft.leader_id == node.id]
+    group = (led or [context.shard_ctx.shard.group])[0]
     return hashlib.sha1(f"{node.cluster.id} shard {group}".encode()).hexdigest().encode()
 
 
-@_anyone(
+@_user_command(
     "CLUSTER LINKS", 2, since="7.0.0", summary="List inbound and outbound peer links",
     tips=("nondeterministic_output",),
 )  # fmt: skip
@@ -133,13 +137,13 @@ def links(context: SessionContext, argv: list[bytes]) -> Any:
     ]
 
 
-@_anyone("CLUSTER INFO", 2, since="3.0.0", summary="Report cluster state", tips=("nondeterministic_output",))
+@_user_command("CLUSTER INFO", 2, since="3.0.0", summary="Report cluster state", tips=("nondeterministic_output",))
 def info(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
-    leaders = [side.redirect.leader() for side in node.sides]
-    served = sum(last + 1 - first for side, (first, last) in _ranges(node) if leaders[side.place] != NO_NODE)
+    leaders = [shard_ctx.redirect.leader() for shard_ctx in node.shards]
+    served = sum(last + 1 - first for shard_ctx, (first, last) in _ranges(node) if leaders[shard_ctx.place] != NO_NODE)
     wanted = SLOT_COUNT if node.settings.cluster_require_full_coverage else 1
-    epoch = max(side.shard.raft.term for side in node.sides)
+    epoch = max(shard_ctx.shard.raft.term for shard_ctx in node.shards)
     lines = {
         "cluster_state": "ok" if served >= wanted else "fail",
         "cluster_slots_assigned": SLOT_COUNT,
@@ -157,7 +161,7 @@ def info(context: SessionContext, argv: list[bytes]) -> Any:
     return Verbatim("txt", "".join(f"{name}:{value}\r\n" for name, value in lines.items()).encode())
 
 
-@_anyone(
+@_user_command(
     "CLUSTER SLOTS", 2, since="3.0.0", summary="List slot ranges with their nodes, leader first",
     tips=("nondeterministic_output",),
     history="4.0.0 Reports node ids; 7.0.0 Reports alternative endpoints",
@@ -167,17 +171,17 @@ def slots(context: SessionContext, argv: list[bytes]) -> Any:
     """Omit unreachable replicas, as Redis does, so that clients stop sending reads to them."""
     node = context.node
 
-    def told(member: NodeId) -> list[Any]:
+    def describe_node(member: NodeId) -> list[Any]:
         return [*_host_and_port(node, member), name_of(node, member), Map([])]
 
-    def of_shard(side: Side) -> list[Any]:
-        members = _members(node, side)
-        return [told(member) for member in members if member == members[0] or _is_online(node, member)]
+    def of_shard(shard_ctx: ShardContext) -> list[Any]:
+        members = _members(node, shard_ctx)
+        return [describe_node(member) for member in members if member == members[0] or _is_online(node, member)]
 
-    return [[first, last, *of_shard(side)] for side, (first, last) in _ranges(node)]
+    return [[first, last, *of_shard(shard_ctx)] for shard_ctx, (first, last) in _ranges(node)]
 
 
-@_anyone(
+@_user_command(
     "CLUSTER SHARDS", 2, since="7.0.0", summary="List shards with their slots and nodes",
     tips=("nondeterministic_output",), traits="awaits_leader",
 )  # fmt: skip
@@ -187,17 +191,17 @@ def shards(context: SessionContext, argv: list[bytes]) -> Any:
         Map(
             [
                 (b"slots", [slot for each in slots for slot in each]),
-                (b"nodes", [_shard_node(node, side, member) for member in _members(node, side)]),
+                (b"nodes", [_shard_node(node, shard_ctx, member) for member in _members(node, shard_ctx)]),
             ]
         )
-        for side, slots in zip(node.sides, node.slot_map.ranges(), strict=True)
+        for shard_ctx, slots in zip(node.shards, node.slot_map.ranges(), strict=True)
     ]
 
 
-def _shard_node(node: Node, side: Side, member: NodeId) -> Map:
+def _shard_node(node: Node, shard_ctx: ShardContext, member: NodeId) -> Map:
     host, port = _host_and_port(node, member)
-    leader = side.shard.raft.leader
-    offset = side.shard.applied.index
+    leader = shard_ctx.shard.raft.leader
+    offset = shard_ctx.shard.applied.index
     if leader is not None and member in leader.followers:
         offset = leader.followers[member].match
     return Map(
@@ -206,7 +210,7 @@ def _shard_node(node: Node, side: Side, member: NodeId) -> Map:
             (b"port", port),
             (b"ip", host),
             (b"endpoint", host),
-            (b"role", b"master" if member == side.shard.raft.leader_id else b"replica"),
+            (b"role", b"master" if member == shard_ctx.shard.raft.leader_id else b"replica"),
             (b"replication-offset", offset),
             (b"health", b"online" if _is_online(node, member) else b"fail"),
         ]
@@ -215,9 +219,9 @@ def _shard_node(node: Node, side: Side, member: NodeId) -> Map:
 
 def _line(node: Node, member: NodeId) -> str:
     """Format a CLUSTER NODES line. A node that leads no shard appears as a replica of the first shard's leader."""
-    raft = node.sides[0].shard.raft
+    raft = node.shards[0].shard.raft
     host, port = _host_and_port(node, member)
-    leads = _led(node, member)
+    leads = _led_ranges(node, member)
     flags = ["myself"] if member == node.id else []
     flags.append("master" if leads else "slave")
     if not _is_online(node, member):
@@ -229,7 +233,7 @@ def _line(node: Node, member: NodeId) -> str:
     return " ".join([*fields, *(f"{first}-{last}" for first, last in leads)])
 
 
-@_anyone("CLUSTER NODES", 2, since="3.0.0", summary="List the cluster's nodes", tips=("nondeterministic_output",))
+@_user_command("CLUSTER NODES", 2, since="3.0.0", summary="List the cluster's nodes", tips=("nondeterministic_output",))
 def nodes(context: SessionContext, argv: list[bytes]) -> Any:
     lines = [_line(context.node, member) + "\n" for member in sorted(_all_members(context.node))]
     return Verbatim("txt", "".join(lines).encode())
@@ -240,9 +244,9 @@ def _replicas(context: SessionContext, argv: list[bytes]) -> Any:
     by_name = {name_of(node, member): member for member in _all_members(node)}
     if argv[2] not in by_name:
         raise CommandError(f"ERR Unknown node {argv[2].decode('latin-1')}")
-    if not _led(node, by_name[argv[2]]):
+    if not _led_ranges(node, by_name[argv[2]]):
         raise CommandError("ERR The specified node is not a master")
-    return [_line(node, member).encode() for member in by_name.values() if not _led(node, member)]
+    return [_line(node, member).encode() for member in by_name.values() if not _led_ranges(node, member)]
 
 
 for _name, _since in (("REPLICAS", "5.0.0"), ("SLAVES", "3.0.0")):
@@ -277,15 +281,15 @@ def failover(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError(errors.NOT_IN_MULTI)
     if len(argv) > 2:
         raise CommandError("ERR forced failover is not supported: a new leader is elected automatically")
-    if context.side.shard.raft.leader is not None:
+    if context.shard_ctx.shard.raft.leader is not None:
         raise CommandError("ERR You should send CLUSTER FAILOVER to a replica")
-    context.side.forwarding.forward(ForwardedRequest(context.session, [[b"REDRAFT", b"TRANSFER", b"%d" % node.id]]))
+    context.shard_ctx.forwarder.forward(ForwardedRequest(context.session, [[b"REDRAFT", b"TRANSFER", b"%d" % node.id]]))
     return NO_REPLY
 
 
 def _refuse(context: SessionContext, argv: list[bytes]) -> Any:
     name = argv[1].decode().upper()
-    raise CommandError(f"ERR CLUSTER {name} is not supported: {_OTHERWISE[name]}")
+    raise CommandError(f"ERR CLUSTER {name} is not supported: {_UNSUPPORTED_HINTS[name]}")
 
 
 for _name, _arity, _since, _syntax in (

@@ -16,9 +16,9 @@ from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, SLOT_COUNT, GroupId
 from redraft.levels import MOVES
-from redraft.node.base.slot_map import place_of
+from redraft.node.base.slot_map import shard_index_of
 from redraft.node.commands.cluster import name_of
-from redraft.node.commands.plans import follow_plan
+from redraft.node.commands.plans import submit_plan
 from redraft.node.node import Node, SessionContext
 from redraft.resp.reply import Map
 from redraft.shard.shard import Shard
@@ -26,8 +26,8 @@ from redraft.slots import in_ranges, ranges_of
 
 _NAME = "cluster|migration"
 _BAD_SLOT = "ERR Invalid or out of range slot"
-_OWNS_ALREADY = "ERR this node is already the owner of the slot range"
-_OF_SEVERAL = "ERR slots belong to different shards: import from one shard at a time, or use REDRAFT MOVE"
+_ALREADY_OWNER = "ERR this node is already the owner of the slot range"
+_MULTIPLE_SOURCES = "ERR slots belong to different shards: import from one shard at a time, or use REDRAFT MOVE"
 _UNKNOWN = -1
 """Reported in place of an unknown timestamp."""
 
@@ -47,7 +47,7 @@ def migration(context: SessionContext, argv: list[bytes]) -> Any:
         return _import(context, argv)
     if word not in (b"status", b"cancel"):
         raise CommandError("ERR unknown argument")
-    wanted = _wanted(argv[3:])
+    wanted = _parse_task_filter(argv[3:])
     if word == b"cancel":
         return _cancel(context, argv, wanted)
     table = context.node.config.table
@@ -69,28 +69,28 @@ def _cancel(context: SessionContext, argv: list[bytes], wanted: bytes | None) ->
     def ask(last: CancelMove) -> Any:
         found = numbers()
         for number in found[:-1]:
-            node.changes.ask(CancelMove(number), lambda _: None)
+            node.changes.propose(CancelMove(number), lambda _: None)
         return node.membership.change_moves(context.session, last, lambda: len(found))
 
-    return follow_plan(context, argv, plan, ask)
+    return submit_plan(context, argv, plan, ask)
 
 
-def _wanted(words: list[bytes]) -> bytes | None:
+def _parse_task_filter(args: list[bytes]) -> bytes | None:
     """Parse `ID <task-id>` or `ALL`; return the id, or None for all tasks."""
-    kind = words[0].lower()
+    kind = args[0].lower()
     if kind not in (b"id", b"all"):
         raise CommandError("ERR unknown argument")
-    if len(words) != (2 if kind == b"id" else 1):
+    if len(args) != (2 if kind == b"id" else 1):
         raise errors.wrong_arity(_NAME)
-    return words[1] if kind == b"id" else None
+    return args[1] if kind == b"id" else None
 
 
 def _import(context: SessionContext, argv: list[bytes]) -> Any:
-    words = argv[3:]
-    if len(words) % 2:
+    args = argv[3:]
+    if len(args) % 2:
         raise errors.wrong_arity(_NAME)
     slots: set[int] = set()
-    numbers = [parse.integer_in(each, 0, SLOT_COUNT - 1, _BAD_SLOT) for each in words]
+    numbers = [parse.integer_in(each, 0, SLOT_COUNT - 1, _BAD_SLOT) for each in args]
     for first, last in zip(numbers[::2], numbers[1::2], strict=True):
         if first > last:
             raise CommandError(f"ERR start slot number {first} is greater than end slot number {last}")
@@ -98,16 +98,16 @@ def _import(context: SessionContext, argv: list[bytes]) -> Any:
             raise CommandError(f"ERR Slot {min(twice)} specified multiple times")
         slots.update(range(first, last + 1))
     node = context.node
-    to = next((side.shard.group for side in node.sides if side.shard.raft.leader is not None), None)
+    to = next((shard_ctx.shard.group for shard_ctx in node.shards if shard_ctx.shard.raft.leader is not None), None)
     if to is None:
         raise CommandError("ERR this node leads no shard: connect to a leader, or use REDRAFT MOVE")
 
     def plan() -> MoveSlots:
         sources = {group for group, shard in node.config.table.shards.items() if slots & in_ranges(shard.slots)}
         if sources == {to}:
-            raise CommandError(_OWNS_ALREADY)
+            raise CommandError(_ALREADY_OWNER)
         if len(sources) > 1:
-            raise CommandError(_OF_SEVERAL)
+            raise CommandError(_MULTIPLE_SOURCES)
         return MoveSlots(ranges_of(slots), to)
 
     def task_id() -> bytes | CommandError:
@@ -115,12 +115,12 @@ def _import(context: SessionContext, argv: list[bytes]) -> Any:
         table = node.config.table
         moves = {each.end.move: each.move for each in table.ended} | table.moves
         numbers = [number for number, move in moves.items() if move.to == to and slots & in_ranges(move.slots)]
-        return _task_id(node, max(numbers)) if numbers else CommandError(_OWNS_ALREADY)
+        return _task_id(node, max(numbers)) if numbers else CommandError(_ALREADY_OWNER)
 
     def ask(change: MoveSlots) -> Any:
         return node.membership.change_moves(context.session, change, task_id)
 
-    return follow_plan(context, argv, plan, ask)
+    return submit_plan(context, argv, plan, ask)
 
 
 def _task_id(node: Node, number: int) -> bytes:
@@ -129,7 +129,7 @@ def _task_id(node: Node, number: int) -> bytes:
 
 def _maybe_shard(node: Node, group: GroupId) -> Shard | None:
     """Return the shard, or None if this node has not created it yet."""
-    return node.sides[place_of(group)].shard if place_of(group) < len(node.sides) else None
+    return node.shards[shard_index_of(group)].shard if shard_index_of(group) < len(node.shards) else None
 
 
 def _status(node: Node, number: int, move: SlotMove, end: EndMove | None) -> Map:
@@ -139,12 +139,12 @@ def _status(node: Node, number: int, move: SlotMove, end: EndMove | None) -> Map
     progress = node.moving.progress.get(number)
     if end is not None:
         state = b"completed" if end.is_done else b"canceled"
-        figures = end.attempts - 1, end.began_ms, end.began_ms, end.ended_ms, end.pause_us // 1000
+        stats = end.attempts - 1, end.began_ms, end.began_ms, end.ended_ms, end.pause_us // 1000
     else:
         ownership = source.keyspace.ownership if source is not None and source.is_held else None
         state = b"handoff" if ownership is not None and number in ownership.leaving else b"accumulate-buffer"
         began_ms = _UNKNOWN if progress is None else progress.began_ms
-        figures = 0 if progress is None else max(0, progress.attempts - 1), began_ms, began_ms, _UNKNOWN, 0
+        stats = 0 if progress is None else max(0, progress.attempts - 1), began_ms, began_ms, _UNKNOWN, 0
     names = b"retries", b"create_time", b"start_time", b"end_time", b"write_pause_ms"
     return Map(
         [
@@ -155,6 +155,6 @@ def _status(node: Node, number: int, move: SlotMove, end: EndMove | None) -> Map
             (b"operation", b"migrate" if source_leader == node.id else b"import"),
             (b"state", state),
             (b"last_error", b"" if progress is None else progress.problem.encode()),
-            *zip(names, figures, strict=True),
+            *zip(names, stats, strict=True),
         ]
     )

@@ -27,10 +27,10 @@ _BAD_LIMIT = "ERR Limit has to lie in between 1 and 16384 (maximum number of slo
 _METRICS = (b"key-count", b"cpu-usec", b"network-bytes-in", b"network-bytes-out")
 """The metrics of a slot; all but the first need `cluster-slot-stats-enabled yes`."""
 
-_anyone = partial(command, flags="stale", group="cluster")
+_user_command = partial(command, flags="stale", group="cluster")
 
 
-@_anyone(
+@_user_command(
     "CLUSTER KEYSLOT", 3, since="3.0.0", summary="Compute a key's hash slot", complexity="O(N) with N bytes",
     syntax="key:string",
 )  # fmt: skip
@@ -39,13 +39,13 @@ def keyslot(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 def _keys_in(context: SessionContext, slot: int) -> Iterator[bytes]:
-    shard = context.node.sides[context.node.slot_map.owners[slot]].shard
+    shard = context.node.shards[context.node.slot_map.owners[slot]].shard
     database = shard.keyspace.databases[0]
     keys = database.keys_in_slot(slot)
-    return (key for key in keys if database.exists(key, shard.present.hides_until_ms))
+    return (key for key in keys if database.exists(key, shard.read_clock.expiry_cutoff_ms))
 
 
-@_anyone(
+@_user_command(
     "CLUSTER COUNTKEYSINSLOT", 3, since="3.0.0", summary="Count the keys that this node has in a slot",
     complexity="O(N) with N keys in the slot", syntax="slot", traits="after_replies reports_data",
 )  # fmt: skip
@@ -56,7 +56,7 @@ def countkeysinslot(context: SessionContext, argv: list[bytes]) -> Any:
     return sum(1 for _ in _keys_in(context, slot))
 
 
-@_anyone(
+@_user_command(
     "CLUSTER GETKEYSINSLOT", 4, since="3.0.0", summary="List this node's keys in a slot",
     complexity="O(N) with N keys in the slot", tips=("nondeterministic_output",), syntax="slot count",
     traits="after_replies reports_data",
@@ -68,14 +68,14 @@ def getkeysinslot(context: SessionContext, argv: list[bytes]) -> Any:
     return list(islice(_keys_in(context, slot), count))
 
 
-@_anyone(
+@_user_command(
     "CLUSTER SLOT-STATS", -4, since="8.2.0", summary="Report key counts and resource usage per slot",
     complexity="O(N) with N keys in those slots", tips=("nondeterministic_output", "request_policy:all_shards"),
     syntax="filter=({SLOTSRANGE start-slot end-slot}|{ORDERBY metric [LIMIT limit] [order=ASC|DESC]})",
     traits="after_replies reports_data",
 )  # fmt: skip
 def slot_stats(context: SessionContext, argv: list[bytes]) -> Any:
-    first, last, limit, metric, descends = 0, _LAST_SLOT, SLOT_COUNT, 0, False
+    first, last, limit, metric, descending = 0, _LAST_SLOT, SLOT_COUNT, 0, False
     is_sorted = False
     how = argv[2].lower()
     if how == b"slotsrange" and len(argv) == 5:
@@ -87,26 +87,26 @@ def slot_stats(context: SessionContext, argv: list[bytes]) -> Any:
         if argv[3].lower() not in metrics:
             raise CommandError("ERR Unrecognized sort metric for ORDERBY.")
         metric, is_sorted = metrics.index(argv[3].lower()), True
-        limit, descends = _limit_and_order(argv[4:])
+        limit, descending = _limit_and_order(argv[4:])
     else:
         raise CommandError(errors.SYNTAX)
 
     def steps() -> Steps:
-        found = list(enumerate((yield from _figures(context.node, first, last)), first))
+        found = list(enumerate((yield from _slot_stats(context.node, first, last)), first))
         if is_sorted:
-            found.sort(key=lambda each: -each[1][metric] if descends else each[1][metric])
-        return [[slot, Map(list(zip(_METRICS, figures, strict=False)))] for slot, figures in found[:limit]]
+            found.sort(key=lambda each: -each[1][metric] if descending else each[1][metric])
+        return [[slot, Map(list(zip(_METRICS, stats, strict=False)))] for slot, stats in found[:limit]]
 
     return context.answer(steps())
 
 
-def _limit_and_order(words: list[bytes]) -> tuple[int, bool]:
+def _limit_and_order(args: list[bytes]) -> tuple[int, bool]:
     """Parse LIMIT and ASC or DESC; return the limit and whether the order is descending."""
     limit, order = None, None
-    while words:
-        word = words.pop(0).lower()
-        if word == b"limit" and words and limit is None:
-            limit = parse.integer_in(words.pop(0), 1, SLOT_COUNT, _BAD_LIMIT)
+    while args:
+        word = args.pop(0).lower()
+        if word == b"limit" and args and limit is None:
+            limit = parse.integer_in(args.pop(0), 1, SLOT_COUNT, _BAD_LIMIT)
         elif word in (b"asc", b"desc") and order is None:
             order = word
         else:
@@ -114,20 +114,20 @@ def _limit_and_order(words: list[bytes]) -> tuple[int, bool]:
     return limit or SLOT_COUNT, order != b"asc"
 
 
-def _figures(node: Node, first: int, last: int) -> Generator[None, None, list[list[int]]]:
+def _slot_stats(node: Node, first: int, last: int) -> Generator[None, None, list[list[int]]]:
     """Collect the key count of each slot from `first` to `last`, plus the other metrics if they are enabled."""
     owners = node.slot_map.owners
     metrics = len(_METRICS) if node.settings.cluster_slot_stats_enabled else 1
     found = [[0] * metrics for _ in range(first, last + 1)]
-    for place in sorted({*owners[first : last + 1]}):
-        shard = node.sides[place].shard
+    for shard_index in sorted({*owners[first : last + 1]}):
+        shard = node.shards[shard_index].shard
         while shard.keyspace.databases[0].count_slots(COUNTED_KEYS):
             yield
         for slot, count in shard.keyspace.databases[0].count_by_slot().items():
-            if first <= slot <= last and owners[slot] == place:
+            if first <= slot <= last and owners[slot] == shard_index:
                 found[slot - first][0] = count
         yield
-        for slot, figure in shard.executor.slots.by_slot.items() if shard.executor.slots is not None else ():
-            if first <= slot <= last and owners[slot] == place:
-                found[slot - first][1:] = figure.nanoseconds // 1000, figure.bytes_in, figure.bytes_out
+        for slot, usage in shard.executor.slots.by_slot.items() if shard.executor.slots is not None else ():
+            if first <= slot <= last and owners[slot] == shard_index:
+                found[slot - first][1:] = usage.nanoseconds // 1000, usage.bytes_in, usage.bytes_out
     return found

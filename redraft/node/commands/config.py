@@ -68,8 +68,8 @@ def _execute(context: SessionContext, request: ConfigRequest) -> Any:
     node, session = context.node, context.session
     settings, shared = node.settings, node.shared_config
     if shared is not None and not context.in_transaction:
-        shared.submit(request, lambda error: node.desk.unblock(session, error or _succeeded(node, request)))
-        node.desk.block(session, Blocked("config"))
+        shared.submit(request, lambda error: node.registry.unblock(session, error or _succeeded(node, request)))
+        node.registry.block(session, Blocked("config"))
         return NO_REPLY
     if shared is not None:
         shared.execute(request)

@@ -9,10 +9,10 @@ from redraft.commands import errors, parse
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.node.clients.client_info import describe
-from redraft.node.clients.hello import check_credentials, check_is_in, checked_name, greeting
+from redraft.node.clients.hello import check_authenticated, check_credentials, checked_name, parse_hello
 from redraft.node.clients.session import NO_REPLY, ReplyMode
 from redraft.node.node import SessionContext
-from redraft.node.stats.acl_log import Refusal
+from redraft.node.stats.acl_log import Denial
 from redraft.resp.reply import OK, PONG, Map, Status
 
 REDIS_VERSION = "7.0.15"
@@ -32,7 +32,7 @@ _AUTH_WITHOUT_PASSWORD = (
 def ping(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) > 2:
         raise errors.wrong_arity("ping")
-    if context.session.only_listens:
+    if context.session.is_resp2_subscriber:
         return [b"pong", argv[1] if len(argv) == 2 else b""]
     return PONG if len(argv) == 1 else argv[1]
 
@@ -51,7 +51,7 @@ def echo(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def select(context: SessionContext, argv: list[bytes]) -> Any:
     # A proxy session's origin node has validated the index. If the database is missing here, later commands fail.
-    count = parse.INT_MAX if context.session.is_guest else context.side.databases()
+    count = parse.INT_MAX if context.session.is_internal else context.shard_ctx.databases()
     context.session.database = parse.database_number(argv[1], count)
     return OK
 
@@ -63,7 +63,7 @@ def select(context: SessionContext, argv: list[bytes]) -> Any:
 def quit_(context: SessionContext, argv: list[bytes]) -> Any:
     session = context.session
     session.close_when_answered()
-    context.node.desk.outgoing[session] = None  # close even if replies are off
+    context.node.registry.outgoing[session] = None  # close even if replies are off
     return OK
 
 
@@ -89,13 +89,13 @@ def _authenticate(context: SessionContext, argv: list[bytes], user: bytes, passw
         check_credentials(node.settings, user, password)
     except CommandError:
         where, name = "multi" if context.in_transaction else "toplevel", argv[0].decode("latin-1")
-        shown = describe(context.session, node.steady_ms).rstrip("\n")
-        node.observer.access_log.add(Refusal("auth", where, name, user, shown, node.steady_ms))
+        client_info = describe(context.session, node.steady_ms).rstrip("\n")
+        node.observer.acl_log.add(Denial("auth", where, name, user, client_info, node.steady_ms))
         raise
     context.session.set_authenticated(True)
 
 
-def _passwords_of_hello(argv: list[bytes]) -> Iterator[int]:
+def _hello_passwords(argv: list[bytes]) -> Iterator[int]:
     """Yield the positions to redact after each AUTH. A client named "auth" matches too, which errs on the safe side."""
     for position in range(2, len(argv)):
         if argv[position].lower() == b"auth":
@@ -107,25 +107,25 @@ def _passwords_of_hello(argv: list[bytes]) -> Iterator[int]:
     summary="Negotiate the protocol version and return server details",
     syntax="arguments=[protover [AUTH {username password}] [SETNAME clientname]]",
     history="6.2.0 Without arguments, only describes the connection",
-    traits="after_replies sets_protocol", secrets=_passwords_of_hello,
+    traits="after_replies sets_protocol", secrets=_hello_passwords,
 )  # fmt: skip
 def hello(context: SessionContext, argv: list[bytes]) -> Any:
     session = context.session
-    asked = greeting(argv, session.protocol)
-    if asked.credentials is not None:
-        _authenticate(context, argv, *asked.credentials)
-    check_is_in(session)
-    if asked.name is not None:
-        session.name = checked_name(asked.name)
-    session.set_protocol(asked.protocol)
+    request = parse_hello(argv, session.protocol)
+    if request.credentials is not None:
+        _authenticate(context, argv, *request.credentials)
+    check_authenticated(session)
+    if request.name is not None:
+        session.name = checked_name(request.name)
+    session.set_protocol(request.protocol)
     return Map(
         [
             (b"server", b"redis"),
             (b"version", REDIS_VERSION.encode()),
-            (b"proto", asked.protocol),
+            (b"proto", request.protocol),
             (b"id", session.id),
-            (b"mode", context.side.redirect.mode.encode()),
-            (b"role", context.side.redirect.role.encode().replace(b"slave", b"replica")),
+            (b"mode", context.shard_ctx.redirect.mode.encode()),
+            (b"role", context.shard_ctx.redirect.role.encode().replace(b"slave", b"replica")),
             (b"modules", []),
         ]
     )

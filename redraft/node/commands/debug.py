@@ -19,10 +19,10 @@ from redraft.common import glob
 from redraft.config import scalar_types
 from redraft.errors import CommandError
 from redraft.keyspace.database import Database
-from redraft.node.base.slot_map import SHUT
+from redraft.node.base.slot_map import FROZEN
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
 from redraft.node.node import Node, SessionContext
-from redraft.node.shards.context import Side
+from redraft.node.shards.context import ShardContext
 from redraft.resp.reply import (
     NIL_ARRAY,
     OK,
@@ -41,8 +41,8 @@ from redraft.values.value import AnyValue
 
 log = logging.getLogger("redraft.node")
 
-LONGEST_SLEEP_S = 86_400.0
-LARGEST_PACKED_BYTES = (1 << 32) - (1 << 20)
+MAX_SLEEP_S = 86_400.0
+MAX_PACKED_BYTES = (1 << 32) - (1 << 20)
 """Redis's upper limit for `quicklist-packed-threshold`."""
 
 _sub = partial(
@@ -72,13 +72,13 @@ def sleep(context: SessionContext, argv: list[bytes]) -> Any:
     took_ns = _sleep_ns(argv)
 
     def on_wake() -> None:
-        _has_slept(node, session, argv, took_ns)
-        node.desk.unblock(session, OK)
+        _record_sleep(node, session, argv, took_ns)
+        node.registry.unblock(session, OK)
 
     if context.in_transaction:  # EXEC has already slept; see `sleep_first`
-        _has_slept(node, session, argv, took_ns)
+        _record_sleep(node, session, argv, took_ns)
         return OK
-    _fall_asleep(node, session, took_ns, on_wake)
+    _start_sleep(node, session, took_ns, on_wake)
     return NO_REPLY
 
 
@@ -93,20 +93,20 @@ def sleep_first(node: Node, session: Session, then: Callable[[], None]) -> bool:
             with suppress(CommandError):
                 took_ns += _sleep_ns(argv)
     if took_ns:
-        _fall_asleep(node, session, took_ns, then)
+        _start_sleep(node, session, took_ns, then)
     return took_ns > 0
 
 
 def _sleep_ns(argv: list[bytes]) -> int:
-    return int(min(max(parse.floating(argv[2]), 0.0), LONGEST_SLEEP_S) * 1e9)
+    return int(min(max(parse.floating(argv[2]), 0.0), MAX_SLEEP_S) * 1e9)
 
 
-def _fall_asleep(node: Node, session: Session, took_ns: int, on_wake: Callable[[], None]) -> None:
+def _start_sleep(node: Node, session: Session, took_ns: int, on_wake: Callable[[], None]) -> None:
     node.pause.begin(took_ns // 1_000_000, writes_only=False)
-    node.desk.block(session, Blocked("sleep", deadline_ns=node.clock.monotonic_ns() + took_ns, on_timeout=on_wake))
+    node.registry.block(session, Blocked("sleep", deadline_ns=node.clock.monotonic_ns() + took_ns, on_timeout=on_wake))
 
 
-def _has_slept(node: Node, session: Session, argv: list[bytes], took_ns: int) -> None:
+def _record_sleep(node: Node, session: Session, argv: list[bytes], took_ns: int) -> None:
     sleeping = node.table.find(b"debug|sleep")
     assert sleeping is not None
     if took_ns >= node.observer.slow_ns:
@@ -116,17 +116,17 @@ def _has_slept(node: Node, session: Session, argv: list[bytes], took_ns: int) ->
 def _locate(context: SessionContext, key: bytes) -> tuple[Database, int]:
     """The session's database in the local replica of a key's shard, and that shard's time in ms."""
     node = context.node
-    place = 0 if node.switch is None else node.slot_map.places[key_slot(key)]
-    if place == SHUT:
+    place = 0 if node.shard_router is None else node.slot_map.shard_indexes[key_slot(key)]
+    if place == FROZEN:
         raise CommandError("TRYAGAIN the key's slot is being migrated")
-    side = node.sides[place]
-    if not side.shard.is_held:
+    shard_ctx = node.shards[place]
+    if not shard_ctx.shard.is_held:
         raise CommandError(f"ERR this node has no replica of shard {place + 1}; send DEBUG to a node that has one")
-    side.visit()  # Updates an idle shard's time.
-    database = side.shard.keyspace.maybe_database(context.session.database)
+    shard_ctx.visit()  # Updates an idle shard's time.
+    database = shard_ctx.shard.keyspace.maybe_database(context.session.database)
     if database is None:
         raise CommandError(errors.DB_INDEX_OUT_OF_RANGE)
-    return database, side.state_ms
+    return database, shard_ctx.state_ms
 
 
 def _value(context: SessionContext, key: bytes) -> AnyValue:
@@ -161,12 +161,12 @@ def loadaof(context: SessionContext, argv: list[bytes]) -> Any:
 
 def _reload(context: SessionContext) -> Any:
     node, session = context.node, context.session
-    pending = list(filter(_has_replica, node.sides))
+    pending = list(filter(_has_replica, node.shards))
     if not pending:
         return OK
 
     def flush_next() -> None:
-        pending[-1].stir()
+        pending[-1].activate()
         pending[-1].flusher.request(on_flushed)
 
     def on_flushed() -> None:
@@ -175,9 +175,9 @@ def _reload(context: SessionContext) -> Any:
         if pending:
             flush_next()
         else:
-            node.desk.unblock(session, OK)
+            node.registry.unblock(session, OK)
 
-    node.desk.block(session, Blocked("reload"))
+    node.registry.block(session, Blocked("reload"))
     flush_next()
     return NO_REPLY
 
@@ -192,11 +192,11 @@ def set_active_expire(context: SessionContext, argv: list[bytes]) -> Any:
 def digest(context: SessionContext, argv: list[bytes]) -> Any:
     whole = hashlib.sha1(usedforsecurity=False)
     is_empty = True
-    for side in filter(_has_replica, context.node.sides):
-        side.visit()  # Updates an idle shard's time.
-        for number, database in side.shard.keyspace.databases.items():
+    for shard_ctx in filter(_has_replica, context.node.shards):
+        shard_ctx.visit()  # Updates an idle shard's time.
+        for number, database in shard_ctx.shard.keyspace.databases.items():
             for key in database.keys_from(b""):
-                if database.exists(key, side.state_ms):
+                if database.exists(key, shard_ctx.state_ms):
                     whole.update(b"%d %d " % (number, len(key)) + key + _record(database, key))
                     is_empty = False
     return Status(b"0" * 40 if is_empty else whole.hexdigest().encode())
@@ -232,9 +232,9 @@ def listpack(context: SessionContext, argv: list[bytes]) -> Any:
 @_sub("DEBUG HTSTATS", -3, summary="Count the keys of a database, and those with a time to live")
 def htstats(context: SessionContext, argv: list[bytes]) -> Any:
     number = parse.integer(argv[2])
-    if not 0 <= number < context.side.databases():
+    if not 0 <= number < context.shard_ctx.databases():
         raise CommandError("ERR Out of range database")
-    keyspaces = [side.shard.keyspace for side in context.node.sides if side.shard.is_held]
+    keyspaces = [shard_ctx.shard.keyspace for shard_ctx in context.node.shards if shard_ctx.shard.is_held]
     databases = [each.databases[number] for each in keyspaces if number in each.databases]
     text = (
         f"[Dictionary HT]\n number of elements: {sum(map(len, databases))}\n"
@@ -247,8 +247,8 @@ def htstats(context: SessionContext, argv: list[bytes]) -> Any:
 def set_disable_deny_scripts(context: SessionContext, argv: list[bytes]) -> Any:
     if not context.node.settings.enable_debug_command:  # it weakens the script sandbox, so it is opt-in
         raise CommandError(errors.NOT_ENABLED.format(name="DEBUG", option="enable-debug-command"))
-    for side in context.node.sides:
-        side.scripts.call_admin(yes=argv[2] != b"0")
+    for shard_ctx in context.node.shards:
+        shard_ctx.scripts.allow_admin(yes=argv[2] != b"0")
     return OK
 
 
@@ -264,7 +264,7 @@ def accept(context: SessionContext, argv: list[bytes]) -> Any:
 @_sub("DEBUG QUICKLIST-PACKED-THRESHOLD", 3, summary="No-op: lists have no packed nodes")
 def quicklist_packed_threshold(context: SessionContext, argv: list[bytes]) -> Any:
     size = scalar_types.parse_memory(argv[2].decode("latin-1"))
-    if size is None or size > LARGEST_PACKED_BYTES:
+    if size is None or size > MAX_PACKED_BYTES:
         raise CommandError("ERR argument must be a memory value bigger than 1 and smaller than 4gb")
     return OK
 
@@ -324,5 +324,5 @@ _PROTOCOL: dict[str, Any] = {
 }
 
 
-def _has_replica(side: Side) -> bool:
-    return side.shard.is_held
+def _has_replica(shard_ctx: ShardContext) -> bool:
+    return shard_ctx.shard.is_held

@@ -12,12 +12,12 @@ from redraft.commands.table import command, container
 from redraft.common.glob import matcher
 from redraft.errors import CommandError
 from redraft.levels import SCRIPTS
-from redraft.node.commands.scripting import CALLED, KEYS, check_flush_mode, kill_script, scripts_of
+from redraft.node.commands.scripting import KEYS, SCRIPT_FLAGS, check_flush_mode, kill_script, scripts_of
 from redraft.node.node import SessionContext
 from redraft.rdb import functions as payloads
 from redraft.rdb.errors import PayloadError
 from redraft.resp.reply import OK, Map, SetReply, Status
-from redraft.shard.speculation import Trial
+from redraft.shard.speculation import Speculator
 
 _EVERY_SHARD = ("request_policy:all_shards", "response_policy:all_succeeded")
 _ONE_SUCCEEDS = ("request_policy:all_shards", "response_policy:one_succeeded")
@@ -30,21 +30,21 @@ _call = partial(
 )  # fmt: skip
 
 
-def fcall_run(trial: Trial, argvs: list[list[bytes]]) -> list[Any] | None:
+def fcall_run(trial: Speculator, argvs: list[list[bytes]]) -> list[Any] | None:
     """Execute a run of consecutive FCALLs."""
     return scripts_of(trial).call_series(trial, argvs)
 
 
 @_call(
-    "FCALL", -3, CALLED, summary="Call a function", access=f"RW access update:{KEYS}RW and UPDATE", traits="speculative",
+    "FCALL", -3, SCRIPT_FLAGS, summary="Call a function", access=f"RW access update:{KEYS}RW and UPDATE", traits="speculative",
     run=fcall_run,
 )  # fmt: skip
-def fcall(trial: Trial, argv: list[bytes]) -> Any:
+def fcall(trial: Speculator, argv: list[bytes]) -> Any:
     return scripts_of(trial).call(trial, argv)
 
 
 @_call(
-    "FCALL_RO", -3, f"readonly {CALLED}", summary="Call a read-only function",
+    "FCALL_RO", -3, f"readonly {SCRIPT_FLAGS}", summary="Call a read-only function",
     access=f"RO access:{KEYS}RO and ACCESS", traits="walks_keys",
 )  # fmt: skip
 def fcall_ro(context: Context, argv: list[bytes]) -> Any:
@@ -62,7 +62,7 @@ container(
     complexity="O(1) (considering compilation time is redundant)", syntax="[REPLACE] function-code",
     traits="speculative not_twice",
 )  # fmt: skip
-def function_load(trial: Trial, argv: list[bytes]) -> Any:
+def function_load(trial: Speculator, argv: list[bytes]) -> Any:
     for word in argv[2:-1]:
         if word.lower() != b"replace":
             raise CommandError(f"ERR Unknown option given: {errors.printable(word)}")
@@ -74,7 +74,7 @@ def function_load(trial: Trial, argv: list[bytes]) -> Any:
     complexity="O(N) where N is the number of functions on the payload", level=SCRIPTS,
     traits="speculative not_twice", syntax="serialized-value policy=[FLUSH|APPEND|REPLACE]",
 )  # fmt: skip
-def function_restore(trial: Trial, argv: list[bytes]) -> Any:
+def function_restore(trial: Speculator, argv: list[bytes]) -> Any:
     if len(argv) > 4:
         raise errors.wrong_subcommand(argv)
     policy = argv[3].lower() if len(argv) == 4 else b"append"
@@ -92,7 +92,7 @@ def function_restore(trial: Trial, argv: list[bytes]) -> Any:
     "FUNCTION DELETE", 3, "write noscript", summary="Delete a library", tips=_EVERY_SHARD, syntax="library-name",
     traits="speculative not_twice",
 )  # fmt: skip
-def function_delete(trial: Trial, argv: list[bytes]) -> Any:
+def function_delete(trial: Speculator, argv: list[bytes]) -> Any:
     if argv[2].decode("latin-1") not in trial.keyspace.library.functions:
         raise CommandError("ERR Library not found")
     trial.record([b"REDRAFT", b"UNLOAD", argv[2]])
@@ -103,7 +103,7 @@ def function_delete(trial: Trial, argv: list[bytes]) -> Any:
     "FUNCTION FLUSH", -2, "write noscript", summary="Delete all libraries", tips=_EVERY_SHARD, traits="speculative",
     complexity="O(N) where N is the number of functions deleted", syntax="async=[ASYNC|SYNC]",
 )  # fmt: skip
-def function_flush(trial: Trial, argv: list[bytes]) -> Any:
+def function_flush(trial: Speculator, argv: list[bytes]) -> Any:
     # Versions without functions logged this command verbatim. No libraries existed then, so replaying it is a no-op.
     if len(argv) > 3:
         raise errors.wrong_subcommand(argv)
@@ -132,7 +132,7 @@ def function_list(context: SessionContext, argv: list[bytes]) -> Any:
         else:
             raise CommandError(f"ERR Unknown argument {errors.printable(word)}")
     found = []
-    for library in context.side.scripts.functions.libraries(context.side.shard.keyspace.library):
+    for library in context.shard_ctx.scripts.functions.libraries(context.shard_ctx.shard.keyspace.library):
         name = library.name.encode("latin-1")
         if matches is not None and not matches(name.lower()):
             continue
@@ -144,8 +144,8 @@ def function_list(context: SessionContext, argv: list[bytes]) -> Any:
             ])
             for each in library.functions
         ]  # fmt: skip
-        told = [(b"library_name", name), (b"engine", b"LUA"), (b"functions", functions)]
-        found.append(Map([*told, (b"library_code", library.source)] if with_code else told))
+        fields = [(b"library_name", name), (b"engine", b"LUA"), (b"functions", functions)]
+        found.append(Map([*fields, (b"library_code", library.source)] if with_code else fields))
     return found
 
 
@@ -154,7 +154,7 @@ def function_list(context: SessionContext, argv: list[bytes]) -> Any:
     complexity="O(N) where N is the number of functions",
 )  # fmt: skip
 def function_dump(context: SessionContext, argv: list[bytes]) -> Any:
-    return payloads.dump(list(context.side.shard.keyspace.library.functions.values()))
+    return payloads.dump(list(context.shard_ctx.shard.keyspace.library.functions.values()))
 
 
 @_function(
@@ -164,7 +164,7 @@ def function_dump(context: SessionContext, argv: list[bytes]) -> Any:
 def function_stats(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
     running = node.busy.running()
-    libraries = context.side.scripts.functions.libraries(context.side.shard.keyspace.library)
+    libraries = context.shard_ctx.scripts.functions.libraries(context.shard_ctx.shard.keyspace.library)
     functions = sum(len(each.functions) for each in libraries)
     counts = Map([(b"libraries_count", len(libraries)), (b"functions_count", functions)])
     return Map([(b"running_script", running), (b"engines", Map([(b"LUA", counts)]))])

@@ -28,9 +28,9 @@ from redraft.resp.reply import Verbatim
 from redraft.shard.lookups import Lookups
 
 Lines = dict[str, Any]
-DEFAULT_EXCEPT = ("commandstats", "latencystats")
+NON_DEFAULT_SECTIONS = ("commandstats", "latencystats")
 """Sections that only `INFO all` and `INFO everything` show."""
-TTLS_DRAWN = 32
+TTL_SAMPLES = 32
 
 
 @command(
@@ -45,7 +45,7 @@ def info(context: SessionContext, argv: list[bytes]) -> Any:
     if asked & {"all", "everything"}:
         wanted = set(SECTIONS)
     elif "default" in asked:
-        wanted |= {name for name in SECTIONS if name not in DEFAULT_EXCEPT}
+        wanted |= {name for name in SECTIONS if name not in NON_DEFAULT_SECTIONS}
     parts = []
     for name, (title, section) in SECTIONS.items():
         if name in wanted:
@@ -65,31 +65,31 @@ def human(size: float) -> str:
     return f"{size:.2f}{unit}"
 
 
-def _of_scripts(node: Node) -> dict[str, object]:
+def _script_memory(node: Node) -> dict[str, object]:
     """Return the Lua memory fields. Scripts and functions share one VM, which is reported as the EVAL VM."""
-    library, lua = node.sides[0].shard.keyspace.library, node.sides[0].scripts.memory_bytes()
+    library, lua = node.shards[0].shard.keyspace.library, node.shards[0].scripts.memory_bytes()
     scripts: dict[str, bytes] = {}
-    for side in node.sides:
-        scripts |= side.shard.keyspace.library.scripts
-    of_scripts, of_functions = (sum(map(len, each.values())) for each in (scripts, library.functions))
+    for shard_ctx in node.shards:
+        scripts |= shard_ctx.shard.keyspace.library.scripts
+    script_bytes, function_bytes = (sum(map(len, each.values())) for each in (scripts, library.functions))
     return {
         "used_memory_lua": lua,
         "used_memory_vm_eval": lua,
         "used_memory_lua_human": human(lua),
-        "used_memory_scripts_eval": of_scripts,
+        "used_memory_scripts_eval": script_bytes,
         "number_of_cached_scripts": len(scripts),
-        "number_of_functions": sum(len(each.functions) for each in node.sides[0].scripts.functions.libraries(library)),
+        "number_of_functions": sum(len(each.functions) for each in node.shards[0].scripts.functions.libraries(library)),
         "number_of_libraries": len(library.functions),
         "used_memory_vm_functions": 0,
         "used_memory_vm_total": lua,
         "used_memory_vm_total_human": human(lua),
-        "used_memory_functions": of_functions,
-        "used_memory_scripts": of_scripts + of_functions,
-        "used_memory_scripts_human": human(of_scripts + of_functions),
+        "used_memory_functions": function_bytes,
+        "used_memory_scripts": script_bytes + function_bytes,
+        "used_memory_scripts_human": human(script_bytes + function_bytes),
     }
 
 
-def _none(names: str) -> Lines:
+def _zeros(names: str) -> Lines:
     """Return zeros for fields that do not apply to redraft."""
     return dict.fromkeys(names.split(), 0)
 
@@ -97,13 +97,13 @@ def _none(names: str) -> Lines:
 def _server(node: Node) -> Lines:
     settings = node.settings
     uptime_s = (node.clock.monotonic_ns() - node.started_ns) // 1_000_000_000
-    now_us = node.sides[0].clocks.now_us()
+    now_us = node.shards[0].clocks.now_us()
     return {
         "redis_version": REDIS_VERSION,
         "redis_git_sha1": "00000000",
         "redis_git_dirty": 0,
         "redis_build_id": f"redraft-{__version__}",
-        "redis_mode": node.sides[0].redirect.mode,
+        "redis_mode": node.shards[0].redirect.mode,
         "os": f"{platform.system()} {platform.release()} {platform.machine()}",
         "arch_bits": 64,
         "monotonic_clock": "POSIX clock_gettime",
@@ -132,23 +132,23 @@ def _clients(node: Node) -> Lines:
     clients = _sessions(node)
     return {
         "connected_clients": len(clients),
-        "cluster_connections": len(node.desk.clients) - len(clients),
+        "cluster_connections": len(node.registry.clients) - len(clients),
         "maxclients": node.settings.maxclients,
         "client_recent_max_input_buffer": max((client.input_bytes() for client in clients), default=0),
         "client_recent_max_output_buffer": max(map(_unsent_bytes, clients), default=0),
-        "blocked_clients": sum(session.is_waiting() for session in node.desk.clients.values()),
+        "blocked_clients": sum(session.is_waiting() for session in node.registry.clients.values()),
         "tracking_clients": 0,
         "clients_in_timeout_table": sum(
             client.blocked is not None and client.blocked.deadline_ns is not None for client in clients
         ),
-        "watching_clients": sum(bool(session.watched) for session in node.desk.clients.values()),
+        "watching_clients": sum(bool(session.watched) for session in node.registry.clients.values()),
         "monitors": len(node.observer.monitors),
     }
 
 
 def _sessions(node: Node) -> list[Session]:
     """Return the client sessions, excluding peer links."""
-    return [session for session in node.desk.clients.values() if session.link is None]
+    return [session for session in node.registry.clients.values() if session.link is None]
 
 
 def _unsent_bytes(session: Session) -> int:
@@ -163,13 +163,16 @@ def memory(node: Node) -> Lines:
     buffers, the set of dirty keys and the per-slot key counts.
     """
     rss = node.process.rss_bytes()
-    of_keys, _ = node.sides[0].room.used_bytes()
-    of_log, unwritten = node.process.buffer_bytes(), sum(each.shard.keyspace.unwritten_bytes() for each in node.sides)
-    used = of_keys + of_log + unwritten + sum(each.shard.keyspace.slot_counts_bytes() for each in node.sides)
-    peak = node.sides[0].room.peak_bytes(used)
-    places = sum(side.shard.keyspace.places_bytes() for side in node.sides)
-    of_clients = sum(SESSION_BYTES + client.input_bytes() + _unsent_bytes(client) for client in _sessions(node))
-    allocated = min(node.process.startup_rss_bytes + of_clients + used, rss)
+    key_bytes, _ = node.shards[0].room.used_bytes()
+    log_bytes, unwritten = (
+        node.process.buffer_bytes(),
+        sum(each.shard.keyspace.unwritten_bytes() for each in node.shards),
+    )
+    used = key_bytes + log_bytes + unwritten + sum(each.shard.keyspace.slot_counts_bytes() for each in node.shards)
+    peak = node.shards[0].room.peak_bytes(used)
+    index_bytes = sum(shard_ctx.shard.keyspace.index_bytes() for shard_ctx in node.shards)
+    client_bytes = sum(SESSION_BYTES + client.input_bytes() + _unsent_bytes(client) for client in _sessions(node))
+    allocated = min(node.process.startup_rss_bytes + client_bytes + used, rss)
     system, limit = node.process.system_bytes, node.settings.maxmemory
     return {
         "used_memory": used,
@@ -179,16 +182,16 @@ def memory(node: Node) -> Lines:
         "used_memory_peak": peak,
         "used_memory_peak_human": human(peak),
         "used_memory_peak_perc": f"{100 * used / (peak or 1):.2f}%",
-        "used_memory_overhead": used - of_keys + places,
+        "used_memory_overhead": used - key_bytes + index_bytes,
         "used_memory_startup": 0,
-        "used_memory_dataset": of_keys - places,
-        "used_memory_dataset_perc": f"{100 * (of_keys - places) / (used or 1):.2f}%",
+        "used_memory_dataset": key_bytes - index_bytes,
+        "used_memory_dataset_perc": f"{100 * (key_bytes - index_bytes) / (used or 1):.2f}%",
         "allocator_allocated": allocated,
         "allocator_active": rss,
         "allocator_resident": rss,
         "total_system_memory": system,
         "total_system_memory_human": human(system),
-        **_of_scripts(node),
+        **_script_memory(node),
         "maxmemory": limit,
         "maxmemory_human": human(limit),
         "maxmemory_policy": node.settings.maxmemory_policy,
@@ -200,35 +203,37 @@ def memory(node: Node) -> Lines:
         "rss_overhead_bytes": 0,
         "mem_fragmentation_ratio": f"{rss / (used or 1):.2f}",
         "mem_fragmentation_bytes": rss - used,
-        "mem_not_counted_for_evict": used - of_keys + node.duplicates.total_bytes(),
-        **_none("mem_replication_backlog mem_total_replication_buffers mem_clients_slaves"),
-        "mem_clients_normal": of_clients,
+        "mem_not_counted_for_evict": used - key_bytes + node.duplicates.total_bytes(),
+        **_zeros("mem_replication_backlog mem_total_replication_buffers mem_clients_slaves"),
+        "mem_clients_normal": client_bytes,
         "mem_cluster_links": 0,
-        "mem_aof_buffer": of_log,
+        "mem_aof_buffer": log_bytes,
         "mem_allocator": "python",
         "active_defrag_running": 0,
-        "lazyfree_pending_objects": sum(side.shard.keyspace.graveyard.pending_objects for side in node.sides),
-        "lazyfreed_objects": sum(side.shard.keyspace.graveyard.freed_objects for side in node.sides),
+        "lazyfree_pending_objects": sum(
+            shard_ctx.shard.keyspace.lazy_free.pending_objects for shard_ctx in node.shards
+        ),
+        "lazyfreed_objects": sum(shard_ctx.shard.keyspace.lazy_free.freed_objects for shard_ctx in node.shards),
     }
 
 
 def _persistence(node: Node) -> Lines:
-    flusher = node.sides[0].flusher
-    flushes = [side.shard.flush for side in node.sides if side.shard.flush is not None]
+    flusher = node.shards[0].flusher
+    flushes = [shard_ctx.shard.flush for shard_ctx in node.shards if shard_ctx.shard.flush is not None]
     last_s = flusher.last_duration_ms // 1000 if flusher.flushes else -1
     return {
         "loading": int(node.loading),
         "async_loading": 0,
-        **_none("current_cow_peak current_cow_size current_cow_size_age"),
+        **_zeros("current_cow_peak current_cow_size current_cow_size_age"),
         "current_fork_perc": "0.00",
         "current_save_keys_processed": sum(each.keys - each.remaining() for each in flushes),
         "current_save_keys_total": sum(each.keys for each in flushes),
-        "rdb_changes_since_last_save": sum(side.shard.keyspace.changes() for side in node.sides),
+        "rdb_changes_since_last_save": sum(shard_ctx.shard.keyspace.changes() for shard_ctx in node.shards),
         "rdb_bgsave_in_progress": int(flusher.phase is not Phase.IDLE),
         "rdb_last_save_time": flusher.last_flush_ms // 1000,
         "rdb_last_bgsave_status": "ok",
         "rdb_last_bgsave_time_sec": last_s,
-        "rdb_current_bgsave_time_sec": flusher.lasts_s(),
+        "rdb_current_bgsave_time_sec": flusher.elapsed_s(),
         "rdb_saves": flusher.flushes,
         "rdb_last_cow_size": 0,
         "rdb_last_load_keys_expired": 0,
@@ -239,11 +244,11 @@ def _persistence(node: Node) -> Lines:
         "aof_last_rewrite_time_sec": -1,
         "aof_current_rewrite_time_sec": -1,
         "aof_last_bgrewrite_status": "ok",
-        **_none("aof_rewrites aof_rewrites_consecutive_failures"),
+        **_zeros("aof_rewrites aof_rewrites_consecutive_failures"),
         "aof_last_write_status": "ok",
-        **_none("aof_last_cow_size module_fork_in_progress module_fork_last_cow_size"),
-        "aof_current_size": sum(side.shard.logged_bytes_since_flush for side in node.sides),
-        **_none("aof_base_size aof_pending_rewrite aof_buffer_length aof_pending_bio_fsync aof_delayed_fsync"),
+        **_zeros("aof_last_cow_size module_fork_in_progress module_fork_last_cow_size"),
+        "aof_current_size": sum(shard_ctx.shard.logged_bytes_since_flush for shard_ctx in node.shards),
+        **_zeros("aof_base_size aof_pending_rewrite aof_buffer_length aof_pending_bio_fsync aof_delayed_fsync"),
         "log_retained_bytes": node.log_retention.retained_bytes(),
         **node.integrity.statistics(),
     }
@@ -251,27 +256,27 @@ def _persistence(node: Node) -> Lines:
 
 def _stats(node: Node) -> Lines:
     counts = node.statistics
-    hits, misses = Lookups.hits_and_misses([side.shard.executor.lookups for side in node.sides])
+    hits, misses = Lookups.hits_and_misses([shard_ctx.shard.executor.lookups for shard_ctx in node.shards])
     reap = node.table.find(b"redraft|reap")
-    exceeded_ms, exceeded_now_ms = node.sides[0].evictor.exceeded_ms()
+    exceeded_ms, exceeded_now_ms = node.shards[0].evictor.exceeded_ms()
     return {
         "total_connections_received": counts.connections_received,
         "total_commands_processed": node.observer.commands_processed(),
-        "instantaneous_ops_per_sec": counts.operations.a_second,
+        "instantaneous_ops_per_sec": counts.operations.per_second,
         "total_net_input_bytes": counts.input_bytes,
         "total_net_output_bytes": counts.output_bytes,
-        **_none("total_net_repl_input_bytes total_net_repl_output_bytes"),
-        "instantaneous_input_kbps": f"{counts.input.a_second / 1024:.2f}",
-        "instantaneous_output_kbps": f"{counts.output.a_second / 1024:.2f}",
+        **_zeros("total_net_repl_input_bytes total_net_repl_output_bytes"),
+        "instantaneous_input_kbps": f"{counts.input.per_second / 1024:.2f}",
+        "instantaneous_output_kbps": f"{counts.output.per_second / 1024:.2f}",
         "instantaneous_input_repl_kbps": "0.00",
         "instantaneous_output_repl_kbps": "0.00",
         "rejected_connections": counts.connections_rejected,
-        **_none("sync_full sync_partial_ok sync_partial_err"),
-        "expired_keys": sum(side.shard.keyspace.statistics()["expired"] for side in node.sides),
+        **_zeros("sync_full sync_partial_ok sync_partial_err"),
+        "expired_keys": sum(shard_ctx.shard.keyspace.statistics()["expired"] for shard_ctx in node.shards),
         "expired_stale_perc": "0.00",
         "expired_time_cap_reached_count": 0,
         "expire_cycle_cpu_milliseconds": reap.nanoseconds // 1_000_000 if reap is not None else 0,
-        "evicted_keys": sum(side.evictor.evicted_keys for side in node.sides),
+        "evicted_keys": sum(shard_ctx.evictor.evicted_keys for shard_ctx in node.shards),
         "evicted_clients": 0,
         "total_eviction_exceeded_time": exceeded_ms,
         "current_eviction_exceeded_time": exceeded_now_ms,
@@ -280,17 +285,17 @@ def _stats(node: Node) -> Lines:
         "pubsub_channels": node.channels.count(NAMED),
         "pubsub_patterns": node.channels.count(PATTERN),
         "pubsubshard_channels": node.channels.count(SHARD),
-        **_none("latest_fork_usec total_forks"),
+        **_zeros("latest_fork_usec total_forks"),
         "migrate_cached_sockets": node.carrier.cached_connections,
         "slave_expires_tracked_keys": 0,
-        **_none("active_defrag_hits active_defrag_misses active_defrag_key_hits active_defrag_key_misses"),
-        **_none("total_active_defrag_time current_active_defrag_time"),
-        **_none("tracking_total_keys tracking_total_items tracking_total_prefixes unexpected_error_replies"),
+        **_zeros("active_defrag_hits active_defrag_misses active_defrag_key_hits active_defrag_key_misses"),
+        **_zeros("total_active_defrag_time current_active_defrag_time"),
+        **_zeros("tracking_total_keys tracking_total_items tracking_total_prefixes unexpected_error_replies"),
         "total_error_replies": sum(node.observer.errors().values()),
         "dump_payload_sanitizations": 0,
         "total_reads_processed": counts.reads,
         "total_writes_processed": counts.writes,
-        **_none("io_threaded_reads_processed io_threaded_writes_processed reply_buffer_shrinks reply_buffer_expands"),
+        **_zeros("io_threaded_reads_processed io_threaded_writes_processed reply_buffer_shrinks reply_buffer_expands"),
         "ticks": counts.ticks,
         "tick_max_usec": counts.tick_max_us,
         "tick_histogram_usec": ",".join(
@@ -302,20 +307,20 @@ def _stats(node: Node) -> Lines:
 
 
 def _replication(node: Node) -> Lines:
-    leader = node.sides[0].shard.raft.leader
-    applied = node.sides[0].shard.applied.index
-    lines: Lines = {"role": node.sides[0].redirect.role}
-    if node.sides[0].redirect.role != "master":
-        known = node.sides[0].redirect.leader()
+    leader = node.shards[0].shard.raft.leader
+    applied = node.shards[0].shard.applied.index
+    lines: Lines = {"role": node.shards[0].redirect.role}
+    if node.shards[0].redirect.role != "master":
+        known = node.shards[0].redirect.leader()
         host, port = host_and_port(node.members.address(known) if known else "")
-        lag_ms = node.sides[0].reads.lag_ms()
+        lag_ms = node.shards[0].reads.lag_ms()
         lines |= {
             "master_host": host,
             "master_port": port,
             "master_link_status": "up" if known else "down",
             "master_last_io_seconds_ago": lag_ms // 1000 if known and lag_ms >= 0 else -1,
-            "master_sync_in_progress": int(node.sides[0].prepared_snapshot is not None),
-            "slave_read_repl_offset": node.sides[0].shard.raft.status().last_index,
+            "master_sync_in_progress": int(node.shards[0].prepared_snapshot is not None),
+            "slave_read_repl_offset": node.shards[0].shard.raft.status().last_index,
             "slave_repl_offset": applied,
             "slave_priority": 100,
             "slave_read_only": 1,
@@ -335,9 +340,9 @@ def _replication(node: Node) -> Lines:
         "master_replid2": "0" * 40,
         "master_repl_offset": applied,
         "second_repl_offset": -1,
-        **_none("repl_backlog_active repl_backlog_size repl_backlog_first_byte_offset repl_backlog_histlen"),
-        "replica_lag_entries": node.sides[0].reads.lag_entries(),
-        "replica_lag_ms": node.sides[0].reads.lag_ms(),
+        **_zeros("repl_backlog_active repl_backlog_size repl_backlog_first_byte_offset repl_backlog_histlen"),
+        "replica_lag_entries": node.shards[0].reads.lag_entries(),
+        "replica_lag_ms": node.shards[0].reads.lag_ms(),
     }
 
 
@@ -358,23 +363,23 @@ def _latencystats(node: Node) -> Lines:
 
 def _keyspace(node: Node) -> Lines:
     lines: Lines = {}
-    keyspaces = [side.shard.keyspace for side in node.sides]
+    keyspaces = [shard_ctx.shard.keyspace for shard_ctx in node.shards]
     for number in sorted({number for keyspace in keyspaces for number in keyspace.databases}):
         found = {each.databases[number]: each for each in keyspaces if number in each.databases}
         if keys := sum(keyspace.count_visible(database, is_exact=False) for database, keyspace in found.items()):
             expires = sum(len(database.deadlines) for database in found)
-            ttls_ms = [_mean_ttl_ms(database, node.sides[0].state_ms) * len(database.deadlines) for database in found]
+            ttls_ms = [_mean_ttl_ms(database, node.shards[0].state_ms) * len(database.deadlines) for database in found]
             lines[f"db{number}"] = f"keys={keys},expires={expires},avg_ttl={sum(ttls_ms) // (expires or 1)}"
     return lines
 
 
 def _mean_ttl_ms(database: Database, now_ms: int) -> int:
     """Estimate the mean TTL from evenly spaced samples of the sorted expiry times."""
-    due = database.due
+    due = database.expiry_index
     if not due:
         return 0
-    drawn = [due[at * (len(due) - 1) // TTLS_DRAWN][0] for at in range(TTLS_DRAWN + 1)]
-    return max(0, sum(drawn) // len(drawn) - now_ms)
+    samples = [due[at * (len(due) - 1) // TTL_SAMPLES][0] for at in range(TTL_SAMPLES + 1)]
+    return max(0, sum(samples) // len(samples) - now_ms)
 
 
 SECTIONS: dict[str, tuple[str, Callable[[Node], Lines]]] = {
@@ -389,7 +394,7 @@ SECTIONS: dict[str, tuple[str, Callable[[Node], Lines]]] = {
     "commandstats": ("Commandstats", lambda node: commandstats(node.table)),
     "errorstats": ("Errorstats", _errorstats),
     "latencystats": ("Latencystats", _latencystats),
-    "cluster": ("Cluster", lambda node: {"cluster_enabled": int(node.sides[0].redirect.mode == "cluster")}),
+    "cluster": ("Cluster", lambda node: {"cluster_enabled": int(node.shards[0].redirect.mode == "cluster")}),
     "keyspace": ("Keyspace", _keyspace),
     "raft": ("Raft", info_sections.raft),
     "shards": ("Shards", info_sections.shards),

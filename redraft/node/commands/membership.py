@@ -6,7 +6,7 @@ import hmac
 from typing import Any
 
 from redraft import __version__
-from redraft.cluster.descriptions import slots_in_words
+from redraft.cluster.descriptions import format_slots
 from redraft.commands import parse
 from redraft.commands.table import command
 from redraft.common.addresses import split_address
@@ -118,20 +118,20 @@ def table(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def shards(context: SessionContext, argv: list[bytes]) -> Any:
     found = []
-    for side, slots in zip(context.node.sides, context.node.slot_map.ranges(), strict=True):
-        raft = side.shard.raft.status()
+    for shard_ctx, slots in zip(context.node.shards, context.node.slot_map.ranges(), strict=True):
+        raft = shard_ctx.shard.raft.status()
         found.append(
             Map(
                 [
-                    (b"id", side.shard.group),
-                    (b"slots", slots_in_words(slots).encode()),
+                    (b"id", shard_ctx.shard.group),
+                    (b"slots", format_slots(slots).encode()),
                     (b"leader-id", raft.leader or None),
                     (b"term", raft.term),
                     (b"commit-index", raft.commit_index),
-                    (b"applied-index", raft.applied_index if side.shard.is_held else None),
-                    (b"keys", _visible_keys(side.shard.keyspace) if side.shard.is_held else None),
-                    (b"replicas", list(context.node.members.of_shard(side.shard))),
-                    (b"learners", list(side.shard.raft.conf.learners)),
+                    (b"applied-index", raft.applied_index if shard_ctx.shard.is_held else None),
+                    (b"keys", _visible_keys(shard_ctx.shard.keyspace) if shard_ctx.shard.is_held else None),
+                    (b"replicas", list(context.node.members.of_shard(shard_ctx.shard))),
+                    (b"learners", list(shard_ctx.shard.raft.conf.learners)),
                 ]
             )
         )
@@ -143,7 +143,11 @@ def shards(context: SessionContext, argv: list[bytes]) -> Any:
     summary="List the recent leader changes seen by this node, with their reasons",
 )  # fmt: skip
 def leaders(context: SessionContext, argv: list[bytes]) -> Any:
-    changes = [(each, side.shard.group) for side in context.node.sides for each in side.leadership.changes.kept]
+    changes = [
+        (each, shard_ctx.shard.group)
+        for shard_ctx in context.node.shards
+        for each in shard_ctx.leadership.changes.recent
+    ]
     return [
         Map(
             [
@@ -202,7 +206,7 @@ def _statuses(node: Node) -> list[Map]:
                 (b"state", member.state.encode()),
                 (b"reachable", int(member.reachable)),
                 (b"snapshot", member.snapshot.encode()),
-                (b"forgetful", int(member.forgetful)),
+                (b"forgetful", int(member.amnesiac)),
             ]
         )
         for member in member_statuses(node)
@@ -228,26 +232,26 @@ def leave(context: SessionContext, argv: list[bytes]) -> Any:
 def digest(context: SessionContext, argv: list[bytes]) -> Any:
     """Flush, then hash the image, so that the digest covers what a restart would load."""
     node, session = context.node, context.session
-    side = node.sides[0]
+    shard_ctx = node.shards[0]
     if len(argv) > 2:
-        shards = len(node.sides)
-        side = node.sides[parse.integer_in(argv[2], 1, shards, f"ERR shard must be between 1 and {shards}") - 1]
-    nothing = f"ERR this node has no replica of shard {node.shard.group}"
-    if not side.shard.is_held:
-        raise CommandError(nothing)
+        shards = len(node.shards)
+        shard_ctx = node.shards[parse.integer_in(argv[2], 1, shards, f"ERR shard must be between 1 and {shards}") - 1]
+    no_replica = f"ERR this node has no replica of shard {shard_ctx.shard.group}"
+    if not shard_ctx.shard.is_held:
+        raise CommandError(no_replica)
 
     def on_computed(found: ImageDigest) -> None:
         applied = found.point.applied
         if not applied.conf.has(node.id):  # the replica was dropped meanwhile
-            node.desk.unblock(session, CommandError(nothing))
+            node.registry.unblock(session, CommandError(no_replica))
             return
         pairs: list[tuple[Any, Any]] = [(b"applied-index", applied.index), (b"applied-term", applied.term)]
         pairs += [(b"keys", found.keys), (b"digest", found.sha256.encode())]
-        node.desk.unblock(session, Map(pairs))
+        node.registry.unblock(session, Map(pairs))
 
-    node.desk.block(session, Blocked("digest"))
-    side.stir()
-    side.flusher.digest(on_computed)
+    node.registry.block(session, Blocked("digest"))
+    shard_ctx.activate()
+    shard_ctx.flusher.digest(on_computed)
     return NO_REPLY
 
 
@@ -257,7 +261,7 @@ def digest(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def status(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
-    found = context.side.shard.raft.status()
+    found = context.shard_ctx.shard.raft.status()
     return Map(
         [
             (b"cluster-id", node.cluster.id.encode()),
@@ -269,16 +273,16 @@ def status(context: SessionContext, argv: list[bytes]) -> Any:
             (b"commit-index", found.commit_index),
             (b"applied-index", found.applied_index),
             (b"last-index", found.last_index),
-            (b"flushed-index", context.side.shard.flushed),
-            (b"serves", int(context.side.is_in_charge())),
+            (b"flushed-index", context.shard_ctx.shard.flushed),
+            (b"serves", int(context.shard_ctx.is_effective_leader())),
             (b"version", __version__.encode()),
             (b"feature-level", node.config.table.level),
-            (b"clock-offset-ms", node.wall_clocks.offset_ms),
+            (b"clock-offset-ms", node.clock_offsets.offset_ms),
             (b"eviction-hold", node.eviction_hold.warning.encode()),
             (b"forgotten", node.memory.status().encode()),
             (b"disk-free-percent", int(node.process.disk_free_percent())),
             (b"archive-status", node.process.archive_status().encode()),
-            (b"archive-trouble", node.process.archive_trouble().encode()),
+            (b"archive-trouble", node.process.archive_error().encode()),
             (b"moves", len(node.config.table.moves)),
             (b"last-move-pause-us", node.config.table.last_pause_us()),
             (b"corrupt", ", ".join(sorted(node.integrity.unrepaired)).encode()),

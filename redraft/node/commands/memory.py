@@ -7,16 +7,16 @@ from functools import partial
 from typing import Any
 
 from redraft.commands.table import command
-from redraft.keyspace.sizes import DEADLINE_BYTES, PLACES_BYTES, TABLED_BYTES
+from redraft.keyspace.sizes import DEADLINE_BYTES, DICT_ENTRY_BYTES, INDEX_ENTRY_BYTES
 from redraft.node.clients.session import NO_REPLY, Blocked
 from redraft.node.commands.info import human
-from redraft.node.commands.info import memory as figures_of_memory
+from redraft.node.commands.info import memory as memory_section
 from redraft.node.node import SessionContext
 from redraft.resp.reply import OK, Map, Verbatim
 
-LITTLE_BYTES = 5 * 1024 * 1024
+MIN_DIAGNOSIS_BYTES = 5 * 1024 * 1024
 """MEMORY DOCTOR reports a node with less resident memory than this as nearly empty, as Redis does."""
-HIGH_SHARE = 1.5
+HIGH_PEAK_RATIO = 1.5
 HIGH_CLIENT_BYTES = 200 * 1024
 
 _memory = partial(command, group="server", since="4.0.0", traits="in_place reports_data")
@@ -30,19 +30,19 @@ def doctor(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
     rss = node.process.rss_bytes()
     peak, limit = max(node.process.peak_rss_bytes, rss), node.settings.maxmemory
-    sessions = [session for session in node.desk.clients.values() if session.link is None]
+    sessions = [session for session in node.registry.clients.values() if session.link is None]
     held = sum(session.input_bytes() + sum(map(len, session.out)) for session in sessions)
-    words = []
-    if rss < LITTLE_BYTES:
-        words.append("This node uses too little memory for a diagnosis.")
-    if peak > rss * HIGH_SHARE:
-        words.append(f"RSS peaked at {human(peak)} and is now {human(rss)}; MEMORY PURGE releases free memory.")
-    used, _ = context.side.room.used_bytes()
+    findings = []
+    if rss < MIN_DIAGNOSIS_BYTES:
+        findings.append("This node uses too little memory for a diagnosis.")
+    if peak > rss * HIGH_PEAK_RATIO:
+        findings.append(f"RSS peaked at {human(peak)} and is now {human(rss)}; MEMORY PURGE releases free memory.")
+    used, _ = context.shard_ctx.room.used_bytes()
     if limit and used > limit * 9 // 10:
-        words.append(f"Keys use {human(used)} of the {human(limit)} that maxmemory allows.")
+        findings.append(f"Keys use {human(used)} of the {human(limit)} that maxmemory allows.")
     if sessions and held / len(sessions) > HIGH_CLIENT_BYTES:
-        words.append(f"Buffers of {len(sessions)} clients use {human(held)}; see CLIENT LIST.")
-    return Verbatim("txt", (" ".join(words) or "No memory problems found on this node.").encode())
+        findings.append(f"Buffers of {len(sessions)} clients use {human(held)}; see CLIENT LIST.")
+    return Verbatim("txt", (" ".join(findings) or "No memory problems found on this node.").encode())
 
 
 @_memory(
@@ -51,54 +51,54 @@ def doctor(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def stats(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
-    told = figures_of_memory(node)
-    used, startup, dataset = told["used_memory"], told["used_memory_startup"], told["used_memory_dataset"]
+    fields = memory_section(node)
+    used, startup, dataset = fields["used_memory"], fields["used_memory_startup"], fields["used_memory_dataset"]
     sizes: dict[int, tuple[int, int]] = {}
-    for side in node.sides:
-        for number, database in side.shard.keyspace.databases.items():
-            held, lasting = sizes.get(number, (0, 0))
-            sizes[number] = held + len(database), lasting + len(database.deadlines)
+    for shard_ctx in node.shards:
+        for number, database in shard_ctx.shard.keyspace.databases.items():
+            held, volatile = sizes.get(number, (0, 0))
+            sizes[number] = held + len(database), volatile + len(database.deadlines)
     keys = sum(held for held, _ in sizes.values())
     found: dict[str, Any] = {
-        "peak.allocated": told["used_memory_peak"],
+        "peak.allocated": fields["used_memory_peak"],
         "total.allocated": used,
         "startup.allocated": startup,
-        "replication.backlog": told["mem_replication_backlog"],
-        "clients.slaves": told["mem_clients_slaves"],
-        "clients.normal": told["mem_clients_normal"],
-        "cluster.links": told["mem_cluster_links"],
-        "aof.buffer": told["mem_aof_buffer"],
-        "lua.caches": told["used_memory_scripts_eval"],
-        "functions.caches": told["used_memory_functions"],
+        "replication.backlog": fields["mem_replication_backlog"],
+        "clients.slaves": fields["mem_clients_slaves"],
+        "clients.normal": fields["mem_clients_normal"],
+        "cluster.links": fields["mem_cluster_links"],
+        "aof.buffer": fields["mem_aof_buffer"],
+        "lua.caches": fields["used_memory_scripts_eval"],
+        "functions.caches": fields["used_memory_functions"],
     }
-    for number, (held, lasting) in sorted(sizes.items()):
+    for number, (held, volatile) in sorted(sizes.items()):
         if not held:
             continue
         found[f"db.{number}"] = Map(
             [
-                (b"overhead.hashtable.main", held * (PLACES_BYTES + TABLED_BYTES)),
-                (b"overhead.hashtable.expires", lasting * (DEADLINE_BYTES + TABLED_BYTES)),
+                (b"overhead.hashtable.main", held * (INDEX_ENTRY_BYTES + DICT_ENTRY_BYTES)),
+                (b"overhead.hashtable.expires", volatile * (DEADLINE_BYTES + DICT_ENTRY_BYTES)),
                 (b"overhead.hashtable.slot-to-keys", 0),
             ]
         )
     found |= {
-        "overhead.total": told["used_memory_overhead"],
+        "overhead.total": fields["used_memory_overhead"],
         "keys.count": keys,
         "keys.bytes-per-key": (used - startup) // keys if keys else 0,
         "dataset.bytes": dataset,
         "dataset.percentage": 100 * dataset / (used - startup or 1),
-        "peak.percentage": 100 * used / (told["used_memory_peak"] or 1),
-        "allocator.allocated": told["allocator_allocated"],
-        "allocator.active": told["allocator_active"],
-        "allocator.resident": told["allocator_resident"],
-        "allocator-fragmentation.ratio": float(told["allocator_frag_ratio"]),
-        "allocator-fragmentation.bytes": told["allocator_frag_bytes"],
-        "allocator-rss.ratio": float(told["allocator_rss_ratio"]),
-        "allocator-rss.bytes": told["allocator_rss_bytes"],
-        "rss-overhead.ratio": float(told["rss_overhead_ratio"]),
-        "rss-overhead.bytes": told["rss_overhead_bytes"],
-        "fragmentation": float(told["mem_fragmentation_ratio"]),
-        "fragmentation.bytes": told["mem_fragmentation_bytes"],
+        "peak.percentage": 100 * used / (fields["used_memory_peak"] or 1),
+        "allocator.allocated": fields["allocator_allocated"],
+        "allocator.active": fields["allocator_active"],
+        "allocator.resident": fields["allocator_resident"],
+        "allocator-fragmentation.ratio": float(fields["allocator_frag_ratio"]),
+        "allocator-fragmentation.bytes": fields["allocator_frag_bytes"],
+        "allocator-rss.ratio": float(fields["allocator_rss_ratio"]),
+        "allocator-rss.bytes": fields["allocator_rss_bytes"],
+        "rss-overhead.ratio": float(fields["rss_overhead_ratio"]),
+        "rss-overhead.bytes": fields["rss_overhead_bytes"],
+        "fragmentation": float(fields["mem_fragmentation_ratio"]),
+        "fragmentation.bytes": fields["mem_fragmentation_bytes"],
     }
     return Map([(name.encode(), value) for name, value in found.items()])
 
@@ -112,8 +112,8 @@ def purge(context: SessionContext, argv: list[bytes]) -> Any:
     if context.in_transaction:
         node.process.release_memory()
         return OK
-    node.desk.block(session, Blocked("purge"))
-    node.jobs.add(node.process.release_memory, lambda: node.desk.unblock(session, OK))
+    node.registry.block(session, Blocked("purge"))
+    node.jobs.add(node.process.release_memory, lambda: node.registry.unblock(session, OK))
     return NO_REPLY
 
 

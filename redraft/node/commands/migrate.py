@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from redraft.commands.key_finders import MigratedFinder
-from redraft.commands.options import OF_MIGRATING, options
+from redraft.commands.key_finders import MigrateFinder
+from redraft.commands.options import MIGRATE_OPTIONS, options
 from redraft.commands.table import command
 from redraft.errors import CommandError
-from redraft.node.clients.migrate_request import migration_of
+from redraft.node.clients.migrate_request import parse_migrate
 from redraft.node.clients.session import NO_REPLY, Blocked
 from redraft.node.node import SessionContext
 
@@ -17,15 +17,15 @@ _IN_TRANSACTION = "ERR MIGRATE cannot run in a transaction because it waits for 
 
 
 def _passwords(argv: list[bytes]) -> Iterator[int]:
-    for option, at in options(argv, 6, OF_MIGRATING):
+    for option, at in options(argv, 6, MIGRATE_OPTIONS):
         if option == b"keys":
             return
-        yield from range(at + 1, at + 1 + OF_MIGRATING.get(option, 0))
+        yield from range(at + 1, at + 1 + MIGRATE_OPTIONS.get(option, 0))
 
 
 @command(
     "MIGRATE", -6, "write movablekeys", group="generic", since="2.6.0", traits="by_node after_replies", keys=(3, 3, 1),
-    find_keys=MigratedFinder(), access="RW access delete; RW access delete incomplete", acl="keyspace dangerous",
+    find_keys=MigrateFinder(), access="RW access delete; RW access delete incomplete", acl="keyspace dangerous",
     summary="Move keys to another server", tips=("nondeterministic_output",),
     complexity="O(N) on both servers, where N is the size of the keys.",
     syntax='host port key_or_empty_string=(key|empty_string="") destination-db timeout:integer [COPY]^3.0.0 '
@@ -36,15 +36,15 @@ def migrate(context: SessionContext, argv: list[bytes]) -> Any:
     if context.in_transaction:
         raise CommandError(_IN_TRANSACTION)
     node, session = context.node, context.session
-    migration = migration_of(argv, session.database)
+    migration = parse_migrate(argv, session.database)
     began_ns = node.clock.monotonic_ns()
 
     def end(reply: Any) -> None:
         took_ns = node.clock.monotonic_ns() - began_ns
         if took_ns >= node.observer.slow_ns and (declared := node.table.find(argv[0])) is not None:
             node.observer.on_slow(session, declared, argv, took_ns)
-        node.desk.unblock(session, reply)
+        node.registry.unblock(session, reply)
 
-    node.desk.block(session, Blocked("migrate"))
+    node.registry.block(session, Blocked("migrate"))
     node.carrier.begin(migration, end)
     return NO_REPLY

@@ -7,11 +7,11 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
-from redraft.cluster.descriptions import slots_in_words
+from redraft.cluster.descriptions import format_slots
 from redraft.cluster.last_split import maybe_last_split
 from redraft.cluster.slot_moves import (
-    HAVE_BEGUN,
-    IS_DIVIDED,
+    ALREADY_SPLIT,
+    STALE_SPLIT,
     CancelMove,
     EndedMove,
     Moves,
@@ -21,7 +21,7 @@ from redraft.cluster.slot_moves import (
     SplitShard,
     into_parts,
 )
-from redraft.cluster.table import Table
+from redraft.cluster.table import ClusterMetadata
 from redraft.commands import parse
 from redraft.commands.table import command
 from redraft.errors import CommandError
@@ -30,17 +30,17 @@ from redraft.keyspace.sizes import KEY_BYTES, value_bytes
 from redraft.keyspace.slot_counts import COUNTED_KEYS
 from redraft.levels import MOVES
 from redraft.node.clients.incremental import Steps
-from redraft.node.commands.plans import follow_plan
-from redraft.node.migration.manager import Moving
+from redraft.node.commands.plans import submit_plan
+from redraft.node.migration.manager import MigrationManager
 from redraft.node.node import Node, SessionContext
-from redraft.node.shards.context import Side
+from redraft.node.shards.context import ShardContext
 from redraft.resp.reply import Map
 from redraft.slots import SlotRanges, bits_of, in_ranges, ranges_of
 
-_NOT_SLOTS = f"ERR slots must be integers from 0 to {SLOT_COUNT - 1}, as in 0-4095 or 7,9-11"
-_NOT_SO_MANY = "ERR the number of parts must be between 2 and the shard's slot count"
-_NOT_A_NUMBER = "ERR shard and move ids must be positive integers"
-_HOW_TO_SPLIT = "ERR usage: REDRAFT SPLIT <shard> [AT <slot>|INTO <parts>] [AGAIN] [AFTER <move>]"
+_BAD_SLOTS = f"ERR slots must be integers from 0 to {SLOT_COUNT - 1}, as in 0-4095 or 7,9-11"
+_BAD_PART_COUNT = "ERR the number of parts must be between 2 and the shard's slot count"
+_BAD_ID = "ERR shard and move ids must be positive integers"
+_SPLIT_USAGE = "ERR usage: REDRAFT SPLIT <shard> [AT <slot>|INTO <parts>] [AGAIN] [AFTER <move>]"
 
 _admin = partial(
     command, flags="noscript no_multi admin", group="server", since="7.0.0", acl="admin dangerous", level=MOVES
@@ -56,32 +56,32 @@ def read_slots(word: bytes) -> SlotRanges:
     slots: set[int] = set()
     for part in word.split(b","):
         first, dash, last = part.partition(b"-")
-        begin = parse.integer_in(first, 0, SLOT_COUNT - 1, _NOT_SLOTS)
-        slots.update(range(begin, parse.integer_in(last if dash else first, begin, SLOT_COUNT - 1, _NOT_SLOTS) + 1))
+        begin = parse.integer_in(first, 0, SLOT_COUNT - 1, _BAD_SLOTS)
+        slots.update(range(begin, parse.integer_in(last if dash else first, begin, SLOT_COUNT - 1, _BAD_SLOTS) + 1))
     return ranges_of(slots)
 
 
 @_admin("REDRAFT MOVE", 4, summary="Migrate slots from their current owners to a shard; return the move ids")
 def move(context: SessionContext, argv: list[bytes]) -> Any:
-    slots, to = read_slots(argv[2]), GroupId(parse.integer_in(argv[3], 1, (1 << 31) - 1, _NOT_A_NUMBER))
-    return _ask_to_move(context, MoveSlots(slots, to))
+    slots, to = read_slots(argv[2]), GroupId(parse.integer_in(argv[3], 1, (1 << 31) - 1, _BAD_ID))
+    return _propose_move(context, MoveSlots(slots, to))
 
 
-def _ask_to_move(context: SessionContext, change: MoveSlots) -> Any:
-    def is_asked_for(each: SlotMove) -> bool:
+def _propose_move(context: SessionContext, change: MoveSlots) -> Any:
+    def is_requested(each: SlotMove) -> bool:
         return each.source == change.emptied or bool(bits_of(each.slots) & bits_of(change.slots))
 
     def numbers() -> list[int]:
         moves = context.node.config.table.moves
-        coming = {number: each for number, each in moves.items() if each.to == change.to and not each.is_cancelled}
-        return [number for number, each in coming.items() if is_asked_for(each)]
+        inbound = {number: each for number, each in moves.items() if each.to == change.to and not each.is_cancelled}
+        return [number for number, each in inbound.items() if is_requested(each)]
 
     return context.node.membership.change_moves(context.session, change, numbers)
 
 
 @_admin("REDRAFT CANCEL", 3, summary="Cancel a slot migration, unless it is about to complete")
 def cancel(context: SessionContext, argv: list[bytes]) -> Any:
-    number = parse.integer_in(argv[2], 1, (1 << 62), _NOT_A_NUMBER)
+    number = parse.integer_in(argv[2], 1, (1 << 62), _BAD_ID)
     return context.node.membership.change_moves(context.session, CancelMove(number), None)
 
 
@@ -92,47 +92,47 @@ def cancel(context: SessionContext, argv: list[bytes]) -> Any:
 def moves(context: SessionContext, argv: list[bytes]) -> Any:
     """Each shard's leader reports the moves out of its shard, since it knows their progress."""
     node = context.node
-    table, here = node.config.table, context.side.shard.group
-    found = [_ended(each) for each in table.ended if each.move.source == here]
+    table, here = node.config.table, context.shard_ctx.shard.group
+    found = [_finished_row(each) for each in table.ended if each.move.source == here]
     for number, each in table.moves.items():
         if each.source == here:
-            found.append(_under_way(number, each, node.moving, node.clock.monotonic_ns()))
+            found.append(_running_row(number, each, node.moving, node.clock.monotonic_ns()))
     return found
 
 
-def _row(number: int, each: SlotMove, state: str, figures: Sequence[int], problem: str = "", gap: int = 0) -> Map:
+def _row(number: int, each: SlotMove, state: str, stats: Sequence[int], problem: str = "", gap: int = 0) -> Map:
     names = (b"percent", b"keys", b"bytes", b"pause-us", b"attempts", b"milliseconds")
     return Map(
         [
             (b"id", number),
-            (b"slots", slots_in_words(each.slots).encode()),
+            (b"slots", format_slots(each.slots).encode()),
             (b"from", each.source),
             (b"to", each.to),
             (b"state", state.encode()),
-            *zip(names, figures, strict=False),
+            *zip(names, stats, strict=False),
             (b"problem", problem.encode()),
             (b"gap", gap),
         ]
     )
 
 
-def _ended(each: EndedMove) -> Map:
+def _finished_row(each: EndedMove) -> Map:
     end = each.end
-    figures = (100 if end.is_done else 0, end.keys, end.size_bytes, end.pause_us, end.attempts)
+    stats = (100 if end.is_done else 0, end.keys, end.size_bytes, end.pause_us, end.attempts)
     return _row(
-        end.move, each.move, "done" if end.is_done else "cancelled", (*figures, max(0, end.ended_ms - end.began_ms))
+        end.move, each.move, "done" if end.is_done else "cancelled", (*stats, max(0, end.ended_ms - end.began_ms))
     )
 
 
-def _under_way(number: int, each: SlotMove, moving: Moving, now_ns: int) -> Map:
+def _running_row(number: int, each: SlotMove, moving: MigrationManager, now_ns: int) -> Map:
     progress = moving.progress.get(number)
     if progress is None:
         state = "indexes" if moving.unprepared & {each.source, each.to} else "waits"
         return _row(number, each, "is cancelled" if each.is_cancelled else state, (0, 0, 0, 0, 0, 0))
-    figures = progress.percent, progress.keys, progress.size_bytes, progress.pause_us, progress.attempts
+    stats = progress.percent, progress.keys, progress.size_bytes, progress.pause_us, progress.attempts
     state = "is cancelled" if each.is_cancelled else progress.phase
     milliseconds = (now_ns - progress.started_ns) // 1_000_000
-    return _row(number, each, state, (*figures, milliseconds), progress.problem, len(progress.changed))
+    return _row(number, each, state, (*stats, milliseconds), progress.problem, len(progress.changed))
 
 
 @_admin(
@@ -142,7 +142,7 @@ def _under_way(number: int, each: SlotMove, moving: Moving, now_ns: int) -> Map:
 )  # fmt: skip
 def slot_keys(context: SessionContext, argv: list[bytes]) -> Any:
     """Each shard's leader counts its keys by slot, over all databases; empty slots are left out."""
-    return _tell_by_slot(context, argv, _count_keys)
+    return _reply_by_slot(context, argv, _count_keys)
 
 
 @_admin(
@@ -153,36 +153,42 @@ def slot_keys(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def slot_bytes(context: SessionContext, argv: list[bytes]) -> Any:
     """Like SLOT-KEYS, but in bytes. Scans every key, over several ticks, because one large key can dominate a slot."""
-    return _tell_by_slot(context, argv, _count_bytes)
+    return _reply_by_slot(context, argv, _count_bytes)
 
 
-def _tell_by_slot(context: SessionContext, argv: list[bytes], count: Callable[[Node, Side, range], Steps]) -> Any:
+def _reply_by_slot(
+    context: SessionContext, argv: list[bytes], count: Callable[[Node, ShardContext, range], Steps]
+) -> Any:
     """Reply with the result of `count` for each requested slot that the shard still owns when counting ends."""
     node = context.node
-    first, last = (parse.integer_in(each, 0, SLOT_COUNT - 1, _NOT_SLOTS) for each in argv[2:])
-    asked = range(first, last + 1)
+    first, last = (parse.integer_in(each, 0, SLOT_COUNT - 1, _BAD_SLOTS) for each in argv[2:])
+    requested = range(first, last + 1)
 
     def steps() -> Steps:
-        found = yield from count(node, context.side, asked)
-        slots = [slot for slot in sorted(found) if slot in asked and node.slot_map.owners[slot] == context.side.place]
+        found = yield from count(node, context.shard_ctx, requested)
+        slots = [
+            slot
+            for slot in sorted(found)
+            if slot in requested and node.slot_map.owners[slot] == context.shard_ctx.place
+        ]
         return [number for slot in slots for number in (slot, found[slot])]
 
     return context.answer(steps())
 
 
-def _count_keys(node: Node, side: Side, _: range) -> Steps:
-    while side.shard.keyspace.count_slots(COUNTED_KEYS):
+def _count_keys(node: Node, shard_ctx: ShardContext, _: range) -> Steps:
+    while shard_ctx.shard.keyspace.count_slots(COUNTED_KEYS):
         yield
     found = Counter[int]()
-    for database in side.shard.keyspace.databases.values():
+    for database in shard_ctx.shard.keyspace.databases.values():
         found.update(database.count_by_slot())
     return found
 
 
-def _count_bytes(node: Node, side: Side, slots: range) -> Steps:
+def _count_bytes(node: Node, shard_ctx: ShardContext, slots: range) -> Steps:
     found = Counter[int]()
-    for database in [each for each in side.shard.keyspace.databases.values() if each.size]:
-        for slot in [each for each in slots if node.slot_map.owners[each] == side.place]:
+    for database in [each for each in shard_ctx.shard.keyspace.databases.values() if each.size]:
+        for slot in [each for each in slots if node.slot_map.owners[each] == shard_ctx.place]:
             for key in database.keys_in_slot(slot):
                 if (value := database.peek(key)) is not None:
                     found[slot] += KEY_BYTES + len(key) + value_bytes(value)
@@ -191,7 +197,7 @@ def _count_bytes(node: Node, side: Side, slots: range) -> Steps:
     return found
 
 
-class _Division(NamedTuple):
+class _SplitOptions(NamedTuple):
     """The parsed options of REDRAFT SPLIT."""
 
     into: int
@@ -206,19 +212,19 @@ class _Division(NamedTuple):
         return [[slot for slot in slots if slot < self.at], [slot for slot in slots if slot >= self.at]]
 
 
-def _read_division(words: list[bytes]) -> _Division:
+def _parse_split_options(args: list[bytes]) -> _SplitOptions:
     """Parse the arguments after the shard number. Raises CommandError."""
-    words, into, at, after = [word.lower() for word in words], 2, None, None
-    if words[-2:-1] == [b"after"]:
-        after, words = parse.positive(words[-1]), words[:-2]
-    match words[:-1] if (is_again := words[-1:] == [b"again"]) else words:
+    args, into, at, after = [word.lower() for word in args], 2, None, None
+    if args[-2:-1] == [b"after"]:
+        after, args = parse.positive(args[-1]), args[:-2]
+    match args[:-1] if (is_again := args[-1:] == [b"again"]) else args:
         case [b"into", word]:
-            into = parse.integer_in(word, 2, SLOT_COUNT, _NOT_SO_MANY)
+            into = parse.integer_in(word, 2, SLOT_COUNT, _BAD_PART_COUNT)
         case [b"at", word]:
-            at = parse.integer_in(word, 0, SLOT_COUNT - 1, _NOT_SLOTS)
+            at = parse.integer_in(word, 0, SLOT_COUNT - 1, _BAD_SLOTS)
         case [_, *_]:
-            raise CommandError(_HOW_TO_SPLIT)
-    return _Division(into, at, is_again, after)
+            raise CommandError(_SPLIT_USAGE)
+    return _SplitOptions(into, at, is_again, after)
 
 
 @_admin(
@@ -231,53 +237,55 @@ def _read_division(words: list[bytes]) -> _Division:
 def split(context: SessionContext, argv: list[bytes]) -> Any:
     """Reply with the split's move ids, also when the client retries a running split. The metadata group rejects a split
     that was planned from stale metadata."""
-    group = GroupId(parse.integer_in(argv[2], 1, (1 << 31) - 1, _NOT_A_NUMBER))
-    node, asked = context.node, _read_division(argv[3:])
+    group = GroupId(parse.integer_in(argv[2], 1, (1 << 31) - 1, _BAD_ID))
+    node, requested = context.node, _parse_split_options(argv[3:])
 
     def ask(change: SplitShard) -> Any:
         first = change.last_move + 1
         numbers = list(range(first, first + len(change.parts)))  # one per part, unless the split is rejected
         return node.membership.change_moves(context.session, change, lambda: numbers)
 
-    return follow_plan(context, argv, lambda: _plan_split(node.config.tables, group, asked), ask)
+    return submit_plan(context, argv, lambda: _plan_split(node.config.tables, group, requested), ask)
 
 
-def _plan_split(tables: Sequence[Table], group: GroupId, asked: _Division) -> SplitShard | list[int]:
+def _plan_split(tables: Sequence[ClusterMetadata], group: GroupId, requested: _SplitOptions) -> SplitShard | list[int]:
     """Return the change that splits a shard or, if none is needed, the move ids to reply with. Raises CommandError."""
     table = tables[-1]
     if group not in table.shards:
         raise CommandError(f"ERR there is no shard {group}")
-    last_move = table.last_move if asked.after is None else asked.after
+    last_move = table.last_move if requested.after is None else requested.after
     last = maybe_last_split(tables, group)
-    if last is not None and asked.parts(last.slots()) == last.parts:
-        is_under_way = any(number in table.moves for number in last.moves)
-        if last.moves[0] > last_move or (is_under_way and not asked.is_again):
+    if last is not None and requested.parts(last.slots()) == last.parts:
+        is_running = any(number in table.moves for number in last.moves)
+        if last.moves[0] > last_move or (is_running and not requested.is_again):
             return last.moves
-        if asked.at is not None and not is_under_way:
+        if requested.at is not None and not is_running:
             return []
-        if not asked.is_again:
-            raise CommandError(f"ERR shard {group} {IS_DIVIDED}: to split it again, add AGAIN (redraft split --again)")
+        if not requested.is_again:
+            raise CommandError(
+                f"ERR shard {group} {ALREADY_SPLIT}: to split it again, add AGAIN (redraft split --again)"
+            )
     if last_move < table.last_move:
-        raise CommandError(f"ERR {HAVE_BEGUN}")
+        raise CommandError(f"ERR {STALE_SPLIT}")
     slots = sorted(in_ranges(table.shards[group].slots))
     if not slots:
         raise CommandError(f"ERR shard {group} has no slots")
-    parts = asked.parts(slots)
-    if asked.at is not None:
-        if slots[-1] == asked.at - 1:
+    parts = requested.parts(slots)
+    if requested.at is not None:
+        if slots[-1] == requested.at - 1:
             return []  # already split at this slot
-        if leaving := _leaving_together(table.moves, group, parts[1]):
+        if leaving := _matching_moves(table.moves, group, parts[1]):
             return leaving
     if not all(parts):
         raise CommandError(
-            _NOT_SO_MANY
-            if asked.at is None
-            else (f"ERR cannot split shard {group} at slot {asked.at}: one part would be empty")
+            _BAD_PART_COUNT
+            if requested.at is None
+            else (f"ERR cannot split shard {group} at slot {requested.at}: one part would be empty")
         )
     return SplitShard(group, tuple(map(ranges_of, parts[1:])), last_move, table.epoch_of(group))
 
 
-def _leaving_together(moves: Moves, group: GroupId, slots: list[int]) -> list[int]:
+def _matching_moves(moves: Moves, group: GroupId, slots: list[int]) -> list[int]:
     """Find a running migration of exactly these slots out of the shard, which means that this split is a retry."""
     wanted = ranges_of(slots)
     return [
@@ -289,22 +297,22 @@ def _leaving_together(moves: Moves, group: GroupId, slots: list[int]) -> list[in
 
 @_admin("REDRAFT MERGE", 4, summary="Merge the second shard's slots into the first")
 def merge(context: SessionContext, argv: list[bytes]) -> Any:
-    to, emptied = (GroupId(parse.integer_in(word, 1, (1 << 31) - 1, _NOT_A_NUMBER)) for word in argv[2:])
+    to, emptied = (GroupId(parse.integer_in(word, 1, (1 << 31) - 1, _BAD_ID)) for word in argv[2:])
     if to == emptied:
         raise CommandError(f"ERR shard {to} cannot be merged into itself")
 
-    ask = partial(_ask_to_move, context)
-    return follow_plan(context, argv, lambda: _plan_merge(context.node.config.table, to, emptied), ask)
+    ask = partial(_propose_move, context)
+    return submit_plan(context, argv, lambda: _plan_merge(context.node.config.table, to, emptied), ask)
 
 
-def _plan_merge(table: Table, to: GroupId, emptied: GroupId) -> MoveSlots | list[int]:
+def _plan_merge(table: ClusterMetadata, to: GroupId, emptied: GroupId) -> MoveSlots | list[int]:
     """Return the change that empties a shard, or an empty list if it has no slots. Raises CommandError."""
     if emptied not in table.shards:
         raise CommandError(f"ERR there is no shard {emptied} to be merged into shard {to}")
     if to not in table.shards:
         raise CommandError(f"ERR there is no shard {to}")
     try:
-        slots = table.to_be_merged(emptied)
+        slots = table.slots_to_merge(emptied)
     except RefusedError as error:
         raise CommandError(f"ERR {error}") from error
     return MoveSlots(slots, to, emptied) if slots else []

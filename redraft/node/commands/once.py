@@ -15,39 +15,39 @@ from redraft.commands.command import Command, Kind
 from redraft.commands.table import TABLE, command
 from redraft.errors import CommandError
 from redraft.keyspace import idempotency
-from redraft.levels import RECEIPTS
+from redraft.levels import IDEMPOTENT_WRITES
 from redraft.node.commands.scripting import scripts_of
 from redraft.resp.encoder import encode
-from redraft.shard.speculation import Trial
+from redraft.shard.speculation import Speculator
 from redraft.slots import key_slot
 
-BEFORE_CALL = 3
+PREFIX_ARGS = 3
 """Number of arguments before the wrapped command: REDRAFT, ONCE and the name."""
-NO_WRITE = "ERR '{name}' is not a write that REDRAFT ONCE supports: send it directly"
+NOT_A_WRITE = "ERR '{name}' is not a write that REDRAFT ONCE supports: send it directly"
 MAY_BLOCK = "ERR '{name}' may block, which REDRAFT ONCE does not support: use its non-blocking form"
 TOO_MANY = "ERR limit of {limit} idempotency records reached (once-limit): retry later, or lower once-window"
 
 
 def find_keys(argv: list[bytes]) -> list[int]:
     """Return the key positions of the wrapped command. Raises CommandError."""
-    call = argv[BEFORE_CALL:]
-    return [BEFORE_CALL + position for position in TABLE.lookup_forwarded(call).key_positions(call)]
+    call = argv[PREFIX_ARGS:]
+    return [PREFIX_ARGS + position for position in TABLE.lookup_forwarded(call).key_positions(call)]
 
 
 @command(
     "REDRAFT ONCE", -4, "write noscript no_mandatory_keys movablekeys", group="server", since="7.0.0",
     summary="Run a write once per name; a retry returns the original reply", complexity="That of the write.",
-    syntax="name command [arg...]", find_keys=find_keys, access="RW access update", traits="speculative", level=RECEIPTS,
+    syntax="name command [arg...]", find_keys=find_keys, access="RW access update", traits="speculative", level=IDEMPOTENT_WRITES,
 )  # fmt: skip
-def once(trial: Trial, argv: list[bytes]) -> Any:
-    name, call = argv[2], argv[BEFORE_CALL:]
-    called = _write(trial, call)
+def once(trial: Speculator, argv: list[bytes]) -> Any:
+    name, call = argv[2], argv[PREFIX_ARGS:]
+    called = _lookup_write(trial, call)
     positions = called.key_positions(call)
-    place = idempotency.place(key_slot(call[positions[0]] if positions else name), name)
+    place = idempotency.record_key(key_slot(call[positions[0]] if positions else name), name)
     scripts = scripts_of(trial)
     if not positions and scripts.check_keys is not None:
         scripts.check_keys(called, call)  # rejects commands that span all shards
-    known = trial.keyspace.receipts
+    known = trial.keyspace.idempotency_records
     receipt = known.get(place, trial.time_ms)
     if receipt is not None:
         assert isinstance(receipt, bytes)
@@ -56,7 +56,7 @@ def once(trial: Trial, argv: list[bytes]) -> Any:
         raise CommandError(TOO_MANY.format(limit=scripts.settings.once_limit))
     if called.denies_oom and scripts.is_full():
         raise CommandError(scripts.refusal)
-    reply = trial.attempt(called, call) if called.tried else trial.write(called, call)
+    reply = trial.attempt(called, call) if called.is_speculative else trial.write(called, call)
     reply = trial.storable(called, reply)
     if isinstance(reply, CommandError) and not trial.has_written():
         return reply
@@ -66,11 +66,11 @@ def once(trial: Trial, argv: list[bytes]) -> Any:
     return reply
 
 
-def _write(trial: Trial, call: list[bytes]) -> Command:
+def _lookup_write(trial: Speculator, call: list[bytes]) -> Command:
     """Look up the wrapped command. Raises CommandError unless it is a non-blocking write."""
     called = trial.table.lookup(call)
     if called.kind is not Kind.DATA_WRITE or called.name == "redraft|once":
-        raise CommandError(NO_WRITE.format(name=called.name))
+        raise CommandError(NOT_A_WRITE.format(name=called.name))
     if called.blocks(call):
         raise CommandError(MAY_BLOCK.format(name=called.name))
     return called

@@ -9,7 +9,7 @@ from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.levels import INTRODUCTIONS
 from redraft.node.node import SessionContext
-from redraft.node.transport.handshake import NONCE_BYTES, REFUSED, Answerer, answer_hello, is_proof
+from redraft.node.transport.handshake import NONCE_BYTES, REFUSED, Responder, answer_hello, verify_proof
 
 log = logging.getLogger("redraft.peers")
 
@@ -26,11 +26,11 @@ def peer(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError(f"{REFUSED}it requires TLS (tls-cluster)")
     nonce = node.random.randbytes(NONCE_BYTES)
     if argv[3].decode("latin-1") != node.cluster.id:
-        node.door.on_foreign_node(context.session, argv[3])
-    takes_older = node.config.table.level < INTRODUCTIONS
-    own = Answerer(node.cluster, node.id, node.members.incarnation, node.door.introduction, takes_older)
+        node.fencing.on_foreign_node(context.session, argv[3])
+    accepts_legacy = node.config.table.level < INTRODUCTIONS
+    own = Responder(node.cluster, node.id, node.members.incarnation, node.fencing.introduction, accepts_legacy)
     hello, reply = answer_hello(own, argv[2:], nonce)
-    context.session.hello = hello._replace(at=node.door.now, at_ns=node.clock.monotonic_ns())
+    context.session.hello = hello._replace(at=node.fencing.now, at_ns=node.clock.monotonic_ns())
     return reply
 
 
@@ -42,7 +42,7 @@ def proof(context: SessionContext, argv: list[bytes]) -> Any:
     node, session = context.node, context.session
     hello, session.hello = session.hello, None
     incarnation = argv[2].decode("latin-1")
-    if hello is None or not is_proof(node.cluster, b"dials", incarnation, hello, hello.introduction, argv[3]):
-        node.often.warning(log, session.host, "rejected peer at %s: wrong cluster secret", session.address)
+    if hello is None or not verify_proof(node.cluster, b"dials", incarnation, hello, hello.introduction, argv[3]):
+        node.log_throttle.warning(log, session.host, "rejected peer at %s: wrong cluster secret", session.address)
         raise CommandError(f"{REFUSED}wrong cluster secret (check cluster-secret, or requirepass if that is unset)")
-    return node.door.on_proof(session, hello, incarnation, argv[4], argv[5].decode("latin-1"))
+    return node.fencing.on_proof(session, hello, incarnation, argv[4], argv[5].decode("latin-1"))

@@ -19,7 +19,7 @@ _Answer = list[int] | int
 """The reply of a command that has nothing to change."""
 
 
-def follow_plan(
+def submit_plan(
     context: SessionContext, argv: list[bytes], plan: Callable[[], _Change | _Answer], ask: Callable[[_Change], Any]
 ) -> Any:
     """Propose the change that `plan` returns. If it returns a reply or raises CommandError instead, catch up with the

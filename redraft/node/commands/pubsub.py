@@ -14,16 +14,18 @@ from redraft.node.clients.subscriptions import NAMED, PATTERN, SHARD, ChannelKin
 from redraft.node.node import SessionContext
 from redraft.resp.reply import Push, Pushes
 
-_listening = partial(command, flags="pubsub noscript loading stale", group="pubsub", traits="in_place while_subscribed")
-_publishing = partial(
+_subscription_command = partial(
+    command, flags="pubsub noscript loading stale", group="pubsub", traits="in_place while_subscribed"
+)
+_publish_command = partial(
     command, flags="pubsub loading stale fast", group="pubsub", traits="in_place pauses_with_writes publishes"
 )
-_looking = partial(command, flags="pubsub loading stale", group="pubsub")
+_introspection_command = partial(command, flags="pubsub loading stale", group="pubsub")
 
 
-def _tell(context: SessionContext, told: list[Push]) -> Pushes:
+def _confirm(context: SessionContext, confirmations: list[Push]) -> Pushes:
     """Return subscription confirmations. They are delivered even if CLIENT REPLY has turned replies off."""
-    pushes = Pushes(told)
+    pushes = Pushes(confirmations)
     if context.session.reply_mode is not ReplyMode.ON and not context.in_transaction:
         context.session.answer(pushes)
     return pushes
@@ -31,57 +33,57 @@ def _tell(context: SessionContext, told: list[Push]) -> Pushes:
 
 def _subscribe(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], Any]:
     def subscribe(context: SessionContext, argv: list[bytes]) -> Any:
-        return _tell(context, context.node.channels.subscribe(context.session, kind, argv[1:]))
+        return _confirm(context, context.node.channels.subscribe(context.session, kind, argv[1:]))
 
     return subscribe
 
 
 def _unsubscribe(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], Any]:
     def unsubscribe(context: SessionContext, argv: list[bytes]) -> Any:
-        return _tell(context, context.node.channels.unsubscribe(context.session, kind, argv[1:]))
+        return _confirm(context, context.node.channels.unsubscribe(context.session, kind, argv[1:]))
 
     return unsubscribe
 
 
 def _publish(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], Any]:
     def publish(context: SessionContext, argv: list[bytes]) -> Any:
-        by_proxy = context.session.id <= 0  # a script or proxy session
-        return context.node.channels.publish(kind, argv[1], argv[2], by_proxy=by_proxy)
+        is_proxied = context.session.id <= 0  # a script or proxy session
+        return context.node.channels.publish(kind, argv[1], argv[2], is_proxied=is_proxied)
 
     return publish
 
 
-_listening(
+_subscription_command(
     "SUBSCRIBE", -2, since="2.0.0", summary="Subscribe to channels", syntax="channel...",
     complexity="O(N) where N is the number of channels to subscribe to.",
 )(_subscribe(NAMED))  # fmt: skip
-_listening(
+_subscription_command(
     "PSUBSCRIBE", -2, since="2.0.0", summary="Subscribe to channel patterns",
     syntax="{pattern}...", complexity="O(N) where N is the number of patterns.",
 )(_subscribe(PATTERN))  # fmt: skip
-_listening(
+_subscription_command(
     "SSUBSCRIBE", -2, since="7.0.0", summary="Subscribe to shard channels", syntax="shardchannel...",
     complexity="O(N) where N is the number of shard channels to subscribe to.", keys=(1, -1, 1), access="not_key",
 )(_subscribe(SHARD))  # fmt: skip
-_listening(
+_subscription_command(
     "UNSUBSCRIBE", -1, since="2.0.0", summary="Unsubscribe from some or all channels", syntax="[channel...]",
     complexity="O(N) where N is the number of channels.",
 )(_unsubscribe(NAMED))  # fmt: skip
-_listening(
+_subscription_command(
     "PUNSUBSCRIBE", -1, since="2.0.0", summary="Unsubscribe from some or all patterns", syntax="[pattern...]",
     complexity="O(N) where N is the number of patterns.",
 )(_unsubscribe(PATTERN))  # fmt: skip
-_listening(
+_subscription_command(
     "SUNSUBSCRIBE", -1, since="7.0.0", summary="Unsubscribe from some or all shard channels",
     syntax="[shardchannel...]", complexity="O(N) where N is the number of shard channels.", keys=(1, -1, 1),
     access="not_key",
 )(_unsubscribe(SHARD))  # fmt: skip
-_publishing(
+_publish_command(
     "PUBLISH", 3, since="2.0.0", summary="Send a message to a channel's subscribers", syntax="channel message",
     complexity="O(N+M) where N is the number of clients subscribed to the receiving channel and M is the total number "
     "of subscribed patterns (by any client).",
 )(_publish(NAMED))  # fmt: skip
-_publishing(
+_publish_command(
     "SPUBLISH", 3, since="7.0.0", summary="Send a message to a shard channel's subscribers",
     syntax="shardchannel message", keys=(1, 1, 1), access="not_key",
     traits="in_place pauses_with_writes publishes to_shard_channel",
@@ -110,29 +112,29 @@ def _names(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], Any]:
 def _numbers(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], Any]:
     def numbers(context: SessionContext, argv: list[bytes]) -> Any:
         channels = context.node.channels
-        return [each for name in argv[2:] for each in (name, channels.listeners(kind, name))]
+        return [each for name in argv[2:] for each in (name, channels.subscribers(kind, name))]
 
     return numbers
 
 
-_looking(
+_introspection_command(
     "PUBSUB CHANNELS", -2, since="2.8.0", summary="List the channels that have subscribers", syntax="[pattern]",
     complexity="O(N) where N is the number of active channels.",
 )(_names(NAMED))  # fmt: skip
-_looking(
+_introspection_command(
     "PUBSUB SHARDCHANNELS", -2, since="7.0.0", summary="List the shard channels that have subscribers",
     syntax="[pattern]", complexity="O(N) where N is the number of active shard channels.",
 )(_names(SHARD))  # fmt: skip
-_looking(
+_introspection_command(
     "PUBSUB NUMSUB", -2, since="2.8.0", summary="Count the subscribers of each given channel",
     syntax="[channel...]", complexity="O(N) where N is the number of requested channels.",
 )(_numbers(NAMED))  # fmt: skip
-_looking(
+_introspection_command(
     "PUBSUB SHARDNUMSUB", -2, since="7.0.0", summary="Count the subscribers of each given shard channel",
     syntax="[shardchannel...]", complexity="O(N) where N is the number of requested shard channels.",
 )(_numbers(SHARD))  # fmt: skip
 
 
-@_looking("PUBSUB NUMPAT", 2, since="2.8.0", summary="Count the subscribed patterns")
+@_introspection_command("PUBSUB NUMPAT", 2, since="2.8.0", summary="Count the subscribed patterns")
 def numpat(context: SessionContext, argv: list[bytes]) -> Any:
     return context.node.channels.count(PATTERN)

@@ -14,7 +14,7 @@ from redraft.node.clients.session import NO_REPLY
 from redraft.node.node import SessionContext
 from redraft.node.scripts.runner import Scripts
 from redraft.resp.reply import OK
-from redraft.shard.speculation import Trial
+from redraft.shard.speculation import Speculator
 
 _ONE_SUCCEEDS = ("request_policy:all_shards", "response_policy:one_succeeded")
 
@@ -25,33 +25,33 @@ _call = partial(
     command, group="scripting", acl="scripting", complexity="Depends on the script that is executed.", level=SCRIPTS,
     find_keys=numkeys_at(2, least=0),
 )  # fmt: skip
-CALLED = "noscript stale skip_monitor no_mandatory_keys movablekeys"
+SCRIPT_FLAGS = "noscript stale skip_monitor no_mandatory_keys movablekeys"
 
 
-def eval_run(trial: Trial, argvs: list[list[bytes]], *, by_sha: bool = False) -> list[Any] | None:
+def eval_run(trial: Speculator, argvs: list[list[bytes]], *, by_sha: bool = False) -> list[Any] | None:
     """Execute a run of consecutive EVALs or EVALSHAs."""
     return scripts_of(trial).write_series(trial, argvs, by_sha=by_sha)
 
 
 @_call(
-    "EVAL", -3, CALLED, since="2.6.0", summary="Run a Lua script", syntax="script numkeys [key...] [arg...]",
+    "EVAL", -3, SCRIPT_FLAGS, since="2.6.0", summary="Run a Lua script", syntax="script numkeys [key...] [arg...]",
     access=f"RW access update:{KEYS}RW and UPDATE", traits="speculative carries_script", run=eval_run,
 )  # fmt: skip
-def eval_(trial: Trial, argv: list[bytes]) -> Any:
-    return trial.surroundings.write(trial, argv, by_sha=False)
+def eval_(trial: Speculator, argv: list[bytes]) -> Any:
+    return trial.services.write(trial, argv, by_sha=False)
 
 
 @_call(
-    "EVALSHA", -3, CALLED, since="2.6.0", summary="Run a cached Lua script by its SHA-1",
+    "EVALSHA", -3, SCRIPT_FLAGS, since="2.6.0", summary="Run a cached Lua script by its SHA-1",
     syntax="sha1 numkeys [key...] [arg...]", access="RW access update", traits="speculative names_script",
     run=partial(eval_run, by_sha=True),
 )  # fmt: skip
-def evalsha(trial: Trial, argv: list[bytes]) -> Any:
-    return trial.surroundings.write(trial, argv, by_sha=True)
+def evalsha(trial: Speculator, argv: list[bytes]) -> Any:
+    return trial.services.write(trial, argv, by_sha=True)
 
 
 @_call(
-    "EVAL_RO", -3, f"readonly {CALLED}", since="7.0.0", summary="Run a read-only Lua script",
+    "EVAL_RO", -3, f"readonly {SCRIPT_FLAGS}", since="7.0.0", summary="Run a read-only Lua script",
     syntax="script numkeys [key...] [arg...]", access=f"RO access:{KEYS}RO and ACCESS",
     traits="walks_keys carries_script",
 )  # fmt: skip
@@ -60,7 +60,7 @@ def eval_ro(context: Context, argv: list[bytes]) -> Any:
 
 
 @_call(
-    "EVALSHA_RO", -3, f"readonly {CALLED}", since="7.0.0", traits="walks_keys names_script",
+    "EVALSHA_RO", -3, f"readonly {SCRIPT_FLAGS}", since="7.0.0", traits="walks_keys names_script",
     summary="Run a cached read-only Lua script by its SHA-1",
     syntax="sha1 numkeys [key...] [arg...]", access="RO access",
 )  # fmt: skip
@@ -68,10 +68,10 @@ def evalsha_ro(context: Context, argv: list[bytes]) -> Any:
     return context.scripts.read(context, argv, by_sha=True)
 
 
-def scripts_of(trial: Trial) -> Scripts:
+def scripts_of(trial: Speculator) -> Scripts:
     """Return the script runner of a speculative execution."""
-    assert isinstance(trial.surroundings, Scripts)
-    return trial.surroundings
+    assert isinstance(trial.services, Scripts)
+    return trial.services
 
 
 container(
@@ -85,7 +85,7 @@ container(
     complexity="O(N) with N being the length in bytes of the script body.", level=SCRIPTS, traits="speculative",
     tips=("request_policy:all_nodes", "response_policy:all_succeeded"),
 )  # fmt: skip
-def script_load(trial: Trial, argv: list[bytes]) -> Any:
+def script_load(trial: Speculator, argv: list[bytes]) -> Any:
     script = scripts_of(trial).compile(argv[2])
     trial.record([b"REDRAFT", b"SCRIPT", argv[2]])
     return script.sha.encode()
@@ -96,7 +96,7 @@ def script_load(trial: Trial, argv: list[bytes]) -> Any:
     tips=("request_policy:all_nodes", "response_policy:all_succeeded"), syntax="async=[ASYNC|SYNC]^6.2.0",
     complexity="O(N) with N being the number of scripts in cache",
 )  # fmt: skip
-def script_flush(trial: Trial, argv: list[bytes]) -> Any:
+def script_flush(trial: Speculator, argv: list[bytes]) -> Any:
     check_flush_mode(argv, "ERR SCRIPT FLUSH only support SYNC|ASYNC option")
     trial.record([b"REDRAFT", b"FORGET"])  # even if none was logged: nodes also cache scripts locally
     return OK
@@ -108,7 +108,7 @@ def script_flush(trial: Trial, argv: list[bytes]) -> Any:
     tips=("request_policy:all_shards", "response_policy:agg_logical_and"), syntax="sha1...",
 )  # fmt: skip
 def script_exists(context: SessionContext, argv: list[bytes]) -> Any:
-    return [int(context.side.scripts.knows(name)) for name in argv[2:]]
+    return [int(context.shard_ctx.scripts.knows(name)) for name in argv[2:]]
 
 
 @_script(
@@ -134,7 +134,7 @@ def kill_script(context: SessionContext, argv: list[bytes], *, is_function: bool
     if (
         not node.busy.is_running
         and not context.in_transaction
-        and context.side.forwarding.forward_kill(context.session, argv)
+        and context.shard_ctx.forwarder.forward_kill(context.session, argv)
     ):
         return NO_REPLY
     node.busy.kill(is_function=is_function)

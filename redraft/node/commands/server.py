@@ -27,7 +27,7 @@ _SAVE_IN_PROGRESS = "ERR Background save already in progress"
     tips=("nondeterministic_output",), traits="returns_time",
 )  # fmt: skip
 def time(context: SessionContext, argv: list[bytes]) -> Any:
-    now_us = context.side.clocks.now_us()
+    now_us = context.shard_ctx.clocks.now_us()
     return [b"%d" % (now_us // 1_000_000), b"%d" % (now_us % 1_000_000)]
 
 
@@ -38,8 +38,8 @@ def time(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def save(context: SessionContext, argv: list[bytes]) -> Any:
     node, session = context.node, context.session
-    node.desk.block(session, Blocked("save"))
-    node.flush(lambda: node.desk.unblock(session, OK))
+    node.registry.block(session, Blocked("save"))
+    node.flush(lambda: node.registry.unblock(session, OK))
     return NO_REPLY
 
 
@@ -51,7 +51,7 @@ def bgsave(context: SessionContext, argv: list[bytes]) -> Any:
     scheduled = len(argv) == 2 and argv[1].lower() == b"schedule"
     if len(argv) > 1 and not scheduled:
         raise CommandError(errors.SYNTAX)
-    busy = any(side.flusher.phase is not Phase.IDLE for side in context.node.sides)
+    busy = any(shard_ctx.flusher.phase is not Phase.IDLE for shard_ctx in context.node.shards)
     if busy and not scheduled:
         raise CommandError(_SAVE_IN_PROGRESS)
     context.node.flush()
@@ -72,7 +72,7 @@ def bgrewriteaof(context: SessionContext, argv: list[bytes]) -> Any:
     summary="Return the Unix time of the last save", tips=("nondeterministic_output",),
 )  # fmt: skip
 def lastsave(context: SessionContext, argv: list[bytes]) -> Any:
-    return min(side.flusher.last_flush_ms for side in context.node.sides) // 1000
+    return min(shard_ctx.flusher.last_flush_ms for shard_ctx in context.node.shards) // 1000
 
 
 @command(
@@ -99,18 +99,18 @@ def shutdown(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def role(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
-    if context.side.redirect.role == "master":
-        leader = context.side.shard.raft.leader
+    if context.shard_ctx.redirect.role == "master":
+        leader = context.shard_ctx.shard.raft.leader
         if leader is None or not leader.followers:
             return [b"master", 0, []]
         replicas = [
             [*map(_text, host_and_port(node.members.address(member))), _text(progress.match)]
             for member, progress in sorted(leader.followers.items())
         ]
-        return [b"master", context.side.shard.applied.index, replicas]
-    known = context.side.redirect.leader()
+        return [b"master", context.shard_ctx.shard.applied.index, replicas]
+    known = context.shard_ctx.redirect.leader()
     host, port = host_and_port(node.members.address(known) if known else "")
-    return [b"slave", host.encode(), port, b"connected" if known else b"connect", context.side.shard.applied.index]
+    return [b"slave", host.encode(), port, b"connected" if known else b"connect", context.shard_ctx.shard.applied.index]
 
 
 def _text(value: object) -> bytes:

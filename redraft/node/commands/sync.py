@@ -15,14 +15,14 @@ from redraft.commands.errors import SYNTAX
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
-from redraft.node.clients.sync_request import Parts
+from redraft.node.clients.sync_request import RdbContents
 from redraft.node.node import Node, SessionContext
-from redraft.node.shards.context import Side
+from redraft.node.shards.context import ShardContext
 from redraft.resp.reply import OK
 
-_ELSEWHERE = "ERR this node does not have all shards: use redraft export, which reads from all nodes"
-_NOT_LED = "ERR another node leads shard {shard}: send the command to the leader"
-LOOK_NS, LOOKS = 20_000_000, 50
+_MISSING_SHARDS = "ERR this node does not have all shards: use redraft export, which reads from all nodes"
+_NOT_LEADER = "ERR another node leads shard {shard}: send the command to the leader"
+POLL_NS, MAX_POLLS = 20_000_000, 50
 _OPTIONS = (b"capa", b"rdb-only", b"rdb-filter-only", b"listening-port", b"ip-address")
 REPLICA, NO_KEYS, NO_FUNCTIONS = "replica", "no-keys", "no-functions"
 """Session flags set by REPLCONF: the client is a Redis replica, or wants keys or functions omitted."""
@@ -38,11 +38,11 @@ def sync(context: SessionContext, argv: list[bytes]) -> Any:
     node, session = context.node, context.session
     if REPLICA in session.flags:
         raise CommandError(NO_REPLICAS)
-    if not all(side.shard.raft.id in side.shard.raft.conf.members() for side in node.sides):
-        raise CommandError(_ELSEWHERE)
-    parts = Parts(keys=NO_KEYS not in session.flags, functions=NO_FUNCTIONS not in session.flags)
-    node.copier.begin(session, [side.shard.group for side in node.sides], parts, is_file=True)
-    node.desk.block(session, Blocked("copy"))
+    if not all(shard_ctx.shard.raft.id in shard_ctx.shard.raft.conf.members() for shard_ctx in node.shards):
+        raise CommandError(_MISSING_SHARDS)
+    parts = RdbContents(keys=NO_KEYS not in session.flags, functions=NO_FUNCTIONS not in session.flags)
+    node.copier.begin(session, [shard_ctx.shard.group for shard_ctx in node.shards], parts, is_file=True)
+    node.registry.block(session, Blocked("copy"))
     return NO_REPLY
 
 
@@ -54,7 +54,7 @@ def sync(context: SessionContext, argv: list[bytes]) -> Any:
 def psync(context: SessionContext, argv: list[bytes]) -> Any:
     reply = sync(context, argv)
     node = context.node
-    context.session.out.append(b"+FULLRESYNC %s %d\r\n" % (node.run_id.encode(), context.side.shard.applied.index))
+    context.session.out.append(b"+FULLRESYNC %s %d\r\n" % (node.run_id.encode(), context.shard_ctx.shard.applied.index))
     return reply
 
 
@@ -71,11 +71,11 @@ def replconf(context: SessionContext, argv: list[bytes]) -> Any:
         if (name.lower(), value.lower()) == (b"capa", b"psync2"):
             context.session.flags.add(REPLICA)
         if name.lower() == b"rdb-filter-only":
-            _leave_out(context.session, value)
+            _apply_rdb_filter(context.session, value)
     return OK
 
 
-def _leave_out(session: Session, wanted: bytes) -> None:
+def _apply_rdb_filter(session: Session, wanted: bytes) -> None:
     """Apply `rdb-filter-only`: include only functions, or nothing if `wanted` is empty. Raises CommandError."""
     session.flags |= {NO_KEYS, NO_FUNCTIONS}
     for word in wanted.split():
@@ -91,27 +91,27 @@ def _leave_out(session: Session, wanted: bytes) -> None:
 )  # fmt: skip
 def export(context: SessionContext, argv: list[bytes]) -> Any:
     node, session = context.node, context.session
-    number = parse.integer_in(argv[2], 1, len(node.sides), f"ERR shard must be between 1 and {len(node.sides)}")
-    side = node.sides[number - 1]
-    node.desk.block(session, Blocked("copy"))
-    _begin(node, session, side, next(node.desk.moments), LOOKS)
+    number = parse.integer_in(argv[2], 1, len(node.shards), f"ERR shard must be between 1 and {len(node.shards)}")
+    shard_ctx = node.shards[number - 1]
+    node.registry.block(session, Blocked("copy"))
+    _begin(node, session, shard_ctx, next(node.registry.sequence), MAX_POLLS)
     return NO_REPLY
 
 
-def _begin(node: Node, session: Session, side: Side, asked_at: int, looks: int) -> None:
+def _begin(node: Node, session: Session, shard_ctx: ShardContext, asked_at: int, polls_left: int) -> None:
     """Start the export once this node holds the lease or has a read index newer than sequence number `asked_at`."""
     if session.closed:
         return
-    may_read = side.leadership.permission() is not None or side.reads.confirmed_as_of > asked_at
-    if not may_read and side.shard.raft.leader is not None and looks:
-        side.stir()
-        side.reads.ask_majority()
-        again = partial(_begin, node, session, side, asked_at, looks - 1)
-        node.desk.timers.at(node.clock.monotonic_ns() + LOOK_NS, again)
+    may_read = shard_ctx.leadership.permit() is not None or shard_ctx.reads.confirmed_as_of > asked_at
+    if not may_read and shard_ctx.shard.raft.leader is not None and polls_left:
+        shard_ctx.activate()
+        shard_ctx.reads.confirm_leadership()
+        again = partial(_begin, node, session, shard_ctx, asked_at, polls_left - 1)
+        node.registry.timers.at(node.clock.monotonic_ns() + POLL_NS, again)
         return
     try:
         if not may_read:
-            raise CommandError(_NOT_LED.format(shard=side.shard.group))
-        node.copier.begin(session, [side.shard.group], is_file=False)
+            raise CommandError(_NOT_LEADER.format(shard=shard_ctx.shard.group))
+        node.copier.begin(session, [shard_ctx.shard.group], is_file=False)
     except CommandError as error:
-        node.desk.unblock(session, error)
+        node.registry.unblock(session, error)

@@ -40,12 +40,12 @@ def exec_(context: SessionContext, argv: list[bytes]) -> Any:
     node, session = context.node, context.session
 
     def wake() -> None:
-        node.desk.unblock(session, NO_REPLY)
-        session.reply(context.side.exec.execute(session, context.side.leadership.permission()))
+        node.registry.unblock(session, NO_REPLY)
+        session.reply(context.shard_ctx.exec.execute(session, context.shard_ctx.leadership.permit()))
 
     if not (session.multi_failed or session.watch_dirty) and sleep_first(node, session, wake):
         return NO_REPLY
-    return context.side.exec.execute(session, context.permission)
+    return context.shard_ctx.exec.execute(session, context.permit)
 
 
 @command(
@@ -73,8 +73,8 @@ def watch(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError(errors.WATCH_INSIDE_MULTI)
     if not session.watch_dirty:
         for key in argv[1:]:
-            context.side.watches.watch(
-                session, session.database, key, context.side.state_ms, context.side.shard.unapplied()
+            context.shard_ctx.watches.watch(
+                session, session.database, key, context.shard_ctx.state_ms, context.shard_ctx.shard.unapplied()
             )
     return OK
 
@@ -84,5 +84,5 @@ def watch(context: SessionContext, argv: list[bytes]) -> Any:
     summary="Stop watching all keys", traits="unwatches for_leader",
 )  # fmt: skip
 def unwatch(context: SessionContext, argv: list[bytes]) -> Any:
-    context.side.watches.unwatch(context.session)
+    context.shard_ctx.watches.unwatch(context.session)
     return OK

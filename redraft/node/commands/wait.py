@@ -12,7 +12,7 @@ from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
 from redraft.node.node import SessionContext
-from redraft.node.replica.durability_waits import Wanted
+from redraft.node.replica.durability_waits import DurabilityTarget
 
 _TIMEOUT_NOT_AN_INTEGER = "ERR timeout is not an integer or out of range"
 _NOT_ALWAYS = "ERR WAITAOF cannot be used when numlocal is set but appendfsync is not always."
@@ -26,11 +26,11 @@ def _timeout_ms(word: bytes) -> int:
 
 
 def _last_write(context: SessionContext) -> int:
-    return context.session.written.get(context.side.shard.group, 0)
+    return context.session.written.get(context.shard_ctx.shard.group, 0)
 
 
-def _wait(context: SessionContext, wanted: Wanted, timeout_ms: int) -> Any:
-    waits = context.side.durability_waits
+def _wait(context: SessionContext, wanted: DurabilityTarget, timeout_ms: int) -> Any:
+    waits = context.shard_ctx.durability_waits
     if context.in_transaction:
         return wanted.reply(waits.durable(wanted.write_index))
     return waits.wait(context.session, wanted, timeout_ms)
@@ -45,7 +45,7 @@ def _wait(context: SessionContext, wanted: Wanted, timeout_ms: int) -> Any:
 def wait(context: SessionContext, argv: list[bytes]) -> Any:
     others = parse.integer(argv[1])
     timeout_ms = _timeout_ms(argv[2])
-    return _wait(context, Wanted(_last_write(context), 0, others, lambda durable: durable.others), timeout_ms)
+    return _wait(context, DurabilityTarget(_last_write(context), 0, others, lambda durable: durable.others), timeout_ms)
 
 
 @command(
@@ -59,4 +59,4 @@ def waitaof(context: SessionContext, argv: list[bytes]) -> Any:
     timeout_ms = _timeout_ms(argv[3])
     if here and context.node.settings.appendfsync != "always":
         raise CommandError(_NOT_ALWAYS)
-    return _wait(context, Wanted(_last_write(context), here, others, list), timeout_ms)
+    return _wait(context, DurabilityTarget(_last_write(context), here, others, list), timeout_ms)

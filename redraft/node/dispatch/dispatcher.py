@@ -11,7 +11,7 @@ A session's commands take effect in order:
 
 `route` is the fast path and is deliberately flat. If the session (authenticated, no MULTI, …) and the node (no MONITOR,
 not paused, not loading) are eligible, a command costs one table lookup and one arity check before its handler.
-Everything else takes the slow path, `act`. Both paths must give the same replies.
+Everything else takes the slow path, `dispatch_resolved`. Both paths must give the same replies.
 """
 
 from __future__ import annotations
@@ -23,27 +23,27 @@ from itertools import chain, islice
 
 from redraft.commands import errors
 from redraft.commands.command import Command, Kind
-from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, ONLY_ANSWERS
+from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, STATELESS
 from redraft.errors import CommandError
 from redraft.node.admission.session_commands import SessionCommands
 from redraft.node.base.events import Event
-from redraft.node.base.read_permit import OutdatedPermissionError, Permission, Right
+from redraft.node.base.read_permit import PermitKind, ReadPermit, StalePermitError
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.pause import Pause
-from redraft.node.clients.registry import Desk
-from redraft.node.clients.scheduler import PIECE_BYTES, Turns, walk_ns
+from redraft.node.clients.registry import SessionRegistry
+from redraft.node.clients.scheduler import PIECE_BYTES, Scheduler, walk_ns
 from redraft.node.clients.session import ReplyMode, Session
-from redraft.node.dispatch.read_batcher import Crowd
-from redraft.node.dispatch.resolver import HTTP, Resolved, Resolver, Where
+from redraft.node.dispatch.read_batcher import ReadBatcher
+from redraft.node.dispatch.resolver import HTTP, Destination, Resolved, Resolver
 from redraft.node.replica.blocking import Blocking
-from redraft.node.replica.expiry import Reaper
-from redraft.node.replica.memory_quota import Room
+from redraft.node.replica.expiry import ActiveExpiry
+from redraft.node.replica.memory_quota import MemoryQuota
 from redraft.node.replica.watches import Watches
 from redraft.node.replica.write_quota import Verdict, WriteQuota
-from redraft.node.scripts.busy_script import Busy
+from redraft.node.scripts.busy_script import BusyScript
 from redraft.node.scripts.runner import Scripts
 from redraft.node.stats.counters import NodeStatistics
-from redraft.node.stats.recorder import Observer
+from redraft.node.stats.recorder import StatsRecorder
 from redraft.resp.encoder import encode, encode_all, encode_error, encode_errors
 from redraft.resp.reply import QUEUED
 from redraft.shard.batch import Batch
@@ -52,11 +52,11 @@ from redraft.shard.entry import pack_all
 log = logging.getLogger("redraft.node")
 
 READ, WRITE = Kind.DATA_READ, Kind.DATA_WRITE  # an enum member lookup costs as much as a call
-LEADER = Right.LEADER
+LEADER = PermitKind.LEADER
 
-READS_PER_LOOK = 64
+REPLIES_PER_CHECK = 64
 """Number of replies between checks of a client's output buffer size."""
-MOST_PACKED = 1000
+MAX_PACKED = 1000
 """Maximum length of a run of writes that is re-encoded to be logged as a unit."""
 
 
@@ -67,12 +67,12 @@ def skip(rest: Iterator[object], count: int) -> None:
 
 def _maybe_packed(commands: list[list[bytes]]) -> bytes | None:
     """Encode an inline or backlogged run as RESP; None for a single command or an oversized run."""
-    if not 1 < len(commands) <= MOST_PACKED or sum(map(len, chain.from_iterable(commands))) > PIECE_BYTES:
+    if not 1 < len(commands) <= MAX_PACKED or sum(map(len, chain.from_iterable(commands))) > PIECE_BYTES:
         return None
     return pack_all(commands)
 
 
-class Router:
+class Dispatcher:
     """Dispatches commands to the shard or to session command handlers."""
 
     def __init__(
@@ -80,19 +80,19 @@ class Router:
         node: NodeState[ShardState],
         state: ShardState,
         blocking: Blocking,
-        busy: Busy,
-        crowd: Crowd,
-        desk: Desk,
-        observer: Observer,
+        busy: BusyScript,
+        crowd: ReadBatcher,
+        registry: SessionRegistry,
+        observer: StatsRecorder,
         pause: Pause,
         quota: WriteQuota,
-        reaper: Reaper,
+        active_expiry: ActiveExpiry,
         resolver: Resolver,
-        room: Room,
+        room: MemoryQuota,
         scripts: Scripts,
         session_commands: SessionCommands,
         statistics: NodeStatistics,
-        turns: Turns,
+        turns: Scheduler,
         watches: Watches,
     ) -> None:
         self._node = node
@@ -101,11 +101,11 @@ class Router:
         self._blocking = blocking
         self._busy = busy
         self._crowd = crowd
-        self._desk = desk
+        self._registry = registry
         self._observer = observer
         self._pause = pause
         self._quota = quota
-        self._reaper = reaper
+        self._reaper = active_expiry
         self._resolver = resolver
         self._room = room
         self._scripts = scripts
@@ -118,46 +118,51 @@ class Router:
         """The context passed to session command handlers."""
 
     def route(
-        self, session: Session, commands: list[list[bytes]], packed: bytes | None, permission: Permission | None
+        self, session: Session, commands: list[list[bytes]], packed: bytes | None, permit: ReadPermit | None
     ) -> None:
         """Dispatch a session's commands in order; those that must wait go to its backlog.
 
-        `packed` is their `entry.pack` encoding, if available. Without a `permission`, data commands take the follower
+        `packed` is their `entry.pack` encoding, if available. Without a `permit`, data commands take the follower
         path. Raises OutdatedPermissionError.
         """
         if session.backlog or session.blocked is not None:
             session.backlog.extend(commands)
             return
         node = self._node
-        if permission is None:
-            self._state.stir()
+        if permit is None:
+            self._state.activate()
             self.permit_missing.emit(session, commands, packed)
             return
-        if permission.as_of < session.arrival:
-            raise OutdatedPermissionError(permission, session.arrival)
-        if session.plain and node.plain and self._route_run(session, commands, packed, permission):
+        if permit.as_of < session.arrival:
+            raise StalePermitError(permit, session.arrival)
+        if session.plain and node.plain and self._route_run(session, commands, packed, permit):
             return
-        self._state.stir()
+        self._state.activate()
         shard = self._shard
         turns = self._turns
         room = self._room
         by_name = node.table.by_name
-        position = after_mistake = 0
+        position = after_error = 0
         for argv in (rest := iter(commands)):
-            if position and turns.is_over():
+            if position and turns.is_exhausted():
                 session.backlog.extend(commands[position:])
-                turns.rest(session)
+                turns.preempt(session)
                 return
             position += 1
-            if not position % READS_PER_LOOK:
-                self._close_if_owed_too_much(session)
+            if not position % REPLIES_PER_CHECK:
+                self._enforce_output_limit(session)
             command = by_name.get(argv[0])
-            if command is not None and session.plain and node.plain and not (command.subcommands or command.goes_alone):
+            if (
+                command is not None
+                and session.plain
+                and node.plain
+                and not (command.subcommands or command.is_unbatched)
+            ):
                 arity = command.arity
                 if arity == len(argv) or 0 > arity >= -len(argv):
                     kind = command.kind
                     if kind is READ:
-                        due = shard.present.finds_due(command, [argv], session.database)
+                        due = shard.read_clock.has_newly_expired(command, [argv], session.database)
                         if due or session.segments:
                             batch = self.batch_for_reads(session.database, due=due)
                             shard.add_unlogged(session.segment_for(batch), command, argv, session.database)
@@ -165,7 +170,7 @@ class Router:
                             replies = shard.read(session, command, [argv], session.database)
                             session.out.append(encode(replies[0], session.protocol))
                         continue
-                    if kind is WRITE and not (command.denies_oom and shard.batch.logged_bytes >= room.left_bytes):
+                    if kind is WRITE and not (command.denies_oom and shard.batch.logged_bytes >= room.remaining_bytes):
                         if command.growth is not None:
                             if self._write(session, command, argv):
                                 continue
@@ -177,14 +182,14 @@ class Router:
                         if self._watches.watchers:
                             self._watches.on_batched(command, argv, session.database, batch)
                         continue
-            is_lone = position != after_mistake and session.plain and node.plain  # consecutive errors are batched
-            if is_lone and (text := self._resolver.maybe_mistake(session, command, argv)) is not None:
+            is_isolated = position != after_error and session.plain and node.plain  # consecutive errors are batched
+            if is_isolated and (text := self._resolver.validation_error(session, command, argv)) is not None:
                 self._statistics.errors.count(text)
                 session.answer_encoded(encode_error(text))
-                command, after_mistake = None, position + 1
+                command, after_error = None, position + 1
                 continue
             found = self._resolver.resolve(session, argv, may_serve=True)
-            if not self.act(session, found, argv, permission):
+            if not self.dispatch_resolved(session, found, argv, permit):
                 session.backlog.extend(commands[position - 1 :])
                 return
             if session.is_blocked():
@@ -199,7 +204,7 @@ class Router:
             session.last_command = command
 
     def _route_run(
-        self, session: Session, commands: list[list[bytes]], packed: bytes | None, permission: Permission
+        self, session: Session, commands: list[list[bytes]], packed: bytes | None, permit: ReadPermit
     ) -> bool:
         """Route a chunk that calls only one command, once or in a pipeline. Returns whether it did.
 
@@ -208,48 +213,44 @@ class Router:
         if not commands:
             return True
         command = self._node.table.lookup_run(commands)
-        if command is None or command.goes_alone:
-            return command is not None and command.tried and self._route_scripts(session, command, commands)
+        if command is None or command.is_unbatched:
+            return command is not None and command.is_speculative and self._route_scripts(session, command, commands)
         size = len(commands)
         shard = self._shard
         if command.kind is READ:
             if session.segments:
                 return False
             if (
-                self._desk.is_crowded
-                and permission.right is LEADER
-                and (size == 1 or size <= self._turns.next_look(command))
+                self._registry.should_batch_reads
+                and permit.right is LEADER
+                and (size == 1 or size <= self._turns.reads_until_check(command))
             ):
-                self._crowd.take(session, commands, command)
+                self._crowd.enqueue(session, commands, command)
                 session.last_command = command
                 return True
             database = session.database
-            if shard.present.finds_due(command, commands, database):
+            if shard.read_clock.has_newly_expired(command, commands, database):
                 return False
-            if size == 1 or size <= self._turns.next_look(command):
+            if size == 1 or size <= self._turns.reads_until_check(command):
                 session.out.append(encode_all(shard.read(session, command, commands, database), session.protocol))
             else:
                 self._read_run(session, command, commands)
-        elif (
-            command.may_change_nothing
-            and not session.segments
-            and shard.needs_no_entry(command, commands, session.database)
-        ):
+        elif command.may_be_noop and not session.segments and shard.needs_no_entry(command, commands, session.database):
             session.out.append(encode_all(shard.read(session, command, commands, session.database), session.protocol))
         else:
             if self._watches.watchers or (packed is None and (packed := _maybe_packed(commands)) is None):
                 return False
-            if not self._state.is_stirred:
-                self._state.stir()
-            if command.denies_oom and shard.batch.logged_bytes + len(packed) >= self._room.left_bytes:
+            if not self._state.is_activated:
+                self._state.activate()
+            if command.denies_oom and shard.batch.logged_bytes + len(packed) >= self._room.remaining_bytes:
                 return False
             if command.growth is not None:
-                calls = [(command, argv, session.database) for argv in commands[: self._turns.most(command)]]
+                calls = [(command, argv, session.database) for argv in commands[: self._turns.max_calls(command)]]
                 if self._quota.admit(calls, may_wait=True) is not Verdict.LOG:
                     return False
-            if size > 1 and size > (most := self._turns.most(command)):
+            if size > 1 and size > (most := self._turns.max_calls(command)):
                 session.backlog.extend(commands[most:])
-                self._turns.rest(session)
+                self._turns.preempt(session)
                 commands = commands[:most]
                 packed = pack_all(commands)
             shard.add_writes(session.segment_for(shard.batch), command, commands, session.database, packed)
@@ -263,50 +264,50 @@ class Router:
         if session.segments and self._shard.scripts_wait_ahead():
             session.backlog.extend(commands)  # batching these would prevent deferring earlier scripts (`scheduler`)
             return True
-        if len(commands) > 1 and len(commands) > (most := self._turns.most(command)):
+        if len(commands) > 1 and len(commands) > (most := self._turns.max_calls(command)):
             session.backlog.extend(commands[most:])
-            self._turns.rest(session)
+            self._turns.preempt(session)
             commands = commands[:most]
-        if not self._state.is_stirred:
-            self._state.stir()
-        self._shard.add_tried(session.segment_for(self._shard.batch), command, commands, session.database)
+        if not self._state.is_activated:
+            self._state.activate()
+        self._shard.add_speculative(session.segment_for(self._shard.batch), command, commands, session.database)
         session.last_command = command
         return True
 
     def _read_run(self, session: Session, command: Command, commands: list[list[bytes]]) -> None:
         """Execute a run of reads until the session's time slice ends."""
         database = session.database
-        position, look = 0, self._turns.next_look(command)
+        position, look = 0, self._turns.reads_until_check(command)
         while position < len(commands):
             if position:
-                if self._close_if_owed_too_much(session):
+                if self._enforce_output_limit(session):
                     return
-                if self._turns.is_over():
+                if self._turns.is_exhausted():
                     session.backlog.extend(commands[position:])
-                    self._turns.rest(session)
+                    self._turns.preempt(session)
                     return
             run, began_ns = commands[position : position + look], self._node.clock.monotonic_ns()
             session.out.append(encode_all(self._shard.read(session, command, run, database), session.protocol))
             position += look
-            look = self._turns.look_after(look, began_ns)
+            look = self._turns.adapt_reads_until_check(look, began_ns)
 
-    def _close_if_owed_too_much(self, session: Session) -> bool:
+    def _enforce_output_limit(self, session: Session) -> bool:
         """Close a session whose replies in this tick alone exceed client-output-buffer-limit. Returns whether it did.
         For a proxy session, the client's node enforces the limit."""
-        if session.is_guest and session.whole is None:
+        if session.is_internal and session.parent is None:
             return False
         limit = self._node.settings.output_limit_normal.hard_bytes
         size = sum(map(len, session.out)) if limit else 0
         if size <= limit or session.killed:
             return session.killed
-        self._node.often.warning(
+        self._node.log_throttle.warning(
             log,
             session.host,
             "disconnected client %s: output buffer limit exceeded with %d bytes of replies in one tick",
             session.address,
             size,
         )
-        session.cut_off()
+        session.kill()
         session.out.clear()
         return True
 
@@ -314,23 +315,23 @@ class Router:
 
     def answer_run(self, session: Session, found: Resolved, commands: list[list[bytes]], start: int) -> int:
         """Bulk-answer the commands from `start` that have the same outcome as the previous one (`found`): errors after
-        an error, PINGs after a PING. Returns the number answered, at most `READS_PER_LOOK`."""
+        an error, PINGs after a PING. Returns the number answered, at most `REPLIES_PER_CHECK`."""
         node = self._node
         where, command, error = found
         if error is not None and session.reply_mode is ReplyMode.ON:
             following = node.table.lookup_run([commands[start]]) if session.plain and node.plain else None
-            if where is Where.MOVED and following is not None and following is command:
-                texts = self._resolver.redirections(session, following, commands[start : start + READS_PER_LOOK])
+            if where is Destination.MOVED and following is not None and following is command:
+                texts = self._resolver.redirections(session, following, commands[start : start + REPLIES_PER_CHECK])
             elif following is not None and not following.denies_oom:
                 return 0  # skip the scan for an isolated error
             else:
-                texts = self._resolver.refusals(session, commands, start, READS_PER_LOOK)
+                texts = self._resolver.refusals(session, commands, start, REPLIES_PER_CHECK)
             if count := len(texts):
                 self._statistics.errors.count_all(texts)
                 session.answer_encoded(encode_errors(texts))
-        elif command is not None and ONLY_ANSWERS in command.traits and session.plain and node.plain:
+        elif command is not None and STATELESS in command.traits and session.plain and node.plain:
             count = 0
-            for position in range(start, min(start + READS_PER_LOOK, len(commands))):
+            for position in range(start, min(start + REPLIES_PER_CHECK, len(commands))):
                 argv = commands[position]
                 if node.table.by_name.get(argv[0]) is not command or not command.accepts(len(argv)):
                     break
@@ -338,11 +339,13 @@ class Router:
                 count += 1
         else:
             return 0
-        if start // READS_PER_LOOK != (start + count) // READS_PER_LOOK:
-            self._close_if_owed_too_much(session)
+        if start // REPLIES_PER_CHECK != (start + count) // REPLIES_PER_CHECK:
+            self._enforce_output_limit(session)
         return count
 
-    def act(self, session: Session, found: Resolved, argv: list[bytes], permission: Permission | None) -> bool:
+    def dispatch_resolved(
+        self, session: Session, found: Resolved, argv: list[bytes], permit: ReadPermit | None
+    ) -> bool:
         """Carry out the resolver's decision for a local command. Returns False if it must wait in the backlog."""
         self._busy.caller = session.id
         where, command, error = found
@@ -354,59 +357,59 @@ class Router:
             session.reply(self.refuse(session, argv, error))
             return True
         if command is None:
-            return where is Where.IGNORED  # otherwise deferred
-        if where is Where.PAUSED:
-            self._pause.put_off(session)
+            return where is Destination.IGNORED  # otherwise deferred
+        if where is Destination.PAUSED:
+            self._pause.defer(session)
             return False
         if session.multi is not None and NOT_QUEUED not in command.traits:
             session.queue(command, argv)
             session.reply(QUEUED)
             return True
         if command.kind is Kind.SESSION:
-            session.reply(self._session_commands.execute(session, command, argv, permission))
-        elif where is Where.NO_DATA:
-            self.show(session, command, argv)
+            session.reply(self._session_commands.execute(session, command, argv, permit))
+        elif where is Destination.NO_DATA:
+            self.feed_monitors(session, command, argv)
             run = partial(self._scripts.run_without_data, command)
             session.reply(self._session_commands.execute(session, command, argv, None, handler=run))
             return True
-        elif permission is None:
+        elif permit is None:
             raise AssertionError(f"{command.name} needs data, which this node does not serve")
         elif command.group == "scripting":
             self._crowd.execute()  # a script may take long
             self._busy.caller = session.id  # other clients' commands may just have been dispatched
-            self.show(session, command, argv)  # before the commands that the script calls
+            self.feed_monitors(session, command, argv)  # before the commands that the script calls
             (self._write if command.kind is Kind.DATA_WRITE else self._read)(session, command, argv)
             return True
         elif command.blocks(argv):
             if command.growth and (error := self._quota.admit_blocking(command, argv, session.database)):
-                return self.act(session, Resolved(Where.REFUSED, command, error), argv, permission)
+                return self.dispatch_resolved(session, Resolved(Destination.REFUSED, command, error), argv, permit)
             self._blocking.start(session, command, argv)
         elif command.kind is Kind.DATA_WRITE:
             if not self._write(session, command, argv):
                 return False
         else:
             self._read(session, command, argv)
-        self.show(session, command, argv)
+        self.feed_monitors(session, command, argv)
         return True
 
     def _refuse_http(self, session: Session) -> None:
         """Disconnect a client that sends HTTP, most likely a browser driven by a web page (server.c,
         processCommand)."""
-        self._node.often.warning(
+        self._node.log_throttle.warning(
             log, "",
             "disconnected client %s: HTTP request (POST or Host:) on the RESP port; this may be a cross-protocol "
             "attack from a web page",
             session.address,
         )  # fmt: skip
-        session.cut_off()
+        session.kill()
 
-    def show(self, session: Session, command: Command, argv: list[bytes]) -> None:
+    def feed_monitors(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Feed an executed or batched command to MONITOR clients. Scripts are included despite `skip_monitor`, which
         Redis sets only because it reports them earlier than other commands."""
         if not self._observer.monitors or "admin" in command.flags:
             return
         if "skip_monitor" not in command.flags or command.group == "scripting":
-            self._observer.feed_monitors(session, command.shown(argv))
+            self._observer.feed_monitors(session, command.redacted(argv))
 
     def refuse(self, session: Session, argv: list[bytes], error: CommandError) -> CommandError:
         """Reject a command and return the error reply. Inside MULTI this marks the transaction as failed. A rejected
@@ -418,7 +421,7 @@ class Router:
         if command is None or EXECUTES_QUEUE not in command.traits:
             session.multi_failed = session.multi is not None
             return error
-        self._desk.unwatching.emit(session)
+        self._registry.unwatching.emit(session)
         session.end_multi()
         return errors.exec_aborted_by(error)
 
@@ -431,11 +434,11 @@ class Router:
         if verdict is Verdict.WAIT:
             return False
         if verdict is Verdict.TRY:
-            self._shard.add_metered(session.taker_of(batch), command, argv, session.database)
-        elif command.tried:
-            self._shard.add_tried(session.taker_of(batch), command, [argv], session.database)
+            self._shard.add_metered(session.reply_segment(batch), command, argv, session.database)
+        elif command.is_speculative:
+            self._shard.add_speculative(session.reply_segment(batch), command, [argv], session.database)
         else:
-            self._shard.add_write(session.taker_of(batch), command, argv, session.database)
+            self._shard.add_write(session.reply_segment(batch), command, argv, session.database)
         self._turns.charge(command, walk_ns(self._shard.keyspace, session, command, argv))
         if self._watches.watchers:
             self._watches.on_batched(command, argv, session.database, batch)
@@ -443,10 +446,10 @@ class Router:
 
     def _read(self, session: Session, command: Command, argv: list[bytes]) -> None:
         shard = self._shard
-        due = shard.present.finds_due(command, [argv], session.database)
+        due = shard.read_clock.has_newly_expired(command, [argv], session.database)
         if due or session.segments:
             batch = self.batch_for_reads(session.database, due=due)
-            shard.add_unlogged(session.taker_of(batch), command, argv, session.database)
+            shard.add_unlogged(session.reply_segment(batch), command, argv, session.database)
         else:
             session.reply(shard.read(session, command, [argv], session.database)[0])
 
@@ -454,4 +457,4 @@ class Router:
         """The batch that reads must join: the last one or, if they name expired keys, one that has no timestamp yet and
         will get one after their deadlines."""
         shard = self._shard
-        return self._reaper.reap(database) if due and not shard.batch.writes else shard.last_batch()
+        return self._reaper.propose_cycle(database) if due and not shard.batch.writes else shard.last_batch()

@@ -13,7 +13,7 @@ row applies:
 | `HERE`     | a session or node command, or a data command that this node may serve |
 | `MOVED`    | `redirect moved` sends the client to the leader (`redirect`) |
 | `HERE`     | MULTI queues it |
-| `OWN_DATA` | a read that accepts stale local data (`read-consistency stale`, READONLY) |
+| `STALE_READ` | a read that accepts stale local data (`read-consistency stale`, READONLY) |
 | `NO_DATA`  | an `allow-stale` script after the wait for a leader timed out; it runs without data |
 | `INDEX`    | a local read after obtaining a read index (`read_index`) |
 | `LEADER`   | anything else, including reads without a local replica, is forwarded (`forwarder`) |
@@ -31,7 +31,7 @@ from typing import NamedTuple
 
 from redraft.commands import errors
 from redraft.commands.command import Command, Kind
-from redraft.commands.traits import AFTER_REPLIES, AWAITS_LEADER, EXECUTES_QUEUE, IN_PLACE, TELLS_OF_DATA
+from redraft.commands.traits import AFTER_REPLIES, AWAITS_LEADER, EXECUTES_QUEUE, IN_PLACE, REPORTS_DATA
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE
 from redraft.node.admission.checks import Admission
@@ -39,17 +39,17 @@ from redraft.node.admission.redirect import Redirect
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.pause import Pause
-from redraft.node.clients.scheduler import LOOK_NS, walk_ns
+from redraft.node.clients.scheduler import CHECK_INTERVAL_NS, walk_ns
 from redraft.node.clients.session import Session
 from redraft.node.dispatch.transaction_plan import Queued
-from redraft.node.peers.bootstrap import Founding
-from redraft.node.replica.memory_quota import Room
+from redraft.node.peers.bootstrap import Bootstrap
+from redraft.node.replica.memory_quota import MemoryQuota
 from redraft.node.scripts.runner import Scripts
-from redraft.node.transport.outbox import Peers
+from redraft.node.transport.outbox import Outbox
 from redraft.slots import key_slot, slots_of
 
 
-class Where(enum.Enum):
+class Destination(enum.Enum):
     """Where a command is executed, or why it is not. The table in the module's docstring explains each value."""
 
     IGNORED = "ignored"
@@ -59,7 +59,7 @@ class Where(enum.Enum):
     BEHIND = "behind"
     HERE = "here"
     MOVED = "moved"
-    OWN_DATA = "own data"
+    STALE_READ = "own data"
     NO_DATA = "no data"
     INDEX = "index"
     LEADER = "leader"
@@ -68,15 +68,15 @@ class Where(enum.Enum):
 class Resolved(NamedTuple):
     """The resolver's decision for one command."""
 
-    where: Where
+    where: Destination
     command: Command | None = None
     """The command; None if it is unknown or was not looked up."""
     error: CommandError | None = None
     """The error reply for a rejected or redirected command."""
 
 
-IGNORED = Resolved(Where.IGNORED)
-LATER = Resolved(Where.LATER)
+IGNORED = Resolved(Destination.IGNORED)
+LATER = Resolved(Destination.LATER)
 
 HTTP = (b"post", b"host:")
 """Command names that indicate an HTTP request."""
@@ -90,11 +90,11 @@ class Resolver:
         node: NodeState[ShardState],
         state: ShardState,
         admission: Admission,
-        founding: Founding,
+        founding: Bootstrap,
         pause: Pause,
-        peers: Peers,
+        peers: Outbox,
         redirect: Redirect,
-        room: Room,
+        room: MemoryQuota,
         scripts: Scripts,
         slot_map: SlotMap,
     ) -> None:
@@ -119,24 +119,24 @@ class Resolver:
             return LATER
         try:
             # Renamed commands and feature levels are checked on the client's node, not again after forwarding.
-            command = node.table.lookup_forwarded(argv) if session.is_guest else node.table.lookup(argv)
+            command = node.table.lookup_forwarded(argv) if session.is_internal else node.table.lookup(argv)
             session.last_command = command
             self._admission.admit(session, command, argv)
         except CommandError as error:
-            return Resolved(Where.REFUSED, None, error.with_traceback(None))  # avoids a reference cycle
+            return Resolved(Destination.REFUSED, None, error.with_traceback(None))  # avoids a reference cycle
         if command.handler is None:  # a container named without a sub-command
-            return Resolved(Where.REFUSED, command, errors.wrong_arity(command.name))
-        if self._pause.puts_off(command, session):
-            return Resolved(Where.PAUSED, command)
-        if session.segments and _follows_replies(session, command, argv):
+            return Resolved(Destination.REFUSED, command, errors.wrong_arity(command.name))
+        if self._pause.defers(command, session):
+            return Resolved(Destination.PAUSED, command)
+        if session.segments and _waits_for_replies(session, command, argv):
             return LATER
-        if session.segments and walk_ns(self._shard.keyspace, session, command, argv) >= LOOK_NS:
+        if session.segments and walk_ns(self._shard.keyspace, session, command, argv) >= CHECK_INTERVAL_NS:
             return LATER
         if may_serve or node.loading:
-            return Resolved(Where.HERE, command)
-        return self._without_permission(session, command, argv)
+            return Resolved(Destination.HERE, command)
+        return self._resolve_without_permit(session, command, argv)
 
-    def maybe_mistake(self, session: Session, command: Command | None, argv: list[bytes]) -> str | None:
+    def validation_error(self, session: Session, command: Command | None, argv: list[bytes]) -> str | None:
         """Return the error for an unknown command or wrong arity, counting the latter as rejected. `command` is the
         result of an exact-name lookup.
 
@@ -156,7 +156,7 @@ class Resolver:
     def refusals(self, session: Session, commands: list[list[bytes]], start: int, most: int) -> list[str]:
         """Return the errors of up to `most` consecutive commands from `start` that `resolve` would reject. They follow
         a rejection and change no state, so admission is checked once per distinct command."""
-        if session.close_after_reply or session.closed or session.is_surplus:
+        if session.close_after_reply or session.closed or session.is_over_limit:
             return []
         by_name = self._node.table.by_name
         texts: list[str] = []
@@ -169,7 +169,7 @@ class Resolver:
                 continue
             command = by_name.get(argv[0])
             unknown = argv if command is None else []
-            if (text := self.maybe_mistake(session, command, argv)) is None:
+            if (text := self.validation_error(session, command, argv)) is None:
                 if command is None or command.subcommands or EXECUTES_QUEUE in command.traits:
                     break
                 if command not in not_admitted:
@@ -198,23 +198,23 @@ class Resolver:
         name = name.lower()
         return name not in HTTP and name not in self._node.table.names
 
-    def _without_permission(self, session: Session, command: Command, argv: list[bytes]) -> Resolved:
+    def _resolve_without_permit(self, session: Session, command: Command, argv: list[bytes]) -> Resolved:
         """Continue `resolve` without a read permit: this node is not the leader, or cannot confirm that it is."""
         if AWAITS_LEADER in command.traits and session.multi is None and self._redirect.leader() == NO_NODE:
-            return Resolved(Where.LEADER, command)
+            return Resolved(Destination.LEADER, command)
         if not command.needs_leader:
-            is_behind = TELLS_OF_DATA in command.traits and session.multi is None and self._lacks_writes_of(session)
-            return Resolved(Where.BEHIND if is_behind else Where.HERE, command)
+            is_behind = REPORTS_DATA in command.traits and session.multi is None and self._lacks_writes_of(session)
+            return Resolved(Destination.BEHIND if is_behind else Destination.HERE, command)
         if (error := self.maybe_moved(session, command, argv)) is not None:
-            return Resolved(Where.MOVED, command, error)
+            return Resolved(Destination.MOVED, command, error)
         if session.multi is not None:
-            return Resolved(Where.HERE, command)
+            return Resolved(Destination.HERE, command)
         if command.kind is Kind.DATA_READ and not session.segments and self._shard.is_held:
-            if self._may_read_own_data(session, command, argv):
-                return Resolved(Where.OWN_DATA, command)
+            if self._may_read_stale(session, command, argv):
+                return Resolved(Destination.STALE_READ, command)
             if self._peers.linked(self._shard.raft.leader_id):
-                return Resolved(Where.INDEX, command)
-        return Resolved(Where.NO_DATA if self.runs_without_data(command, argv) else Where.LEADER, command)
+                return Resolved(Destination.INDEX, command)
+        return Resolved(Destination.NO_DATA if self.runs_without_data(command, argv) else Destination.LEADER, command)
 
     def runs_without_data(self, command: Command, argv: list[bytes]) -> bool:
         """Whether the command is an `allow-stale` script and the wait for a leader has timed out."""
@@ -223,17 +223,17 @@ class Resolver:
     def resolve_queue(self, session: Session, queued: Queued, *, may_serve: bool) -> Resolved:
         """Like `resolve`, for a whole transaction at its EXEC."""
         if may_serve:
-            return Resolved(Where.HERE)
-        needy = [(command, argv) for command, argv in queued if command.needs_leader]
-        if not needy and not session.watches_remotely:
-            return Resolved(Where.HERE)
+            return Resolved(Destination.HERE)
+        leader_commands = [(command, argv) for command, argv in queued if command.needs_leader]
+        if not leader_commands and not session.watches_remotely:
+            return Resolved(Destination.HERE)
         reads_here = not session.watches_remotely and not self._lacks_writes_of(session)
-        if reads_here and all(self._may_read_own_data(session, command, argv) for command, argv in needy):
-            return Resolved(Where.OWN_DATA)
-        for command, argv in needy:
+        if reads_here and all(self._may_read_stale(session, command, argv) for command, argv in leader_commands):
+            return Resolved(Destination.STALE_READ)
+        for command, argv in leader_commands:
             if (error := self.maybe_moved(session, command, argv)) is not None:
-                return Resolved(Where.MOVED, command, error)
-        return Resolved(Where.LEADER)
+                return Resolved(Destination.MOVED, command, error)
+        return Resolved(Destination.LEADER)
 
     def _lacks_writes_of(self, session: Session) -> bool:
         """Whether this node has yet to apply a write that it has acknowledged to a session."""
@@ -244,21 +244,21 @@ class Resolver:
         """Return the redirect for a command, or None if this node handles it. Internal sessions are never
         redirected."""
         redirect = self._redirect
-        is_clients_own = session.whole is None and not session.is_guest
-        if not (redirect.applies_to(session) and is_clients_own) or self._may_read_own_data(session, command, argv):
+        is_clients_own = session.parent is None and not session.is_internal
+        if not (redirect.applies_to(session) and is_clients_own) or self._may_read_stale(session, command, argv):
             return None
         error = redirect.maybe_error(command, argv)
         if error is not None:
-            session.sent_away_ms = self._node.steady_ms
+            session.redirected_ms = self._node.steady_ms
         return error
 
     def _accepts_stale(self, session: Session) -> bool:
         return session.reads_stale or self._node.settings.read_consistency == "stale"
 
-    def _may_read_own_data(self, session: Session, command: Command, argv: list[bytes]) -> bool:
+    def _may_read_stale(self, session: Session, command: Command, argv: list[bytes]) -> bool:
         """Whether a command may be served as a stale read. Never during bootstrap, since the node may have lost its
         data."""
-        if not self._accepts_stale(session) or self._founding.under_way or not self._shard.is_held:
+        if not self._accepts_stale(session) or self._founding.in_progress or not self._shard.is_held:
             return False
         return command.kind is Kind.DATA_READ and not command.blocks(argv) and self._has_slots(command, argv)
 
@@ -276,7 +276,7 @@ class Resolver:
             return True  # the command will be rejected
 
 
-def _follows_replies(session: Session, command: Command, argv: list[bytes]) -> bool:
+def _waits_for_replies(session: Session, command: Command, argv: list[bytes]) -> bool:
     """Whether a command must wait for the session's pending replies. EXEC waits while a write to a watched key is in
     flight: it may be the session's own, and may be a no-op."""
     if EXECUTES_QUEUE in command.traits:

@@ -14,27 +14,27 @@ from redraft.commands import errors
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import IN_PLACE
 from redraft.errors import CommandError
-from redraft.keyspace.waiters import Place
+from redraft.keyspace.waiters import DbKey
 from redraft.node.admission.session_commands import SessionCommands
 from redraft.node.base.events import Event
-from redraft.node.base.read_permit import OutdatedPermissionError, Permission
+from redraft.node.base.read_permit import ReadPermit, StalePermitError
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.pubsub import Channels, kind_of
-from redraft.node.clients.registry import Desk
+from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Session
-from redraft.node.dispatch.dispatcher import Router
+from redraft.node.dispatch.dispatcher import Dispatcher
 from redraft.node.dispatch.forward_request import ForwardedRequest
-from redraft.node.dispatch.resolver import Resolver, Where
-from redraft.node.dispatch.transaction_plan import Queued, Split
+from redraft.node.dispatch.resolver import Destination, Resolver
+from redraft.node.dispatch.transaction_plan import Queued, TransactionPlan
 from redraft.node.replica.watches import Watches
 from redraft.node.replica.write_quota import Verdict, WriteQuota
-from redraft.node.stats.recorder import Observer
+from redraft.node.stats.recorder import StatsRecorder
 from redraft.resp.reply import NIL_ARRAY
 from redraft.shard.batch import NEVER_MS, Transaction, TransactionStep
 from redraft.slots import key_slot
 
 
-class Exec:
+class Transactions:
     """Executes transactions for one shard."""
 
     def __init__(
@@ -42,12 +42,12 @@ class Exec:
         node: NodeState[ShardState],
         state: ShardState,
         channels: Channels,
-        desk: Desk,
+        registry: SessionRegistry,
         needs_leader: Event[[ForwardedRequest]],
-        observer: Observer,
+        observer: StatsRecorder,
         quota: WriteQuota,
         resolver: Resolver,
-        router: Router,
+        dispatcher: Dispatcher,
         session_commands: SessionCommands,
         watches: Watches,
     ) -> None:
@@ -55,52 +55,54 @@ class Exec:
         self._state = state
         self._shard = state.shard
         self._channels = channels
-        self._desk = desk
+        self._registry = registry
         self._needs_leader = needs_leader
         self._observer = observer
         self._quota = quota
         self._resolver = resolver
-        self._router = router
+        self._dispatcher = dispatcher
         self._session_commands = session_commands
         self._watches = watches
 
-    def execute(self, session: Session, permission: Permission | None) -> Any:
+    def execute(self, session: Session, permit: ReadPermit | None) -> Any:
         """Execute EXEC. Returns the reply, or NO_REPLY if it is delivered later. Raises OutdatedPermissionError."""
-        if permission is not None and permission.as_of < session.arrival:
-            raise OutdatedPermissionError(permission, session.arrival)
+        if permit is not None and permit.as_of < session.arrival:
+            raise StalePermitError(permit, session.arrival)
         queued = session.multi
         if queued is None:
             return CommandError(errors.EXEC_WITHOUT_MULTI)
         failed = session.multi_failed
-        spoiled = self._watches.spoiled(session, self._state.state_ms)
+        spoiled = self._watches.must_abort(session, self._state.state_ms)
         if session.watched and self._shard.scripts_wait_ahead():
             spoiled = True  # the keys that pending scripts will change are unknown
-        if session.watched and not self._shard.takes({key_slot(key) for _, key in session.watched}):
+        if session.watched and not self._shard.accepts_slots({key_slot(key) for _, key in session.watched}):
             spoiled = True  # the keys may change on another shard
         session.end_multi()
         if failed or spoiled:
-            self._desk.unwatching.emit(session)
+            self._registry.unwatching.emit(session)
             return CommandError(errors.EXEC_ABORT) if failed else NIL_ARRAY
-        where, _, moved = self._resolver.resolve_queue(session, queued, may_serve=permission is not None)
-        if where is Where.LEADER:
-            self._pass_on(session, queued)
+        where, _, moved = self._resolver.resolve_queue(session, queued, may_serve=permit is not None)
+        if where is Destination.LEADER:
+            self._forward(session, queued)
             return NO_REPLY
         watched, until_ms = sorted(session.watched), self._watches.until_ms(session, self._state.state_ms)
         self._watches.unwatch(session)
         if moved is not None:
             return moved
-        if where is Where.OWN_DATA:
-            with self._shard.present.as_of(self._state.state_ms):
-                return self._execute_here(session, queued)
-        if watched and self._shard.batch.tried and any(_comes_first(command) for command, _ in queued):
+        if where is Destination.STALE_READ:
+            with self._shard.read_clock.as_of(self._state.state_ms):
+                return self._execute_locally(session, queued)
+        if watched and self._shard.batch.speculative and any(_runs_before_data(command) for command, _ in queued):
             return NIL_ARRAY  # session commands would run even if the transaction later aborts
-        return self._execute_here(session, queued, watched, until_ms)
+        return self._execute_locally(session, queued, watched, until_ms)
 
-    def _pass_on(self, session: Session, queued: Queued) -> None:
+    def _forward(self, session: Session, queued: Queued) -> None:
         """Forward a transaction's data commands to the leader."""
         for command, argv in queued:
-            self._router.show(session, command, argv)
-        split = Split(queued, session.database, self._state.databases(), session.protocol, self._node.settings)
+            self._dispatcher.feed_monitors(session, command, argv)
+        split = TransactionPlan(
+            queued, session.database, self._state.databases(), session.protocol, self._node.settings
+        )
         request = ForwardedRequest(session, split.commands)
         request.split, request.watches = split, session.watches_remotely
         request.writes = any(command.kind is Kind.DATA_WRITE for command, _ in queued)
@@ -109,15 +111,15 @@ class Exec:
         # Local watches are rechecked if this node ends up executing the request as leader.
         self._needs_leader.emit(request)
 
-    def own_replies(self, session: Session, split: Split) -> list[Any]:
+    def run_local_commands(self, session: Session, split: TransactionPlan) -> list[Any]:
         """Execute a transaction's session and node commands after the leader has run the rest. Returns their
         replies."""
         replies: list[Any] = []
         for position, (command, argv) in enumerate(split.queued):
             if command.needs_leader:
-                self._observer.elsewhere.on_turn(session, command, argv)
-            elif position in split.sent_along:
-                replies.append(self._channels.audience(kind_of(command), argv[1]))
+                self._observer.remote_slowlog.on_transaction_step(session, command, argv)
+            elif position in split.forwarded_publishes:
+                replies.append(self._channels.count_receivers(kind_of(command), argv[1]))
             else:
                 replies.append(self._step_reply(session, command, argv))
         return replies
@@ -127,11 +129,11 @@ class Exec:
         reply = self._session_commands.execute(session, command, argv, None, in_transaction=True)
         return None if reply is NO_REPLY else self._shard.executor.limited(command, session, reply)
 
-    def _execute_here(
+    def _execute_locally(
         self,
         session: Session,
         queued: Queued,
-        watched: Sequence[Place] = (),
+        watched: Sequence[DbKey] = (),
         until_ms: int = NEVER_MS,
     ) -> Any:
         steps: list[TransactionStep] = []
@@ -144,26 +146,28 @@ class Exec:
                     reply = answer()
                     answer = partial(_same, reply)
                 steps.append(TransactionStep(None, argv, session.database, answer))
-            self._router.show(session, command, argv)
+            self._dispatcher.feed_monitors(session, command, argv)
         is_metered = False
         if any(command.growth for command, _ in queued):
             calls = [(step.command, step.argv, step.database) for step in steps if step.command is not None]
             is_metered = self._quota.admit(calls, may_wait=False) is Verdict.TRY
         transaction = Transaction(steps, watched, until_ms, is_metered)
         shard = self._shard
-        if (watched and shard.batch.tried) or any(
+        if (watched and shard.batch.speculative) or any(
             step.command is not None and step.command.kind is Kind.DATA_WRITE for step in steps
         ):
             batch = shard.batch
-            shard.add_transaction(session.taker_of(batch), transaction, [b"EXEC"], session.database)
+            shard.add_transaction(session.reply_segment(batch), transaction, [b"EXEC"], session.database)
             for step in steps:
                 if self._watches.watchers and step.command is not None and step.command.kind is Kind.DATA_WRITE:
                     self._watches.on_batched(step.command, step.argv, step.database, batch)
             return NO_REPLY
-        due = any(s.command is not None and shard.present.finds_due(s.command, [s.argv], s.database) for s in steps)
+        due = any(
+            s.command is not None and shard.read_clock.has_newly_expired(s.command, [s.argv], s.database) for s in steps
+        )
         if due or session.segments:
-            batch = self._router.batch_for_reads(session.database, due=due)
-            shard.add_unlogged(session.taker_of(batch), transaction, [b"EXEC"], session.database)
+            batch = self._dispatcher.batch_for_reads(session.database, due=due)
+            shard.add_unlogged(session.reply_segment(batch), transaction, [b"EXEC"], session.database)
             return NO_REPLY
         return shard.executor.transaction(session, transaction)
 
@@ -172,6 +176,6 @@ def _same(reply: Any) -> Any:
     return reply
 
 
-def _comes_first(command: Command) -> bool:
+def _runs_before_data(command: Command) -> bool:
     """Whether a queued command is executed when EXEC arrives, before the transaction's data commands."""
     return command.kind is Kind.SESSION and IN_PLACE not in command.traits

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING
 
 from redraft.commands import parse
 from redraft.commands.command import Command
-from redraft.commands.table import OwnName
-from redraft.commands.traits import GREETS, PUBLISHES, SELECTS
+from redraft.commands.table import CanonicalName
+from redraft.commands.traits import PUBLISHES, SELECTS, SETS_PROTOCOL
 from redraft.errors import CommandError
 from redraft.node.clients.hello import protocol_after
 from redraft.resp.elements import array, elements, is_array
@@ -29,47 +29,47 @@ if TYPE_CHECKING:
 PLACEHOLDER = b"UNWATCH"
 """Sent when a transaction has no data commands, so that the leader only checks the watched keys."""
 
-AGAIN: list[bytes] = [OwnName(b"EXEC")]
+REQUEUED_EXEC: list[bytes] = [CanonicalName(b"EXEC")]
 """Executes a requeued transaction, even if EXEC was renamed."""
 
 Queued = list[tuple[Command, list[bytes]]]
 """The commands queued by MULTI."""
 
 
-class Split:
+class TransactionPlan:
     """A transaction, divided into the commands that go to the leader and those that this node executes."""
 
-    __slots__ = ("_places", "commands", "own", "protocol", "queued", "sent_along")
+    __slots__ = ("_reply_positions", "commands", "forwarded_publishes", "local", "protocol", "queued")
 
     def __init__(self, queued: Queued, database: int, databases: int, protocol: int, settings: Settings) -> None:
         """`database` and `protocol` are the session's current values; `databases` is the number of databases."""
         self.queued = queued
         self.commands: list[list[bytes]] = []
         """The commands that are sent to the leader."""
-        self.own: Queued = []
+        self.local: Queued = []
         """The commands that are executed here."""
-        self._places: list[int] = []
+        self._reply_positions: list[int] = []
         """For each queued command, the position of its reply in the leader's array; -1 if it is executed here."""
-        self.sent_along: set[int] = set()
+        self.forwarded_publishes: set[int] = set()
         """The positions in the queue of the messages that the leader publishes."""
-        last_script = max([at for at, (command, _) in enumerate(queued) if command.tried], default=-1)
+        last_script = max([at for at, (command, _) in enumerate(queued) if command.is_speculative], default=-1)
         selected = database
         for position, (command, argv) in enumerate(queued):
             if not command.needs_leader:
                 if SELECTS in command.traits:
                     database = _selected(argv, databases, database)
-                elif GREETS in command.traits:
+                elif SETS_PROTOCOL in command.traits:
                     protocol = protocol_after(settings, argv, protocol)
                 elif position < last_script and PUBLISHES in command.traits:
-                    self.sent_along.add(position)
+                    self.forwarded_publishes.add(position)
                     self.commands.append(argv)
-                self.own.append((command, argv))
-                self._places.append(-1)
+                self.local.append((command, argv))
+                self._reply_positions.append(-1)
                 continue
             if database != selected:
                 selected = database
                 self.commands.append([b"SELECT", b"%d" % database])
-            self._places.append(len(self.commands))
+            self._reply_positions.append(len(self.commands))
             self.commands.append(argv)
         if not self.commands:
             self.commands.append([PLACEHOLDER])
@@ -80,15 +80,15 @@ class Split:
         """Whether the reply shows that the leader executed the transaction."""
         return is_array(answer)
 
-    def whole(self, answer: bytes, own: list[bytes]) -> bytes:
+    def merge_replies(self, answer: bytes, local: list[bytes]) -> bytes:
         """Merge the leader's replies with the local ones. Raises ValueError if the leader's reply count is wrong."""
-        if self.queued and not self.own:
+        if self.queued and not self.local:
             return answer
         found = elements(answer)
         if len(found) != len(self.commands):
             raise ValueError("reply count does not match command count")
-        here = iter(own)
-        return array([next(here) if place < 0 else found[place] for place in self._places])
+        here = iter(local)
+        return array([next(here) if place < 0 else found[place] for place in self._reply_positions])
 
 
 def _selected(argv: list[bytes], databases: int, database: int) -> int:

@@ -22,12 +22,12 @@ from redraft.commands.table import CommandTable
 from redraft.commands.traits import UNWATCHES
 from redraft.errors import CommandError
 from redraft.ids import FIRST_SHARD_GROUP, NodeId
-from redraft.node.clients.registry import Desk
+from redraft.node.clients.registry import SessionRegistry
 from redraft.node.peers.inbound import IncomingLink
 from redraft.node.replica.proxy_sessions import NO_LIMITS
-from redraft.node.scripts.busy_script import Busy, is_kill, names_function
-from redraft.node.transport.clock_messages import ClockWord
-from redraft.node.transport.outbox import Answer, Frame, Peers, ReadIndex, Request
+from redraft.node.scripts.busy_script import BusyScript, is_kill, names_function
+from redraft.node.transport.clock_messages import ClockReport
+from redraft.node.transport.outbox import Answer, Frame, Outbox, ReadIndex, Request
 from redraft.resp.encoder import encode
 from redraft.resp.parser import RequestParser
 from redraft.resp.reply import OK
@@ -37,11 +37,16 @@ class BusyResponder:
     """Handles peer traffic from within a long script."""
 
     def __init__(
-        self, busy: Busy, peers: Peers, desk: Desk, table: CommandTable, clock_word: Callable[[], ClockWord]
+        self,
+        busy: BusyScript,
+        peers: Outbox,
+        registry: SessionRegistry,
+        table: CommandTable,
+        clock_word: Callable[[], ClockReport],
     ) -> None:
         self._busy = busy
         self._peers = peers
-        self._desk = desk
+        self._registry = registry
         self._table = table
         self._clock_word = clock_word
 
@@ -52,17 +57,21 @@ class BusyResponder:
     def take_frames(self) -> list[tuple[NodeId, bytes]]:
         """The frames to send now, including the replies that were complete before the script began."""
         if not self._busy.is_read_only:  # a read-only script runs in the middle of its caller's request
-            self._desk.answer_guests()
+            self._registry.answer_proxies()
         return self._peers.take_busy_frames(self._clock_word, self._busy.refusal())
 
     def _answer_frame(self, peer: NodeId, frame: Frame) -> Frame:
         """Answer the client requests of a frame, and return the rest of it."""
         if not self._peers.linked(peer):
             return frame
-        for number, group in zip(frame.asks, frame.asked_groups or repeat(FIRST_SHARD_GROUP), strict=False):
+        for number, group in zip(
+            frame.read_index_requests, frame.read_index_groups or repeat(FIRST_SHARD_GROUP), strict=False
+        ):
             self._peers.send_read_index(peer, ReadIndex(number, refused=True, group=group))
         deferred = [rest for request in frame.requests if (rest := self.answer(peer, request)) is not None]
-        return structs.replace(frame, requests=deferred, asks=[], asked_groups=[], asked_epochs=[])
+        return structs.replace(
+            frame, requests=deferred, read_index_requests=[], read_index_groups=[], read_index_epochs=[]
+        )
 
     def answer(self, peer: NodeId, request: Request) -> Request | None:
         """Answer a request if it is a client's. Returns what remains to be processed after the script."""

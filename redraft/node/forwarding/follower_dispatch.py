@@ -12,77 +12,77 @@ from redraft.commands.command import Command, Kind
 from redraft.commands.traits import UNWATCHES, WATCHES
 from redraft.node.admission.redirect import Redirect
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.scheduler import LOOK_NS, Turns, walk_ns
+from redraft.node.clients.scheduler import CHECK_INTERVAL_NS, Scheduler, walk_ns
 from redraft.node.clients.session import ReplyMode, Session
-from redraft.node.dispatch.dispatcher import Router, skip
+from redraft.node.dispatch.dispatcher import Dispatcher, skip
 from redraft.node.dispatch.forward_request import ForwardedRequest
-from redraft.node.dispatch.resolver import Resolver, Where
-from redraft.node.forwarding.forwarder import Forwarding, may_wait
-from redraft.node.forwarding.read_index import Reads
-from redraft.node.forwarding.write_batcher import MOST_SHARE_BYTES, Bundles
+from redraft.node.dispatch.resolver import Destination, Resolver
+from redraft.node.forwarding.forwarder import Forwarder, may_wait
+from redraft.node.forwarding.read_index import ReadIndexReads
+from redraft.node.forwarding.write_batcher import MAX_SHARE_BYTES, WriteBatcher
 from redraft.node.replica.watches import Watches
-from redraft.node.scripts.script_cache import SeenScripts
-from redraft.node.transport.outbox import Peers
+from redraft.node.scripts.script_cache import ReceivedScripts
+from redraft.node.transport.outbox import Outbox
 
-JOINS = {
-    Where.BEHIND: (),
-    Where.INDEX: (Where.INDEX, Where.LEADER),
-    Where.OWN_DATA: (Where.OWN_DATA,),
-    Where.LEADER: (Where.INDEX, Where.OWN_DATA, Where.LEADER),
+GROUPABLE_WITH = {
+    Destination.BEHIND: (),
+    Destination.INDEX: (Destination.INDEX, Destination.LEADER),
+    Destination.STALE_READ: (Destination.STALE_READ,),
+    Destination.LEADER: (Destination.INDEX, Destination.STALE_READ, Destination.LEADER),
 }
 """For each destination of a first command, the destinations of the commands that may be sent along with it."""
 
-_MAY_WAIT = (Where.INDEX, Where.LEADER)
+_MAY_WAIT = (Destination.INDEX, Destination.LEADER)
 
 
-class Away:
+class FollowerDispatch:
     """Routes the commands of clients at a node that may not serve data."""
 
     def __init__(
         self,
         node: NodeState[ShardState],
         state: ShardState,
-        bundles: Bundles,
-        forwarding: Forwarding,
-        peers: Peers,
-        reads: Reads,
+        write_batcher: WriteBatcher,
+        forwarder: Forwarder,
+        peers: Outbox,
+        reads: ReadIndexReads,
         redirect: Redirect,
         resolver: Resolver,
-        router: Router,
-        seen_scripts: SeenScripts,
-        turns: Turns,
+        dispatcher: Dispatcher,
+        script_cache: ReceivedScripts,
+        turns: Scheduler,
         watches: Watches,
     ) -> None:
         self._node = node
         self._shard = state.shard
-        self._bundles = bundles
-        self._forwarding = forwarding
+        self._write_batcher = write_batcher
+        self._forwarding = forwarder
         self._peers = peers
         self._reads = reads
         self._redirect = redirect
         self._resolver = resolver
-        self._router = router
-        self._seen_scripts = seen_scripts
+        self._dispatcher = dispatcher
+        self._seen_scripts = script_cache
         self._turns = turns
         self._watches = watches
 
     def route(self, session: Session, commands: list[list[bytes]], packed: bytes | None) -> None:
-        """Dispatch a session's commands in order; those that must wait go to its backlog. See `Router.route` for
+        """Dispatch a session's commands in order; those that must wait go to its backlog. See `Dispatcher.route` for
         `packed`."""
         if session.plain and self._node.plain and self._route_run(session, commands, packed):
             return
         turns = self._turns
-        where, gathered = Where.HERE, ForwardedRequest(session, [])
+        where, gathered = Destination.HERE, ForwardedRequest(session, [])
         for position, argv in (rest := enumerate(commands)):
-            if position and turns.is_over():
+            if position and turns.is_exhausted():
                 self._send(where, gathered)
                 session.backlog.extend(commands[position:])
-                turns.rest(session)
+                turns.preempt(session)
                 return
             found = self._resolver.resolve(session, argv, may_serve=False)
             command = found.command
             may_block = command is not None and found.where in _MAY_WAIT and may_wait(command, argv)
-            if gathered.commands and (may_block or found.where not in JOINS[where]):
+            if gathered.commands and (may_block or found.where not in GROUPABLE_WITH[where]):
                 self._send(where, gathered)
                 gathered = ForwardedRequest(session, [])
                 if session.is_blocked():
@@ -90,19 +90,19 @@ class Away:
                     return
                 if session.close_after_reply:
                     return
-            if command is None or found.where not in JOINS:
-                if not self._router.act(session, found, argv, None):
+            if command is None or found.where not in GROUPABLE_WITH:
+                if not self._dispatcher.dispatch_resolved(session, found, argv, None):
                     session.backlog.extend(commands[position:])
                     return
                 if position + 1 < len(commands) and not session.is_blocked():
-                    skip(rest, self._router.answer_run(session, found, commands, position + 1))
+                    skip(rest, self._dispatcher.answer_run(session, found, commands, position + 1))
             else:
-                if not gathered.commands or found.where is Where.LEADER:
+                if not gathered.commands or found.where is Destination.LEADER:
                     where = found.where
                 self._join(gathered, command, argv)
                 gathered.may_wait = may_block
-                gathered.waits_here = may_block and command.kind is Kind.DATA_READ and self._shard.is_held
-                is_long = walk_ns(self._shard.keyspace, session, command, argv) >= LOOK_NS
+                gathered.blocks_locally = may_block and command.kind is Kind.DATA_READ and self._shard.is_held
+                is_long = walk_ns(self._shard.keyspace, session, command, argv) >= CHECK_INTERVAL_NS
                 if may_block or is_long or session.reply_mode is not ReplyMode.ON:
                     self._send(where, gathered)
                     gathered = ForwardedRequest(session, [])
@@ -115,7 +115,7 @@ class Away:
         """Route a chunk that calls only one command, once or in a pipeline. Returns whether it did."""
         node = self._node
         command = node.table.lookup_run(commands) if commands else None
-        if command is None or command.goes_alone:
+        if command is None or command.is_unbatched:
             return False
         if self._shard.raft.leader is not None or self._redirect.applies_to(session):
             return False
@@ -125,11 +125,11 @@ class Away:
             if not self._shard.is_held:
                 self._forward_run(session, command, commands, packed)
             elif self._peers.linked(self._shard.raft.leader_id):
-                self._reads.take(session, commands, command)
+                self._reads.enqueue(session, commands, command)
             else:
                 return False
-        elif packed is not None and len(packed) <= MOST_SHARE_BYTES and command.goes_with_others(commands[0]):
-            self._bundles.take(session, command, commands, packed)
+        elif packed is not None and len(packed) <= MAX_SHARE_BYTES and command.is_batchable(commands[0]):
+            self._write_batcher.enqueue(session, command, commands, packed)
         else:
             self._forward_run(session, command, commands, packed)
         session.last_command = command
@@ -145,7 +145,7 @@ class Away:
 
     def _join(self, gathered: ForwardedRequest, command: Command, argv: list[bytes]) -> None:
         if command.group == "scripting":
-            argv = self._seen_scripts.passed_on(self._shard, command, argv)
+            argv = self._seen_scripts.for_forwarding(self._shard, command, argv)
         gathered.commands.append(argv)
         gathered.writes = gathered.writes or command.kind is Kind.DATA_WRITE
         if UNWATCHES in command.traits:
@@ -154,14 +154,14 @@ class Away:
         elif WATCHES in command.traits:
             gathered.begins_watch = True
 
-    def _send(self, where: Where, gathered: ForwardedRequest) -> None:
+    def _send(self, where: Destination, gathered: ForwardedRequest) -> None:
         if not gathered.commands:
             return
-        if where in (Where.OWN_DATA, Where.BEHIND):
+        if where in (Destination.STALE_READ, Destination.BEHIND):
             self._reads.read_now(gathered.session, gathered.commands)
-        elif where is Where.INDEX:
-            self._reads.take(gathered.session, gathered.commands)
+        elif where is Destination.INDEX:
+            self._reads.enqueue(gathered.session, gathered.commands)
         else:
             for argv in gathered.commands:
-                self._router.show(gathered.session, self._node.table.lookup_forwarded(argv), argv)
+                self._dispatcher.feed_monitors(gathered.session, self._node.table.lookup_forwarded(argv), argv)
             self._forwarding.forward(gathered)

@@ -29,36 +29,36 @@ from collections.abc import Iterable
 from typing import Any
 
 from redraft.commands import errors
-from redraft.commands.blocking_pops import asked_again
+from redraft.commands.blocking_pops import with_remaining_timeout
 from redraft.commands.command import Command
 from redraft.commands.traits import ALONE, MAY_WAIT, URGENT
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId, Term
 from redraft.node.admission.redirect import Redirect
-from redraft.node.base.read_permit import Permission
+from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.pause import Pause
-from redraft.node.clients.registry import Desk
-from redraft.node.clients.scheduler import Turns
+from redraft.node.clients.registry import SessionRegistry
+from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
 from redraft.node.clients.unknown_outcome import NO_LEADER
-from redraft.node.dispatch.dispatcher import Router
-from redraft.node.dispatch.forward_request import NOBODY, ForwardedRequest
+from redraft.node.dispatch.dispatcher import Dispatcher
+from redraft.node.dispatch.forward_request import NO_TARGET, ForwardedRequest
 from redraft.node.dispatch.resolver import Resolver
-from redraft.node.dispatch.transaction import Exec
-from redraft.node.dispatch.transaction_plan import AGAIN, Split
-from redraft.node.forwarding.read_index import Reads
-from redraft.node.forwarding.write_batcher import Bundles
+from redraft.node.dispatch.transaction import Transactions
+from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC, TransactionPlan
+from redraft.node.forwarding.read_index import ReadIndexReads
+from redraft.node.forwarding.write_batcher import WriteBatcher
 from redraft.node.replica.blocking import FOLLOW_MS, TOKEN_BITS, BlockedCall, Blocking
 from redraft.node.replica.leadership import Leadership
-from redraft.node.replica.memory_quota import Room
+from redraft.node.replica.memory_quota import MemoryQuota
 from redraft.node.replica.watches import Watches
 from redraft.node.scripts.busy_script import is_kill
-from redraft.node.stats.recorder import Observer
+from redraft.node.stats.recorder import StatsRecorder
 from redraft.node.transport.framing import FrameError
 from redraft.node.transport.liveness import Liveness
-from redraft.node.transport.outbox import Answer, Interrupt, Peers, Request
+from redraft.node.transport.outbox import Answer, Interrupt, Outbox, Request
 from redraft.raft.ready import ReadState
 from redraft.resp.encoder import encode
 from redraft.resp.parser import pack_large
@@ -68,12 +68,12 @@ from redraft.shard.shard import UNKNOWN_OUTCOME
 
 HOLD_MS = 5000
 """How long a client waits for a leader."""
-LAST_WORD_MS = 500
+FORMER_LEADER_GRACE_MS = 500
 """How long a former leader may take to report a write's outcome."""
 _NO_ARRAY = (encode(NIL_ARRAY, 2), encode(NIL_ARRAY, 3))
 
 
-class Forwarding:
+class Forwarder:
     """Tracks the requests that this node forwards to one shard's leader."""
 
     def __init__(
@@ -81,29 +81,29 @@ class Forwarding:
         node: NodeState[ShardState],
         state: ShardState,
         blocking: Blocking,
-        bundles: Bundles,
-        desk: Desk,
-        exec: Exec,
+        write_batcher: WriteBatcher,
+        registry: SessionRegistry,
+        exec: Transactions,
         leadership: Leadership,
         liveness: Liveness,
-        observer: Observer,
+        observer: StatsRecorder,
         pause: Pause,
-        peers: Peers,
-        reads: Reads,
+        peers: Outbox,
+        reads: ReadIndexReads,
         redirect: Redirect,
         resolver: Resolver,
-        room: Room,
-        router: Router,
+        room: MemoryQuota,
+        dispatcher: Dispatcher,
         slot_map: SlotMap,
-        turns: Turns,
+        turns: Scheduler,
         watches: Watches,
     ) -> None:
         self._node = node
         self._state = state
         self._shard = state.shard
         self._blocking = blocking
-        self._bundles = bundles
-        self._desk = desk
+        self._write_batcher = write_batcher
+        self._registry = registry
         self._exec = exec
         self._leadership = leadership
         self._liveness = liveness
@@ -114,7 +114,7 @@ class Forwarding:
         self._redirect = redirect
         self._resolver = resolver
         self._room = room
-        self._router = router
+        self._dispatcher = dispatcher
         self._slot_map = slot_map
         self._turns = turns
         self._watches = watches
@@ -125,7 +125,7 @@ class Forwarding:
         self._next_number = 1
         self._unapplied_indexes: deque[ReadState] = deque()
         """Confirmed read indexes that are not yet applied locally."""
-        self._known: dict[Session, NodeId] = {}
+        self._proxy_nodes: dict[Session, NodeId] = {}
         """The node holding each session's proxy. The session may itself be a proxy whose slots have moved."""
 
     @property
@@ -135,7 +135,7 @@ class Forwarding:
 
     def needs_ticks(self) -> bool:
         """Whether a request has a timeout that `tick` must enforce: it is held, or awaits a former leader's reply."""
-        return bool(self.held) or any(request.last_word_ns for request in self._requests.values())
+        return bool(self.held) or any(request.reply_deadline_ns for request in self._requests.values())
 
     def forward(self, request: ForwardedRequest) -> None:
         """Queue a request and block its session until the reply. It is sent later in the tick, so it cannot complete
@@ -143,37 +143,37 @@ class Forwarding:
         session = request.session
         request.deadline_ns = self._node.clock.monotonic_ns() + HOLD_MS * 1_000_000
         if request.may_wait and request.writes:
-            self._name_wait(request)
+            self._assign_token(request)
             request.began_ms, session.wait_began_ms = session.wait_began_ms, 0
         self._requests[session.id] = request
         blocked = Blocked("leader", on_cancel=lambda: self._forget(session))
         if request.may_wait:
             blocked.on_timeout = lambda: self._interrupt(request, by_error=False)
             blocked.on_error = lambda: self._interrupt(request, by_error=True)
-        self._desk.block(session, blocked)
+        self._registry.block(session, blocked)
         self._hold(request)
 
     def send_now(self, request: ForwardedRequest) -> bool:
         """Send a request to the leader, if that is another node and there are links both ways. Returns whether it
         was sent."""
         raft = self._shard.raft
-        if not self._is_reached(raft.leader_id):
+        if not self._is_reachable(raft.leader_id):
             return False
         self._requests[request.session.id] = request
         self._send(request, raft.leader_id, raft.term, self._slot_map.epoch_of(self._shard.group))
         return True
 
-    def _name_wait(self, request: ForwardedRequest) -> None:
+    def _assign_token(self, request: ForwardedRequest) -> None:
         """Assign the random token that identifies a blocking request in the log."""
         request.token = self._node.random.getrandbits(TOKEN_BITS) | 1
-        self._blocking.expect_elsewhere(request.token)
+        self._blocking.track_forwarded(request.token)
 
     def _hold(self, request: ForwardedRequest) -> None:
         request.to = NO_NODE
-        request.round = request.last_word_ns = 0
+        request.round = request.reply_deadline_ns = 0
         self.held[request.session.id] = request
-        if self._state.rests:  # the shard may have quiesced while the request was in flight
-            self._state.stir()
+        if self._state.is_quiesced:  # the shard may have quiesced while the request was in flight
+            self._state.activate()
 
     def tick(self) -> None:
         """Time out held requests and those awaiting a former leader. Called on each Raft tick."""
@@ -182,20 +182,20 @@ class Forwarding:
             for request in list(self.held.values()):
                 if not request.is_internal and self.held.get(request.session.id) is request:
                     self.answer_if_blocked(request)
-        is_led = self._shard.raft.leader is not None or self._is_reached(self._shard.raft.leader_id)
+        is_led = self._shard.raft.leader is not None or self._is_reachable(self._shard.raft.leader_id)
         self._state.is_leaderless = self._state.is_leaderless and not is_led
-        if self._shard.raft.leader is None and not self._liveness.excuses(self._shard.raft.leader_id):
+        if self._shard.raft.leader is None and not self._liveness.is_in_grace(self._shard.raft.leader_id):
             for request in [
                 each for each in self.held.values() if self._state.is_leaderless or each.deadline_ns <= now_ns
             ]:
                 self._state.is_leaderless = not is_led
                 self._refuse(request)
         for request in self.held.values():
-            request.refused_by = NOBODY  # the refusal may have been for a migration that was then aborted
+            request.refused_by = NO_TARGET  # the refusal may have been for a migration that was then aborted
         leads = (self._shard.raft.leader_id, self._shard.raft.term)
-        for request in [each for each in self._requests.values() if 0 < each.last_word_ns <= now_ns]:
+        for request in [each for each in self._requests.values() if 0 < each.reply_deadline_ns <= now_ns]:
             if (request.to, request.term) == leads:
-                request.last_word_ns = 0  # the leader was only briefly unknown, as when dropping the replica
+                request.reply_deadline_ns = 0  # the leader was only briefly unknown, as when dropping the replica
             else:
                 self._fail(request, UNKNOWN_OUTCOME)
 
@@ -209,7 +209,7 @@ class Forwarding:
         return True
 
     def _busy_peer(self) -> NodeId:
-        return min(filter(self._is_reached, self._peers.busy), default=NO_NODE)
+        return min(filter(self._is_reachable, self._peers.busy), default=NO_NODE)
 
     def answer_if_blocked(self, request: ForwardedRequest) -> None:
         """Keep a held request from waiting for a long script at another node."""
@@ -217,12 +217,12 @@ class Forwarding:
         if request.split is None and all(map(is_kill, request.commands)) and (peer := self._busy_peer()) != NO_NODE:
             self._send(request, peer, raft.term, self._slot_map.epoch_of(self._shard.group))
             return
-        busy = {peer for peer in self._peers.busy if self._is_reached(peer) or self._liveness.excuses(peer)}
+        busy = {peer for peer in self._peers.busy if self._is_reachable(peer) or self._liveness.is_in_grace(peer)}
         voters = busy.intersection(raft.conf.voters)
         if raft.leader_id in busy or (voters and 2 * len(voters) >= len(raft.conf.voters)):
             error = CommandError(self._peers.busy[raft.leader_id if raft.leader_id in busy else min(voters)])
             if request.watches:
-                self.forget_guest(request.session)
+                self.close_proxy(request.session)
             self._fail(request, (error if request.split is None else errors.exec_aborted_by(error)).text)
 
     def _refuse(self, request: ForwardedRequest) -> None:
@@ -237,16 +237,16 @@ class Forwarding:
             return
         self._end(request)
         session.backlog.extendleft(reversed(commands))
-        self._desk.unblock(session, NO_REPLY)
+        self._registry.unblock(session, NO_REPLY)
 
     def step(self) -> None:
         """Send held requests to the current leader, or execute them locally."""
         if not self.held:
             return
         leading = self._shard.raft.leader
-        if leading is not None and self._leadership.permission() is None:
-            if not self._leadership.hands_over():
-                self._ask_majority()
+        if leading is not None and self._leadership.permit() is None:
+            if not self._leadership.is_transferring():
+                self._confirm_leadership()
             return
         leader, term = self._shard.raft.leader_id, self._shard.raft.term
         asked = (leader, term, self._slot_map.epoch_of(self._shard.group))
@@ -255,33 +255,33 @@ class Forwarding:
                 continue
             if not request.is_internal and self._redirect.applies_to(request.session) and self._answer_moved(request):
                 continue
-            if self._relies_on_what_is_lost(request, leader):
+            if self._has_lost_watches(request, leader):
                 self._abort(request)
-            elif (permission := self._leadership.permission()) is not None:
-                self._execute_here(request, permission)
-            elif request.refused_by == asked or not self._is_reached(leader):
+            elif (permit := self._leadership.permit()) is not None:
+                self._execute_locally(request, permit)
+            elif request.refused_by == asked or not self._is_reachable(leader):
                 continue
-            elif request.waits_here:
+            elif request.blocks_locally:
                 self._end(request)
-                self._reads.take(request.session, request.commands)
-            elif self._may_pass_on(request):
+                self._reads.enqueue(request.session, request.commands)
+            elif self._may_forward(request):
                 self._send(request, *asked)
 
-    def _relies_on_what_is_lost(self, request: ForwardedRequest, leader: NodeId) -> bool:
+    def _has_lost_watches(self, request: ForwardedRequest, leader: NodeId) -> bool:
         """Whether a transaction's keys were watched at a node, this or another, that no longer leads."""
         if request.watches:
-            return self._known.get(request.session) != leader
+            return self._proxy_nodes.get(request.session) != leader
         return request.split is not None and request.session.watch_dirty
 
-    def _may_pass_on(self, request: ForwardedRequest) -> bool:
+    def _may_forward(self, request: ForwardedRequest) -> bool:
         """Whether a request may be forwarded. A proxy session's may not, since the client's node retries it, unless
         slots moved partway through its commands."""
         session = request.session
-        return not session.is_guest or session.whole is not None or session.side != self._state.place
+        return not session.is_internal or session.parent is not None or session.shard_ctx != self._state.place
 
-    def begin_again(self) -> None:
+    def reroute(self) -> None:
         """Reroute all unsent requests after a slot map change."""
-        self._bundles.begin_again()
+        self._write_batcher.reroute()
         for request in [each for each in self.held.values() if not each.is_internal]:
             session = request.session
             passed_ms = (self._node.clock.monotonic_ns() - request.deadline_ns) // 1_000_000 + HOLD_MS
@@ -291,15 +291,15 @@ class Forwarding:
                 continue
             if request.split is not None:
                 session.begin_multi(request.split.queued)
-                commands = [AGAIN]
+                commands = [REQUEUED_EXEC]
             elif request.token:
-                commands = [asked_again(commands[0], passed_ms)]
+                commands = [with_remaining_timeout(commands[0], passed_ms)]
             self._end(request)
             session.wait_began_ms = request.began_ms
             session.backlog.extendleft(reversed(commands))
-            self._desk.unblock(session, NO_REPLY)
+            self._registry.unblock(session, NO_REPLY)
 
-    def _is_reached(self, leader: NodeId) -> bool:
+    def _is_reachable(self, leader: NodeId) -> bool:
         return leader not in (NO_NODE, self._node.id) and self._peers.can_answer(leader)
 
     def _answer_moved(self, request: ForwardedRequest) -> bool:
@@ -316,16 +316,16 @@ class Forwarding:
             self._finish(request, encode(moved[0], session.protocol))
             return True
         self._end(request)
-        later = self._desk.set_backlog_aside(session)
-        self._router.route(session, request.commands, None, self._leadership.permission())
-        self._desk.go_on_with(session, later)
+        later = self._registry.detach_backlog(session)
+        self._dispatcher.route(session, request.commands, None, self._leadership.permit())
+        self._registry.resume_with(session, later)
         return True
 
-    def _ask_majority(self) -> None:
+    def _confirm_leadership(self) -> None:
         """Request a read index for the held requests, because this node is leader without a lease."""
         asking = [request for request in self.held.values() if not request.round]
         if asking:
-            context = self._reads.ask_majority()
+            context = self._reads.confirm_leadership()
             for request in asking:
                 request.round = context
 
@@ -334,18 +334,18 @@ class Forwarding:
         self._unapplied_indexes.extend(reads)
         while self._unapplied_indexes and self._unapplied_indexes[0].index <= self._shard.applied.index:
             read = self._unapplied_indexes.popleft()
-            permission = self._reads.maybe_permission(read)
+            permit = self._reads.permit_for(read)
             for request in [each for each in self.held.values() if each.round == read.context]:
                 if self.held.get(request.session.id) is not request:
                     continue  # ended by an earlier request
-                if permission is None or self._shard.raft.leader is None or self._leadership.hands_over():
+                if permit is None or self._shard.raft.leader is None or self._leadership.is_transferring():
                     # An earlier request started a leadership transfer; hold this one for the new leader.
                     request.round = 0
                     continue
-                if self._relies_on_what_is_lost(request, self._node.id):
+                if self._has_lost_watches(request, self._node.id):
                     self._abort(request)
                     continue
-                self._execute_here(request, permission)
+                self._execute_locally(request, permit)
 
     def on_leadership_lost(self) -> None:
         """Discard pending read index rounds, which can no longer complete."""
@@ -360,10 +360,10 @@ class Forwarding:
         request.number = self._next_number
         self._next_number += 1
         self.held.pop(session.id, None)
-        if self._known.get(session) != leader:
-            self._known[session] = leader
-            if self._state.place not in session.guest_places:
-                session.guest_places += (self._state.place,)
+        if self._proxy_nodes.get(session) != leader:
+            self._proxy_nodes[session] = leader
+            if self._state.place not in session.forwarded_shards:
+                session.forwarded_shards += (self._state.place,)
         if request.begins_watch:
             session.watches_remotely = True
         packed = request.packed or pack_all(request.commands)
@@ -379,37 +379,37 @@ class Forwarding:
             ),
         )  # fmt: skip
 
-    def _execute_here(self, request: ForwardedRequest, permission: Permission) -> None:
+    def _execute_locally(self, request: ForwardedRequest, permit: ReadPermit) -> None:
         """Execute a request locally. The session's backlog arrived later and needs a newer read permit."""
         session = request.session
         self._end(request)
-        self._desk.release(session)
+        self._registry.release(session)
         session.wait_began_ms = request.began_ms
         if session.watches_remotely:
             # Watches held on another node cannot be checked here.
             session.watch_dirty = True
         if request.is_internal:
             self.add_internal(session, request.commands, request.packed)
-            self._desk.unblock(session, NO_REPLY)
+            self._registry.unblock(session, NO_REPLY)
             return
         commands = request.commands
         if request.split is not None:
             session.begin_multi(request.split.queued)
-            if not self._pause.in_force:
-                session.reply(self._exec.execute(session, permission))
-                self._desk.unblock(session, NO_REPLY)
+            if not self._pause.is_active:
+                session.reply(self._exec.execute(session, permit))
+                self._registry.unblock(session, NO_REPLY)
                 return
-            commands = [AGAIN]  # the dispatcher applies CLIENT PAUSE as for any command
-        later = self._desk.set_backlog_aside(session)
+            commands = [REQUEUED_EXEC]  # the dispatcher applies CLIENT PAUSE as for any command
+        later = self._registry.detach_backlog(session)
         self._turns.begin()
-        self._router.route(session, commands, None, permission)
-        self._desk.go_on_with(session, later)
+        self._dispatcher.route(session, commands, None, permit)
+        self._registry.resume_with(session, later)
 
     def _end(self, request: ForwardedRequest) -> Any:
         """Stop tracking a request. Returns a blocking command's reply if the log has produced one, else NO_REPLY."""
         self._requests.pop(request.session.id, None)
         self.held.pop(request.session.id, None)
-        return self._blocking.expect_no_more(request.token) if request.token else NO_REPLY
+        return self._blocking.untrack_forwarded(request.token) if request.token else NO_REPLY
 
     def _forget(self, session: Session) -> None:
         """Drop the request of a disconnected client."""
@@ -417,9 +417,9 @@ class Forwarding:
         if request is not None:
             self._end(request)
 
-    def forget_guest(self, session: Session) -> None:
+    def close_proxy(self, session: Session) -> None:
         """Tell the leader to drop the proxy of a session that has closed or no longer watches keys."""
-        leader = self._known.pop(session, NO_NODE)
+        leader = self._proxy_nodes.pop(session, NO_NODE)
         if leader != NO_NODE:
             self._peers.send_request(leader, Request(session.id, 0, 0, 2, b"", group=self._shard.group))
 
@@ -427,7 +427,7 @@ class Forwarding:
         """Whether a session's request is waiting for a leader."""
         return session.id in self.held
 
-    def is_waiting_elsewhere(self, session: Session) -> bool:
+    def is_blocked_remotely(self, session: Session) -> bool:
         """Whether the session has a blocking command outstanding on the leader."""
         request = self._requests.get(session.id)
         return request is not None and request.may_wait and request.to != NO_NODE
@@ -435,13 +435,13 @@ class Forwarding:
     def _interrupt(self, request: ForwardedRequest, *, by_error: bool) -> None:
         """End a request's wait early (CLIENT UNBLOCK). If it was not sent yet, it ends here; otherwise the leader is
         asked to end it, and answers."""
-        request.ends = CommandError(errors.UNBLOCKED) if by_error else NIL_ARRAY
+        request.unblock_reply = CommandError(errors.UNBLOCKED) if by_error else NIL_ARRAY
         if request.to != NO_NODE:
             interrupt = Interrupt(request.session.id, request.number, by_error, self._shard.group)
             self._peers.send_interrupt(request.to, interrupt)
             return
         self._end(request)
-        self._desk.unblock(request.session, request.ends)
+        self._registry.unblock(request.session, request.unblock_reply)
 
     def on_answer(self, sender: NodeId, answer: Answer) -> None:
         """Handle the leader's reply. Raises FrameError if it does not fit the request."""
@@ -454,8 +454,8 @@ class Forwarding:
             return
         written = request.session.written
         written[answer.group] = max(written.get(answer.group, 0), answer.write_index)
-        for group, index in answer.written_elsewhere:
-            for session in [share[0] for share in request.shares] or [request.session]:
+        for group, index in answer.other_write_indexes:
+            for session in [share[0] for share in request.client_writes] or [request.session]:
                 session.written[group] = max(session.written.get(group, 0), index)
         try:
             self._on_executed(request, answer.data)
@@ -467,29 +467,29 @@ class Forwarding:
         if request.watches:
             self._abort(request)
             return
-        if request.shares:
+        if request.client_writes:
             self._end(request)
-            self._bundles.part(request)
-        elif request.ends is not NO_REPLY:
+            self._write_batcher.unbatch(request)
+        elif request.unblock_reply is not NO_REPLY:
             self._end(request)
-            self._desk.unblock(request.session, request.ends)
+            self._registry.unblock(request.session, request.unblock_reply)
         else:
             if request.token:  # the log may still report the old token's wait as ended
-                self._blocking.expect_no_more(request.token)
-                self._name_wait(request)
+                self._blocking.untrack_forwarded(request.token)
+                self._assign_token(request)
                 now_ns = self._node.clock.monotonic_ns()
                 passed_ms = (now_ns - request.deadline_ns) // 1_000_000 + HOLD_MS
-                request.commands, request.packed = [asked_again(request.commands[0], passed_ms)], None
+                request.commands, request.packed = [with_remaining_timeout(request.commands[0], passed_ms)], None
                 request.deadline_ns = now_ns + HOLD_MS * 1_000_000
             self._hold(request)
-        self._look_anew([request])
+        self._reroute_if_moved([request])
 
-    def _look_anew(self, returned: Iterable[ForwardedRequest]) -> None:
+    def _reroute_if_moved(self, returned: Iterable[ForwardedRequest]) -> None:
         """Reroute held requests if the slot map changed while any of `returned` was in flight."""
-        if not all(map(self._is_here, returned)):
-            self.begin_again()
+        if not all(map(self._has_current_route, returned)):
+            self.reroute()
 
-    def _is_here(self, request: ForwardedRequest) -> bool:
+    def _has_current_route(self, request: ForwardedRequest) -> bool:
         """Whether the slot map is unchanged since the request was sent."""
         return request.map_version in (0, self._slot_map.version)
 
@@ -499,56 +499,56 @@ class Forwarding:
             self._finish_transaction(request, request.split, data)
             return
         if request.command is not None:
-            self._observer.on_run_answered_elsewhere(request.command, request.calls, data)
+            self._observer.record_forwarded_run(request.command, request.calls, data)
         elif not request.is_internal:
             commands = [self._node.table.lookup_forwarded(argv) for argv in request.commands]
-            self._observer.on_answered_elsewhere(commands, data)
+            self._observer.record_forwarded(commands, data)
         self._finish(request, data)
 
-    def _finish_transaction(self, request: ForwardedRequest, split: Split, data: bytes) -> None:
+    def _finish_transaction(self, request: ForwardedRequest, split: TransactionPlan, data: bytes) -> None:
         """Complete a forwarded transaction, running its local commands if the leader executed it. Raises ValueError."""
         session = request.session
         if not split.is_done(data):
             self._finish(request, encode(NIL_ARRAY, session.protocol) if data in _NO_ARRAY else data)
             return
-        replies = self._exec.own_replies(session, split) if split.own else []
-        data = split.whole(data, [encode(reply, session.protocol) for reply in replies])
+        replies = self._exec.run_local_commands(session, split) if split.local else []
+        data = split.merge_replies(data, [encode(reply, session.protocol) for reply in replies])
         sent = [command if command.needs_leader else None for command, _ in split.queued]
-        self._observer.on_answered_elsewhere(sent, data, data.index(b"\r\n") + 2)
+        self._observer.record_forwarded(sent, data, data.index(b"\r\n") + 2)
         self._finish(request, data)
 
     def _finish(self, request: ForwardedRequest, data: bytes) -> None:
         session = request.session
-        if request.shares:
-            self._bundles.answer(request, data)
+        if request.client_writes:
+            self._write_batcher.answer(request, data)
             self._end(request)
             return
         self._end(request)
         if request.split is not None:
             self._watches.unwatch(session)
-        self._desk.finish(session, data)
+        self._registry.finish(session, data)
 
     def _abort(self, request: ForwardedRequest) -> None:
         """Abort a transaction whose watches can no longer be verified, and drop those watches."""
-        self.forget_guest(request.session)
+        self.close_proxy(request.session)
         self._finish(request, encode(NIL_ARRAY, request.session.protocol))
 
     def _fail(self, request: ForwardedRequest, text: str) -> None:
         count = 1 if request.split is not None else request.calls or len(request.commands)
         self._finish(request, encode(CommandError(text), request.session.protocol) * count)
 
-    def give_up(self) -> None:
+    def fail_all(self) -> None:
         """Fail in-flight writes at shutdown. Sub-requests (`scatter_gather`, `pipeline_batcher`) are failed even if
         they changed nothing, so that the client still gets the other shards' results."""
         for request in list(self._requests.values()):
             if request.to != NO_NODE and (request.writes or request.token):
                 self._fail(request, UNKNOWN_OUTCOME)
-            elif request.session.whole is not None and not request.is_internal:
+            elif request.session.parent is not None and not request.is_internal:
                 self._fail(request, NO_LEADER)
 
     def on_lost(self, peer: NodeId) -> None:
         """Handle the loss of a link. Requests sent to that peer may or may not have been executed."""
-        self._leave(peer, [each for each in self._requests.values() if each.to == peer])
+        self._abandon(peer, [each for each in self._requests.values() if each.to == peer])
 
     def on_leader_lost(self, peer: NodeId) -> None:
         """The leader has changed or is unknown. The former leader gets some time to report the outcome of writes, since
@@ -557,16 +557,16 @@ class Forwarding:
         requests = [each for each in self._requests.values() if each.to == peer]
         for each in requests:
             if each.writes and not each.token:
-                each.last_word_ns = now_ns + LAST_WORD_MS * 1_000_000
+                each.reply_deadline_ns = now_ns + FORMER_LEADER_GRACE_MS * 1_000_000
             elif each.token and not self._shard.is_held:
-                each.last_word_ns = now_ns + FOLLOW_MS * 1_000_000
-        self._leave(peer, [each for each in requests if not each.last_word_ns])
+                each.reply_deadline_ns = now_ns + FOLLOW_MS * 1_000_000
+        self._abandon(peer, [each for each in requests if not each.reply_deadline_ns])
 
-    def _leave(self, peer: NodeId, lost: list[ForwardedRequest]) -> None:
+    def _abandon(self, peer: NodeId, lost: list[ForwardedRequest]) -> None:
         for request in lost:
             if request.token and self._shard.is_held:
                 asked_ns = request.deadline_ns - HOLD_MS * 1_000_000
-                call = BlockedCall(None, request.commands[0], asked_ns, request.began_ms, request.ends)
+                call = BlockedCall(None, request.commands[0], asked_ns, request.began_ms, request.unblock_reply)
                 self._blocking.follow_log(request.session, request.token, request.term, call, self._end(request))
             elif request.writes or request.token:
                 self._fail(request, UNKNOWN_OUTCOME)
@@ -576,23 +576,25 @@ class Forwarding:
                 self._abort(request)
             else:
                 self._hold(request)
-        for session in [session for session, leader in self._known.items() if leader == peer]:
+        for session in [session for session, leader in self._proxy_nodes.items() if leader == peer]:
             if session.watches_remotely:
                 session.watch_dirty = True
             # Keep tracking a proxy that may still reply: its watches must be dropped with the session's.
             if session.id not in self._requests or self._requests[session.id].to != peer:
-                self.forget_guest(session)
-        self._look_anew(lost)
+                self.close_proxy(session)
+        self._reroute_if_moved(lost)
         self.step()
 
     def check(self) -> None:
         """Assert the invariants."""
         assert self.held.keys() <= self._requests.keys()
-        assert all(not session.closed and self._state.place in session.guest_places for session in self._known)
+        assert all(
+            not session.closed and self._state.place in session.forwarded_shards for session in self._proxy_nodes
+        )
         for request in self._requests.values():
             assert request.session.blocked is not None
             assert request.session.id not in self.held or request.to == NO_NODE
-            assert request.session.id not in self.held or request.is_internal or self._is_here(request)
+            assert request.session.id not in self.held or request.is_internal or self._has_current_route(request)
             assert request.to == NO_NODE or self._peers.can_answer(request.to)
             assert not request.may_wait or len(request.commands) == 1
 

@@ -17,25 +17,25 @@ from contextlib import suppress
 from redraft.commands import errors
 from redraft.commands.command import Command
 from redraft.commands.traits import WATCHES
-from redraft.errors import CommandError, DamagedDataError
+from redraft.errors import CommandError, CorruptDataError
 from redraft.ids import NodeId
 from redraft.node.admission.checks import Admission
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.pause import Pause
-from redraft.node.clients.registry import Desk
-from redraft.node.clients.scheduler import Turns
+from redraft.node.clients.registry import SessionRegistry
+from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import ReplyMode, Session
-from redraft.node.dispatch.dispatcher import Router
-from redraft.node.dispatch.transaction import Exec
-from redraft.node.dispatch.transaction_plan import AGAIN
-from redraft.node.forwarding.forwarder import Forwarding
+from redraft.node.dispatch.dispatcher import Dispatcher
+from redraft.node.dispatch.transaction import Transactions
+from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC
+from redraft.node.forwarding.forwarder import Forwarder
 from redraft.node.replica.blocking import Blocking, end_early
 from redraft.node.replica.leadership import Leadership
 from redraft.node.replica.proxy_sessions import NO_LIMITS, ProxySessions
 from redraft.node.replica.watches import Watches
 from redraft.node.transport.framing import FrameError
-from redraft.node.transport.outbox import Answer, Interrupt, Peers, Request, refusal
+from redraft.node.transport.outbox import Answer, Interrupt, Outbox, Request, refusal
 from redraft.resp.parser import RequestParser
 from redraft.shard.entry import unpack
 from redraft.slots import key_slot
@@ -44,7 +44,7 @@ from redraft.slots import key_slot
 def _commands_of(request: Request, parser: RequestParser) -> tuple[list[list[bytes]], bytes | None]:
     """Parse a request. Returns its commands, and their bytes if they can be logged verbatim. Raises FrameError."""
     if request.is_internal:  # encoded by a node; skip the client checks, which would scan a whole migration chunk
-        with suppress(DamagedDataError):
+        with suppress(CorruptDataError):
             return unpack(request.commands, 1), request.commands
     commands = parser.feed(request.commands)
     packed, parser.packed = parser.packed, None
@@ -53,11 +53,11 @@ def _commands_of(request: Request, parser: RequestParser) -> tuple[list[list[byt
     return commands, packed
 
 
-def _is_paused(guest: Session) -> bool:
-    return guest.blocked is not None and guest.blocked.kind == "pause"
+def _is_paused(proxy: Session) -> bool:
+    return proxy.blocked is not None and proxy.blocked.kind == "pause"
 
 
-class Guests:
+class RequestHandler:
     """Handles forwarded requests and owns the proxy sessions of one shard."""
 
     def __init__(
@@ -66,30 +66,30 @@ class Guests:
         state: ShardState,
         admission: Admission,
         blocking: Blocking,
-        desk: Desk,
-        exec: Exec,
-        forwarding: Forwarding,
+        registry: SessionRegistry,
+        exec: Transactions,
+        forwarder: Forwarder,
         leadership: Leadership,
         pause: Pause,
-        peers: Peers,
+        peers: Outbox,
         proxies: ProxySessions,
-        router: Router,
+        dispatcher: Dispatcher,
         slot_map: SlotMap,
-        turns: Turns,
+        turns: Scheduler,
         watches: Watches,
     ) -> None:
         self._node = node
         self._shard = state.shard
         self._admission = admission
         self._blocking = blocking
-        self._desk = desk
+        self._registry = registry
         self._exec = exec
-        self._forwarding = forwarding
+        self._forwarding = forwarder
         self._leadership = leadership
         self._pause = pause
         self._peers = peers
         self._proxies = proxies
-        self._router = router
+        self._dispatcher = dispatcher
         self._slot_map = slot_map
         self._turns = turns
         self._watches = watches
@@ -111,43 +111,43 @@ class Guests:
             return
         if request.database < 0 or request.protocol not in (2, 3):
             raise FrameError("forwarded request has an invalid database or protocol version")
-        guest = self._proxies.sessions.get((sender, request.session))
-        if guest in self._proxies.unanswered:
+        proxy = self._proxies.sessions.get((sender, request.session))
+        if proxy in self._proxies.unanswered:
             # The sender abandoned its previous request, which the network had delayed; discard that reply.
             self._proxies.close(sender, request.session)
-        guest = self._proxies.open(sender, request.session)
-        commands, packed = _commands_of(request, guest.parser)
-        guest.arrival = next(self._desk.moments)
-        guest.map_version = self._slot_map.version
-        guest.database = request.database
-        if guest.protocol != request.protocol:
-            guest.set_protocol(request.protocol)
-        guest.written[request.group] = max(guest.written.get(request.group, 0), request.write_index)
-        guest.wait_token, guest.wait_began_ms = request.token, request.began_ms
-        if not guest.plain:
-            guest.set_reply_mode(ReplyMode.ON)
-        self._proxies.unanswered[guest] = (sender, request)
-        self._desk.outgoing[guest] = None
+        proxy = self._proxies.open(sender, request.session)
+        commands, packed = _commands_of(request, proxy.parser)
+        proxy.arrival = next(self._registry.sequence)
+        proxy.map_version = self._slot_map.version
+        proxy.database = request.database
+        if proxy.protocol != request.protocol:
+            proxy.set_protocol(request.protocol)
+        proxy.written[request.group] = max(proxy.written.get(request.group, 0), request.write_index)
+        proxy.wait_token, proxy.wait_began_ms = request.token, request.began_ms
+        if not proxy.plain:
+            proxy.set_reply_mode(ReplyMode.ON)
+        self._proxies.unanswered[proxy] = (sender, request)
+        self._registry.outgoing[proxy] = None
         if request.is_internal:
-            self._forwarding.add_internal(guest, commands, packed)
+            self._forwarding.add_internal(proxy, commands, packed)
         elif request.transaction:
             try:
                 # The sender may have learned of a new feature level before this node.
                 queued = [(_checked_forwarded(self._node.table.lookup_forwarded(argv)), argv) for argv in commands]
                 self._admission.admit_queue([command for command, _ in queued])
             except CommandError as error:
-                self._watches.unwatch(guest)
-                guest.reply(errors.exec_aborted_by(error))
+                self._watches.unwatch(proxy)
+                proxy.reply(errors.exec_aborted_by(error))
             else:
-                guest.begin_multi(queued)
-                if self._pause.in_force:  # the dispatcher applies CLIENT PAUSE as for any command
+                proxy.begin_multi(queued)
+                if self._pause.is_active:  # the dispatcher applies CLIENT PAUSE as for any command
                     self._turns.begin()
-                    self._router.route(guest, [AGAIN], None, self._leadership.permission())
+                    self._dispatcher.route(proxy, [REQUEUED_EXEC], None, self._leadership.permit())
                 else:
-                    guest.reply(self._exec.execute(guest, self._leadership.permission()))
+                    proxy.reply(self._exec.execute(proxy, self._leadership.permit()))
         else:
             self._turns.begin()
-            self._router.route(guest, commands, packed, self._leadership.permission())
+            self._dispatcher.route(proxy, commands, packed, self._leadership.permit())
 
     def _has_slots(self, request: Request) -> bool:
         """Whether this shard owns all slots of a request. A sender with the current epoch knows the shard's slots,
@@ -167,34 +167,34 @@ class Guests:
                 continue  # any node publishes to any channel
             if WATCHES in command.traits and self._knows_slots(request):
                 continue  # a session whose transaction must abort stays on this shard, whatever else it watches
-            may_name_any = not slots or (command.strays is not None and command.strays(argv))
+            may_name_any = not slots or (command.may_cross_slots is not None and command.may_cross_slots(argv))
             if may_name_any and not self._knows_slots(request):
                 return False
-            if not self._shard.takes(slots):
+            if not self._shard.accepts_slots(slots):
                 return False
         return True
 
     def _knows_slots(self, request: Request) -> bool:
         """Whether the sender of a request knows which slots this shard has, and none is about to leave."""
         ownership = self._shard.keyspace.ownership
-        return not self._shard.closed and (ownership is None or ownership.is_known_by(request.epoch))
+        return not self._shard.closed and (ownership is None or ownership.is_routable_with(request.epoch))
 
-    def is_outdated(self, guest: Session) -> bool:
+    def is_outdated(self, proxy: Session) -> bool:
         """Whether a proxy session's outstanding request was routed with an outdated view of the shard's slots."""
-        return guest in self._proxies.unanswered and not self._knows_slots(self._proxies.unanswered[guest][1])
+        return proxy in self._proxies.unanswered and not self._knows_slots(self._proxies.unanswered[proxy][1])
 
     def on_interrupt(self, sender: NodeId, interrupt: Interrupt) -> None:
         """Unblock a proxy session's command if it is still blocked."""
-        guest = self._proxies.sessions.get((sender, interrupt.session))
+        proxy = self._proxies.sessions.get((sender, interrupt.session))
         if (
-            guest is not None
-            and guest in self._proxies.unanswered
-            and self._proxies.unanswered[guest][1].number == interrupt.number
+            proxy is not None
+            and proxy in self._proxies.unanswered
+            and self._proxies.unanswered[proxy][1].number == interrupt.number
         ):
-            if _is_paused(guest):
-                self._proxies.refuse(guest)  # not blocked on keys yet, so the client's node ends it
+            if _is_paused(proxy):
+                self._proxies.refuse(proxy)  # not blocked on keys yet, so the client's node ends it
             else:
-                end_early(self._desk, guest, by_error=interrupt.by_error)
+                end_early(self._registry, proxy, by_error=interrupt.by_error)
 
     def on_link_opened(self, peer: NodeId) -> None:
         """Send the refusals for requests that arrived while there was no link to the peer."""
@@ -212,15 +212,15 @@ class Guests:
         and blocking commands once the log shows them. Unstarted requests are refused; for the rest, the sender notices
         the leader change."""
         for sender, number in list(self._proxies.sessions):
-            guest = self._proxies.sessions[sender, number]
-            asked = self._proxies.unanswered.get(guest)
+            proxy = self._proxies.sessions[sender, number]
+            asked = self._proxies.unanswered.get(proxy)
             if asked is not None and (
-                self._proxies.is_done(guest) or guest.segments or self._blocking.follows(asked[1].token)
+                self._proxies.is_done(proxy) or proxy.segments or self._blocking.follows(asked[1].token)
             ):
                 continue
             # A proxy that still has its MULTI queue has not started EXEC.
-            is_held = _is_paused(guest) or guest.multi is not None or self._forwarding.is_held(guest)
-            if asked is not None and is_held and not guest.out:
+            is_held = _is_paused(proxy) or proxy.multi is not None or self._forwarding.is_held(proxy)
+            if asked is not None and is_held and not proxy.out:
                 self._peers.send_answer(sender, refusal(asked[1]))
             self._proxies.close(sender, number)
 

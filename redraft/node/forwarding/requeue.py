@@ -13,23 +13,23 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from redraft.commands.command import Command
-from redraft.node.clients.registry import Desk
+from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Segment, Session
-from redraft.node.dispatch.transaction_plan import AGAIN
+from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC
 from redraft.node.replica.proxy_sessions import ProxySessions
-from redraft.shard.batch import Batch, Repetition, Transaction
+from redraft.shard.batch import Batch, EffectReplay, Transaction
 
 
 class _Piece(NamedTuple):
     """One session's commands within a run of a batch."""
 
-    command: Command | Transaction | Repetition
+    command: Command | Transaction | EffectReplay
     argvs: list[list[bytes]]
     is_answered: bool
     """Whether the client wants the replies."""
 
 
-def begin_again(desk: Desk, proxies: ProxySessions, batches: Sequence[Batch]) -> None:
+def reroute(registry: SessionRegistry, proxies: ProxySessions, batches: Sequence[Batch]) -> None:
     """Remove the retryable commands from `batches` and requeue them. The caller rejects the rest."""
     segments = {segment for batch in batches for segment in batch.owners}
     pieces: dict[Session, list[_Piece]] = {
@@ -39,14 +39,18 @@ def begin_again(desk: Desk, proxies: ProxySessions, batches: Sequence[Batch]) ->
         if _waits_only_for(segments, segment.session)
     }
     for batch in batches:
-        for command, argvs, _, takers in batch.items:
+        for command, argvs, _, recipients in batch.items:
             position = 0
-            for taker, count in takers:
+            for taker, count in recipients:
                 if type(taker) is Segment and taker.session in pieces:
                     piece = _Piece(command, argvs[position : position + count], taker in segments)
                     pieces[taker.session].append(piece)
                 position += count
-    begun = {session for session, own in pieces.items() if proxies.refuse(session) or _look_again(desk, session, own)}
+    begun = {
+        session
+        for session, own in pieces.items()
+        if proxies.refuse(session) or _requeue_session(registry, session, own)
+    }
     for batch in batches:
         batch.owners = [segment for segment in batch.owners if segment.session not in begun]
 
@@ -54,18 +58,18 @@ def begin_again(desk: Desk, proxies: ProxySessions, batches: Sequence[Batch]) ->
 def _waits_only_for(segments: set[Segment], session: Session) -> bool:
     """Whether a session waits only for `segments`. An internal session must also have no replies yet, because all its
     replies must come from one leader."""
-    if session.blocked is not None or not session.segments or (session.is_guest and session.out):
+    if session.blocked is not None or not session.segments or (session.is_internal and session.out):
         return False
     return segments.issuperset(session.segments)
 
 
-def _look_again(desk: Desk, session: Session, pieces: list[_Piece]) -> bool:
+def _requeue_session(registry: SessionRegistry, session: Session, pieces: list[_Piece]) -> bool:
     """Requeue a session's commands if possible. Returns whether it did."""
     for command, _, is_answered in pieces:
         if not is_answered or (isinstance(command, Command) and command.internal):
             return False
     argvs = [argv for piece in pieces for argv in piece.argvs]
-    if AGAIN in argvs:
+    if REQUEUED_EXEC in argvs:
         transaction = pieces[0].command
         if len(argvs) > 1 or not isinstance(transaction, Transaction):
             return False
@@ -73,9 +77,9 @@ def _look_again(desk: Desk, session: Session, pieces: list[_Piece]) -> bool:
         if len(queued) < len(transaction.steps):
             return False  # its session commands have already run
         session.begin_multi(queued)
-        argvs = [AGAIN]
+        argvs = [REQUEUED_EXEC]
         session.watch_dirty = bool(transaction.watched)  # the keys have not been watched since EXEC
     session.segments.clear()
     session.backlog.extendleft(reversed(argvs))
-    desk.woken[session] = None
+    registry.woken[session] = None
     return True

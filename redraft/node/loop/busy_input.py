@@ -6,19 +6,21 @@ from redraft.commands.command import Command
 from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, SAVES_FIRST, WATCHES
 from redraft.errors import CommandError
 from redraft.node.base.state import NodeState
-from redraft.node.clients.registry import Desk
+from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
-from redraft.node.scripts.busy_script import Busy
-from redraft.node.shards.context import Side
+from redraft.node.scripts.busy_script import BusyScript
+from redraft.node.shards.context import ShardContext
 
 
 class BusyInput:
-    """Replaces `Input` while a script is running."""
+    """Replaces `ClientInput` while a script is running."""
 
-    def __init__(self, node: NodeState[Side], busy: Busy, desk: Desk, first: Side) -> None:
+    def __init__(
+        self, node: NodeState[ShardContext], busy: BusyScript, registry: SessionRegistry, first: ShardContext
+    ) -> None:
         self._node = node
         self._busy = busy
-        self._desk = desk
+        self._registry = registry
         self._first = first
 
     def receive(self, session: Session, data: bytes) -> None:
@@ -33,8 +35,8 @@ class BusyInput:
             commands = parser.feed(b"")
         parser.packed = None
         if parser.error is not None:
-            session.refuse_protocol()
-        self._desk.outgoing[session] = None
+            session.fail_protocol()
+        self._registry.outgoing[session] = None
 
     @staticmethod
     def _is_allowed(session: Session, command: Command, argv: list[bytes]) -> bool:
@@ -52,8 +54,8 @@ class BusyInput:
             if not self._is_allowed(session, command, argv):
                 raise CommandError(self._busy.refusal())
         except CommandError as error:
-            session.reply(self._first.router.refuse(session, argv, error))
+            session.reply(self._first.dispatcher.refuse(session, argv, error))
             return
         session.reply(self._first.session_commands.execute(session, command, argv, None))
         if node.shutdown_requested is not None:
-            self._busy.gives_up = True
+            self._busy.is_aborting = True

@@ -8,38 +8,46 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from redraft.node.base.read_permit import Permission
+from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.state import NodeState
 from redraft.node.clients import scheduler
 from redraft.node.clients.memory_limits import MemoryLimits
-from redraft.node.clients.registry import Desk
-from redraft.node.clients.scheduler import Turns
+from redraft.node.clients.registry import SessionRegistry
+from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import Session
 from redraft.node.peers.inbound import InboundLinks
-from redraft.node.shards.context import Side
+from redraft.node.shards.context import ShardContext
 
-CROWD = 4
+BATCHING_CLIENTS_PER_SHARD = 4
 """With at least this many clients per shard, it is cheaper to execute their reads together."""
 
 
-class Input:
+class ClientInput:
     """The entry point for bytes received from clients."""
 
     def __init__(
-        self, node: NodeState[Side], desk: Desk, inbound: InboundLinks, limits: MemoryLimits, turns: Turns, first: Side
+        self,
+        node: NodeState[ShardContext],
+        registry: SessionRegistry,
+        inbound: InboundLinks,
+        limits: MemoryLimits,
+        turns: Scheduler,
+        first: ShardContext,
     ) -> None:
         self._node = node
-        self._desk = desk
+        self._registry = registry
         self._inbound = inbound
         self._limits = limits
         self._turns = turns
         self._first = first
-        self.route: Callable[[Session, list[list[bytes]], bytes | None, Permission | None], None] = first.router.route
+        self.route: Callable[[Session, list[list[bytes]], bytes | None, ReadPermit | None], None] = (
+            first.dispatcher.route
+        )
         """Takes parsed commands: the shard router, or the dispatcher while there is only one shard."""
 
     def expect(self, connections: int) -> None:
         """Decide whether to batch reads, given the number of connections about to be read."""
-        self._desk.is_crowded = connections >= CROWD * len(self._node.sides)
+        self._registry.should_batch_reads = connections >= BATCHING_CLIENTS_PER_SHARD * len(self._node.shards)
 
     def receive(self, session: Session, data: bytes) -> None:
         """Process bytes received from a client."""
@@ -49,57 +57,57 @@ class Input:
             return
         self._first.idle_ticks = 0
         if session.blocked is None:
-            session.arrival = next(self._desk.moments)
+            session.arrival = next(self._registry.sequence)
         else:
-            session.backlog_arrival = next(self._desk.moments)
+            session.backlog_arrival = next(self._registry.sequence)
         if len(data) > scheduler.SMALL_CHUNK_BYTES or session.unread:
             self._turns.feed(session, data)
         else:  # `parse`, inlined because nearly all input takes this path
-            permission = self._first.leadership.standing or self._first.leadership.permission()
+            permit = self._first.leadership.sole_voter_permit or self._first.leadership.permit()
             parser = session.parser
             commands = parser.feed(data)
             packed, parser.packed = parser.packed, None
             if len(commands) > 1:
                 self._turns.begin()
-            self.route(session, commands, packed, permission)
+            self.route(session, commands, packed, permit)
             if parser.waiting or parser.error is not None:
-                self._go_on_parsing(session, permission)
+                self._parse_remaining(session, permit)
         if session.backlog or session.unread or session.multi:
             self._turns.check_input(session)
         if session.out or session.close_after_reply:
-            self._desk.outgoing[session] = None
+            self._registry.outgoing[session] = None
 
     def parse(self, session: Session, data: bytes) -> None:
         """Parse and route a chunk of input, which may end mid-command."""
-        permission = self._first.leadership.standing or self._first.leadership.permission()
+        permit = self._first.leadership.sole_voter_permit or self._first.leadership.permit()
         parser = session.parser
         commands = parser.feed(data)
         packed, parser.packed = parser.packed, None
-        self.route(session, commands, packed, permission)
-        self._go_on_parsing(session, permission)
+        self.route(session, commands, packed, permit)
+        self._parse_remaining(session, permit)
 
-    def _go_on_parsing(self, session: Session, permission: Permission | None) -> None:
+    def _parse_remaining(self, session: Session, permit: ReadPermit | None) -> None:
         """Route the commands that follow a possible authentication, and report any protocol error."""
         parser = session.parser
         while parser.waiting:
-            self.route(session, parser.feed(b""), None, permission)
+            self.route(session, parser.feed(b""), None, permit)
         if parser.error is not None:
-            session.refuse_protocol()
+            session.fail_protocol()
 
     def resume(self, session: Session) -> None:
         """Route the backlog of a session that is no longer waiting, to any shard."""
         turns = self._turns
-        if session.blocked is not None or session.closed or turns.rests(session):
+        if session.blocked is not None or session.closed or turns.is_preempted(session):
             return
         turns.begin()
-        if session.is_guest and session.out:  # replies accumulate across ticks until the request completes
+        if session.is_internal and session.out:  # replies accumulate across ticks until the request completes
             self._limits.replies.unmetered_bytes = 0
         session.arrival = max(session.arrival, session.backlog_arrival)
         if session.backlog:
             commands = list(session.backlog)
             session.backlog.clear()
-            self.route(session, commands, None, self._first.leadership.permission())
+            self.route(session, commands, None, self._first.leadership.permit())
         if session.unread:
-            turns.go_on_reading(session)
+            turns.process_input(session)
         if session.parser.error is not None:
-            session.refuse_protocol()
+            session.fail_protocol()

@@ -5,29 +5,31 @@ from __future__ import annotations
 import logging
 from functools import partial
 
-from redraft.node.loop.quiescence import Resting
-from redraft.node.shards.context import Side
+from redraft.node.loop.quiescence import Quiescence
+from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
 
 log = logging.getLogger("redraft.node")
 
 
-def follow_settings(node: NodeServices[Side], resting: Resting) -> None:
+def follow_settings(node: NodeServices[ShardContext], resting: Quiescence) -> None:
     """Subscribe the node's components to the options that concern them."""
     settings, observer = node.settings, node.observer
-    settings.on_change("latency-monitor-threshold", observer.refresh_slow)
-    settings.on_change("slowlog-log-slower-than", observer.refresh_slow)
-    settings.on_change("slowlog-log-slower-than", lambda: observer.elsewhere.tell(node.peers.linked_to()))
+    settings.on_change("latency-monitor-threshold", observer.refresh_slow_threshold)
+    settings.on_change("slowlog-log-slower-than", observer.refresh_slow_threshold)
+    settings.on_change(
+        "slowlog-log-slower-than", lambda: observer.remote_slowlog.send_threshold(node.peers.linked_to())
+    )
     settings.on_change("slowlog-max-len", lambda: observer.slowlog.trim(settings.slowlog_max_len))
-    settings.on_change("cluster-slot-stats-enabled", observer.follow_slots)
-    settings.on_change("client-query-buffer-limit", node.desk.follow_query_buffer_limit)
-    settings.on_change("active-expire", resting.follow_active_expire)
+    settings.on_change("cluster-slot-stats-enabled", observer.reset_slot_stats)
+    settings.on_change("client-query-buffer-limit", node.registry.apply_query_buffer_limit)
+    settings.on_change("active-expire", resting.on_active_expire_changed)
     settings.on_change("requirepass", partial(_apply_password, node))
     settings.on_change("cluster-secret", partial(_apply_secret, node))
-    observer.refresh_slow()
+    observer.refresh_slow_threshold()
 
 
-def _apply_password(node: NodeServices[Side]) -> None:
+def _apply_password(node: NodeServices[ShardContext]) -> None:
     """Apply `requirepass` to new connections; authenticated clients and open peer links stay connected."""
     node.cluster = node.cluster._replace(password=node.settings.requirepass)
     if not node.cluster.secret and not node.config.raft.is_alone:
@@ -35,10 +37,10 @@ def _apply_password(node: NodeServices[Side]) -> None:
             "requirepass changed and there is no cluster-secret; set it on all nodes, or peers cannot reconnect"
         )
     if not node.settings.requirepass:
-        node.desk.let_all_in()
+        node.registry.authenticate_all()
 
 
-def _apply_secret(node: NodeServices[Side]) -> None:
+def _apply_secret(node: NodeServices[ShardContext]) -> None:
     """Apply `cluster-secret` to new peer links; open links stay connected."""
     node.cluster = node.cluster._replace(secret=node.settings.cluster_secret)
     if not node.config.raft.is_alone:

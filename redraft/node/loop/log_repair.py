@@ -23,13 +23,13 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index
 from redraft.node.base.integrity import LOG, Integrity
 from redraft.node.base.state import NodeState
-from redraft.node.clients.registry import Desk
-from redraft.node.peers.amnesia import Memory
-from redraft.node.shards.context import Side
+from redraft.node.clients.registry import SessionRegistry
+from redraft.node.peers.amnesia import StateLossDetector
+from redraft.node.shards.context import ShardContext
 from redraft.node.shards.ready_loop import Persist
 from redraft.raft.log import Gap
 from redraft.raft.messages import AppendReply, Position
@@ -41,10 +41,12 @@ log = logging.getLogger("redraft.node")
 class LogRepair:
     """Coordinates the repair of a node's log store."""
 
-    def __init__(self, node: NodeState[Side], desk: Desk, memory: Memory, integrity: Integrity) -> None:
+    def __init__(
+        self, node: NodeState[ShardContext], registry: SessionRegistry, memory: StateLossDetector, integrity: Integrity
+    ) -> None:
         self._integrity = integrity
         self._node = node
-        self._desk = desk
+        self._registry = registry
         self._memory = memory
         self.began_ns = 0
         """When corruption was last detected."""
@@ -56,7 +58,7 @@ class LogRepair:
         self._have_dropped: set[GroupId] = set()
         self._held: list[Persist] = []
 
-    def on_damaged(self, reason: str, gaps: Mapping[GroupId, Gap]) -> dict[GroupId, Position]:
+    def on_corruption(self, reason: str, gaps: Mapping[GroupId, Gap]) -> dict[GroupId, Position]:
         """Start a repair for the `gaps` in the store's copy. For each group missing applied entries, return the
         position after which its log now starts.
 
@@ -68,18 +70,18 @@ class LogRepair:
         self._integrity.on_corrupt(LOG)
         starts: dict[GroupId, Position] = {}
         for group, gap in gaps.items():
-            side = self._side(group)
-            applied = side.shard.applied
+            shard_ctx = self._shard_context(group)
+            applied = shard_ctx.shard.applied
             if gap.first <= applied.index:
-                starts[group] = _start_behind(gap, applied)
-                side.flusher.cover_gap(starts[group].index)
+                starts[group] = _start_after(gap, applied)
+                shard_ctx.flusher.cover_gap(starts[group].index)
             if gap.last > applied.index:
                 self._unreadable[group] = Index(max(gap.first, applied.index + 1))
         cut = "".join(
             f"; the log of shard {group} now begins after entry {start.index}" for group, start in starts.items()
         )
         log.error("the Raft log is corrupt: %s; rebuilding it and transferring leadership%s", reason, cut)
-        self._desk.timers.at(node.clock.monotonic_ns(), self.close_gaps)
+        self._registry.timers.at(node.clock.monotonic_ns(), self.close_gaps)
         return starts
 
     def on_replaced(self) -> None:
@@ -87,26 +89,26 @@ class LogRepair:
         self._is_replaced = True
         self._integrity.on_replaced(LOG)
 
-    def _side(self, group: GroupId) -> Side:
-        return self._node.sides[group - FIRST_SHARD_GROUP]
+    def _shard_context(self, group: GroupId) -> ShardContext:
+        return self._node.shards[group - FIRST_SHARD_GROUP]
 
     def close_gaps(self) -> None:
         """Drop unreadable unapplied entries, and start the flushes that cover applied ones. Raises StorageError, or
-        `DamagedDataError` if no other node has the entries."""
-        for side in self._node.sides:
-            side.stir()
+        `CorruptDataError` if no other node has the entries."""
+        for shard_ctx in self._node.shards:
+            shard_ctx.activate()
         while self._unreadable:
             group = min(self._unreadable)
-            self._drop_entries(self._side(group), self._unreadable.pop(group))
+            self._drop_entries(self._shard_context(group), self._unreadable.pop(group))
 
-    def _drop_entries(self, side: Side, unreadable: Index) -> None:
-        group, raft, applied = side.shard.group, side.shard.raft, side.shard.applied.index
+    def _drop_entries(self, shard_ctx: ShardContext, unreadable: Index) -> None:
+        group, raft, applied = shard_ctx.shard.group, shard_ctx.shard.raft, shard_ctx.shard.applied.index
         had, was_alone = Position(raft.term, raft.last_index), raft.is_alone
         # Entries that Raft returned just before the corruption was detected have been applied since.
         first = Index(max(unreadable, applied + 1))
         first = min(first, raft.drop_entries(first))
         if was_alone or raft.is_alone:
-            raise DamagedDataError(
+            raise CorruptDataError(
                 f"entry {unreadable} of shard {group} cannot be read, is not applied, and no other voter is known to "
                 f"have it: {self._reason}"
             )
@@ -116,10 +118,10 @@ class LogRepair:
         )  # fmt: skip
         self._memory.on_entries_dropped(group, had)
         self._have_dropped.add(group)
-        side.flusher.drop_log(first)
+        shard_ctx.flusher.drop_log(first)
         if unreadable <= applied:
-            side.flusher.cover_gap(applied)
-        side.leadership.follow()
+            shard_ctx.flusher.cover_gap(applied)
+        shard_ctx.leadership.refresh()
 
     def hold(self, persists: list[Persist]) -> None:
         """Hold written Readies, which may not survive a restart until the repair ends."""
@@ -127,28 +129,31 @@ class LogRepair:
 
     def has_gaps(self) -> bool:
         """Whether entries are still to be dropped, or to be covered by a flush."""
-        return bool(self._unreadable) or any(side.flusher.gap_end for side in self._node.sides)
+        return bool(self._unreadable) or any(shard_ctx.flusher.gap_end for shard_ctx in self._node.shards)
 
     def may_end(self) -> bool:
         """Whether the store has been replaced and no flush is using an image that a snapshot will replace."""
         if not self._is_replaced or self._unreadable:
             return False
-        return not any(side.shard.raft.installs and side.flusher.uses_image() for side in self._node.sides)
+        return not any(
+            shard_ctx.shard.raft.has_pending_snapshot and shard_ctx.flusher.uses_image()
+            for shard_ctx in self._node.shards
+        )
 
     def end(self) -> list[Persist]:
         """End the repair and schedule leadership transfers. Returns the held Readies."""
         held = [_without_acknowledgements(each) if each.group in self._have_dropped else each for each in self._held]
         self._node.is_repairing_log, self._held, self._have_dropped = False, [], set()
-        self._desk.timers.at(self._node.clock.monotonic_ns(), self._give_up)
+        self._registry.timers.at(self._node.clock.monotonic_ns(), self._step_down)
         return held
 
-    def _give_up(self) -> None:
-        for side in self._node.sides:
-            side.stir()
-            side.leadership.give_up()
+    def _step_down(self) -> None:
+        for shard_ctx in self._node.shards:
+            shard_ctx.activate()
+            shard_ctx.leadership.resign()
 
 
-def _start_behind(gap: Gap, applied: AppliedPoint) -> Position:
+def _start_after(gap: Gap, applied: AppliedPoint) -> Position:
     """Return the first position after the gap, capped at the last applied entry. Both have a known term."""
     if gap.last >= applied.index:
         return Position(applied.term, applied.index)

@@ -16,11 +16,11 @@ from redraft.ids import NodeId
 from redraft.raft.config import RaftConfig
 from redraft.raft.leader import Leader
 from redraft.raft.member import RaftNode
-from redraft.raft.messages import NOT_TOLD
+from redraft.raft.messages import NOT_REPORTED
 
 log = logging.getLogger("redraft.node")
 
-LEAST_ELECTION_TICKS = 2
+MIN_ELECTION_TICKS = 2
 
 
 def raft_config(settings: Settings, node: NodeId, shards: int = 1) -> RaftConfig:
@@ -28,14 +28,14 @@ def raft_config(settings: Settings, node: NodeId, shards: int = 1) -> RaftConfig
     shards."""
     return RaftConfig(
         id=node,
-        election_ticks=max(LEAST_ELECTION_TICKS, settings.election_timeout // settings.heartbeat_interval),
+        election_ticks=max(MIN_ELECTION_TICKS, settings.election_timeout // settings.heartbeat_interval),
         tick_ms=settings.heartbeat_interval,
         drift_ms=settings.max_clock_drift,
         max_uncommitted_bytes=settings.max_uncommitted_bytes // shards,
     )
 
 
-class Pace:
+class RaftTiming:
     """Keeps the timing of a node's Raft groups in sync with its settings."""
 
     def __init__(self, settings: Settings, config: RaftNode) -> None:
@@ -73,7 +73,7 @@ class Pace:
         own_ms, own_drift_ms = raft.config.promise_ms, raft.config.drift_ms
         for peer, progress in leader.followers.items():
             difference = (progress.promise_ms, own_ms, progress.drift_ms, own_drift_ms)
-            if progress.promise_ms == NOT_TOLD or (difference[0] == own_ms and difference[2] == own_drift_ms):
+            if progress.promise_ms == NOT_REPORTED or (difference[0] == own_ms and difference[2] == own_drift_ms):
                 self._logged_differences.pop(peer, None)
             elif self._logged_differences.get(peer) != difference:
                 self._logged_differences[peer] = difference

@@ -16,81 +16,81 @@ from collections.abc import Callable
 
 from redraft.ids import NO_NODE
 from redraft.node.base.state import NodeState
-from redraft.node.clients.registry import Desk
+from redraft.node.clients.registry import SessionRegistry
 from redraft.node.replica.leadership import Leadership
-from redraft.node.shards.context import Side
+from redraft.node.shards.context import ShardContext
 from redraft.raft.errors import RaftError
 from redraft.raft.member import RaftNode
 
-PATIENCE_MS = 2000
+TRANSFER_TIMEOUT_MS = 2000
 """Total timeout for the leadership transfers."""
 LINGER_MS = 200
 """How long the node keeps running after the transfers, so that peers learn the new leaders."""
-ANSWER_MS = 1000
+DRAIN_TIMEOUT_MS = 1000
 """How long the node then waits for pending replies to local and forwarded commands."""
 
 
-class Stopping:
+class GracefulShutdown:
     """Runs the phases of a graceful shutdown."""
 
-    def __init__(self, node: NodeState[Side], desk: Desk) -> None:
+    def __init__(self, node: NodeState[ShardContext], registry: SessionRegistry) -> None:
         self.on_last_input: Callable[[], None] = lambda: None
         """Called when the server must stop reading from clients."""
-        self._desk = desk
+        self._registry = registry
         self._node = node
         self._clock = node.clock
-        self._sides = node.sides
+        self._sides = node.shards
         self._config = node.config.raft
-        self._give_up_ns = 0
+        self._transfer_deadline_ns = 0
         self._linger_until_ns = 0
-        self._answer_until_ns = 0
+        self._drain_deadline_ns = 0
 
     def may_stop(self) -> bool:
         """Advance the shutdown and return whether the node can stop. Call on every tick once shutdown is requested."""
-        if all(side.shard.raft.is_alone for side in self._sides):
+        if all(shard_ctx.shard.raft.is_alone for shard_ctx in self._sides):
             return not self._node.is_repairing_log  # replies are held until the repair ends
         now_ns = self._clock.monotonic_ns()
-        if not self._give_up_ns:
-            self._give_up_ns = now_ns + PATIENCE_MS * 1_000_000
+        if not self._transfer_deadline_ns:
+            self._transfer_deadline_ns = now_ns + TRANSFER_TIMEOUT_MS * 1_000_000
         if not self._linger_until_ns:
-            groups = [(side.leadership, side.shard.raft) for side in self._sides]
+            groups = [(shard_ctx.leadership, shard_ctx.shard.raft) for shard_ctx in self._sides]
             groups.append((self._sides[0].leadership, self._config))
-            handing_over = [self._hand_over(leadership, raft) for leadership, raft in groups]
-            if any(handing_over) and now_ns < self._give_up_ns:
+            transferring = [self._transfer_leadership(leadership, raft) for leadership, raft in groups]
+            if any(transferring) and now_ns < self._transfer_deadline_ns:
                 return False
             # Leadership received from now on comes from a node that is also stopping, so it is not transferred back.
             self._linger_until_ns = now_ns + LINGER_MS * 1_000_000
         if now_ns < self._linger_until_ns:
             return False
-        if not self._answer_until_ns:
-            self._answer_until_ns = now_ns + ANSWER_MS * 1_000_000
-            for session in list(self._desk.clients.values()):
-                self._desk.end_wait(session)
+        if not self._drain_deadline_ns:
+            self._drain_deadline_ns = now_ns + DRAIN_TIMEOUT_MS * 1_000_000
+            for session in list(self._registry.clients.values()):
+                self._registry.end_wait(session)
             self.on_last_input()
-        owed = [session for session in self._desk.clients.values() if session.is_owed()]
-        owes_guests = any(guest.segments for guest in self._desk.guests)
-        if (owed or owes_guests) and now_ns < self._answer_until_ns:
+        pending = [session for session in self._registry.clients.values() if session.has_pending_replies()]
+        has_pending_proxies = any(proxy.segments for proxy in self._registry.proxies)
+        if (pending or has_pending_proxies) and now_ns < self._drain_deadline_ns:
             return False
-        for session in owed:
+        for session in pending:
             session.close_when_answered()  # its later commands are not started
-        for side in self._sides if owed else ():
-            for part in (side.replica, side.blocking, side.forwarding):
-                part.give_up()
+        for shard_ctx in self._sides if pending else ():
+            for part in (shard_ctx.replica, shard_ctx.blocking, shard_ctx.forwarder):
+                part.fail_all()
         return True
 
     @staticmethod
-    def _hand_over(leadership: Leadership, raft: RaftNode) -> bool:
+    def _transfer_leadership(leadership: Leadership, raft: RaftNode) -> bool:
         """Start a leadership transfer if this node leads the group. Returns whether one is in progress."""
         leader = raft.leader
         if leader is None:
             return False
         if leader.transferee != NO_NODE:
             return True
-        heirs = leadership.heirs(raft)
-        if not heirs:
+        transfer_candidates = leadership.transfer_candidates(raft)
+        if not transfer_candidates:
             return False
         try:
-            leadership.hand_over(raft, max(heirs)[1])
+            leadership.transfer_leadership(raft, max(transfer_candidates)[1])
         except RaftError:
             return False
         return True

@@ -3,7 +3,7 @@
 Ticks start at least `heartbeat-interval` apart. A follower's lease promise is counted in ticks, so back-to-back ticks
 would shorten it. Ticks missed by a paused process are not made up.
 
-An idle node sleeps until the next tick with work (`Resting.ticks_to_due`); Raft only counts the skipped ones. They are
+An idle node sleeps until the next tick with work (`Quiescence.ticks_to_deadline`); Raft only counts the skipped ones. They are
 counted on waking, before any input is read, so that they are not charged to a promise that starts with that input.
 Heartbeats are sent only on executed ticks, so an idle leader sends fewer.
 
@@ -15,22 +15,22 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from redraft.node.base.state import NodeState
-from redraft.node.loop.quiescence import Resting
-from redraft.node.shards.context import Side
+from redraft.node.loop.quiescence import Quiescence
+from redraft.node.shards.context import ShardContext
 from redraft.node.transport.keepalive import ASLEEP_INTERVALS
 from redraft.node.transport.liveness import Liveness
 
 
-class RaftClock:
+class RaftTicker:
     """A node's Raft tick scheduler. The event loop calls `tick` once `next_ns` has passed and all peer input is read,
     and `sleep` when it runs out of work."""
 
     def __init__(
         self,
-        node: NodeState[Side],
+        node: NodeState[ShardContext],
         liveness: Liveness,
         raft_tick: Callable[[], None],
-        resting: Resting,
+        resting: Quiescence,
         skip_raft_ticks: Callable[[int], None],
     ) -> None:
         self._node = node
@@ -62,7 +62,7 @@ class RaftClock:
         """Schedule the next required tick before the node goes idle."""
         node = self._node
         tick_ns = node.settings.heartbeat_interval * 1_000_000
-        self._ahead = ahead = self._resting.ticks_to_due()
+        self._ahead = ahead = self._resting.ticks_to_deadline()
         if ahead > 1:
             self._sleeps = True
             # Do not make up overdue ticks: input that was just read may be newer than they are.

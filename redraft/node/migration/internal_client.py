@@ -1,7 +1,7 @@
 """Runs multi-step operations that submit internal commands to shard logs.
 
 Cross-shard operations, such as slot migration and its cleanup, send a command to a shard's leader and choose the next
-one from the reply. Each is written as a generator that yields commands and receives replies; `Talk` drives it. The
+one from the reply. Each is written as a generator that yields commands and receives replies; `Operation` drives it. The
 commands are issued by internal sessions, which have no connection.
 """
 
@@ -13,67 +13,67 @@ from collections.abc import Callable, Generator
 from typing import NamedTuple
 
 from redraft.ids import GroupId, Term
-from redraft.node.base.slot_map import place_of
+from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import NodeState
-from redraft.node.clients.registry import Desk
+from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
 from redraft.node.dispatch.forward_request import ForwardedRequest
 from redraft.node.replica.proxy_sessions import NO_LIMITS
-from redraft.node.shards.context import Side
+from redraft.node.shards.context import ShardContext
 from redraft.resp.encoder import ENCODED_OK, encode
 from redraft.resp.parser import RequestParser, pack_large
 
 log = logging.getLogger("redraft.cluster")
 
-MOST_UNANSWERED = 6
+MAX_UNANSWERED = 6
 """Maximum number of pipelined internal commands awaiting a reply."""
 
 
-class FailedError(Exception):
+class OperationFailedError(Exception):
     """An operation was aborted; the shard logs record how far it got."""
 
 
-class Said(NamedTuple):
+class InternalCommand(NamedTuple):
     """An internal command for the log of a shard."""
 
     group: GroupId
     argv: list[bytes]
     term: Term = Term(0)
     """If nonzero, the command must not be forwarded, and this node must lead the shard in this term."""
-    hears: Callable[[bytes], None] | None = None
+    on_reply: Callable[[bytes], None] | None = None
     """Reply callback of a pipelined command; may raise FailedError. If set, the generator continues without the
     reply."""
 
 
-Steps = Generator[Said | None, bytes, None]
+Steps = Generator[InternalCommand | None, bytes, None]
 """A generator that yields internal commands and is sent their answers. It yields None to wait for all answers."""
 
 
-class Line:
+class InternalClient:
     """Sends internal commands to a shard's leader, one at a time."""
 
-    def __init__(self, node: NodeState[Side], desk: Desk, side: Side) -> None:
-        self._desk = desk
-        self._side = side
-        self._session = Session(desk.new_id(), "", "", RequestParser(NO_LIMITS), node.steady_ms)
-        self._session.is_guest, self._session.whole = True, self._session
-        desk.parts[self._session.id] = self._session
+    def __init__(self, node: NodeState[ShardContext], registry: SessionRegistry, shard_ctx: ShardContext) -> None:
+        self._registry = registry
+        self._side = shard_ctx
+        self._session = Session(registry.new_id(), "", "", RequestParser(NO_LIMITS), node.steady_ms)
+        self._session.is_internal, self._session.parent = True, self._session
+        registry.sub_sessions[self._session.id] = self._session
 
-    def say_here(self, argv: list[bytes], term: Term) -> None:
+    def submit_locally(self, argv: list[bytes], term: Term) -> None:
         """Submit a command locally. Raises FailedError unless this node leads the shard in `term`."""
         if not leads(self._side, term):
-            raise FailedError
-        self._side.forwarding.add_internal(self._session, [argv])
-        self._side.stir()
+            raise OperationFailedError
+        self._side.forwarder.add_internal(self._session, [argv])
+        self._side.activate()
 
-    def say(self, argv: list[bytes]) -> None:
+    def submit(self, argv: list[bytes]) -> None:
         """Submit a command to the shard's leader, forwarding it if necessary."""
         request = ForwardedRequest(self._session, [argv])
         request.is_internal = request.writes = True
         request.packed = pack_large(argv)
-        self._side.forwarding.forward(request)
-        self._side.stir()
-        self._side.forwarding.step()  # send now: the node might otherwise sleep until the next Raft tick
+        self._side.forwarder.forward(request)
+        self._side.activate()
+        self._side.forwarder.step()  # send now: the node might otherwise sleep until the next Raft tick
 
     def maybe_answer(self) -> bytes | None:
         """Return the reply to the last command, or None if it is pending."""
@@ -86,23 +86,23 @@ class Line:
 
     def close(self) -> None:
         """Close the internal sessions."""
-        self._desk.close(self._session)
-        del self._desk.parts[self._session.id]
+        self._registry.close(self._session)
+        del self._registry.sub_sessions[self._session.id]
 
 
-class Talk:
+class Operation:
     """Drives a multi-step operation as replies arrive."""
 
-    def __init__(self, node: NodeState[Side], desk: Desk, steps: Steps, term: Term) -> None:
+    def __init__(self, node: NodeState[ShardContext], registry: SessionRegistry, steps: Steps, term: Term) -> None:
         """`term` is the term in which this node leads the operation's shard."""
         self._node = node
-        self._desk = desk
+        self._registry = registry
         self._steps, self.term = steps, term
-        self._free: dict[GroupId, list[Line]] = {}
+        self._free: dict[GroupId, list[InternalClient]] = {}
         """Idle internal clients, by shard."""
-        self._unanswered: deque[tuple[Said, Line]] = deque()
+        self._unanswered: deque[tuple[InternalCommand, InternalClient]] = deque()
         """Commands awaiting a reply, in send order."""
-        self._most_unanswered = MOST_UNANSWERED
+        self._max_unanswered = MAX_UNANSWERED
         self._has_begun = False
         self.is_over = False
 
@@ -113,18 +113,21 @@ class Talk:
         try:
             try:
                 answer = self._maybe_answer()
-            except FailedError as error:
+            except OperationFailedError as error:
                 # The commands pipelined after the failed one fail too; ignore their replies.
-                self._unanswered = deque((said._replace(hears=lambda _: None), line) for said, line in self._unanswered)
-                self._say(self._steps.throw(error))
+                self._unanswered = deque(
+                    (step_command._replace(on_reply=lambda _: None), client)
+                    for step_command, client in self._unanswered
+                )
+                self._submit(self._steps.throw(error))
                 return
             if answer is not None:
-                said = self._steps.send(answer) if self._has_begun else next(self._steps)
+                step_command = self._steps.send(answer) if self._has_begun else next(self._steps)
                 self._has_begun = True
-                self._say(said)
+                self._submit(step_command)
                 if not self._unanswered:  # it asked to wait for all replies, and none is pending
                     self.step()
-        except (StopIteration, FailedError) as end:
+        except (StopIteration, OperationFailedError) as end:
             log.debug("multi-step operation ended: %r", end)
             self.close()
 
@@ -132,46 +135,53 @@ class Talk:
         """Return the next value to send to the generator, or None if it must wait. Raises FailedError."""
         unanswered = self._unanswered
         while unanswered and (answer := unanswered[0][1].maybe_answer()) is not None:
-            said, line = unanswered.popleft()
-            self._free.setdefault(said.group, []).append(line)
-            if said.hears is None:
+            step_command, client = unanswered.popleft()
+            self._free.setdefault(step_command.group, []).append(client)
+            if step_command.on_reply is None:
                 return answer
-            said.hears(answer)
+            step_command.on_reply(answer)
         return (
             b""
-            if len(unanswered) < self._most_unanswered and not (unanswered and unanswered[-1][0].hears is None)
+            if len(unanswered) < self._max_unanswered and not (unanswered and unanswered[-1][0].on_reply is None)
             else None
         )
 
-    def _say(self, said: Said | None) -> None:
-        self._most_unanswered = MOST_UNANSWERED if said is not None else 1
-        if said is None:
+    def _submit(self, step_command: InternalCommand | None) -> None:
+        self._max_unanswered = MAX_UNANSWERED if step_command is not None else 1
+        if step_command is None:
             return
-        free = self._free.get(said.group)
-        line = free.pop() if free else Line(self._node, self._desk, self._node.sides[place_of(said.group)])
-        self._unanswered.append((said, line))
-        if said.term:
-            line.say_here(said.argv, said.term)
+        free = self._free.get(step_command.group)
+        client = (
+            free.pop()
+            if free
+            else InternalClient(self._node, self._registry, self._node.shards[shard_index_of(step_command.group)])
+        )
+        self._unanswered.append((step_command, client))
+        if step_command.term:
+            client.submit_locally(step_command.argv, step_command.term)
         else:
-            line.say(said.argv)
+            client.submit(step_command.argv)
 
     def close(self) -> None:
         """Close the internal sessions."""
         self.is_over = True
         self._steps.close()
-        for line in [*(line for free in self._free.values() for line in free), *(line for _, line in self._unanswered)]:
-            line.close()
+        for client in [
+            *(client for free in self._free.values() for client in free),
+            *(client for _, client in self._unanswered),
+        ]:
+            client.close()
         self._free.clear()
         self._unanswered.clear()
 
 
-def leads(side: Side, term: Term) -> bool:
+def leads(shard_ctx: ShardContext, term: Term) -> bool:
     """Whether this node leads the shard in `term`. No lease is required: its proposals may still commit, so the
     operation must keep waiting for them."""
-    return side.shard.raft.leader is not None and side.shard.raft.term == term
+    return shard_ctx.shard.raft.leader is not None and shard_ctx.shard.raft.term == term
 
 
 def expect(answer: bytes, wanted: object = None) -> None:
     """Raise FailedError unless the answer is `wanted`, by default OK."""
     if answer != (ENCODED_OK if wanted is None else encode(wanted, 2)):
-        raise FailedError(answer)
+        raise OperationFailedError(answer)

@@ -14,18 +14,18 @@ from typing import TYPE_CHECKING
 from redraft.cluster.slot_moves import Moves, active
 from redraft.commands.slot_moves import MORE, pack_slots
 from redraft.ids import GroupId
-from redraft.node.base.round_robin import Rota
-from redraft.node.base.slot_map import SlotMap, place_of
+from redraft.node.base.round_robin import RoundRobin
+from redraft.node.base.slot_map import SlotMap, shard_index_of
 from redraft.node.base.state import NodeState
-from redraft.node.clients.registry import Desk
-from redraft.node.migration.internal_client import Said, Steps, Talk, leads
-from redraft.node.migration.pause_stats import LongPauses
-from redraft.node.migration.payload_elision import PREPARED_KEYS, Abridging
-from redraft.node.migration.task import FOR_GOOD, Carrier, Progress, is_sealed
-from redraft.node.migration.throttle import FULL_HASTE, MovePace
-from redraft.node.peers.metadata_proposals import ConfigChanges
-from redraft.node.shards.context import Side
-from redraft.node.transport.outbox import Peers
+from redraft.node.clients.registry import SessionRegistry
+from redraft.node.migration.internal_client import InternalCommand, Operation, Steps, leads
+from redraft.node.migration.pause_stats import PauseStats
+from redraft.node.migration.payload_elision import PREPARED_KEYS, PayloadElision
+from redraft.node.migration.task import FINAL_ATTEMPT, MigrationTask, Progress, is_sealed
+from redraft.node.migration.throttle import MAX_URGENCY, MigrationThrottle
+from redraft.node.peers.metadata_proposals import MetadataProposals
+from redraft.node.shards.context import ShardContext
+from redraft.node.transport.outbox import Outbox
 from redraft.resp.encoder import encode
 
 if TYPE_CHECKING:
@@ -39,153 +39,167 @@ STUCK_TICKS = 100
 """Raft ticks before a retry after a persistent error."""
 QUIET_KEYS = 2048
 """Keys indexed by slot per step on a lightly loaded node, which runs a step in every tick."""
-TURN_MS = 4
+TICK_BUDGET_MS = 4
 """Time budget per tick for migrations."""
 
 
-class Moving:
+class MigrationManager:
     """Runs the migrations whose source this node leads."""
 
     def __init__(
         self,
-        node: NodeState[Side],
-        abridging: Abridging,
-        changes: ConfigChanges,
-        desk: Desk,
-        peers: Peers,
+        node: NodeState[ShardContext],
+        payload_elision: PayloadElision,
+        changes: MetadataProposals,
+        registry: SessionRegistry,
+        peers: Outbox,
         slot_map: SlotMap,
     ) -> None:
         self._node = node
-        self._abridging = abridging
+        self._abridging = payload_elision
         self._changes = changes
-        self._desk = desk
+        self._registry = registry
         self._peers = peers
         self._slot_map = slot_map
-        self._talks: dict[int, Talk] = {}
+        self._operations: dict[int, Operation] = {}
         """The running migrations, by move number."""
         self.progress: dict[int, Progress] = {}
         self.unprepared: set[GroupId] = set()
         """Shards whose slot index is still being built; their migrations cannot start yet."""
-        self._rest: dict[int, int] = {}
+        self._retry_ticks: dict[int, int] = {}
         """Raft ticks until the next attempt of a move."""
-        self._clearing: dict[GroupId, Talk] = {}
-        self._pace = MovePace(node.settings)
-        self._pauses = LongPauses()
-        self._rota = Rota()
+        self._clearing: dict[GroupId, Operation] = {}
+        self._throttle = MigrationThrottle(node.settings)
+        self._pauses = PauseStats()
+        self._round_robin = RoundRobin()
         self._stepped_ms = -1
         """The start of the last tick that worked on moves."""
-        self.is_held_up = False
+        self.has_deferred_work = False
         """Whether migration work is ready but did not fit in this tick."""
 
     def step(self) -> None:
         """Continue the moves whose commands were answered. Where this node leads both shards, answers come at once; so
-        work beyond `TURN_MS` waits for the next tick, which then follows immediately."""
-        prepares = bool(self.unprepared) and self._pace.is_quiet()
-        if not self._talks and not self._clearing and not prepares:
-            self.is_held_up = False
+        work beyond `TICK_BUDGET_MS` waits for the next tick, which then follows immediately."""
+        prepares = bool(self.unprepared) and self._throttle.is_quiet()
+        if not self._operations and not self._clearing and not prepares:
+            self.has_deferred_work = False
             return
         node = self._node
         passed_ms = node.clock.monotonic_ns() // 1_000_000 - node.steady_ms
-        self.is_held_up = self._stepped_ms == node.steady_ms and passed_ms >= TURN_MS
-        if not self.is_held_up:
+        self.has_deferred_work = self._stepped_ms == node.steady_ms and passed_ms >= TICK_BUDGET_MS
+        if not self.has_deferred_work:
             self._stepped_ms = node.steady_ms
             if prepares:  # a busy node does this once per Raft tick
                 self.unprepared = self._prepare(node.config.table.moves)
-                self.is_held_up = bool(self.unprepared)
-            hastes = [self.progress[number].haste for number in self._talks]
-            has_turn = self._pace.take_turn(node.steady_ms, max([0, *[each for each in hastes if each < FULL_HASTE]]))
-            for number, talk in list(self._talks.items()):
-                if has_turn or self.progress[number].haste >= FULL_HASTE:
-                    talk.step()
-            for talk in list(self._clearing.values()) if has_turn and not node.config.table.recovery else ():
-                talk.step()
+                self.has_deferred_work = bool(self.unprepared)
+            urgencies = [self.progress[number].urgency for number in self._operations]
+            may_step = self._throttle.try_acquire(
+                node.steady_ms, max([0, *[each for each in urgencies if each < MAX_URGENCY]])
+            )
+            for number, operation in list(self._operations.items()):
+                if may_step or self.progress[number].urgency >= MAX_URGENCY:
+                    operation.step()
+            for operation in list(self._clearing.values()) if may_step and not node.config.table.recovery else ():
+                operation.step()
 
     def tick(self) -> None:
         """Start ready migrations, and abandon those whose source has a new leader. Called on each Raft tick."""
         node = self._node
         table = node.config.table
-        self._peers.abridge_by(self._abridging.abridge if table.moves else None)
+        self._peers.set_elision(self._abridging.elide if table.moves else None)
         if table.recovery:
             return  # slot ownership is being recovered
-        for number, talk in list(self._talks.items()):
+        for number, operation in list(self._operations.items()):
             move = table.moves.get(number)
-            if talk.is_over or move is None or not leads(node.sides[place_of(move.source)], talk.term):
-                talk.close()
-                del self._talks[number]
+            if operation.is_over or move is None or not leads(node.shards[shard_index_of(move.source)], operation.term):
+                operation.close()
+                del self._operations[number]
                 is_stuck = number in self.progress and self.progress[number].is_stuck
-                self._rest[number] = STUCK_TICKS if is_stuck else PAUSE_TICKS
+                self._retry_ticks[number] = STUCK_TICKS if is_stuck else PAUSE_TICKS
         for number in [each for each in self.progress if each not in table.moves]:
             del self.progress[number]
-            self._rest.pop(number, None)
+            self._retry_ticks.pop(number, None)
         if table.moves or self._clearing:
             self._pauses.keep(table.moves)
-            executors = [side.shard.executor for side in node.sides]
-            self._pace.look(sum([each.commands + each.followed for each in executors]), node.steady_ms)
+            executors = [shard_ctx.shard.executor for shard_ctx in node.shards]
+            self._throttle.sample(sum([each.commands + each.followed for each in executors]), node.steady_ms)
         unprepared = self.unprepared = self._prepare(table.moves)
         for number in active(table.moves) if table.moves else ():
             move = table.moves[number]
-            if max(place_of(move.source), place_of(move.to)) >= len(node.sides):
+            if max(shard_index_of(move.source), shard_index_of(move.to)) >= len(node.shards):
                 continue  # the shard is about to be created locally
-            side = node.sides[place_of(move.source)]
-            if unprepared & {move.source, move.to} and not (move.is_cancelled or is_sealed(side, number)):
+            shard_ctx = node.shards[shard_index_of(move.source)]
+            if unprepared & {move.source, move.to} and not (move.is_cancelled or is_sealed(shard_ctx, number)):
                 continue  # wait for the slot index, which a cancelled or sealed move does not need
-            if side.shard.raft.leader is not None:
-                side.stir()  # a shard must not quiesce during a migration
-            pause_us = self._pauses.look(number, node.clock.monotonic_ns(), is_sealed=self._is_shut(side, number))
+            if shard_ctx.shard.raft.leader is not None:
+                shard_ctx.activate()  # a shard must not quiesce during a migration
+            pause_us = self._pauses.sample(
+                number, node.clock.monotonic_ns(), is_sealed=self._is_frozen(shard_ctx, number)
+            )
             most = PAUSE_TICKS if move.is_cancelled else STUCK_TICKS
-            self._rest[number] = max(0, min(self._rest.get(number, 0), most) - 1)
-            if number in self._talks or not side.governs or (self._rest[number] and not is_sealed(side, number)):
+            self._retry_ticks[number] = max(0, min(self._retry_ticks.get(number, 0), most) - 1)
+            if (
+                number in self._operations
+                or not shard_ctx.is_ready_leader
+                or (self._retry_ticks[number] and not is_sealed(shard_ctx, number))
+            ):
                 continue
             progress = self.progress.get(number)
             if progress is None:
-                progress = self.progress[number] = Progress(node.clock.monotonic_ns(), side.clocks.now_ms())
+                progress = self.progress[number] = Progress(node.clock.monotonic_ns(), shard_ctx.clocks.now_ms())
             progress.pause_us = max(progress.pause_us, pause_us)
-            carrier = Carrier(
-                self._node, self._abridging, self._changes, self._slot_map, number, move, progress, self._pace
+            task = MigrationTask(
+                self._node, self._abridging, self._changes, self._slot_map, number, move, progress, self._throttle
             )
-            self._talks[number] = Talk(self._node, self._desk, carrier.steps(), carrier.term)
+            self._operations[number] = Operation(self._node, self._registry, task.steps(), task.term)
         self._clear()
         self.step()
 
-    def _is_shut(self, side: Side, number: int) -> bool:
+    def _is_frozen(self, shard_ctx: ShardContext, number: int) -> bool:
         """Whether a migration's slots are frozen, according to the local replica of its source."""
-        ownership = side.shard.keyspace.ownership
+        ownership = shard_ctx.shard.keyspace.ownership
         leaving = None if ownership is None else ownership.leaving.get(number)
-        return leaving is not None and not leaving.is_given and number not in self._slot_map.done
+        return leaving is not None and not leaving.is_transferred and number not in self._slot_map.completed_moves
 
     def _prepare(self, moves: Moves) -> set[GroupId]:
         """Advance the slot index and key counts of migrating shards, in move order. Returns the unfinished shards."""
         groups = dict.fromkeys(group for move in moves.values() for group in (move.source, move.to))
-        sides = [side for group in groups for side in self._node.sides[place_of(group) : place_of(group) + 1]]
-        keys, unprepared = QUIET_KEYS if self._pace.is_quiet() else PREPARED_KEYS, set[GroupId]()
-        for side in sides:
-            keyspace, most = side.shard.keyspace, 0 if unprepared else keys
+        shards = [
+            shard_ctx
+            for group in groups
+            for shard_ctx in self._node.shards[shard_index_of(group) : shard_index_of(group) + 1]
+        ]
+        keys, unprepared = QUIET_KEYS if self._throttle.is_quiet() else PREPARED_KEYS, set[GroupId]()
+        for shard_ctx in shards:
+            keyspace, most = shard_ctx.shard.keyspace, 0 if unprepared else keys
             if keyspace.prepare_slots(most) or keyspace.count_slots(most):
-                unprepared.add(side.shard.group)
+                unprepared.add(shard_ctx.shard.group)
         return unprepared
 
     def _clear(self) -> None:
         """Start deleting the leftovers of finished migrations on the shards that this node leads."""
-        for group in [group for group, talk in self._clearing.items() if talk.is_over]:
+        for group in [group for group, operation in self._clearing.items() if operation.is_over]:
             del self._clearing[group]
         table = self._node.config.table
-        for side in self._rota.take(self._node.sides, self._node.awake):
-            ownership = side.shard.keyspace.ownership
-            if ownership is None or side.shard.raft.leader is None or side.shard.group in self._clearing:
+        for shard_ctx in self._round_robin.take(self._node.shards, self._node.awake):
+            ownership = shard_ctx.shard.keyspace.ownership
+            if ownership is None or shard_ctx.shard.raft.leader is None or shard_ctx.shard.group in self._clearing:
                 continue
             numbers = (*ownership.leaving, *ownership.coming)
             over = [each for each in numbers if each <= table.last_move and each not in table.moves]
             if over:
-                side.stir()
-            if over and side.governs:
-                steps = _clear_steps(side.shard.group, over[0], ownership)
-                self._clearing[side.shard.group] = Talk(self._node, self._desk, steps, side.shard.raft.term)
+                shard_ctx.activate()
+            if over and shard_ctx.is_ready_leader:
+                steps = _clear_steps(shard_ctx.shard.group, over[0], ownership)
+                self._clearing[shard_ctx.shard.group] = Operation(
+                    self._node, self._registry, steps, shard_ctx.shard.raft.term
+                )
 
 
 def _clear_steps(group: GroupId, number: int, ownership: Ownership) -> Steps:
     if number in ownership.leaving:  # this tells a recovery that the keys are no longer complete
         slots = pack_slots(ownership.leaving[number].slots)
-        yield Said(group, [b"REDRAFT", b"DECLINE", b"%d" % number, b"%d" % FOR_GOOD, slots, b""])
+        yield InternalCommand(group, [b"REDRAFT", b"DECLINE", b"%d" % number, b"%d" % FINAL_ATTEMPT, slots, b""])
     answer = encode(MORE, 2)
     while answer == encode(MORE, 2):
-        answer = yield Said(group, [b"REDRAFT", b"CLEAR", b"%d" % number])
+        answer = yield InternalCommand(group, [b"REDRAFT", b"CLEAR", b"%d" % number])

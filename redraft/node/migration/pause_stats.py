@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 
-class LongPauses:
+class PauseStats:
     """The pauses that this node has observed in active migrations."""
 
     def __init__(self) -> None:
@@ -20,7 +20,7 @@ class LongPauses:
         """For each move whose slots are sealed, when that was first seen."""
         self._longest_us: dict[int, int] = {}
 
-    def look(self, number: int, now_ns: int, *, is_sealed: bool) -> int:
+    def sample(self, number: int, now_ns: int, *, is_sealed: bool) -> int:
         """Note whether the slots of a move are sealed now. Returns its longest pause so far, in microseconds."""
         if is_sealed:
             pause_us = (now_ns - self._since_ns.setdefault(number, now_ns)) // 1000

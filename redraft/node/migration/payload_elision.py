@@ -29,9 +29,9 @@ from redraft.cluster.slot_moves import SlotMove
 from redraft.ids import GroupId, Index, NodeId, Term
 from redraft.keyspace import bulk
 from redraft.keyspace.keyspace import Keyspace
-from redraft.node.base.slot_map import place_of
+from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import NodeState
-from redraft.node.shards.context import Side
+from redraft.node.shards.context import ShardContext
 from redraft.node.transport.framing import FrameError
 from redraft.node.transport.outbox import Frame, Request
 from redraft.raft.messages import AnyMessage, Append, Entry, EntryKind
@@ -39,7 +39,7 @@ from redraft.shard.entry import HEADER_BYTES
 
 _HEAD = re.compile(rb"\*8\r\n\$7\r\nREDRAFT\r\n\$4\r\nBULK\r\n(?:\$\d+\r\n-?\d+\r\n){4}\$([1-9]\d{0,9})\r\n")
 """Matches a BULK command up to the start of a non-empty origin."""
-_ALONE = (1).to_bytes(4, "big")
+_SINGLE_COMMAND = (1).to_bytes(4, "big")
 """The header suffix of an entry with exactly one command."""
 _NO_KEYS = b"$0\r\n\r\n"
 PREPARED_KEYS = 8192
@@ -58,62 +58,62 @@ class Origin(msgspec.Struct, frozen=True, array_like=True):
 _decode_origin = msgspec.msgpack.Decoder(Origin).decode
 
 
-class _Named(NamedTuple):
+class _ParsedOrigin(NamedTuple):
     """A parsed origin, with its encoding and position in the command."""
 
     origin: Origin
-    word: bytes
+    encoded_origin: bytes
     end: int
     """Offset of the next argument."""
 
 
-class Abridging:
+class PayloadElision:
     """Elides payloads from outgoing frames and restores them in incoming ones."""
 
-    def __init__(self, node: NodeState[Side]) -> None:
+    def __init__(self, node: NodeState[ShardContext]) -> None:
         self._node = node
         self._sent: dict[tuple[NodeId, int], tuple[Term, Index]] = {}
         """The last elided entry, by receiver and shard."""
-        self.spared_bytes = 0
+        self.elided_bytes = 0
         """Total bytes elided from outgoing frames."""
         self.misses = 0
         """Number of payloads that this node could not rebuild."""
 
-    def name(self, move: SlotMove, recipe: bulk.Recipe, made: bulk.Bulk, data: bytes) -> bytes:
+    def encode_origin(self, move: SlotMove, recipe: bulk.Recipe, made: bulk.Bulk, data: bytes) -> bytes:
         """Return the origin argument for a locally built bulk, and cache the bulk. `data` is its encoding."""
-        word = msgspec.msgpack.encode(Origin(move.source, move.to, recipe, sha256(data).digest()))
-        to = self._node.sides[place_of(move.to)].shard
+        encoded_origin = msgspec.msgpack.encode(Origin(move.source, move.to, recipe, sha256(data).digest()))
+        to = self._node.shards[shard_index_of(move.to)].shard
         if to.is_held:
-            to.keyspace.at_hand.add(word, made)
-        return word
+            to.keyspace.bulk_cache.add(encoded_origin, made)
+        return encoded_origin
 
-    def abridge(self, peer: NodeId, frame: Frame) -> Frame:
+    def elide(self, peer: NodeId, frame: Frame) -> Frame:
         """Return the frame without the payloads that `peer` should be able to rebuild."""
-        destinations, before = {move.to for move in self._node.config.table.moves.values()}, self.spared_bytes
+        destinations, before = {move.to for move in self._node.config.table.moves.values()}, self.elided_bytes
         raft = [
-            (group, self._abridge_append(group, each) if group in destinations and type(each) is Append else each)
+            (group, self._elide_append(group, each) if group in destinations and type(each) is Append else each)
             for group, each in frame.raft
         ]
         requests = [
-            structs.replace(each, commands=self._abridge(peer, each.commands, 0)) if each.is_internal else each
+            structs.replace(each, commands=self._elide(peer, each.commands, 0)) if each.is_internal else each
             for each in frame.requests
         ]
-        if self.spared_bytes == before:
+        if self.elided_bytes == before:
             return frame
-        return structs.replace(frame, raft=raft, requests=requests, is_abridged=True)
+        return structs.replace(frame, raft=raft, requests=requests, is_elided=True)
 
-    def _abridge_append(self, group: int, append: Append) -> Append:
+    def _elide_append(self, group: int, append: Append) -> Append:
         entries = []
         for entry in append.entries:
-            place, data = (entry.term, entry.index), entry.data
-            if _is_one_command(entry) and place > self._sent.get((append.to, group), (0, 0)):
-                data = self._abridge(append.to, data, HEADER_BYTES)
+            position, data = (entry.term, entry.index), entry.data
+            if _is_one_command(entry) and position > self._sent.get((append.to, group), (0, 0)):
+                data = self._elide(append.to, data, HEADER_BYTES)
             if data is not entry.data:
-                self._sent[append.to, group] = place
+                self._sent[append.to, group] = position
             entries.append(structs.replace(entry, data=data))
         return structs.replace(append, entries=entries)
 
-    def _abridge(self, peer: NodeId, data: bytes, start: int) -> bytes:
+    def _elide(self, peer: NodeId, data: bytes, start: int) -> bytes:
         """Strip the payload of the final command in `data`, which begins at `start`, if the peer hosts its source."""
         found = _maybe_origin(data, start)
         if found is None or data.startswith(_NO_KEYS, found.end):
@@ -122,14 +122,14 @@ class Abridging:
         source = self._node.config.table.shards.get(origin.source)
         if source is None or peer not in source.replicas:
             return data
-        self.spared_bytes += len(data) - end
+        self.elided_bytes += len(data) - end
         return data[:end]
 
     def restore(self, frame: Frame) -> Frame:
         """Return the frame with its elided payloads rebuilt where possible. Raises FrameError."""
         raft = [(group, each) for group, message in frame.raft for each in self._restore_message(message)]
         requests = [self._restore_request(each) if each.is_internal else each for each in frame.requests]
-        return structs.replace(frame, raft=raft, requests=requests, is_abridged=False)
+        return structs.replace(frame, raft=raft, requests=requests, is_elided=False)
 
     def _restore_message(self, message: AnyMessage) -> Iterator[AnyMessage]:
         if type(message) is not Append:
@@ -137,7 +137,7 @@ class Abridging:
             return
         entries: list[Entry] = []
         for entry in message.entries:
-            data = self._maybe_whole(entry.data, HEADER_BYTES) if _is_one_command(entry) else entry.data
+            data = self._restore_payload(entry.data, HEADER_BYTES) if _is_one_command(entry) else entry.data
             if data is None:
                 break
             entries.append(structs.replace(entry, data=data))
@@ -149,57 +149,57 @@ class Abridging:
             yield structs.replace(message, prev_index=last.index, prev_term=last.term, entries=[])
 
     def _restore_request(self, request: Request) -> Request:
-        whole = self._maybe_whole(request.commands, 0)
+        whole = self._restore_payload(request.commands, 0)
         return structs.replace(request, commands=request.commands + _NO_KEYS if whole is None else whole)
 
-    def _maybe_whole(self, data: bytes, start: int) -> bytes | None:
-        """Reverse `_abridge`. Returns None on a miss."""
+    def _restore_payload(self, data: bytes, start: int) -> bytes | None:
+        """Reverse `_elide`. Returns None on a miss."""
         found = _maybe_origin(data, start)
         if found is None or found.end < len(data):
             return data
-        keys = self._maybe_keys(found.origin, found.word)
+        keys = self._maybe_keys(found.origin, found.encoded_origin)
         if keys is None:
             self.misses += 1
             return None
         return b"".join((data, b"$%d\r\n" % len(keys), keys, b"\r\n"))
 
-    def _maybe_keys(self, origin: Origin, word: bytes) -> bytes | None:
+    def _maybe_keys(self, origin: Origin, encoded_origin: bytes) -> bytes | None:
         """Rebuild the payload described by an origin; None unless it matches exactly."""
-        sides = self._node.sides
-        if not all(0 <= place_of(group) < len(sides) for group in (origin.source, origin.to)):
+        shards = self._node.shards
+        if not all(0 <= shard_index_of(group) < len(shards) for group in (origin.source, origin.to)):
             return None
-        at_hand = sides[place_of(origin.to)].shard.keyspace.at_hand
-        if (made := at_hand.maybe_bulk(word)) is not None:
+        bulk_cache = shards[shard_index_of(origin.to)].shard.keyspace.bulk_cache
+        if (made := bulk_cache.maybe_bulk(encoded_origin)) is not None:
             return bulk.encode(made)
-        made = _maybe_made(sides[place_of(origin.source)].shard.keyspace, origin.recipe)
+        made = _rebuild_bulk(shards[shard_index_of(origin.source)].shard.keyspace, origin.recipe)
         if made is None or sha256(keys := bulk.encode(made)).digest() != origin.sha256:
             return None
-        at_hand.add(word, made)
+        bulk_cache.add(encoded_origin, made)
         return keys
 
 
-def _maybe_made(source: Keyspace, recipe: bulk.Recipe) -> bulk.Bulk | None:
+def _rebuild_bulk(source: Keyspace, recipe: bulk.Recipe) -> bulk.Bulk | None:
     """Build the bulk for a recipe. Returns None during speculative execution, whose changes will be undone, and while
     the slot index is incomplete, since finishing it would stall the node."""
-    if source.trial is not None or source.prepare_slots(PREPARED_KEYS):
+    if source.undo_log is not None or source.prepare_slots(PREPARED_KEYS):
         return None
-    database = source.by_word().get(recipe.database)
+    database = source.by_label().get(recipe.database)
     return None if database is None else bulk.maybe_bulk(database, recipe)
 
 
 def _is_one_command(entry: Entry) -> bool:
     """Whether an entry holds exactly one command, so that no client data follows that command."""
-    return entry.kind is EntryKind.NORMAL and entry.data.endswith(_ALONE, 0, HEADER_BYTES)
+    return entry.kind is EntryKind.NORMAL and entry.data.endswith(_SINGLE_COMMAND, 0, HEADER_BYTES)
 
 
-def _maybe_origin(data: bytes, start: int) -> _Named | None:
+def _maybe_origin(data: bytes, start: int) -> _ParsedOrigin | None:
     """The origin of the command that begins at `start`, if it has one. Raises FrameError."""
     head = _HEAD.match(data, start)
     if head is None:
         return None
     end = head.end() + int(head[1])
-    word = data[head.end() : end]
+    encoded_origin = data[head.end() : end]
     try:
-        return _Named(_decode_origin(word), word, end + len(b"\r\n"))
+        return _ParsedOrigin(_decode_origin(encoded_origin), encoded_origin, end + len(b"\r\n"))
     except msgspec.MsgspecError as error:
         raise FrameError(f"cannot decode the origin of a migration chunk: {error}") from error

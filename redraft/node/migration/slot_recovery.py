@@ -6,10 +6,10 @@ logs may end at different stages of it. A slot may then have two owners (the sou
 suspended and nothing is deleted:
 
 1. Once this node leads all shards and has applied their logs, it chooses the owners (`owners`) and records them in the
-   cluster metadata (`Settle`).
+   cluster metadata (`RecoverSlots`).
 2. Each shard logs the slots that it owns (SETTLE); its other keys are deleted later, like migration leftovers. Function
    libraries found in any shard are loaded in all.
-3. The metadata records completion (`Settled`).
+3. The metadata records completion (`SlotsRecovered`).
 
 The decision is stored in the metadata, so every step can be repeated after a crash. No keys are copied between shards.
 """
@@ -20,72 +20,73 @@ from collections.abc import Callable, Iterator, Mapping
 
 from redraft.cluster.changes import Change
 from redraft.cluster.records import Recovery
-from redraft.cluster.slot_moves import Settle, Settled
+from redraft.cluster.slot_moves import RecoverSlots, SlotsRecovered
 from redraft.commands.slot_moves import pack_slots
 from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT, GroupId
 from redraft.keyspace.ownership import Ownership
-from redraft.levels import SETTLING
+from redraft.levels import SLOT_RECOVERY
 from redraft.node.base.state import NodeState
-from redraft.node.clients.registry import Desk
-from redraft.node.migration.internal_client import Said, Steps, Talk, expect
-from redraft.node.peers.metadata_proposals import ConfigChanges
-from redraft.node.shards.context import Side
+from redraft.node.clients.registry import SessionRegistry
+from redraft.node.migration.internal_client import InternalCommand, Operation, Steps, expect
+from redraft.node.peers.metadata_proposals import MetadataProposals
+from redraft.node.shards.context import ShardContext
 from redraft.slots import SlotRanges, in_ranges, ranges_of
 
 Claim = tuple[()] | tuple[int, int]
 """The priority of a shard's claim to slots; the highest wins."""
 
 
-class Settling:
+class SlotRecovery:
     """Drives slot ownership recovery on the surviving node."""
 
-    def __init__(self, node: NodeState[Side], changes: ConfigChanges, desk: Desk) -> None:
+    def __init__(self, node: NodeState[ShardContext], changes: MetadataProposals, registry: SessionRegistry) -> None:
         self._node = node
         self._changes = changes
-        self._desk = desk
-        self._talk: Talk | None = None
+        self._registry = registry
+        self._operation: Operation | None = None
 
     def tick(self) -> None:
         """Run the next step of a recovery in progress. Called on each Raft tick."""
         node = self._node
         table = node.config.table
-        if not table.recovery or self._changes.pending() or table.level < SETTLING:
+        if not table.recovery or self._changes.pending() or table.level < SLOT_RECOVERY:
             return
-        if len(node.sides) < len(table.shards) or not all(side.governs for side in node.sides):
+        if len(node.shards) < len(table.shards) or not all(shard_ctx.is_ready_leader for shard_ctx in node.shards):
             return
-        if self._talk is not None:
-            self._talk.step()
-            if self._talk.is_over:
-                self._talk = None
+        if self._operation is not None:
+            self._operation.step()
+            if self._operation.is_over:
+                self._operation = None
         elif table.recovery is Recovery.DECIDED:
-            self._talk = Talk(self._node, self._desk, self._steps(), node.sides[0].shard.raft.term)
-            self._talk.step()
+            self._operation = Operation(self._node, self._registry, self._steps(), node.shards[0].shard.raft.term)
+            self._operation.step()
         elif table.last_move or self._differs():
-            self._ask(self._decision())
+            self._propose(self._decision())
         else:
-            self._ask(Settled())
+            self._propose(SlotsRecovered())
 
     def _differs(self) -> bool:
         """Whether any shard has taken part in a migration, or the shards' function libraries differ."""
-        keyspaces = [side.shard.keyspace for side in self._node.sides]
+        keyspaces = [shard_ctx.shard.keyspace for shard_ctx in self._node.shards]
         functions = keyspaces[0].library.functions
         return any(each.ownership or each.library.functions != functions for each in keyspaces)
 
-    def _decision(self) -> Settle:
+    def _decision(self) -> RecoverSlots:
         table = self._node.config.table
         held = {
-            side.shard.group: side.shard.keyspace.ownership or Ownership(table.began_with(side.shard.group))
-            for side in self._node.sides
+            shard_ctx.shard.group: shard_ctx.shard.keyspace.ownership
+            or Ownership(table.initial_slots(shard_ctx.shard.group))
+            for shard_ctx in self._node.shards
         }
         epochs = *(each.epoch for each in table.shards.values()), *(each.epoch for each in held.values())
         moves = [number for each in held.values() for number in (*each.leaving, *each.coming, each.over)]
-        told = {group: record.slots for group, record in table.shards.items()}
-        return Settle(owners(held, told, self._count), max(epochs) + 1, max(table.last_move, *moves) + 1)
+        assigned = {group: record.slots for group, record in table.shards.items()}
+        return RecoverSlots(owners(held, assigned, self._count), max(epochs) + 1, max(table.last_move, *moves) + 1)
 
     def _count(self, group: GroupId, slots: SlotRanges) -> int:
         """Count a shard's keys in `slots`."""
-        (keyspace,) = (side.shard.keyspace for side in self._node.sides if side.shard.group == group)
+        (keyspace,) = (shard_ctx.shard.keyspace for shard_ctx in self._node.shards if shard_ctx.shard.group == group)
         wanted, counts = in_ranges(slots), [each.count_by_slot() for each in keyspace.databases.values()]
         return sum(count for each in counts for slot, count in each.items() if slot in wanted)
 
@@ -94,42 +95,44 @@ class Settling:
         table = self._node.config.table
         for group, record in table.shards.items():
             words = b"%d" % table.last_move, b"%d" % record.epoch, pack_slots(record.slots)
-            answer = yield Said(group, [b"REDRAFT", b"SETTLE", *words])
+            answer = yield InternalCommand(group, [b"REDRAFT", b"SETTLE", *words])
             expect(answer)
         functions: dict[str, bytes] = {}
-        for side in self._node.sides:
-            functions = {**side.shard.keyspace.library.functions, **functions}
-        for side in self._node.sides:
-            known = side.shard.keyspace.library.functions
+        for shard_ctx in self._node.shards:
+            functions = {**shard_ctx.shard.keyspace.library.functions, **functions}
+        for shard_ctx in self._node.shards:
+            known = shard_ctx.shard.keyspace.library.functions
             for name, code in functions.items():
                 if known.get(name) != code:
-                    answer = yield Said(side.shard.group, [b"REDRAFT", b"FUNCTIONS", name.encode("latin-1"), code])
+                    answer = yield InternalCommand(
+                        shard_ctx.shard.group, [b"REDRAFT", b"FUNCTIONS", name.encode("latin-1"), code]
+                    )
                     expect(answer)
-        self._ask(Settled())
+        self._propose(SlotsRecovered())
 
-    def _ask(self, change: Change) -> None:
+    def _propose(self, change: Change) -> None:
         def on_decided(error: CommandError | None) -> None:
             """Ignore failure: the next tick retries."""
 
-        self._changes.ask(change, on_decided)
+        self._changes.propose(change, on_decided)
 
 
 def owners(
     held: Mapping[GroupId, Ownership],
-    told: Mapping[GroupId, SlotRanges],
+    assigned: Mapping[GroupId, SlotRanges],
     count: Callable[[GroupId, SlotRanges], int],
 ) -> dict[GroupId, SlotRanges]:
     """Assign each slot to a shard, based on the ownership at the end of each shard's log.
 
     A sole owner keeps its slot. Among several, the one whose log has the latest migration wins, since each shard
     processes migrations in order. An unowned slot returns to the shard that lost it last, which has all its keys; if
-    that shard has started deleting them, the shard with more keys wins. `told` is the assignment in the cluster
+    that shard has started deleting them, the shard with more keys wins. `assigned` is the assignment in the cluster
     metadata, and `count` counts a shard's keys in given slots.
     """
     nobody: tuple[Claim, GroupId] = (), min(held)
     best = [nobody] * SLOT_COUNT
     for group, ownership in held.items():
-        for slots, claim in ((told.get(group, ()), (0, 0)), *_claims(group, ownership, count)):
+        for slots, claim in ((assigned.get(group, ()), (0, 0)), *_claims(group, ownership, count)):
             for slot in in_ranges(slots):
                 best[slot] = max(best[slot], (claim, group))
     found: dict[GroupId, set[int]] = {group: set() for group in held}

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator
 
 from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.usage import KeyspaceUses, encode_history
+from redraft.keyspace.usage import KeyspaceUsage, encode_history
 from redraft.slots import key_slot
 
 KEYS_PER_COMMAND = 1000
@@ -19,7 +19,7 @@ KEY_BYTES_PER_COMMAND = 128 * 1024
 class UsageTransfer:
     """The usage history of one migration attempt, at the source's leader. Databases are named as in a bulk."""
 
-    def __init__(self, keyspace: Keyspace, slots: Collection[int], uses: Callable[[], KeyspaceUses | None]) -> None:
+    def __init__(self, keyspace: Keyspace, slots: Collection[int], uses: Callable[[], KeyspaceUsage | None]) -> None:
         """`uses` returns the current history, or None if none is to be sent."""
         self._keyspace = keyspace
         self._slots = slots
@@ -28,7 +28,7 @@ class UsageTransfer:
         """Keys of any slot that were used since the last `collect`."""
         self._outdated: dict[bytes, dict[bytes, None]] = {}
         """Keys whose history must be sent again."""
-        self._tracked: KeyspaceUses | None = None
+        self._tracked: KeyspaceUsage | None = None
 
     def collect(self) -> int:
         """Track the use of keys from now on. Returns how many have an outdated history at the destination."""

@@ -26,32 +26,32 @@ from redraft.ids import NodeId
 log = logging.getLogger("redraft.cluster")
 
 
-class Founding:
+class Bootstrap:
     """Tracks the handshakes that a node must complete before it participates in a new cluster."""
 
     def __init__(self) -> None:
         self.awaited: set[NodeId] = set()
         """The initial members with which no handshake has completed yet."""
-        self._on_founded: Callable[[], None] = lambda: None
+        self._on_complete: Callable[[], None] = lambda: None
 
     @property
-    def under_way(self) -> bool:
+    def in_progress(self) -> bool:
         """Whether the bootstrap is still in progress."""
         return bool(self.awaited)
 
-    def begin(self, others: Iterable[NodeId], on_founded: Callable[[], None]) -> None:
-        """Start waiting for `others`. `on_founded` persists the completion. Raises StorageError."""
-        self.awaited, self._on_founded = set(others), on_founded
+    def begin(self, others: Iterable[NodeId], on_complete: Callable[[], None]) -> None:
+        """Start waiting for `others`. `on_complete` persists the completion. Raises StorageError."""
+        self.awaited, self._on_complete = set(others), on_complete
         if self.awaited:
-            log.info("bootstrap requires all initial members; waiting for nodes: %s", self._shown())
+            log.info("bootstrap requires all initial members; waiting for nodes: %s", self._format_awaited())
         else:
-            on_founded()
+            on_complete()
 
-    def on_let_in(self, peer: NodeId) -> None:
+    def on_accepted(self, peer: NodeId) -> None:
         """Stop waiting for a peer that has recorded this node's incarnation. Raises StorageError."""
         self._stop_waiting(peer, "has connected")
 
-    def on_gone(self, nodes: Iterable[NodeId]) -> None:
+    def on_removed(self, nodes: Iterable[NodeId]) -> None:
         """Stop waiting for nodes reported as removed by a peer that has accepted this node. Raises StorageError."""
         for node in nodes:
             self._stop_waiting(node, "was removed from the cluster")
@@ -60,12 +60,12 @@ class Founding:
         if peer not in self.awaited:
             return
         if self.awaited == {peer}:
-            self._on_founded()
+            self._on_complete()
         self.awaited.discard(peer)
         if self.awaited:
-            log.info("bootstrap: node %d %s; waiting for nodes: %s", peer, why, self._shown())
+            log.info("bootstrap: node %d %s; waiting for nodes: %s", peer, why, self._format_awaited())
         else:
             log.info("bootstrap complete: all initial members have connected")
 
-    def _shown(self) -> str:
+    def _format_awaited(self) -> str:
         return ", ".join(map(str, sorted(self.awaited)))

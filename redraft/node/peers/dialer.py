@@ -1,6 +1,6 @@
 """The dialing side of the peer handshake (see `handshake`). The caller performs the I/O.
 
-Send `greeting` first. Pass the reply to `on_refused` or `on_answered`, which return the next command. Then call
+Send `hello_command` first. Pass the reply to `on_refused` or `on_answered`, which return the next command. Then call
 `on_refused`, or `on_accepted` if the peer replied OK. An error from an unauthenticated peer only fails the attempt; it
 never stops this node.
 """
@@ -14,35 +14,35 @@ from redraft.ids import NodeId
 from redraft.levels import INTRODUCTIONS
 from redraft.node.base.credentials import Cluster
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.peers.bootstrap import Founding
-from redraft.node.peers.fencing import Door
+from redraft.node.peers.bootstrap import Bootstrap
+from redraft.node.peers.fencing import Fencing
 from redraft.node.peers.members import Members
 from redraft.node.transport.handshake import (
-    OUTCAST,
+    FENCED,
     REMOVED,
     VERSION,
-    GreetingError,
+    HandshakeError,
     Introduction,
     decode_introduction,
     encode_introduction,
-    is_proof,
     proof,
+    verify_proof,
 )
 from redraft.node.transport.link_state import Hello
 
-NOT_SO_LONG = "wrong number of arguments"
+LEGACY_ARITY_ERROR = "wrong number of arguments"
 """The error returned by versions that do not support introductions."""
 
 
-class OutcastError(RedraftError):
+class FencedError(RedraftError):
     """An authenticated peer has rejected this node, which must stop."""
 
 
-class RemovedError(OutcastError):
+class RemovedError(FencedError):
     """This node must not run because it was removed from the cluster."""
 
 
-class Caller(Protocol):
+class DialerIdentity(Protocol):
     """The dialing node's identity and callbacks. Implemented by the main process and the keepalive sidecar."""
 
     @property
@@ -71,12 +71,12 @@ class Caller(Protocol):
         """Record that the peer has accepted this node. Raises StorageError."""
 
 
-class NodeCaller:
-    """The `Caller` for the node's main process."""
+class NodeDialer:
+    """The `DialerIdentity` for the node's main process."""
 
-    def __init__(self, node: NodeState[ShardState], door: Door, founding: Founding, members: Members) -> None:
+    def __init__(self, node: NodeState[ShardState], fencing: Fencing, founding: Bootstrap, members: Members) -> None:
         self._node = node
-        self._door = door
+        self._fencing = fencing
         self._founding = founding
         self._members = members
 
@@ -94,7 +94,7 @@ class NodeCaller:
 
     @property
     def introduction(self) -> Introduction:
-        return self._door.introduction
+        return self._fencing.introduction
 
     @property
     def address(self) -> str:
@@ -105,67 +105,72 @@ class NodeCaller:
         return self._node.config.table.level < INTRODUCTIONS
 
     def refusal(self, peer: NodeId, incarnation: str, run_id: str) -> str:
-        return self._members.refusal(peer, incarnation) or self._door.another_is_here(peer, run_id)
+        return self._members.rejection_reason(peer, incarnation) or self._fencing.duplicate_reason(peer, run_id)
 
     def on_accepted(self, peer: NodeId) -> None:
-        self._founding.on_let_in(peer)
+        self._founding.on_accepted(peer)
 
 
-class Call:
+class OutboundHandshake:
     """The state of one outbound handshake."""
 
-    def __init__(self, caller: Caller, peer: NodeId, purpose: bytes, nonce: bytes) -> None:
+    def __init__(self, dialer: DialerIdentity, peer: NodeId, purpose: bytes, nonce: bytes) -> None:
         """`purpose` is FRAMES, SNAPSHOT or PULSE."""
-        self._caller = caller
+        self._dialer = dialer
         self._peer = peer
         self._purpose = purpose
         self._nonce = nonce
-        self._introduction: bytes | None = encode_introduction(caller.introduction)
+        self._introduction: bytes | None = encode_introduction(dialer.introduction)
         self._proven = False
 
-    def greeting(self) -> list[bytes]:
+    def hello_command(self) -> list[bytes]:
         """Build the REDRAFT PEER command that opens the handshake."""
-        caller = self._caller
-        numbers = (b"%d" % caller.id, b"%d" % self._peer)
-        words = [b"REDRAFT", b"PEER", VERSION, caller.cluster.id.encode(), *numbers, self._nonce.hex().encode()]
-        return words if self._introduction is None else [*words, self._introduction]
+        dialer = self._dialer
+        numbers = (b"%d" % dialer.id, b"%d" % self._peer)
+        argv = [b"REDRAFT", b"PEER", VERSION, dialer.cluster.id.encode(), *numbers, self._nonce.hex().encode()]
+        return argv if self._introduction is None else [*argv, self._introduction]
 
     def on_refused(self, text: str) -> list[bytes]:
         """Handle an error reply. Returns the command to retry with, or raises GreetingError or OutcastError."""
-        if OUTCAST in text and self._proven:
-            kind = RemovedError if text.endswith(REMOVED) else OutcastError
-            raise kind(f"node {self._peer} says: {text.partition(OUTCAST)[2]}")
-        if NOT_SO_LONG in text and self._caller.meets_older and self._introduction is not None and not self._proven:
+        if FENCED in text and self._proven:
+            kind = RemovedError if text.endswith(REMOVED) else FencedError
+            raise kind(f"node {self._peer} says: {text.partition(FENCED)[2]}")
+        if (
+            LEGACY_ARITY_ERROR in text
+            and self._dialer.meets_older
+            and self._introduction is not None
+            and not self._proven
+        ):
             self._introduction = None
-            return self.greeting()
-        raise GreetingError(f"the peer replied: {text}")
+            return self.hello_command()
+        raise HandshakeError(f"the peer replied: {text}")
 
     def on_accepted(self) -> None:
         """Complete the handshake after the peer has accepted the proof. Raises StorageError."""
-        self._caller.on_accepted(self._peer)
+        self._dialer.on_accepted(self._peer)
 
     def on_answered(self, reply: object) -> list[bytes]:
         """Verify the peer's proof, and return the REDRAFT PROOF command. Raises GreetingError."""
-        caller = self._caller
+        dialer = self._dialer
         parts = 3 if self._introduction is None else 4
         if not isinstance(reply, list) or len(reply) != parts or not all(isinstance(word, bytes) for word in reply):
-            raise GreetingError("unexpected handshake reply; check that the address belongs to a redraft node")
+            raise HandshakeError("unexpected handshake reply; check that the address belongs to a redraft node")
         try:
             nonces = self._nonce + bytes.fromhex(reply[0].decode("latin-1"))
         except ValueError as error:
-            raise GreetingError(
+            raise HandshakeError(
                 "unexpected handshake reply; check that the address belongs to a redraft node"
             ) from error
-        hello = Hello(caller.id, self._peer, nonces, self._introduction)
-        incarnation, its_told = reply[1].decode("latin-1"), reply[3] if parts == 4 else None
-        if not is_proof(caller.cluster, b"answers", incarnation, hello, its_told, reply[2]):
-            raise GreetingError(
+        hello = Hello(dialer.id, self._peer, nonces, self._introduction)
+        incarnation, peer_introduction = reply[1].decode("latin-1"), reply[3] if parts == 4 else None
+        if not verify_proof(dialer.cluster, b"answers", incarnation, hello, peer_introduction, reply[2]):
+            raise HandshakeError(
                 "it does not know the cluster's secret; check cluster-secret (or requirepass, if no secret is set)"
             )
-        if refusal := caller.refusal(self._peer, incarnation, decode_introduction(its_told).run_id):
-            raise GreetingError(refusal)
+        if refusal := dialer.refusal(self._peer, incarnation, decode_introduction(peer_introduction).run_id):
+            raise HandshakeError(refusal)
         self._proven = True
-        own = caller.incarnation
-        proved = proof(caller.cluster, b"dials", own, hello, self._introduction)
-        address = caller.address.encode()
-        return [b"REDRAFT", b"PROOF", own.encode(), proved, self._purpose, address]
+        own = dialer.incarnation
+        own_proof = proof(dialer.cluster, b"dials", own, hello, self._introduction)
+        address = dialer.address.encode()
+        return [b"REDRAFT", b"PROOF", own.encode(), own_proof, self._purpose, address]

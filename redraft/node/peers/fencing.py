@@ -33,32 +33,32 @@ from typing import Any, NamedTuple
 from redraft.errors import CommandError
 from redraft.ids import NodeId
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.registry import Desk
+from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
-from redraft.node.peers.bootstrap import Founding
-from redraft.node.peers.inbound import FRESH_NS, InboundLinks, IncomingLink, PulseLink
+from redraft.node.peers.bootstrap import Bootstrap
+from redraft.node.peers.inbound import FRESH_NS, InboundLinks, IncomingLink, KeepaliveLink
 from redraft.node.peers.members import Members
-from redraft.node.transport.handshake import OUTCAST, REFUSED, Introduction, decode_introduction
+from redraft.node.transport.handshake import FENCED, REFUSED, Introduction, decode_introduction
 from redraft.node.transport.link_state import Hello, Link
 from redraft.node.transport.liveness import Liveness
-from redraft.node.transport.outbox import Frame, Peers
+from redraft.node.transport.outbox import Frame, Outbox
 from redraft.resp.reply import OK
 
 log = logging.getLogger("redraft.peers")
 
-HEARD_MS = 1000
+OVERLAP_MS = 1000
 """A process still alive this long after its duplicate arrived is not shutting down: one that another peer told to stop
 would have exited."""
 SILENCE_MS = 2000
 """A peer that sends no pong for this long is considered down."""
-ELSEWHERE_MS = FRESH_NS // 1_000_000 + HEARD_MS
+REMOTE_OVERLAP_MS = FRESH_NS // 1_000_000 + OVERLAP_MS
 """Peer reports about a process count only if made at least this long after its duplicate arrived."""
-BEAT_MS = 450
+PING_INTERVAL_MS = 450
 """The ping interval."""
-IN_STEP_TICKS = 1
+PING_ALIGN_TICKS = 1
 """A node pings when it is pinged by a lower id, unless it has done so within this many ticks. This aligns the pings, so
 that an idle node wakes once for all of them."""
-BEATS_KEPT = 32
+MAX_TRACKED_PINGS = 32
 
 
 class _Contender(NamedTuple):
@@ -77,21 +77,21 @@ class _Report(NamedTuple):
     """A tick of this node that is known to precede the report."""
 
 
-class Door:
+class Fencing:
     """Admits peer connections and fences duplicate processes."""
 
     def __init__(
         self,
         node: NodeState[ShardState],
-        desk: Desk,
-        founding: Founding,
+        registry: SessionRegistry,
+        founding: Bootstrap,
         inbound: InboundLinks,
         liveness: Liveness,
         members: Members,
-        peers: Peers,
+        peers: Outbox,
     ) -> None:
         self._node = node
-        self._desk = desk
+        self._registry = registry
         self._founding = founding
         self._inbound = inbound
         self._liveness = liveness
@@ -104,19 +104,19 @@ class Door:
         self._contenders: dict[_Contender, None] = {}
         self._reports: dict[NodeId, _Report] = {}
         """The latest report from each peer with an inbound link."""
-        self._first_beat = int(node.run_id[:10], 16) + 1
+        self._first_ping = int(node.run_id[:10], 16) + 1
         """The ping value of tick 0. It is random, so that pongs meant for an earlier process are ignored."""
-        self._beats_ns: dict[int, int] = {}
+        self._pings_ns: dict[int, int] = {}
         """The send times of recent pings, by tick."""
-        self._beaten_at = self._beat_due = 0
-        self._told_of_foreign = False
+        self._pinged_at = self._ping_due = 0
+        self._warned_of_foreign = False
         self.receive_snapshot: Callable[[Session, NodeId], Link] | None = None
         """Creates the receiver of an incoming snapshot; set by the server."""
 
     def on_foreign_node(self, session: Session, cluster_id: bytes) -> None:
         """Warn once that a node of another cluster considers this node a member."""
-        if not self._told_of_foreign:
-            self._told_of_foreign = True
+        if not self._warned_of_foreign:
+            self._warned_of_foreign = True
             log.warning(
                 "the node at %s of cluster %s considers this node a member, but this node belongs to cluster %s; if "
                 "its data directory was wiped, rejoin with --join",
@@ -126,94 +126,94 @@ class Door:
     def on_proof(self, session: Session, hello: Hello, incarnation: str, purpose: bytes, address: str) -> Any:
         """Admit or refuse a node that has proved its identity. Returns the reply. Raises CommandError, OldCopyError."""
         peer = hello.sender
-        self._members.check_age(peer)
-        if self._members.is_stranger(peer):
+        self._members.check_not_outdated(peer)
+        if self._members.is_unknown_peer(peer):
             raise CommandError(f"{REFUSED}node {peer} is not a known member")
-        refusal = self._members.refusal(peer, incarnation)
+        refusal = self._members.rejection_reason(peer, incarnation)
         if refusal:
-            raise self._outcast(session, refusal)
+            raise self._fence(session, refusal)
         run_id = decode_introduction(hello.introduction).run_id
         if purpose == b"SNAPSHOT" and self.receive_snapshot is not None:
-            if here := self.another_is_here(peer, run_id):
+            if here := self.duplicate_reason(peer, run_id):
                 raise CommandError(f"{REFUSED}{here}")
             session.link = self.receive_snapshot(session, peer)
             return OK
         if purpose == b"PULSE":
-            if here := self.another_is_here(peer, run_id):
+            if here := self.duplicate_reason(peer, run_id):
                 raise CommandError(f"{REFUSED}{here}")
-            self._inbound.accept_pulse(session, PulseLink(self._inbound, self._liveness, peer))
+            self._inbound.accept_keepalive(session, KeepaliveLink(self._inbound, self._liveness, peer))
             return OK
         if purpose != b"FRAMES":
             raise CommandError(f"{REFUSED}unknown connection type")
         contender = _Contender(
             session, IncomingLink(self._inbound, self._liveness, self.now, peer, run_id, hello.at, hello.at_ns), address
         )
-        if self._rival(peer, run_id) is not None or self._elsewhere(peer, run_id):
+        if self._duplicate_link(peer, run_id) is not None or self._duplicate_reports(peer, run_id):
             self._contenders[contender] = None
-            self._desk.block(session, Blocked("peer", on_cancel=lambda: self._forget(contender)))
+            self._registry.block(session, Blocked("peer", on_cancel=lambda: self._forget(contender)))
             return NO_REPLY
-        self._let_in(contender)
+        self._admit(contender)
         return OK
 
-    def another_is_here(self, peer: NodeId, run_id: str) -> str:
+    def duplicate_reason(self, peer: NodeId, run_id: str) -> str:
         """The rejection reason if another process is connected as the same node; otherwise empty."""
-        if self._rival(peer, run_id) is not None:
+        if self._duplicate_link(peer, run_id) is not None:
             return f"duplicate node {peer}: another process with id {peer} is connected to this node"
-        if others := self._elsewhere(peer, run_id):
+        if others := self._duplicate_reports(peer, run_id):
             return f"duplicate node {peer}: another process with id {peer} is connected to node {min(others)}"
         return ""
 
-    def _rival(self, peer: NodeId, run_id: str) -> IncomingLink | None:
+    def _duplicate_link(self, peer: NodeId, run_id: str) -> IncomingLink | None:
         """The link of another live process with the same node id, if any."""
         link = self._inbound.link_of(peer)
         if link is None or not link.run_id or not run_id or link.run_id == run_id:
             return None
-        return link if self._is_there(link) else None
+        return link if self._may_be_alive(link) else None
 
-    def _is_there(self, link: IncomingLink) -> bool:
+    def _may_be_alive(self, link: IncomingLink) -> bool:
         """Whether a link's peer may be alive: it responded recently, or has not had time to."""
         return self.now - link.silent_from < self._ticks(SILENCE_MS)
 
-    def _elsewhere(self, peer: NodeId, run_id: str) -> dict[NodeId, _Report]:
+    def _duplicate_reports(self, peer: NodeId, run_id: str) -> dict[NodeId, _Report]:
         """The reports of live peers that see a different process for this node id."""
         found: dict[NodeId, _Report] = {}
-        for each, said in self._reports.items():
+        for each, report in self._reports.items():
             link = self._inbound.link_of(each)
-            if run_id and said.run_ids.get(peer, run_id) != run_id and link is not None and self._is_there(link):
-                found[each] = said
+            if run_id and report.run_ids.get(peer, run_id) != run_id and link is not None and self._may_be_alive(link):
+                found[each] = report
         return found
 
     def _rank(self, peer: NodeId, run_id: str) -> tuple[int, list[int]]:
         """Rank a process among its duplicates: by the number of nodes that see it, then by run id."""
         link = self._inbound.link_of(peer)
         here = link is not None and link.run_id == run_id
-        count = here + sum(said.run_ids.get(peer) == run_id for said in self._reports.values())
+        count = here + sum(report.run_ids.get(peer) == run_id for report in self._reports.values())
         return count, [-code for code in run_id.encode()]
 
     def _is_outranked(self, peer: NodeId, run_id: str, others: Iterable[str]) -> bool:
         """Whether a duplicate ranks higher than this process."""
         return any(self._rank(peer, other) > self._rank(peer, run_id) for other in others)
 
-    def _let_in(self, contender: _Contender) -> None:
+    def _admit(self, contender: _Contender) -> None:
         self._members.announced_addresses[contender.link.peer] = contender.address
-        self._founding.on_let_in(contender.link.peer)
+        self._founding.on_accepted(contender.link.peer)
         contender.link.silent_from = self.now
         self._inbound.accept(contender.session, contender.link)
-        self._beat()
+        self._ping()
 
     def _forget(self, contender: _Contender) -> None:
         self._contenders.pop(contender, None)
 
-    def _outcast(self, session: Session, reason: str) -> CommandError:
-        self._node.often.warning(log, session.host, "rejected the node at %s: %s", session.address, reason)
-        return CommandError(OUTCAST + reason)
+    def _fence(self, session: Session, reason: str) -> CommandError:
+        self._node.log_throttle.warning(log, session.host, "rejected the node at %s: %s", session.address, reason)
+        return CommandError(FENCED + reason)
 
     def _ticks(self, milliseconds: int) -> int:
         """Convert milliseconds to Raft ticks, rounding up. The minimum is two, because a message received in one tick
         may have been sent before it."""
         return max(2, -(-milliseconds // self._node.settings.heartbeat_interval))
 
-    def _beat(self) -> None:
+    def _ping(self) -> None:
         """Ping all peers, and report the run ids of the live ones."""
         now_ns = self._node.clock.monotonic_ns()
         run_ids: dict[NodeId, str] = {}
@@ -223,45 +223,50 @@ class Door:
                 continue
             if link.run_id and link.is_fresh(now_ns):
                 run_ids[peer] = link.run_id
-            if link.beat:
-                self._peers.echo(peer, link.beat)
-        self._beats_ns.setdefault(self.now, now_ns)
-        if len(self._beats_ns) > BEATS_KEPT:
-            del self._beats_ns[min(self._beats_ns)]
-        self._beaten_at, self._beat_due = self.now, self.now + max(1, BEAT_MS // self._node.settings.heartbeat_interval)
-        self._peers.keep_alive(run_ids, self._first_beat + self.now)
+            if link.ping:
+                self._peers.pong(peer, link.ping)
+        self._pings_ns.setdefault(self.now, now_ns)
+        if len(self._pings_ns) > MAX_TRACKED_PINGS:
+            del self._pings_ns[min(self._pings_ns)]
+        self._pinged_at, self._ping_due = (
+            self.now,
+            self.now + max(1, PING_INTERVAL_MS // self._node.settings.heartbeat_interval),
+        )
+        self._peers.send_pings(run_ids, self._first_ping + self.now)
 
     # Event handlers.
 
     def skip_ticks(self, ticks: int) -> None:
-        """Count Raft ticks that were skipped because nothing was due (`ticks_to_due`)."""
+        """Count Raft ticks that were skipped because nothing was due (`ticks_to_deadline`)."""
         self.now += ticks
 
-    def ticks_to_due(self) -> int:
+    def ticks_to_deadline(self) -> int:
         """Raft ticks until `tick` must run: 1 while a process is waiting, otherwise one tick after the next ping is
         due, because pings usually go out earlier with other messages."""
-        return 1 if self._contenders else max(1, self._beat_due + 1 - self.now)
+        return 1 if self._contenders else max(1, self._ping_due + 1 - self.now)
 
     def tick(self) -> None:
         """Send due pings, detect silent peers and fence duplicates; called every Raft tick."""
         self.now += 1
-        if self.now >= self._beat_due:
-            self._beat()
+        if self.now >= self._ping_due:
+            self._ping()
         inbound = self._inbound
         for peer in inbound.linked_from():
             link = inbound.link_of(peer)
             if link is None:
                 continue
-            self._listen(peer, link)
-            if self._liveness.excuses(peer):
+            self._update_silence(peer, link)
+            if self._liveness.is_in_grace(peer):
                 link.silent_from = self.now
-            run_ids = [said.run_ids[peer] for said in self._proven(peer, link.run_id, link.since)]
+            run_ids = [report.run_ids[peer] for report in self._proven(peer, link.run_id, link.since)]
             if self._is_outranked(peer, link.run_id, run_ids):
-                self._node.often.warning(log, peer, "duplicate node %d: disconnecting one of its processes", peer)
+                self._node.log_throttle.warning(
+                    log, peer, "duplicate node %d: disconnecting one of its processes", peer
+                )
                 inbound.cut([peer])
         self.step()
 
-    def _listen(self, peer: NodeId, link: IncomingLink) -> None:
+    def _update_silence(self, peer: NodeId, link: IncomingLink) -> None:
         """Update whether a peer is silent. Operators see this status, so keepalives do not mask it. Older versions send
         no pongs and are exempt."""
         silent = bool(link.run_id) and self.now - max(link.alive_at, link.since) >= self._ticks(SILENCE_MS)
@@ -270,9 +275,9 @@ class Door:
         address = self._members.address(peer)
         if silent:
             self._inbound.silent.add(peer)
-            held_up = "; its process is alive, but stalled or suspended"
-            excuse = held_up if self._liveness.excuses(peer) else ""
-            log.warning("node %d at %s has been silent for %d s%s", peer, address, SILENCE_MS // 1000, excuse)
+            stalled = "; its process is alive, but stalled or suspended"
+            detail = stalled if self._liveness.is_in_grace(peer) else ""
+            log.warning("node %d at %s has been silent for %d s%s", peer, address, SILENCE_MS // 1000, detail)
         else:
             self._inbound.silent.discard(peer)
             log.warning("node %d at %s is responding again", peer, address)
@@ -282,14 +287,14 @@ class Door:
         link = self._inbound.link_of(sender)
         if link is None:
             return
-        if frame.beat:
-            link.beat = frame.beat
-            self._peers.echo(sender, frame.beat)
-            if sender < self._node.id and self.now - self._beaten_at > IN_STEP_TICKS:
-                self._beat_due = self.now
-        at = frame.echo - self._first_beat
+        if frame.ping:
+            link.ping = frame.ping
+            self._peers.pong(sender, frame.ping)
+            if sender < self._node.id and self.now - self._pinged_at > PING_ALIGN_TICKS:
+                self._ping_due = self.now
+        at = frame.pong - self._first_ping
         if link.alive_at < at <= self.now:
-            link.alive_at, link.alive_ns = at, self._beats_ns.get(at, link.alive_ns)
+            link.alive_at, link.alive_ns = at, self._pings_ns.get(at, link.alive_ns)
             link.silent_from = self.now  # even a late pong counts: newer ones may follow
         if frame.run_ids is not None:
             # A node's report about itself proves nothing.
@@ -302,12 +307,16 @@ class Door:
         """Discard the state of a peer whose link has closed, and notify the other peers."""
         self._reports.pop(peer, None)
         self._inbound.silent.discard(peer)
-        self._beat()
+        self._ping()
         self.step()
 
     def _proven(self, peer: NodeId, run_id: str, since: int) -> list[_Report]:
         """The reports proving that a duplicate was alive after tick `since`, when this process was also running."""
-        return [said for said in self._elsewhere(peer, run_id).values() if said.at - since >= self._ticks(ELSEWHERE_MS)]
+        return [
+            report
+            for report in self._duplicate_reports(peer, run_id).values()
+            if report.at - since >= self._ticks(REMOTE_OVERLAP_MS)
+        ]
 
     def step(self) -> None:
         """Accept or reject the waiting processes whose outcome is now decided."""
@@ -315,27 +324,27 @@ class Door:
             if contender not in self._contenders:
                 continue  # already handled by a nested call
             peer, link = contender.link.peer, contender.link
-            rival = self._rival(peer, link.run_id)
-            if rival is None and not self._elsewhere(peer, link.run_id):
+            duplicate = self._duplicate_link(peer, link.run_id)
+            if duplicate is None and not self._duplicate_reports(peer, link.run_id):
                 self._open(contender)
                 continue
-            run_ids = [said.run_ids[peer] for said in self._proven(peer, link.run_id, link.since)]
-            if rival is not None and rival.alive_at - link.since >= self._ticks(HEARD_MS):
-                run_ids.append(rival.run_id)
+            run_ids = [report.run_ids[peer] for report in self._proven(peer, link.run_id, link.since)]
+            if duplicate is not None and duplicate.alive_at - link.since >= self._ticks(OVERLAP_MS):
+                run_ids.append(duplicate.run_id)
             if self._is_outranked(peer, link.run_id, run_ids):
                 self._forget(contender)
-                self._desk.unblock(contender.session, self._twice(contender.session, peer))
+                self._registry.unblock(contender.session, self._reject_duplicate(contender.session, peer))
             elif run_ids:
                 self._open(contender)
 
     def _open(self, contender: _Contender) -> None:
         self._forget(contender)
-        self._let_in(contender)
-        self._desk.unblock(contender.session, OK)
+        self._admit(contender)
+        self._registry.unblock(contender.session, OK)
 
-    def _twice(self, session: Session, peer: NodeId) -> CommandError:
-        return self._outcast(
+    def _reject_duplicate(self, session: Session, peer: NodeId) -> CommandError:
+        return self._fence(
             session,
-            f"node {peer} is already running at {self._node.members.address(peer)}; only one copy of a data "
+            f"node {peer} is already running at {self._members.address(peer)}; only one copy of a data "
             "directory may run. Delete the copy that was started later, and join as a new node",
         )

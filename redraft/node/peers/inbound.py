@@ -11,17 +11,17 @@ from msgspec import structs
 from redraft.ids import NodeId
 from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.registry import Desk
+from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
-from redraft.node.transport.framing import FrameError, Frames
-from redraft.node.transport.keepalive import MOST_PULSE_BYTES, Pulse, PulseError, decode_pulse
+from redraft.node.transport.framing import FrameDecoder, FrameError
+from redraft.node.transport.keepalive import MAX_KEEPALIVE_BYTES, Keepalive, KeepaliveError, decode_keepalive
 from redraft.node.transport.link_state import Link
 from redraft.node.transport.liveness import Liveness
 from redraft.node.transport.outbox import Frame, decode_frame, encode_frame
 
 log = logging.getLogger("redraft.node")
 
-MOST_FRAME_BYTES = 3 << 30
+MAX_FRAME_BYTES = 3 << 30
 """One entry, and one request or answer, may each be as large as a client's largest command; all else is small."""
 MAX_DEFERRED_BYTES = 64 << 20
 """The limit for the frames of one link that wait for a script to end. Beyond it they are lost, and the link is cut."""
@@ -54,10 +54,10 @@ class IncomingLink:
         admission, latest pong or latest keepalive grace period."""
         self.alive_at, self.alive_ns = at, at_ns
         """The latest tick and monotonic time at which the peer has proved to be alive (`fencing`)."""
-        self.beat = 0
+        self.ping = 0
         """The last ping received."""
         self._closed = False
-        self._frames = Frames(MOST_FRAME_BYTES, decode_frame)
+        self._frames = FrameDecoder(MAX_FRAME_BYTES, decode_frame)
         self._deferred: deque[bytes] = deque()
         """Encoded frames that arrived during a script."""
         self._deferred_bytes = 0
@@ -78,7 +78,7 @@ class IncomingLink:
             data = b""
         for frame in self._frames.feed(data):
             self._inbound.frame_received.emit(self.peer, frame)
-        if self._frames.has_part:
+        if self._frames.has_partial_frame:
             self._liveness.on_bytes(self.peer)
             self._inbound.bytes_received.emit(self.peer)
         else:
@@ -118,46 +118,48 @@ class IncomingLink:
         self._inbound.on_lost(self)
 
 
-def _pulse(data: memoryview) -> Pulse:
+def _decode_keepalive(data: memoryview) -> Keepalive:
     try:
-        return decode_pulse(data)
-    except PulseError as error:
+        return decode_keepalive(data)
+    except KeepaliveError as error:
         raise FrameError(str(error)) from error
 
 
-class PulseLink:
+class KeepaliveLink:
     """Receives keepalives from an authenticated peer."""
 
     def __init__(self, inbound: InboundLinks, liveness: Liveness, peer: NodeId) -> None:
         self._inbound = inbound
         self._liveness = liveness
         self.peer = peer
-        self._frames = Frames(MOST_PULSE_BYTES, _pulse)
+        self._frames = FrameDecoder(MAX_KEEPALIVE_BYTES, _decode_keepalive)
 
     def receive(self, data: bytes) -> None:
         """Process received bytes. Raises FrameError."""
-        pulses = self._frames.feed(data)
+        keepalives = self._frames.feed(data)
         # Process only the newest leader views of a read, because a thousand of them take 2 ms.
-        newest = next((pulse for pulse in reversed(pulses) if pulse.beliefs), None)
-        for pulse in pulses:
-            self._liveness.on_pulse(self.peer, pulse if pulse is newest else structs.replace(pulse, beliefs=[]))
+        newest = next((keepalive for keepalive in reversed(keepalives) if keepalive.leader_views), None)
+        for keepalive in keepalives:
+            self._liveness.on_keepalive(
+                self.peer, keepalive if keepalive is newest else structs.replace(keepalive, leader_views=[])
+            )
 
     def close(self) -> None:
         """Handle the end of the connection."""
-        self._inbound.on_pulse_lost(self)
+        self._inbound.on_keepalive_lost(self)
 
 
 class InboundLinks:
     """The accepted links from other nodes: at most one for frames and one for keepalives from each."""
 
-    def __init__(self, node: NodeState[ShardState], desk: Desk) -> None:
+    def __init__(self, node: NodeState[ShardState], registry: SessionRegistry) -> None:
         self._node = node
-        self._desk = desk
+        self._registry = registry
         self._sessions: dict[NodeId, Session] = {}
         """The session of each node's newest link."""
         self._links: dict[NodeId, IncomingLink] = {}
         """Each node's newest link."""
-        self._pulses: dict[NodeId, Session] = {}
+        self._keepalives: dict[NodeId, Session] = {}
         """The session of each peer's keepalive connection."""
         self.silent: set[NodeId] = set()
         """Peers that are connected but have stopped answering pings."""
@@ -178,22 +180,22 @@ class InboundLinks:
         self._sessions[link.peer] = session
         log.debug("node %d has a link to here", link.peer)
 
-    def accept_pulse(self, session: Session, link: PulseLink) -> None:
+    def accept_keepalive(self, session: Session, link: KeepaliveLink) -> None:
         """Register a peer's keepalive connection, closing any earlier one."""
-        earlier = self._pulses.get(link.peer)
+        earlier = self._keepalives.get(link.peer)
         if earlier is not None:
             earlier.killed = True
-            self._desk.outgoing[earlier] = None
+            self._registry.outgoing[earlier] = None
         session.link = link
-        self._pulses[link.peer] = session
+        self._keepalives[link.peer] = session
 
-    def pulses_from(self) -> list[NodeId]:
+    def keepalive_peers(self) -> list[NodeId]:
         """Return the peers with an inbound keepalive connection."""
-        return list(self._pulses)
+        return list(self._keepalives)
 
     def linked_sessions(self) -> list[Session]:
         """Return the sessions of all inbound links and keepalive connections."""
-        return [*self._sessions.values(), *self._pulses.values()]
+        return [*self._sessions.values(), *self._keepalives.values()]
 
     def linked_from(self) -> list[NodeId]:
         """Return the peers with an inbound link."""
@@ -214,13 +216,13 @@ class InboundLinks:
             if session is not None and session.link is not None:
                 session.link.close()
                 session.killed = True
-                self._desk.outgoing[session] = None
+                self._registry.outgoing[session] = None
 
-    def on_pulse_lost(self, link: PulseLink) -> None:
+    def on_keepalive_lost(self, link: KeepaliveLink) -> None:
         """Remove a closed keepalive connection; the peer's silence is no longer tolerated."""
-        session = self._pulses.get(link.peer)
+        session = self._keepalives.get(link.peer)
         if session is not None and session.link is link:
-            del self._pulses[link.peer]
+            del self._keepalives[link.peer]
 
     def on_lost(self, link: IncomingLink) -> None:
         """Handle the closing of an inbound link."""
@@ -235,6 +237,6 @@ class InboundLinks:
         try:
             link.receive(data)
         except FrameError as error:
-            self._node.often.warning(log, link.peer, "closing the link from node %d: %s", link.peer, error)
+            self._node.log_throttle.warning(log, link.peer, "closing the link from node %d: %s", link.peer, error)
             session.killed = True
-            self._desk.outgoing[session] = None
+            self._registry.outgoing[session] = None

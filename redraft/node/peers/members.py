@@ -8,13 +8,13 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection
 
-from redraft.common.addresses import is_anywhere
+from redraft.common.addresses import is_wildcard
 from redraft.errors import OLD_COPY, OldCopyError
 from redraft.ids import GroupId, NodeId
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.peers.inbound import InboundLinks
 from redraft.node.transport.handshake import REMOVED
-from redraft.node.transport.outbox import Peers
+from redraft.node.transport.outbox import Outbox
 from redraft.raft.member import RaftNode
 from redraft.shard.shard import Shard
 
@@ -24,45 +24,45 @@ log = logging.getLogger("redraft.cluster")
 class Members:
     """The cluster's members, including this node."""
 
-    def __init__(self, node: NodeState[ShardState], inbound: InboundLinks, peers: Peers) -> None:
+    def __init__(self, node: NodeState[ShardState], inbound: InboundLinks, peers: Outbox) -> None:
         self._node = node
         self._inbound = inbound
         self._peers = peers
         self.configured: dict[NodeId, str] = {}
         """Addresses from the command line. They take precedence over the cluster metadata."""
-        self.first_known: dict[NodeId, str] = {}
+        self.initial_addresses: dict[NodeId, str] = {}
         """The member addresses when this node was created, used until the metadata provides them."""
-        self.first_copies = 0
+        self.initial_replicas = 0
         """The replicas per shard if this node bootstraps the cluster; 0 means all nodes."""
         self.announced_addresses: dict[NodeId, str] = {}
         """The addresses that peers announced in their handshakes."""
-        self.address_here = ""
+        self.own_address = ""
         """The address at which others reach this node; the wildcard address if none was configured."""
         self.incarnation = ""
         """The random id assigned to this node's data directory at creation."""
-        self._without: tuple[int, dict[GroupId, Collection[NodeId]]] = (0, {})
+        self._non_replicas: tuple[int, dict[GroupId, Collection[NodeId]]] = (0, {})
         """A cache: the metadata version, and the nodes without a replica of each shard in that version."""
-        self._gone: tuple[int, tuple[NodeId, ...]] = (0, ())
+        self._removed: tuple[int, tuple[NodeId, ...]] = (0, ())
         """A cache: the metadata version, and the nodes removed as of that version."""
-        self.met: dict[NodeId, str] = {}
+        self.incarnations: dict[NodeId, str] = {}
         """The incarnation of every peer that this node has ever seen."""
-        self.remember: Callable[[NodeId, str], None] = lambda node, incarnation: None
+        self.save_incarnation: Callable[[NodeId, str], None] = lambda node, incarnation: None
         """Makes the incarnation of a node durable; the server sets it."""
-        self.keep_outdated: Callable[[], None] = lambda: None
+        self.mark_outdated: Callable[[], None] = lambda: None
         """Durably marks this directory as an outdated copy; set by the server."""
 
     def address(self, node: NodeId) -> str:
         """A node's address; empty if unknown."""
-        if node == self._node.id and self.address_here and not is_anywhere(self.address_here):
-            return self.address_here
-        heard = self.announced_addresses.get(node, "")
+        if node == self._node.id and self.own_address and not is_wildcard(self.own_address):
+            return self.own_address
+        announced = self.announced_addresses.get(node, "")
         record = self._node.config.table.nodes.get(node)
-        known = record.address if record is not None else heard or self.first_known.get(node, "")
+        known = record.address if record is not None else announced or self.initial_addresses.get(node, "")
         if node in self._inbound.linked_from():
-            known = heard or known  # the local metadata may be stale
-        return self.configured.get(node) or known or (self.address_here if node == self._node.id else "")
+            known = announced or known  # the local metadata may be stale
+        return self.configured.get(node) or known or (self.own_address if node == self._node.id else "")
 
-    def others(self) -> dict[NodeId, str]:
+    def peer_addresses(self) -> dict[NodeId, str]:
         """The peers to dial, with their addresses.
 
         Until a new node receives the metadata, it relies on the members known when it joined: its log starts with the
@@ -70,35 +70,37 @@ class Members:
         responses: they may be members that this node does not know yet, or removed nodes whose clients still wait.
         """
         node = self._node
-        members = self.in_groups()
-        members.update(node.config.table.nodes if node.config.table.version else self.first_known)
+        members = self.group_members()
+        members.update(node.config.table.nodes if node.config.table.version else self.initial_addresses)
         members.update(self._inbound.linked_from())
         return {each: address for each in sorted(members) if each != node.id and (address := self.address(each))}
 
-    def in_groups(self) -> set[NodeId]:
+    def group_members(self) -> set[NodeId]:
         """The members of this node's Raft groups. Quiescent shards are skipped, because their members are also in the
         metadata group: a departing node first leaves all shards, which wakes them."""
         node = self._node
-        return {*node.config.raft.conf.members()}.union(*[side.shard.raft.conf.members() for side in node.awake])
-
-    def of_all(self) -> tuple[GroupId, RaftNode]:
-        """The group that determines node status: the first shard if every node holds it, else the metadata group."""
-        node = self._node
-        copies = node.config.table.copies if node.config.table.nodes else self.first_copies
-        return (
-            (node.config.group, node.config.raft) if copies else (node.sides[0].shard.group, node.sides[0].shard.raft)
+        return {*node.config.raft.conf.members()}.union(
+            *[shard_ctx.shard.raft.conf.members() for shard_ctx in node.awake]
         )
 
-    def is_heard(self, node: NodeId) -> bool:
+    def status_group(self) -> tuple[GroupId, RaftNode]:
+        """The group that determines node status: the first shard if every node holds it, else the metadata group."""
+        node = self._node
+        copies = node.config.table.copies if node.config.table.nodes else self.initial_replicas
+        return (
+            (node.config.group, node.config.raft) if copies else (node.shards[0].shard.group, node.shards[0].shard.raft)
+        )
+
+    def is_reachable(self, node: NodeId) -> bool:
         """Whether a peer has an outbound link and is not silent on its inbound link. True for this node itself."""
         return node == self._node.id or (self._peers.linked(node) and node not in self._inbound.silent)
 
-    def unheard_voters(self) -> list[NodeId]:
+    def unreachable_voters(self) -> list[NodeId]:
         """The voters that are disconnected or silent."""
-        return [node for node in self.of_all()[1].conf.voters if not self.is_heard(node)]
+        return [node for node in self.status_group()[1].conf.voters if not self.is_reachable(node)]
 
     def role(self, node: NodeId) -> str:
-        raft, table = self.of_all()[1], self._node.config.table
+        raft, table = self.status_group()[1], self._node.config.table
         conf = raft.conf
         if node == raft.leader_id:
             return "leader"
@@ -113,20 +115,20 @@ class Members:
         if node == self._node.id:
             return self.incarnation
         record = self._node.config.table.nodes.get(node)
-        return (record.incarnation if record is not None else "") or self.met.get(node, "")
+        return (record.incarnation if record is not None else "") or self.incarnations.get(node, "")
 
-    def refusal(self, peer: NodeId, incarnation: str) -> str:
+    def rejection_reason(self, peer: NodeId, incarnation: str) -> str:
         """The reason for rejecting an authenticated peer; empty if it is accepted.
 
         A peer's incarnation is recorded on first contact. If it returns with a different one, it has lost its data,
         including its votes and acknowledgements.
         """
-        if self.is_gone(peer):
+        if self.is_removed(peer):
             return f"node {peer} {REMOVED}"
         known = self.incarnation_of(peer)
         if not known:
-            self.remember(peer, incarnation)
-            self.met[peer] = incarnation
+            self.save_incarnation(peer, incarnation)
+            self.incarnations[peer] = incarnation
         elif known != incarnation:
             return (
                 f"node {peer} has a different data directory than before; remove the node, then rejoin with an empty "
@@ -134,15 +136,20 @@ class Members:
             )
         return ""
 
-    def is_stranger(self, peer: NodeId) -> bool:
+    def is_unknown_peer(self, peer: NodeId) -> bool:
         """Whether a node is known never to have been a member. That requires contact with the metadata leader. Without
         it, this node may be behind and must accept unknown peers, one of which may be the leader."""
         config = self._node.config
         leader = config.raft.leader_id
-        known = {*config.table.nodes, *self.in_groups(), leader}
-        return peer not in known and not self.is_gone(peer) and config.raft.has_live_leader() and self.is_heard(leader)
+        known = {*config.table.nodes, *self.group_members(), leader}
+        return (
+            peer not in known
+            and not self.is_removed(peer)
+            and config.raft.has_live_leader()
+            and self.is_reachable(leader)
+        )
 
-    def check_age(self, newcomer: NodeId) -> None:
+    def check_not_outdated(self, newcomer: NodeId) -> None:
         """Raise OldCopyError if a peer's id shows that this node's directory is an outdated copy.
 
         No node can join without the metadata group's sole voter, which persists the admission before the newcomer
@@ -152,7 +159,7 @@ class Members:
         config = self._node.config
         if config.raft.is_alone and config.raft.leader is not None and 0 < config.table.last_node < newcomer:
             log.error("node %d belongs to the cluster but is missing from this node's metadata", newcomer)
-            self.keep_outdated()
+            self.mark_outdated()
             raise OldCopyError(OLD_COPY)
 
     def of_shard(self, shard: Shard) -> Collection[NodeId]:
@@ -160,32 +167,32 @@ class Members:
         record = self._node.config.table.shards.get(shard.group)
         return shard.raft.conf.members() or (() if record is None else record.replicas)
 
-    def without(self, group: GroupId) -> Collection[NodeId]:
+    def non_replicas(self, group: GroupId) -> Collection[NodeId]:
         """The nodes without a replica of a shard, according to the metadata; empty if every node holds every shard."""
         table = self._node.config.table
         shard = table.shards.get(group)
         if shard is None or not table.copies:
             return ()
-        if self._without[0] != table.version:
-            self._without = table.version, {}
-        found = self._without[1].get(group)
+        if self._non_replicas[0] != table.version:
+            self._non_replicas = table.version, {}
+        found = self._non_replicas[1].get(group)
         if found is None:
-            found = self._without[1][group] = {*table.nodes}.difference(shard.replicas, shard.leaving, shard.left)
+            found = self._non_replicas[1][group] = {*table.nodes}.difference(shard.replicas, shard.leaving, shard.left)
         return found
 
     def was_removed(self) -> bool:
         """Whether the local metadata shows that this node was removed."""
-        return self.is_gone(self._node.id)
+        return self.is_removed(self._node.id)
 
-    def is_gone(self, node: NodeId) -> bool:
+    def is_removed(self, node: NodeId) -> bool:
         """Whether the local metadata shows that a node was removed."""
         table = self._node.config.table
         return 0 < node <= table.last_node and node not in table.nodes
 
-    def gone(self, most: int) -> tuple[NodeId, ...]:
+    def removed(self, most: int) -> tuple[NodeId, ...]:
         """The last nodes that were removed from the cluster."""
         table = self._node.config.table
-        if self._gone[0] != table.version:
+        if self._removed[0] != table.version:
             nodes = map(NodeId, range(1, table.last_node + 1))
-            self._gone = table.version, tuple(node for node in nodes if self.is_gone(node))
-        return self._gone[1][-most:]
+            self._removed = table.version, tuple(node for node in nodes if self.is_removed(node))
+        return self._removed[1][-most:]

@@ -15,49 +15,49 @@ from random import Random
 from typing import NamedTuple
 
 from redraft.cluster.changes import Change
-from redraft.cluster.metadata_group import ConfigGroup, Decided, Proposal
+from redraft.cluster.metadata_group import MetadataGroup, Proposal, ProposalResult
 from redraft.common.clock import Clock
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId
 from redraft.node.base.events import Event
-from redraft.node.transport.outbox import Peers
+from redraft.node.transport.outbox import Outbox
 from redraft.raft.ready import Ready
 
-PATIENCE_MS = 5000
+PROPOSAL_TIMEOUT_MS = 5000
 """How long a proposal is retried."""
-AGAIN_TICKS = 10
+RETRY_TICKS = 10
 """The retry interval in Raft ticks."""
 
 Done = Callable[[CommandError | None], None]
 
 
-class _Undecided(NamedTuple):
+class _PendingProposal(NamedTuple):
     proposal: Proposal
     deadline_ns: int
     done: Done
 
 
-class ConfigChanges:
+class MetadataProposals:
     """A node's pending metadata proposals."""
 
-    def __init__(self, config: ConfigGroup, peers: Peers, clock: Clock, random: Random) -> None:
+    def __init__(self, config: MetadataGroup, peers: Outbox, clock: Clock, random: Random) -> None:
         """`on_change` is called when the metadata may have changed."""
         self._config = config
         self._peers = peers
         self._clock = clock
         self._random = random
         peers.table_version = config.table.version
-        self._undecided: dict[int, _Undecided] = {}
+        self._undecided: dict[int, _PendingProposal] = {}
         self._ticks = 0
         self._leader = NO_NODE
         self.applied: Event[[]] = Event()
         """A proposal was applied, so the cluster metadata may have changed."""
 
-    def ask(self, change: Change, done: Done) -> None:
+    def propose(self, change: Change, done: Done) -> None:
         """Propose a change. `done` is called with None once it is applied, or with the error."""
         proposal = Proposal(self._config.raft.id, self._random.getrandbits(63), change)
-        deadline_ns = self._clock.monotonic_ns() + PATIENCE_MS * 1_000_000
-        self._undecided[proposal.number] = _Undecided(proposal, deadline_ns, done)
+        deadline_ns = self._clock.monotonic_ns() + PROPOSAL_TIMEOUT_MS * 1_000_000
+        self._undecided[proposal.number] = _PendingProposal(proposal, deadline_ns, done)
         self._send(proposal)
 
     def pending(self) -> bool:
@@ -88,7 +88,7 @@ class ConfigChanges:
             raft.advance(ready)
         return None
 
-    def _on_decided(self, decided: Decided) -> None:
+    def _on_decided(self, decided: ProposalResult) -> None:
         """Report the outcome of an applied proposal, if this node made it."""
         undecided = self._undecided.pop(decided.proposal.number, None)
         if undecided is not None:
@@ -98,7 +98,7 @@ class ConfigChanges:
         """Retry pending proposals and fail those that have timed out; called every Raft tick."""
         self._ticks += 1
         leader = self._config.raft.leader_id
-        if not self._undecided or (self._ticks % AGAIN_TICKS and leader == self._leader):
+        if not self._undecided or (self._ticks % RETRY_TICKS and leader == self._leader):
             return
         self._leader = leader
         now_ns = self._clock.monotonic_ns()

@@ -20,43 +20,51 @@ from typing import Protocol
 import msgspec
 from msgspec import structs
 
-from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, NodeId, group_name
-from redraft.levels import RESTING
+from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, NodeId, group_name
+from redraft.levels import QUIESCENCE
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.peers.members import Members
-from redraft.node.transport.outbox import Peers
-from redraft.node.transport.watermarks import NEW, GroupStanding, Had, Remembered, Standing, Start, has_forgotten
+from redraft.node.transport.outbox import Outbox
+from redraft.node.transport.watermarks import (
+    NEW_LOG,
+    Boot,
+    FormerReplica,
+    GroupWatermark,
+    RecordedWatermark,
+    Watermark,
+    has_lost_state,
+)
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import Position
 
 log = logging.getLogger("redraft.cluster")
 
-TELL_TICKS = 10
+RESEND_TICKS = 10
 """The interval in Raft ticks at which unchanged watermarks are piggybacked on other messages."""
-MOST_GONE = 64
+MAX_REMOVED_NODES = 64
 """The maximum number of removed nodes listed in a watermark."""
 
 Group = tuple[GroupId, RaftNode]
 """A group id and its local Raft member."""
 
 
-class Past(Protocol):
-    """The parts of the boot history (`amnesia.Lives`) that are reported to peers."""
+class BootHistoryView(Protocol):
+    """The parts of the boot history (`amnesia.BootHistory`) that are reported to peers."""
 
-    starts: list[Start]
-    forgotten: dict[int, Remembered]
-    left: dict[int, Had]
-
-
-_Promises = dict[NodeId, dict[int, Remembered]]
+    starts: list[Boot]
+    forgotten: dict[int, RecordedWatermark]
+    left: dict[int, FormerReplica]
 
 
-class _SentStanding:
+_Records = dict[NodeId, dict[int, RecordedWatermark]]
+
+
+class _SentWatermark:
     """The watermark last sent to a peer."""
 
     __slots__ = ("groups", "head", "ticks")
 
-    def __init__(self, head: Standing, groups: list[GroupStanding]) -> None:
+    def __init__(self, head: Watermark, groups: list[GroupWatermark]) -> None:
         self.head = head
         """The watermark without its groups."""
         self.groups = {each.group: each for each in groups}
@@ -64,25 +72,25 @@ class _SentStanding:
         """Raft ticks since the watermark was sent."""
 
 
-class Others:
+class PeerWatermarks:
     """The watermarks that one node has recorded for its peers."""
 
-    def __init__(self, node: NodeState[ShardState], members: Members, peers: Peers) -> None:
+    def __init__(self, node: NodeState[ShardState], members: Members, peers: Outbox) -> None:
         self._node = node
         self._members = members
         self._peers = peers
-        self.keep: Callable[[bytes], None] = lambda data: None
+        self.save: Callable[[bytes], None] = lambda data: None
         """Saves the peer watermarks, not necessarily durably; set by the server."""
-        self._promises: _Promises = {}
-        self.standings: dict[NodeId, Standing] = {}
+        self._records: _Records = {}
+        self.watermarks: dict[NodeId, Watermark] = {}
         """The latest watermark from each peer since this node started."""
-        self.group_standings: dict[NodeId, dict[int, GroupStanding]] = {}
+        self.group_watermarks: dict[NodeId, dict[int, GroupWatermark]] = {}
         """The latest per-group watermarks from each peer."""
-        self._last_sent: dict[NodeId, _SentStanding] = {}
-        self._made_of: dict[GroupId, tuple[object, ...]] = {}
+        self._last_sent: dict[NodeId, _SentWatermark] = {}
+        self._inputs: dict[GroupId, tuple[object, ...]] = {}
         """The inputs of each group's watermarks at the last tick."""
         self._unsaved = False
-        self._has_new_start = False
+        self._has_new_boot = False
         """Whether the watermark being processed reports a boot that is not saved yet."""
 
     # Persistence.
@@ -90,7 +98,7 @@ class Others:
     def read(self, kept: bytes) -> None:
         """Load the saved peer watermarks, ignoring them if they are corrupt."""
         try:
-            self._promises = msgspec.json.decode(kept, type=_Promises)
+            self._records = msgspec.json.decode(kept, type=_Records)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             log.warning("ignoring corrupt peer watermarks: %s", error)
 
@@ -99,213 +107,218 @@ class Others:
         if not self._unsaved:
             return None
         self._unsaved = False
-        return msgspec.json.encode(self._promises)
+        return msgspec.json.encode(self._records)
 
     # Sending watermarks.
 
     def find_changes(self) -> list[Group]:
         """Return the polled groups whose watermarks have changed. If there are any, also prune removed nodes."""
-        changing = [each for each in groups_in_turn(self._node) if self._has_changed(*each)]
+        changing = [each for each in polled_groups(self._node) if self._has_changed(*each)]
         if changing:
-            self._forget_the_gone()
+            self._prune_removed()
         return changing
 
-    def tell_changes(self, changing: list[Group], past: Past) -> None:
+    def send_changes(self, changing: list[Group], history_view: BootHistoryView) -> None:
         """Send each peer the watermarks that are new to it; called every Raft tick."""
-        changed = [(self._of_group(group, raft, past), raft) for group, raft in changing]
+        changed = [(self._of_group(group, raft, history_view), raft) for group, raft in changing]
         for peer in self._peers.linked_to():
-            told = self._last_sent.get(peer)
-            head = self._head(peer, past)
-            if told is None or told.head != head:
-                self.tell(peer, past)
+            report = self._last_sent.get(peer)
+            head = self._head(peer, history_view)
+            if report is None or report.head != head:
+                self.send_all(peer, history_view)
                 continue
-            news = [self._for(peer, each, raft) for each, raft in changed]
-            news = [each for each in news if told.groups.get(each.group) != each]
-            told.ticks += 1
-            if news:
-                told.ticks = 0
-                told.groups.update((each.group, each) for each in news)
-                if self._node.config.table.level < RESTING:
-                    news = self._of_groups(peer, awake_groups(self._node), past)
-                self._peers.send_standing(peer, structs.replace(head, groups=tuple(news)))
-            elif told.ticks > TELL_TICKS:
-                told.ticks = 0
-                groups = tuple(self._of_groups(peer, awake_groups(self._node), past))
-                self._peers.offer_standing(peer, structs.replace(head, groups=groups))
+            updates = [self._for_peer(peer, each, raft) for each, raft in changed]
+            updates = [each for each in updates if report.groups.get(each.group) != each]
+            report.ticks += 1
+            if updates:
+                report.ticks = 0
+                report.groups.update((each.group, each) for each in updates)
+                if self._node.config.table.level < QUIESCENCE:
+                    updates = self._of_groups(peer, active_groups(self._node), history_view)
+                self._peers.send_watermark(peer, structs.replace(head, groups=tuple(updates)))
+            elif report.ticks > RESEND_TICKS:
+                report.ticks = 0
+                groups = tuple(self._of_groups(peer, active_groups(self._node), history_view))
+                self._peers.piggyback_watermark(peer, structs.replace(head, groups=groups))
 
     def _has_changed(self, group: GroupId, raft: RaftNode) -> bool:
         """Whether any input of a group's watermarks has changed since the last tick."""
-        known = [self._promises.get(peer, {}).get(group) for peer in self._peers.linked_to()]
-        made_of = (
-            raft.term, raft.promised(), raft.log_end(), raft.conf, raft.applied_conf, raft.forgetful,
-            {**raft.promises()}, frozenset(raft.distrusted), known, self._node.config.table.version,
+        known = [self._records.get(peer, {}).get(group) for peer in self._peers.linked_to()]
+        inputs = (
+            raft.term, raft.watermark(), raft.log_end(), raft.conf, raft.applied_conf, raft.amnesiac,
+            {**raft.peer_watermarks()}, frozenset(raft.amnesiac_peers), known, self._node.config.table.version,
         )  # fmt: skip
-        if self._made_of.get(group) == made_of:
+        if self._inputs.get(group) == inputs:
             return False
-        self._made_of[group] = made_of
+        self._inputs[group] = inputs
         return True
 
-    def _forget_the_gone(self) -> None:
+    def _prune_removed(self) -> None:
         """Drop the watermarks of removed nodes, whose acknowledgements no longer matter."""
-        for node in [node for node in self._promises if self._members.is_gone(node)]:
-            del self._promises[node]
+        for node in [node for node in self._records if self._members.is_removed(node)]:
+            del self._records[node]
             self._unsaved = True
             for _, raft in all_groups(self._node):
-                raft.trust(node)
-        for group, raft in awake_groups(self._node):
+                raft.mark_peer_recovered(node)
+        for group, raft in active_groups(self._node):
             # Current members must retain what they acknowledged, even if stale metadata omits them.
-            for node in {*self._members.without(group)}.difference(raft.conf.members()):
-                raft.release(node)
-                known = self._promises.get(node, {}).get(group)
+            for node in {*self._members.non_replicas(group)}.difference(raft.conf.members()):
+                raft.drop_peer_watermark(node)
+                known = self._records.get(node, {}).get(group)
                 if known is not None and known.position != Position():
                     # Keep the token: later acknowledgements belong to the same boot epoch.
-                    self._promises[node][group] = structs.replace(known, position=Position())
+                    self._records[node][group] = structs.replace(known, position=Position())
                     self._unsaved = True
 
-    def tell(self, peer: NodeId, past: Past) -> None:
+    def send_all(self, peer: NodeId, history_view: BootHistoryView) -> None:
         """Send a peer this node's watermarks for all groups."""
-        head, groups = self._head(peer, past), self._of_groups(peer, all_groups(self._node), past)
-        self._last_sent[peer] = _SentStanding(head, groups)
-        self._peers.send_standing(peer, structs.replace(head, groups=tuple(groups)))
+        head, groups = self._head(peer, history_view), self._of_groups(peer, all_groups(self._node), history_view)
+        self._last_sent[peer] = _SentWatermark(head, groups)
+        self._peers.send_watermark(peer, structs.replace(head, groups=tuple(groups)))
 
-    def _head(self, peer: NodeId, past: Past) -> Standing:
-        heard = self.standings.get(peer)
+    def _head(self, peer: NodeId, history_view: BootHistoryView) -> Watermark:
+        heard = self.watermarks.get(peer)
         token = heard.starts[-1].token if heard is not None else ""
-        gone = self._members.gone(MOST_GONE) + self._node.config.being_dropped()
-        return Standing(tuple(past.starts), token, (), gone, self._node.is_disk_full)
+        gone = self._members.removed(MAX_REMOVED_NODES) + self._node.config.being_dropped()
+        return Watermark(tuple(history_view.starts), token, (), gone, self._node.is_disk_full)
 
-    def _of_groups(self, peer: NodeId, rafts: Iterable[Group], past: Past) -> list[GroupStanding]:
-        return [self._for(peer, self._of_group(group, raft, past), raft) for group, raft in rafts]
+    def _of_groups(self, peer: NodeId, rafts: Iterable[Group], history_view: BootHistoryView) -> list[GroupWatermark]:
+        return [self._for_peer(peer, self._of_group(group, raft, history_view), raft) for group, raft in rafts]
 
-    def _of_group(self, group: GroupId, raft: RaftNode, past: Past) -> GroupStanding:
+    def _of_group(self, group: GroupId, raft: RaftNode, history_view: BootHistoryView) -> GroupWatermark:
         """Build the part of a group's watermark that is the same for all peers."""
         voters, log_end = tuple(sorted(voters_of(raft))), raft.log_end()
-        if has_left := log_end < raft.had:
-            log_end, voters = raft.had, past.left[group].voters
-        is_new = past.forgotten.get(group) == NEW
-        return GroupStanding(
-            group, raft.term, raft.promised(), log_end, voters, raft.forgetful, has_left=has_left, is_new=is_new
+        if has_left := log_end < raft.position_at_removal:
+            log_end, voters = raft.position_at_removal, history_view.left[group].voters
+        is_new = history_view.forgotten.get(group) == NEW_LOG
+        return GroupWatermark(
+            group, raft.term, raft.watermark(), log_end, voters, raft.amnesiac, has_left=has_left, is_new=is_new
         )
 
-    def _for(self, peer: NodeId, told: GroupStanding, raft: RaftNode) -> GroupStanding:
+    def _for_peer(self, peer: NodeId, report: GroupWatermark, raft: RaftNode) -> GroupWatermark:
         """Add the receiver's recorded watermark to a group's watermark."""
-        known, heard = self._known(peer, GroupId(told.group), raft), self.standings.get(peer)
-        if known.later_token and heard is not None and has_forgotten(heard.starts, told.group, known.newest()):
+        known, heard = self._known(peer, GroupId(report.group), raft), self.watermarks.get(peer)
+        if known.later_token and heard is not None and has_lost_state(heard.starts, report.group, known.newest()):
             known = known.as_of_newest()  # older versions ignore the later boot epoch
-        return structs.replace(told, of_you=known)
+        return structs.replace(report, of_receiver=known)
 
-    def _known(self, peer: NodeId, group: GroupId, raft: RaftNode) -> Remembered:
+    def _known(self, peer: NodeId, group: GroupId, raft: RaftNode) -> RecordedWatermark:
         """A peer's recorded watermark in a group; empty for removed nodes."""
-        if self._members.is_gone(peer) or peer in self._members.without(group):
-            return Remembered()
-        known = self._promises.get(peer, {}).get(group, Remembered())
-        if peer not in raft.distrusted:
-            known = structs.replace(known, position=max(known.position, raft.promises().get(peer, Position())))
+        if self._members.is_removed(peer) or peer in self._members.non_replicas(group):
+            return RecordedWatermark()
+        known = self._records.get(peer, {}).get(group, RecordedWatermark())
+        if peer not in raft.amnesiac_peers:
+            known = structs.replace(known, position=max(known.position, raft.peer_watermarks().get(peer, Position())))
         return known
 
     # Receiving watermarks.
 
-    def on_standing(self, sender: NodeId, standing: Standing) -> None:
-        """Record a peer's watermark. Call `on_group_standing` for each of its groups next, then `keep_new_start`."""
-        before = self.standings.get(sender)
-        if before is None or (before.starts, before.heard) != (standing.starts, standing.heard):
-            self.group_standings[sender] = {}
-        if before is None or before.starts[-1].token != standing.starts[-1].token:
+    def on_watermark(self, sender: NodeId, watermark: Watermark) -> None:
+        """Record a peer's watermark. Call `on_group_watermark` for each of its groups next, then `save_new_boot`."""
+        before = self.watermarks.get(sender)
+        if before is None or (before.starts, before.heard) != (watermark.starts, watermark.heard):
+            self.group_watermarks[sender] = {}
+        if before is None or before.starts[-1].token != watermark.starts[-1].token:
             for _, member in all_groups(self._node):
-                member.on_new_life(sender)
-        self.standings[sender] = standing
+                member.on_peer_restart(sender)
+        self.watermarks[sender] = watermark
 
-    def on_group_standing(self, sender: NodeId, standing: Standing, told: GroupStanding) -> RaftNode | None:
+    def on_group_watermark(self, sender: NodeId, watermark: Watermark, report: GroupWatermark) -> RaftNode | None:
         """Record a peer's watermark for one group. Returns the group's local Raft member, if any."""
-        self.group_standings[sender][told.group] = told
-        raft = self._raft(told.group)
+        self.group_watermarks[sender][report.group] = report
+        raft = self._raft(report.group)
         if raft is not None:
-            self._judge(sender, standing, told, raft)
+            self._update_trust(sender, watermark, report, raft)
         return raft
 
     def _raft(self, group: int) -> RaftNode | None:
         """A group's local Raft member, if any."""
         node, place = self._node, group - FIRST_SHARD_GROUP
-        if group == CONFIG_GROUP:
+        if group == METADATA_GROUP:
             return node.config.raft
-        return node.sides[place].shard.raft if 0 <= place < len(node.sides) else None
+        return node.shards[place].shard.raft if 0 <= place < len(node.shards) else None
 
-    def _judge(self, sender: NodeId, standing: Standing, told: GroupStanding, raft: RaftNode) -> None:
+    def _update_trust(self, sender: NodeId, watermark: Watermark, report: GroupWatermark, raft: RaftNode) -> None:
         """Distrust a peer that has lost state, or trust it again once it has recovered, and record its watermark."""
-        group = GroupId(told.group)
+        group = GroupId(report.group)
         known = self._known(sender, group, raft)
-        is_news = known.position != Position()  # in a brand-new group nothing has been acknowledged
-        if told.forgetful or has_forgotten(standing.starts, group, known):
-            if is_news and sender not in raft.distrusted:
+        has_acknowledged = known.position != Position()  # in a brand-new group nothing has been acknowledged
+        if report.amnesiac or has_lost_state(watermark.starts, group, known):
+            if has_acknowledged and sender not in raft.amnesiac_peers:
                 log.warning(
                     "node %d has lost acknowledged state in %s (it had reached entry %d of term %d); it is excluded "
                     "from quorums until it catches up",
                     sender, group_name(group), known.position.index, known.position.term,
                 )  # fmt: skip
-            life = standing.starts[-1]
-            if life.number > known.newest().number:
-                if has_forgotten(standing.starts, group, known.newest()):
+            boot = watermark.starts[-1]
+            if boot.number > known.newest().number:
+                if has_lost_state(watermark.starts, group, known.newest()):
                     known = known.as_of_newest()  # the sender may not know yet that it has lost this epoch
-                known = structs.replace(known, later_token=life.token, later_number=life.number)
-            self._remember(sender, group, known)
+                known = structs.replace(known, later_token=boot.token, later_number=boot.number)
+            self._record(sender, group, known)
             # the metadata group wakes itself (`must_wake`)
-            if raft.rests and raft.leader_id == sender and group != CONFIG_GROUP:
-                self._node.sides[group - FIRST_SHARD_GROUP].stir()  # nothing else would reveal the lost leader
-            raft.distrust(sender, knows_it=told.forgetful)
+            if raft.is_quiesced and raft.leader_id == sender and group != METADATA_GROUP:
+                self._node.shards[group - FIRST_SHARD_GROUP].activate()  # nothing else would reveal the lost leader
+            raft.mark_peer_amnesiac(sender, is_aware=report.amnesiac)
             return
-        position = Position() if sender in self._members.without(group) else max(known.position, told.promised)
-        if sender in raft.distrusted:
-            if is_news:
+        position = Position() if sender in self._members.non_replicas(group) else max(known.position, report.promised)
+        if sender in raft.amnesiac_peers:
+            if has_acknowledged:
                 log.warning("node %d has caught up in %s and counts towards quorums again", sender, group_name(group))
-            raft.trust(sender)
-            position = told.promised
-        self._remember(sender, group, Remembered(standing.starts[-1].token, standing.starts[-1].number, position))
+            raft.mark_peer_recovered(sender)
+            position = report.promised
+        self._record(
+            sender, group, RecordedWatermark(watermark.starts[-1].token, watermark.starts[-1].number, position)
+        )
 
-    def _remember(self, node: NodeId, group: GroupId, known: Remembered) -> None:
-        of_node = self._promises.setdefault(node, {})
+    def _record(self, node: NodeId, group: GroupId, known: RecordedWatermark) -> None:
+        of_node = self._records.setdefault(node, {})
         before = of_node.get(group)
         if before == known:
             return
         of_node[group] = known
         self._unsaved = True
         if before is None or before.newest() != known.newest():
-            self._has_new_start = True
+            self._has_new_boot = True
 
-    def keep_new_start(self) -> None:
+    def save_new_boot(self) -> None:
         """Save immediately if the last watermark reported a new boot, which is needed to detect copied directories. One
         write covers all groups."""
-        if self._has_new_start:
-            self._has_new_start = False
-            self.keep(self.take_unsaved() or b"")
+        if self._has_new_boot:
+            self._has_new_boot = False
+            self.save(self.take_unsaved() or b"")
 
     # Introspection.
 
-    def known(self, node: NodeId, group: GroupId) -> Remembered:
+    def known(self, node: NodeId, group: GroupId) -> RecordedWatermark:
         """A peer's recorded watermark in a group."""
         return self._known(node, group, dict(all_groups(self._node))[group])
 
     def with_full_disks(self) -> list[NodeId]:
         """The other nodes that report a full disk."""
-        return [peer for peer, standing in self.standings.items() if standing.disk_is_full]
+        return [peer for peer, watermark in self.watermarks.items() if watermark.disk_is_full]
 
 
-def awake_groups(node: NodeState[ShardState]) -> list[Group]:
+def active_groups(node: NodeState[ShardState]) -> list[Group]:
     """The metadata group and the non-quiescent shards, whose state may have changed."""
     return _groups_of(node, node.awake)
 
 
-def groups_in_turn(node: NodeState[ShardState]) -> list[Group]:
+def polled_groups(node: NodeState[ShardState]) -> list[Group]:
     """The groups polled in this Raft tick."""
     return _groups_of(node, node.in_turn)
 
 
 def all_groups(node: NodeState[ShardState]) -> list[Group]:
     """The metadata group and all shards."""
-    return _groups_of(node, node.sides)
+    return _groups_of(node, node.shards)
 
 
-def _groups_of(node: NodeState[ShardState], sides: Sequence[ShardState]) -> list[Group]:
-    return [(CONFIG_GROUP, node.config.raft), *[(side.shard.group, side.shard.raft) for side in sides]]
+def _groups_of(node: NodeState[ShardState], shards: Sequence[ShardState]) -> list[Group]:
+    return [
+        (METADATA_GROUP, node.config.raft),
+        *[(shard_ctx.shard.group, shard_ctx.shard.raft) for shard_ctx in shards],
+    ]
 
 
 def voters_of(raft: RaftNode) -> set[NodeId]:

@@ -19,18 +19,18 @@ from redraft.errors import CommandError
 from redraft.ids import GroupId
 from redraft.levels import MOVES
 from redraft.node.base.state import NodeState
-from redraft.node.peers.metadata_proposals import ConfigChanges
-from redraft.node.shards.context import Side
-from redraft.shard.slot_figures import SlotFigure, SlotFigures
+from redraft.node.peers.metadata_proposals import MetadataProposals
+from redraft.node.shards.context import ShardContext
+from redraft.shard.slot_figures import SlotStats, SlotUsage
 from redraft.slots import in_ranges, ranges_of
 
 log = logging.getLogger("redraft.cluster")
 
-LOOK_TICKS = 100
+CHECK_INTERVAL_TICKS = 100
 """Raft ticks between two checks of the shards."""
-BUSY_LOOKS = 6
+OVERLOADED_CHECKS = 6
 """Consecutive overloaded checks before a shard is split (one minute)."""
-MOST_OF_IT = 0.8
+MAX_LOAD_FRACTION = 0.8
 """A shard is not split if one half would get more than this fraction of the load."""
 
 
@@ -40,79 +40,83 @@ class Load:
     def __init__(self) -> None:
         self.commands = 0
         """The shard's command count at the last check."""
-        self.busy_looks = 0
+        self.overloaded_checks = 0
         """Number of consecutive overloaded checks."""
-        self.sample: SlotFigures | None = None
+        self.sample: SlotStats | None = None
         """The load by slot, sampled during the last of those checks."""
 
 
-class Splitting:
+class AutoSplit:
     """Splits the shards that this node leads when they are too large or too busy."""
 
-    def __init__(self, node: NodeState[Side], changes: ConfigChanges) -> None:
+    def __init__(self, node: NodeState[ShardContext], changes: MetadataProposals) -> None:
         self._node = node
         self._changes = changes
         self._ticks = 0
-        self._looked_ms = 0
+        self._checked_ms = 0
         self._loads: dict[GroupId, Load] = {}
 
     def tick(self) -> None:
         """Periodically check whether a locally led shard should be split. Called on each Raft tick."""
         node, table = self._node, self._node.config.table
-        self._ticks = (self._ticks + 1) % LOOK_TICKS
+        self._ticks = (self._ticks + 1) % CHECK_INTERVAL_TICKS
         if self._ticks:
             return
         now_ms = node.monotonic_ms()
-        passed_ms, self._looked_ms = now_ms - self._looked_ms, now_ms
+        passed_ms, self._checked_ms = now_ms - self._checked_ms, now_ms
         if not (node.settings.auto_split or node.settings.auto_split_load or self._loads):
             return
-        may_ask = not (table.level < MOVES or table.moves or table.recovery or self._changes.pending())
-        for side in node.sides:
-            record, group = table.shards.get(side.shard.group), side.shard.group
+        may_propose = not (table.level < MOVES or table.moves or table.recovery or self._changes.pending())
+        for shard_ctx in node.shards:
+            record, group = table.shards.get(shard_ctx.shard.group), shard_ctx.shard.group
             if record is None:
                 continue
             slots = sorted(in_ranges(record.slots))
-            parts = self._parts_of_large(side, slots) or self._parts_of_busy(side, slots, passed_ms)
-            if may_ask and parts is not None and parts[1]:
+            parts = self._split_by_size(shard_ctx, slots) or self._split_by_load(shard_ctx, slots, passed_ms)
+            if may_propose and parts is not None and parts[1]:
                 self._loads.pop(group, None)
-                self._changes.ask(SplitShard(group, (ranges_of(parts[1]),), table.last_move), self._on_decided)
-                may_ask = False
+                self._changes.propose(SplitShard(group, (ranges_of(parts[1]),), table.last_move), self._on_decided)
+                may_propose = False
 
-    def _parts_of_large(self, side: Side, slots: list[int]) -> Sequence[list[int]] | None:
+    def _split_by_size(self, shard_ctx: ShardContext, slots: list[int]) -> Sequence[list[int]] | None:
         """Return the slot halves of an oversized shard, or None. Waits until migrated keys are deleted, since they
         still count as memory."""
-        limit, keyspace = self._node.settings.auto_split, side.shard.keyspace
-        if not limit or not side.is_in_charge() or keyspace.hidden() or keyspace.memory_bytes() <= limit:
+        limit, keyspace = self._node.settings.auto_split, shard_ctx.shard.keyspace
+        if not limit or not shard_ctx.is_effective_leader() or keyspace.hidden() or keyspace.memory_bytes() <= limit:
             return None
         log.info(
-            "shard %d exceeds auto-split (%d bytes); moving half of its slots to another shard", side.shard.group, limit
+            "shard %d exceeds auto-split (%d bytes); moving half of its slots to another shard",
+            shard_ctx.shard.group,
+            limit,
         )
         return into_parts(slots, 2)
 
-    def _parts_of_busy(self, side: Side, slots: list[int], passed_ms: int) -> Sequence[list[int]] | None:
+    def _split_by_load(self, shard_ctx: ShardContext, slots: list[int], passed_ms: int) -> Sequence[list[int]] | None:
         """Return the slot halves of an overloaded shard, or None."""
-        limit, executor = self._node.settings.auto_split_load, side.shard.executor
-        load = self._loads.setdefault(side.shard.group, Load())
+        limit, executor = self._node.settings.auto_split_load, shard_ctx.shard.executor
+        load = self._loads.setdefault(shard_ctx.shard.group, Load())
         if not limit:
-            del self._loads[side.shard.group]  # sampling is still stopped below
+            del self._loads[shard_ctx.shard.group]  # sampling is still stopped below
         done, load.commands = executor.commands - load.commands, executor.commands
-        is_busy = bool(limit) and side.is_in_charge() and done * 1000 > limit * passed_ms > 0
-        load.busy_looks = load.busy_looks + 1 if is_busy else 0
+        is_busy = bool(limit) and shard_ctx.is_effective_leader() and done * 1000 > limit * passed_ms > 0
+        load.overloaded_checks = load.overloaded_checks + 1 if is_busy else 0
         sample, load.sample = load.sample, None
         if sample is not None and executor.slots is sample:
             executor.slots = None
-        if load.busy_looks == BUSY_LOOKS - 1 and executor.slots is None:
-            load.sample = executor.slots = SlotFigures()
-        if load.busy_looks < BUSY_LOOKS:
+        if load.overloaded_checks == OVERLOADED_CHECKS - 1 and executor.slots is None:
+            load.sample = executor.slots = SlotStats()
+        if load.overloaded_checks < OVERLOADED_CHECKS:
             return None
-        load.busy_looks = 0
-        figures = sample or executor.slots
-        parts = None if figures is None else halves(slots, figures.by_slot)
+        load.overloaded_checks = 0
+        stats = sample or executor.slots
+        parts = None if stats is None else halves(slots, stats.by_slot)
         text = "shard %d exceeds auto-split-load (%d commands per second)"
         if parts is None:
-            log.warning(text + "; not splitting it, because one slot has most of the load", side.shard.group, limit)
+            log.warning(
+                text + "; not splitting it, because one slot has most of the load", shard_ctx.shard.group, limit
+            )
         else:
-            log.info(text + "; moving half of the load to another shard", side.shard.group, limit)
+            log.info(text + "; moving half of the load to another shard", shard_ctx.shard.group, limit)
         return parts
 
     @staticmethod
@@ -121,11 +125,11 @@ class Splitting:
             log.info("automatic shard split failed: %s", error)
 
 
-def halves(slots: list[int], figures: Mapping[int, SlotFigure]) -> tuple[list[int], list[int]] | None:
+def halves(slots: list[int], stats: Mapping[int, SlotUsage]) -> tuple[list[int], list[int]] | None:
     """Divide slots into two halves of similar execution time; None if one half would dominate."""
-    spent = list(accumulate(figures[slot].nanoseconds if slot in figures else 0 for slot in slots))
+    spent = list(accumulate(stats[slot].nanoseconds if slot in stats else 0 for slot in slots))
     if not spent or not spent[-1]:
         return None
-    end = min(range(1, len(slots) + 1), key=lambda place: abs(2 * spent[place - 1] - spent[-1]))
+    end = min(range(1, len(slots) + 1), key=lambda position: abs(2 * spent[position - 1] - spent[-1]))
     part = spent[end - 1] / spent[-1]
-    return None if max(part, 1 - part) > MOST_OF_IT else (slots[:end], slots[end:])
+    return None if max(part, 1 - part) > MAX_LOAD_FRACTION else (slots[:end], slots[end:])

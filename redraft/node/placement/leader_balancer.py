@@ -11,7 +11,7 @@ alone would leave some needing a second election.
 Leadership is not balanced in a single-shard cluster, nor for a shard with a pending migration, where a leader change at
 either end would restart the copy.
 
-Invariant: a node leads for `SETTLED_NS` before transferring, so an unstable preferred leader causes at most one
+Invariant: a node leads for `MIN_TENURE_NS` before transferring, so an unstable preferred leader causes at most one
 transfer in that time.
 """
 
@@ -20,71 +20,74 @@ from __future__ import annotations
 import logging
 from contextlib import suppress
 
-from redraft.cluster.replica_placement import homes
+from redraft.cluster.replica_placement import preferred_leaders
 from redraft.ids import NO_NODE, GroupId, NodeId
-from redraft.node.base.round_robin import Rota
+from redraft.node.base.round_robin import RoundRobin
 from redraft.node.base.state import NodeState
-from redraft.node.peers.clock_offsets import WallClocks
-from redraft.node.shards.context import Side
+from redraft.node.peers.clock_offsets import ClockOffsets
+from redraft.node.shards.context import ShardContext
 from redraft.raft.errors import RaftError
 
 log = logging.getLogger("redraft.cluster")
 
-SETTLED_NS = 10_000_000_000
+MIN_TENURE_NS = 10_000_000_000
 """Minimum time as leader before a transfer, and the interval between attempts."""
 
-LOOK_TICKS = 5
+CHECK_INTERVAL_TICKS = 5
 """Raft ticks between checks; quiesced shards are checked round-robin."""
 
 
-class Balance:
+class LeaderBalancer:
     """Transfers the shards that this node leads to their preferred leaders."""
 
-    def __init__(self, node: NodeState[Side], wall_clocks: WallClocks) -> None:
+    def __init__(self, node: NodeState[ShardContext], clock_offsets: ClockOffsets) -> None:
         self._node = node
-        self._wall_clocks = wall_clocks
+        self._wall_clocks = clock_offsets
         self._ticks = 0
-        self._rota = Rota()
+        self._round_robin = RoundRobin()
         self._since_ns: dict[GroupId, int] = {}
         """When this node became each shard's leader or last attempted a transfer."""
-        self._homes: tuple[int, dict[NodeId, dict[GroupId, NodeId]]] = (0, {})
+        self._preferred_leaders: tuple[int, dict[NodeId, dict[GroupId, NodeId]]] = (0, {})
         """Cache: the metadata version, and the preferred leaders for each excluded node."""
 
-    def homes(self, without: NodeId = NO_NODE) -> dict[GroupId, NodeId]:
+    def preferred_leaders(self, without: NodeId = NO_NODE) -> dict[GroupId, NodeId]:
         """Return each shard's preferred leader, excluding the node `without`."""
         table = self._node.config.table
-        if self._homes[0] != table.version:
-            self._homes = table.version, {}
-        if without not in self._homes[1]:
+        if self._preferred_leaders[0] != table.version:
+            self._preferred_leaders = table.version, {}
+        if without not in self._preferred_leaders[1]:
             staying = [node for node, record in table.nodes.items() if not record.leaving and node != without]
-            self._homes[1][without] = homes(table.shards, staying)
-        return self._homes[1][without]
+            self._preferred_leaders[1][without] = preferred_leaders(table.shards, staying)
+        return self._preferred_leaders[1][without]
 
     def tick(self) -> None:
         """Transfer the shards whose preferred leader is another node. Called on each Raft tick."""
-        self._ticks = (self._ticks + 1) % LOOK_TICKS
-        if self._ticks or len(self._node.sides) == 1:
+        self._ticks = (self._ticks + 1) % CHECK_INTERVAL_TICKS
+        if self._ticks or len(self._node.shards) == 1:
             return
         now_ns = self._node.clock.monotonic_ns()
         moving = {group for move in self._node.config.table.moves.values() for group in (move.source, move.to)}
-        for side in self._rota.take(self._node.sides, self._node.awake):
-            group, raft = side.shard.group, side.shard.raft
+        for shard_ctx in self._round_robin.take(self._node.shards, self._node.awake):
+            group, raft = shard_ctx.shard.group, shard_ctx.shard.raft
             if raft.leader is None and raft.leader_id != NO_NODE:
-                raft.successor = self.homes(raft.leader_id).get(group, NO_NODE)
-            if not side.is_in_charge():
+                raft.successor = self.preferred_leaders(raft.leader_id).get(group, NO_NODE)
+            if not shard_ctx.is_effective_leader():
                 self._since_ns.pop(group, None)
-            elif now_ns - self._since_ns.setdefault(group, now_ns) >= SETTLED_NS and group not in moving:
+            elif now_ns - self._since_ns.setdefault(group, now_ns) >= MIN_TENURE_NS and group not in moving:
                 self._since_ns[group] = now_ns
-                self.hand_over(side)
+                self.transfer_leadership(shard_ctx)
 
-    def hand_over(self, side: Side) -> None:
+    def transfer_leadership(self, shard_ctx: ShardContext) -> None:
         """Transfer a shard to its preferred leader, if that node has caught up and its clock is not skewed."""
-        raft = side.shard.raft
-        home = self.homes().get(side.shard.group, raft.id)
-        if home == raft.id or self._wall_clocks.is_off(home):
+        raft = shard_ctx.shard.raft
+        preferred = self.preferred_leaders().get(shard_ctx.shard.group, raft.id)
+        if preferred == raft.id or self._wall_clocks.is_peer_skewed(preferred):
             return
-        if not any(heir == home and match >= raft.commit_index for match, heir in side.leadership.heirs(raft)):
+        if not any(
+            transferee == preferred and match >= raft.commit_index
+            for match, transferee in shard_ctx.leadership.transfer_candidates(raft)
+        ):
             return
-        log.info("shard %d: transferring leadership to node %d to balance leaders", side.shard.group, home)
+        log.info("shard %d: transferring leadership to node %d to balance leaders", shard_ctx.shard.group, preferred)
         with suppress(RaftError):
-            side.leadership.hand_over(raft, home)
+            shard_ctx.leadership.transfer_leadership(raft, preferred)

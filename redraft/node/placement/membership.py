@@ -13,20 +13,20 @@ import logging
 from collections.abc import Callable
 from typing import NamedTuple
 
-from redraft.cluster.changes import Admit, Change, Place, Retire, Rise
-from redraft.cluster.descriptions import change_in_words
+from redraft.cluster.changes import Admit, Change, Place, RaiseLevel, Retire
+from redraft.cluster.descriptions import describe_change
 from redraft.commands.command import Reply
-from redraft.common.addresses import is_anywhere
+from redraft.common.addresses import is_wildcard
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, GroupId, NodeId, group_name
 from redraft.levels import INCARNATIONS
 from redraft.node.base.state import NodeState
-from redraft.node.clients.registry import Desk
+from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
 from redraft.node.peers.members import Members
-from redraft.node.peers.metadata_proposals import ConfigChanges
-from redraft.node.placement.reconciler import Placing
-from redraft.node.shards.context import Side
+from redraft.node.peers.metadata_proposals import MetadataProposals
+from redraft.node.placement.reconciler import Reconciler
+from redraft.node.shards.context import ShardContext
 from redraft.raft.errors import NotLeaderError, RaftError
 from redraft.raft.member import RaftNode
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
@@ -34,10 +34,10 @@ from redraft.resp.reply import OK
 
 log = logging.getLogger("redraft.cluster")
 
-SPREAD = (
+LEADERS_ARE_BALANCED = (
     "ERR with several shards, leaders are balanced automatically; a graceful shutdown transfers a node's leaderships"
 )
-PATIENCE_MS = 10_000
+CHANGE_TIMEOUT_MS = 10_000
 """How long a command waits for its change to take effect."""
 
 
@@ -46,8 +46,8 @@ class _PendingChange(NamedTuple):
     is_done: Callable[[], bool]
     reply: Callable[[], Reply]
     deadline_ns: int
-    doing: str
-    hindrance: Callable[[], str]
+    description: str
+    blocker: Callable[[], str]
     """Describes what is blocking the change, for the timeout error; empty if unknown."""
 
 
@@ -59,19 +59,24 @@ class Membership:
     """Executes membership commands and tracks the sessions waiting for them."""
 
     def __init__(
-        self, node: NodeState[Side], changes: ConfigChanges, desk: Desk, members: Members, placing: Placing
+        self,
+        node: NodeState[ShardContext],
+        changes: MetadataProposals,
+        registry: SessionRegistry,
+        members: Members,
+        reconciler: Reconciler,
     ) -> None:
         self._node = node
         self._changes = changes
-        self._desk = desk
+        self._registry = registry
         self._members = members
-        self._placing = placing
+        self._placing = reconciler
         self._pending_changes: list[_PendingChange] = []
 
     def join(self, session: Session, address: str, incarnation: str, level: int) -> Reply:
         """Admit a new node and reply with its id and the cluster's configuration."""
         node = self._node
-        if is_anywhere(self._members.address(node.id)):
+        if is_wildcard(self._members.address(node.id)):
             raise CommandError(
                 f"ERR node {node.id} has no address that other nodes can reach: restart it with --announce-address "
                 "HOST:PORT"
@@ -86,13 +91,13 @@ class Membership:
             # may be compacted, while the new node may be sent all of it.
             founders = node.config.raft.first_conf.voters
             addresses = [word for each in table.nodes for word in (each, self._members.address(each).encode())]
-            told = [number, node.cluster.id.encode(), [*founders], addresses]
-            first_shards = table.first_shards or len(node.sides)  # later shards come from the metadata
+            fields = [number, node.cluster.id.encode(), [*founders], addresses]
+            first_shards = table.first_shards or len(node.shards)  # later shards come from the metadata
             if level < INCARNATIONS:  # older versions reject extra fields
-                return told + [first_shards, table.copies][: 2 if table.copies else first_shards > 1]
+                return fields + [first_shards, table.copies][: 2 if table.copies else first_shards > 1]
             # The new node has no metadata yet, and must not trust an initial member restarted on an empty directory.
             known = [word for each in table.nodes for word in (each, self._members.incarnation_of(each).encode())]
-            return [*told, first_shards, table.copies, known]
+            return [*fields, first_shards, table.copies, known]
 
         return self._change(session, Admit(address, incarnation, level), lambda: True, reply, "joining")
 
@@ -102,22 +107,24 @@ class Membership:
         self._check_majority()
         record = node.config.table.nodes.get(number)
         if record is not None and successor == NO_NODE:
-            self._check_takes_no_place(number)
+            self._check_not_replacement(number)
             self._check_majority_without(number)
         # A node that just joined may be missing from the local metadata; membership is checked when the change is
         # applied.
         done = lambda: number not in node.config.table.nodes  # noqa: E731
-        doing = f"node {number}{f' at {record.address}' if record is not None else ''} is leaving"
-        return self._change(session, Retire(number, successor), done, lambda: OK, doing, lambda: self._stuck(number))
+        description = f"node {number}{f' at {record.address}' if record is not None else ''} is leaving"
+        return self._change(
+            session, Retire(number, successor), done, lambda: OK, description, lambda: self._describe_leaderless(number)
+        )
 
-    def _stuck(self, leaving: NodeId) -> str:
+    def _describe_leaderless(self, leaving: NodeId) -> str:
         """Describe, for the timeout error, the leaderless shards that a node cannot leave."""
         node = self._node
         stuck = [
             group
-            for side in node.sides
-            if (group := side.shard.group) in node.config.table.shards_of(leaving)
-            and side.redirect.reached_leader() == NO_NODE
+            for shard_ctx in node.shards
+            if (group := shard_ctx.shard.group) in node.config.table.shards_of(leaving)
+            and shard_ctx.redirect.reachable_leader() == NO_NODE
         ]
         return f", but nobody leads shard {', '.join(map(str, stuck))}: see redraft status" if stuck else ""
 
@@ -128,25 +135,25 @@ class Membership:
             record = self._node.config.table.shards[group]
             return record.replicas != nodes or not record.leaving
 
-        doing = f"{group_name(group)} is moving to node {_listed([*nodes])}"
-        return self._change(session, Place(group, nodes), is_done, lambda: OK, doing)
+        description = f"{group_name(group)} is moving to node {_listed([*nodes])}"
+        return self._change(session, Place(group, nodes), is_done, lambda: OK, description)
 
     def change_moves(self, session: Session, change: Change, reply: Callable[[], Reply] | None) -> Reply:
         """Change the planned slot migrations, and reply once the metadata records that."""
-        return self._change(session, change, lambda: True, reply or (lambda: OK), change_in_words(change))
+        return self._change(session, change, lambda: True, reply or (lambda: OK), describe_change(change))
 
     def catch_up(self, session: Session, reply: Callable[[], Reply]) -> Reply:
         """Reply once the local metadata includes all earlier changes. Proposes the current feature level as a no-op and
         waits until it is applied."""
-        change = Rise(self._node.config.table.level)
+        change = RaiseLevel(self._node.config.table.level)
         return self._change(session, change, lambda: True, reply, "this node is catching up with the cluster metadata")
 
     def rebalance(self, session: Session) -> Reply:
         """Move replicas until they are evenly distributed. After a timeout, repeating the command resumes the work."""
-        placing = self._placing
-        return self._block_until(session, placing.spread, lambda: OK, "replicas are being moved")
+        reconciler = self._placing
+        return self._block_until(session, reconciler.rebalance_step, lambda: OK, "replicas are being moved")
 
-    def _check_takes_no_place(self, successor: NodeId) -> None:
+    def _check_not_replacement(self, successor: NodeId) -> None:
         """Raise CommandError if the node is the pending replacement of another."""
         for leaving, expected in self._node.config.table.leaving().items():
             if expected == successor:
@@ -157,8 +164,8 @@ class Membership:
 
     def _check_majority_without(self, leaving: NodeId) -> None:
         """Raise CommandError if the reachable voters would not form a quorum without this node."""
-        voters = [each for each in self._members.of_all()[1].conf.voters if each != leaving]
-        missing = [each for each in self._members.unheard_voters() if each != leaving]
+        voters = [each for each in self._members.status_group()[1].conf.voters if each != leaving]
+        missing = [each for each in self._members.unreachable_voters() if each != leaving]
         if voters and 2 * len(missing) >= len(voters):
             raise CommandError(
                 f"ERR without node {leaving} there would be no majority; unreachable nodes: {_listed(missing)}"
@@ -166,7 +173,7 @@ class Membership:
 
     def _check_majority(self) -> None:
         """Raise CommandError, with recovery advice, if there is no quorum to commit a change."""
-        raft, missing = self._members.of_all()[1], self._members.unheard_voters()
+        raft, missing = self._members.status_group()[1], self._members.unreachable_voters()
         if raft.leader_id == NO_NODE and 2 * len(missing) >= len(raft.conf.voters):
             raise CommandError(
                 f"CLUSTERDOWN there is no majority; unreachable nodes: {_listed(missing)}. Restart them; if they are "
@@ -182,12 +189,12 @@ class Membership:
             raise CommandError(f"ERR node {number} is a voter already")
         try:
             change = ConfChange((MemberChange(ChangeKind.ADD_VOTER, number),))
-            index = self._placing.change_members(self._node.sides[0], raft, change)
+            index = self._placing.change_members(self._node.shards[0], raft, change)
         except NotLeaderError as error:
             raise CommandError(f"CLUSTERDOWN {error}") from error
         except RaftError as error:
             raise CommandError(f"ERR {error}") from error
-        shard = self._node.sides[0].shard
+        shard = self._node.shards[0].shard
         return self._block_until(
             session,
             lambda: shard.applied.index >= index and not shard.applied.conf.outgoing,
@@ -197,19 +204,19 @@ class Membership:
 
     def transfer(self, number: NodeId) -> Reply:
         """Start a leadership transfer without waiting for it to finish. Raises CommandError."""
-        if len(self._node.sides) > 1:
-            raise CommandError(SPREAD)
+        if len(self._node.shards) > 1:
+            raise CommandError(LEADERS_ARE_BALANCED)
         raft = self._leading()
         if number == raft.id:
             return OK
         try:
-            self._node.sides[0].leadership.hand_over(raft, number)
+            self._node.shards[0].leadership.transfer_leadership(raft, number)
         except RaftError as error:
             raise CommandError(f"ERR {error}") from error
         return OK
 
     def _leading(self) -> RaftNode:
-        raft = self._node.sides[0].shard.raft
+        raft = self._node.shards[0].shard.raft
         if raft.leader is None:
             raise CommandError("CLUSTERDOWN this node is not the leader")
         return raft
@@ -220,22 +227,24 @@ class Membership:
         change: Change,
         is_done: Callable[[], bool],
         reply: Callable[[], Reply],
-        doing: str,
-        hindrance: Callable[[], str] = _nothing,
+        description: str,
+        blocker: Callable[[], str] = _nothing,
     ) -> Reply:
         """Propose a metadata change and block the session until it has taken effect."""
         made: list[bool] = []
-        answer = self._block_until(session, lambda: bool(made) and is_done(), reply, doing, hindrance)
+        answer = self._block_until(session, lambda: bool(made) and is_done(), reply, description, blocker)
 
         def on_decided(error: CommandError | None) -> None:
             if error is None:
-                log.log(logging.DEBUG if isinstance(change, Rise) else logging.INFO, "%s", change_in_words(change))
+                log.log(
+                    logging.DEBUG if isinstance(change, RaiseLevel) else logging.INFO, "%s", describe_change(change)
+                )
                 made.append(True)
             elif any(each.session is session for each in self._pending_changes):
                 self._forget(session)
-                self._desk.unblock(session, error)
+                self._registry.unblock(session, error)
 
-        self._changes.ask(change, on_decided)
+        self._changes.propose(change, on_decided)
         return answer
 
     def _block_until(
@@ -243,12 +252,12 @@ class Membership:
         session: Session,
         is_done: Callable[[], bool],
         reply: Callable[[], Reply],
-        doing: str,
-        hindrance: Callable[[], str] = _nothing,
+        description: str,
+        blocker: Callable[[], str] = _nothing,
     ) -> Reply:
-        deadline_ns = self._node.clock.monotonic_ns() + PATIENCE_MS * 1_000_000
-        self._pending_changes.append(_PendingChange(session, is_done, reply, deadline_ns, doing, hindrance))
-        self._desk.block(session, Blocked("members", on_cancel=lambda: self._forget(session)))
+        deadline_ns = self._node.clock.monotonic_ns() + CHANGE_TIMEOUT_MS * 1_000_000
+        self._pending_changes.append(_PendingChange(session, is_done, reply, deadline_ns, description, blocker))
+        self._registry.block(session, Blocked("members", on_cancel=lambda: self._forget(session)))
         return NO_REPLY
 
     def _forget(self, session: Session) -> None:
@@ -264,21 +273,21 @@ class Membership:
         for each in list(self._pending_changes):
             if each.is_done():
                 self._forget(each.session)
-                self._desk.unblock(each.session, each.reply())
+                self._registry.unblock(each.session, each.reply())
             elif now_ns >= each.deadline_ns:
                 self._forget(each.session)
-                text = f"UNKNOWN it was not done in time: {each.doing}{each.hindrance()}"
-                self._desk.unblock(each.session, CommandError(text))
+                text = f"UNKNOWN it was not done in time: {each.description}{each.blocker()}"
+                self._registry.unblock(each.session, CommandError(text))
 
-    def on_table_changed(self) -> None:
+    def on_metadata_changed(self) -> None:
         """Update the feature level, routing and reconciliation after a possible metadata change."""
         level = self._node.config.table.level
         if level != self._node.table.level:
             self._node.table.allow(level)
-            for side in self._node.sides:
-                side.leadership.refresh_thresholds()
+            for shard_ctx in self._node.shards:
+                shard_ctx.leadership.refresh_thresholds()
         self._node.slots_changed.emit()
-        self._placing.look_soon()
+        self._placing.reconcile_soon()
         self.step()
 
     def tick(self) -> None:

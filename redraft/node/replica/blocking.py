@@ -28,21 +28,21 @@ from collections.abc import Set as AbstractSet
 from typing import Any, NamedTuple
 
 from redraft.commands import errors
-from redraft.commands.blocking_pops import asked_again
+from redraft.commands.blocking_pops import with_remaining_timeout
 from redraft.commands.command import Command, Kind
 from redraft.commands.internal import ALL_WAITS
 from redraft.commands.table import CommandTable
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, Term
 from redraft.keyspace.waiters import Waiter
-from redraft.levels import OLD_PLACES
+from redraft.levels import WAITER_ORDER
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.base.timers import Timer
-from redraft.node.clients.registry import Desk
+from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
 from redraft.node.replica.proxy_sessions import ProxySessions
 from redraft.node.replica.watches import Watches
-from redraft.node.stats.recorder import Observer
+from redraft.node.stats.recorder import StatsRecorder
 from redraft.resp.reply import NIL_ARRAY
 from redraft.shard.shard import NOT_PROPOSED, UNKNOWN_OUTCOME
 from redraft.slots import key_slot
@@ -52,7 +52,7 @@ FOLLOW_MS = 5000
 """How long a session waits for the log to reveal its command's outcome after the leader is lost."""
 
 
-class Taker(NamedTuple):
+class WaitReceiver(NamedTuple):
     """Receives the reply of a blocking command in a batch."""
 
     session: Session
@@ -80,29 +80,29 @@ class Blocking:
         self,
         node: NodeState[ShardState],
         state: ShardState,
-        desk: Desk,
-        observer: Observer,
+        registry: SessionRegistry,
+        observer: StatsRecorder,
         proxies: ProxySessions,
         watches: Watches,
     ) -> None:
         self._node = node
         self._state = state
         self._shard = state.shard
-        self._desk = desk
+        self._registry = registry
         self._observer = observer
         self._proxies = proxies
         self._watches = watches
         self._sessions: dict[int, Session] = {}
         self._calls: dict[int, BlockedCall] = {}
         """The command of each wait, as the client sent it: SLOWLOG shows it when the wait is over."""
-        self._keeps_places = False
+        self._keeps_positions = False
         """Whether all nodes have supported keeping a wait's queue position (feature level 5) since this term began."""
         self._timers: dict[int, Timer] = {}
         self._term = Term(0)
         """The last term in which this node has led."""
         self._following: dict[int, Term] = {}
         """The term of each wait that began under a lost leader, by token."""
-        self._elsewhere: dict[int, Any] = {}
+        self._forwarded: dict[int, Any] = {}
         """Forwarded waits by token, each with its reply if the local log produced it before the leader responded."""
         self._waiter_command = _declared(node.table, b"redraft|waiter")
         self._unblock_command = _declared(node.table, b"redraft|unblock")
@@ -118,7 +118,7 @@ class Blocking:
         session.wait_token = 0
         self._sessions[token] = session
         self._calls[token] = BlockedCall(command, argv, node.clock.monotonic_ns(), began_ms)
-        self._desk.block(
+        self._registry.block(
             session,
             Blocked(
                 "keys",
@@ -127,47 +127,47 @@ class Blocking:
                 on_cancel=lambda: self._cancel(token),
             ),
         )
-        taker = Taker(session, token)
+        receiver = WaitReceiver(session, token)
         if command.kind is Kind.DATA_WRITE:
             named = [b"REDRAFT", b"WAITER", b"%d" % token]
-            if began_ms and self._keeps_places:
+            if began_ms and self._keeps_positions:
                 named.append(b"%d" % began_ms)
-            batch = self._shard.add_blocking(taker, (self._waiter_command, named), command, argv, session.database)
+            batch = self._shard.add_blocking(receiver, (self._waiter_command, named), command, argv, session.database)
             if self._watches.watchers:
                 self._watches.on_batched(command, argv, session.database, batch)
         else:
-            self.on_reply(taker, self._shard.read_blocking(token, taker, command, argv, session.database))
+            self.on_reply(receiver, self._shard.read_blocking(token, receiver, command, argv, session.database))
 
-    def on_reply(self, taker: Taker, reply: Any) -> None:
+    def on_reply(self, receiver: WaitReceiver, reply: Any) -> None:
         """Handle the result of a blocking command: its reply, or the Waiter if it blocked."""
-        token = taker.token
+        token = receiver.token
         if isinstance(reply, CommandError) and reply.text == UNKNOWN_OUTCOME:
             if token not in self._following:
-                self._lose(token)
+                self._orphan(token)
         elif isinstance(reply, CommandError) and reply.text == NOT_PROPOSED:
-            self._begin_again(token)
+            self._retry(token)
         elif not isinstance(reply, Waiter):
             self._calls.pop(token, None)  # it did not block, so SLOWLOG has already seen it
             self._finish(token, reply)
         elif token in self._sessions and token not in self._following and reply.timeout_ms:
             deadline_ns = self._node.clock.monotonic_ns() + reply.timeout_ms * 1_000_000
-            self._timers[token] = self._desk.timers.at(deadline_ns, lambda: self._end(token, b"TIMEOUT"))
+            self._timers[token] = self._registry.timers.at(deadline_ns, lambda: self._end(token, b"TIMEOUT"))
 
     def on_served(self, ended: list[tuple[int, Any]]) -> None:
         """Handle completed waits, given as (token, reply). A Waiter as the reply means that a new leader ended it."""
         for token, reply in ended:
             if token == ALL_WAITS:
                 self._end_following(before=reply)
-            elif token in self._elsewhere:
-                self._elsewhere[token] = reply
+            elif token in self._forwarded:
+                self._forwarded[token] = reply
             elif isinstance(reply, Waiter):
-                self._begin_again(token, reply)
-            elif self._was_parted(token, reply):
-                self._begin_again(token)
+                self._retry(token, reply)
+            elif self._was_straddling(token, reply):
+                self._retry(token)
             else:
                 self._finish(token, reply)
 
-    def end_parted(self, slots: AbstractSet[int]) -> None:
+    def end_straddling(self, slots: AbstractSet[int]) -> None:
         """Before sealing slots, end and reroute blocked writes with keys both inside and outside them. The seal itself
         considers only the awaited keys, which exclude BLMOVE's destination."""
         for token, call in self._calls.items():
@@ -176,8 +176,8 @@ class Blocking:
             if len({slot in slots for slot in _slots(call)}) > 1:
                 self._log_end(token, b"CHANGE")
 
-    def _was_parted(self, token: int, reply: Any) -> bool:
-        """Whether `end_parted` ended a local wait. The same log command is used for disconnected clients."""
+    def _was_straddling(self, token: int, reply: Any) -> bool:
+        """Whether `end_straddling` ended a local wait. The same log command is used for disconnected clients."""
         if not isinstance(reply, CommandError) or reply.text != errors.UNBLOCKED_BY_CHANGE:
             return False
         return token in self._calls and self._calls[token].command is not None
@@ -187,19 +187,19 @@ class Blocking:
         that are logged but not yet applied."""
         shard = self._shard
         self._term = shard.raft.term
-        self._keeps_places = self._node.table.level >= OLD_PLACES
+        self._keeps_positions = self._node.table.level >= WAITER_ORDER
         if not (shard.raft.is_alone and shard.has_applied_earlier_terms()) or shard.keyspace.waiters.replicated():
             argv = [b"REDRAFT", b"UNBLOCK", b"ALL", b"%d" % shard.raft.term]
             shard.add_write(None, self._unblock_command, argv, 0)
 
     def on_leadership_lost(self) -> None:
         """Retry blocked reads, and make blocked writes follow the log."""
-        self.begin_reads_again()
+        self.retry_reads()
         for token in list(self._sessions):
             if token not in self._following:
-                self._lose(token)
+                self._orphan(token)
 
-    def begin_reads_again(self, have_moved: Callable[[list[bytes]], bool] | None = None) -> None:
+    def retry_reads(self, have_moved: Callable[[list[bytes]], bool] | None = None) -> None:
         """Retry blocked reads, which are not logged: those whose keys `have_moved`, or all of them after a loss of
         leadership or a replacement of the keyspace."""
         keyspace = self._shard.keyspace
@@ -207,9 +207,9 @@ class Blocking:
             waiter = keyspace.waiters.by_token.get(token)
             if waiter is not None and waiter.local and (have_moved is None or have_moved(waiter.keys)):
                 keyspace.remove_waiter(token)
-                self._begin_again(token, waiter, has_moved=have_moved is not None)
+                self._retry(token, waiter, has_moved=have_moved is not None)
 
-    def _lose(self, token: int) -> None:
+    def _orphan(self, token: int) -> None:
         """Make a wait follow the log, because this node is no longer the leader and cannot end it."""
         call = self._calls.get(token)
         session = self._forget(token)
@@ -221,7 +221,7 @@ class Blocking:
         """Whether a wait lost its leader and is waiting for the log to decide its outcome."""
         return token in self._following
 
-    def _begin_again(self, token: int, waiter: Waiter | None = None, *, has_moved: bool = False) -> None:
+    def _retry(self, token: int, waiter: Waiter | None = None, *, has_moved: bool = False) -> None:
         """Retry a command on the current leader after its wait ended without a reply. `waiter` is the wait, if it had
         started. `has_moved` marks a read whose slots have migrated."""
         call = self._calls.get(token)
@@ -229,25 +229,25 @@ class Blocking:
         if session is None or ((waiter is None or not waiter.local) and self._proxies.refuse(session)):
             return
         if call is not None and call.ends is not NO_REPLY:
-            self._desk.unblock(session, call.ends)
+            self._registry.unblock(session, call.ends)
             return
         # The origin node cannot retry a forwarded read, because it does not know what `$` resolved to. So a proxy
         # session follows migrating keys, but its wait ends when this node loses leadership.
-        if call is None or (session.is_guest and not has_moved):
-            self._desk.unblock(session, CommandError(errors.UNBLOCKED_BY_CHANGE))
+        if call is None or (session.is_internal and not has_moved):
+            self._registry.unblock(session, CommandError(errors.UNBLOCKED_BY_CHANGE))
             return
         passed_ms = (self._node.clock.monotonic_ns() - call.since_ns) // 1_000_000
         session.wait_began_ms = call.began_ms if waiter is None else waiter.began_ms
-        session.backlog.appendleft(asked_again(call.argv if waiter is None else waiter.argv, passed_ms))
-        self._desk.unblock(session, NO_REPLY)
+        session.backlog.appendleft(with_remaining_timeout(call.argv if waiter is None else waiter.argv, passed_ms))
+        self._registry.unblock(session, NO_REPLY)
 
-    def expect_elsewhere(self, token: int) -> None:
+    def track_forwarded(self, token: int) -> None:
         """Start tracking the token of a forwarded blocking command."""
-        self._elsewhere[token] = NO_REPLY
+        self._forwarded[token] = NO_REPLY
 
-    def expect_no_more(self, token: int) -> Any:
+    def untrack_forwarded(self, token: int) -> Any:
         """Stop tracking a forwarded wait. Returns the reply that the log has already produced, or NO_REPLY."""
-        return self._elsewhere.pop(token, NO_REPLY)
+        return self._forwarded.pop(token, NO_REPLY)
 
     def follow_log(self, session: Session, token: int, term: Term, call: BlockedCall, ended: Any = NO_REPLY) -> None:
         """Wait for the log to decide a blocking command whose leader in `term` was lost. `ended` is the reply that the
@@ -258,17 +258,17 @@ class Blocking:
             self.on_served([(token, ended)])
             return
         self._following[token] = term
-        self._desk.block(
+        self._registry.block(
             session,
             Blocked(
                 "keys",
                 on_timeout=lambda: self._end_later(token, NIL_ARRAY),
                 on_error=lambda: self._end_later(token, CommandError(errors.UNBLOCKED)),
-                on_cancel=lambda: self._give_up(token),
+                on_cancel=lambda: self._abandon(token),
             ),
         )
         deadline_ns = self._node.clock.monotonic_ns() + FOLLOW_MS * 1_000_000
-        self._timers[token] = self._desk.timers.at(
+        self._timers[token] = self._registry.timers.at(
             deadline_ns, lambda: self._finish(token, CommandError(UNKNOWN_OUTCOME))
         )
 
@@ -279,7 +279,7 @@ class Blocking:
     def _end_following(self, before: Term) -> None:
         """Retry the waits of earlier terms, which a new leader has ended."""
         for token in [token for token, term in self._following.items() if term < before]:
-            self._begin_again(token)
+            self._retry(token)
 
     def on_log_skipped(self) -> None:
         """After a snapshot install, mark the outcome of waits missing from it as unknown. They either ended in the
@@ -287,9 +287,9 @@ class Blocking:
         waiting = self._shard.keyspace.waiters.by_token
         for token in [token for token in self._following if token not in waiting]:
             self._finish(token, CommandError(UNKNOWN_OUTCOME))
-        for token, ended in self._elsewhere.items():
+        for token, ended in self._forwarded.items():
             if ended is NO_REPLY and token not in waiting:
-                self._elsewhere[token] = CommandError(UNKNOWN_OUTCOME)
+                self._forwarded[token] = CommandError(UNKNOWN_OUTCOME)
 
     def _finish(self, token: int, reply: Any) -> None:
         call = self._calls.get(token)
@@ -297,7 +297,7 @@ class Blocking:
         if session is not None:
             if call is not None and call.command is not None and reply is not NIL_ARRAY and not self._observer.slow_ns:
                 self._observer.on_slow(session, call.command, call.argv, 0)  # waiting does not count as execution time
-            self._desk.unblock(session, reply)
+            self._registry.unblock(session, reply)
 
     def _forget(self, token: int) -> Session | None:
         timer = self._timers.pop(token, None)
@@ -322,31 +322,31 @@ class Blocking:
 
     def _log_end(self, token: int, reason: bytes) -> None:
         self._shard.add_write(None, self._unblock_command, [b"REDRAFT", b"UNBLOCK", b"%d" % token, reason], 0)
-        self._state.stir()
+        self._state.activate()
 
-    def end_and_tell(self, session: Session, asker: Session, *, by_error: bool) -> bool:
-        """End a session's wait by a log entry, whose reply tells `asker` whether it ended the wait or an element came
+    def unblock_and_reply(self, session: Session, requester: Session, *, by_error: bool) -> bool:
+        """End a session's wait by a log entry, whose reply tells `requester` whether it ended the wait or an element came
         first. Returns False if no entry from this node can end the wait."""
         token = next((token for token, each in self._sessions.items() if each is session), 0)
         shard = self._shard
         waiter = shard.keyspace.waiters.by_token.get(token)
         leader = shard.raft.leader
-        is_told = leader is not None and leader.transferee == NO_NODE  # else the entry would be refused
-        if token == 0 or not is_told or token in self._following or (waiter is not None and waiter.local):
+        can_propose = leader is not None and leader.transferee == NO_NODE  # else the entry would be refused
+        if token == 0 or not can_propose or token in self._following or (waiter is not None and waiter.local):
             return False
         if shard.closed and not shard.closed.isdisjoint(_slots(self._calls.get(token))):
             return False  # a pending seal will end the wait first
         argv = [b"REDRAFT", b"UNBLOCK", b"%d" % token, b"ERROR" if by_error else b"TIMEOUT"]
-        shard.add_write(asker.taker_of(shard.batch), self._unblock_command, argv, 0)
-        self._state.stir()
+        shard.add_write(requester.reply_segment(shard.batch), self._unblock_command, argv, 0)
+        self._state.activate()
         return True
 
-    def give_up(self) -> None:
+    def fail_all(self) -> None:
         """Fail all waits with an unknown outcome, because the node is shutting down."""
         for token in list(self._sessions):
             self._finish(token, CommandError(UNKNOWN_OUTCOME))
 
-    def _give_up(self, token: int) -> None:
+    def _abandon(self, token: int) -> None:
         """Stop tracking the wait of a disconnected client; only the next leader can end it."""
         self._forget(token)
 
@@ -363,11 +363,16 @@ class Blocking:
         for token, session in self._sessions.items():
             assert session.blocked is not None
             command = self._calls[token].command if token in self._calls else None
-            if session.is_guest and session.whole is None and command is not None and command.kind is Kind.DATA_WRITE:
-                assert session.side == self._state.place, "a forwarded pop is blocked in the wrong shard"
+            if (
+                session.is_internal
+                and session.parent is None
+                and command is not None
+                and command.kind is Kind.DATA_WRITE
+            ):
+                assert session.shard_ctx == self._state.place, "a forwarded pop is blocked in the wrong shard"
 
 
-def end_early(desk: Desk, session: Session, *, by_error: bool) -> bool:
+def end_early(registry: SessionRegistry, session: Session, *, by_error: bool) -> bool:
     """End a session's wait, as by a timeout or with an error. Returns False if it has no wait that can be ended."""
     blocked = session.blocked
     if blocked is None or blocked.on_timeout is None:
@@ -377,7 +382,7 @@ def end_early(desk: Desk, session: Session, *, by_error: bool) -> bool:
     elif blocked.on_error is not None:
         blocked.on_error()
     else:
-        desk.unblock(session, CommandError(errors.UNBLOCKED))
+        registry.unblock(session, CommandError(errors.UNBLOCKED))
     return True
 
 

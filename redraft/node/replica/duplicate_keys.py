@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Sequence
 
-from redraft.cluster.table import Table
+from redraft.cluster.table import ClusterMetadata
 from redraft.ids import GroupId
 from redraft.keyspace.ownership import Ownership
 from redraft.shard.shard import Shard
@@ -24,7 +24,7 @@ _NO_MOVES = Ownership(())
 class DuplicateKeys:
     """Tracks the surplus of all migrations at one node."""
 
-    def __init__(self, tables: Sequence[Table], find_shard: Callable[[GroupId], Shard | None]) -> None:
+    def __init__(self, tables: Sequence[ClusterMetadata], find_shard: Callable[[GroupId], Shard | None]) -> None:
         """`tables` is the growing list of all versions of the cluster metadata, oldest first."""
         self._tables = tables
         self._find_shard = find_shard
@@ -74,7 +74,7 @@ def _surplus(number: int, source: Shard, destination: Shard) -> dict[GroupId, in
     return {source.group: surplus, destination.group: 0}
 
 
-def _has_finished(shard: Shard, number: int, table: Table) -> bool:
+def _has_finished(shard: Shard, number: int, table: ClusterMetadata) -> bool:
     """Whether a replica has deleted the leftovers of a migration that the metadata shows as finished."""
     ownership = shard.keyspace.ownership or _NO_MOVES
     if number in ownership.coming or number in ownership.leaving:

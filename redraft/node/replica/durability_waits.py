@@ -16,7 +16,7 @@ from redraft.commands import errors
 from redraft.commands.command import Reply
 from redraft.common.clock import Clock
 from redraft.errors import CommandError
-from redraft.node.clients.registry import Desk
+from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
 from redraft.raft.member import RaftNode
 
@@ -29,7 +29,7 @@ class Durable(NamedTuple):
     others: int
 
 
-class Wanted(NamedTuple):
+class DurabilityTarget(NamedTuple):
     """The durability that a session is waiting for."""
 
     write_index: int
@@ -41,14 +41,14 @@ class Wanted(NamedTuple):
 class DurabilityWaits:
     """The sessions that wait at this leader until other nodes have their writes on disk."""
 
-    def __init__(self, desk: Desk, clock: Clock, raft: RaftNode) -> None:
-        self._desk = desk
+    def __init__(self, registry: SessionRegistry, clock: Clock, raft: RaftNode) -> None:
+        self._registry = registry
         self._clock = clock
         self._raft = raft
-        self.wanted: dict[Session, Wanted] = {}
+        self.wanted: dict[Session, DurabilityTarget] = {}
         """The durability target of each waiting session."""
 
-    def wait(self, session: Session, wanted: Wanted, timeout_ms: int) -> Reply:
+    def wait(self, session: Session, wanted: DurabilityTarget, timeout_ms: int) -> Reply:
         """Reply once the durability target is met or the timeout expires (0: no timeout)."""
         durable = self.durable(wanted.write_index)
         if _is_enough(durable, wanted):
@@ -57,7 +57,7 @@ class DurabilityWaits:
         deadline_ns = self._clock.monotonic_ns() + timeout_ms * 1_000_000 if timeout_ms else None
         blocked = Blocked("wait", deadline_ns, lambda: self._answer(session), lambda: self._forget(session))
         blocked.on_error = lambda: self._refuse(session, errors.UNBLOCKED)
-        self._desk.block(session, blocked)
+        self._registry.block(session, blocked)
         return NO_REPLY
 
     def durable(self, index: int) -> Durable:
@@ -73,11 +73,11 @@ class DurabilityWaits:
             self._refuse(session, errors.UNBLOCKED_BY_CHANGE)
             return
         wanted = self.wanted.pop(session)
-        self._desk.unblock(session, wanted.reply(self.durable(wanted.write_index)))
+        self._registry.unblock(session, wanted.reply(self.durable(wanted.write_index)))
 
     def _refuse(self, session: Session, text: str) -> None:
         del self.wanted[session]
-        self._desk.unblock(session, CommandError(text))
+        self._registry.unblock(session, CommandError(text))
 
     def _forget(self, session: Session) -> None:
         self.wanted.pop(session, None)
@@ -98,5 +98,5 @@ class DurabilityWaits:
         assert all(session.blocked is not None for session in self.wanted)
 
 
-def _is_enough(durable: Durable, wanted: Wanted) -> bool:
+def _is_enough(durable: Durable, wanted: DurabilityTarget) -> bool:
     return durable.here >= wanted.here and durable.others >= wanted.others

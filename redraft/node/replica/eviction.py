@@ -31,39 +31,39 @@ from redraft.commands.table import CommandTable
 from redraft.ids import NO_NODE
 from redraft.keyspace.database import Database
 from redraft.keyspace.sizes import content_bytes
-from redraft.keyspace.usage import Frequency, KeyspaceUses
+from redraft.keyspace.usage import Frequency, KeyspaceUsage
 from redraft.levels import EVICTIONS
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.pause import Pause
 from redraft.node.replica.duplicate_keys import DuplicateKeys
-from redraft.node.replica.memory_quota import Room
+from redraft.node.replica.memory_quota import MemoryQuota
 from redraft.node.replica.watches import Watches
-from redraft.node.transport.outbox import KeyUses, Peers
+from redraft.node.transport.outbox import KeyUses, Outbox
 from redraft.shard.batch import Batch
 from redraft.slots import key_slot
 
 POOL_KEYS = 16
 """How many candidates the pool keeps for the next eviction (EVPOOL_SIZE)."""
-CHOSEN_AT_ONCE = 64
+KEYS_PER_ROUND = 64
 """The maximum number of keys chosen per sampling round."""
-GROWN_NS = 100_000_000
+GROWTH_BUDGET_NS = 100_000_000
 """The time budget per tick for offsetting recent growth, such as a large value; the next tick continues. It is several
 times the clients' write budget, so eviction usually keeps pace."""
-MOST_OVER = 16
-"""`GROWN_NS` does not apply while the keys exceed `maxmemory` by more than `maxmemory` divided by this."""
+MAX_EXCESS_DIVISOR = 16
+"""`GROWTH_BUDGET_NS` does not apply while the keys exceed `maxmemory` by more than `maxmemory` divided by this."""
 MAX_SKIPPED_KEYS = 4096
 """How many duplicates `volatile-ttl` skips in search of a candidate."""
 NEVER_NS = 1 << 62
 
-Place = tuple[int, bytes]
+DbKey = tuple[int, bytes]
 """A database number and a key."""
 
 
-class Leaving(NamedTuple):
+class PendingEviction(NamedTuple):
     """Keys whose eviction is proposed but not yet applied."""
 
     batch: Batch
-    places: list[Place]
+    db_keys: list[DbKey]
     size_bytes: int
     logged_bytes: int
     """The size of the eviction commands in the log, which does not count as data growth."""
@@ -85,8 +85,8 @@ class Evictor:
         state: ShardState,
         duplicates: DuplicateKeys,
         pause: Pause,
-        peers: Peers,
-        room: Room,
+        peers: Outbox,
+        room: MemoryQuota,
         watches: Watches,
     ) -> None:
         self._node = node
@@ -97,25 +97,25 @@ class Evictor:
         self._peers = peers
         self._room = room
         self._watches = watches
-        self._uses: KeyspaceUses | None = None
+        self._uses: KeyspaceUsage | None = None
         """Key access statistics; None under `noeviction`."""
-        self._pool: dict[Place, int] = {}
+        self._pool: dict[DbKey, int] = {}
         """Candidates and their ranks. The lowest rank is evicted first."""
-        self._leaving: list[Leaving] = []
+        self._pending: list[PendingEviction] = []
         self._over_bytes: int | None = 0
         """How many bytes the last check left to evict, not counting recent growth; None if nothing could be evicted."""
         self._limit_bytes = 0
         """The value of `maxmemory` at the last check."""
-        self._grown_ns = 0
-        """How much of `GROWN_NS` is left in this tick."""
-        self._finds_none = False
+        self._growth_budget_ns = 0
+        """How much of `GROWTH_BUDGET_NS` is left in this tick."""
+        self._has_no_candidates = False
         """Whether every candidate was already being evicted at the last check."""
         self._exceeded_since_ms: int | None = None
         self._exceeded_ms = 0
         self.evicted_keys = 0
         self._commands = {name: _own_command(node.table, name) for name in (b"redraft|evict", b"unlink", b"pexpireat")}
 
-    def follow_policy(self) -> None:
+    def apply_policy(self) -> None:
         """Apply the current eviction policy and LFU settings."""
         node, settings = self._node, self._node.settings
         policy = settings.maxmemory_policy
@@ -124,21 +124,21 @@ class Evictor:
             self._uses = None
         elif self._uses is None or (self._uses.frequency is not None) != counts:
             frequency = Frequency(node.random, settings.lfu_log_factor, settings.lfu_decay_time) if counts else None
-            self._uses = KeyspaceUses(frequency, node.steady_ms)
+            self._uses = KeyspaceUsage(frequency, node.steady_ms)
         elif self._uses.frequency is not None:
             self._uses.frequency.log_factor = settings.lfu_log_factor
             self._uses.frequency.decay_minutes = settings.lfu_decay_time
         self._pool.clear()
-        self._shard.executor.note_uses(self._uses)
+        self._shard.executor.track_usage(self._uses)
 
     def is_behind(self) -> bool:
         """Whether the excess is larger than the pending evictions, and the last search found candidates."""
-        if not self._room.over_bytes or self._finds_none or self._pause.in_force:
+        if not self._room.excess_bytes or self._has_no_candidates or self._pause.is_active:
             return False
-        return self._room.over_bytes > self._leaving_bytes() and self._room.evictable_bytes() > 0
+        return self._room.excess_bytes > self._pending_bytes() and self._room.evictable_bytes() > 0
 
-    def _leaving_bytes(self) -> int:
-        return sum(each.size_bytes for each in self._leaving)
+    def _pending_bytes(self) -> int:
+        return sum(each.size_bytes for each in self._pending)
 
     def step(self, *, begins_tick: bool = False) -> None:
         """Evict for one time slice at the start of a tick and, after writes, as many bytes as they added."""
@@ -146,18 +146,18 @@ class Evictor:
         if self._uses is not None:
             self._uses.now_ms = node.steady_ms
             self._uses.keep(self._shard.keyspace.databases.values())
-        if not node.settings.maxmemory and not self._leaving:
+        if not node.settings.maxmemory and not self._pending:
             return
-        self._look_after_leaving()
-        over = self._room.over_bytes
+        self._collect_applied()
+        over = self._room.excess_bytes
         self._measure(over > 0)
-        if over and self._state.governs and self._room.evictable_bytes() and not self._pause.in_force:
+        if over and self._state.is_ready_leader and self._room.evictable_bytes() and not self._pause.is_active:
             written = sum(batch.logged_bytes for batch in self._shard.unapplied())
-            written -= sum(each.logged_bytes for each in self._leaving)
+            written -= sum(each.logged_bytes for each in self._pending)
             if self._duplicate_slots():
                 written = 0  # migrating keys need no quota; client writes count once they are applied
-            self._evict(over + written - self._leaving_bytes(), begins_tick=begins_tick)
-        elif over or not self._state.governs:
+            self._evict(over + written - self._pending_bytes(), begins_tick=begins_tick)
+        elif over or not self._state.is_ready_leader:
             self._over_bytes = None
 
     def _duplicate_slots(self) -> frozenset[int]:
@@ -165,15 +165,15 @@ class Evictor:
         shard = self._shard
         return shard.keyspace.hidden() if shard.group in self._duplicates.bytes_by_shard else frozenset()
 
-    def _look_after_leaving(self) -> None:
-        if self._leaving and self._leaving[0].batch.applied:
-            gone = [each for each in self._leaving if each.batch.applied]
-            self._leaving = [each for each in self._leaving if not each.batch.applied]
-            self.evicted_keys += sum(len(each.places) for each in gone if each.batch.index is not None)
+    def _collect_applied(self) -> None:
+        if self._pending and self._pending[0].batch.applied:
+            gone = [each for each in self._pending if each.batch.applied]
+            self._pending = [each for each in self._pending if not each.batch.applied]
+            self.evicted_keys += sum(len(each.db_keys) for each in gone if each.batch.index is not None)
 
     def on_leadership_lost(self) -> None:
         """Discard candidates and pending evictions, whose outcome this node will not learn."""
-        self._leaving.clear()
+        self._pending.clear()
         self._pool.clear()
 
     def _evict(self, wanted_bytes: int, *, begins_tick: bool) -> None:
@@ -182,34 +182,37 @@ class Evictor:
         limit_bytes, self._limit_bytes = self._limit_bytes, node.settings.maxmemory
         is_old = self._over_bytes is None or limit_bytes != self._limit_bytes
         grown = 0 if is_old else wanted_bytes - (self._over_bytes or 0)
-        self._grown_ns = GROWN_NS if begins_tick else self._grown_ns
-        most_ns = slice_ns(node.settings.maxmemory_eviction_tenacity)
+        self._growth_budget_ns = GROWTH_BUDGET_NS if begins_tick else self._growth_budget_ns
+        max_ns = slice_ns(node.settings.maxmemory_eviction_tenacity)
         began_ns = now_ns = node.clock.monotonic_ns()
-        gone = {place for each in self._leaving for place in each.places}
+        gone = {db_key for each in self._pending for db_key in each.db_keys}
         freed, mean_bytes = 0, self._room.mean_key_bytes()
-        self._finds_none = False
+        self._has_no_candidates = False
         while freed < wanted_bytes:
-            has_time = now_ns - began_ns < self._grown_ns or wanted_bytes - freed > self._limit_bytes // MOST_OVER
+            has_time = (
+                now_ns - began_ns < self._growth_budget_ns
+                or wanted_bytes - freed > self._limit_bytes // MAX_EXCESS_DIVISOR
+            )
             has_grown = freed < grown and has_time
-            in_slice = not freed or now_ns - began_ns < most_ns
+            in_slice = not freed or now_ns - began_ns < max_ns
             if not has_grown and not (begins_tick and in_slice):
                 break
             chosen = self._choose(wanted_bytes - freed, mean_bytes, gone)
             if not chosen:
-                self._finds_none = True
+                self._has_no_candidates = True
                 break
             freed += self._remove(chosen)
             now_ns = node.clock.monotonic_ns()
-        self._grown_ns -= now_ns - began_ns
+        self._growth_budget_ns -= now_ns - began_ns
         self._over_bytes = max(0, wanted_bytes - max(freed, grown))
 
-    def _remove(self, chosen: dict[Place, int]) -> int:
+    def _remove(self, chosen: dict[DbKey, int]) -> int:
         """Propose the deletion of the chosen keys. Returns their total size."""
         node = self._node
         is_volatile = node.settings.maxmemory_policy.startswith("volatile")
         for number in sorted({number for number, _ in chosen}):
-            places = [place for place in chosen if place[0] == number]
-            keys = [key for _, key in places]
+            db_keys = [db_key for db_key in chosen if db_key[0] == number]
+            keys = [key for _, key in db_keys]
             if node.table.level >= EVICTIONS:
                 name, argvs = b"redraft|evict", [[b"REDRAFT", b"EVICT", b"VOLATILE" if is_volatile else b"ANY", *keys]]
             elif is_volatile:
@@ -224,58 +227,64 @@ class Evictor:
                 logged_bytes += batch.logged_bytes
                 if self._watches.watchers:
                     self._watches.on_batched(command, argv, number, batch)
-            self._leaving.append(Leaving(batch, places, sum(chosen[place] for place in places), logged_bytes))
+            self._pending.append(
+                PendingEviction(batch, db_keys, sum(chosen[db_key] for db_key in db_keys), logged_bytes)
+            )
         return sum(chosen.values())
 
-    def _choose(self, wanted_bytes: int, mean_bytes: int, gone: set[Place]) -> dict[Place, int]:
+    def _choose(self, wanted_bytes: int, mean_bytes: int, gone: set[DbKey]) -> dict[DbKey, int]:
         """Choose keys worth up to `wanted_bytes`, add them to `gone`, and return their sizes. The result is empty
         without candidates. `mean_bytes` is the mean size of a key."""
         keyspace = self._shard.keyspace
-        count = min(CHOSEN_AT_ONCE, 1 + wanted_bytes // mean_bytes)
-        chosen: dict[Place, int] = {}
+        count = min(KEYS_PER_ROUND, 1 + wanted_bytes // mean_bytes)
+        chosen: dict[DbKey, int] = {}
         left = wanted_bytes
-        of_places = {number: each.places_bytes() // max(1, each.size) for number, each in keyspace.databases.items()}
-        for place in self._in_order(count, gone):
-            value = keyspace.database(place[0]).peek(place[1])
-            chosen[place] = 0 if value is None else content_bytes(place[1], value) + of_places[place[0]]
-            left -= chosen[place]
+        overhead_bytes = {
+            number: each.index_bytes() // max(1, each.size) for number, each in keyspace.databases.items()
+        }
+        for db_key in self._in_order(count, gone):
+            value = keyspace.database(db_key[0]).peek(db_key[1])
+            chosen[db_key] = 0 if value is None else content_bytes(db_key[1], value) + overhead_bytes[db_key[0]]
+            left -= chosen[db_key]
             if left <= 0 or len(chosen) == count:
                 break
         gone.update(chosen)
         return chosen
 
-    def _in_order(self, count: int, gone: set[Place]) -> Iterator[Place]:
+    def _in_order(self, count: int, gone: set[DbKey]) -> Iterator[DbKey]:
         """Yield candidates in eviction order, removing them from the pool."""
         policy = self._node.settings.maxmemory_policy
         if policy == "volatile-ttl":
             yield from self._by_deadline(gone)
             return
-        self._draw(count, gone)
+        self._sample(count, gone)
         pool, keyspace = self._pool, self._shard.keyspace
         if duplicates := self._duplicate_slots():
-            pool = self._pool = {place: order for place, order in pool.items() if key_slot(place[1]) not in duplicates}
+            pool = self._pool = {
+                db_key: order for db_key, order in pool.items() if key_slot(db_key[1]) not in duplicates
+            }
         in_order = sorted(pool.items(), key=itemgetter(1))
-        for place, _ in in_order[count + POOL_KEYS :]:
-            del pool[place]
-        for place, order in in_order[: count + POOL_KEYS]:
-            number, key = place
-            del pool[place]
+        for db_key, _ in in_order[count + POOL_KEYS :]:
+            del pool[db_key]
+        for db_key, order in in_order[: count + POOL_KEYS]:
+            number, key = db_key
+            del pool[db_key]
             used_since = self._order(number, key) > order
-            if place not in gone and keyspace.database(number).peek(key) is not None and not used_since:
-                yield place
+            if db_key not in gone and keyspace.database(number).peek(key) is not None and not used_since:
+                yield db_key
 
-    def _by_deadline(self, gone: set[Place]) -> Iterator[Place]:
+    def _by_deadline(self, gone: set[DbKey]) -> Iterator[DbKey]:
         def deadlines(number: int, database: Database) -> Iterator[tuple[int, int, bytes]]:
-            return ((deadline, number, key) for deadline, key in database.due)
+            return ((deadline, number, key) for deadline, key in database.expiry_index)
 
         databases = self._shard.keyspace.databases
         parts = [deadlines(number, database) for number, database in databases.items() if database.deadlines]
         duplicates = self._duplicate_slots()
-        for _, number, key in islice(merge(*parts), len(gone) + (MAX_SKIPPED_KEYS if duplicates else CHOSEN_AT_ONCE)):
+        for _, number, key in islice(merge(*parts), len(gone) + (MAX_SKIPPED_KEYS if duplicates else KEYS_PER_ROUND)):
             if (number, key) not in gone and not (duplicates and key_slot(key) in duplicates):
                 yield number, key
 
-    def _draw(self, count: int, gone: set[Place]) -> None:
+    def _sample(self, count: int, gone: set[DbKey]) -> None:
         """Sample `maxmemory-samples` keys per database into the pool, for each key to evict."""
         node = self._node
         random, wanted = node.random, count * node.settings.maxmemory_samples
@@ -284,7 +293,7 @@ class Evictor:
             if not (database.deadlines if is_volatile else database.size):
                 continue
             if is_volatile:
-                due = database.due
+                due = database.expiry_index
                 keys = [due[int(random.random() * len(due))][1] for _ in range(min(wanted, 2 * len(due)))]
             else:
                 assert self._uses is not None
@@ -305,24 +314,24 @@ class Evictor:
 
     # Reads at other nodes.
 
-    def tell(self) -> None:
+    def report_accesses(self) -> None:
         """Report the keys read on this node since the last call to the leader."""
         uses = self._uses
         if uses is None:
             return
         leader = self._shard.raft.leader_id
-        uses.tells = self._shard.raft.leader is None and leader != NO_NODE
+        uses.reports_reads = self._shard.raft.leader is None and leader != NO_NODE
         for number, counter in uses.take_read().items():
-            if uses.tells:
+            if uses.reports_reads:
                 self._peers.send_uses(leader, KeyUses(number, list(counter), list(counter.values()), self._shard.group))
 
-    def on_uses(self, told: KeyUses) -> None:
+    def on_uses(self, report: KeyUses) -> None:
         """Record the key accesses reported by a follower."""
-        database = self._shard.keyspace.maybe_database(told.database)
+        database = self._shard.keyspace.maybe_database(report.database)
         if self._uses is None or database is None:
             return
         uses = self._uses.of(database)
-        for key, count in zip(told.keys, told.counts, strict=False):
+        for key, count in zip(report.keys, report.counts, strict=False):
             uses.note([key] * min(count, 256 if self._uses.frequency is not None else 1), self._uses.now_ms)
 
     # Statistics.
@@ -348,8 +357,8 @@ class Evictor:
 
     def check(self) -> None:
         """Assert the invariants."""
-        places = [place for each in self._leaving for place in each.places]
-        assert len(places) == len(set(places))
+        db_keys = [db_key for each in self._pending for db_key in each.db_keys]
+        assert len(db_keys) == len(set(db_keys))
         if self._uses is not None:
             self._uses.check()
 

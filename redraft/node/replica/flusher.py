@@ -17,7 +17,7 @@ other slots, and writes only the differences (`storage.checkpoint_writer`). The 
 image. Each replica decides this independently. If an image is found corrupt, all images that share files with it are
 rebuilt too.
 
-A flush keeps its image's files open and uses part of every tick, so at most `MOST_FLUSHES` shards flush concurrently
+A flush keeps its image's files open and uses part of every tick, so at most `MAX_FLUSHES` shards flush concurrently
 and the others queue.
 
 Invariants: a shard has at most one flush in progress; the log is compacted only up to a durable image; a snapshot
@@ -32,7 +32,7 @@ from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import NamedTuple, Protocol
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.ids import Index, NodeId
 from redraft.keyspace.flush import RecordWriter
 from redraft.keyspace.keyspace import Keyspace
@@ -48,11 +48,11 @@ log = logging.getLogger("redraft.flush")
 
 SLICE_NS = 1_000_000
 """A flush's time budget per tick."""
-LOOK_BYTES = 16 * 1024
+RECOUNT_BYTES = 16 * 1024
 """Dirty keys are counted again only after this many more bytes were logged, since that visits every database."""
 SLICE_UNITS = 64
 """Units of work between clock checks."""
-MOST_FLUSHES = 4
+MAX_FLUSHES = 4
 """The maximum number of concurrent flushes per node."""
 
 
@@ -66,14 +66,14 @@ class FlushQueue:
         """Enqueue a shard, keeping its position if already queued. `on_turn` is called when it may flush."""
         self._queued[flusher] = on_turn
 
-    def holds_back(self, flusher: object) -> bool:
+    def must_wait(self, flusher: object) -> bool:
         """Whether a shard is in the queue, and must wait."""
-        return flusher in self._queued and flusher not in islice(self._queued, MOST_FLUSHES)
+        return flusher in self._queued and flusher not in islice(self._queued, MAX_FLUSHES)
 
     def leave(self, flusher: object) -> None:
         """Dequeue a shard whose flush has finished or is no longer needed."""
         self._queued.pop(flusher, None)
-        for on_turn in islice(self._queued.values(), MOST_FLUSHES - 1, MOST_FLUSHES):
+        for on_turn in islice(self._queued.values(), MAX_FLUSHES - 1, MAX_FLUSHES):
             on_turn()
 
 
@@ -172,11 +172,11 @@ class Flusher:
         """Whether the shard is in the node's flush queue, either waiting or flushing."""
         self._after_flush: list[Callable[[], None]] = []
         self._after_next_flush: list[Callable[[], None]] = []
-        self.needed_behind: dict[NodeId, Index] = {}
+        self.snapshot_pins: dict[NodeId, Index] = {}
         """The index of the snapshot in transit to each node, which will need the log after it."""
         self._integrity = integrity
         self._retention = retention
-        self._log = ShardLog(shard, self.needed_behind, storage.log_bytes, storage.compact_log, self._flush_early)
+        self._log = ShardLog(shard, self.snapshot_pins, storage.log_bytes, storage.compact_log, self._flush_early)
         retention.add(self._log)
         self.last_flush_ms = node.now_ms
         self.last_duration_ms = 0
@@ -185,13 +185,13 @@ class Flusher:
         self._seen_logged_bytes = 0
         self._digests = 0
         """The number of digest jobs in progress."""
-        self._damage: DamagedDataError | None = None
+        self._corruption: CorruptDataError | None = None
         """The corruption found while finishing the flush, if any."""
-        self.makes_anew = False
+        self.needs_rebuild = False
         """Whether the image is corrupt and the next flush must rebuild it."""
         self.gap_end = Index(0)
         """The index up to which the log must be compacted to remove a corrupt gap (`log_repair`); otherwise 0."""
-        self._is_new = False
+        self._is_rebuilding = False
         """Whether the current flush is rebuilding a corrupt image."""
         self._next_source: Flusher | None = None
         """The shard that this one was split off, if the next flush is to begin with a checkpoint of its image."""
@@ -216,9 +216,9 @@ class Flusher:
 
     def has_stable_image(self) -> bool:
         """Whether this node has an image of the shard that is not about to be replaced."""
-        return self._shard.flushed > 0 and not self.makes_anew and not self._shard.raft.installs
+        return self._shard.flushed > 0 and not self.needs_rebuild and not self._shard.raft.has_pending_snapshot
 
-    def lasts_s(self) -> int:
+    def elapsed_s(self) -> int:
         """The duration of the current flush in seconds; -1 if there is none."""
         return -1 if self.phase is Phase.IDLE else (self._node.clock.monotonic_ns() - self._started_ns) // 1_000_000_000
 
@@ -228,30 +228,30 @@ class Flusher:
 
     def _digest(self, on_done: Callable[[ImageDigest], None]) -> None:
         compute = self._storage.digest()
-        found: list[ImageDigest | DamagedDataError] = []
+        found: list[ImageDigest | CorruptDataError] = []
         self._digests += 1
 
         def run() -> None:
             try:
                 found.append(compute())
-            except DamagedDataError as error:
+            except CorruptDataError as error:
                 # Keep only the text: the traceback would keep the image's iterators, and thus the image, open.
-                found.append(DamagedDataError(str(error)))
+                found.append(CorruptDataError(str(error)))
 
         def on_computed() -> None:
             self._state.visit()  # the shard may have quiesced
             self._digests -= 1
-            if isinstance(found[0], DamagedDataError):
-                self.on_image_damaged(found[0])
+            if isinstance(found[0], CorruptDataError):
+                self.on_image_corrupt(found[0])
                 self.digest(on_done)
             else:
                 on_done(found[0])
 
         self._jobs.add(run, on_computed)
 
-    def on_image_damaged(self, error: DamagedDataError) -> None:
+    def on_image_corrupt(self, error: CorruptDataError) -> None:
         """Schedule a rebuild of the corrupt image from memory, and transfer leadership."""
-        if self.makes_anew:
+        if self.needs_rebuild:
             return
         # Log only the text: a retained log record would keep the image's iterators, and thus its files, open.
         log.error(
@@ -259,15 +259,15 @@ class Flusher:
             str(error),
         )  # fmt: skip
         self._integrity.on_corrupt(image_name(self._shard.group))
-        self.makes_anew = True
-        self._break_off()
-        self._shard.break_off_flush()
+        self.needs_rebuild = True
+        self._abort()
+        self._shard.abort_flush()
         self._wanted = True
-        self._leadership.give_up()
+        self._leadership.resign()
         if shared := self._storage.shared_files():
             for other in self._flushers:
                 if shared & other._storage.shared_files():
-                    other._on_shared_files_damaged(error)
+                    other._on_shared_files_corrupt(error)
 
     def cover_gap(self, end: Index) -> None:
         """Flush, then compact the log up to the applied index `end`, because a restart could not read those entries."""
@@ -284,7 +284,7 @@ class Flusher:
 
     def step(self) -> None:
         """Do one tick's flush and lazy-free work."""
-        if self._shard.raft.installs and not self.gap_end:
+        if self._shard.raft.has_pending_snapshot and not self.gap_end:
             # A snapshot is about to replace the image, so start nothing. A log repair is exempt: the install waits for
             # it.
             return
@@ -295,29 +295,29 @@ class Flusher:
                 self._begin()
         if self.phase is Phase.WRITING:
             self._write_slice()
-        self._shard.keyspace.bury(500)
+        self._shard.keyspace.free_some(500)
 
     def active(self) -> bool:
         """Whether there is work for the next tick even without client activity."""
         wanted = (self._wanted or self._is_queued) and self.phase is Phase.IDLE and self._may_begin()
-        return wanted or self.phase is Phase.WRITING or bool(self._shard.keyspace.graveyard)
+        return wanted or self.phase is Phase.WRITING or bool(self._shard.keyspace.lazy_free)
 
     def _may_begin(self) -> bool:
         """Whether a flush may start. A log repair bypasses the queue, because shards ahead of it may be waiting for
         it."""
-        return self.gap_end > 0 or not self._flush_queue.holds_back(self)
+        return self.gap_end > 0 or not self._flush_queue.must_wait(self)
 
     def run_to_end(self) -> None:
         """Flush everything now, in this thread (SHUTDOWN). Raises StorageError."""
         self._finish_writing()
-        while self._shard.applied.index != self._shard.flushed or self.makes_anew or self.gap_end:
+        while self._shard.applied.index != self._shard.flushed or self.needs_rebuild or self.gap_end:
             self._begin()
             self._finish_writing()
 
     def install(self, meta: SnapshotMeta) -> None:
         """Replace the image and the keyspace with a snapshot, aborting any flush in progress."""
         assert not self.uses_image()
-        self._break_off()
+        self._abort()
         self._on_image_replaced()
         keyspace, applied = self._storage.install(meta)
         self.gap_end = Index(0)
@@ -326,18 +326,18 @@ class Flusher:
     def clear(self) -> None:
         """Delete the local replica from memory and disk."""
         assert not self.uses_image()
-        self._break_off()
+        self._abort()
         self._on_image_replaced()
         self._storage.clear()
         self.gap_end = Index(0)
         self._shard.clear()
 
     def _on_image_replaced(self) -> None:
-        self.makes_anew = False
+        self.needs_rebuild = False
         self._integrity.on_replaced(image_name(self._shard.group))
         self._retention.set_unflushed(self._log, 0)
 
-    def _break_off(self) -> None:
+    def _abort(self) -> None:
         self._next_source = None
         if self.phase is Phase.WRITING:
             assert self.writer is not None
@@ -356,16 +356,16 @@ class Flusher:
 
     def _finish_writing(self) -> None:
         while self._shard.flush is not None and self.phase is Phase.WRITING:
-            self._write_slice(spares_digests=False)
+            self._write_slice(waits_for_digests=False)
         self._jobs.finish()
 
     def _due(self) -> bool:
         """Whether enough was logged, or enough keys are dirty, to begin a flush."""
-        logged = self._shard.logged_bytes_since_flush - self._shard.keyspace.brought_bytes
+        logged = self._shard.logged_bytes_since_flush - self._shard.keyspace.imported_bytes
         settings = self._node.settings
         if logged >= settings.flush_log_bytes:
             return True
-        if 0 <= logged - self._seen_logged_bytes < min(LOOK_BYTES, settings.flush_dirty_keys):
+        if 0 <= logged - self._seen_logged_bytes < min(RECOUNT_BYTES, settings.flush_dirty_keys):
             return False
         self._seen_logged_bytes = logged
         self._retention.set_unflushed(self._log, max(0, logged))
@@ -375,15 +375,15 @@ class Flusher:
         self._wanted = False
         self._started_ns = self._node.clock.monotonic_ns()
         self._retention.set_unflushed(self._log, 0)
-        self._is_new = self.makes_anew
-        if self._is_new:
+        self._is_rebuilding = self.needs_rebuild
+        if self._is_rebuilding:
             self._source, self.writer = None, self._storage.new_image()
         else:
             try:
                 self.writer = self._maybe_checkpoint() or self._storage.writer()
-            except DamagedDataError as error:
+            except CorruptDataError as error:
                 # The image was closed while idle, and cannot be opened again.
-                self.on_image_damaged(error)
+                self.on_image_corrupt(error)
                 return
         self._point = self._shard.begin_flush(self.writer)
         self.phase = Phase.WRITING
@@ -391,24 +391,24 @@ class Flusher:
     def _maybe_checkpoint(self) -> ImageWriter | None:
         """Return a checkpoint-based writer if this shard was split from one with an intact image."""
         source, self._source, self._next_source = self._next_source, None, None
-        if source is None or not source._shard.flushed or source.makes_anew:
+        if source is None or not source._shard.flushed or source.needs_rebuild:
             return None
         try:
             writer = self._storage.new_image(source._storage)
-        except DamagedDataError as error:
-            source._on_shared_files_damaged(error)
+        except CorruptDataError as error:
+            source._on_shared_files_corrupt(error)
             return None
         self._source = source
         self._shard.keyspace.dirty_all()
         return writer
 
-    def _on_shared_files_damaged(self, error: DamagedDataError) -> None:
+    def _on_shared_files_corrupt(self, error: CorruptDataError) -> None:
         """Rebuild this image because it shares files with another shard's corrupt image."""
         if self._shard.flushed:  # otherwise the replica has been dropped meanwhile
-            self.on_image_damaged(error)
+            self.on_image_corrupt(error)
             self._state.visit()
 
-    def _write_slice(self, *, spares_digests: bool = True) -> None:
+    def _write_slice(self, *, waits_for_digests: bool = True) -> None:
         flush = self._shard.flush
         assert flush is not None
         monotonic_ns = self._node.clock.monotonic_ns
@@ -417,7 +417,7 @@ class Flusher:
         while not flush.step(SLICE_UNITS):
             if monotonic_ns() >= end_ns:
                 return
-        if (self._is_new or self._source) and self._digests and spares_digests:
+        if (self._is_rebuilding or self._source) and self._digests and waits_for_digests:
             # Do not replace files while a digest job is reading them.
             return
         self.phase = Phase.FINISHING
@@ -428,8 +428,8 @@ class Flusher:
         def finish() -> None:
             try:
                 writer.finish(point)
-            except DamagedDataError as error:
-                self._damage = error
+            except CorruptDataError as error:
+                self._corruption = error
 
         self._jobs.add(finish, self._on_finished)
 
@@ -438,20 +438,20 @@ class Flusher:
         self._leave_queue()
         point = self._point
         assert point is not None
-        damage, self._damage = self._damage, None
-        if damage is not None and self._is_new:
-            raise damage
-        if damage is not None:
+        corruption, self._corruption = self._corruption, None
+        if corruption is not None and self._is_rebuilding:
+            raise corruption
+        if corruption is not None:
             self.phase = Phase.IDLE
-            self.on_image_damaged(damage)
+            self.on_image_corrupt(corruption)
             if self._source is not None:
-                self._source._on_shared_files_damaged(damage)
-        if self.makes_anew and not self._is_new:
+                self._source._on_shared_files_corrupt(corruption)
+        if self.needs_rebuild and not self._is_rebuilding:
             # This flush went to the corrupt image, so disregard it.
             self.phase = Phase.IDLE
             self.writer = self._point = None
             return
-        if self._is_new:
+        if self._is_rebuilding:
             log.warning("this node's image was rebuilt at entry %d", point.applied.index)
             self._on_image_replaced()
         self._shard.end_flush(point)

@@ -11,12 +11,12 @@ from typing import NamedTuple
 
 from redraft.ids import NodeId, Term
 
-MOST_KEPT = 10
+MAX_CHANGES = 10
 """The number of leader changes kept per shard."""
 FIRST = "no previous leader known"
 
 
-class LeadChange(NamedTuple):
+class LeaderChange(NamedTuple):
     """One leader change."""
 
     time_ms: int
@@ -27,28 +27,28 @@ class LeadChange(NamedTuple):
     """Why the leader changed."""
 
 
-class LeadChanges:
+class LeaderHistory:
     """One shard's recent leader changes."""
 
     def __init__(self) -> None:
-        self.kept: deque[LeadChange] = deque(maxlen=MOST_KEPT)
+        self.recent: deque[LeaderChange] = deque(maxlen=MAX_CHANGES)
         self.count = 0
         """The total number of leader changes that this node has observed."""
-        self.another_ms = -1
+        self.changed_ms = -1
         """The monotonic time at which a different node, or the first, last became leader; -1 if never."""
         self.lost_ms = -1
         """The monotonic time at which this node last lost leadership; -1 if never."""
         self._reason = FIRST
 
     def on_ended(
-        self, steady_ms: int, leader: NodeId, *, here: bool, handed_over: bool, silent_ms: int, patience_ms: int
+        self, steady_ms: int, leader: NodeId, *, here: bool, transferred: bool, silent_ms: int, timeout_ms: int
     ) -> None:
-        """Record why a leader was lost. `silent_ms` is the time since its last message, and `patience_ms` the election
+        """Record why a leader was lost. `silent_ms` is the time since its last message, and `timeout_ms` the election
         timeout."""
         if here:
             self.lost_ms = steady_ms
-            self._reason = f"node {leader} transferred leadership" if handed_over else f"node {leader} lost its quorum"
-        elif silent_ms >= patience_ms:
+            self._reason = f"node {leader} transferred leadership" if transferred else f"node {leader} lost its quorum"
+        elif silent_ms >= timeout_ms:
             self._reason = f"node {leader} was silent for {silent_ms} ms"
         else:
             self._reason = f"node {leader} stepped down or lost its quorum"
@@ -56,7 +56,7 @@ class LeadChanges:
     def on_begun(self, time_ms: int, steady_ms: int, leader: NodeId, term: Term) -> str:
         """Record that a node has become leader. Returns the reason."""
         self.count += 1
-        if not self.kept or self.kept[-1].leader != leader:
-            self.another_ms = steady_ms
-        self.kept.append(LeadChange(time_ms, leader, term, self._reason))
+        if not self.recent or self.recent[-1].leader != leader:
+            self.changed_ms = steady_ms
+        self.recent.append(LeaderChange(time_ms, leader, term, self._reason))
         return self._reason

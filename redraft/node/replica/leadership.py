@@ -34,14 +34,14 @@ from msgspec import structs
 from redraft.ids import NO_NODE, NodeId, Term
 from redraft.levels import STREAM_NODES
 from redraft.node.base.events import Event
-from redraft.node.base.read_permit import ALWAYS, Permission, Right
+from redraft.node.base.read_permit import ALWAYS, PermitKind, ReadPermit
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.base.timers import Timer
-from redraft.node.clients.registry import Desk
-from redraft.node.peers.clock_offsets import WallClocks
-from redraft.node.replica.leader_history import LeadChanges
-from redraft.node.replica.shard_clock import Clocks
-from redraft.node.transport.outbox import Peers
+from redraft.node.clients.registry import SessionRegistry
+from redraft.node.peers.clock_offsets import ClockOffsets
+from redraft.node.replica.leader_history import LeaderHistory
+from redraft.node.replica.shard_clock import ShardClock
+from redraft.node.transport.outbox import Outbox
 from redraft.raft.errors import RaftError
 from redraft.raft.member import RaftNode
 from redraft.raft.progress import ProgressState
@@ -49,8 +49,8 @@ from redraft.values.thresholds import FIRST_FIELDS, Thresholds
 
 log = logging.getLogger("redraft.node")
 
-_LEADER = Right.LEADER  # an enum lookup costs as much as a call
-_ALONE = Permission(_LEADER, ALWAYS)
+_LEADER = PermitKind.LEADER  # an enum lookup costs as much as a call
+_ALONE = ReadPermit(_LEADER, ALWAYS)
 
 FOREVER_NS = 1 << 62
 CLOCK_NS = 1_000_000
@@ -63,33 +63,33 @@ HOLD_NS = 3_000_000
 
 AGAIN_NS = 5_000_000_000
 """The initial backoff between leadership transfers. It doubles each time, because a failed attempt disrupts writes."""
-MOST_AGAIN_NS = 32 * AGAIN_NS
+MAX_AGAIN_NS = 32 * AGAIN_NS
 
 
 class Leadership:
-    """A node's view of one shard's leadership. Maintains `governs` and `serves`."""
+    """A node's view of one shard's leadership. Maintains `is_ready_leader` and `holds_lease`."""
 
     def __init__(
         self,
         node: NodeState[ShardState],
         state: ShardState,
-        clocks: Clocks,
-        desk: Desk,
-        peers: Peers,
-        wall_clocks: WallClocks,
+        clocks: ShardClock,
+        registry: SessionRegistry,
+        peers: Outbox,
+        clock_offsets: ClockOffsets,
     ) -> None:
         self._node = node
         self._state = state
         self._shard = state.shard
         self._clocks = clocks
-        self._desk = desk
+        self._registry = registry
         self._peers = peers
-        self._wall_clocks = wall_clocks
+        self._wall_clocks = clock_offsets
         self.lease_until_ns = 0
         """The monotonic time at which the lease expires; FOREVER_NS for a sole voter."""
         self._clock_due_ns = CLOCK_NS
         """When to refresh the clock that reads use to hide expired keys."""
-        self.standing: Permission | None = None
+        self.sole_voter_permit: ReadPermit | None = None
         """The permanent read permit of a sole voter, which no other node can depose."""
         self._leader_and_term = (NO_NODE, Term(0))
         """The leader and term at the last check."""
@@ -105,14 +105,14 @@ class Leadership:
         commands execute."""
         self.refreshed: Event[[]] = Event()
         """Called after every leadership check, whether or not the leader has changed."""
-        self.changes = LeadChanges()
-        self._gives_up = False
+        self.changes = LeaderHistory()
+        self._has_started_transfer = False
         """Whether this node has started a leadership transfer since it became the leader."""
-        self._lacks_earlier = False
+        self._must_recheck_settings = False
         """Whether the settings were compared before earlier terms were applied, and must be compared again."""
-        self._heir = NO_NODE
+        self._transferee = NO_NODE
         """The target of a leadership transfer that is waiting for scripts to be proposed."""
-        self._heir_waits_until_ns = 0
+        self._transfer_deadline_ns = 0
         self._hands_over_ns = 0
         """The earliest time for the next leadership transfer attempt."""
         self._again_ns = AGAIN_NS
@@ -120,7 +120,7 @@ class Leadership:
         self.transferring: Event[[]] = Event()
         """Leadership is about to be transferred, so all batched writes must be proposed now."""
 
-    def follow(self) -> None:
+    def refresh(self) -> None:
         """Refresh the leader, readiness and lease from Raft, and run the callbacks for any change."""
         node = self._node
         if node.loading:
@@ -131,95 +131,95 @@ class Leadership:
             before, self._leader_and_term = self._leader_and_term, led
             self._on_leader_changed(*before)
         leader, alone = raft.leader, raft.is_alone
-        serves = governs = (
-            leader is not None and not self.hands_over() and self._shard.applied.index >= leader.first_index
+        holds_lease = is_ready_leader = (
+            leader is not None and not self.is_transferring() and self._shard.applied.index >= leader.first_index
         )
         self.lease_until_ns = FOREVER_NS if alone else raft.lease_until_ms * 1_000_000
-        if serves and not alone:
-            serves = node.clock.monotonic_ns() < self.lease_until_ns
-        self.standing = _ALONE if serves and alone else None
-        if serves != self._state.serves or governs != self._state.governs:
-            takes_charge = serves or (governs and not self._state.governs)
-            self._state.serves, self._state.governs = serves, governs
-            if takes_charge:
-                self._shard.present.set_clock(self._clocks.now_ms())
+        if holds_lease and not alone:
+            holds_lease = node.clock.monotonic_ns() < self.lease_until_ns
+        self.sole_voter_permit = _ALONE if holds_lease and alone else None
+        if holds_lease != self._state.holds_lease or is_ready_leader != self._state.is_ready_leader:
+            becomes_ready = holds_lease or (is_ready_leader and not self._state.is_ready_leader)
+            self._state.holds_lease, self._state.is_ready_leader = holds_lease, is_ready_leader
+            if becomes_ready:
+                self._shard.read_clock.set_clock(self._clocks.now_ms())
                 self.became_ready.emit()
-            if governs and self._lacks_earlier:
-                self._lacks_earlier = False
-                self._follow_settings()
+            if is_ready_leader and self._must_recheck_settings:
+                self._must_recheck_settings = False
+                self._replicate_settings()
         self.refreshed.emit()
 
-    def permission(self) -> Permission | None:
+    def permit(self) -> ReadPermit | None:
         """Issue a read permit for the commands received so far; None unless this node holds the lease."""
-        if not self._state.serves:
+        if not self._state.holds_lease:
             return None
-        moment = next(self._desk.moments)
+        sequence_number = next(self._registry.sequence)
         now_ns = self._node.clock.monotonic_ns()
         if now_ns >= self.lease_until_ns:
-            self.follow()
+            self.refresh()
         if now_ns >= self._clock_due_ns:
             self._clock_due_ns = now_ns + CLOCK_NS
-            self._shard.present.set_clock(self._clocks.now_ns(now_ns) // 1_000_000)
-        return Permission(_LEADER, moment) if self._state.serves else None
+            self._shard.read_clock.set_clock(self._clocks.now_ns(now_ns) // 1_000_000)
+        return ReadPermit(_LEADER, sequence_number) if self._state.holds_lease else None
 
     def is_lost(self) -> bool:
         """Whether this node has lost leadership and `on_lost` has not been called yet."""
         return self._leader_and_term[0] == self._node.id and self._shard.raft.leader is None
 
-    def hold_commit(self) -> None:
+    def defer_commit_broadcast(self) -> None:
         """Delay the commit index until the next entry, for at most `HOLD_NS`, because more writes are expected."""
         raft = self._shard.raft
-        raft.hold_commit()
+        raft.defer_commit_broadcast()
         self._commit_timer.cancel()
-        self._commit_timer = self._desk.timers.at(self._node.clock.monotonic_ns() + HOLD_NS, self._tell_commit)
+        self._commit_timer = self._registry.timers.at(self._node.clock.monotonic_ns() + HOLD_NS, self._send_commit)
 
-    def _tell_commit(self) -> None:
-        self._shard.raft.tell_commit()
+    def _send_commit(self) -> None:
+        self._shard.raft.broadcast_commit()
         self._state.visit()
 
-    def hand_over(self, raft: RaftNode, to: NodeId) -> None:
+    def transfer_leadership(self, raft: RaftNode, to: NodeId) -> None:
         """Transfer leadership of a group to another member. Raises RaftError.
 
         Batched commands are proposed first, because Raft accepts none during a transfer. Later commands are held for
         the new leader.
         """
-        self._gives_up = self._gives_up or raft is self._shard.raft
+        self._has_started_transfer = self._has_started_transfer or raft is self._shard.raft
         self.transferring.emit()
-        if raft is self._shard.raft and self._shard.waits_to_try():
-            if self._heir == NO_NODE:
-                self._heir_waits_until_ns = self._node.clock.monotonic_ns() + SCRIPTS_NS
-            self._heir = to
+        if raft is self._shard.raft and self._shard.has_pending_speculation():
+            if self._transferee == NO_NODE:
+                self._transfer_deadline_ns = self._node.clock.monotonic_ns() + SCRIPTS_NS
+            self._transferee = to
         else:
             raft.transfer_leader(to)
-        self.follow()
+        self.refresh()
 
-    def hands_over(self) -> bool:
+    def is_transferring(self) -> bool:
         """Whether a leadership transfer is in progress, so that new commands are left to the next leader."""
         leader = self._shard.raft.leader
-        return leader is not None and (leader.transferee != NO_NODE or self._heir != NO_NODE)
+        return leader is not None and (leader.transferee != NO_NODE or self._transferee != NO_NODE)
 
     def tick(self) -> None:
         """Start a deferred leadership transfer once the scripts are proposed or time out; called every Raft tick."""
-        heir = self._heir
-        if heir == NO_NODE:
+        transferee = self._transferee
+        if transferee == NO_NODE:
             return
         self.transferring.emit()
         raft = self._shard.raft
-        is_late = self._node.clock.monotonic_ns() >= self._heir_waits_until_ns
-        if raft.leader is None or is_late or not self._shard.waits_to_try():
-            self._heir = NO_NODE
+        is_late = self._node.clock.monotonic_ns() >= self._transfer_deadline_ns
+        if raft.leader is None or is_late or not self._shard.has_pending_speculation():
+            self._transferee = NO_NODE
             if raft.leader is not None:
                 with suppress(RaftError):
-                    raft.transfer_leader(heir)
+                    raft.transfer_leader(transferee)
 
-    def give_up(self) -> None:
+    def resign(self) -> None:
         """Transfer this shard and the metadata group, if this node leads them, to the most up-to-date candidate."""
         for raft in (self._shard.raft, self._node.config.raft):
-            if heirs := self.heirs(raft):
+            if transfer_candidates := self.transfer_candidates(raft):
                 with suppress(RaftError):
-                    self.hand_over(raft, max(heirs)[1])
+                    self.transfer_leadership(raft, max(transfer_candidates)[1])
 
-    def heirs(self, raft: RaftNode) -> list[tuple[int, NodeId]]:
+    def transfer_candidates(self, raft: RaftNode) -> list[tuple[int, NodeId]]:
         """The candidates for a leadership transfer, as (match index, id). Members that are leaving the group or the
         cluster are excluded, because they would transfer it back."""
         leader = raft.leader
@@ -236,7 +236,7 @@ class Leadership:
             if progress.state is ProgressState.REPLICATE
             and raft.conf.is_voter(node)
             and node not in leaving
-            and node not in raft.distrusted
+            and node not in raft.amnesiac_peers
             and self._peers.linked(node)
         ]
 
@@ -245,39 +245,39 @@ class Leadership:
         leader_id, new_term = self._leader_and_term
         if before != NO_NODE:
             self.changes.on_ended(
-                node.steady_ms, before, here=before == node.id, handed_over=self._gives_up,
+                node.steady_ms, before, here=before == node.id, transferred=self._has_started_transfer,
                 silent_ms=self._state.leader_silent_ms() if self._shard.is_held else 0,  # non-members get no heartbeats
-                patience_ms=node.settings.election_timeout,
+                timeout_ms=node.settings.election_timeout,
             )  # fmt: skip
-            self._gives_up = False
+            self._has_started_transfer = False
         if leader_id != NO_NODE:
             reason = self.changes.on_begun(self._state.state_ms, node.steady_ms, leader_id, new_term)
             log.info("shard %d: node %d leads (term %d): %s", self._shard.group, leader_id, new_term, reason)
         elif before != NO_NODE:
             log.info("shard %d: node %d is no longer the leader (term %d)", self._shard.group, before, new_term)
         if before == node.id:
-            self._state.serves = self._state.governs = False
-            self.standing = None
+            self._state.holds_lease = self._state.is_ready_leader = False
+            self.sole_voter_permit = None
             self.lost.emit()
         elif before != NO_NODE:
             self.peer_deposed.emit(before)
         if leader_id == node.id:
             self._hands_over_ns, self._again_ns = 0, AGAIN_NS
             self.won.emit()
-            self._lacks_earlier = not self._shard.has_applied_earlier_terms()
-            self._follow_settings()
+            self._must_recheck_settings = not self._shard.has_applied_earlier_terms()
+            self._replicate_settings()
 
-    def _follow_settings(self) -> None:
+    def _replicate_settings(self) -> None:
         """Replicate this leader's keyspace settings if they differ from the logged ones."""
-        self._follow_databases()
+        self._replicate_databases()
         self.refresh_thresholds()
 
     def refresh_thresholds(self) -> None:
         """Replicate this node's encoding thresholds if they differ; called on a leader or feature level change."""
         if self._thresholds() != self._shard.keyspace.thresholds:
-            self.follow_thresholds()
+            self.replicate_thresholds()
 
-    def follow_thresholds(self) -> None:
+    def replicate_thresholds(self) -> None:
         """If this node leads, replicate the sizes at which collections change their encoding."""
         node = self._node
         if self._leader_and_term[0] == node.id:
@@ -294,7 +294,7 @@ class Leadership:
         found = Thresholds(*(getattr(settings, name) for name in Thresholds.__struct_fields__))
         return found if self._node.config.table.level >= STREAM_NODES else found.without_stream_nodes()
 
-    def _follow_databases(self) -> None:
+    def _replicate_databases(self) -> None:
         """Replicate this leader's `databases` setting if it differs from the keyspace's."""
         node = self._node
         if node.settings.databases != self._shard.keyspace.limit:
@@ -305,20 +305,24 @@ class Leadership:
     def check_wall_clock(self) -> None:
         """Transfer leadership, with backoff, while this node's wall clock disagrees with the majority's."""
         walls = self._wall_clocks
-        if walls.is_wrong and self._shard.raft.leader is not None and walls.ticked_ns >= self._hands_over_ns:
+        if walls.is_skewed and self._shard.raft.leader is not None and walls.ticked_ns >= self._hands_over_ns:
             self._transfer_to_correct_clock(walls.ticked_ns)
 
     def _transfer_to_correct_clock(self, now_ns: int) -> None:
         """Transfer leadership to a node with a synchronized clock, if there is one."""
         raft = self._shard.raft
-        right = [(match, heir) for match, heir in self.heirs(raft) if self._wall_clocks.is_right(heir)]
-        if not right or raft.leader is None or self.hands_over():
+        right = [
+            (match, transferee)
+            for match, transferee in self.transfer_candidates(raft)
+            if self._wall_clocks.is_peer_synchronized(transferee)
+        ]
+        if not right or raft.leader is None or self.is_transferring():
             return
         self._hands_over_ns = now_ns + self._again_ns
-        self._again_ns = min(2 * self._again_ns, MOST_AGAIN_NS)
-        heir = max(right)[1]
-        log.warning("this node's wall clock is skewed; transferring leadership to node %d", heir)
+        self._again_ns = min(2 * self._again_ns, MAX_AGAIN_NS)
+        transferee = max(right)[1]
+        log.warning("this node's wall clock is skewed; transferring leadership to node %d", transferee)
         try:
-            self.hand_over(raft, heir)
+            self.transfer_leadership(raft, transferee)
         except RaftError as error:
-            log.info("cannot transfer leadership to node %d: %s", heir, error)
+            log.info("cannot transfer leadership to node %d: %s", transferee, error)

@@ -82,7 +82,7 @@ class LogRetention:
         sizes = {each: each.retained_bytes() for each in self._logs if each.shard.flushed}
         share = fair_share(sizes.values(), self._settings.log_retain_bytes)
         for each, size in sizes.items():
-            if size > share and not each.shard.raft.installs:
+            if size > share and not each.shard.raft.has_pending_snapshot:
                 # Leave slack, or every flush would compact every shard that is at its share.
                 self._shrink(each, share - share // 8)
 

@@ -21,14 +21,14 @@ class Notifications:
         self._shard = state.shard
         self._channels = channels
         self._classes = ""
-        node.settings.on_change("notify-keyspace-events", self.follow)
+        node.settings.on_change("notify-keyspace-events", self.apply_settings)
 
-    def follow(self) -> None:
+    def apply_settings(self) -> None:
         """Apply the `notify-keyspace-events` setting."""
         chosen = self._node.settings.notify_keyspace_events
         self._classes = chosen.replace("A", "g$lshztxed") if "K" in chosen or "E" in chosen else ""
         executor = self._shard.executor
-        executor.tell_events(self._on_events if self._classes else None, misses="m" in self._classes)
+        executor.set_event_listener(self._on_events if self._classes else None, misses="m" in self._classes)
 
     def _on_events(self, events: list[Event]) -> None:
         channels, classes = self._channels, self._classes
@@ -36,6 +36,6 @@ class Notifications:
             if kind not in classes:
                 continue
             if "K" in classes:
-                channels.publish_here(NAMED, b"__keyspace@%d__:%b" % (database, key), name)
+                channels.publish_locally(NAMED, b"__keyspace@%d__:%b" % (database, key), name)
             if "E" in classes:
-                channels.publish_here(NAMED, b"__keyevent@%d__:%b" % (database, name), key)
+                channels.publish_locally(NAMED, b"__keyevent@%d__:%b" % (database, name), key)

@@ -27,35 +27,37 @@ from __future__ import annotations
 import logging
 
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.peers.clock_offsets import RIGHT_MS, WRONG_MS, Span, WallClocks
-from redraft.node.transport.clock_messages import ClockWord, ShardWord, StateWord
-from redraft.node.transport.outbox import Peers
-from redraft.shard.state_clock import MS, StateClock
+from redraft.node.peers.clock_offsets import SKEWED_MS, SYNCHRONIZED_MS, ClockOffsets, Span
+from redraft.node.transport.clock_messages import AnyClockReport, ClockReport, ShardClockReport
+from redraft.node.transport.outbox import Outbox
+from redraft.shard.state_clock import MS, ReplicatedClock
 
 log = logging.getLogger("redraft.node")
 
-DISAGREE_NS = 60_000_000_000
+STEP_WINDOW_NS = 60_000_000_000
 """How long after a full cluster restart the replicated clock may still be stepped forward."""
-ALONE_NS = 10_000_000_000
+SOLE_VOTER_STEP_NS = 10_000_000_000
 """How long a sole voter's wall clock must be ahead before the replicated clock is stepped."""
 
 
-class Clocks:
+class ShardClock:
     """A node's view of one shard's replicated clock."""
 
-    def __init__(self, node: NodeState[ShardState], state: ShardState, peers: Peers, wall_clocks: WallClocks) -> None:
+    def __init__(
+        self, node: NodeState[ShardState], state: ShardState, peers: Outbox, clock_offsets: ClockOffsets
+    ) -> None:
         self._node = node
         self._shard = state.shard
         self._peers = peers
-        self._wall_clocks = wall_clocks
-        self.state = StateClock()
+        self._wall_clocks = clock_offsets
+        self.state = ReplicatedClock()
         self.epoch = 0
         """The term in which the clock was last stepped; 0 if unknown."""
-        self._by_hearsay = False
+        self._is_provisional = False
         """Whether the clock is based only on non-leader reports or on possibly delayed ones."""
         self.state_offset_ms = 0
         """How far the replicated clock is ahead of the majority time."""
-        self._follows_until_ns = 0
+        self._may_step_until_ns = 0
         """The monotonic time until which further forward steps are allowed."""
         self._not_ahead_ns = 0
         """For a sole voter, when its wall clock was last seen not to be ahead of the replicated clock."""
@@ -81,23 +83,23 @@ class Clocks:
 
     def lead(self) -> None:
         """Take over the clock on becoming leader, and initialize it if its value is unknown."""
-        self._by_hearsay = False
+        self._is_provisional = False
         now_ns = self._not_ahead_ns = self._node.clock.monotonic_ns()
-        self._follows_until_ns = 0
+        self._may_step_until_ns = 0
         if self.state.is_set:
             return
         time_ns = self.now_ns(now_ns)
         log.debug("replicated clock initialized to %d ms: no known peer has its value", time_ns // MS)
         span = self._wall_clocks.maybe_span(now_ns)
-        self._leap(time_ns, now_ns, agreed=span is not None and span.is_narrow())
+        self._step(time_ns, now_ns, agreed=span is not None and span.is_narrow())
 
-    def _leap(self, time_ns: int, now_ns: int, *, agreed: bool) -> None:
+    def _step(self, time_ns: int, now_ns: int, *, agreed: bool) -> None:
         self.state.set(time_ns, now_ns)
         self.epoch = self._shard.raft.term
-        self._peers.tell_clocks()  # report the step together with the first entries that use it
+        self._peers.schedule_clock_report()  # report the step together with the first entries that use it
         self._not_ahead_ns = now_ns
-        if not agreed and not self._follows_until_ns:
-            self._follows_until_ns = now_ns + DISAGREE_NS
+        if not agreed and not self._may_step_until_ns:
+            self._may_step_until_ns = now_ns + STEP_WINDOW_NS
 
     def _guess_ns(self, now_ns: int) -> int:
         span = self._wall_clocks.maybe_span(now_ns)
@@ -105,74 +107,74 @@ class Clocks:
 
     # The clocks of other nodes.
 
-    def word(self, further: list[StateWord]) -> ClockWord:
-        """Build this node's clock report. Called on the first shard; `further` holds the other shards' reports."""
+    def report(self, other_shards: list[ShardClockReport]) -> ClockReport:
+        """Build this node's clock report. Called on the first shard; `other_shards` holds the other shards' reports."""
         node = self._node
         now_ns = node.clock.monotonic_ns()
-        own = self.state_word(now_ns)
-        return ClockWord(
-            node.clock.now_ms(), now_ns // MS, own.state_ms, self._wall_clocks.is_wrong, own.epoch, further
+        own = self.shard_report(now_ns)
+        return ClockReport(
+            node.clock.now_ms(), now_ns // MS, own.state_ms, self._wall_clocks.is_skewed, own.epoch, other_shards
         )
 
-    def state_word(self, now_ns: int) -> StateWord:
+    def shard_report(self, now_ns: int) -> ShardClockReport:
         """Build the report of this shard's replicated clock."""
-        return StateWord(self._shard.group, self.now_ns(now_ns) // MS if self.state.is_set else 0, self.epoch)
+        return ShardClockReport(self._shard.group, self.now_ns(now_ns) // MS if self.state.is_set else 0, self.epoch)
 
-    def on_word(self, word: ShardWord, *, is_late: bool = False) -> None:
+    def on_report(self, report: AnyClockReport, *, is_late: bool = False) -> None:
         """Handle a peer's clock report. Call this before the rest of the frame, which may make this node the leader.
         `is_late` marks a possibly delayed report, such as the first after a partition, which must not initialize the
         clock."""
-        if not is_late and (not self.state.is_set or (self._by_hearsay and word.epoch >= self.epoch)):
-            self._by_hearsay = True
-            self._follow(word, self._node.clock.monotonic_ns())
+        if not is_late and (not self.state.is_set or (self._is_provisional and report.epoch >= self.epoch)):
+            self._is_provisional = True
+            self._follow(report, self._node.clock.monotonic_ns())
 
-    def on_leader_word(self, word: ShardWord, *, is_late: bool = False) -> None:
+    def on_leader_report(self, report: AnyClockReport, *, is_late: bool = False) -> None:
         """Handle the leader's clock report. A possibly delayed report (`is_late`) never initializes the clock, and if
         it starts a new epoch, other peers may still correct it."""
         if is_late and not self.state.is_set:
             return
-        self._by_hearsay = is_late and (self._by_hearsay or word.epoch != self.epoch)
-        self._follow(word, self._node.clock.monotonic_ns())
+        self._is_provisional = is_late and (self._is_provisional or report.epoch != self.epoch)
+        self._follow(report, self._node.clock.monotonic_ns())
 
-    def _follow(self, word: ShardWord, now_ns: int) -> None:
-        if not word.state_ms or self._shard.raft.leader is not None:
+    def _follow(self, report: AnyClockReport, now_ns: int) -> None:
+        if not report.state_ms or self._shard.raft.leader is not None:
             return
-        if word.epoch and word.epoch != self.epoch:  # older versions report no epoch
-            self.epoch = word.epoch
-            self.state.set(word.state_ms * MS, now_ns)
+        if report.epoch and report.epoch != self.epoch:  # older versions report no epoch
+            self.epoch = report.epoch
+            self.state.set(report.state_ms * MS, now_ns)
         else:
-            self.state.on_word(word.state_ms * MS, now_ns)
+            self.state.on_report(report.state_ms * MS, now_ns)
 
     # Clock adjustment.
 
     def tick(self) -> None:
         """React to the latest clock offsets and schedule a clock report; called every Raft tick."""
-        walls = self._wall_clocks
-        span, now_ns = walls.span, walls.ticked_ns
-        self._shard.raft.hesitates = walls.is_wrong
+        offsets = self._wall_clocks
+        span, now_ns = offsets.span, offsets.ticked_ns
+        self._shard.raft.delays_campaign = offsets.is_skewed
         if span is not None:
-            self._look_at_state(span, now_ns)
-        self._peers.tell_clocks()
+            self._adjust(span, now_ns)
+        self._peers.schedule_clock_report()
 
-    def _look_at_state(self, span: Span, now_ns: int) -> None:
+    def _adjust(self, span: Span, now_ns: int) -> None:
         """Measure the replicated clock's offset. On the leader, also slew it, or step it forward if allowed."""
         if self._shard.raft.leader is not None and self.state.is_set:
             behind_ns = span.low_ns - self.now_ns(now_ns)
-            is_ahead = behind_ns > WRONG_MS * MS
+            is_ahead = behind_ns > SKEWED_MS * MS
             if not is_ahead or not self._shard.raft.is_alone:
                 self._not_ahead_ns = now_ns
-            if is_ahead and (now_ns < self._follows_until_ns or now_ns - self._not_ahead_ns >= ALONE_NS):
+            if is_ahead and (now_ns < self._may_step_until_ns or now_ns - self._not_ahead_ns >= SOLE_VOTER_STEP_NS):
                 log.warning("replicated clock stepped forward by %d ms to match the wall clocks", behind_ns // MS)
-                self._leap(span.low_ns, now_ns, agreed=span.is_narrow())
-            self.state.draw(*span, now_ns)
+                self._step(span.low_ns, now_ns, agreed=span.is_narrow())
+            self.state.slew(*span, now_ns)
             if span.is_narrow():
-                self._follows_until_ns = 0
-        self.state_offset_ms = span.beyond_ns(self.now_ns(now_ns)) // MS
-        told, self._state_is_off = (
+                self._may_step_until_ns = 0
+        self.state_offset_ms = span.distance_ns(self.now_ns(now_ns)) // MS
+        was_off, self._state_is_off = (
             self._state_is_off,
-            abs(self.state_offset_ms) > (RIGHT_MS if self._state_is_off else WRONG_MS),
+            abs(self.state_offset_ms) > (SYNCHRONIZED_MS if self._state_is_off else SKEWED_MS),
         )
-        if self._state_is_off and not told and self._shard.raft.leader is not None:
+        if self._state_is_off and not was_off and self._shard.raft.leader is not None:
             log.warning(
                 "replicated clock differs from the majority's wall clocks by %d ms; slewing at 1 ms per second",
                 self.state_offset_ms,

@@ -10,7 +10,7 @@ An expired key counts as absent. Deleting a key that had expired before WATCH is
 SWAPDB for an absent key, unless the key exists at EXEC. So a key that SWAPDB brought in and that has expired by then is
 no change either. A key that expires before the entry gets its timestamp does abort EXEC (`until_ms`).
 
-A script's writes are known exactly after speculative execution (`on_tried`). An EXEC that arrives earlier and follows
+A script's writes are known exactly after speculative execution (`on_speculated`). An EXEC that arrives earlier and follows
 the script in the same batch is decided during that execution (`shard.batch.Transaction.watched`).
 
 Invariants: `watchers` and each session's `watched` mirror each other; the keyspace is observed exactly while any key is
@@ -33,15 +33,15 @@ from redraft.shard.batch import NEVER_MS, Batch, Transaction
 
 if TYPE_CHECKING:
     from redraft.keyspace.keyspace import Keyspace
-    from redraft.keyspace.waiters import Place
+    from redraft.keyspace.waiters import DbKey
     from redraft.node.clients.session import Session
 
 
-class Key(enum.Enum):
+class KeyState(enum.Enum):
     """Whether a watched key had expired already when the watch began."""
 
-    PLAIN = "plain"
-    DUE = "due"
+    NORMAL = "plain"
+    EXPIRED = "due"
     """The key had expired before WATCH."""
     GONE = "gone"
     """The key had expired, and has since been deleted or set again."""
@@ -53,7 +53,7 @@ class Watch:
 
     generation: int
     """The generation of the database when the watch began."""
-    key: Key
+    key: KeyState
 
 
 class Watches:
@@ -65,7 +65,7 @@ class Watches:
         self.watchers: dict[tuple[int, bytes], dict[Session, Watch]] = {}
         """(database, key) → its watchers."""
 
-    def follow(self, keyspace: Keyspace) -> None:
+    def attach(self, keyspace: Keyspace) -> None:
         """Switch to a reloaded keyspace."""
         self._keyspace = keyspace
         if self.watchers:
@@ -73,29 +73,29 @@ class Watches:
 
     def watch(self, session: Session, database: int, key: bytes, now_ms: int, unapplied: Iterable[Batch]) -> None:
         """Start watching a key; `unapplied` are the shard's in-flight batches."""
-        place = (database, key)
-        if place in session.watched:
+        db_key = (database, key)
+        if db_key in session.watched:
             return
         db = self._keyspace.maybe_database(database)
         if db is None:
             raise CommandError(errors.DB_INDEX_OUT_OF_RANGE)
-        state = Key.DUE if db.peek(key) is not None and not db.exists(key, now_ms) else Key.PLAIN
+        state = KeyState.EXPIRED if db.peek(key) is not None and not db.exists(key, now_ms) else KeyState.NORMAL
         if not self.watchers:
             self._keyspace.observe(self)
-        session.watched.add(place)
-        self.watchers.setdefault(place, {})[session] = Watch(db.generation, state)
+        session.watched.add(db_key)
+        self.watchers.setdefault(db_key, {})[session] = Watch(db.generation, state)
         for batch in unapplied:
             # A write that was proposed before and is not applied yet may change the key after the client has read it.
-            if self._may_change(batch, place):
+            if self._may_change(batch, db_key):
                 session.watch_suspect = batch
 
     def unwatch(self, session: Session) -> None:
         """Remove all watches of a session and reset its conflict state."""
-        for place in session.watched:
-            sessions = self.watchers[place]
+        for db_key in session.watched:
+            sessions = self.watchers[db_key]
             del sessions[session]
             if not sessions:
-                del self.watchers[place]
+                del self.watchers[db_key]
         if session.watched and not self.watchers:
             self._keyspace.stop_observing(self)
         session.watched.clear()
@@ -111,29 +111,29 @@ class Watches:
 
     def on_batched(self, command: Command, argv: list[bytes], database: int, batch: Batch) -> None:
         """Mark a batch as suspect for the watchers of a write's keys. Called only while there are watchers."""
-        if command.tried:
+        if command.is_speculative:
             return  # its keys are known only after speculative execution
-        aims = _aims(command, argv, database)
-        if aims is None:
+        targets = _target_keys(command, argv, database)
+        if targets is None:
             for sessions in self.watchers.values():
                 for session in sessions:
                     session.watch_suspect = batch
             return
-        for place in self._reached(aims):
-            for session in self.watchers.get(place, ()):
+        for db_key in self._reached(targets):
+            for session in self.watchers.get(db_key, ()):
                 session.watch_suspect = batch
 
-    def on_tried(self, batch: Batch) -> None:
+    def on_speculated(self, batch: Batch) -> None:
         """Mark a batch as suspect for the watchers of the keys that its speculative execution changed."""
         assert batch.touched is not None
-        for place, sessions in self.watchers.items():
-            if batch.touched.has_touched(place):
+        for db_key, sessions in self.watchers.items():
+            if batch.touched.has_touched(db_key):
                 for session in sessions:
                     session.watch_suspect = batch
 
-    def _may_change(self, batch: Batch, place: Place) -> bool:
+    def _may_change(self, batch: Batch, db_key: DbKey) -> bool:
         """Whether a batch that is still to be applied may change a key."""
-        if batch.touched is not None and batch.touched.has_touched(place):
+        if batch.touched is not None and batch.touched.has_touched(db_key):
             return True  # commands after the last script were not executed speculatively; see below
         for command, argvs, database, _ in batch.items:
             if isinstance(command, Transaction):
@@ -142,32 +142,32 @@ class Watches:
                 steps = [(command, argv, database) for argv in argvs]
             else:
                 continue
-            for step, words, number in steps:
-                if step.kind is not Kind.DATA_WRITE or step.tried:
-                    continue  # `on_tried` handles scripts
-                aims = _aims(step, words, number)
-                if aims is None or place in self._reached(aims):
+            for step, arguments, number in steps:
+                if step.kind is not Kind.DATA_WRITE or step.is_speculative:
+                    continue  # `on_speculated` handles scripts
+                targets = _target_keys(step, arguments, number)
+                if targets is None or db_key in self._reached(targets):
                     return True
         return False
 
-    def _reached(self, places: list[Place]) -> list[Place]:
+    def _reached(self, db_keys: list[DbKey]) -> list[DbKey]:
         """These keys, and those that blocked commands may change in turn when these change (a BLMOVE's destination)."""
         waiters = self._keyspace.waiters
         if not waiters:
-            return places
-        reached = dict.fromkeys(places)
+            return db_keys
+        reached = dict.fromkeys(db_keys)
         queue = list(reached)
         while queue:
             for waiter in waiters.at(queue.pop()):
                 command = self._table.lookup_logged(waiter.argv)
                 for position in command.key_positions(waiter.argv):
-                    place = (waiter.database, waiter.argv[position])
-                    if place not in reached:
-                        reached[place] = None
-                        queue.append(place)
+                    db_key = (waiter.database, waiter.argv[position])
+                    if db_key not in reached:
+                        reached[db_key] = None
+                        queue.append(db_key)
         return list(reached)
 
-    def spoiled(self, session: Session, now_ms: int) -> bool:
+    def must_abort(self, session: Session, now_ms: int) -> bool:
         """Whether the session's EXEC must abort."""
         if session.watch_dirty:
             return True
@@ -179,9 +179,9 @@ class Watches:
                 continue
             watch = self.watchers[database, key][session]
             if db.exists(key, now_ms):
-                if watch.key is not Key.PLAIN or watch.generation != db.generation:
+                if watch.key is not KeyState.NORMAL or watch.generation != db.generation:
                     return True
-            elif watch.key is Key.PLAIN and watch.generation == db.generation:
+            elif watch.key is KeyState.NORMAL and watch.generation == db.generation:
                 return True  # otherwise SWAPDB brought in an already expired key
         return False
 
@@ -197,36 +197,36 @@ class Watches:
     def on_write(self, database: Database, key: bytes, told: bool) -> None:
         """Invalidate the watches on a key that is about to change."""
         if told:
-            self._spoil(self._keyspace.number_of(database), key)
+            self._invalidate(self._keyspace.number_of(database), key)
 
     def on_replace(self, number: int) -> None:
         """Invalidate the watches on existing keys of a database that is about to be replaced."""
         database = self._keyspace.database(number)
-        for place in self.watchers:
-            if place[0] == number and database.peek(place[1]) is not None:
-                self._spoil(*place)
+        for db_key in self.watchers:
+            if db_key[0] == number and database.peek(db_key[1]) is not None:
+                self._invalidate(*db_key)
 
-    def _spoil(self, number: int, key: bytes) -> None:
+    def _invalidate(self, number: int, key: bytes) -> None:
         database = self._keyspace.database(number)
         for session, watch in self.watchers.get((number, key), {}).items():
             came_with_deadline = watch.generation != database.generation and database.deadline(key) is not None
-            if watch.key is Key.DUE or (watch.key is Key.PLAIN and came_with_deadline):
-                watch.key = Key.GONE
+            if watch.key is KeyState.EXPIRED or (watch.key is KeyState.NORMAL and came_with_deadline):
+                watch.key = KeyState.GONE
             else:
                 session.watch_dirty = True
 
     def check(self) -> None:
         """Assert the invariants."""
-        for place, sessions in self.watchers.items():
+        for db_key, sessions in self.watchers.items():
             assert sessions
-            assert all(place in session.watched for session in sessions)
+            assert all(db_key in session.watched for session in sessions)
         assert (self in self._keyspace.observers) == bool(self.watchers)
 
 
-def _aims(command: Command, argv: list[bytes], database: int) -> list[Place] | None:
+def _target_keys(command: Command, argv: list[bytes], database: int) -> list[DbKey] | None:
     """The keys that a write may change; None means any key.
 
-    Internal commands without keys never conflict with a watch. REAP deletes only expired keys, which `Watches.spoiled`
+    Internal commands without keys never conflict with a watch. REAP deletes only expired keys, which `Watches.must_abort`
     detects by the clock, and the others concern waits, scripts and slots of other shards. This matters because a REAP
     is almost always in flight when many keys expire.
     """

@@ -23,7 +23,7 @@ from redraft.config.settings import Settings
 from redraft.errors import CommandError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.clients.memory_limits import MemoryLimits
-from redraft.node.replica.memory_quota import MOST_GROWTH, Room
+from redraft.node.replica.memory_quota import MAX_GROWTH, MemoryQuota
 from redraft.shard.shard import Shard
 from redraft.shard.speculation_meter import UNCHECKED_BYTES
 
@@ -47,7 +47,7 @@ class Verdict(enum.Enum):
 class WriteQuota:
     """Admits the writes of one shard."""
 
-    def __init__(self, settings: Settings, limits: MemoryLimits, room: Room, shard: Shard) -> None:
+    def __init__(self, settings: Settings, limits: MemoryLimits, room: MemoryQuota, shard: Shard) -> None:
         self._settings = settings
         self._limits = limits
         self._room = room
@@ -60,16 +60,16 @@ class WriteQuota:
         # A copy is at most as large as its applied sources plus all data that unapplied writes can put into them.
         inflow, relocates = 0, False
         for each in self._shard.unapplied():
-            inflow += each.inflow_bytes + each.logged_bytes * MOST_GROWTH
+            inflow += each.inflow_bytes + each.logged_bytes * MAX_GROWTH
             relocates = relocates or each.relocates
         size = added = 0
         is_known, is_relocating = True, False
         for command, argv, database in calls:
             growth = command.growth
-            if command.tried or (growth is not None and growth.basis is Basis.RELOCATION):
+            if command.is_speculative or (growth is not None and growth.basis is Basis.RELOCATION):
                 relocates = is_relocating = True
             elif growth is None or (growth.applies is not None and not growth.applies(argv)):
-                inflow += sum(map(len, argv)) * MOST_GROWTH
+                inflow += sum(map(len, argv)) * MAX_GROWTH
             elif growth.basis is Basis.KEYSPACE or (growth.basis is Basis.SOURCES and relocates):
                 is_known = False
             else:
@@ -85,7 +85,7 @@ class WriteQuota:
         batch.relocates = batch.relocates or is_relocating
         batch.inflow_bytes += added
         if self._settings.maxmemory:
-            self._room.left_bytes -= added // MOST_GROWTH
+            self._room.remaining_bytes -= added // MAX_GROWTH
         if fits and is_known:
             batch.reserved_bytes += size
             return Verdict.LOG
@@ -113,7 +113,7 @@ class WriteQuota:
     def _fits(self, size: int) -> bool:
         limits, maxmemory = self._limits, self._settings.maxmemory
         used, wanted = limits.used_bytes(), limits.pending_bytes() + size
-        if maxmemory and used + wanted > maxmemory + min(maxmemory, self._room.seen().evictable_bytes):
+        if maxmemory and used + wanted > maxmemory + min(maxmemory, self._room.usage().evictable_bytes):
             return False
         return wanted <= limits.write_limit_bytes(used)
 
@@ -130,5 +130,5 @@ class WriteQuota:
 
     def is_full(self) -> bool:
         """Whether the speculative writes so far have reached `maxmemory`, and nothing can be evicted."""
-        self._room.look()
+        self._room.refresh()
         return self._room.is_memory_full()

@@ -25,23 +25,23 @@ from redraft.ids import NO_NODE
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState
 from redraft.node.clients.session import Session
-from redraft.node.shards.context import Side
+from redraft.node.shards.context import ShardContext
 
-NEWS_MS = 10_000
+STALE_TOPOLOGY_MS = 10_000
 """For this long after a change of leader, new clients may still have a map with the former leader."""
 BLOCK_SLOTS = 256
 
 
-class OwnPart:
+class LocalShards:
     """Decides which shards this node covers for each client. Times are monotonic; -1 means never."""
 
-    def __init__(self, node: NodeState[Side], slot_map: SlotMap) -> None:
+    def __init__(self, node: NodeState[ShardContext], slot_map: SlotMap) -> None:
         self._node = node
         self._slot_map = slot_map
         self._owners = slot_map.owners
         self._moved_ms = -1
         """When slot ownership last changed."""
-        self._given_ms: dict[int, int] = {}
+        self._received_slots_ms: dict[int, int] = {}
         """By shard index: when the shard last received slots from one that this node leads or has led."""
 
     def on_slots_moved(self) -> None:
@@ -50,51 +50,55 @@ class OwnPart:
         self._moved_ms = now_ms
         for source, to in _changes(before, self._owners):
             if self._leads(source) or self._lost_ms(source) >= 0:
-                self._given_ms[to] = now_ms
+                self._received_slots_ms[to] = now_ms
 
     def places(self, command: Command, session: Session) -> list[int]:
         """Return the indexes of the shards to cover. Leaderless shards are included and waited for, so that none is
         missed during a leadership transfer."""
-        sides = self._node.sides
-        is_operators = "admin" in command.flags  # an operator asks one node about the cluster (REDRAFT MOVES)
-        if self._node.sides[0].redirect.applies_to(session) and not is_operators:
-            led = [place for place in range(len(sides)) if self._leads(place)]
-            if led and not (_may_be_twice(command) and self._node.steady_ms <= self._changed_ms() + NEWS_MS):
-                unled = [place for place, side in enumerate(sides) if side.shard.raft.leader_id == NO_NODE]
-                return led + unled + (self._believed(session) if _may_be_twice(command) else [])
-        return list(range(len(sides)))
+        shards = self._node.shards
+        is_admin = "admin" in command.flags  # an operator asks one node about the cluster (REDRAFT MOVES)
+        if self._node.shards[0].redirect.applies_to(session) and not is_admin:
+            led = [place for place in range(len(shards)) if self._leads(place)]
+            if led and not (
+                _allows_duplicates(command) and self._node.steady_ms <= self._changed_ms() + STALE_TOPOLOGY_MS
+            ):
+                leaderless = [
+                    place for place, shard_ctx in enumerate(shards) if shard_ctx.shard.raft.leader_id == NO_NODE
+                ]
+                return led + leaderless + (self._formerly_led(session) if _allows_duplicates(command) else [])
+        return list(range(len(shards)))
 
-    def is_asked_by_old_map(self, session: Session, command: Command) -> bool:
+    def has_stale_topology(self, session: Session, command: Command) -> bool:
         """Whether a client may have a stale topology and must be disconnected to force a refresh."""
-        if command.has_keys or command.kind is Kind.SESSION or session.is_guest or _may_be_twice(command):
+        if command.has_keys or command.kind is Kind.SESSION or session.is_internal or _allows_duplicates(command):
             return False
-        return len(self.places(command, session)) < len(self._node.sides) and bool(self._believed(session))
+        return len(self.places(command, session)) < len(self._node.shards) and bool(self._formerly_led(session))
 
     def _leads(self, place: int) -> bool:
-        return place < len(self._node.sides) and self._node.sides[place].shard.raft.leader is not None
+        return place < len(self._node.shards) and self._node.shards[place].shard.raft.leader is not None
 
     def _lost_ms(self, place: int) -> int:
-        return self._node.sides[place].leadership.changes.lost_ms if place < len(self._node.sides) else -1
+        return self._node.shards[place].leadership.changes.lost_ms if place < len(self._node.shards) else -1
 
-    def _believed(self, session: Session) -> list[int]:
+    def _formerly_led(self, session: Session) -> list[int]:
         """Return the indexes of remotely led shards with slots that the client may still attribute to this node."""
         return [
             place
-            for place, side in enumerate(self._node.sides)
-            if side.shard.raft.leader_id != NO_NODE
+            for place, shard_ctx in enumerate(self._node.shards)
+            if shard_ctx.shard.raft.leader_id != NO_NODE
             and not self._leads(place)
-            and self._may_believe(session, max(self._lost_ms(place), self._given_ms.get(place, -1)))
+            and self._may_be_stale(session, max(self._lost_ms(place), self._received_slots_ms.get(place, -1)))
         ]
 
-    def _may_believe(self, session: Session, until_ms: int) -> bool:
+    def _may_be_stale(self, session: Session, until_ms: int) -> bool:
         """Whether a client may still use a topology that became stale at `until_ms`."""
-        if until_ms < 0 or session.sent_away_ms >= until_ms:
+        if until_ms < 0 or session.redirected_ms >= until_ms:
             return False
-        is_old_news = self._node.steady_ms > until_ms + NEWS_MS
-        return session.connected_ms <= (until_ms + NEWS_MS if is_old_news else until_ms)
+        is_past_window = self._node.steady_ms > until_ms + STALE_TOPOLOGY_MS
+        return session.connected_ms <= (until_ms + STALE_TOPOLOGY_MS if is_past_window else until_ms)
 
     def _changed_ms(self) -> int:
-        return max(self._moved_ms, *[side.leadership.changes.another_ms for side in self._node.sides])
+        return max(self._moved_ms, *[shard_ctx.leadership.changes.changed_ms for shard_ctx in self._node.shards])
 
 
 def _changes(before: list[int], after: list[int]) -> set[tuple[int, int]]:
@@ -108,6 +112,6 @@ def _changes(before: list[int], after: list[int]) -> set[tuple[int, int]]:
     return {(source, to) for source, to in pairs if source != to}
 
 
-def _may_be_twice(command: Command) -> bool:
+def _allows_duplicates(command: Command) -> bool:
     """Whether it is harmless for two nodes to execute the command for the same shard."""
     return NOT_TWICE not in command.traits and "response_policy:agg_sum" not in command.tips

@@ -21,8 +21,8 @@ from zlib import crc32
 from redraft.commands import parse
 from redraft.ids import SLOT_COUNT
 from redraft.keyspace.key_cursors import KEY_CURSORS
-from redraft.keyspace.scan_index import CRC_BITS, FIRST_PLACE, PLACES
-from redraft.node.routing.scatter_gather import PutTogether, Share
+from redraft.keyspace.scan_index import CRC_BITS, FIRST_POSITION, POSITIONS
+from redraft.node.routing.scatter_gather import ReplyMerger, SubRequest
 from redraft.resp import elements
 from redraft.resp.encoder import encode
 from redraft.slots import key_slot
@@ -36,39 +36,41 @@ ALL = 1
 """The view of a node that covers all slots because its own changed during the scan. A node that covered all slots from
 the start uses view 0."""
 VIEWS = 1 << 16
-KEY_ORDER = KEY_CURSORS.start // PLACES
+KEY_ORDER = KEY_CURSORS.start // POSITIONS
 """Not a view: it marks the cursors of key-ordered scans, which may date from before the first split."""
 
 
-def scan(slot_map: SlotMap, shards: int, shown: AbstractSet[int], argv: list[bytes]) -> tuple[list[Share], PutTogether]:
-    """Return the sub-request and reply merger for a SCAN call. `shown` holds the indexes of the covered shards;
+def scan(
+    slot_map: SlotMap, shards: int, covered: AbstractSet[int], argv: list[bytes]
+) -> tuple[list[SubRequest], ReplyMerger]:
+    """Return the sub-request and reply merger for a SCAN call. `covered` holds the indexes of the covered shards;
     `shards` is the total count. Raises CommandError."""
-    view, cursor = divmod(parse.cursor(argv[1]), PLACES)
+    view, cursor = divmod(parse.cursor(argv[1]), POSITIONS)
     if view >= VIEWS or view == KEY_ORDER:
         view = cursor = 0  # not a position in slot order: the scan restarts
     owners = slot_map.owners
-    if len(shown) < shards:
-        now = _view(slot_map, shown)
+    if len(covered) < shards:
+        now = _view(slot_map, covered)
         if cursor and view != now:
-            now, shown = ALL, {*owners}
+            now, covered = ALL, {*owners}
         view = now
     slot = cursor >> CRC_BITS
-    begin = next((each for each in range(slot, SLOT_COUNT) if owners[each] in shown), SLOT_COUNT)
+    begin = next((each for each in range(slot, SLOT_COUNT) if owners[each] in covered), SLOT_COUNT)
     if begin == SLOT_COUNT:
-        return [Share(0, [argv[0], b"0", *argv[2:]])], lambda _: elements.array([LAST, elements.array([])])
+        return [SubRequest(0, [argv[0], b"0", *argv[2:]])], lambda _: elements.array([LAST, elements.array([])])
     place = owners[begin]
     end = next((each for each in range(begin, SLOT_COUNT) if owners[each] != place), SLOT_COUNT)
-    following = next((each for each in range(end, SLOT_COUNT) if owners[each] in shown), 0) << CRC_BITS
+    following = next((each for each in range(end, SLOT_COUNT) if owners[each] in covered), 0) << CRC_BITS
 
-    def go_on(replies: list[bytes]) -> bytes:
+    def next_page(replies: list[bytes]) -> bytes:
         after, keys = elements.elements(replies[0])
         number = int(after.split(b"\r\n")[1])
         if not number or number >= end << CRC_BITS:
             number = following
             keys = elements.array([key for key in elements.elements(keys) if key_slot(_bytes_of(key)) < end])
-        return elements.array([encode(b"%d" % (view * PLACES + number), 2) if number else LAST, keys])
+        return elements.array([encode(b"%d" % (view * POSITIONS + number), 2) if number else LAST, keys])
 
-    return [Share(place, [argv[0], b"%d" % max(cursor, begin << CRC_BITS, FIRST_PLACE), *argv[2:]])], go_on
+    return [SubRequest(place, [argv[0], b"%d" % max(cursor, begin << CRC_BITS, FIRST_POSITION), *argv[2:]])], next_page
 
 
 def _bytes_of(encoded: bytes) -> bytes:
@@ -76,8 +78,8 @@ def _bytes_of(encoded: bytes) -> bytes:
     return encoded[encoded.index(b"\r\n") + 2 : -2]
 
 
-def _view(slot_map: SlotMap, shown: AbstractSet[int]) -> int:
+def _view(slot_map: SlotMap, covered: AbstractSet[int]) -> int:
     """A fingerprint of the slots of some shards."""
     ranges = slot_map.ranges()
-    view = ALL + 1 + crc32(repr([ranges[place] for place in sorted(shown)]).encode()) % (VIEWS - ALL - 1)
+    view = ALL + 1 + crc32(repr([ranges[place] for place in sorted(covered)]).encode()) % (VIEWS - ALL - 1)
     return view + 1 if view == KEY_ORDER else view

@@ -39,11 +39,11 @@ from redraft.errors import CommandError
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState
 from redraft.node.clients.memory_limits import MemoryLimits
-from redraft.node.clients.registry import Desk
+from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
-from redraft.node.clients.unknown_outcome import ends_with_lost_leader, mentions_lost_leader
+from redraft.node.clients.unknown_outcome import ends_with_lost_leader, may_contain_lost_leader
 from redraft.node.replica.proxy_sessions import NO_LIMITS
-from redraft.node.shards.context import Side
+from redraft.node.shards.context import ShardContext
 from redraft.resp import elements
 from redraft.resp.budget import TOO_LARGE
 from redraft.resp.encoder import encode
@@ -51,7 +51,7 @@ from redraft.resp.parser import RequestParser
 from redraft.shard.entry import pack_all
 from redraft.shard.shard import UNKNOWN_OUTCOME
 
-PutTogether = Callable[[list[bytes]], bytes]
+ReplyMerger = Callable[[list[bytes]], bytes]
 """Merges the encoded replies of all sub-requests into one."""
 ERRORS = (b"-", b"!")
 BUSY = b"-BUSY "
@@ -61,7 +61,7 @@ NOT_BUSY = b"-NOTBUSY "
 PARTLY_BUSY = b"-UNKNOWN a shard is busy running a script: the write may have been applied to other shards\r\n"
 
 
-class Share(NamedTuple):
+class SubRequest(NamedTuple):
     """The part of a command that one shard executes."""
 
     place: int
@@ -69,7 +69,7 @@ class Share(NamedTuple):
     argv: list[bytes]
 
 
-class Again(NamedTuple):
+class Repeat(NamedTuple):
     """Describes how to repeat an all-shard command."""
 
     argv: list[bytes]
@@ -77,45 +77,47 @@ class Again(NamedTuple):
     """Returns the shards to repeat it on, keeping the first reply. None to reroute the command from scratch."""
 
 
-class _Spread(NamedTuple):
+class _ScatteredCommand(NamedTuple):
     session: Session
     parts: list[Session]
-    put_together: PutTogether
-    again: Again | None
+    merge_replies: ReplyMerger
+    again: Repeat | None
     """How to repeat the command if slots move while it runs."""
     map_version: int
 
 
-class Spreads:
+class ScatterGather:
     """Tracks a node's in-flight multi-shard commands."""
 
-    def __init__(self, node: NodeState[Side], desk: Desk, limits: MemoryLimits, slot_map: SlotMap) -> None:
+    def __init__(
+        self, node: NodeState[ShardContext], registry: SessionRegistry, limits: MemoryLimits, slot_map: SlotMap
+    ) -> None:
         self._node = node
-        self._desk = desk
+        self._registry = registry
         self._limits = limits
         self._slot_map = slot_map
-        self.under_way: list[_Spread] = []
+        self.in_flight: list[_ScatteredCommand] = []
 
     def begin(
         self,
         session: Session,
         command: Command,
-        shares: list[Share],
-        put_together: PutTogether,
+        sub_requests: list[SubRequest],
+        merge_replies: ReplyMerger,
         *,
-        again: Again | None,
+        again: Repeat | None,
     ) -> None:
         """Dispatch a command's sub-requests and block the session until they finish. `again` is set for all-shard
         commands."""
 
         def reply(replies: list[bytes]) -> bytes:
             done = [each for each in replies if not each.startswith(ERRORS)]
-            command.passed_calls -= max(0, len(done) - 1)  # count the sub-requests as one call
+            command.forwarded_calls -= max(0, len(done) - 1)  # count the sub-requests as one call
             if _policy(command, "response_policy") == "one_succeeded":
                 return (done or [each for each in replies if not each.startswith(NOT_BUSY)] or replies)[0]
             error = next((each for each in replies if each.startswith(ERRORS)), None)
             if error is None:
-                return put_together(replies)
+                return merge_replies(replies)
             is_done_in_part = any(not each.startswith(NOT_EXECUTED) for each in replies)
             if command.kind is Kind.DATA_WRITE and is_done_in_part and error.startswith(BUSY):
                 return PARTLY_BUSY
@@ -123,100 +125,107 @@ class Spreads:
                 return encode(CommandError(UNKNOWN_OUTCOME), 2)
             return error
 
-        self._begin(session, {share.place: [share.argv] for share in shares}, reply, again)
+        self._begin(session, {sub_request.place: [sub_request.argv] for sub_request in sub_requests}, reply, again)
 
     def _begin(
         self,
         session: Session,
         commands: dict[int, list[list[bytes]]],
-        put_together: PutTogether,
-        again: Again | None = None,
+        merge_replies: ReplyMerger,
+        again: Repeat | None = None,
     ) -> None:
-        parts = [self._part(session, place) for place in commands]
-        spread = _Spread(session, parts, put_together, again, self._slot_map.version)
-        self._desk.block(session, Blocked("leader", on_cancel=lambda: self._end(spread)))
-        self.under_way.append(spread)
-        for part, share in zip(spread.parts, commands.values(), strict=True):
-            side = self._node.sides[part.side]
-            side.stir()
-            permission = side.leadership.standing or side.leadership.permission()
-            packed = pack_all(share)  # lets writes be batched with other clients'
-            side.router.route(part, share, packed, permission)
+        parts = [self._sub_session(session, place) for place in commands]
+        scattered = _ScatteredCommand(session, parts, merge_replies, again, self._slot_map.version)
+        self._registry.block(session, Blocked("leader", on_cancel=lambda: self._end(scattered)))
+        self.in_flight.append(scattered)
+        for sub_session, sub_request in zip(scattered.parts, commands.values(), strict=True):
+            shard_ctx = self._node.shards[sub_session.shard_ctx]
+            shard_ctx.activate()
+            permit = shard_ctx.leadership.sole_voter_permit or shard_ctx.leadership.permit()
+            packed = pack_all(sub_request)  # lets writes be batched with other clients'
+            shard_ctx.dispatcher.route(sub_session, sub_request, packed, permit)
 
-    def _part(self, session: Session, place: int) -> Session:
-        desk = self._desk
-        part = new_part(desk, self._node.steady_ms)
-        part.stand_in_for(session, place, self._slot_map.version)
-        desk.parts[part.id] = part
-        return part
+    def _sub_session(self, session: Session, place: int) -> Session:
+        registry = self._registry
+        sub_session = new_sub_session(registry, self._node.steady_ms)
+        sub_session.inherit_from(session, place, self._slot_map.version)
+        registry.sub_sessions[sub_session.id] = sub_session
+        return sub_session
 
     def answer_finished(self) -> None:
         """Reply to the sessions whose sub-requests have all finished."""
-        desk = self._desk
-        for spread in self.under_way[::-1]:  # complete nested requests before their parents
-            if any(part.killed for part in spread.parts):  # output buffer limit exceeded
-                desk.hang_up(spread.session)
-            elif self._is_too_large(spread):
-                self._end(spread)
-                desk.finish(spread.session, encode(CommandError(TOO_LARGE), 2))
-            elif not all(map(is_done, spread.parts)):
+        registry = self._registry
+        for scattered in self.in_flight[::-1]:  # complete nested requests before their parents
+            if any(sub_session.killed for sub_session in scattered.parts):  # output buffer limit exceeded
+                registry.disconnect(scattered.session)
+            elif self._is_too_large(scattered):
+                self._end(scattered)
+                registry.finish(scattered.session, encode(CommandError(TOO_LARGE), 2))
+            elif not all(map(is_done, scattered.parts)):
                 continue
-            elif spread.again is not None and spread.map_version != self._slot_map.version:
-                if spread.again.places is None or not self._slot_map.is_any_shut():
-                    self._begin_again(spread, spread.again)
+            elif scattered.again is not None and scattered.map_version != self._slot_map.version:
+                if scattered.again.places is None or not self._slot_map.is_any_frozen():
+                    self._repeat(scattered, scattered.again)
             else:
-                replies = [b"".join(part.out) for part in spread.parts]
-                self._end(spread)
-                desk.finish(spread.session, spread.put_together(replies))
+                replies = [b"".join(sub_session.out) for sub_session in scattered.parts]
+                self._end(scattered)
+                registry.finish(scattered.session, scattered.merge_replies(replies))
 
-    def _is_too_large(self, spread: _Spread) -> bool:
+    def _is_too_large(self, scattered: _ScatteredCommand) -> bool:
         """Whether the combined replies exceed the reply limit, which only reads can do."""
-        size = sum([len(reply) for part in spread.parts for reply in part.out])
-        return len(spread.parts) > 1 and self._limits.replies.exceeds_limit(size)
+        size = sum([len(reply) for sub_session in scattered.parts for reply in sub_session.out])
+        return len(scattered.parts) > 1 and self._limits.replies.exceeds_limit(size)
 
-    def _begin_again(self, spread: _Spread, again: Again) -> None:
-        replies = [b"".join(part.out) for part in spread.parts]
-        self._end(spread)
+    def _repeat(self, scattered: _ScatteredCommand, again: Repeat) -> None:
+        replies = [b"".join(sub_session.out) for sub_session in scattered.parts]
+        self._end(scattered)
         if again.places is None:
-            spread.session.backlog.appendleft(again.argv)
-            self._desk.unblock(spread.session, NO_REPLY)
+            scattered.session.backlog.appendleft(again.argv)
+            self._registry.unblock(scattered.session, NO_REPLY)
             return
         done = [each for each in replies if not each.startswith(ERRORS)]
         # A shard that received the library through a migration refuses to load it again.
-        answer = spread.put_together(done or replies)
+        answer = scattered.merge_replies(done or replies)
         self._begin(
-            spread.session, {place: [again.argv] for place in again.places(spread.session)}, lambda _: answer, again
+            scattered.session,
+            {place: [again.argv] for place in again.places(scattered.session)},
+            lambda _: answer,
+            again,
         )
 
-    def _end(self, spread: _Spread) -> None:
-        self.under_way.remove(spread)
-        for part in spread.parts:
-            self._desk.close(part)
-            del self._desk.parts[part.id]
+    def _end(self, scattered: _ScatteredCommand) -> None:
+        self.in_flight.remove(scattered)
+        for sub_session in scattered.parts:
+            self._registry.close(sub_session)
+            del self._registry.sub_sessions[sub_session.id]
 
     def check(self) -> None:
         """Assert the invariant."""
-        sessions = [spread.session for spread in self.under_way]
+        sessions = [scattered.session for scattered in self.in_flight]
         assert len(sessions) == len(set(sessions))
         assert all(session.blocked is not None for session in sessions)
-        assert {part.id for spread in self.under_way for part in spread.parts} <= self._desk.parts.keys()
+        assert {
+            sub_session.id for scattered in self.in_flight for sub_session in scattered.parts
+        } <= self._registry.sub_sessions.keys()
 
 
-def new_part(desk: Desk, steady_ms: int) -> Session:
-    """Create a sub-session, which acts on behalf of a client (`Session.stand_in_for`)."""
-    return Session(desk.new_id(), "", "", RequestParser(NO_LIMITS), steady_ms)
+def new_sub_session(registry: SessionRegistry, steady_ms: int) -> Session:
+    """Create a sub-session, which acts on behalf of a client (`Session.inherit_from`)."""
+    return Session(registry.new_id(), "", "", RequestParser(NO_LIMITS), steady_ms)
 
 
-def is_done(part: Session) -> bool:
+def is_done(sub_session: Session) -> bool:
     """Whether a sub-session has all its replies."""
-    return bool(part.out) and part.blocked is None and not part.segments and not part.backlog
+    return (
+        bool(sub_session.out) and sub_session.blocked is None and not sub_session.segments and not sub_session.backlog
+    )
 
 
-def join_replies(desk: Desk, session: Session, replies: list[bytes]) -> bytes:
+def join_replies(registry: SessionRegistry, session: Session, replies: list[bytes]) -> bytes:
     """Concatenate a pipeline's replies. For a client that is disconnected on leader loss, stop after the first reply
     that reports one."""
     data = b"".join(replies)
-    if not desk.hangs_up_on(session) or not mentions_lost_leader(data):
+    if not registry.should_disconnect(session) or not may_contain_lost_leader(data):
         return data
     lost = next((number for number, each in enumerate(replies, 1) if ends_with_lost_leader(each)), None)
     return b"".join(replies[:lost])
@@ -243,12 +252,12 @@ def least(replies: list[bytes]) -> bytes:
     return b":%d\r\n" % min(int(reply[1:]) for reply in replies)
 
 
-def joined(replies: list[bytes]) -> bytes:
+def concatenated(replies: list[bytes]) -> bytes:
     """Concatenate array replies."""
     return elements.array([each for reply in replies for each in elements.elements(reply)])
 
 
-POLICIES: dict[str, PutTogether] = {
+POLICIES: dict[str, ReplyMerger] = {
     "agg_sum": total, "agg_min": least, "agg_logical_and": least, "all_succeeded": any_of
 }  # fmt: skip
 
@@ -257,23 +266,25 @@ def _policy(command: Command, kind: str) -> str:
     return next((tip.partition(":")[2] for tip in command.tips if tip.startswith(kind)), "")
 
 
-def for_all(command: Command) -> PutTogether | None:
+def all_shards_merger(command: Command) -> ReplyMerger | None:
     """Return the reply merger for a keyless command that every shard must execute; otherwise None."""
     if command.kind is Kind.SESSION and command.traits.isdisjoint((MAY_WAIT, FOR_LEADER)):
         return None
     if _policy(command, "request_policy") not in ("all_shards", "all_nodes"):
         return None
-    return POLICIES.get(_policy(command, "response_policy"), joined)
+    return POLICIES.get(_policy(command, "response_policy"), concatenated)
 
 
-def is_for_all(command: Command) -> bool:
+def spans_all_shards(command: Command) -> bool:
     """Whether a command spans all shards, whether or not it can be split."""
-    return not command.has_keys and (bool(command.traits & {IN_ONE_SHARD, SCANS}) or for_all(command) is not None)
+    return not command.has_keys and (
+        bool(command.traits & {IN_ONE_SHARD, SCANS}) or all_shards_merger(command) is not None
+    )
 
 
-def by_keys(
-    command: Command, argv: list[bytes], place_of: Callable[[bytes], int]
-) -> tuple[list[Share], PutTogether] | None:
+def split_by_keys(
+    command: Command, argv: list[bytes], shard_index_of: Callable[[bytes], int]
+) -> tuple[list[SubRequest], ReplyMerger] | None:
     """Split a multi-key command by shard. Returns the sub-requests and reply merger, or None if it cannot be split.
     Raises CommandError for a missing argument, before any shard executes."""
     policy = _policy(command, "response_policy")
@@ -281,18 +292,18 @@ def by_keys(
         return None
     if (len(argv) - command.first_key) % command.key_step:
         raise errors.wrong_arity(command.name)
-    shares: dict[int, Share] = {}
+    sub_requests: dict[int, SubRequest] = {}
     order: list[int] = []
     for position in command.key_positions(argv):
-        place = place_of(argv[position])
-        share = shares.setdefault(place, Share(place, [argv[0]]))
-        share.argv.extend(argv[position : position + command.key_step])
+        place = shard_index_of(argv[position])
+        sub_request = sub_requests.setdefault(place, SubRequest(place, [argv[0]]))
+        sub_request.argv.extend(argv[position : position + command.key_step])
         order.append(place)
     if policy:
-        return list(shares.values()), POLICIES[policy]
+        return list(sub_requests.values()), POLICIES[policy]
 
     def in_order(replies: list[bytes]) -> bytes:
-        found = {place: iter(elements.elements(reply)) for place, reply in zip(shares, replies, strict=True)}
+        found = {place: iter(elements.elements(reply)) for place, reply in zip(sub_requests, replies, strict=True)}
         return elements.array([next(found[place]) for place in order])
 
-    return list(shares.values()), in_order
+    return list(sub_requests.values()), in_order

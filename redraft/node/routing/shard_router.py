@@ -33,134 +33,142 @@ from redraft.commands.traits import (
 )
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE
-from redraft.node.base.read_permit import Permission
-from redraft.node.base.slot_map import SHUT, SlotMap
+from redraft.node.base.read_permit import ReadPermit
+from redraft.node.base.slot_map import FROZEN, SlotMap
 from redraft.node.base.state import NodeState
-from redraft.node.clients.registry import Desk
-from redraft.node.clients.scheduler import Turns
+from redraft.node.clients.registry import SessionRegistry
+from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
 from redraft.node.clients.unknown_outcome import IS_MOVING, NO_LEADER
-from redraft.node.dispatch.resolver import Resolved, Where
-from redraft.node.routing.local_shards import OwnPart
-from redraft.node.routing.pipeline_batcher import Pools
+from redraft.node.dispatch.resolver import Destination, Resolved
+from redraft.node.routing.local_shards import LocalShards
+from redraft.node.routing.pipeline_batcher import PipelineBatcher
 from redraft.node.routing.scan import scan
-from redraft.node.routing.scatter_gather import Again, PutTogether, Share, Spreads, by_keys, for_all, is_for_all
-from redraft.node.scripts.script_cache import SeenScripts
-from redraft.node.shards.context import Side
+from redraft.node.routing.scatter_gather import (
+    Repeat,
+    ReplyMerger,
+    ScatterGather,
+    SubRequest,
+    all_shards_merger,
+    spans_all_shards,
+    split_by_keys,
+)
+from redraft.node.scripts.script_cache import ReceivedScripts
+from redraft.node.shards.context import ShardContext
 from redraft.resp.encoder import encode
 from redraft.resp.reply import NIL_ARRAY
 from redraft.slots import key_slot, slots_of
 
 NOT_LOCAL = "ERR Script attempted to access a non local key in a cluster node"
-NOT_AT_ONCE = "ERR '{name}' affects all shards and cannot be executed atomically across them"
+NOT_ATOMIC = "ERR '{name}' affects all shards and cannot be executed atomically across them"
 NULLS = (encode(None, 2), encode(None, 3))
-MOST_AT_ONCE = 1000
+MAX_AT_ONCE = 1000
 """Maximum number of pipelined commands partitioned by shard at a time."""
 HOLD_MS = 5000
 """How long a client waits for a slot that a migration has frozen."""
 LEADERS_MS = 500
 """How long CLUSTER SLOTS and CLUSTER SHARDS wait for leaderless shards. ioredis times out after a second, and without a
 reply a client cannot connect even to the healthy shards."""
-SEVERAL = -1
+MULTI_SHARD = -1
 """Sentinel shard index for a command that spans several shards."""
 OUTDATED = -3
 """Sentinel shard index for a forwarded whole-shard command whose sender has an outdated slot map."""
-BY_STATE = frozenset({EXECUTES_QUEUE, UNWATCHES, WATCHES})
+STATE_DEPENDENT = frozenset({EXECUTES_QUEUE, UNWATCHES, WATCHES})
 """Traits of commands whose shard depends on the session's earlier commands."""
-_SERVES = attrgetter("serves")
+_HOLDS_LEASE = attrgetter("holds_lease")
 
 
-class Switch:
+class ShardRouter:
     """Routes commands to shards by their keys."""
 
     def __init__(
         self,
-        node: NodeState[Side],
-        desk: Desk,
-        pools: Pools,
-        seen_scripts: SeenScripts,
+        node: NodeState[ShardContext],
+        registry: SessionRegistry,
+        pools: PipelineBatcher,
+        script_cache: ReceivedScripts,
         slot_map: SlotMap,
-        spreads: Spreads,
-        turns: Turns,
+        spreads: ScatterGather,
+        turns: Scheduler,
     ) -> None:
         self._node = node
-        self._desk = desk
+        self._registry = registry
         self._pools = pools
-        self._seen_scripts = seen_scripts
+        self._seen_scripts = script_cache
         self._slot_map = slot_map
         self._spreads = spreads
         self._turns = turns
-        self._own_part = OwnPart(node, slot_map)
+        self._local_shards = LocalShards(node, slot_map)
         self._held_until_ms: dict[Session, int] = {}
         """Sessions waiting for a frozen slot or for all shards to have leaders, with their monotonic deadlines."""
-        self._by_one_key: dict[bytes, int] = {}
+        self._key_positions: dict[bytes, int] = {}
         """Cache of the key position of single-key commands, by command name."""
 
     def route(
-        self, session: Session, commands: list[list[bytes]], packed: bytes | None, permission: Permission | None
+        self, session: Session, commands: list[list[bytes]], packed: bytes | None, permit: ReadPermit | None
     ) -> None:
-        """Route a session's commands in order. `permission` is for the first shard; the others issue their own."""
+        """Route a session's commands in order. `permit` is for the first shard; the others issue their own."""
         if session.backlog or session.blocked is not None:
             session.backlog.extend(commands)
             return
         slot_map = self._slot_map
-        if session.is_guest:
+        if session.is_internal:
             if session.map_version == slot_map.version:
-                self._hand(session.side, session, commands, packed, permission)
+                self._dispatch(session.shard_ctx, session, commands, packed, permit)
                 return
-            if session.wait_token and self._node.sides[session.side].proxies.refuse(session):
+            if session.wait_token and self._node.shards[session.shard_ctx].proxies.refuse(session):
                 return
         if len(commands) == 1:
             alone = commands[0]
-            key_at = self._by_one_key.get(alone[0], len(alone))
-            if key_at < len(alone) and (place := slot_map.places[key_slot(alone[key_at])]) != SHUT:
-                if self._node.sides[place].serves or not self._pools_reads(session, commands, place):
-                    self._hand(place, session, commands, packed, permission)
+            key_at = self._key_positions.get(alone[0], len(alone))
+            if key_at < len(alone) and (place := slot_map.shard_indexes[key_slot(alone[key_at])]) != FROZEN:
+                if self._node.shards[place].holds_lease or not self._batch_reads(session, commands, place):
+                    self._dispatch(place, session, commands, packed, permit)
                 return
-        run, known = self._known_places(commands[:MOST_AT_ONCE]) if len(commands) > 1 else (None, [])
+        run, known = self._known_shard_indexes(commands[:MAX_AT_ONCE]) if len(commands) > 1 else (None, [])
         if known and known.count(place := known[0]) == len(commands):
-            if self._node.sides[place].serves or not self._pools_reads(session, commands, place):
-                self._hand(place, session, commands, packed, permission)
+            if self._node.shards[place].holds_lease or not self._batch_reads(session, commands, place):
+                self._dispatch(place, session, commands, packed, permit)
             return
         if known and self._batch_pipeline(session, run, commands, known, len(packed or b"")):
             return
         begin = place = 0
-        places, by_one_key = slot_map.places, self._by_one_key
+        places, key_positions = slot_map.shard_indexes, self._key_positions
         for position, argv in enumerate(commands):
-            at = by_one_key.get(argv[0])
+            at = key_positions.get(argv[0])
             if position < len(known):
                 found = known[position]
             elif at is not None and at < len(argv):
                 found = places[key_slot(argv[at])]
             else:
                 command = self._node.table.maybe_called(argv)
-                if command is None and session.is_guest:  # renames and levels were checked by the sender
+                if command is None and session.is_internal:  # renames and levels were checked by the sender
                     command = self._node.table.find(argv[0])
-                if command is not None and not BY_STATE.isdisjoint(command.traits) and position > begin:
-                    self._hand(place, session, commands[begin:position], None, permission)
+                if command is not None and not STATE_DEPENDENT.isdisjoint(command.traits) and position > begin:
+                    self._dispatch(place, session, commands[begin:position], None, permit)
                     begin = position
                     if session.is_blocked():
                         break
                 if command is not None and command.group == "scripting":
-                    self._seen_scripts.look_at(command, argv)
-                found = 0 if command is None else self._place(session, command, argv)
+                    self._seen_scripts.record_source(command, argv)
+                found = 0 if command is None else self._shard_index(session, command, argv)
             if position == begin:
                 place = found
             elif found != place:
-                self._hand(place, session, commands[begin:position], None, permission)
+                self._dispatch(place, session, commands[begin:position], None, permit)
                 begin, place = position, found
                 if session.is_blocked():
                     break
-            if found == SHUT:
+            if found == FROZEN:
                 session.backlog.extend(commands[position:])
                 self._await_owner(session, argv)
                 return
             if found == OUTDATED:
-                if self._turn_away(session, argv):
+                if self._refuse_outdated(session, argv):
                     return
                 begin = position + 1
-            elif found == SEVERAL:
-                if not self._spread(session, argv):
+            elif found == MULTI_SHARD:
+                if not self._scatter(session, argv):
                     session.backlog.extend(commands[position:])
                     return
                 begin = position + 1
@@ -169,34 +177,34 @@ class Switch:
         if session.is_blocked():
             session.backlog.extend(commands[begin:])
         elif begin < len(commands):
-            self._hand(place, session, commands[begin:], None if begin else packed, permission)
+            self._dispatch(place, session, commands[begin:], None if begin else packed, permit)
 
-    def _turn_away(self, guest: Session, argv: list[bytes]) -> bool:
+    def _refuse_outdated(self, proxy: Session, argv: list[bytes]) -> bool:
         """Refuse a proxy session's whole request so that its sender retries, and return True. If part of it has already
         executed, fail only this command."""
-        side = self._node.sides[guest.side]
-        if not guest.out and not guest.segments:
-            return side.proxies.refuse(guest)
-        guest.reply(side.router.refuse(guest, argv, CommandError(IS_MOVING)))
+        shard_ctx = self._node.shards[proxy.shard_ctx]
+        if not proxy.out and not proxy.segments:
+            return shard_ctx.proxies.refuse(proxy)
+        proxy.reply(shard_ctx.dispatcher.refuse(proxy, argv, CommandError(IS_MOVING)))
         return False
 
-    def _known_places(self, commands: list[list[bytes]]) -> tuple[Command | None, list[int]]:
+    def _known_shard_indexes(self, commands: list[list[bytes]]) -> tuple[Command | None, list[int]]:
         """Return the calls' common command, if any, and their shard indexes up to the first call that is not single-key
         or whose slot is frozen."""
-        at = self._by_one_key.get(commands[0][0])
+        at = self._key_positions.get(commands[0][0])
         run = None if at is None else self._node.table.lookup_run(commands)
         keys = self._first_keys(commands) if at is None or run is None else [argv[at] for argv in commands]
-        places = list(map(self._slot_map.places.__getitem__, slots_of(keys)))
-        return run, places[: places.index(SHUT)] if SHUT in places else places
+        places = list(map(self._slot_map.shard_indexes.__getitem__, slots_of(keys)))
+        return run, places[: places.index(FROZEN)] if FROZEN in places else places
 
     def _first_keys(self, commands: list[list[bytes]]) -> list[bytes]:
         """Return the keys of the leading single-key commands."""
         keys: list[bytes] = []
         for argv in commands:
-            at = self._by_one_key.get(argv[0], len(argv))
+            at = self._key_positions.get(argv[0], len(argv))
             if at < len(argv):
                 keys.append(argv[at])
-            elif keys and (argv[0] in self._by_one_key or self._node.sides[0].resolver.is_unknown(argv[0])):
+            elif keys and (argv[0] in self._key_positions or self._node.shards[0].resolver.is_unknown(argv[0])):
                 keys.append(keys[-1])  # any shard can reject an invalid command; use the previous one's
             else:
                 break
@@ -206,49 +214,54 @@ class Switch:
         self, session: Session, run: Command | None, commands: list[list[bytes]], places: list[int], size: int
     ) -> bool:
         """Pass the commands whose shards are known to the pipeline batcher, if they form a `run` or some shard is led
-        remotely. Returns whether it did; the remaining commands go to the backlog. See `Pools.take` for `size`."""
+        remotely. Returns whether it did; the remaining commands go to the backlog. See `PipelineBatcher.take` for `size`."""
         node, wanted = self._node, {*places}
-        if len(wanted) < 2 or session.is_guest or not (session.plain and node.plain):
+        if len(wanted) < 2 or session.is_internal or not (session.plain and node.plain):
             return False
-        if run is not None and run.goes_alone:
+        if run is not None and run.is_unbatched:
             run = None
-        is_here = all(map(_SERVES, map(node.sides.__getitem__, wanted)))
-        if run is None if is_here else self._goes_by_slots(session):
+        is_here = all(map(_HOLDS_LEASE, map(node.shards.__getitem__, wanted)))
+        if run is None if is_here else self._is_cluster_aware(session):
             return False
-        count = len(places) if run is None else min(len(places), self._turns.most(run))
+        count = len(places) if run is None else min(len(places), self._turns.max_calls(run))
         if session.segments:
             count = 0  # the shards must see the session's pending writes first
         else:
-            self._pools.take(session, run, commands[:count], places[:count], size)
+            self._pools.enqueue(session, run, commands[:count], places[:count], size)
         if count < len(commands):
             session.backlog.extend(commands[count:])
         return True
 
-    def _pools_reads(self, session: Session, commands: list[list[bytes]], place: int) -> bool:
+    def _batch_reads(self, session: Session, commands: list[list[bytes]], place: int) -> bool:
         """Batch a run of reads with other clients' if the shard has no local replica. Returns whether it did."""
         node = self._node
-        if node.sides[place].shard.is_held or session.is_guest or session.segments or self._goes_by_slots(session):
+        if (
+            node.shards[place].shard.is_held
+            or session.is_internal
+            or session.segments
+            or self._is_cluster_aware(session)
+        ):
             return False
         run = node.table.lookup_run(commands) if session.plain and node.plain else None
         if run is None or run.kind is not Kind.DATA_READ or not self._pools.may_share(session, run, commands[0]):
             return False
-        self._pools.take(session, run, commands, [place] * len(commands))
+        self._pools.enqueue(session, run, commands, [place] * len(commands))
         return True
 
     def _await_owner(self, session: Session, argv: list[bytes]) -> None:
         """Block a session until its next command's slot has an owner, or all shards have leaders. CLIENT UNBLOCK still
         applies to a blocking command, because sealing a slot sends its blocked clients here."""
-        self._held_until_ms[session] = self._node.steady_ms + (LEADERS_MS if self._asks_for_leaders(argv) else HOLD_MS)
+        self._held_until_ms[session] = self._node.steady_ms + (LEADERS_MS if self._topology_query(argv) else HOLD_MS)
         blocked = Blocked("leader", on_cancel=lambda: self._forget(session))
         command = self._maybe_command(session, argv)
         if command is not None and session.multi is None and command.blocks(argv):
             blocked.on_timeout = partial(self._end_wait, session, NIL_ARRAY)
             blocked.on_error = partial(self._end_wait, session, CommandError(errors.UNBLOCKED))
-        self._desk.block(session, blocked)
+        self._registry.block(session, blocked)
 
     def _maybe_command(self, session: Session, argv: list[bytes]) -> Command | None:
         command = self._node.table.maybe_called(argv)
-        if command is None and session.is_guest:  # renames and levels were checked by the sender
+        if command is None and session.is_internal:  # renames and levels were checked by the sender
             return self._node.table.find(argv[0])
         return command
 
@@ -259,205 +272,207 @@ class Switch:
         self._forget(session)
         session.backlog.popleft()
         session.wait_began_ms = 0
-        self._desk.unblock(session, reply)
+        self._registry.unblock(session, reply)
 
     def _forget(self, session: Session) -> None:
         self._held_until_ms.pop(session, None)
 
-    def look_again(self) -> None:
+    def reroute_waiting(self) -> None:
         """Reroute the sessions waiting for a slot or for its former shard, after a slot map change."""
-        self._own_part.on_slots_moved()
+        self._local_shards.on_slots_moved()
         waiting, self._held_until_ms = self._held_until_ms, {}
         for session in waiting:
-            self._desk.unblock(session, NO_REPLY)
-        for place, side in enumerate(self._node.sides):
-            if not side.rests:  # avoid waking every shard; a rerouted command wakes its own
-                side.stir()
-            side.reads.begin_again()
-            side.forwarding.begin_again()
-            side.blocking.begin_reads_again(partial(self._is_elsewhere, place))
+            self._registry.unblock(session, NO_REPLY)
+        for place, shard_ctx in enumerate(self._node.shards):
+            if not shard_ctx.is_quiesced:  # avoid waking every shard; a rerouted command wakes its own
+                shard_ctx.activate()
+            shard_ctx.reads.reroute()
+            shard_ctx.forwarder.reroute()
+            shard_ctx.blocking.retry_reads(partial(self._is_elsewhere, place))
 
     def _is_elsewhere(self, place: int, keys: Sequence[bytes]) -> bool:
         """Whether any of the keys does not belong to the given shard."""
-        places = self._slot_map.places
+        places = self._slot_map.shard_indexes
         return any(places[key_slot(key)] != place for key in keys)
 
     def tick(self) -> None:
         """Answer waiting topology queries once all shards have leaders or on timeout, and fail commands that have
         waited too long for a slot. Called on each Raft tick."""
-        router, desk = self._node.sides[0].router, self._desk
+        dispatcher, registry = self._node.shards[0].dispatcher, self._registry
         for session, until_ms in list(self._held_until_ms.items()):
             if session.killed:
                 continue  # it is about to be closed, and its backlog may be gone
-            asks, is_late = self._asks_for_leaders(session.backlog[0]), until_ms <= self._node.steady_ms
-            if asks and (session.multi is not None or self._are_all_led()):  # MULTI may have come right before it
+            asks, is_late = self._topology_query(session.backlog[0]), until_ms <= self._node.steady_ms
+            if asks and (session.multi is not None or self._all_have_leaders()):  # MULTI may have come right before it
                 del self._held_until_ms[session]
-                desk.unblock(session, NO_REPLY)
+                registry.unblock(session, NO_REPLY)
             elif is_late:
                 del self._held_until_ms[session]
                 argv = session.backlog.popleft()
-                found = self._node.sides[0].resolver.resolve(session, argv, may_serve=True)
+                found = self._node.shards[0].resolver.resolve(session, argv, may_serve=True)
                 if found.error is not None:
-                    desk.unblock(session, NO_REPLY)
-                    router.act(session, found, argv, None)
+                    registry.unblock(session, NO_REPLY)
+                    dispatcher.dispatch_resolved(session, found, argv, None)
                 elif asks is not None:
-                    desk.unblock(session, self._node.sides[0].session_commands.execute(session, asks, argv, None))
+                    registry.unblock(session, self._node.shards[0].session_commands.execute(session, asks, argv, None))
                 else:
                     text = IS_MOVING if self._node.config.raft.leader_id != NO_NODE else NO_LEADER
-                    desk.unblock(session, router.refuse(session, argv, CommandError(text)))
+                    registry.unblock(session, dispatcher.refuse(session, argv, CommandError(text)))
 
-    def _asks_for_leaders(self, argv: list[bytes]) -> Command | None:
+    def _topology_query(self, argv: list[bytes]) -> Command | None:
         """Return the command if it is a topology query, such as CLUSTER SLOTS."""
         command = self._node.table.maybe_called(argv)
         return command if command is not None and AWAITS_LEADER in command.traits else None
 
-    def _are_all_led(self) -> bool:
+    def _all_have_leaders(self) -> bool:
         """Whether every shard has a known, reachable leader."""
-        return all(side.redirect.leader() != NO_NODE for side in self._node.sides)
+        return all(shard_ctx.redirect.leader() != NO_NODE for shard_ctx in self._node.shards)
 
-    def _hand(
+    def _dispatch(
         self,
         place: int,
         session: Session,
         commands: list[list[bytes]],
         packed: bytes | None,
-        permission: Permission | None,
+        permit: ReadPermit | None,
     ) -> None:
         """Pass commands to a shard's dispatcher."""
-        side = self._node.sides[place]
-        if not side.is_visited:
-            side.look_at_clock()
+        shard_ctx = self._node.shards[place]
+        if not shard_ctx.is_visited:
+            shard_ctx.refresh_clock()
         if place:
-            permission = side.leadership.standing or side.leadership.permission()
-        side.router.route(session, commands, packed, permission)
+            permit = shard_ctx.leadership.sole_voter_permit or shard_ctx.leadership.permit()
+        shard_ctx.dispatcher.route(session, commands, packed, permit)
 
-    def _place(self, session: Session, command: Command, argv: list[bytes]) -> int:
-        """Return a command's shard index, or `SEVERAL`, `SHUT` or `OUTDATED`."""
-        if session.is_guest and not command.has_keys and EXECUTES_QUEUE not in command.traits:
-            is_outdated = is_for_all(command) and self._node.sides[session.side].guests.is_outdated(session)
-            return OUTDATED if is_outdated else session.side
+    def _shard_index(self, session: Session, command: Command, argv: list[bytes]) -> int:
+        """Return a command's shard index, or `MULTI_SHARD`, `FROZEN` or `OUTDATED`."""
+        if session.is_internal and not command.has_keys and EXECUTES_QUEUE not in command.traits:
+            is_outdated = spans_all_shards(command) and self._node.shards[session.shard_ctx].guests.is_outdated(session)
+            return OUTDATED if is_outdated else session.shard_ctx
         if EXECUTES_QUEUE in command.traits:
             places = set().union(*(self.places(each, words, session) for each, words in session.multi or ()))
-            if any(self._is_for_several(each) for each, _ in session.multi or ()):  # queued while there was one shard
-                places |= {0, SEVERAL}
+            if any(self._is_multi_shard(each) for each, _ in session.multi or ()):  # queued while there was one shard
+                places |= {0, MULTI_SHARD}
         elif command.has_keys:
             places = self.places(command, argv, session)
-            if self._names_one_key(command) and argv[0] in self._node.table.by_name:
-                self._by_one_key[argv[0]] = command.first_key
+            if self._is_single_key(command) and argv[0] in self._node.table.by_name:
+                self._key_positions[argv[0]] = command.first_key
         elif UNWATCHES in command.traits:
-            return session.side
+            return session.shard_ctx
         elif AWAITS_LEADER in command.traits:
-            return 0 if session.multi is not None or self._are_all_led() else SHUT
+            return 0 if session.multi is not None or self._all_have_leaders() else FROZEN
         else:
-            return SEVERAL if self._is_for_several(command) else 0
+            return MULTI_SHARD if self._is_multi_shard(command) else 0
         if EXECUTES_QUEUE in command.traits or WATCHES in command.traits:
-            is_bound = session.is_guest and WATCHES in command.traits  # a proxy watches only in its own shard
+            is_bound = session.is_internal and WATCHES in command.traits  # a proxy watches only in its own shard
             if is_bound or session.watched or session.watches_remotely or session.watch_dirty:
                 if session.map_version != self._slot_map.version:
                     session.watch_dirty = True  # its watched keys may have moved to another shard
-                    return session.side
-                if not self._goes_by_slots(session) or all(self._is_led_here(place) for place in places):
-                    places.add(session.side)  # else the client is sent to the other shard's leader
-            elif WATCHES in command.traits and len(places) == 1 and SHUT not in places:
-                (session.side,) = places
+                    return session.shard_ctx
+                if not self._is_cluster_aware(session) or all(self._is_led_here(place) for place in places):
+                    places.add(session.shard_ctx)  # else the client is sent to the other shard's leader
+            elif WATCHES in command.traits and len(places) == 1 and FROZEN not in places:
+                (session.shard_ctx,) = places
                 session.map_version = self._slot_map.version
-        if SHUT in places:
-            return SHUT
-        return places.pop() if len(places) == 1 else SEVERAL if places else 0
+        if FROZEN in places:
+            return FROZEN
+        return places.pop() if len(places) == 1 else MULTI_SHARD if places else 0
 
-    def _is_for_several(self, command: Command) -> bool:
+    def _is_multi_shard(self, command: Command) -> bool:
         """Whether a command spans all shards and there is more than one. A recovery may have left only one."""
-        return is_for_all(command) and (len(self._node.sides) > 1 or self._slot_map.is_any_shut())
+        return spans_all_shards(command) and (len(self._node.shards) > 1 or self._slot_map.is_any_frozen())
 
     @staticmethod
-    def _names_one_key(command: Command) -> bool:
+    def _is_single_key(command: Command) -> bool:
         """Whether a command can always be routed by a single key at a fixed position."""
         is_one = command.find_keys is None and command.first_key == command.last_key < abs(command.arity)
         return is_one and WATCHES not in command.traits and "|" not in command.name
 
-    def _goes_by_slots(self, session: Session) -> bool:
+    def _is_cluster_aware(self, session: Session) -> bool:
         """Whether a session is a cluster-aware client. Proxy sessions are not: the sender has checked their
         commands."""
-        return self._node.sides[0].redirect.applies_to(session) and not session.is_guest
+        return self._node.shards[0].redirect.applies_to(session) and not session.is_internal
 
     def _is_led_here(self, place: int) -> bool:
-        return place >= 0 and self._node.sides[place].shard.raft.leader is not None
+        return place >= 0 and self._node.shards[place].shard.raft.leader is not None
 
     def places(self, command: Command, argv: list[bytes], session: Session | None = None) -> set[int]:
-        """Return the shard indexes of a command's keys. Includes `SHUT` for a frozen slot, and `SEVERAL` if the keys
+        """Return the shard indexes of a command's keys. Includes `FROZEN` for a frozen slot, and `MULTI_SHARD` if the keys
         are unpredictable or the session may not span slots."""
         try:
             positions = command.key_positions(argv) if command.accepts(len(argv)) else ()
-            if positions and command.strays is not None and command.strays(argv):
-                return {0, SEVERAL}
+            if positions and command.may_cross_slots is not None and command.may_cross_slots(argv):
+                return {0, MULTI_SHARD}
         except CommandError:
             return set()  # the dispatcher reports the error
         if (
             len(positions) > 1
             and session is not None
-            and self._goes_by_slots(session)
+            and self._is_cluster_aware(session)
             and len({key_slot(argv[each]) for each in positions}) > 1
         ):
-            return {0, SEVERAL}
-        places = self._slot_map.places
+            return {0, MULTI_SHARD}
+        places = self._slot_map.shard_indexes
         return {places[key_slot(argv[position])] for position in positions}
 
     def check_keys(self, place: int, command: Command, argv: list[bytes]) -> None:
         """Reject a script's call that accesses another shard or all shards, since a script executes and is logged in
         one shard. The shard's log overrides the slot map: the script may precede the seal of a frozen slot, and the
         leader's metadata may not yet show newly received slots."""
-        if self._is_for_several(command) and PICKS not in command.traits:
-            raise CommandError(NOT_AT_ONCE.format(name=command.name))
+        if self._is_multi_shard(command) and PICKS not in command.traits:
+            raise CommandError(NOT_ATOMIC.format(name=command.name))
         places = self.places(command, argv)
         if places <= {place}:
             return
-        slots = self._slot_map.slots_by_log(self._node.sides[place].shard)
-        if SEVERAL in places or not all(key_slot(argv[each]) in slots for each in command.key_positions(argv)):
+        slots = self._slot_map.slots_by_log(self._node.shards[place].shard)
+        if MULTI_SHARD in places or not all(key_slot(argv[each]) in slots for each in command.key_positions(argv)):
             raise CommandError(NOT_LOCAL)
 
-    def _spread(self, session: Session, argv: list[bytes]) -> bool:
+    def _scatter(self, session: Session, argv: list[bytes]) -> bool:
         """Scatter a multi-shard command, or reject it. Returns False if it must wait."""
-        side = self._node.sides[0]
-        found = side.resolver.resolve(session, argv, may_serve=True)  # each shard gets its own read permit
-        if found.where is Where.HERE:
+        shard_ctx = self._node.shards[0]
+        found = shard_ctx.resolver.resolve(session, argv, may_serve=True)  # each shard gets its own read permit
+        if found.where is Destination.HERE:
             assert found.command is not None
-            if session.multi is None and not found.command.has_keys and self._slot_map.is_any_shut():
+            if session.multi is None and not found.command.has_keys and self._slot_map.is_any_frozen():
                 self._await_owner(session, argv)  # keys in frozen slots would be missed
                 return False
             try:
-                divided = None if session.multi is not None else self._divided(session, found.command, argv)
+                divided = None if session.multi is not None else self._split(session, found.command, argv)
             except CommandError as error:
-                return side.router.act(session, Resolved(Where.REFUSED, found.command, error), argv, None)
+                return shard_ctx.dispatcher.dispatch_resolved(
+                    session, Resolved(Destination.REFUSED, found.command, error), argv, None
+                )
             if divided is not None:
                 if session.segments:
                     return False  # the sub-requests must see the session's pending writes
-                if self._own_part.is_asked_by_old_map(session, found.command):
-                    self._desk.hang_up(session)
+                if self._local_shards.has_stale_topology(session, found.command):
+                    self._registry.disconnect(session)
                     return True
                 is_once = NOT_TWICE in found.command.traits
-                places = partial(self._own_part.places, found.command) if is_once else None
-                again = None if found.command.has_keys else Again(argv, places)
+                places = partial(self._local_shards.places, found.command) if is_once else None
+                again = None if found.command.has_keys else Repeat(argv, places)
                 self._spreads.begin(session, found.command, *divided, again=again)
                 return True
-            text = (
-                errors.CROSS_SLOT if found.command.has_keys or EXECUTES_QUEUE in found.command.traits else NOT_AT_ONCE
-            )
-            found = Resolved(Where.REFUSED, found.command, CommandError(text.format(name=found.command.name)))
-        return side.router.act(session, found, argv, None)
+            text = errors.CROSS_SLOT if found.command.has_keys or EXECUTES_QUEUE in found.command.traits else NOT_ATOMIC
+            found = Resolved(Destination.REFUSED, found.command, CommandError(text.format(name=found.command.name)))
+        return shard_ctx.dispatcher.dispatch_resolved(session, found, argv, None)
 
-    def _divided(self, session: Session, command: Command, argv: list[bytes]) -> tuple[list[Share], PutTogether] | None:
+    def _split(
+        self, session: Session, command: Command, argv: list[bytes]
+    ) -> tuple[list[SubRequest], ReplyMerger] | None:
         """Return a command's sub-requests and reply merger, or None if it cannot be split. Raises CommandError."""
         if command.has_keys:
-            if self._goes_by_slots(session):
+            if self._is_cluster_aware(session):
                 return None
-            places = self._slot_map.places
-            return by_keys(command, argv, lambda key: places[key_slot(key)])
+            places = self._slot_map.shard_indexes
+            return split_by_keys(command, argv, lambda key: places[key_slot(key)])
         if SCANS in command.traits:
-            return scan(self._slot_map, len(self._node.sides), set(self._own_part.places(command, session)), argv)
-        put_together = self._pick if PICKS in command.traits else for_all(command)
-        if put_together is None:
+            return scan(self._slot_map, len(self._node.shards), set(self._local_shards.places(command, session)), argv)
+        merge_replies = self._pick if PICKS in command.traits else all_shards_merger(command)
+        if merge_replies is None:
             return None
-        return [Share(place, argv) for place in self._own_part.places(command, session)], put_together
+        return [SubRequest(place, argv) for place in self._local_shards.places(command, session)], merge_replies
 
     def _pick(self, replies: list[bytes]) -> bytes:
         """Pick a random reply, preferring non-null ones, for a command that any shard may answer."""

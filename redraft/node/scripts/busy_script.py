@@ -9,7 +9,7 @@ has made no progress for `node-stall-timeout`. A running script counts as progre
 local ones (`busy_responder`).
 
 Shutdown lets short scripts finish and aborts long ones; SHUTDOWN NOSAVE aborts any script. The writes of an aborted
-script are discarded (`gives_up`).
+script are discarded (`is_aborting`).
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ from redraft.resp.reply import Map
 
 BUSY = "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE."
 KILLED = "ERR Script killed by user with SCRIPT KILL..."
-GIVEN_UP = "CLUSTERDOWN script aborted because the node is shutting down"
+ABORTED_BY_SHUTDOWN = "CLUSTERDOWN script aborted because the node is shutting down"
 NOT_BUSY = "NOTBUSY No scripts in execution right now."
 FUNCTION_BUSY = "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE."
 UNKILLABLE = (
     "UNKILLABLE Sorry the script already executed write commands against the dataset. You can either wait the script"
     " termination or kill the server in a hard way using the SHUTDOWN NOSAVE command."
 )
-PATIENCE_NS = 1_000_000_000
+SHUTDOWN_GRACE_NS = 1_000_000_000
 """During shutdown, a script is aborted once it has run this long."""
-LOOK_NS = 10_000_000
+POLL_INTERVAL_NS = 10_000_000
 """Socket polling interval while a script is busy."""
 
 
@@ -47,17 +47,17 @@ def names_function(argv: list[bytes]) -> bool:
     return argv[0][:1] in b"fF"
 
 
-def _no() -> bool:
+def _never_written() -> bool:
     return False
 
 
-class Busy:
+class BusyScript:
     """Tracks the script that is currently running on this node."""
 
     def __init__(self, node: NodeState[ShardState], liveness: Liveness) -> None:
         self._node = node
         self._liveness = liveness
-        self.look: Callable[[], None] = lambda: None
+        self.poll_sockets: Callable[[], None] = lambda: None
         """Polls the clients' sockets and hands their input to `receive`; the server sets it."""
         self.caller = 0
         """Id of the client whose command was dispatched last. A read-only script runs inline, so the commands that this
@@ -66,17 +66,17 @@ class Busy:
         self._call: list[bytes] = []
         self.is_read_only = False
         self._killed = False
-        self._stops = False
+        self._is_stopping = False
         """Whether the node is about to stop."""
-        self.gives_up = False
+        self.is_aborting = False
         """Whether shutdown is aborting scripts. A script that finishes after this is set must have no effect."""
-        self._began_ns = self._next_look_ns = self._progressed_ns = 0
+        self._began_ns = self._next_poll_ns = self._progressed_ns = 0
 
     def begin(self, call: list[bytes], has_written: Callable[[], bool] | None = None) -> None:
         """Record the start of the script invoked by `call`. `has_written` is None for a read-only script."""
         self._call = call
         self.is_read_only = has_written is None
-        self._has_written = has_written or _no
+        self._has_written = has_written or _never_written
         self._killed = False
         self._began_ns = 0
 
@@ -92,23 +92,23 @@ class Busy:
         if not self._began_ns:  # first hook call, about 1 ms in; most scripts finish earlier
             self._began_ns = self._progressed_ns = now_ns
             threshold_ms = self._node.settings.busy_reply_threshold
-            self._next_look_ns = now_ns + threshold_ms * 1_000_000 if threshold_ms else 1 << 63
+            self._next_poll_ns = now_ns + threshold_ms * 1_000_000 if threshold_ms else 1 << 63
         if now_ns - self._progressed_ns >= self._node.settings.node_stall_timeout * 500_000:
             self._progressed_ns = now_ns
             self._liveness.on_progress()
-        if now_ns >= self._next_look_ns:
-            self.look()
-            self._next_look_ns = self._node.clock.monotonic_ns() + LOOK_NS
-        if self._stops and now_ns - self._began_ns >= PATIENCE_NS:
-            self.gives_up = True
-        if self.gives_up:
-            raise CommandError(GIVEN_UP)
+        if now_ns >= self._next_poll_ns:
+            self.poll_sockets()
+            self._next_poll_ns = self._node.clock.monotonic_ns() + POLL_INTERVAL_NS
+        if self._is_stopping and now_ns - self._began_ns >= SHUTDOWN_GRACE_NS:
+            self.is_aborting = True
+        if self.is_aborting:
+            raise CommandError(ABORTED_BY_SHUTDOWN)
         if self._killed:
             raise CommandError(KILLED)
 
     def stop(self) -> None:
         """Note a shutdown request. Called from a signal handler, possibly during a script."""
-        self._stops = True
+        self._is_stopping = True
 
     @property
     def is_running(self) -> bool:
@@ -143,5 +143,5 @@ class Busy:
 
     def may_read(self, session: Session) -> bool:
         """Whether a client can be read and answered now without overtaking an earlier reply."""
-        has_pending = session.is_owed() or session.blocked is not None or session.out
+        has_pending = session.has_pending_replies() or session.blocked is not None or session.out
         return session.link is None and not has_pending and not (self.is_read_only and session.id == self.caller)

@@ -12,15 +12,15 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from redraft.commands import parse
 from redraft.commands.command import Command, Kind
-from redraft.commands.traits import PUBLISHES, SELECTS, TELLS_OF_DATA, TELLS_TIME
+from redraft.commands.traits import PUBLISHES, REPORTS_DATA, RETURNS_TIME, SELECTS
 from redraft.errors import CommandError
 from redraft.resp.reply import OK
 
 if TYPE_CHECKING:
     from redraft.commands.context import Context
-    from redraft.node.scripts.busy_script import Busy
+    from redraft.node.scripts.busy_script import BusyScript
     from redraft.shard.lookups import Lookups
-    from redraft.shard.speculation import Trial
+    from redraft.shard.speculation import Speculator
 
 log = logging.getLogger("redraft.scripts")
 LEVELS = (logging.DEBUG, logging.DEBUG, logging.INFO, logging.WARNING)
@@ -33,11 +33,11 @@ READ_ONLY = "ERR Write commands are not allowed from read-only scripts."
 STALE = "ERR Can not execute the command on a stale replica"
 
 
-class Rules(Protocol):
+class ScriptEnvironment(Protocol):
     """The checks and services that the script runner provides to each invocation."""
 
     blind: Command | None
-    busy: Busy
+    busy: BusyScript
     lookups: Lookups
 
     def find(self, argv: list[bytes]) -> Command:
@@ -49,10 +49,10 @@ class Rules(Protocol):
     def answer(self, command: Command, argv: list[bytes]) -> Any:
         """Execute a command of the session or the node. Returns its reply."""
 
-    def foretell(self, command: Command, argv: list[bytes]) -> int:
+    def predict_receivers(self, command: Command, argv: list[bytes]) -> int:
         """Predict the receiver count of a script's PUBLISH."""
 
-    def surely_has_room(self) -> bool:
+    def can_skip_quota_check(self) -> bool:
         """Whether `is_full` checks can be skipped during this speculative execution."""
 
     def is_full(self) -> bool:
@@ -65,7 +65,7 @@ class Rules(Protocol):
     def next_us(self, state_ms: int) -> int:
         """Return a unique timestamp for a script, no earlier than the replicated clock."""
 
-    def show(self, database: int, argv: list[bytes]) -> None:
+    def feed_monitors(self, database: int, argv: list[bytes]) -> None:
         """Feed a command called by a script to MONITOR clients."""
 
 
@@ -74,14 +74,14 @@ class Call:
 
     __slots__ = ("_scripts", "_time_us")
 
-    def __init__(self, scripts: Rules) -> None:
+    def __init__(self, scripts: ScriptEnvironment) -> None:
         self._scripts = scripts
         self._time_us = 0
 
     def begin(self, position: int) -> None:
         """Do nothing: only scripts that may write run in series."""
 
-    def write_blindly(self, position: int, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
+    def apply_blind_writes(self, position: int, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
         """Do nothing: only a series of scripts that may write has blind writes."""
 
     def call(self, argv: list[bytes]) -> Any:
@@ -96,9 +96,9 @@ class Call:
         """Return the replicated clock's time."""
         return 0
 
-    def _own(self, command: Command, argv: list[bytes]) -> Any:
+    def _call_local(self, command: Command, argv: list[bytes]) -> Any:
         """Execute a session or node command."""
-        if TELLS_TIME in command.traits:
+        if RETURNS_TIME in command.traits:
             self._time_us = self._time_us or self._scripts.next_us(self.state_ms())
             return [b"%d" % (self._time_us // 1_000_000), b"%d" % (self._time_us % 1_000_000)]
         return self._scripts.answer(command, argv)
@@ -126,16 +126,18 @@ class Call:
 class WritingCall(Call):
     """An invocation, or a series of invocations, of a script that may write."""
 
-    __slots__ = ("_argvs", "_flags", "_has_room", "_position", "_stepped", "_trial")
+    __slots__ = ("_argvs", "_flags", "_position", "_skips_quota", "_stepped", "_trial")
 
-    def __init__(self, scripts: Rules, trial: Trial, flags: frozenset[str], argvs: list[list[bytes]]) -> None:
+    def __init__(
+        self, scripts: ScriptEnvironment, trial: Speculator, flags: frozenset[str], argvs: list[list[bytes]]
+    ) -> None:
         """Start the first invocation in `argvs`."""
         self._scripts = scripts  # calling `super` would double the constructor's cost
         self._time_us = 0
         self._trial = trial
         self._flags = flags
         self._argvs = argvs
-        self._has_room = scripts.surely_has_room()
+        self._skips_quota = scripts.can_skip_quota_check()
         self._position = self._stepped = 0
         """The position of the running call, and of the last one that was reported to `busy`."""
         scripts.busy.begin(argvs[0], trial.has_written)
@@ -145,7 +147,7 @@ class WritingCall(Call):
         self._time_us, self._position = 0, position
         self._trial.begin_call(position)
 
-    def write_blindly(self, position: int, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
+    def apply_blind_writes(self, position: int, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
         """Execute the plain SETs with which later invocations of the series began (blind writes, `blind.lua`)."""
         command = self._scripts.blind
         assert command is not None
@@ -169,10 +171,10 @@ class WritingCall(Call):
         if kind is WRITE:
             if self._flags and "no-writes" in self._flags:
                 raise CommandError(READ_ONLY)
-            if self._has_room:
+            if self._skips_quota:
                 if len(argv) == command.blind_argc:
-                    return self._trial.write_blindly(command, argv)
-            elif command.denies_oom and self._scripts.is_full() and self._may_not_grow():
+                    return self._trial.apply_blind_writes(command, argv)
+            elif command.denies_oom and self._scripts.is_full() and self._quota_applies():
                 raise CommandError(self._scripts.refusal)
             return self._trial.write(command, argv)
         if SELECTS in command.traits:
@@ -181,10 +183,10 @@ class WritingCall(Call):
         if PUBLISHES in command.traits:
             if "no-writes" in self._flags:
                 raise CommandError(READ_ONLY)
-            self._trial.put_off(command, argv)
-            return self._scripts.foretell(command, argv)
-        self._trial.catch_up()
-        return self._own(command, argv)
+            self._trial.defer(command, argv)
+            return self._scripts.predict_receivers(command, argv)
+        self._trial.flush_blind_writes()
+        return self._call_local(command, argv)
 
     def database(self) -> int:
         """Return the selected database."""
@@ -194,7 +196,7 @@ class WritingCall(Call):
         """Return the replicated clock's time."""
         return self._trial.time_ms
 
-    def _may_not_grow(self) -> bool:
+    def _quota_applies(self) -> bool:
         """Whether the quota applies: the script lacks `allow-oom` and has not written yet."""
         return "allow-oom" not in self._flags and not self._trial.has_written()
 
@@ -204,7 +206,7 @@ class ReadingCall(Call):
 
     __slots__ = ("_context",)
 
-    def __init__(self, scripts: Rules, context: Context) -> None:
+    def __init__(self, scripts: ScriptEnvironment, context: Context) -> None:
         super().__init__(scripts)
         self._context = context
 
@@ -216,12 +218,12 @@ class ReadingCall(Call):
         if command.kind is Kind.DATA_READ:
             assert command.handler is not None
             reply = command.handler(self._context, argv)
-            self._scripts.lookups.look_in_script(self._context, command, argv, reply)
+            self._scripts.lookups.count_script_read(self._context, command, argv, reply)
             return reply
         if SELECTS in command.traits:
             self._context.select(parse.database_number(argv[1], self._context.keyspace.limit))
             return OK
-        return self._own(command, argv)
+        return self._call_local(command, argv)
 
     def database(self) -> int:
         """Return the selected database."""
@@ -237,14 +239,14 @@ class StaleCall(Call):
 
     __slots__ = ("_database", "_databases")
 
-    def __init__(self, scripts: Rules, database: int, databases: int) -> None:
+    def __init__(self, scripts: ScriptEnvironment, database: int, databases: int) -> None:
         super().__init__(scripts)
         self._database, self._databases = database, databases
 
     def call(self, argv: list[bytes]) -> Any:
         """`redis.call`, limited to commands flagged `stale` that expose no keys."""
         command = self._scripts.find(argv)
-        shows_keys = command.needs_leader or (command.group == "cluster" and TELLS_OF_DATA in command.traits)
+        shows_keys = command.needs_leader or (command.group == "cluster" and REPORTS_DATA in command.traits)
         if "stale" not in command.flags or shows_keys:
             raise CommandError(STALE)
         if PUBLISHES in command.traits:
@@ -252,14 +254,14 @@ class StaleCall(Call):
         if SELECTS in command.traits:
             self._database = parse.database_number(argv[1], self._databases)
             return OK
-        return self._own(command, argv)
+        return self._call_local(command, argv)
 
     def database(self) -> int:
         """Return the selected database."""
         return self._database
 
 
-class ShownCall(Call):
+class MonitoredCall(Call):
     """Mixin that feeds each accepted command to MONITOR clients, after the script itself as in Redis."""
 
     __slots__ = ()
@@ -270,22 +272,22 @@ class ShownCall(Call):
         try:
             return super().call(argv)
         finally:
-            self._scripts.show(self.database(), argv)
+            self._scripts.feed_monitors(self.database(), argv)
 
 
-class ShownWritingCall(ShownCall, WritingCall):
+class MonitoredWritingCall(MonitoredCall, WritingCall):
     """A writing invocation under MONITOR."""
 
     __slots__ = ()
 
 
-class ShownReadingCall(ShownCall, ReadingCall):
+class MonitoredReadingCall(MonitoredCall, ReadingCall):
     """A read-only invocation under MONITOR."""
 
     __slots__ = ()
 
 
-class ShownStaleCall(ShownCall, StaleCall):
+class MonitoredStaleCall(MonitoredCall, StaleCall):
     """A leaderless invocation under MONITOR."""
 
     __slots__ = ()

@@ -12,7 +12,7 @@ from redraft.errors import CommandError
 from redraft.keyspace.library import Library
 from redraft.scripting.library import Function
 from redraft.scripting.library import Library as Functions
-from redraft.shard.speculation import Trial
+from redraft.shard.speculation import Speculator
 
 
 class FunctionLibraries:
@@ -22,13 +22,13 @@ class FunctionLibraries:
         """`run_source` loads a library's source in Lua; it raises CommandError."""
         self._run_source = run_source
         self._libraries: dict[str, Functions] = {}
-        """The loaded libraries by name; `_functions_of` has the sources that they were loaded from."""
+        """The loaded libraries by name; `_loaded_sources` has the sources that they were loaded from."""
         self._functions: dict[str, tuple[Functions, Function]] = {}
-        self._functions_of: dict[str, bytes] | None = None
+        self._loaded_sources: dict[str, bytes] | None = None
 
     def libraries(self, library: Library) -> list[Functions]:
         """Return the function libraries, sorted by name."""
-        if self._functions_of is not library.functions:
+        if self._loaded_sources is not library.functions:
             known = {each.source: each for each in self._libraries.values()}
             self._libraries = {
                 name: known.get(code) or self._run_source(code) for name, code in sorted(library.functions.items())
@@ -38,7 +38,7 @@ class FunctionLibraries:
             }
             # Older versions accepted names that differ only in case, so an exact match takes precedence.
             self._functions = {name.lower(): found for name, found in exact.items()} | exact
-            self._functions_of = library.functions
+            self._loaded_sources = library.functions
         return list(self._libraries.values())
 
     def find(self, library: Library, name: bytes) -> tuple[Functions, Function]:
@@ -49,7 +49,7 @@ class FunctionLibraries:
             raise CommandError("ERR Function not found")
         return found
 
-    def load(self, trial: Trial, code: bytes, *, replaces: bool) -> str:
+    def load(self, trial: Speculator, code: bytes, *, replaces: bool) -> str:
         """Load a library of functions. Returns its name. Raises CommandError."""
         loaded = self._run_source(code)
         others = {each.name: each for each in self.libraries(trial.keyspace.library)}
@@ -59,7 +59,7 @@ class FunctionLibraries:
         trial.record([b"REDRAFT", b"FUNCTIONS", loaded.name.encode("latin-1"), code])
         return loaded.name
 
-    def restore(self, trial: Trial, codes: list[bytes], *, flushes: bool, replaces: bool) -> None:
+    def restore(self, trial: Speculator, codes: list[bytes], *, flushes: bool, replaces: bool) -> None:
         """Load several function libraries atomically. Raises CommandError."""
         held = {} if flushes else {each.name: each for each in self.libraries(trial.keyspace.library)}
         loaded = [self._run_source(code) for code in codes]

@@ -30,36 +30,36 @@ from redraft.node.admission.redirect import Redirect
 from redraft.node.admission.session_commands import CallContext, SessionCommands
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.pubsub import Channels, kind_of
-from redraft.node.clients.scheduler import TURN_NS, Turns
+from redraft.node.clients.scheduler import TIME_SLICE_NS, Scheduler
 from redraft.node.clients.session import Segment, Session
-from redraft.node.replica.memory_quota import Room
+from redraft.node.replica.memory_quota import MemoryQuota
 from redraft.node.replica.proxy_sessions import NO_LIMITS
-from redraft.node.replica.shard_clock import Clocks
+from redraft.node.replica.shard_clock import ShardClock
 from redraft.node.replica.watches import Watches
-from redraft.node.scripts.busy_script import Busy
+from redraft.node.scripts.busy_script import BusyScript
 from redraft.node.scripts.calls import (
     NOT_ALLOWED,
     Call,
+    MonitoredReadingCall,
+    MonitoredStaleCall,
+    MonitoredWritingCall,
     ReadingCall,
-    ShownReadingCall,
-    ShownStaleCall,
-    ShownWritingCall,
     StaleCall,
     WritingCall,
 )
 from redraft.node.scripts.functions import FunctionLibraries
-from redraft.node.scripts.script_cache import SeenScripts
-from redraft.node.scripts.slot_check import OneSlotCall
-from redraft.node.stats.recorder import Observer
+from redraft.node.scripts.script_cache import ReceivedScripts
+from redraft.node.scripts.slot_check import SingleSlotCall
+from redraft.node.stats.recorder import StatsRecorder
 from redraft.resp.parser import RequestParser
 from redraft.scripting.interpreter import Interpreter
 from redraft.scripting.library import Library as Functions
 from redraft.scripting.script import Script
-from redraft.scripting.state import AT_ONCE, Series
+from redraft.scripting.state import VALUES_PER_CALL, Series
 from redraft.shard.batch import Batch
 from redraft.shard.executor import RUN_NS
 from redraft.shard.shard import Shard
-from redraft.shard.speculation import Trial
+from redraft.shard.speculation import Speculator
 
 SHA_BYTES = 40
 """Length of a hex SHA-1; an argument of any other length cannot identify a script."""
@@ -71,10 +71,10 @@ UNKNOWN_COMMAND = "ERR Unknown Redis command called from script"
 WRONG_ARITY = "ERR Wrong number of args calling Redis command from script"
 NO_CLUSTER = "ERR Can not run script on cluster, 'no-cluster' flag is set."
 NO_FLAGS: frozenset[str] = frozenset()
-NEEDS_NO_ROOM = ("no-writes", "allow-oom")
-NEEDS_NO_LEADER = frozenset({"no-writes", "allow-stale"})
+QUOTA_EXEMPT_FLAGS = ("no-writes", "allow-oom")
+LEADERLESS_FLAGS = frozenset({"no-writes", "allow-stale"})
 MAY_WRITE = "ERR Can not execute a script with write flag using *_ro command."
-MOST_COMPILED = 1000
+MAX_COMPILED = 1000
 """The size limit of the caches of compiled scripts and of allowed calls."""
 MANY_SCRIPTS = 5000
 """A shard with this many scripts no longer logs the source of an EVAL at its first call."""
@@ -88,15 +88,15 @@ class Scripts:
         node: NodeState[ShardState],
         state: ShardState,
         channels: Channels,
-        clocks: Clocks,
-        observer: Observer,
+        clocks: ShardClock,
+        observer: StatsRecorder,
         redirect: Redirect,
-        room: Room,
-        seen_scripts: SeenScripts,
+        room: MemoryQuota,
+        script_cache: ReceivedScripts,
         session_commands: SessionCommands,
-        turns: Turns,
+        turns: Scheduler,
         watches: Watches,
-        busy: Busy,
+        busy: BusyScript,
     ) -> None:
         self._node = node
         self._shard = state.shard
@@ -105,20 +105,20 @@ class Scripts:
         self._observer = observer
         self._redirect = redirect
         self._room = room
-        self._seen_scripts = seen_scripts
+        self._seen_scripts = script_cache
         self._session_commands = session_commands
         self._turns = turns
         self._watches = watches
         self.settings = node.settings
         self.busy = busy
         self._interpreter = self._new_interpreter()
-        node.settings.on_change("lua-memory-limit", self._follow_limit)
+        node.settings.on_change("lua-memory-limit", self._on_limit_changed)
         self._compiled: dict[bytes, Script] = {}
         """Compiled scripts, by source."""
         self._compiled_bytes = 0
         self._known: tuple[dict[bytes, Script], dict[bytes, Script]] = {}, {}
         """Cache of called scripts that the shard has logged: by source, and by SHA-1 as sent."""
-        self._known_in: object = None
+        self._known_version: object = None
         """The `Library.scripts_version` for which `_known` is valid."""
         self.functions = FunctionLibraries(self._run_source)
         self.blind = next((each for each in node.table.by_name.values() if each.blind_argc == 3), None)
@@ -126,24 +126,24 @@ class Scripts:
         self._last_us = 0
         self.check_keys: Callable[[Command, list[bytes]], None] | None = None
         """Rejects keys of other shards. None with a single shard."""
-        self.calls_admin = False
+        self.allows_admin = False
         """Whether scripts may call admin commands (DEBUG SET-DISABLE-DENY-SCRIPTS)."""
         self._callable: dict[tuple[bytes, int], Command] = {}
         """Cache of validated calls, by command name as sent and argument count."""
 
     @property
-    def gives_up(self) -> bool:
+    def is_aborting(self) -> bool:
         """Whether shutdown is aborting scripts."""
-        return self.busy.gives_up
+        return self.busy.is_aborting
 
-    def call_admin(self, *, yes: bool) -> None:
+    def allow_admin(self, *, yes: bool) -> None:
         """Allow or deny admin commands in scripts."""
-        self.calls_admin = yes
+        self.allows_admin = yes
         self._callable.clear()
 
     def follow(self, shard: Shard) -> None:
         """Make this the runner of the shard's scripts."""
-        shard.trial.surroundings = self
+        shard.speculator.services = self
         shard.executor.read_context.scripts = self
         self.lookups = shard.executor.lookups
 
@@ -160,9 +160,9 @@ class Scripts:
         )
 
     def _take_seed(self) -> int | None:
-        return self._shard.trial.take_seed()
+        return self._shard.speculator.take_seed()
 
-    def _follow_limit(self) -> None:
+    def _on_limit_changed(self) -> None:
         self._interpreter = self._new_interpreter()
         self._compiled, self._compiled_bytes = {}, 0
 
@@ -175,7 +175,7 @@ class Scripts:
         """Compile a script's source. Raises CommandError."""
         script = self._compiled.get(source)
         if script is None:
-            if len(self._compiled) >= MOST_COMPILED or self._compiled_bytes > MAX_SCRIPT_BYTES:
+            if len(self._compiled) >= MAX_COMPILED or self._compiled_bytes > MAX_SCRIPT_BYTES:
                 self._compiled, self._compiled_bytes = {}, 0
                 self._interpreter.reset()
             script = self._compiled[source] = self._interpreter.compile(source)
@@ -198,12 +198,14 @@ class Scripts:
 
     # Execution.
 
-    def write(self, trial: Trial, argv: list[bytes], *, by_sha: bool) -> Any:
+    def write(self, trial: Speculator, argv: list[bytes], *, by_sha: bool) -> Any:
         """EVAL and EVALSHA."""
-        script = self._known[by_sha].get(argv[1]) if trial.keyspace.library.scripts_version is self._known_in else None
+        script = (
+            self._known[by_sha].get(argv[1]) if trial.keyspace.library.scripts_version is self._known_version else None
+        )
         if by_sha and script is None and len(argv[1]) != SHA_BYTES:
             raise CommandError(NO_SCRIPT)
-        first = 3 + _FEW.get(argv[2], MANY)
+        first = 3 + _SMALL_KEY_COUNTS.get(argv[2], MANY)
         if first > len(argv):
             first = 3 + _count_keys(argv)
         if script is None:
@@ -216,7 +218,7 @@ class Scripts:
         finally:
             self.busy.end()
 
-    def _look_up_script(self, trial: Trial, word: bytes, *, by_sha: bool) -> Script:
+    def _look_up_script(self, trial: Speculator, word: bytes, *, by_sha: bool) -> Script:
         """Look up a script by source or SHA-1, and log its source if the shard lacks it."""
         library = trial.keyspace.library
         source = self._source(library, word) if by_sha else word
@@ -227,12 +229,12 @@ class Scripts:
             if is_reused or library.script_count() < MANY_SCRIPTS:
                 trial.record([b"REDRAFT", b"SCRIPT", source])
             return script
-        if library.scripts_version is not self._known_in or len(self._known[by_sha]) >= MOST_COMPILED:
-            self._known, self._known_in = ({}, {}), library.scripts_version
+        if library.scripts_version is not self._known_version or len(self._known[by_sha]) >= MAX_COMPILED:
+            self._known, self._known_version = ({}, {}), library.scripts_version
         self._known[by_sha][word] = script
         return script
 
-    def call(self, trial: Trial, argv: list[bytes]) -> Any:
+    def call(self, trial: Speculator, argv: list[bytes]) -> Any:
         """Execute an FCALL speculatively."""
         library, function = self.functions.find(trial.keyspace.library, argv[1])
         count = _count_keys(argv, NO_COUNT)
@@ -248,45 +250,45 @@ class Scripts:
         script that may write while the quota is exceeded."""
         if "no-cluster" in flags and self._redirect.mode == "cluster":
             raise CommandError(NO_CLUSTER)
-        if flags.isdisjoint(NEEDS_NO_ROOM) and self.is_full():
+        if flags.isdisjoint(QUOTA_EXEMPT_FLAGS) and self.is_full():
             raise CommandError(self.refusal)
 
-    def _begin_writing(self, trial: Trial, argv: list[bytes], flags: frozenset[str] | None) -> Call:
-        kind = ShownWritingCall if self._observer.monitors else WritingCall
+    def _begin_writing(self, trial: Speculator, argv: list[bytes], flags: frozenset[str] | None) -> Call:
+        kind = MonitoredWritingCall if self._observer.monitors else WritingCall
         call = kind(self, trial, flags or NO_FLAGS, [argv])
-        return call if self.check_keys is None else self._confined(call, flags, [argv])
+        return call if self.check_keys is None else self._with_slot_check(call, flags, [argv])
 
-    def _confined(self, call: Call, flags: frozenset[str] | None, argvs: list[list[bytes]]) -> Call:
+    def _with_slot_check(self, call: Call, flags: frozenset[str] | None, argvs: list[list[bytes]]) -> Call:
         """Wrap a call in the single-slot check if that applies (`slot_check`)."""
         if self.check_keys is None or flags is None or "allow-cross-slot-keys" in flags:
             return call
-        return OneSlotCall(self, call, argvs) if self.settings.redirect == "moved" else call
+        return SingleSlotCall(self, call, argvs) if self.settings.redirect == "moved" else call
 
-    def write_series(self, trial: Trial, argvs: list[list[bytes]], *, by_sha: bool) -> list[Any] | None:
+    def write_series(self, trial: Speculator, argvs: list[list[bytes]], *, by_sha: bool) -> list[Any] | None:
         """Run the leading EVALs or EVALSHAs that call the same, already known script as one series."""
-        is_current = trial.keyspace.library.scripts_version is self._known_in
+        is_current = trial.keyspace.library.scripts_version is self._known_version
         script = self._known[by_sha].get(argvs[0][1]) if is_current else None
         return None if script is None else self._series(trial, argvs, script.sha, None, script.flags)
 
-    def call_series(self, trial: Trial, argvs: list[list[bytes]]) -> list[Any] | None:
+    def call_series(self, trial: Speculator, argvs: list[list[bytes]]) -> list[Any] | None:
         """Like `write_series`, for FCALLs."""
         library, function = self.functions.find(trial.keyspace.library, argvs[0][1])
         return self._series(trial, argvs, library.sha, function.name, function.flags)
 
     def _series(
-        self, trial: Trial, argvs: list[list[bytes]], sha: str, function: str | None, flags: frozenset[str] | None
+        self, trial: Speculator, argvs: list[list[bytes]], sha: str, function: str | None, flags: frozenset[str] | None
     ) -> list[Any] | None:
-        if self._observer.monitors or not self.surely_has_room() or len(alike := _alike(argvs)) < 2:
+        if self._observer.monitors or not self.can_skip_quota_check() or len(calls := _series_prefix(argvs)) < 2:
             return None
-        words, blind = list(chain.from_iterable(map(_WORDS, alike))), None
+        words, blind = list(chain.from_iterable(map(_ARGUMENTS, calls))), None
         if flags:
             self._admit(flags)
         elif self.blind is not None and self.check_keys is None and not trial.keyspace.waiters:
             blind = self.blind.name.encode()  # nothing can reject these SETs or run between them
-        key_count, monotonic_ns = _FEW[argvs[0][2]], self._node.clock.monotonic_ns
-        series = Series(len(alike), key_count, words, monotonic_ns, RUN_NS, trial.on_last_call, blind)
+        key_count, monotonic_ns = _SMALL_KEY_COUNTS[argvs[0][2]], self._node.clock.monotonic_ns
+        series = Series(len(calls), key_count, words, monotonic_ns, RUN_NS, trial.on_last_call, blind)
         try:
-            call = self._confined(WritingCall(self, trial, flags or NO_FLAGS, argvs), flags, argvs)
+            call = self._with_slot_check(WritingCall(self, trial, flags or NO_FLAGS, argvs), flags, argvs)
             return self._interpreter.run_series(sha, function, series, call)
         finally:
             self.busy.end()
@@ -305,7 +307,7 @@ class Scripts:
             if "no-writes" not in script.flags:
                 raise CommandError(MAY_WRITE)
         run = partial(self._interpreter.run, script, argv[3 : 3 + count], argv[3 + count :])
-        return self._read_by(context, argv, script.flags, run)
+        return self._run_read_only(context, argv, script.flags, run)
 
     def call_reading(self, context: Context, argv: list[bytes]) -> Any:
         """Run the function that an FCALL_RO names."""
@@ -315,16 +317,16 @@ class Scripts:
         if "no-writes" not in function.flags:
             raise CommandError(MAY_WRITE)
         run = partial(self._interpreter.call, library, function.name, argv[3 : 3 + count], argv[3 + count :])
-        return self._read_by(context, argv, function.flags, run)
+        return self._run_read_only(context, argv, function.flags, run)
 
-    def _read_by(
+    def _run_read_only(
         self, context: Context, argv: list[bytes], flags: frozenset[str] | None, run: Callable[[Call], Any]
     ) -> Any:
         database = context.database
         self.busy.begin(argv)
         try:
-            call = (ShownReadingCall if self._observer.monitors else ReadingCall)(self, context)
-            reply = run(self._confined(call, flags, [argv]))
+            call = (MonitoredReadingCall if self._observer.monitors else ReadingCall)(self, context)
+            reply = run(self._with_slot_check(call, flags, [argv]))
         finally:
             self.busy.end()
             context.select(database)
@@ -337,23 +339,23 @@ class Scripts:
         if "stale" not in command.flags or command.group != "scripting" or not command.has_keys:
             return False
         try:
-            return self._look_up_here(command, argv)[0] >= NEEDS_NO_LEADER
+            return self._look_up_locally(command, argv)[0] >= LEADERLESS_FLAGS
         except CommandError:
             return False  # only the leader can tell that a script does not exist
 
     def run_without_data(self, command: Command, context: CallContext, argv: list[bytes]) -> Any:
         """Run a script for which `allows_stale` holds, at a node without a leader. Raises CommandError."""
-        flags, run = self._look_up_here(command, argv)
+        flags, run = self._look_up_locally(command, argv)
         self._admit(flags)
-        self._seen_scripts.look_at(command, argv)
-        kind = ShownStaleCall if self._observer.monitors else StaleCall
+        self._seen_scripts.record_source(command, argv)
+        kind = MonitoredStaleCall if self._observer.monitors else StaleCall
         self.busy.begin(argv)
         try:
             return run(kind(self, context.session.database, self._shard.keyspace.limit))
         finally:
             self.busy.end()
 
-    def _look_up_here(self, command: Command, argv: list[bytes]) -> tuple[frozenset[str], Callable[[Call], Any]]:
+    def _look_up_locally(self, command: Command, argv: list[bytes]) -> tuple[frozenset[str], Callable[[Call], Any]]:
         """Look up a script or function locally; return its flags and a callable that runs it. Raises CommandError."""
         library, first = self._shard.keyspace.library, 3 + _count_keys(argv)
         keys, arguments = argv[3:first], argv[first:]
@@ -376,14 +378,14 @@ class Scripts:
         command = self.look_up(argv)
         if not command.accepts(len(argv)):
             raise CommandError(WRONG_ARITY)
-        if "noscript" in command.flags and not (self.calls_admin and command.flags >= ADMIN):
+        if "noscript" in command.flags and not (self.allows_admin and command.flags >= ADMIN):
             raise CommandError(NOT_ALLOWED)
         if BLOCKS_BY_OPTION in command.traits:
-            if _would_wait(argv):
+            if _has_block_option(argv):
                 name = argv[0].decode("latin-1")
                 raise CommandError(f"ERR {name} command is not allowed with BLOCK option from scripts")
         elif "|" not in command.name:
-            if len(self._callable) >= MOST_COMPILED:
+            if len(self._callable) >= MAX_COMPILED:
                 self._callable.clear()
             self._callable[call] = command
         return command
@@ -402,11 +404,11 @@ class Scripts:
         self._last_us = max(self._last_us + 1, self._clocks.now_us(), state_ms * 1000)
         return self._last_us
 
-    def show(self, database: int, argv: list[bytes]) -> None:
+    def feed_monitors(self, database: int, argv: list[bytes]) -> None:
         """Feed a command called by a script to MONITOR clients."""
         self._observer.feed_monitors_of_script(database, argv)
 
-    def surely_has_room(self) -> bool:
+    def can_skip_quota_check(self) -> bool:
         """Whether `is_full` checks can be skipped during this speculative execution."""
         return not self._room.may_be_full()
 
@@ -424,40 +426,40 @@ class Scripts:
         client = Session(0, "", "", RequestParser(NO_LIMITS), 0)
         return self._session_commands.execute(client, command, argv, None, in_transaction=True)
 
-    def on_tried(self, batch: Batch) -> None:
+    def on_speculated(self, batch: Batch) -> None:
         """Update watches after speculative execution has revealed which keys a batch changes."""
-        self._watches.on_tried(batch)
+        self._watches.on_speculated(batch)
 
-    def end_turn(self, owner: object, spent_ns: int, take_out: Callable[[], list[list[bytes]]]) -> bool:
+    def charge_time_slice(self, owner: object, spent_ns: int, take_out: Callable[[], list[list[bytes]]]) -> bool:
         """Return whether a client's scripts have used up their time slice. If so, its remaining calls are deferred,
         unless MONITOR has already reported them."""
-        if spent_ns < TURN_NS:
+        if spent_ns < TIME_SLICE_NS:
             return False
         if type(owner) is Segment and not self._observer.monitors:
-            self._turns.take_back(owner, take_out)
+            self._turns.requeue(owner, take_out)
         return True
 
-    def foretell(self, command: Command, argv: list[bytes]) -> int:
+    def predict_receivers(self, command: Command, argv: list[bytes]) -> int:
         """Predict the receiver count of a script's PUBLISH, which is deferred until its writes are visible."""
-        return self._channels.audience(kind_of(command), argv[1])
+        return self._channels.count_receivers(kind_of(command), argv[1])
 
 
-_FEW = {b"%d" % count: count for count in range(32)}
+_SMALL_KEY_COUNTS = {b"%d" % count: count for count in range(32)}
 MANY = 1 << 62
 _SCRIPT_AND_KEY_COUNT = itemgetter(1, 2)
-_WORDS = itemgetter(slice(3, None))
+_ARGUMENTS = itemgetter(slice(3, None))
 
 
-def _alike(argvs: list[list[bytes]]) -> list[list[bytes]]:
+def _series_prefix(argvs: list[list[bytes]]) -> list[list[bytes]]:
     """Return the leading calls with the same script, key count and argument count that fit in one series."""
     size = len(argvs[0])
-    if 3 + _FEW.get(argvs[0][2], MANY) > size or size - 3 > AT_ONCE:
+    if 3 + _SMALL_KEY_COUNTS.get(argvs[0][2], MANY) > size or size - 3 > VALUES_PER_CALL:
         return []
-    _, equally_long = next(groupby(islice(argvs, AT_ONCE // max(1, size - 3)), len))
+    _, equally_long = next(groupby(islice(argvs, VALUES_PER_CALL // max(1, size - 3)), len))
     return list(next(groupby(equally_long, _SCRIPT_AND_KEY_COUNT))[1])
 
 
-def _would_wait(argv: list[bytes]) -> bool:
+def _has_block_option(argv: list[bytes]) -> bool:
     """Whether an XREAD or an XREADGROUP has the option BLOCK."""
     at = 1
     while at < len(argv):
@@ -468,9 +470,9 @@ def _would_wait(argv: list[bytes]) -> bool:
     return False
 
 
-def _count_keys(argv: list[bytes], otherwise: str = errors.NOT_AN_INTEGER) -> int:
-    """Parse and validate numkeys; `otherwise` is the error for a non-integer."""
-    count = parse.integer(argv[2], otherwise)
+def _count_keys(argv: list[bytes], error_text: str = errors.NOT_AN_INTEGER) -> int:
+    """Parse and validate numkeys; `error_text` is the error for a non-integer."""
+    count = parse.integer(argv[2], error_text)
     if count > len(argv) - 3:
         raise CommandError("ERR Number of keys can't be greater than number of args")
     if count < 0:

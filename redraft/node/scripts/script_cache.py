@@ -25,7 +25,7 @@ from redraft.shard.shard import Shard
 MAX_SEEN_SCRIPTS = 10_000
 
 
-class SeenScripts:
+class ReceivedScripts:
     """Script sources by SHA-1; the oldest are evicted when the cache is full."""
 
     def __init__(self, node: NodeState[ShardState]) -> None:
@@ -36,23 +36,23 @@ class SeenScripts:
         self._sent_in_term: dict[tuple[GroupId, str], Term] = {}
         """The term in which each script was sent to a shard's leader; a later leader may lack it."""
 
-    def look_at(self, command: Command, argv: list[bytes]) -> None:
+    def record_source(self, command: Command, argv: list[bytes]) -> None:
         """Cache the script source in a client's command, if there is one."""
         if CARRIES_SCRIPT in command.traits and len(argv) > 1:
             self.put(sha1(argv[1]), argv[1])
 
     def put(self, sha: str, source: bytes) -> None:
         """Cache a script that was run or loaded on this node."""
-        self._follow_flushes()
+        self._clear_if_flushed()
         if self._cache.add(sha, source):
             self._sent_in_term.clear()
 
     def maybe_get(self, sha: str) -> bytes | None:
         """The source of a script, if it is known."""
-        self._follow_flushes()
+        self._clear_if_flushed()
         return self._cache.sources.get(sha)
 
-    def passed_on(self, shard: Shard, command: Command, argv: list[bytes]) -> list[bytes]:
+    def for_forwarding(self, shard: Shard, command: Command, argv: list[bytes]) -> list[bytes]:
         """The command to forward to a shard's leader: EVALSHA becomes EVAL if the leader may lack the script."""
         if NAMES_SCRIPT not in command.traits:
             return argv
@@ -65,10 +65,10 @@ class SeenScripts:
         self._sent_in_term[shard.group, sha] = shard.raft.term
         return [b"EVAL_RO" if command.kind is Kind.DATA_READ else b"EVAL", source, *argv[2:]]
 
-    def _follow_flushes(self) -> None:
+    def _clear_if_flushed(self) -> None:
         before = self._flushes
-        for side in self._node.sides:
-            group, flushes = side.shard.group, side.shard.keyspace.library.flushes
+        for shard_ctx in self._node.shards:
+            group, flushes = shard_ctx.shard.group, shard_ctx.shard.keyspace.library.flushes
             if flushes > before.setdefault(group, flushes):
                 before[group] = flushes
                 self._cache = ScriptCache({}, MAX_SEEN_SCRIPTS)

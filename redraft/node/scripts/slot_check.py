@@ -12,26 +12,26 @@ from __future__ import annotations
 from typing import Any
 
 from redraft.errors import CommandError
-from redraft.node.scripts.calls import Call, Rules
+from redraft.node.scripts.calls import Call, ScriptEnvironment
 from redraft.slots import key_slot
 
 ANOTHER_SLOT = "ERR Script attempted to access keys that do not hash to the same slot"
 
 
-class OneSlotCall(Call):
+class SingleSlotCall(Call):
     """Wraps a script invocation or series, restricting each invocation to one slot."""
 
     __slots__ = ("_argvs", "_inner", "_slot")
 
-    def __init__(self, scripts: Rules, inner: Call, argvs: list[list[bytes]]) -> None:
+    def __init__(self, scripts: ScriptEnvironment, inner: Call, argvs: list[list[bytes]]) -> None:
         super().__init__(scripts)
         self._inner = inner
         self._argvs = argvs
-        self._slot = _maybe_given_slot(argvs[0])
+        self._slot = _declared_slot(argvs[0])
 
     def begin(self, position: int) -> None:
         """Start the next invocation of the series."""
-        self._slot = _maybe_given_slot(self._argvs[position])
+        self._slot = _declared_slot(self._argvs[position])
         self._inner.begin(position)
 
     def step(self) -> None:
@@ -53,5 +53,5 @@ class OneSlotCall(Call):
         return self._inner.call(argv)
 
 
-def _maybe_given_slot(argv: list[bytes]) -> int | None:
+def _declared_slot(argv: list[bytes]) -> int | None:
     return key_slot(argv[3]) if int(argv[2]) else None

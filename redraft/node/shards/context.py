@@ -17,27 +17,27 @@ from redraft.node.admission.redirect import Redirect
 from redraft.node.admission.session_commands import CallContext, SessionCommands
 from redraft.node.base.events import Event
 from redraft.node.base.state import ShardState
-from redraft.node.dispatch.dispatcher import Router
+from redraft.node.dispatch.dispatcher import Dispatcher
 from redraft.node.dispatch.forward_request import ForwardedRequest
-from redraft.node.dispatch.read_batcher import Crowd
+from redraft.node.dispatch.read_batcher import ReadBatcher
 from redraft.node.dispatch.resolver import Resolver
-from redraft.node.dispatch.transaction import Exec
-from redraft.node.forwarding.follower_dispatch import Away
-from redraft.node.forwarding.request_handler import Guests
-from redraft.node.forwarding.write_batcher import Bundles
+from redraft.node.dispatch.transaction import Transactions
+from redraft.node.forwarding.follower_dispatch import FollowerDispatch
+from redraft.node.forwarding.request_handler import RequestHandler
+from redraft.node.forwarding.write_batcher import WriteBatcher
 from redraft.node.replica.blocking import Blocking
 from redraft.node.replica.durability_waits import DurabilityWaits
 from redraft.node.replica.eviction import Evictor
-from redraft.node.replica.expiry import Reaper
+from redraft.node.replica.expiry import ActiveExpiry
 from redraft.node.replica.flusher import Flusher, ShardStorage
 from redraft.node.replica.leadership import Leadership
-from redraft.node.replica.memory_quota import Room
+from redraft.node.replica.memory_quota import MemoryQuota
 from redraft.node.replica.notifications import Notifications
 from redraft.node.replica.proxy_sessions import ProxySessions
 from redraft.node.replica.watches import Watches
 from redraft.node.replica.write_quota import WriteQuota
 from redraft.node.scripts.runner import Scripts
-from redraft.node.shards.ready_loop import Replica
+from redraft.node.shards.ready_loop import ReadyLoop
 from redraft.node.shards.services import Factories, NodeServices
 from redraft.raft.messages import SnapshotMeta
 from redraft.shard.shard import AppliedPoint, Shard
@@ -52,15 +52,15 @@ class Stored(NamedTuple):
     storage: ShardStorage
 
 
-class Side(ShardState):
+class ShardContext(ShardState):
     """The components of one shard on one node. `Node.add_shard` creates it."""
 
     def __init__(
         self,
-        node: NodeServices[Side],
+        node: NodeServices[ShardContext],
         shard: Shard,
         storage: ShardStorage,
-        new_context: Callable[[Side], CallContext],
+        new_context: Callable[[ShardContext], CallContext],
         factories: Factories,
     ) -> None:
         super().__init__(node, shard)
@@ -68,12 +68,12 @@ class Side(ShardState):
         """A request cannot be executed locally and must be forwarded to the leader."""
 
         # The replica.
-        self.clocks = factories.clocks(node, self, node.peers, node.wall_clocks)
-        self.leadership = Leadership(node, self, self.clocks, node.desk, node.peers, node.wall_clocks)
+        self.clocks = factories.clocks(node, self, node.peers, node.clock_offsets)
+        self.leadership = Leadership(node, self, self.clocks, node.registry, node.peers, node.clock_offsets)
         self.watches = Watches(shard.keyspace, node.table)
-        self.proxies = ProxySessions(node, self, node.desk, node.peers)
-        self.blocking = Blocking(node, self, node.desk, node.observer, self.proxies, self.watches)
-        self.durability_waits = DurabilityWaits(node.desk, node.clock, shard.raft)
+        self.proxies = ProxySessions(node, self, node.registry, node.peers)
+        self.blocking = Blocking(node, self, node.registry, node.observer, self.proxies, self.watches)
+        self.durability_waits = DurabilityWaits(node.registry, node.clock, shard.raft)
         self.flusher = Flusher(
             node,
             self,
@@ -85,8 +85,8 @@ class Side(ShardState):
             node.log_retention,
             node.integrity,
         )
-        self.reaper = Reaper(node, self, node.pause)
-        self.room = Room(node, self, node.duplicates, node.eviction_hold, node.rooms)
+        self.active_expiry = ActiveExpiry(node, self, node.pause)
+        self.room = MemoryQuota(node, self, node.duplicates, node.eviction_hold, node.rooms)
         self.quota = WriteQuota(node.settings, node.limits, self.room, shard)
         self.evictor = Evictor(node, self, node.duplicates, node.pause, node.peers, self.room, self.watches)
         self.notifications = Notifications(node, self, node.channels)
@@ -103,7 +103,7 @@ class Side(ShardState):
             node.observer,
             self.redirect,
             self.room,
-            node.seen_scripts,
+            node.script_cache,
             self.session_commands,
             node.turns,
             self.watches,
@@ -121,18 +121,18 @@ class Side(ShardState):
             self.scripts,
             node.slot_map,
         )
-        self.crowd = Crowd(node, self, node.desk, self.leadership, node.turns)
-        self.router = Router(
+        self.crowd = ReadBatcher(node, self, node.registry, self.leadership, node.turns)
+        self.dispatcher = Dispatcher(
             node,
             self,
             self.blocking,
             node.busy,
             self.crowd,
-            node.desk,
+            node.registry,
             node.observer,
             node.pause,
             self.quota,
-            self.reaper,
+            self.active_expiry,
             self.resolver,
             self.room,
             self.scripts,
@@ -141,16 +141,16 @@ class Side(ShardState):
             node.turns,
             self.watches,
         )
-        self.exec = Exec(
+        self.exec = Transactions(
             node,
             self,
             node.channels,
-            node.desk,
+            node.registry,
             self.needs_leader,
             node.observer,
             self.quota,
             self.resolver,
-            self.router,
+            self.dispatcher,
             self.session_commands,
             self.watches,
         )
@@ -161,21 +161,21 @@ class Side(ShardState):
             self,
             self.clocks,
             self.crowd,
-            node.desk,
+            node.registry,
             self.leadership,
             self.needs_leader,
             node.peers,
-            self.router,
+            self.dispatcher,
             node.slot_map,
             node.turns,
         )
-        self.bundles = Bundles(node, self, node.desk, self.needs_leader)
-        self.forwarding = factories.forwarding(
+        self.write_batcher = WriteBatcher(node, self, node.registry, self.needs_leader)
+        self.forwarder = factories.forwarder(
             node,
             self,
             self.blocking,
-            self.bundles,
-            node.desk,
+            self.write_batcher,
+            node.registry,
             self.exec,
             self.leadership,
             node.liveness,
@@ -186,60 +186,60 @@ class Side(ShardState):
             self.redirect,
             self.resolver,
             self.room,
-            self.router,
+            self.dispatcher,
             node.slot_map,
             node.turns,
             self.watches,
         )
-        self.away = Away(
+        self.away = FollowerDispatch(
             node,
             self,
-            self.bundles,
-            self.forwarding,
+            self.write_batcher,
+            self.forwarder,
             node.peers,
             self.reads,
             self.redirect,
             self.resolver,
-            self.router,
-            node.seen_scripts,
+            self.dispatcher,
+            node.script_cache,
             node.turns,
             self.watches,
         )
-        self.guests = Guests(
+        self.guests = RequestHandler(
             node,
             self,
             self.admission,
             self.blocking,
-            node.desk,
+            node.registry,
             self.exec,
-            self.forwarding,
+            self.forwarder,
             self.leadership,
             node.pause,
             node.peers,
             self.proxies,
-            self.router,
+            self.dispatcher,
             node.slot_map,
             node.turns,
             self.watches,
         )
 
-        self.replica = Replica(
+        self.replica = ReadyLoop(
             node,
             self,
             self.blocking,
             self.clocks,
-            node.desk,
+            node.registry,
             self.durability_waits,
             self.evictor,
             self.flusher,
             node.flushers,
-            self.forwarding,
+            self.forwarder,
             self.leadership,
             node.memory,
             node.peers,
             self.proxies,
             self.reads,
-            self.reaper,
+            self.active_expiry,
             self.room,
             node.turns,
             self.watches,
@@ -250,78 +250,78 @@ class Side(ShardState):
 
     def _subscribe(self) -> None:
         """Connect the events of this shard's components."""
-        self.scheduled.subscribe(self.look_at_clock)
-        self.needs_leader.subscribe(self.forwarding.forward)
-        self.router.permit_missing.subscribe(self.away.route)
-        self.crowd.unbatched.subscribe(self.reads.execute_alone)
+        self.scheduled.subscribe(self.refresh_clock)
+        self.needs_leader.subscribe(self.forwarder.forward)
+        self.dispatcher.permit_missing.subscribe(self.away.route)
+        self.crowd.unbatched.subscribe(self.reads.execute_individually)
         leadership = self.leadership
         for part in (
-            self.replica, self.blocking, self.forwarding, self.watches, self.reads, self.durability_waits, self.guests,
+            self.replica, self.blocking, self.forwarder, self.watches, self.reads, self.durability_waits, self.guests,
             self.evictor,
         ):  # fmt: skip
             leadership.lost.subscribe(part.on_leadership_lost)
-        leadership.peer_deposed.subscribe(self.forwarding.on_leader_lost, self.reads.on_lost)
+        leadership.peer_deposed.subscribe(self.forwarder.on_leader_lost, self.reads.on_lost)
         leadership.won.subscribe(self.clocks.lead, self.blocking.clear)
-        leadership.became_ready.subscribe(self.room.look)
-        leadership.refreshed.subscribe(self.forwarding.step)
+        leadership.became_ready.subscribe(self.room.refresh)
+        leadership.refreshed.subscribe(self.forwarder.step)
         leadership.transferring.subscribe(partial(self.replica.propose, everything=True))
-        self.shard.raft.on_asked = self.stir
-        self.shard.trial.quota = self.quota
+        self.shard.raft.on_wake_needed = self.activate
+        self.shard.speculator.quota = self.quota
         self.scripts.follow(self.shard)
 
-    def _register(self, node: NodeServices[Side]) -> None:
+    def _register(self, node: NodeServices[ShardContext]) -> None:
         """Connect this shard to the node's shared components and settings."""
         node.rooms.append(self.room)
         node.flushers.append(self.flusher)
         node.limits.add_shard(self.shard)
         node.liveness.add(self.shard.group, self.shard.raft)
-        node.observer.adopt(self)
+        node.observer.configure_shard(self)
         node.observer.was_reset.subscribe(self.evictor.reset_statistics)
         node.unpaused.subscribe(self._expire_overdue_keys)
         self.shard.executor.on_slow = node.observer.on_slow
         for name in Thresholds.__struct_fields__:
-            node.settings.on_change(name.replace("_", "-"), self.leadership.follow_thresholds)
+            node.settings.on_change(name.replace("_", "-"), self.leadership.replicate_thresholds)
         for name in ("maxmemory", "maxmemory-policy"):
-            node.settings.on_change(name, self.room.look)
+            node.settings.on_change(name, self.room.refresh)
         for name in ("maxmemory-policy", "lfu-log-factor", "lfu-decay-time"):
-            node.settings.on_change(name, self.evictor.follow_policy)
-        self.evictor.follow_policy()
+            node.settings.on_change(name, self.evictor.apply_policy)
+        self.evictor.apply_policy()
 
     def _expire_overdue_keys(self) -> None:
         """Delete the keys that expired during a pause before a resumed client can count them."""
-        if not self.rests:
+        if not self.is_quiesced:
             self.visit()
-            self.reaper.step()
+            self.active_expiry.step()
 
     def update_time(self, now_ns: int) -> None:
         """Refresh `state_ms` for the monotonic time `now_ns`."""
         self.state_ms = self.clocks.now_ns(now_ns) // 1_000_000
 
-    def look_at_clock(self) -> None:
+    def refresh_clock(self) -> None:
         """Refresh the time of a shard that this tick has not visited, so that reads hide expired keys."""
         self.update_time(self._node.clock.monotonic_ns())
         if self.shard.raft.leader is not None:
-            self.shard.present.set_clock(self.state_ms)
+            self.shard.read_clock.set_clock(self.state_ms)
 
     def tick_group(self, now_ms: int) -> None:
         """Advance the shard's Raft clock by one tick."""
         raft = self.shard.raft
         raft.tick(now_ms)
-        if not self.is_stirred and raft.has_ready():
+        if not self.is_activated and raft.has_ready():
             self.visit()
 
     def on_raft_tick(self) -> None:
         """Run the shard's periodic work after a Raft tick."""
         self.leadership.tick()
-        self.leadership.follow()
+        self.leadership.refresh()
         self.reads.tick()
-        self.forwarding.tick()
-        self.evictor.tell()
+        self.forwarder.tick()
+        self.evictor.report_accesses()
 
-    def check_parts(self) -> None:
+    def check_components(self) -> None:
         """Assert the invariants of this shard's components."""
         for part in (
-            self.shard, self.watches, self.blocking, self.bundles, self.crowd, self.forwarding, self.proxies, self.reads,
+            self.shard, self.watches, self.blocking, self.write_batcher, self.crowd, self.forwarder, self.proxies, self.reads,
             self.durability_waits, self.evictor,
         ):  # fmt: skip
             part.check()
@@ -329,10 +329,10 @@ class Side(ShardState):
     def lose_link(self, peer: NodeId) -> None:
         """Handle the loss of a peer link and of this shard's messages in flight on it."""
         self.shard.raft.on_lost(peer)
-        self.forwarding.on_lost(peer)
+        self.forwarder.on_lost(peer)
         self.reads.on_lost(peer)
 
-    def on_snapshot_brought(self, peer: NodeId, meta: SnapshotMeta) -> None:
+    def on_snapshot_delivered(self, peer: NodeId, meta: SnapshotMeta) -> None:
         """Tell a peer to install a snapshot that it has fully received and persisted."""
         self.shard.raft.send_snapshot(peer, meta)
 

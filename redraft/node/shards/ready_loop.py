@@ -9,29 +9,29 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from redraft.errors import DamagedDataError
-from redraft.ids import CONFIG_GROUP, GroupId, NodeId
-from redraft.node.base.slot_map import place_of
+from redraft.errors import CorruptDataError
+from redraft.ids import METADATA_GROUP, GroupId, NodeId
+from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.registry import Desk
-from redraft.node.clients.scheduler import Turns
+from redraft.node.clients.registry import SessionRegistry
+from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import Session
-from redraft.node.clients.unknown_outcome import tells_of_lost_leader
-from redraft.node.forwarding.forwarder import Forwarding
-from redraft.node.forwarding.read_index import Reads
-from redraft.node.forwarding.requeue import begin_again
-from redraft.node.peers.amnesia import Memory
-from redraft.node.replica.blocking import FOLLOW_MS, Blocking, Taker
+from redraft.node.clients.unknown_outcome import is_lost_leader_error
+from redraft.node.forwarding.forwarder import Forwarder
+from redraft.node.forwarding.read_index import ReadIndexReads
+from redraft.node.forwarding.requeue import reroute
+from redraft.node.peers.amnesia import StateLossDetector
+from redraft.node.replica.blocking import FOLLOW_MS, Blocking, WaitReceiver
 from redraft.node.replica.durability_waits import DurabilityWaits
 from redraft.node.replica.eviction import Evictor
-from redraft.node.replica.expiry import Reaper
+from redraft.node.replica.expiry import ActiveExpiry
 from redraft.node.replica.flusher import Flusher, ShardStorage
 from redraft.node.replica.leadership import Leadership
-from redraft.node.replica.memory_quota import Room
+from redraft.node.replica.memory_quota import MemoryQuota
 from redraft.node.replica.proxy_sessions import ProxySessions
-from redraft.node.replica.shard_clock import Clocks
+from redraft.node.replica.shard_clock import ShardClock
 from redraft.node.replica.watches import Watches
-from redraft.node.transport.outbox import Peers
+from redraft.node.transport.outbox import Outbox
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import EntryKind, SnapshotMeta
 from redraft.raft.ready import Ready
@@ -45,9 +45,9 @@ log = logging.getLogger("redraft.node")
 
 QUIET_NS = 20_000_000
 """Idle time after which new keys are merged into the sorted key index, unless a command needs them sooner."""
-SETTLE_NS = 1_000_000
+SORT_BUDGET_NS = 1_000_000
 """Time budget per tick for sorting new keys."""
-SETTLE_KEYS = 32
+SORT_STEP_KEYS = 32
 APPLY_MS = 20
 """Time budget per tick for applying entries committed by other leaders; the next tick follows immediately."""
 
@@ -62,12 +62,12 @@ class Persist(NamedTuple):
     def needs_fsync(self, appendfsync: str) -> bool:
         """Whether an fsync must precede `on_persisted`. With `everysec` and `no`, a power failure may lose acknowledged
         writes, but never a term, a vote or a membership change."""
-        if appendfsync == "always" or self.ready.changes_vote or self.group == CONFIG_GROUP:
+        if appendfsync == "always" or self.ready.changes_vote or self.group == METADATA_GROUP:
             return True
         return any(entry.kind is EntryKind.CHANGE for entry in self.ready.entries)
 
 
-class Replica:
+class ReadyLoop:
     """Drives the Raft group of one local shard replica."""
 
     def __init__(
@@ -75,21 +75,21 @@ class Replica:
         node: NodeState[ShardState],
         state: ShardState,
         blocking: Blocking,
-        clocks: Clocks,
-        desk: Desk,
+        clocks: ShardClock,
+        registry: SessionRegistry,
         durability_waits: DurabilityWaits,
         evictor: Evictor,
         flusher: Flusher,
         flushers: Sequence[Flusher],
-        forwarding: Forwarding,
+        forwarder: Forwarder,
         leadership: Leadership,
-        memory: Memory,
-        peers: Peers,
+        memory: StateLossDetector,
+        peers: Outbox,
         proxies: ProxySessions,
-        reads: Reads,
-        reaper: Reaper,
-        room: Room,
-        turns: Turns,
+        reads: ReadIndexReads,
+        active_expiry: ActiveExpiry,
+        room: MemoryQuota,
+        turns: Scheduler,
         watches: Watches,
         storage: ShardStorage,
     ) -> None:
@@ -98,18 +98,18 @@ class Replica:
         self._shard = state.shard
         self._blocking = blocking
         self._clocks = clocks
-        self._desk = desk
+        self._registry = registry
         self._durability_waits = durability_waits
         self._evictor = evictor
         self._flusher = flusher
         self._flushers = flushers
-        self._forwarding = forwarding
+        self._forwarding = forwarder
         self._leadership = leadership
         self._memory = memory
         self._peers = peers
         self._proxies = proxies
         self._reads = reads
-        self._reaper = reaper
+        self._reaper = active_expiry
         self._room = room
         self._turns = turns
         self._watches = watches
@@ -118,13 +118,13 @@ class Replica:
         self._last_input_ns = 0
         self._ownership, self._conf = shard.keyspace.ownership, shard.applied.conf
         """The shard's slots and members at the last slot map refresh."""
-        self.lets_go = False
+        self.drop_pending = False
         """Whether the replica is to be dropped as soon as possible. Cannot be cancelled."""
-        self.is_deaf = False
+        self.ignores_raft = False
         """Whether incoming Raft messages are ignored because the replica may be about to be dropped."""
         self._applied_ms = -1
         """The start of the last tick that applied entries."""
-        self.has_moved = False
+        self.has_advanced = False
         """Whether Raft has made progress since the last leadership check."""
         self._is_behind = False
         """Whether this tick left entries unapplied or messages unsent."""
@@ -132,33 +132,33 @@ class Replica:
     def begin_tick(self) -> None:
         """Advance the read clock, then run active expiry and eviction."""
         if self._shard.raft.leader is not None:
-            self._shard.present.set_clock(self._state.state_ms)
+            self._shard.read_clock.set_clock(self._state.state_ms)
         self._reaper.step()
         if self._node.settings.maxmemory:
-            self._room.look()
+            self._room.refresh()
         self._evictor.step(begins_tick=True)
 
     def end_tick(self, *, idle: bool) -> None:
         """Run this tick's background work. `idle` means that there was no input."""
-        self._shard.tries_no_more = False
+        self._shard.is_speculation_paused = False
         monotonic_ns = self._node.clock.monotonic_ns
         self._flusher.step()
         if not idle:
             self._last_input_ns = monotonic_ns()
-        elif self._may_settle():
+        elif self._may_sort_keys():
             keyspace = self._shard.keyspace
-            end_ns = monotonic_ns() + SETTLE_NS
-            while keyspace.has_unsettled() and monotonic_ns() < end_ns:
-                keyspace.settle(SETTLE_KEYS)
+            end_ns = monotonic_ns() + SORT_BUDGET_NS
+            while keyspace.has_index_backlog() and monotonic_ns() < end_ns:
+                keyspace.maintain_indexes(SORT_STEP_KEYS)
 
-    def _may_settle(self) -> bool:
+    def _may_sort_keys(self) -> bool:
         """Whether there are unsorted keys and input has been idle long enough not to delay a busy client."""
         is_quiet = self._node.clock.monotonic_ns() - self._last_input_ns >= QUIET_NS
-        return is_quiet and self._shard.keyspace.has_unsettled()
+        return is_quiet and self._shard.keyspace.has_index_backlog()
 
     def wants_tick(self) -> bool:
         """Whether another tick should follow at once."""
-        if self._is_behind or self._shard.may_propose() or self._flusher.active() or self._may_settle():
+        if self._is_behind or self._shard.may_propose() or self._flusher.active() or self._may_sort_keys():
             return True
         return self._reaper.is_behind() or self._evictor.is_behind()
 
@@ -171,68 +171,70 @@ class Replica:
         `entries_first` see `Node.drive_raft`."""
         node = self._node
         shard, raft = self._shard, self._shard.raft
-        if self.lets_go and not (self._flusher.uses_image() or self._state.reads_snapshot or raft.installs):
-            self._let_go()
+        if self.drop_pending and not (
+            self._flusher.uses_image() or self._state.reads_snapshot or raft.has_pending_snapshot
+        ):
+            self._drop_replica()
         self.propose()
         self._is_behind = False
         while raft.has_ready() and not node.is_repairing_log:
-            self.has_moved = True
-            if self._applied_ms == node.steady_ms and self._is_late():
+            self.has_advanced = True
+            if self._applied_ms == node.steady_ms and self._is_over_apply_budget():
                 self._is_behind = True
                 break
             if raft.leader is not None and not raft.is_alone and shard.has_writes():
-                self._leadership.hold_commit()
+                self._leadership.defer_commit_broadcast()
             ready = raft.ready(entries_first=entries_first)
             self._peers.send_raft(shard.group, ready.urgent)
-            if ready.wanting_snapshot:
-                self._want_snapshot(ready.wanting_snapshot)
+            if ready.snapshot_requests:
+                self._want_snapshot(ready.snapshot_requests)
             if ready.snapshot is not None:
                 self._install(ready.snapshot)
             if ready.committed or ready.snapshot is not None:
                 self._applied_ms = node.steady_ms
                 outcomes = shard.apply_committed(ready)
-                while node.loading and shard.keyspace.graveyard:  # no tick frees deleted data during a replay
-                    shard.keyspace.bury(1_000_000)
+                while node.loading and shard.keyspace.lazy_free:  # no tick frees deleted data during a replay
+                    shard.keyspace.free_some(1_000_000)
                 if shard.keyspace.ownership is not self._ownership or shard.applied.conf is not self._conf:
                     if self._ownership is not None and not self._ownership.slots:
-                        self._look_whether_split_off()
-                    self._follow_slots()
+                        self._detect_split()
+                    self._refresh_routing()
                 self.deliver(outcomes)
                 node.entries_applied.emit()
                 self._blocking.on_served(shard.executor.take_served())
-            if ready.reads or not self._state.serves:
+            if ready.reads or not self._state.holds_lease:
                 self._forwarding.on_read_indexes(self._reads.on_read_states(ready.reads))
                 self._reads.step()
             if ready.must_sync:
                 return ready
             self._peers.send_raft(shard.group, ready.messages)
             raft.advance(ready)
-        if self.has_moved:
-            self.has_moved = False
-            if not (self._state.serves and raft.is_alone):
-                self._leadership.follow()
-                if not self._state.serves and self._forwarding.held and raft.has_ready():
+        if self.has_advanced:
+            self.has_advanced = False
+            if not (self._state.holds_lease and raft.is_alone):
+                self._leadership.refresh()
+                if not self._state.holds_lease and self._forwarding.held and raft.has_ready():
                     self._is_behind = True  # a read index request for held commands must still be sent
         if self._durability_waits.wanted:
             self._durability_waits.step()
         return None
 
-    def _follow_slots(self) -> None:
+    def _refresh_routing(self) -> None:
         """Refresh the slot map, which trusts this replica's slots only while it is a group member."""
         self._ownership, self._conf = self._shard.keyspace.ownership, self._shard.applied.conf
         self._node.slots_changed.emit()
 
-    def _look_whether_split_off(self) -> None:
+    def _detect_split(self) -> None:
         """If a migration gave this empty shard its first slots, tell the flusher which shard they came from."""
         node, ownership = self._node, self._shard.keyspace.ownership
         table = node.config.table
         for move in (*table.moves.values(), *(each.move for each in reversed(table.ended))):
             if ownership is not None and (move.to, move.slots) == (self._shard.group, ownership.slots):
-                if place_of(move.source) < len(node.sides):
-                    self._flusher.on_split_off(self._flushers[place_of(move.source)])
+                if shard_index_of(move.source) < len(node.shards):
+                    self._flusher.on_split_off(self._flushers[shard_index_of(move.source)])
                 return
 
-    def _is_late(self) -> bool:
+    def _is_over_apply_budget(self) -> bool:
         """Whether the tick's budget for applying other leaders' entries is used up. A node that was down may be a
         million writes behind, even if it is the new leader."""
         node, leader = self._node, self._shard.raft.leader
@@ -245,7 +247,7 @@ class Replica:
         shard = self._shard
         if everything or shard.may_propose() or shard.congested:
             if self._leadership.is_lost():
-                self.has_moved = True  # recheck leadership, so that the batched writes are forwarded
+                self.has_advanced = True  # recheck leadership, so that the batched writes are forwarded
                 return
             outcomes = shard.propose(self._clocks.now_ms(), everything=everything)
             if outcomes:
@@ -255,32 +257,32 @@ class Replica:
         """Requeue unproposed writes for the next leader. In-flight writes fail unless its log shows their outcome in
         time."""
         shard, term = self._shard, self._shard.raft.term
-        self.deliver(shard.refuse_gathered())
+        self.deliver(shard.reject_unproposed())
         if shard.has_in_flight():
             deadline_ns = self._node.clock.monotonic_ns() + FOLLOW_MS * 1_000_000
-            self._desk.timers.at(deadline_ns, lambda: self.deliver(shard.fail_in_flight(term)))
+            self._registry.timers.at(deadline_ns, lambda: self.deliver(shard.fail_in_flight(term)))
 
-    def give_up(self) -> None:
+    def fail_all(self) -> None:
         """Fail all batched and in-flight writes at shutdown."""
-        self.deliver(self._shard.refuse_gathered() + self._shard.fail_in_flight(self._shard.raft.term))
+        self.deliver(self._shard.reject_unproposed() + self._shard.fail_in_flight(self._shard.raft.term))
 
     def _want_snapshot(self, peers: Sequence[NodeId]) -> None:
         """Schedule a snapshot for `peers`, flushing first if there is no image yet."""
         if self._shard.flushed:
-            self._state.wanting_snapshot += peers
+            self._state.snapshot_requests += peers
         else:
-            self._flusher.request(lambda: self._state.wanting_snapshot.extend(peers))
+            self._flusher.request(lambda: self._state.snapshot_requests.extend(peers))
 
     def let_go(self) -> None:
         """Schedule this replica to be dropped once no flush or snapshot is using it."""
-        self.lets_go = True
-        self._state.stir()
+        self.drop_pending = True
+        self._state.activate()
 
-    def _let_go(self) -> None:
+    def _drop_replica(self) -> None:
         log.info("shard %d: replica removed from this node; deleting local data", self._shard.group)
-        self._memory.let_go(self._shard.group, self._shard.raft)
+        self._memory.on_replica_dropped(self._shard.group, self._shard.raft)
         self._replace(self._flusher.clear)
-        self.lets_go = self.is_deaf = False
+        self.drop_pending = self.ignores_raft = False
 
     def _install(self, meta: SnapshotMeta) -> None:
         log.info("shard %d: installing the snapshot of entry %d", self._shard.group, meta.index)
@@ -289,36 +291,36 @@ class Replica:
     def _replace(self, replace: Callable[[], None]) -> None:
         """Replace or clear the replica's data, and reset the state that depends on it."""
         self.deliver(self._shard.fail_in_flight(self._shard.raft.term))
-        self._blocking.begin_reads_again()
+        self._blocking.retry_reads()
         replace()
-        self._follow_slots()
+        self._refresh_routing()
         self._state.prepared_snapshot = None
         self._blocking.on_log_skipped()
         self._watches.on_leadership_lost()
-        self._watches.follow(self._shard.keyspace)
+        self._watches.attach(self._shard.keyspace)
 
     def deliver(self, outcomes: list[Outcome]) -> None:
         """Deliver the replies of executed batches to their sessions."""
-        if free := [outcome.batch for outcome in outcomes if outcome.is_free]:
-            begin_again(self._desk, self._proxies, free)
+        if free := [outcome.batch for outcome in outcomes if outcome.is_retryable]:
+            reroute(self._registry, self._proxies, free)
         if outcomes and self._node.settings.maxmemory:
-            self._room.look()
+            self._room.refresh()
             self._evictor.step()
-        outgoing, group = self._desk.outgoing, self._shard.group
+        outgoing, group = self._registry.outgoing, self._shard.group
         resumed: list[Session] = []
         for batch, replies, _ in outcomes:
-            if replies and tells_of_lost_leader(replies[0][0]):
-                self._hang_up(batch)
+            if replies and is_lost_leader_error(replies[0][0]):
+                self._disconnect_clients(batch)
             for run, answers in zip(batch.items, replies, strict=True):
-                takers = run.takers
+                recipients = run.recipients
                 if answers[0] is OK and answers[-1] is OK and answers.count(OK) == len(answers):
-                    for segment, count in takers:
+                    for segment, count in recipients:
                         if segment is not None:
                             segment.parts.append(ENCODED_OK * count)
                     continue
                 position = 0
-                for segment, count in takers:
-                    if type(segment) is Taker:
+                for segment, count in recipients:
+                    if type(segment) is WaitReceiver:
                         self._blocking.on_reply(segment, answers[position])
                     elif segment is not None and count == 1:
                         segment.parts.append(encode(answers[position], segment.session.protocol))
@@ -336,18 +338,18 @@ class Replica:
                     continue
                 session.drain()
                 outgoing[session] = None
-                if session.backlog and not session.segments and not self._turns.rests(session):
+                if session.backlog and not session.segments and not self._turns.is_preempted(session):
                     resumed.append(session)
         if resumed:  # reply to the clients that these batches unblocked before resuming others
             self._blocking.on_served(self._shard.executor.take_served())
             for session in resumed:
-                self._desk.resume(session)
+                self._registry.resume(session)
 
-    def _hang_up(self, batch: Batch) -> None:
-        desk = self._desk
+    def _disconnect_clients(self, batch: Batch) -> None:
+        registry = self._registry
         for segment in batch.owners:
-            if desk.hangs_up_on(segment.session) and not segment.session.closed:
-                desk.hang_up(segment.session)
+            if registry.should_disconnect(segment.session) and not segment.session.closed:
+                registry.disconnect(segment.session)
 
     def reload_keyspace(self) -> bool:
         """Flush, then reload the keyspace from the image (DEBUG RELOAD). Returns False if the image is corrupt; the
@@ -355,9 +357,9 @@ class Replica:
         self._flusher.run_to_end()
         try:
             keyspace = self._storage.load()[0]
-        except DamagedDataError as error:
-            self._flusher.on_image_damaged(error)
+        except CorruptDataError as error:
+            self._flusher.on_image_corrupt(error)
             return False
         self._shard.executor.replace_keyspace(keyspace)
-        self._watches.follow(keyspace)
+        self._watches.attach(keyspace)
         return True

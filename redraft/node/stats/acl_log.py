@@ -9,11 +9,11 @@ from collections import deque
 from dataclasses import dataclass
 
 GROUP_MS = 60_000
-MOST_ENTRIES = 128
+MAX_ENTRIES = 128
 
 
 @dataclass
-class Refusal:
+class Denial:
     """An ACL LOG entry: one or more similar denials."""
 
     reason: str
@@ -28,20 +28,20 @@ class Refusal:
     count: int = 1
 
 
-class AccessLog:
+class AclLog:
     """A node's ACL LOG, newest entry first."""
 
     def __init__(self) -> None:
-        self.entries: deque[Refusal] = deque(maxlen=MOST_ENTRIES)
+        self.entries: deque[Denial] = deque(maxlen=MAX_ENTRIES)
 
-    def add(self, refusal: Refusal) -> None:
+    def add(self, denial: Denial) -> None:
         """Record a denial, merging it with a recent similar one."""
         for entry in self.entries:
-            alike = (entry.reason, entry.context, entry.name, entry.user) == (
-                refusal.reason, refusal.context, refusal.name, refusal.user
+            is_similar = (entry.reason, entry.context, entry.name, entry.user) == (
+                denial.reason, denial.context, denial.name, denial.user
             )  # fmt: skip
-            if alike and refusal.time_ms - entry.time_ms < GROUP_MS:
-                refusal.count = entry.count + 1
+            if is_similar and denial.time_ms - entry.time_ms < GROUP_MS:
+                denial.count = entry.count + 1
                 self.entries.remove(entry)
                 break
-        self.entries.appendleft(refusal)
+        self.entries.appendleft(denial)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from redraft.commands.command import LONGEST_BITS, Command
+from redraft.commands.command import LATENCY_BUCKETS, Command
 
 FIRST_BITS = 10
 """Redis counts all calls of less than 2**10 ns as calls of one microsecond."""
@@ -32,7 +32,7 @@ def commandstats(commands: Iterable[Command]) -> dict[str, Any]:
     """The fields of INFO commandstats: call counts and durations."""
     lines: dict[str, Any] = {}
     for each in public(commands):
-        calls = each.calls + each.passed_calls
+        calls = each.calls + each.forwarded_calls
         if calls or each.rejected_calls:
             usec = each.nanoseconds // 1000
             mean = each.nanoseconds / 1000 / each.calls if each.calls else 0.0
@@ -48,7 +48,7 @@ def latencystats(commands: Iterable[Command], percentiles: Iterable[str]) -> dic
     wanted = [(text, float(text)) for text in percentiles]
     return {
         f"latency_percentiles_usec_{each.name}": ",".join(
-            f"p{text}={percentile_ns(each.took, percent) / 1000:.3f}" for text, percent in wanted
+            f"p{text}={percentile_ns(each.latency_buckets, percent) / 1000:.3f}" for text, percent in wanted
         )
         for each in called(commands)
     }
@@ -73,8 +73,8 @@ def histogram(command: Command) -> list[tuple[int, int]]:
     """The cumulative histogram as (microseconds, calls), omitting empty buckets."""
     steps: list[tuple[int, int]] = []
     calls = 0
-    for bits in range(LONGEST_BITS):
-        calls += command.took[bits]
+    for bits in range(LATENCY_BUCKETS):
+        calls += command.latency_buckets[bits]
         if bits >= FIRST_BITS and calls and (not steps or calls > steps[-1][1]):
             # Redis's bucket bounds lie 1/128 above the power of two.
             steps.append((((1 << bits) + (1 << bits >> 7) - 1) // 1000, calls))

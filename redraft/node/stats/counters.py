@@ -19,14 +19,14 @@ class Rate:
     """The per-second rate of a counter."""
 
     def __init__(self) -> None:
-        self.a_second = 0
+        self.per_second = 0
         self._count = self._steady_ms = 0
 
     def sample(self, steady_ms: int, count: int) -> None:
         """Sample the count; called once a second."""
         passed_ms = steady_ms - self._steady_ms
         if passed_ms > 0:
-            self.a_second = max(0, count - self._count) * 1000 // passed_ms
+            self.per_second = max(0, count - self._count) * 1000 // passed_ms
         self._count, self._steady_ms = count, steady_ms
 
 
@@ -56,7 +56,7 @@ class NodeStatistics:
         self.reads = self.writes = 0
         """Read and write events, counted once per connection per tick."""
 
-    def tick_took(self, microseconds: int) -> None:
+    def record_tick(self, microseconds: int) -> None:
         """Record the duration of a tick."""
         self.ticks += 1
         self.tick_us += microseconds

@@ -4,44 +4,44 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from redraft.commands.command import LONGEST_BITS, Command
+from redraft.commands.command import LATENCY_BUCKETS, Command
 from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.migrate_request import CARRIER_ADDRESS
-from redraft.node.clients.registry import Desk
+from redraft.node.clients.migrate_request import MIGRATE_CLIENT_ADDRESS
+from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
-from redraft.node.stats.acl_log import AccessLog
+from redraft.node.stats.acl_log import AclLog
 from redraft.node.stats.command_stats import public
 from redraft.node.stats.counters import NodeStatistics
 from redraft.node.stats.latency import LatencyMonitor
-from redraft.node.stats.remote_slowlog import SlowElsewhere
+from redraft.node.stats.remote_slowlog import RemoteSlowlog
 from redraft.node.stats.slowlog import SlowLog, shortened
-from redraft.node.transport.outbox import Peers
-from redraft.node.transport.slowlog_messages import NOT_SHOWN
+from redraft.node.transport.outbox import Outbox
+from redraft.node.transport.slowlog_messages import NOT_LOGGED
 from redraft.resp.elements import replies
-from redraft.shard.slot_figures import SlotFigures
+from redraft.shard.slot_figures import SlotStats
 
 NEVER_NS = 1 << 62
 
 
-class Observer:
+class StatsRecorder:
     """Feeds a node's monitors, slow log and statistics."""
 
     def __init__(
         self,
         node: NodeState[ShardState],
-        desk: Desk,
-        peers: Peers,
+        registry: SessionRegistry,
+        peers: Outbox,
         statistics: NodeStatistics,
         on_monitors_changed: Callable[[], None],
     ) -> None:
         self._node = node
-        self._desk = desk
+        self._registry = registry
         self._statistics = statistics
         self._on_monitors_changed = on_monitors_changed
         self.slowlog: SlowLog = SlowLog()
-        self.elsewhere = SlowElsewhere(node, desk, peers, self.slowlog, self.refresh_slow)
-        self.access_log = AccessLog()
+        self.remote_slowlog = RemoteSlowlog(node, registry, peers, self.slowlog, self.refresh_slow_threshold)
+        self.acl_log = AclLog()
         self.latency = LatencyMonitor()
         self.monitors: dict[int, Session] = {}
         """The sessions that called MONITOR, by id."""
@@ -64,7 +64,7 @@ class Observer:
 
     def feed_monitors(self, session: Session, argv: list[bytes]) -> None:
         """Show a command to the monitoring sessions."""
-        if session.address != CARRIER_ADDRESS:
+        if session.address != MIGRATE_CLIENT_ADDRESS:
             self._show(session.database, session, argv)
 
     def feed_monitors_of_script(self, database: int, argv: list[bytes]) -> None:
@@ -75,31 +75,31 @@ class Observer:
         line = self._statistics.monitor_line(self._node.clock.now_us(), database, session, argv)
         for monitor in self.monitors.values():
             monitor.answer(line)
-            self._desk.outgoing[monitor] = None
+            self._registry.outgoing[monitor] = None
 
-    def refresh_slow(self) -> None:
+    def refresh_slow_threshold(self) -> None:
         """Recompute `slow_ns` from the thresholds of SLOWLOG (negative: never), here and at other nodes, and of LATENCY
         (0: never)."""
         slowlog_us = self._node.settings.slowlog_log_slower_than
         latency_ms = self._node.settings.latency_monitor_threshold
-        thresholds = self.elsewhere.thresholds_ns()
+        thresholds = self.remote_slowlog.thresholds_ns()
         if slowlog_us >= 0:
             thresholds.append(slowlog_us * 1000)
         if latency_ms:
             thresholds.append(latency_ms * 1_000_000)
         self.slow_ns = min(thresholds, default=NEVER_NS)
-        for side in self._node.sides:
-            side.shard.executor.slow_ns = self.slow_ns
+        for shard_ctx in self._node.shards:
+            shard_ctx.shard.executor.slow_ns = self.slow_ns
 
-    def follow_slots(self) -> None:
+    def reset_slot_stats(self) -> None:
         """Reset per-slot statistics, and enable or disable them according to `cluster-slot-stats-enabled`."""
-        for side in self._node.sides:
-            self.adopt(side)
+        for shard_ctx in self._node.shards:
+            self.configure_shard(shard_ctx)
 
-    def adopt(self, side: ShardState) -> None:
+    def configure_shard(self, shard_ctx: ShardState) -> None:
         """Apply the current statistics settings to a shard, and reset its per-slot statistics."""
-        side.shard.executor.slow_ns = self.slow_ns
-        side.shard.executor.slots = SlotFigures() if self._node.settings.cluster_slot_stats_enabled else None
+        shard_ctx.shard.executor.slow_ns = self.slow_ns
+        shard_ctx.shard.executor.slots = SlotStats() if self._node.settings.cluster_slot_stats_enabled else None
 
     def on_slow(self, owner: object, command: Command, argv: list[bytes], took_ns: int) -> None:
         """Record a command that took at least `slow_ns`."""
@@ -110,14 +110,14 @@ class Observer:
         session = owner if isinstance(owner, Session) else getattr(owner, "session", None)
         if session is None or "skip_slowlog" in command.flags or command.internal:
             return  # a command without a client came from the log
-        if session.address == CARRIER_ADDRESS:
+        if session.address == MIGRATE_CLIENT_ADDRESS:
             return
-        words, took_us, number = shortened(command.shown(argv)), took_ns // 1000, NOT_SHOWN
+        words, took_us, number = shortened(command.redacted(argv)), took_ns // 1000, NOT_LOGGED
         if 0 <= settings.slowlog_log_slower_than <= took_us:
-            client = self.elsewhere.client_behind(session, words)
+            client = self.remote_slowlog.originating_client(session, words)
             number = self.slowlog.add(self._node.now_ms, took_us, words, client, settings.slowlog_max_len)
-        if session.is_guest and session.whole is None:
-            self.elsewhere.on_executed(session, words, took_us, number)
+        if session.is_internal and session.parent is None:
+            self.remote_slowlog.on_executed(session, words, took_us, number)
 
     def took(self, event: str, took_ns: int) -> None:
         """Record the duration of a LATENCY event (`fsync`, `tick`) if it reaches the threshold."""
@@ -125,17 +125,17 @@ class Observer:
         if threshold_ms and took_ns >= threshold_ms * 1_000_000:
             self.latency.add(event, self._node.now_ms, took_ns // 1_000_000)
 
-    def on_answered_elsewhere(self, commands: Sequence[Command | None], answer: bytes, at: int = 0) -> None:
+    def record_forwarded(self, commands: Sequence[Command | None], answer: bytes, at: int = 0) -> None:
         """Count forwarded commands and their errors; None marks a command that was not forwarded. The replies start at
         offset `at` of `answer`. Raises ValueError for malformed replies."""
         for command in commands:
             if command is not None:
-                command.passed_calls += 1
+                command.forwarded_calls += 1
         self._count_errors(commands, answer, at)
 
-    def on_run_answered_elsewhere(self, command: Command, calls: int, answer: bytes) -> None:
+    def record_forwarded_run(self, command: Command, calls: int, answer: bytes) -> None:
         """Count a forwarded run of one command and its errors. Raises ValueError for malformed replies."""
-        command.passed_calls += calls
+        command.forwarded_calls += calls
         self._count_errors([command] * calls, answer, 0)
 
     def _count_errors(self, commands: Sequence[Command | None], answer: bytes, at: int) -> None:
@@ -148,26 +148,26 @@ class Observer:
 
     def commands_processed(self) -> int:
         """Commands executed since the start or the last CONFIG RESETSTAT."""
-        return sum(each.calls + each.passed_calls for each in public(self._node.table))
+        return sum(each.calls + each.forwarded_calls for each in public(self._node.table))
 
     def errors(self) -> dict[str, int]:
         """Error reply counts by error prefix."""
         found = dict(self._statistics.errors)
-        for side in self._node.sides:
-            for code, count in side.shard.executor.errors.items():
+        for shard_ctx in self._node.shards:
+            for code, count in shard_ctx.shard.executor.errors.items():
                 found[code] = found.get(code, 0) + count
         return found
 
     def reset_statistics(self) -> None:
         """Reset the statistics, as CONFIG RESETSTAT asks."""
         self._statistics.reset()
-        self.follow_slots()
-        for side in self._node.sides:
-            side.shard.executor.errors.clear()
-            side.shard.executor.lookups.reset()
-            side.shard.keyspace.reset_statistics()
+        self.reset_slot_stats()
+        for shard_ctx in self._node.shards:
+            shard_ctx.shard.executor.errors.clear()
+            shard_ctx.shard.executor.lookups.reset()
+            shard_ctx.shard.keyspace.reset_statistics()
         self.was_reset.emit()
         for declared in self._node.table:
             for each in (declared, *declared.subcommands.values()):
-                each.calls = each.passed_calls = each.nanoseconds = each.rejected_calls = each.failed_calls = 0
-                each.took = [0] * LONGEST_BITS
+                each.calls = each.forwarded_calls = each.nanoseconds = each.rejected_calls = each.failed_calls = 0
+                each.latency_buckets = [0] * LATENCY_BUCKETS

@@ -16,100 +16,109 @@ from collections.abc import Callable, Sequence
 from redraft.commands.command import Command
 from redraft.ids import NodeId
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.registry import Desk
+from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
 from redraft.node.stats.slowlog import SlowLog, client_of, shortened
-from redraft.node.transport.outbox import Peers
-from redraft.node.transport.slowlog_messages import NOT_SHOWN, SlowClient, SlowCommand, SlowFrom, SlowWord
+from redraft.node.transport.outbox import Outbox
+from redraft.node.transport.slowlog_messages import NOT_LOGGED, SlowClient, SlowCommand, SlowlogMessage, SlowThreshold
 
 
-class SlowElsewhere:
+class RemoteSlowlog:
     """Exchanges SLOWLOG thresholds and entries with peers."""
 
     def __init__(
-        self, node: NodeState[ShardState], desk: Desk, peers: Peers, slowlog: SlowLog, refresh: Callable[[], None]
+        self,
+        node: NodeState[ShardState],
+        registry: SessionRegistry,
+        peers: Outbox,
+        slowlog: SlowLog,
+        refresh: Callable[[], None],
     ) -> None:
         """`refresh` is called when `thresholds_ns` changes."""
         self._node = node
-        self._desk = desk
+        self._registry = registry
         self._peers = peers
         self._slowlog = slowlog
         self._refresh = refresh
-        self._slow_from: dict[NodeId, int] = {}
+        self._thresholds_us: dict[NodeId, int] = {}
         """The SLOWLOG threshold of each other node, in microseconds."""
         self._slow_commands: list[tuple[Session | None, SlowCommand]] = []
         """Slow commands reported in the current frame and not yet added to SLOWLOG."""
 
-        self._sharers: dict[int, defaultdict[tuple[bytes, ...], deque[Session]]] = {}
+        self._batch_senders: dict[int, defaultdict[tuple[bytes, ...], deque[Session]]] = {}
         """The senders of each command in the current frame's write batches, keyed by the batch's session id."""
 
     def thresholds_ns(self) -> list[int]:
         """The SLOWLOG thresholds of the other nodes."""
-        return [slow_us * 1000 for slow_us in self._slow_from.values() if slow_us >= 0]
+        return [slow_us * 1000 for slow_us in self._thresholds_us.values() if slow_us >= 0]
 
-    def tell(self, peers: Sequence[NodeId]) -> None:
+    def send_threshold(self, peers: Sequence[NodeId]) -> None:
         """Send this node's SLOWLOG threshold to some nodes."""
         for peer in peers:
-            self._peers.tell_slow(peer, SlowFrom(self._node.settings.slowlog_log_slower_than))
+            self._peers.send_slowlog(peer, SlowThreshold(self._node.settings.slowlog_log_slower_than))
 
     def on_lost(self, peer: NodeId) -> None:
         """Drop the threshold of a disconnected peer."""
-        if self._slow_from.pop(peer, None) is not None:
+        if self._thresholds_us.pop(peer, None) is not None:
             self._refresh()
 
-    def on_executed(self, guest: Session, words: list[bytes], took_us: int, number: int) -> None:
-        """Report a slow forwarded command to its origin. `number` is the local SLOWLOG id, or NOT_SHOWN."""
-        asker = None if guest.closed else guest.asker
-        if asker is None:
+    def on_executed(self, proxy: Session, words: list[bytes], took_us: int, number: int) -> None:
+        """Report a slow forwarded command to its origin. `number` is the local SLOWLOG id, or NOT_LOGGED."""
+        origin = None if proxy.closed else proxy.asker
+        if origin is None:
             return
-        peer, session = asker
-        if number != NOT_SHOWN or 0 <= self._slow_from.get(peer, -1) <= took_us:
-            self._peers.tell_slow(peer, SlowCommand(session, words, took_us, number))
+        peer, session = origin
+        if number != NOT_LOGGED or 0 <= self._thresholds_us.get(peer, -1) <= took_us:
+            self._peers.send_slowlog(peer, SlowCommand(session, words, took_us, number))
 
-    def on_word(self, sender: NodeId, word: SlowWord) -> None:
+    def on_report(self, sender: NodeId, report: SlowlogMessage) -> None:
         """Handle a peer's threshold, slow command report or client details."""
-        if isinstance(word, SlowFrom):
-            self._slow_from[sender] = word.slower_than_us
+        if isinstance(report, SlowThreshold):
+            self._thresholds_us[sender] = report.slower_than_us
             self._refresh()
-        elif isinstance(word, SlowClient):
-            self._slowlog.name(word.number, word.address, word.name)
+        elif isinstance(report, SlowClient):
+            self._slowlog.name(report.number, report.address, report.name)
         else:
-            session = self._desk.clients.get(word.session) or self._desk.parts.get(word.session) or self._sharer(word)
-            session = session and self.client_behind(session, word.words)
-            if 0 <= self._node.settings.slowlog_log_slower_than <= word.duration_us:
-                self._slow_commands.append((session, word))
-            if session is not None and word.number != NOT_SHOWN:
-                self._peers.tell_slow(sender, SlowClient(word.number, *client_of(session)))
+            session = (
+                self._registry.clients.get(report.session)
+                or self._registry.sub_sessions.get(report.session)
+                or self._batch_sender(report)
+            )
+            session = session and self.originating_client(session, report.words)
+            if 0 <= self._node.settings.slowlog_log_slower_than <= report.duration_us:
+                self._slow_commands.append((session, report))
+            if session is not None and report.number != NOT_LOGGED:
+                self._peers.send_slowlog(sender, SlowClient(report.number, *client_of(session)))
 
-    def _sharer(self, word: SlowCommand) -> Session | None:
+    def _batch_sender(self, report: SlowCommand) -> Session | None:
         """The session that sent a command in a write batch. Senders of identical commands are returned in order."""
-        carrier = word.session
-        if carrier not in self._sharers:
-            sharers = self._sharers[carrier] = defaultdict(deque)
-            for session, argv in self._desk.batched_calls.get(carrier, list)():
-                sharers[tuple(shortened(argv))].append(session)
-        senders = self._sharers[carrier][tuple(word.words)]
+        batch_id = report.session
+        if batch_id not in self._batch_senders:
+            batch_senders = self._batch_senders[batch_id] = defaultdict(deque)
+            for session, argv in self._registry.batched_calls.get(batch_id, list)():
+                batch_senders[tuple(shortened(argv))].append(session)
+        senders = self._batch_senders[batch_id][tuple(report.words)]
         return senders.popleft() if senders else None
 
-    def on_turn(self, session: Session, command: Command, argv: list[bytes]) -> None:
+    def on_transaction_step(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Add a transaction's forwarded command to SLOWLOG if it was slow, in order with the local commands."""
-        for position, (client, word) in enumerate(self._slow_commands):
-            if client is session and word.words == shortened(command.shown(argv)):
+        for position, (client, report) in enumerate(self._slow_commands):
+            if client is session and report.words == shortened(command.redacted(argv)):
                 self._enter(*self._slow_commands.pop(position))
                 return
 
     def finish(self) -> None:
         """Add the remaining reported commands to SLOWLOG, once all responses in the frame are processed."""
-        for told in self._slow_commands:
-            self._enter(*told)
+        for entry in self._slow_commands:
+            self._enter(*entry)
         self._slow_commands.clear()
-        self._sharers.clear()
+        self._batch_senders.clear()
 
-    def _enter(self, session: Session | None, word: SlowCommand) -> None:
+    def _enter(self, session: Session | None, report: SlowCommand) -> None:
         limit = self._node.settings.slowlog_max_len
-        self._slowlog.add(self._node.now_ms, word.duration_us, word.words, session, limit)
+        self._slowlog.add(self._node.now_ms, report.duration_us, report.words, session, limit)
 
-    def client_behind(self, session: Session, words: list[bytes]) -> Session:
+    def originating_client(self, session: Session, words: list[bytes]) -> Session:
         """Return the client that sent a command, if `session` executes a batch for several; otherwise `session`."""
-        calls = self._desk.batched_calls.get(session.id, list)()
+        calls = self._registry.batched_calls.get(session.id, list)()
         return next((sender for sender, argv in calls if shortened(argv) == words), session)

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 MAX_ARGUMENTS = 32
 MAX_ARGUMENT_BYTES = 128
-LEAST_BYTES = 513
+MIN_BYTES = 513
 """The minimum stored size of an entry, which keeps it out of CPython's small-object allocator."""
 LENGTH_BYTES = 4
 
@@ -41,47 +41,47 @@ class SlowLog:
     """A bounded log of slow commands."""
 
     def __init__(self) -> None:
-        self._kept: deque[bytes] = deque()
-        """Encoded entries, length-prefixed and padded to `LEAST_BYTES`."""
+        self._entries: deque[bytes] = deque()
+        """Encoded entries, length-prefixed and padded to `MIN_BYTES`."""
         self._next_id = 0
 
     def __len__(self) -> int:
-        return len(self._kept)
+        return len(self._entries)
 
     def entries(self, count: int | None = None) -> list[SlowEntry]:
         """The newest entries, newest first."""
-        return [_unpacked(kept) for kept in islice(self._kept, count)]
+        return [_unpacked(stored) for stored in islice(self._entries, count)]
 
     def add(self, now_ms: int, duration_us: int, words: list[bytes], session: Session | None, limit: int) -> int:
         """Record a command whose arguments were truncated by `shortened`. Returns the entry's id."""
         number = self._next_id
         self._next_id += 1
-        self._kept.appendleft(_packed(SlowEntry(number, now_ms // 1000, duration_us, words, *client_of(session))))
+        self._entries.appendleft(_packed(SlowEntry(number, now_ms // 1000, duration_us, words, *client_of(session))))
         self.trim(limit)
         return number
 
     def name(self, number: int, address: bytes, name: bytes) -> None:
         """Fill in the client of an entry, if the entry is still there."""
         position = self._next_id - 1 - number
-        if 0 <= position < len(self._kept):
-            entry = _unpacked(self._kept[position])
-            self._kept[position] = _packed(entry._replace(client_address=address, client_name=name))
+        if 0 <= position < len(self._entries):
+            entry = _unpacked(self._entries[position])
+            self._entries[position] = _packed(entry._replace(client_address=address, client_name=name))
 
     def trim(self, limit: int) -> None:
         """Keep the newest `limit` entries."""
-        while len(self._kept) > limit:
-            self._kept.pop()
+        while len(self._entries) > limit:
+            self._entries.pop()
 
     def clear(self) -> None:
         """Delete all entries without resetting the id counter."""
-        self._kept.clear()
+        self._entries.clear()
 
 
 def client_of(session: Session | None) -> tuple[bytes, bytes]:
     """The address and the name of the client behind a session."""
     if session is None:
         return b"", b""
-    client = session.whole or session
+    client = session.parent or session
     return client.address.encode(), client.name
 
 
@@ -95,12 +95,12 @@ def shortened(argv: list[bytes]) -> list[bytes]:
 
 def _packed(entry: SlowEntry) -> bytes:
     encoded = _encode(entry)
-    return (len(encoded).to_bytes(LENGTH_BYTES) + encoded).ljust(LEAST_BYTES)
+    return (len(encoded).to_bytes(LENGTH_BYTES) + encoded).ljust(MIN_BYTES)
 
 
-def _unpacked(kept: bytes) -> SlowEntry:
-    length = int.from_bytes(kept[:LENGTH_BYTES])
-    return _decode(kept[LENGTH_BYTES : LENGTH_BYTES + length])
+def _unpacked(stored: bytes) -> SlowEntry:
+    length = int.from_bytes(stored[:LENGTH_BYTES])
+    return _decode(stored[LENGTH_BYTES : LENGTH_BYTES + length])
 
 
 def _shortened(argument: bytes) -> bytes:

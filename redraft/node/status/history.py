@@ -10,7 +10,7 @@ from redraft.node.node import Node
 from redraft.node.stats.command_stats import percentile_ns
 
 INTERVAL_SECONDS = 10
-KEPT = 360
+MAX_SAMPLES = 360
 
 
 class History:
@@ -20,7 +20,7 @@ class History:
         self._node = node
         self._commands, self._ticks = self._counts()
         self._samples = [
-            (title, unit, deque[float](maxlen=KEPT))
+            (title, unit, deque[float](maxlen=MAX_SAMPLES))
             for title, unit in (
                 ("Commands per second", ""),
                 ("Tick duration, p99", "s"),
@@ -38,16 +38,16 @@ class History:
         node, (commands, ticks) = self._node, self._counts()
         if sum(ticks) < sum(self._ticks) or commands < self._commands:  # CONFIG RESETSTAT
             self._commands, self._ticks = 0, [0] * len(ticks)
-        figures = (
+        current = (
             (commands - self._commands) / INTERVAL_SECONDS,
             percentile_ns(list(map(sub, ticks, self._ticks)), 99) / 1e6,
             node.process.rss_bytes(),
-            max(side.reads.lag_entries() for side in node.sides),
-            len(node.desk.clients),
+            max(shard_ctx.reads.lag_entries() for shard_ctx in node.shards),
+            len(node.registry.clients),
         )
         self._commands, self._ticks = commands, ticks
-        for (_, _, values), figure in zip(self._samples, figures, strict=True):
-            values.append(figure)
+        for (_, _, values), value in zip(self._samples, current, strict=True):
+            values.append(value)
 
     def series(self) -> list[Series]:
         """Return the time series to plot."""

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from redraft.cluster.descriptions import slots_in_words
+from redraft.cluster.descriptions import format_slots
 from redraft.node.node import Node
 
 
 def raft(node: Node) -> dict[str, Any]:
     """Return the `raft` section: the first shard's Raft state, and clock offsets."""
-    status = node.sides[0].shard.raft.status()
+    status = node.shards[0].shard.raft.status()
     return {
         "raft_role": status.role.value,
         "raft_node_id": status.id,
@@ -20,28 +20,31 @@ def raft(node: Node) -> dict[str, Any]:
         "raft_applied_index": status.applied_index,
         "raft_last_index": status.last_index,
         "raft_stable_index": status.stable_index,
-        "raft_pulses": len(node.inbound.pulses_from()),
-        "raft_forgetful": int(node.memory.is_forgetful(status.id)),
+        "raft_pulses": len(node.inbound.keepalive_peers()),
+        "raft_forgetful": int(node.memory.is_amnesiac(status.id)),
         "cluster_feature_level": node.config.table.level,
-        "clock_offset_ms": node.wall_clocks.offset_ms,
-        "clock_is_wrong": int(node.wall_clocks.is_wrong),
-        "state_clock_offset_ms": node.sides[0].clocks.state_offset_ms,
+        "clock_offset_ms": node.clock_offsets.offset_ms,
+        "clock_is_wrong": int(node.clock_offsets.is_skewed),
+        "state_clock_offset_ms": node.shards[0].clocks.state_offset_ms,
     }
 
 
 def shards(node: Node) -> dict[str, Any]:
     """Return the `shards` section: migration statistics and one line per shard."""
-    lines: dict[str, Any] = {"shards": len(node.sides), "shards_at_rest": sum([side.rests for side in node.sides])}
+    lines: dict[str, Any] = {
+        "shards": len(node.shards),
+        "shards_at_rest": sum([shard_ctx.is_quiesced for shard_ctx in node.shards]),
+    }
     table = node.config.table
     lines["slot_moves"] = len(table.moves)
     lines["slot_move_last_pause_usec"] = table.last_pause_us()
     lines["slot_move_longest_pause_usec"] = max(table.pauses_us(), default=0)
-    lines["slot_move_spared_bytes"] = node.abridging.spared_bytes
-    lines["slot_move_misses"] = node.abridging.misses
-    for side, slots in zip(node.sides, node.slot_map.ranges(), strict=True):
-        statistics = side.shard.statistics()
+    lines["slot_move_spared_bytes"] = node.payload_elision.elided_bytes
+    lines["slot_move_misses"] = node.payload_elision.misses
+    for shard_ctx, slots in zip(node.shards, node.slot_map.ranges(), strict=True):
+        statistics = shard_ctx.shard.statistics()
         fields = ",".join(f"{name}={value}" for name, value in statistics.items() if name != "group")
-        lines[f"shard{statistics['group']}"] = f"slots={slots_in_words(slots).replace(',', '+')},{fields}"
+        lines[f"shard{statistics['group']}"] = f"slots={format_slots(slots).replace(',', '+')},{fields}"
     return lines
 
 
@@ -50,7 +53,7 @@ def storage(node: Node) -> dict[str, Any]:
     return {
         "appendfsync": node.settings.appendfsync,
         **node.process.storage_statistics(),
-        "flushes": node.sides[0].flusher.flushes,
-        "flush_phase": node.sides[0].flusher.phase.value,
-        "flush_last_ms": node.sides[0].flusher.last_duration_ms,
+        "flushes": node.shards[0].flusher.flushes,
+        "flush_phase": node.shards[0].flusher.phase.value,
+        "flush_last_ms": node.shards[0].flusher.last_duration_ms,
     }

@@ -25,17 +25,17 @@ class MemberStatus(NamedTuple):
     """Whether the member is reachable from this node."""
     snapshot: str
     """Snapshot progress in bytes, as SENT/TOTAL; empty without a transfer. Known only to the leader."""
-    forgetful: bool
+    amnesiac: bool
     """Whether the member has lost acknowledged state, which excludes it from quorums until it catches up."""
 
 
 def member_statuses(local: Node) -> list[MemberStatus]:
     """The status of each member, in the order of their ids."""
-    group, raft = local.members.of_all()
+    group, raft = local.members.status_group()
     leader = raft.leader
     found = []
     for node in sorted({*raft.conf.members(), *local.config.table.nodes}):
-        if node in raft.conf.learners and local.members.is_gone(node):
+        if node in raft.conf.learners and local.members.is_removed(node):
             continue  # it remains a learner only to learn of its removal
         progress = leader.followers.get(node) if leader is not None else None
         match: int | None
@@ -44,7 +44,7 @@ def member_statuses(local: Node) -> list[MemberStatus]:
         elif progress is not None:
             match = progress.match
         else:
-            match = local.memory.others.known(node, group).position.index or None
+            match = local.memory.peer_watermarks.known(node, group).position.index or None
         found.append(
             MemberStatus(
                 node,
@@ -53,9 +53,11 @@ def member_statuses(local: Node) -> list[MemberStatus]:
                 match,
                 None if match is None or leader is None else max(0, raft.last_index - match),
                 "" if progress is None else progress.state.value,
-                local.members.is_heard(node),
-                "" if (sending := local.sides[0].sending_snapshots.get(node)) is None else f"{sending[0]}/{sending[1]}",
-                local.memory.is_forgetful(node),
+                local.members.is_reachable(node),
+                ""
+                if (sending := local.shards[0].sending_snapshots.get(node)) is None
+                else f"{sending[0]}/{sending[1]}",
+                local.memory.is_amnesiac(node),
             )
         )
     return found

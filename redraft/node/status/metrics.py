@@ -18,41 +18,42 @@ from redraft.node.clients.subscriptions import NAMED, PATTERN, SHARD
 from redraft.node.node import Node
 from redraft.node.stats.command_stats import called, public
 from redraft.node.status.readiness import why_not_ready
-from redraft.node.status.shard_metrics import FOLLOWER_LAG, SHARD_METRICS, figures_of, follower_lags
+from redraft.node.status.shard_metrics import FOLLOWER_LAG, SHARD_METRICS, follower_lags, shard_values
 from redraft.shard.lookups import Lookups
 
-SIDES_AT_ONCE = 25
+SHARDS_PER_CHUNK = 25
 """Shards read between yields; a chunk takes a few hundred microseconds."""
 COMMAND_BITS = range(10, 36, 2)
 """Command latency buckets, as powers of two in nanoseconds: 1 µs to 17 s."""
 TICK_BITS = range(6, 23, 2)
 """Tick and fsync latency buckets, as powers of two in microseconds: 64 µs to 4 s."""
 
-_ONE = ()
+_NO_LABELS = ()
 """The label values of an unlabelled metric."""
 
 
-def _of(name: str, kind: str, text: str, read: Callable[[Node], float]) -> tuple[Metric, Callable[[Node], Samples]]:
-    return Metric(name, kind, text), lambda node: [(_ONE, read(node))]
+def _scalar(name: str, kind: str, text: str, read: Callable[[Node], float]) -> tuple[Metric, Callable[[Node], Samples]]:
+    return Metric(name, kind, text), lambda node: [(_NO_LABELS, read(node))]
 
 
 def _commands(node: Node) -> Samples:
-    return [((each.name,), calls) for each in public(node.table) if (calls := each.calls + each.passed_calls)]
+    return [((each.name,), calls) for each in public(node.table) if (calls := each.calls + each.forwarded_calls)]
 
 
 def _command_durations(node: Node) -> Samples:
     return [
-        ((each.name,), histogram(each.took, COMMAND_BITS, 1e-9, each.nanoseconds / 1e9)) for each in called(node.table)
+        ((each.name,), histogram(each.latency_buckets, COMMAND_BITS, 1e-9, each.nanoseconds / 1e9))
+        for each in called(node.table)
     ]
 
 
 def _lookups(node: Node) -> tuple[int, int]:
-    return Lookups.hits_and_misses([side.shard.executor.lookups for side in node.sides])
+    return Lookups.hits_and_misses([shard_ctx.shard.executor.lookups for shard_ctx in node.shards])
 
 
 def _fsync_durations(node: Node) -> Samples:
     fsyncs = node.process.fsyncs
-    return [(_ONE, histogram(fsyncs.by_bits, TICK_BITS, 1e-6, fsyncs.total_ns / 1e9))]
+    return [(_NO_LABELS, histogram(fsyncs.log2_buckets, TICK_BITS, 1e-6, fsyncs.total_ns / 1e9))]
 
 
 def _last_pause_seconds(node: Node) -> float:
@@ -64,27 +65,27 @@ NODE_METRICS: tuple[tuple[Metric, Callable[[Node], Samples]], ...] = (
         Metric("redraft_build_info", GAUGE, "Always 1; the labels give the versions.", ("version", "python")),
         lambda node: [((__version__, platform.python_version()), 1)],
     ),
-    _of("redraft_ready", GAUGE, "1 if the node is ready for clients, as reported by /readyz.",
+    _scalar("redraft_ready", GAUGE, "1 if the node is ready for clients, as reported by /readyz.",
         lambda node: not why_not_ready(node)),
-    _of("process_start_time_seconds", GAUGE, "Unix time at which the node was started.",
+    _scalar("process_start_time_seconds", GAUGE, "Unix time at which the node was started.",
         lambda node: node.started_us / 1e6),
-    _of("process_cpu_seconds_total", COUNTER, "CPU time of the process.",
+    _scalar("process_cpu_seconds_total", COUNTER, "CPU time of the process.",
         lambda node: sum(node.process.cpu_seconds().get(each, 0.0) for each in ("sys", "user"))),
-    _of("process_resident_memory_bytes", GAUGE, "Resident set size (RSS).", lambda node: node.process.rss_bytes()),
+    _scalar("process_resident_memory_bytes", GAUGE, "Resident set size (RSS).", lambda node: node.process.rss_bytes()),
 
-    _of("redraft_clients", GAUGE, "Open client and peer connections.", lambda node: len(node.desk.clients)),
-    _of("redraft_clients_limit", GAUGE, "The maxclients setting.", lambda node: node.settings.maxclients),
-    _of("redraft_clients_blocked", GAUGE, "Clients blocked in commands such as BLPOP.",
-        lambda node: sum(each.is_waiting() for each in node.desk.clients.values())),
-    _of("redraft_connections_total", COUNTER, "Connections accepted.",
+    _scalar("redraft_clients", GAUGE, "Open client and peer connections.", lambda node: len(node.registry.clients)),
+    _scalar("redraft_clients_limit", GAUGE, "The maxclients setting.", lambda node: node.settings.maxclients),
+    _scalar("redraft_clients_blocked", GAUGE, "Clients blocked in commands such as BLPOP.",
+        lambda node: sum(each.is_waiting() for each in node.registry.clients.values())),
+    _scalar("redraft_connections_total", COUNTER, "Connections accepted.",
         lambda node: node.statistics.connections_received),
-    _of("redraft_connections_rejected_total", COUNTER, "Connections rejected, usually because of maxclients.",
+    _scalar("redraft_connections_rejected_total", COUNTER, "Connections rejected, usually because of maxclients.",
         lambda node: node.statistics.connections_rejected),
-    _of("redraft_received_bytes_total", COUNTER, "Bytes received from clients.",
+    _scalar("redraft_received_bytes_total", COUNTER, "Bytes received from clients.",
         lambda node: node.statistics.input_bytes),
-    _of("redraft_sent_bytes_total", COUNTER, "Bytes sent to clients.",
+    _scalar("redraft_sent_bytes_total", COUNTER, "Bytes sent to clients.",
         lambda node: node.statistics.output_bytes),
-    _of("redraft_channels", GAUGE, "Channels and patterns with subscribers on this node.",
+    _scalar("redraft_channels", GAUGE, "Channels and patterns with subscribers on this node.",
         lambda node: sum(map(node.channels.count, (NAMED, PATTERN, SHARD)))),
 
     (Metric("redraft_commands_total", COUNTER, "Calls per command, including forwarded calls.", ("command",)),
@@ -97,50 +98,50 @@ NODE_METRICS: tuple[tuple[Metric, Callable[[Node], Samples]], ...] = (
      _command_durations),
     (Metric("redraft_errors_total", COUNTER, "Error replies by error prefix.", ("error",)),
      lambda node: [((code,), count) for code, count in sorted(node.observer.errors().items())]),
-    _of("redraft_hits_total", COUNTER, "Key lookups that found a key.", lambda node: _lookups(node)[0]),
-    _of("redraft_misses_total", COUNTER, "Key lookups that found no key.", lambda node: _lookups(node)[1]),
-    _of("redraft_slow_commands", GAUGE, "Entries in the slow log.", lambda node: len(node.observer.slowlog)),
+    _scalar("redraft_hits_total", COUNTER, "Key lookups that found a key.", lambda node: _lookups(node)[0]),
+    _scalar("redraft_misses_total", COUNTER, "Key lookups that found no key.", lambda node: _lookups(node)[1]),
+    _scalar("redraft_slow_commands", GAUGE, "Entries in the slow log.", lambda node: len(node.observer.slowlog)),
 
     (Metric("redraft_tick_duration_seconds", HISTOGRAM,
         "Duration of event loop iterations (ticks), which delay clients."),
-     lambda node: [(_ONE, histogram(node.statistics.tick_histogram, TICK_BITS, 1e-6, node.statistics.tick_us / 1e6))]),
-    _of("redraft_tick_longest_seconds", GAUGE, "Longest tick since startup.",
+     lambda node: [(_NO_LABELS, histogram(node.statistics.tick_histogram, TICK_BITS, 1e-6, node.statistics.tick_us / 1e6))]),
+    _scalar("redraft_tick_longest_seconds", GAUGE, "Longest tick since startup.",
         lambda node: node.statistics.tick_max_us / 1e6),
     (Metric("redraft_fsync_duration_seconds", HISTOGRAM, "Latency of Raft log fsyncs."),
      _fsync_durations),
-    _of("redraft_flushes_total", COUNTER, "Memtable flushes to disk, over all shards.",
-        lambda node: sum(side.flusher.flushes for side in node.sides)),
-    _of("redraft_log_retained_bytes", GAUGE, "Size of the flushed log entries that are kept for lagging readers.",
+    _scalar("redraft_flushes_total", COUNTER, "Memtable flushes to disk, over all shards.",
+        lambda node: sum(shard_ctx.flusher.flushes for shard_ctx in node.shards)),
+    _scalar("redraft_log_retained_bytes", GAUGE, "Size of the flushed log entries that are kept for lagging readers.",
         lambda node: node.log_retention.retained_bytes()),
-    _of("redraft_scrub_bytes_total", COUNTER, "Bytes read by the scrub.", lambda node: node.integrity.scrub_bytes),
-    _of("redraft_scrub_errors_total", COUNTER, "Scrub checks that could not run.",
+    _scalar("redraft_scrub_bytes_total", COUNTER, "Bytes read by the scrub.", lambda node: node.integrity.scrub_bytes),
+    _scalar("redraft_scrub_errors_total", COUNTER, "Scrub checks that could not run.",
         lambda node: node.integrity.scrub_errors),
-    _of("redraft_scrub_last_pass_timestamp_seconds", GAUGE, "Unix time of the last complete scrub pass, or 0.",
+    _scalar("redraft_scrub_last_pass_timestamp_seconds", GAUGE, "Unix time of the last complete scrub pass, or 0.",
         lambda node: node.integrity.last_scrub_s),
-    _of("redraft_corruptions_total", COUNTER, "Times that an image or the log was found corrupt.",
+    _scalar("redraft_corruptions_total", COUNTER, "Times that an image or the log was found corrupt.",
         lambda node: node.integrity.found),
-    _of("redraft_corrupt_stores", GAUGE, "Images and logs that are corrupt and not yet repaired.",
+    _scalar("redraft_corrupt_stores", GAUGE, "Images and logs that are corrupt and not yet repaired.",
         lambda node: len(node.integrity.unrepaired)),
-    _of("redraft_disk_free_ratio", GAUGE, "Free fraction of the data disk.",
+    _scalar("redraft_disk_free_ratio", GAUGE, "Free fraction of the data disk.",
         lambda node: node.process.disk_free_percent() / 100),
-    _of("redraft_archive_failing", GAUGE, "1 if log archiving (archive-log) is failing on this node.",
-        lambda node: bool(node.process.archive_trouble())),
-    _of("redraft_archive_restorable_until_seconds", GAUGE,
+    _scalar("redraft_archive_failing", GAUGE, "1 if log archiving (archive-log) is failing on this node.",
+        lambda node: bool(node.process.archive_error())),
+    _scalar("redraft_archive_restorable_until_seconds", GAUGE,
         "Unix time up to which all shards can be restored; 0 if this node is not archiving.",
         lambda node: node.process.archive_until_ms() / 1000),
 
-    _of("redraft_memory_limit_bytes", GAUGE, "The maxmemory setting; 0 means no limit.",
+    _scalar("redraft_memory_limit_bytes", GAUGE, "The maxmemory setting; 0 means no limit.",
         lambda node: node.settings.maxmemory),
-    _of("redraft_log_memory_bytes", GAUGE, "Memory used by the Raft log.", lambda node: node.process.buffer_bytes()),
+    _scalar("redraft_log_memory_bytes", GAUGE, "Memory used by the Raft log.", lambda node: node.process.buffer_bytes()),
 
     (Metric("redraft_node_up", GAUGE, "1 if the member is reachable from this node.", ("node",)),
-     lambda node: [((str(each),), node.members.is_heard(each)) for each in sorted({node.id, *node.members.others()})]),
-    _of("redraft_clock_offset_seconds", GAUGE, "How far this node's clock is ahead of the majority's.",
-        lambda node: node.wall_clocks.offset_ms / 1000),
-    _of("redraft_feature_level", GAUGE, "Cluster feature level; rises once all nodes are upgraded.",
+     lambda node: [((str(each),), node.members.is_reachable(each)) for each in sorted({node.id, *node.members.peer_addresses()})]),
+    _scalar("redraft_clock_offset_seconds", GAUGE, "How far this node's clock is ahead of the majority's.",
+        lambda node: node.clock_offsets.offset_ms / 1000),
+    _scalar("redraft_feature_level", GAUGE, "Cluster feature level; rises once all nodes are upgraded.",
         lambda node: node.config.table.level),
-    _of("redraft_slot_moves", GAUGE, "Slot migrations in progress.", lambda node: len(node.config.table.moves)),
-    _of("redraft_slot_move_pause_seconds", GAUGE, "How long the last migration paused access to its slots.",
+    _scalar("redraft_slot_moves", GAUGE, "Slot migrations in progress.", lambda node: len(node.config.table.moves)),
+    _scalar("redraft_slot_move_pause_seconds", GAUGE, "How long the last migration paused access to its slots.",
         _last_pause_seconds),
 )  # fmt: skip
 """The node-level metrics, each with its reader."""
@@ -156,12 +157,12 @@ def scrape(node: Node) -> Iterator[Family | None]:
     rows: list[tuple[float, ...]] = []
     names: list[tuple[str, ...]] = []
     lags: list[tuple[tuple[str, ...], float]] = []
-    slots, sides = Counter(node.slot_map.owners), iter(list(node.sides))
-    while piece := list(islice(sides, SIDES_AT_ONCE)):
-        for side in piece:
-            names.append((str(side.shard.group),))
-            rows.append(figures_of(side, slots[side.place]))
-            lags += follower_lags(side)
+    slots, shards = Counter(node.slot_map.owners), iter(list(node.shards))
+    while piece := list(islice(shards, SHARDS_PER_CHUNK)):
+        for shard_ctx in piece:
+            names.append((str(shard_ctx.shard.group),))
+            rows.append(shard_values(shard_ctx, slots[shard_ctx.place]))
+            lags += follower_lags(shard_ctx)
         yield None
     yield Family(FOLLOWER_LAG, lags)
     for metric, column in zip(SHARD_METRICS, zip(*rows, strict=True), strict=True):

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from redraft.ids import NO_NODE, group_name
 from redraft.node.node import Node
-from redraft.node.shards.context import Side
+from redraft.node.shards.context import ShardContext
 from redraft.node.status.members import member_statuses
 
-BEHIND_ENTRIES = 1000
+MAX_LAG_ENTRIES = 1000
 """Lag above which a follower is not ready. Under load, at about one entry per millisecond, this is one second."""
 FREE_PERCENT = 10
 """A disk with less free space than this is reported as nearly full."""
@@ -23,11 +23,18 @@ def why_not_ready(node: Node) -> str:
         return "the node is shutting down"
     if node.loading:
         return "the node is loading its data"
-    if node.founding.under_way:
+    if node.founding.in_progress:
         return "the node is waiting for the other initial members"
-    if node.memory.is_forgetful(node.id):
+    if node.memory.is_amnesiac(node.id):
         return "the node lost acknowledged Raft state and is catching up"
-    return next((f"{group_name(side.shard.group)} {why}" for side in node.sides if (why := _why_not(side))), "")
+    return next(
+        (
+            f"{group_name(shard_ctx.shard.group)} {why}"
+            for shard_ctx in node.shards
+            if (why := _shard_problem(shard_ctx))
+        ),
+        "",
+    )
 
 
 def troubles(node: Node) -> list[str]:
@@ -37,25 +44,25 @@ def troubles(node: Node) -> list[str]:
         name = f"node {member.id} at {member.address}"
         if not member.reachable:
             found.append(f"{name} is unreachable")
-        elif member.forgetful:
+        elif member.amnesiac:
             found.append(f"{name} lost Raft state and is catching up")
         elif member.snapshot:
             found.append(f"{name} is receiving a snapshot ({member.snapshot} bytes)")
-        elif (member.lag or 0) > BEHIND_ENTRIES:
+        elif (member.lag or 0) > MAX_LAG_ENTRIES:
             found.append(f"{name} is behind by {member.lag} entries")
-    if node.wall_clocks.is_wrong:
+    if node.clock_offsets.is_skewed:
         found.append("this node's clock is out of sync")
     if (free := node.process.disk_free_percent()) < FREE_PERCENT:
         found.append(f"this node's disk is nearly full: {free:.0f}% free")
-    if trouble := node.process.archive_trouble():
+    if trouble := node.process.archive_error():
         found.append(f"archiving is failing: {trouble}")
     return found
 
 
-def _why_not(side: Side) -> str:
-    if side.redirect.reached_leader() == NO_NODE:
+def _shard_problem(shard_ctx: ShardContext) -> str:
+    if shard_ctx.redirect.reachable_leader() == NO_NODE:
         return "has no leader that this node can reach"
-    if side.prepared_snapshot is not None:
+    if shard_ctx.prepared_snapshot is not None:
         return "is installing a snapshot"
-    lag = side.reads.lag_entries()
-    return f"is behind by {lag} entries" if lag > BEHIND_ENTRIES and side.shard.is_held else ""
+    lag = shard_ctx.reads.lag_entries()
+    return f"is behind by {lag} entries" if lag > MAX_LAG_ENTRIES and shard_ctx.shard.is_held else ""

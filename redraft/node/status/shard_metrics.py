@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from redraft.common.metric import COUNTER, GAUGE, Metric
 from redraft.ids import NO_NODE
-from redraft.node.shards.context import Side
+from redraft.node.shards.context import ShardContext
 
 
 def _metric(name: str, text: str, kind: str = GAUGE) -> Metric:
@@ -32,16 +32,16 @@ SHARD_METRICS = (
     _metric("expired_keys_total", "Keys deleted by expiry.", COUNTER),
     _metric("evicted_keys_total", "Keys evicted because of maxmemory.", COUNTER),
 )
-"""The per-shard metrics, in the order of the values that `figures_of` returns."""
+"""The per-shard metrics, in the order of the values that `shard_values` returns."""
 FOLLOWER_LAG = Metric(
     "redraft_follower_lag_entries", GAUGE, "Replication lag per follower, for shards that this node leads.",
     ("shard", "node"),
 )  # fmt: skip
 
 
-def figures_of(side: Side, slots: int) -> tuple[float, ...]:
+def shard_values(shard_ctx: ShardContext, slots: int) -> tuple[float, ...]:
     """Return one shard's values for `SHARD_METRICS`. `slots` is its slot count."""
-    shard = side.shard
+    shard = shard_ctx.shard
     raft, keyspace = shard.raft, shard.keyspace
     keys = volatile = size_bytes = expired = 0
     for database in keyspace.databases.values():
@@ -53,30 +53,30 @@ def figures_of(side: Side, slots: int) -> tuple[float, ...]:
     return (
         shard.is_held,
         raft.leader is not None,
-        side.redirect.reached_leader() != NO_NODE,
+        shard_ctx.redirect.reachable_leader() != NO_NODE,
         raft.term,
-        side.leadership.changes.count,
+        shard_ctx.leadership.changes.count,
         raft.commit_index,
         shard.applied.index,
-        side.reads.lag_entries(),
+        shard_ctx.reads.lag_entries(),
         0 if raft.leader is None else raft.leader.uncommitted_bytes,
         shard.logged_bytes_since_flush,
-        len(side.sending_snapshots),
+        len(shard_ctx.sending_snapshots),
         slots,
         keys,
         volatile,
         size_bytes,
         expired,
-        side.evictor.evicted_keys,
+        shard_ctx.evictor.evicted_keys,
     )
 
 
-def follower_lags(side: Side) -> Sequence[tuple[tuple[str, ...], float]]:
+def follower_lags(shard_ctx: ShardContext) -> Sequence[tuple[tuple[str, ...], float]]:
     """Return each follower's lag in entries; empty unless this node is the leader."""
-    raft = side.shard.raft
+    raft = shard_ctx.shard.raft
     if raft.leader is None:
         return ()
-    shard = str(side.shard.group)
+    shard = str(shard_ctx.shard.group)
     return [
         ((shard, str(node)), max(0, raft.last_index - progress.match))
         for node, progress in sorted(raft.leader.followers.items())

@@ -17,22 +17,22 @@ class FrameError(RedraftError):
     """A peer sent an invalid frame."""
 
 
-def frame_head(size: int) -> bytes:
+def frame_header(size: int) -> bytes:
     """The length prefix for a frame of `size` bytes."""
     return _LENGTH.pack(size)
 
 
 def framed(frame: bytes) -> bytes:
     """Prepend the length prefix to a frame."""
-    return frame_head(len(frame)) + frame
+    return frame_header(len(frame)) + frame
 
 
-class Frames(Generic[T]):
+class FrameDecoder(Generic[T]):
     """Splits a byte stream into frames."""
 
-    def __init__(self, most_bytes: int, decode: Callable[[memoryview], T]) -> None:
+    def __init__(self, max_bytes: int, decode: Callable[[memoryview], T]) -> None:
         """`decode` must not retain its argument, and raises FrameError for invalid input."""
-        self._most_bytes = most_bytes
+        self._max_bytes = max_bytes
         self._decode = decode
         self._buffer = bytearray()
 
@@ -40,14 +40,14 @@ class Frames(Generic[T]):
         """Take received bytes, and return the frames that are now complete. Raises FrameError."""
         buffer = self._buffer
         size = len(data) - _LENGTH.size
-        if not buffer and 0 <= size <= self._most_bytes and data.startswith(_LENGTH.pack(size)):
+        if not buffer and 0 <= size <= self._max_bytes and data.startswith(_LENGTH.pack(size)):
             return [self._decode(memoryview(data)[_LENGTH.size :])]  # common case: exactly one frame
         buffer += data
         frames: list[T] = []
         start = 0
         while len(buffer) - start >= _LENGTH.size:
             (size,) = _LENGTH.unpack_from(buffer, start)
-            if size > self._most_bytes:
+            if size > self._max_bytes:
                 raise FrameError(f"frame of {size} bytes exceeds the size limit")
             end = start + _LENGTH.size + size
             if len(buffer) < end:
@@ -60,6 +60,6 @@ class Frames(Generic[T]):
         return frames
 
     @property
-    def has_part(self) -> bool:
+    def has_partial_frame(self) -> bool:
         """Whether an incomplete frame is buffered."""
         return bool(self._buffer)

@@ -46,14 +46,14 @@ VERSION = b"7"
 NONCE_BYTES = 16
 
 REFUSED = "ERR peer connection rejected: "
-OUTCAST = "OUTCAST this node does not take that peer any more: "
+FENCED = "OUTCAST this node does not take that peer any more: "
 """The error prefix for an authenticated peer that is no longer a valid member and must stop. Peers match on this
 text."""
 REMOVED = "was removed from the cluster"
-"""The suffix of an `OUTCAST` error if the reason is permanent removal. Peers match on this text."""
+"""The suffix of an `FENCED` error if the reason is permanent removal. Peers match on this text."""
 
 
-class GreetingError(RedraftError):
+class HandshakeError(RedraftError):
     """The handshake with a peer failed."""
 
 
@@ -73,36 +73,42 @@ def encode_introduction(introduction: Introduction) -> bytes:
     return _encode(introduction)
 
 
-def decode_introduction(told: bytes | None) -> Introduction:
+def decode_introduction(introduction_bytes: bytes | None) -> Introduction:
     """Decode an introduction; older versions send none. Raises GreetingError."""
-    if told is None:
+    if introduction_bytes is None:
         return Introduction()
     try:
-        return _decode(told)
+        return _decode(introduction_bytes)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise GreetingError("malformed introduction in the handshake") from error
+        raise HandshakeError("malformed introduction in the handshake") from error
 
 
-def proof(cluster: Cluster, role: bytes, incarnation: str, hello: Hello, told: bytes | None) -> bytes:
+def proof(cluster: Cluster, role: bytes, incarnation: str, hello: Hello, introduction_bytes: bytes | None) -> bytes:
     """A proof that a node with this incarnation and introduction knows the secret. `role` is b"dials" or b"answers"."""
     names = [role, cluster.id.encode(), b"%d" % hello.sender, b"%d" % hello.to, incarnation.encode()]
-    text = b" ".join([*names, hello.nonces.hex().encode(), *([] if told is None else [told.hex().encode()])])
-    key = cluster.key(introduced=told is not None)
+    text = b" ".join(
+        [
+            *names,
+            hello.nonces.hex().encode(),
+            *([] if introduction_bytes is None else [introduction_bytes.hex().encode()]),
+        ]
+    )
+    key = cluster.key(introduced=introduction_bytes is not None)
     return hmac.new(key, text, hashlib.sha256).hexdigest().encode()
 
 
-class Answerer(NamedTuple):
+class Responder(NamedTuple):
     """The identity and credentials of the node that answers a handshake."""
 
     cluster: Cluster
     node: NodeId
     incarnation: str
     introduction: Introduction
-    takes_older: bool
+    accepts_legacy: bool
     """Whether the cluster may have nodes of versions that do not introduce themselves."""
 
 
-def answer_hello(own: Answerer, argv: list[bytes], nonce: bytes) -> tuple[Hello, list[bytes]]:
+def answer_hello(own: Responder, argv: list[bytes], nonce: bytes) -> tuple[Hello, list[bytes]]:
     """Validate a dialer's hello. Returns the Hello that its proof must match, and the reply. Raises CommandError."""
     version, cluster_id, sender, to, their_nonce, *introduced = argv
     if version != VERSION:
@@ -111,12 +117,12 @@ def answer_hello(own: Answerer, argv: list[bytes], nonce: bytes) -> tuple[Hello,
         )
     if cluster_id.decode("latin-1") != own.cluster.id:
         raise CommandError(f"{REFUSED}it belongs to another cluster")
-    told = introduced[0] if introduced else None
+    introduction_bytes = introduced[0] if introduced else None
     try:
         nonces = bytes.fromhex(their_nonce.decode("latin-1")) + nonce
-        hello = Hello(NodeId(int(sender)), NodeId(int(to)), nonces, told)
-        decode_introduction(told)
-    except (ValueError, GreetingError) as error:
+        hello = Hello(NodeId(int(sender)), NodeId(int(to)), nonces, introduction_bytes)
+        decode_introduction(introduction_bytes)
+    except (ValueError, HandshakeError) as error:
         raise CommandError(f"{REFUSED}malformed handshake") from error
     if hello.sender < 1:
         raise CommandError(f"{REFUSED}malformed handshake")
@@ -124,18 +130,20 @@ def answer_hello(own: Answerer, argv: list[bytes], nonce: bytes) -> tuple[Hello,
         raise CommandError(f"{REFUSED}it expects node {hello.to}, but this is node {own.node}")
     if hello.sender == own.node:
         raise CommandError(f"{REFUSED}it has this node's id")
-    if told is None and not own.takes_older:
+    if introduction_bytes is None and not own.accepts_legacy:
         raise CommandError(f"{REFUSED}its version is older than the cluster's feature level; upgrade it")
-    said = None if told is None else encode_introduction(own.introduction)
-    proved = proof(own.cluster, b"answers", own.incarnation, hello, said)
-    reply = [nonce.hex().encode(), own.incarnation.encode(), proved]
-    return hello, reply if said is None else [*reply, said]
+    own_introduction = None if introduction_bytes is None else encode_introduction(own.introduction)
+    own_proof = proof(own.cluster, b"answers", own.incarnation, hello, own_introduction)
+    reply = [nonce.hex().encode(), own.incarnation.encode(), own_proof]
+    return hello, reply if own_introduction is None else [*reply, own_introduction]
 
 
-def is_proof(cluster: Cluster, role: bytes, incarnation: str, hello: Hello, told: bytes | None, given: object) -> bool:
+def verify_proof(
+    cluster: Cluster, role: bytes, incarnation: str, hello: Hello, introduction_bytes: bytes | None, given: object
+) -> bool:
     """Verify a proof in constant time."""
-    right = proof(cluster, role, incarnation, hello, told)
-    return isinstance(given, bytes) and hmac.compare_digest(right, given)
+    expected = proof(cluster, role, incarnation, hello, introduction_bytes)
+    return isinstance(given, bytes) and hmac.compare_digest(expected, given)
 
 
 def join_proof(secret: bytes, address: str, incarnation: str) -> bytes:

@@ -2,7 +2,7 @@
 
 A ten-second command, a 512 MB value or a slow fsync stalls the main thread, and with it Raft's heartbeats. Keepalives
 therefore come from a sidecar (`server.sidecars.keepalive_main`; an event in the simulator), which reads the main
-thread's status from shared memory (`Board`). None are needed unless the node is stalled or is receiving a large frame.
+thread's status from shared memory (`SharedStatus`). None are needed unless the node is stalled or is receiving a large frame.
 See `liveness` for the receiving side.
 
 Invariants: each word of the shared status is written atomically, and is meaningful without the others.
@@ -15,37 +15,37 @@ from typing import Protocol
 import msgspec
 
 from redraft.errors import RedraftError
-from redraft.ids import MOST_SHARDS, NO_NODE, GroupId, NodeId, Term
+from redraft.ids import MAX_SHARDS, NO_NODE, GroupId, NodeId, Term
 
-MOST_GROUPS = MOST_SHARDS + 1
+MAX_GROUPS = MAX_SHARDS + 1
 """The maximum number of groups in the shared status: all shards and the metadata group."""
-MOST_PULSE_BYTES = 32 * 1024
+MAX_KEEPALIVE_BYTES = 32 * 1024
 STALL_INTERVALS = 2
 """The main thread counts as stalled after this many heartbeat intervals without a completed tick."""
 ASLEEP_INTERVALS = 3
 """Multiplies the keepalive interval while the main thread sleeps. It is also the longest sleep, in heartbeat intervals,
 unless all groups are quiescent. A stall is then reported slightly later, but before any peer times out."""
-MOST_SENDERS = 64
+MAX_SENDERS = 64
 """The maximum number of peers for which partial frames are tracked."""
 
 _PROGRESS = 0
 _INTERVAL = 1
 _GROUPS = 2
 """The index of the word that holds the number of leader views. The views follow, indexed by group id."""
-_BELIEFS = 3
-_SENDERS = _BELIEFS + MOST_GROUPS
-WORDS = _SENDERS + 2 * MOST_SENDERS
+_LEADER_VIEWS = 3
+_SENDERS = _LEADER_VIEWS + MAX_GROUPS
+WORDS = _SENDERS + 2 * MAX_SENDERS
 """The size of the shared status, in 8-byte words."""
 
 _LEADER_BITS = 20
-_MOST_TERM = 1 << (63 - _LEADER_BITS)
+_MAX_TERM = 1 << (63 - _LEADER_BITS)
 
 
-class PulseError(RedraftError):
+class KeepaliveError(RedraftError):
     """A keepalive could not be decoded."""
 
 
-class Belief(msgspec.Struct, frozen=True, array_like=True):
+class LeaderView(msgspec.Struct, frozen=True, array_like=True):
     """A node's view of a group's term and leader."""
 
     group: GroupId
@@ -53,7 +53,7 @@ class Belief(msgspec.Struct, frozen=True, array_like=True):
     leader: NodeId
 
 
-class Pulse(msgspec.Struct, frozen=True, array_like=True):
+class Keepalive(msgspec.Struct, frozen=True, array_like=True):
     """A keepalive message."""
 
     progress: int
@@ -62,41 +62,41 @@ class Pulse(msgspec.Struct, frozen=True, array_like=True):
     """How long the main thread has been stalled; 0 if it is not."""
     receiving: bool
     """Whether the sender recently received part of an incomplete frame from the recipient."""
-    beliefs: list[Belief]
+    leader_views: list[LeaderView]
     """The sender's view of each group's leader; included only if it is stalled or receiving."""
 
     @property
-    def excuses(self) -> bool:
+    def explains_silence(self) -> bool:
         """Whether the keepalive gives a reason for missing Raft messages."""
         return self.stalled_ms > 0 or self.receiving
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(Pulse).decode
+_decode = msgspec.msgpack.Decoder(Keepalive).decode
 
 
-def encode_pulse(pulse: Pulse) -> bytes:
+def encode_keepalive(keepalive: Keepalive) -> bytes:
     """Encode a keepalive as a frame payload."""
-    return _encode(pulse)
+    return _encode(keepalive)
 
 
-def decode_pulse(data: bytes | memoryview) -> Pulse:
+def decode_keepalive(data: bytes | memoryview) -> Keepalive:
     """Decode a keepalive. Raises PulseError."""
     try:
         return _decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise PulseError(f"malformed keepalive: {error}") from error
+        raise KeepaliveError(f"malformed keepalive: {error}") from error
 
 
 class Words(Protocol):
     """An array of 64-bit integers: a list, or shared memory."""
 
-    def __getitem__(self, place: int, /) -> int: ...
+    def __getitem__(self, index: int, /) -> int: ...
 
-    def __setitem__(self, place: int, value: int, /) -> None: ...
+    def __setitem__(self, index: int, value: int, /) -> None: ...
 
 
-class Board:
+class SharedStatus:
     """Status written by the main thread and read by the keepalive sender. A group's term and leader share one word,
     which prevents torn reads."""
 
@@ -110,28 +110,28 @@ class Board:
         """Record when the main thread finished a tick or, if it sleeps, when it is expected to finish the next."""
         self._words[_PROGRESS] = now_ns
 
-    def beats_every(self, interval_ms: int) -> None:
+    def set_interval(self, interval_ms: int) -> None:
         """Set the heartbeat interval, which is also the keepalive interval."""
         self._words[_INTERVAL] = interval_ms
 
-    def believes(self, group: GroupId, term: Term, leader: NodeId) -> None:
+    def set_leader(self, group: GroupId, term: Term, leader: NodeId) -> None:
         """Record a group's current term and leader."""
-        if group < MOST_GROUPS:
-            fits = term < _MOST_TERM and leader < 1 << _LEADER_BITS
-            self._words[_BELIEFS + group] = term << _LEADER_BITS | leader if fits else 0
+        if group < MAX_GROUPS:
+            fits = term < _MAX_TERM and leader < 1 << _LEADER_BITS
+            self._words[_LEADER_VIEWS + group] = term << _LEADER_BITS | leader if fits else 0
             if group >= self._words[_GROUPS]:
                 self._words[_GROUPS] = group + 1
 
-    def receives(self, sender: NodeId, now_ns: int) -> None:
+    def on_partial_frame(self, sender: NodeId, now_ns: int) -> None:
         """Record that part of an incomplete frame has arrived from a peer."""
-        place = self._senders.get(sender)
-        if place is None:
-            if len(self._senders) == MOST_SENDERS:
+        index = self._senders.get(sender)
+        if index is None:
+            if len(self._senders) == MAX_SENDERS:
                 return
-            place = self._senders[sender] = _SENDERS + 2 * len(self._senders)
-            self._words[place + 1] = now_ns
-            self._words[place] = sender
-        self._words[place + 1] = now_ns
+            index = self._senders[sender] = _SENDERS + 2 * len(self._senders)
+            self._words[index + 1] = now_ns
+            self._words[index] = sender
+        self._words[index + 1] = now_ns
 
     # Called by the keepalive sender.
 
@@ -139,21 +139,21 @@ class Board:
         """The delay until the next keepalive; 0 until the main thread has set the interval."""
         return self._words[_INTERVAL] * (ASLEEP_INTERVALS if self._words[_PROGRESS] > now_ns else 1)
 
-    def pulse_for(self, receiver: NodeId, now_ns: int) -> Pulse:
+    def keepalive_for(self, receiver: NodeId, now_ns: int) -> Keepalive:
         """Build the keepalive for a peer."""
         words = self._words
-        patience_ns = STALL_INTERVALS * words[_INTERVAL] * 1_000_000
+        threshold_ns = STALL_INTERVALS * words[_INTERVAL] * 1_000_000
         progress = words[_PROGRESS]
         silent_ns = now_ns - progress
         received_ns = next((words[at + 1] for at in range(_SENDERS, WORDS, 2) if words[at] == receiver), 0)
-        receiving = bool(received_ns) and now_ns - received_ns <= patience_ns
-        stalled_ms = silent_ns // 1_000_000 if silent_ns > patience_ns else 0
-        return Pulse(progress, stalled_ms, receiving, self._beliefs() if stalled_ms or receiving else [])
+        receiving = bool(received_ns) and now_ns - received_ns <= threshold_ns
+        stalled_ms = silent_ns // 1_000_000 if silent_ns > threshold_ns else 0
+        return Keepalive(progress, stalled_ms, receiving, self._leader_views() if stalled_ms or receiving else [])
 
-    def _beliefs(self) -> list[Belief]:
-        words, beliefs = self._words, []
+    def _leader_views(self) -> list[LeaderView]:
+        words, leader_views = self._words, []
         for group in range(words[_GROUPS]):
-            term, leader = divmod(words[_BELIEFS + group], 1 << _LEADER_BITS)
+            term, leader = divmod(words[_LEADER_VIEWS + group], 1 << _LEADER_BITS)
             if leader != NO_NODE:
-                beliefs.append(Belief(GroupId(group), Term(term), NodeId(leader)))
-        return beliefs
+                leader_views.append(LeaderView(GroupId(group), Term(term), NodeId(leader)))
+        return leader_views

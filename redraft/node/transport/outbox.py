@@ -16,10 +16,10 @@ from msgspec import structs
 
 from redraft.cluster.metadata_group import Proposal
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index, NodeId, Term
-from redraft.node.transport.clock_messages import ClockWord
+from redraft.node.transport.clock_messages import ClockReport
 from redraft.node.transport.framing import FrameError
-from redraft.node.transport.slowlog_messages import SlowWord
-from redraft.node.transport.watermarks import Standing
+from redraft.node.transport.slowlog_messages import SlowlogMessage
+from redraft.node.transport.watermarks import Watermark
 from redraft.raft.messages import AnyMessage
 
 
@@ -62,7 +62,7 @@ class Answer(msgspec.Struct, frozen=True, array_like=True):
     write_index: int = 0
     """The log index of the session's last write."""
     group: GroupId = FIRST_SHARD_GROUP
-    written_elsewhere: tuple[tuple[GroupId, int], ...] = ()
+    other_write_indexes: tuple[tuple[GroupId, int], ...] = ()
     """The last write index in each other shard that executed a write of the request because its key had migrated."""
 
 
@@ -112,7 +112,7 @@ class Published(msgspec.Struct, frozen=True, array_like=True):
     message: bytes
     number: int = 0
     """The sender's sequence number (see `pubsub_order`); 0 from older versions."""
-    by_proxy: bool = False
+    is_proxied: bool = False
     """Whether the publishing client may be connected to a node other than the sender."""
     follows: tuple[tuple[NodeId, int], ...] = ()
     """The messages that must be delivered first, as (node, sequence number)."""
@@ -125,34 +125,34 @@ class Frame(msgspec.Struct, frozen=True, array_like=True):
     requests: list[Request] = []
     answers: list[Answer] = []
     interrupts: list[Interrupt] = []
-    asks: list[int] = []
+    read_index_requests: list[int] = []
     """The numbers of the sender's read index requests."""
     read_indexes: list[ReadIndex] = []
     proposals: list[Proposal] = []
     """Proposed changes to the cluster metadata."""
-    clocks: ClockWord | None = None
+    clocks: ClockReport | None = None
     """The sender's clocks, piggybacked a few times per second."""
     run_ids: dict[NodeId, str] | None = None
     """The run id of each live peer of the sender (see `fencing`); None if not reported in this frame."""
-    beat: int = 0
+    ping: int = 0
     """A ping, which the receiver returns as a pong."""
-    echo: int = 0
+    pong: int = 0
     """A pong: the last ping received from this frame's recipient."""
-    standings: list[Standing] = []
+    watermarks: list[Watermark] = []
     """The sender's durability watermarks (see `watermarks`), processed before the Raft messages."""
     uses: list[KeyUses] = []
     published: list[Published] = []
     """Pub/Sub messages, in publication order."""
-    asked_groups: list[GroupId] = []
-    """The shard of each of `asks`. An older version names none, and means the first one."""
-    asked_epochs: list[int] = []
+    read_index_groups: list[GroupId] = []
+    """The shard of each of `read_index_requests`. An older version names none, and means the first one."""
+    read_index_epochs: list[int] = []
     """The epoch of each of those shards, as in `Request`."""
     leads: list[tuple[GroupId, Term]] = []
     """The shards that the sender leads, with their terms. Sent to non-members, which get no Raft messages."""
-    slow: list[SlowWord] = []
+    slow: list[SlowlogMessage] = []
     table_version: int = 0
     """The sender's metadata version when it built the frame; 0 if it runs an older version."""
-    is_abridged: bool = False
+    is_elided: bool = False
     """Whether keys were elided from the frame's entries or requests (see `payload_elision`)."""
     busy: str = ""
     """The BUSY error, if the sender made this frame from within a long script (see `busy_responder`)."""
@@ -188,44 +188,44 @@ def _empty(table_version: int) -> Frame:
         [],
         [],
         [],
-        standings=[],
+        watermarks=[],
         uses=[],
         published=[],
-        asked_groups=[],
-        asked_epochs=[],
+        read_index_groups=[],
+        read_index_epochs=[],
         leads=[],
         slow=[],
         table_version=table_version,
     )
 
 
-class Peers:
+class Outbox:
     """The outgoing message queues of all connected peers."""
 
     def __init__(self) -> None:
         self.table_version = 0
         """This node's metadata version, included in every frame."""
-        self._abridge: Callable[[NodeId, Frame], Frame] | None = None
+        self._elide: Callable[[NodeId, Frame], Frame] | None = None
         self._links: dict[NodeId, int] = {}
         """When the link to each node was opened, by the wall clock."""
-        self.unheard: set[NodeId] = set()
+        self.inbound_lost: set[NodeId] = set()
         """Peers whose inbound link was lost and that have sent no frame since."""
         self.busy: dict[NodeId, str] = {}
         """The BUSY error of each node whose last frame was sent from within a long script."""
         self._is_busy_announced = False
         self._frames: dict[NodeId, Frame] = {}
         """The frame being built for each peer in this tick."""
-        self._offered: dict[NodeId, Standing] = {}
+        self._piggybacked: dict[NodeId, Watermark] = {}
         """The watermark to piggyback on each peer's next frame."""
         self._sizes: dict[NodeId, int] = {}
         """How many bytes of requests and answers each node's next frame has."""
         self._full: list[tuple[NodeId, Frame]] = []
         """Full frames, in order. They are sent before the current frame."""
-        self._untold: set[NodeId] = set()
+        self._needs_clock_report: set[NodeId] = set()
         """Peers whose next frame includes a clock report."""
         self._run_ids: dict[NodeId, str] | None = None
-        self._beat = 0
-        self._echoes: dict[NodeId, int] = {}
+        self._ping = 0
+        self._pongs: dict[NodeId, int] = {}
 
     def has_links(self) -> bool:
         """Whether there is a link to any node."""
@@ -238,7 +238,7 @@ class Peers:
     def can_answer(self, peer: NodeId) -> bool:
         """Whether a request can reach a peer and a lost response would be detected. A peer may write to a broken link
         for a while, and this node detects the loss only when an inbound link closes."""
-        return peer in self._links and peer not in self.unheard
+        return peer in self._links and peer not in self.inbound_lost
 
     def linked_to(self) -> list[NodeId]:
         """The peers to which this node has an outbound link."""
@@ -252,28 +252,28 @@ class Peers:
         """Register a new outbound link, and discard anything queued for the previous one."""
         self._links[peer] = now_ms
         self._frames.pop(peer, None)
-        self._untold.add(peer)
-        self._forget_full(peer)
+        self._needs_clock_report.add(peer)
+        self._drop_full_frames(peer)
 
     def close(self, peer: NodeId) -> None:
         """Remove an outbound link and its queued messages."""
         self._links.pop(peer, None)
         self._frames.pop(peer, None)
-        self._untold.discard(peer)
-        self._echoes.pop(peer, None)
-        self._forget_full(peer)
+        self._needs_clock_report.discard(peer)
+        self._pongs.pop(peer, None)
+        self._drop_full_frames(peer)
 
-    def _forget_full(self, peer: NodeId) -> None:
+    def _drop_full_frames(self, peer: NodeId) -> None:
         self._sizes.pop(peer, None)
         self._full = [each for each in self._full if each[0] != peer]
 
-    def abridge_by(self, abridge: Callable[[NodeId, Frame], Frame] | None) -> None:
+    def set_elision(self, elide: Callable[[NodeId, Frame], Frame] | None) -> None:
         """Set the function that elides payloads from outgoing frames; None disables elision."""
-        self._abridge = abridge
+        self._elide = elide
 
-    def tell_clocks(self) -> None:
+    def schedule_clock_report(self) -> None:
         """Include a clock report in the next frame to each peer."""
-        self._untold.update(self._links)
+        self._needs_clock_report.update(self._links)
 
     def send_raft(self, group: GroupId, messages: Iterable[AnyMessage]) -> None:
         """Queue a group's Raft messages. Messages to disconnected peers are dropped."""
@@ -333,13 +333,13 @@ class Peers:
         if queue is not None:
             queue.interrupts.append(interrupt)
 
-    def ask_read_index(self, peer: NodeId, group: GroupId, number: int, epoch: int = 0) -> None:
+    def request_read_index(self, peer: NodeId, group: GroupId, number: int, epoch: int = 0) -> None:
         """Ask a shard's leader for a read index."""
         queue = self._frame(peer)
         if queue is not None:
-            queue.asks.append(number)
-            queue.asked_groups.append(group)
-            queue.asked_epochs.append(epoch)
+            queue.read_index_requests.append(number)
+            queue.read_index_groups.append(group)
+            queue.read_index_epochs.append(epoch)
 
     def send_read_index(self, peer: NodeId, answer: ReadIndex) -> None:
         """Answer a node that has asked for a read index."""
@@ -347,17 +347,17 @@ class Peers:
         if queue is not None:
             queue.read_indexes.append(answer)
 
-    def tell_lead(self, peer: NodeId, group: GroupId, term: Term) -> None:
+    def announce_leader(self, peer: NodeId, group: GroupId, term: Term) -> None:
         """Announce this node's leadership of a shard to a non-member."""
         queue = self._frame(peer)
         if queue is not None:
             queue.leads.append((group, term))
 
-    def tell_slow(self, peer: NodeId, word: SlowWord) -> None:
+    def send_slowlog(self, peer: NodeId, report: SlowlogMessage) -> None:
         """Queue a SLOWLOG message. It is dropped without a link."""
         queue = self._frame(peer)
         if queue is not None:
-            queue.slow.append(word)
+            queue.slow.append(report)
 
     def send_proposal(self, peer: NodeId, proposal: Proposal) -> None:
         """Queue a metadata proposal. It is dropped without a link; the proposer retries."""
@@ -365,37 +365,37 @@ class Peers:
         if queue is not None:
             queue.proposals.append(proposal)
 
-    def keep_alive(self, run_ids: dict[NodeId, str], beat: int) -> None:
+    def send_pings(self, run_ids: dict[NodeId, str], ping: int) -> None:
         """Send every peer a ping and the run ids of live peers in the next tick, even if nothing else is queued."""
-        self._run_ids, self._beat = run_ids, beat
+        self._run_ids, self._ping = run_ids, ping
 
-    def echo(self, peer: NodeId, beat: int) -> None:
+    def pong(self, peer: NodeId, ping: int) -> None:
         """Queue the pong for a peer's ping."""
         if peer in self._links:
-            self._echoes[peer] = beat
+            self._pongs[peer] = ping
 
-    def send_standing(self, peer: NodeId, standing: Standing) -> None:
+    def send_watermark(self, peer: NodeId, watermark: Watermark) -> None:
         """Queue this node's watermark for a peer."""
         queue = self._frame(peer)
         if queue is not None:
-            queue.standings.append(standing)
+            queue.watermarks.append(watermark)
 
-    def offer_standing(self, peer: NodeId, standing: Standing) -> None:
+    def piggyback_watermark(self, peer: NodeId, watermark: Watermark) -> None:
         """Piggyback this node's watermark on the next frame to a peer, without causing one."""
-        self._offered[peer] = standing
+        self._piggybacked[peer] = watermark
 
-    def take_busy_frames(self, word: Callable[[], ClockWord], error: str) -> list[tuple[NodeId, bytes]]:
+    def take_busy_frames(self, report: Callable[[], ClockReport], error: str) -> list[tuple[NodeId, bytes]]:
         """As `take_frames`, from within a long script. Every node is told of the script, and again when it ends."""
         for peer in self._links:
             if (peer in self._frames or not self._is_busy_announced) and (frame := self._frame(peer)) is not None:
                 self._frames[peer] = structs.replace(frame, busy=error)
         self._is_busy_announced = False
-        frames = self.take_frames(word)
+        frames = self.take_frames(report)
         self._is_busy_announced = True
         return frames
 
-    def take_frames(self, word: Callable[[], ClockWord]) -> list[tuple[NodeId, bytes]]:
-        """Drain and encode this tick's frames. `word` produces the clock report."""
+    def take_frames(self, report: Callable[[], ClockReport]) -> list[tuple[NodeId, bytes]]:
+        """Drain and encode this tick's frames. `report` produces the clock report."""
         if self._is_busy_announced:
             self._is_busy_announced = False
             for peer in self._links:
@@ -403,21 +403,21 @@ class Peers:
         frames = [(peer, _encode(frame)) for peer, frame in self._full]
         self._full.clear()
         self._sizes.clear()
-        untold = self._untold
-        for peer in self._links if self._frames or self._echoes or self._run_ids is not None else ():
-            frame, echo = self._frames.pop(peer, None), self._echoes.pop(peer, 0)
+        needs_clock_report = self._needs_clock_report
+        for peer in self._links if self._frames or self._pongs or self._run_ids is not None else ():
+            frame, pong = self._frames.pop(peer, None), self._pongs.pop(peer, 0)
             if frame is None:
-                if self._run_ids is None and not echo:
+                if self._run_ids is None and not pong:
                     continue
                 frame = _empty(self.table_version)
-            if self._run_ids is not None or echo:
-                frame = structs.replace(frame, run_ids=self._run_ids, beat=self._beat, echo=echo)
-            offered = self._offered.pop(peer, None)
-            if offered is not None and not frame.standings:
-                frame.standings.append(offered)
-            if peer in untold:
-                untold.discard(peer)
-                frame = structs.replace(frame, clocks=word())
-            frames.append((peer, _encode(frame if self._abridge is None else self._abridge(peer, frame))))
-        self._run_ids, self._beat = None, 0
+            if self._run_ids is not None or pong:
+                frame = structs.replace(frame, run_ids=self._run_ids, ping=self._ping, pong=pong)
+            piggybacked = self._piggybacked.pop(peer, None)
+            if piggybacked is not None and not frame.watermarks:
+                frame.watermarks.append(piggybacked)
+            if peer in needs_clock_report:
+                needs_clock_report.discard(peer)
+                frame = structs.replace(frame, clocks=report())
+            frames.append((peer, _encode(frame if self._elide is None else self._elide(peer, frame))))
+        self._run_ids, self._ping = None, 0
         return frames

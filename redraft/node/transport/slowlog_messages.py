@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import msgspec
 
-NOT_SHOWN = -1
+NOT_LOGGED = -1
 
 
-class SlowFrom(msgspec.Struct, frozen=True, array_like=True, tag=0):
+class SlowThreshold(msgspec.Struct, frozen=True, array_like=True, tag=0):
     """The sender's SLOWLOG threshold in microseconds; negative if disabled."""
 
     slower_than_us: int
@@ -22,7 +22,7 @@ class SlowCommand(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """The command's arguments, truncated as in SLOWLOG."""
     duration_us: int
     number: int
-    """The entry in the sender's SLOWLOG, or `NOT_SHOWN`."""
+    """The entry in the sender's SLOWLOG, or `NOT_LOGGED`."""
 
 
 class SlowClient(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -33,4 +33,4 @@ class SlowClient(msgspec.Struct, frozen=True, array_like=True, tag=2):
     name: bytes
 
 
-SlowWord = SlowFrom | SlowCommand | SlowClient
+SlowlogMessage = SlowThreshold | SlowCommand | SlowClient

@@ -2,7 +2,7 @@
 
 A *boot epoch* is one run of a node's process, identified by a random token. A running process also starts a new epoch
 if a copy of its directory has superseded it, or if it drops corrupt log entries (see `amnesia`). A node persists and
-reports its recent boots, each with the log positions found at that time (`Start`).
+reports its recent boots, each with the log positions found at that time (`Boot`).
 
 A copied directory is detected because it lacks a boot that peers know about. A rollback or lost write is detected
 because the log at the next boot ends before what the previous epoch acknowledged.
@@ -24,7 +24,7 @@ from redraft.ids import NodeId, Term
 from redraft.raft.messages import Position
 
 
-class Start(msgspec.Struct, frozen=True, array_like=True):
+class Boot(msgspec.Struct, frozen=True, array_like=True):
     """The record of one boot epoch."""
 
     token: str
@@ -37,7 +37,7 @@ class Start(msgspec.Struct, frozen=True, array_like=True):
     """The boot number. Boots after a recovery are numbered above all lost ones."""
 
 
-class Remembered(msgspec.Struct, frozen=True, array_like=True):
+class RecordedWatermark(msgspec.Struct, frozen=True, array_like=True):
     """The highest position that a group member is known to have acknowledged."""
 
     token: str = ""
@@ -49,29 +49,29 @@ class Remembered(msgspec.Struct, frozen=True, array_like=True):
     """A later epoch that was distrusted when last seen. It may since have caught up and acknowledged anything."""
     later_number: int = 0
 
-    def newest(self) -> Remembered:
+    def newest(self) -> RecordedWatermark:
         """The latest known boot epoch, without a position."""
         if self.later_token:
-            return Remembered(self.later_token, self.later_number)
-        return Remembered(self.token, self.number)
+            return RecordedWatermark(self.later_token, self.later_number)
+        return RecordedWatermark(self.token, self.number)
 
-    def as_of_newest(self) -> Remembered:
+    def as_of_newest(self) -> RecordedWatermark:
         """The latest known boot epoch with the earlier one's position: a node that lost the epoch lost that too."""
         return msgspec.structs.replace(self.newest(), position=self.position)
 
 
-NEW = Remembered()
+NEW_LOG = RecordedWatermark()
 """The state-loss marker for a newly created log, if nothing suggests that the node had an earlier one."""
 
 
-class Had(msgspec.Struct, frozen=True, array_like=True):
+class FormerReplica(msgspec.Struct, frozen=True, array_like=True):
     """A node's last log position and voters in a group from which it was removed."""
 
     log_end: Position = Position()
     voters: tuple[NodeId, ...] = ()
 
 
-class GroupStanding(msgspec.Struct, frozen=True, array_like=True):
+class GroupWatermark(msgspec.Struct, frozen=True, array_like=True):
     """The part of a watermark that concerns one group."""
 
     group: int
@@ -82,9 +82,9 @@ class GroupStanding(msgspec.Struct, frozen=True, array_like=True):
     """The term and index of its last durable entry."""
     voters: tuple[NodeId, ...]
     """The voters of the group that the sender knows of."""
-    forgetful: bool = False
+    amnesiac: bool = False
     """Whether the sender knows that it has lost state and has not caught up yet."""
-    of_you: Remembered = Remembered()
+    of_receiver: RecordedWatermark = RecordedWatermark()
     """The receiver's watermark as recorded by the sender."""
     has_left: bool = False
     """Whether the sender was removed from the group and has deleted its log. It then reports the log end and the voters
@@ -93,23 +93,23 @@ class GroupStanding(msgspec.Struct, frozen=True, array_like=True):
     """Whether the sender is amnesiac only because its log is new. Older versions neither send nor read this."""
 
 
-class Standing(msgspec.Struct, frozen=True, array_like=True):
+class Watermark(msgspec.Struct, frozen=True, array_like=True):
     """A node's durability watermarks, together with those that it has recorded for the receiver."""
 
-    starts: tuple[Start, ...]
+    starts: tuple[Boot, ...]
     """The sender's recent boots."""
     heard: str
     """The token of the receiver's latest boot epoch known to the sender."""
-    groups: tuple[GroupStanding, ...]
+    groups: tuple[GroupWatermark, ...]
     gone: tuple[NodeId, ...] = ()
     """The nodes most recently removed from the cluster, and thus from all groups. No peer waits for them."""
     disk_is_full: bool = False
     """Whether less than `disk-reserve` is free on the sender's disk."""
 
 
-def has_forgotten(starts: Sequence[Start], group: int, known: Remembered) -> bool:
+def has_lost_state(starts: Sequence[Boot], group: int, known: RecordedWatermark) -> bool:
     """Whether a node with this boot history has lost state that it is known to have had in a group."""
-    if known.later_token and has_forgotten(starts, group, known.newest()):
+    if known.later_token and has_lost_state(starts, group, known.newest()):
         return True
     tokens = [start.token for start in starts]
     later = starts
@@ -123,7 +123,7 @@ def has_forgotten(starts: Sequence[Start], group: int, known: Remembered) -> boo
     return later[0].ends.get(group, Position()) < known.position
 
 
-def is_overtaken(starts: Sequence[Start], known: Remembered) -> bool:
+def is_superseded(starts: Sequence[Boot], known: RecordedWatermark) -> bool:
     """Whether peers know a boot epoch that is missing from `starts` and is no older than the last one there."""
-    life = known.newest()
-    return bool(life.token) and life.number >= starts[-1].number and all(each.token != life.token for each in starts)
+    boot = known.newest()
+    return bool(boot.token) and boot.number >= starts[-1].number and all(each.token != boot.token for each in starts)

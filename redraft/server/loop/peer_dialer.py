@@ -17,8 +17,8 @@ import trio
 
 from redraft.errors import reason_of
 from redraft.ids import NodeId
-from redraft.node.peers.dialer import Call, OutcastError
-from redraft.node.transport.handshake import NONCE_BYTES, GreetingError
+from redraft.node.peers.dialer import FencedError, OutboundHandshake
+from redraft.node.transport.handshake import NONCE_BYTES, HandshakeError
 from redraft.resp.client import NOTHING, BadReplyError, ErrorReply, ReplyReader
 from redraft.server.net.peer_sockets import OutgoingLink
 from redraft.server.net.stream import Stream, connect
@@ -30,70 +30,70 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("redraft.peers")
 
-FIRST_PAUSE_SECONDS = 0.05
-LAST_PAUSE_SECONDS = 1.0
-GREETING_SECONDS = 5.0
-UNREACHED_SECONDS = 2.0
+MIN_BACKOFF_SECONDS = 0.05
+MAX_BACKOFF_SECONDS = 1.0
+HANDSHAKE_TIMEOUT_SECONDS = 5.0
+UNREACHABLE_GRACE_SECONDS = 2.0
 """Grace period before an unreachable peer is logged; it may still be starting."""
-LOOK_SECONDS = 0.1
+POLL_SECONDS = 0.1
 """Poll interval for membership changes."""
 
 
-async def keep_links(node: Node, reactor: Reactor) -> None:
+async def maintain_links(node: Node, reactor: Reactor) -> None:
     """Maintain a link to every other member until cancelled, following membership changes. Raises OutcastError."""
-    kept: dict[NodeId, tuple[str, trio.CancelScope]] = {}
-    outcast: list[OutcastError] = []
+    dialers: dict[NodeId, tuple[str, trio.CancelScope]] = {}
+    rejections: list[FencedError] = []
     """Rejections by peers. The first is raised outside the nursery, to avoid an ExceptionGroup."""
     async with trio.open_nursery() as nursery:
         while True:
-            wanted = node.members.others()
-            for peer in [peer for peer, (address, _) in kept.items() if wanted.get(peer) != address]:
-                kept.pop(peer)[1].cancel()
+            wanted = node.members.peer_addresses()
+            for peer in [peer for peer, (address, _) in dialers.items() if wanted.get(peer) != address]:
+                dialers.pop(peer)[1].cancel()
             for peer, address in wanted.items():
-                if peer not in kept:
+                if peer not in dialers:
                     scope = trio.CancelScope()
-                    kept[peer] = address, scope
-                    nursery.start_soon(_keep_until, scope, reactor, node, peer, address, outcast)
-            if outcast:
+                    dialers[peer] = address, scope
+                    nursery.start_soon(_maintain_in_scope, scope, reactor, node, peer, address, rejections)
+            if rejections:
                 nursery.cancel_scope.cancel()
-            await reactor.pause(LOOK_SECONDS)
-    raise outcast[0]
+            await reactor.pause(POLL_SECONDS)
+    raise rejections[0]
 
 
-async def _keep_until(
-    scope: trio.CancelScope, reactor: Reactor, node: Node, peer: NodeId, address: str, outcast: list[OutcastError]
+async def _maintain_in_scope(
+    scope: trio.CancelScope, reactor: Reactor, node: Node, peer: NodeId, address: str, rejections: list[FencedError]
 ) -> None:
     with scope:
         try:
-            await keep_link(reactor, node, peer, address)
-        except OutcastError as error:
-            outcast.append(error)
+            await maintain_link(reactor, node, peer, address)
+        except FencedError as error:
+            rejections.append(error)
     reactor.links.drop(peer)
 
 
-async def keep_link(reactor: Reactor, node: Node, peer: NodeId, address: str) -> None:
+async def maintain_link(reactor: Reactor, node: Node, peer: NodeId, address: str) -> None:
     """Maintain the link to one peer until cancelled. Raises OutcastError."""
-    pause = FIRST_PAUSE_SECONDS
+    pause = MIN_BACKOFF_SECONDS
     lost_at = trio.current_time()
-    told: set[str] = set()
+    logged: set[str] = set()
     """The reasons that were logged since the link was last up."""
     while True:
         try:
-            with trio.fail_after(GREETING_SECONDS):
+            with trio.fail_after(HANDSHAKE_TIMEOUT_SECONDS):
                 stream = await dial(node, peer, address, b"FRAMES", reactor.peer_context())
-        except (OSError, GreetingError, trio.TooSlowError) as error:
+        except (OSError, HandshakeError, trio.TooSlowError) as error:
             reason = reason_of(error) or "timed out"
-            if reason not in told and trio.current_time() - lost_at >= UNREACHED_SECONDS:
+            if reason not in logged and trio.current_time() - lost_at >= UNREACHABLE_GRACE_SECONDS:
                 log.warning("node %d at %s is unreachable: %s", peer, address, reason)
-                told.add(reason)
+                logged.add(reason)
             await trio.sleep(pause * random.uniform(0.5, 1.0))
-            pause = min(2 * pause, LAST_PAUSE_SECONDS)
+            pause = min(2 * pause, MAX_BACKOFF_SECONDS)
             continue
         link = OutgoingLink(peer, stream.socket)
         log.info("connected to node %d at %s", peer, address)
         reactor.links.add(link)
-        pause = FIRST_PAUSE_SECONDS
-        told.clear()
+        pause = MIN_BACKOFF_SECONDS
+        logged.clear()
         await link.lost.wait()
         lost_at = trio.current_time()
         log.info("lost connection to node %d", peer)
@@ -103,8 +103,8 @@ async def dial(node: Node, peer: NodeId, address: str, purpose: bytes, context: 
     """Connect to a peer and perform the handshake. Raises OSError, GreetingError, OutcastError."""
     stream = await connect(address, context)
     try:
-        call = Call(node.caller, peer, purpose, os.urandom(NONCE_BYTES))
-        reply = await ask_or_error(stream, *call.greeting())
+        call = OutboundHandshake(node.caller, peer, purpose, os.urandom(NONCE_BYTES))
+        reply = await ask_or_error(stream, *call.hello_command())
         if isinstance(reply, ErrorReply):
             reply = await ask(stream, *call.on_refused(str(reply)))
         reply = await ask_or_error(stream, *call.on_answered(reply))
@@ -133,7 +133,7 @@ async def read_reply(stream: Stream) -> object:
     """Read one reply and raise if it is an error. Bytes after it are discarded. Raises OSError, GreetingError."""
     reply = await read_reply_or_error(stream)
     if isinstance(reply, ErrorReply):
-        raise GreetingError(f"the peer replied: {reply}")
+        raise HandshakeError(f"the peer replied: {reply}")
     return reply
 
 
@@ -144,8 +144,8 @@ async def read_reply_or_error(stream: Stream) -> object:
         while (reply := reader.next()) is NOTHING:
             data = await stream.receive_some()
             if not data:
-                raise GreetingError("the peer closed the connection")
+                raise HandshakeError("the peer closed the connection")
             reader.feed(data)
     except BadReplyError as error:
-        raise GreetingError("the peer's reply is not valid RESP") from error
+        raise HandshakeError("the peer's reply is not valid RESP") from error
     return reply

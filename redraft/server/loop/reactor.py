@@ -4,10 +4,10 @@ A trio task per connection costs 30 µs per request. A single task costs a third
 clients into one log entry and one fsync. The sockets are therefore on a private epoll, whose descriptor trio waits for.
 Ticks continue while sockets are ready or become ready shortly, because a trip through trio's scheduler takes longer
 than a client needs to send its next command. The loop yields to other tasks at least every `SCHEDULE_NS`, and more
-often while one is busy (`share_with`).
+often while one is busy (`track_busy_task`).
 
 On a fast disk (a few hundred µs) the fsync runs inline, since a thread would have to reacquire the GIL. On a slow disk
-it runs in the persister thread while ticks continue and writes accumulate. `Persistence` chooses by measured latency.
+it runs in the persister thread while ticks continue and writes accumulate. `LogWriter` chooses by measured latency.
 
 Invariants: nothing blocks except an inline fsync that is expected to be short; each session is closed exactly once.
 
@@ -31,41 +31,41 @@ from redraft.node.clients.session import Session
 from redraft.node.forwarding.busy_responder import BusyResponder
 from redraft.node.node import Node
 from redraft.node.peers.inbound import IncomingLink
-from redraft.node.shards.context import Side
+from redraft.node.shards.context import ShardContext
 from redraft.server.net.acceptor import Acceptor
 from redraft.server.net.certificates import Certificates
-from redraft.server.net.connection import AGAIN, RECEIVE_BYTES, Connection, Listener
-from redraft.server.net.peer_sockets import LinkSockets
+from redraft.server.net.connection import RECEIVE_BYTES, RETRY_ERRNOS, Connection, Listener
+from redraft.server.net.peer_sockets import PeerSockets
 from redraft.server.net.writer import Writer
-from redraft.server.store.log_writer import Persistence
+from redraft.server.store.log_writer import LogWriter
 
 log = logging.getLogger("redraft.server")
 
 RECEIVE_LARGE_BYTES = 1024 * 1024
 """Read size after a read fills the small buffer, which suggests a large value."""
-EVENTS_A_TICK = 1024
+EVENTS_PER_TICK = 1024
 SCHEDULE_NS = 20_000_000
 """Maximum time between yields to trio. A yield costs about one tick, even if the other tasks are idle."""
-SHARED_NS = 5_000_000
+BUSY_SCHEDULE_NS = 5_000_000
 """Replaces `SCHEDULE_NS` while another task is busy, such as a snapshot that sends one chunk per yield."""
 LINK_READS = 16
 """Maximum reads of `RECEIVE_LARGE_BYTES` per peer link before a Raft clock tick."""
-MOST_BACKLOG = 1000
+MAX_BACKLOG = 1000
 """Reading from a client pauses while it has more queued commands than this."""
-LAST_POLL_SECONDS = 0.001
+SHUTDOWN_POLL_SECONDS = 0.001
 """Poll interval during shutdown, for the final fsync and for writable sockets."""
-LAST_WORD_SECONDS = 1
+SHUTDOWN_DRAIN_SECONDS = 1
 """How long shutdown keeps trying to send buffered replies."""
-GATHER_NS = 2_500_000
+GROUP_COMMIT_NS = 2_500_000
 """Group commit window: how long a tick with writes keeps reading ready sockets before its fsync. Reading fifty
 pipelines takes over a millisecond, and any that miss the window need another fsync."""
-EXPECT_NS = 3_000_000
-"""Replaces `GATHER_NS` when writes are replicated and recently answered clients are likely to send more (compare
+COMMIT_DELAY_NS = 3_000_000
+"""Replaces `GROUP_COMMIT_NS` when writes are replicated and recently answered clients are likely to send more (compare
 PostgreSQL's commit_delay)."""
-NEXT_SECONDS = 0.001
+EPOLL_WAIT_SECONDS = 0.001
 """How long to block in epoll before yielding to trio. This is epoll's minimum timeout."""
-EXCHANGE_SECONDS = 0.003
-"""Replaces `NEXT_SECONDS` during steady replication. A node in a busy cluster idles about this long per round trip, and
+REPLICATION_WAIT_SECONDS = 0.003
+"""Replaces `EPOLL_WAIT_SECONDS` during steady replication. A node in a busy cluster idles about this long per round trip, and
 yielding to trio would delay all nodes."""
 LARGE_CHUNK_BYTES = 2048
 """A read of this size triggers a deadline check, since it may hold many commands."""
@@ -85,7 +85,7 @@ class Reactor:
     def __init__(
         self,
         node: Node,
-        persistence: Persistence,
+        persistence: LogWriter,
         listeners: list[Listener],
         certificates: Certificates | None = None,
     ) -> None:
@@ -96,31 +96,31 @@ class Reactor:
         self._epoll = select.epoll()
         self._connections: dict[int, Connection] = {}
         self.acceptor = Acceptor(node, self._epoll, self._connections, listeners, certificates)
-        self.links = LinkSockets(node, self._epoll, self.wake)
+        self.links = PeerSockets(node, self._epoll, self.wake)
         self.writer = Writer(node, self._epoll, self.close, self.wake)
-        node.busy.look = self._serve_while_busy
-        self._busy_responder = BusyResponder(node.busy, node.peers, node.desk, node.table, node.clock_word)
+        node.busy.poll_sockets = self._serve_while_busy
+        self._busy_responder = BusyResponder(node.busy, node.peers, node.registry, node.table, node.clock_word)
         self._intercepted: set[Session] = set()
         """Peer sessions that were read during a script, and may have deferred frames."""
         self._paused: set[Connection] = set()
         self._wake_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._epoll.register(self._wake_fd, select.EPOLLIN)
         self._persisting = False
-        self._has_started = False
+        self._started_job = False
         """Whether the last tick started a background job, which a client may be waiting for."""
-        self._sharing = 0
-        """Number of busy background tasks; see `share_with`."""
+        self._busy_tasks = 0
+        """Number of busy background tasks; see `track_busy_task`."""
         self._persisted_ns = 0
         """When entries were last made durable."""
-        self._exchanges_until_ns = 0
+        self._replicating_until_ns = 0
         """More entries or acknowledgements are expected until this time."""
-        self._input_ends_ns = 0
+        self._input_deadline_ns = 0
         """The current tick's deadline for reading client input."""
         self.stopping = False
-        node.stopping.on_last_input = self._hear_no_more
+        node.stopping.on_last_input = self._stop_client_input
         self.on_job: Callable[[Job], None] = lambda job: None
         """Starts a background job of the node."""
-        self.on_wanting_snapshot: Callable[[Side, NodeId], None] = lambda side, peer: None
+        self.on_snapshot_needed: Callable[[ShardContext, NodeId], None] = lambda shard_ctx, peer: None
         """Starts sending a shard's snapshot to a peer."""
         self._pauses: list[tuple[int, trio.Event]] = []
         """Deadline and wake-up event of each task waiting in `pause`."""
@@ -136,15 +136,15 @@ class Reactor:
         self._pauses.append((time.monotonic_ns() + int(seconds * 1e9), over))
         await over.wait()
 
-    def share_with(self, task: Callable[[], Awaitable[None]]) -> Callable[[], Awaitable[None]]:
+    def track_busy_task(self, task: Callable[[], Awaitable[None]]) -> Callable[[], Awaitable[None]]:
         """Yield to trio more often from now until `task` ends. The caller must start the returned wrapper."""
-        self._sharing += 1
+        self._busy_tasks += 1
 
         async def run() -> None:
             try:
                 await task()
             finally:
-                self._sharing -= 1
+                self._busy_tasks -= 1
 
         return run
 
@@ -152,44 +152,44 @@ class Reactor:
         """Run ticks until `stopping` is set. Raises StorageError on a disk failure."""
         try:
             while not self.stopping:
-                is_exchanging = not self._has_started and time.monotonic_ns() < self._exchanges_until_ns
-                await (trio.lowlevel.checkpoint() if is_exchanging else self._wait())
+                is_replicating = not self._started_job and time.monotonic_ns() < self._replicating_until_ns
+                await (trio.lowlevel.checkpoint() if is_replicating else self._wait())
                 began_ns = time.monotonic_ns()
-                events = self._next_events() if is_exchanging else self._epoll.poll(0, EVENTS_A_TICK)
+                events = self._next_events() if is_replicating else self._epoll.poll(0, EVENTS_PER_TICK)
                 while events is not None:
                     self.tick(events)
-                    turn_ns = SHARED_NS if self._sharing else SCHEDULE_NS
-                    goes_on = not self.stopping and time.monotonic_ns() - began_ns < turn_ns
-                    events = self._next_events() if goes_on else None
-            await self._answer_all()
+                    slice_ns = BUSY_SCHEDULE_NS if self._busy_tasks else SCHEDULE_NS
+                    continues = not self.stopping and time.monotonic_ns() - began_ns < slice_ns
+                    events = self._next_events() if continues else None
+            await self._drain()
         finally:
             self._close_all()
 
     def _next_events(self) -> list[tuple[int, int]] | None:
         """Return the events for the next tick (possibly none), or None to yield to trio."""
         if self._has_work():
-            return self._epoll.poll(0, EVENTS_A_TICK)
-        seconds = EXCHANGE_SECONDS if time.monotonic_ns() < self._exchanges_until_ns else NEXT_SECONDS
-        return self._epoll.poll(0 if self._has_started else seconds, EVENTS_A_TICK) or None
+            return self._epoll.poll(0, EVENTS_PER_TICK)
+        seconds = REPLICATION_WAIT_SECONDS if time.monotonic_ns() < self._replicating_until_ns else EPOLL_WAIT_SECONDS
+        return self._epoll.poll(0 if self._started_job else seconds, EVENTS_PER_TICK) or None
 
     def _has_work(self) -> bool:
         """Whether the next tick should follow without any input."""
-        return self._node.has_rest() if self._persisting else self._node.wants_tick()
+        return self._node.has_deferred_work() if self._persisting else self._node.wants_tick()
 
-    async def _answer_all(self) -> None:
+    async def _drain(self) -> None:
         """At shutdown, apply the pending writes and flush all replies."""
         while self._persisting or self._node.has_writes():
             while self._persisting and not self._persistence.finished():
-                await trio.sleep(LAST_POLL_SECONDS)
+                await trio.sleep(SHUTDOWN_POLL_SECONDS)
             self._persist()
-            for side in self._node.sides:
-                side.shard.tries_no_more = False  # fairness to other clients no longer matters
+            for shard_ctx in self._node.shards:
+                shard_ctx.shard.is_speculation_paused = False  # fairness to other clients no longer matters
         self._send()
-        with trio.move_on_after(LAST_WORD_SECONDS):
+        with trio.move_on_after(SHUTDOWN_DRAIN_SECONDS):
             while unsent := [each for each in self._connections.values() if each.unsent]:
                 for connection in unsent:
-                    self.writer.go_on(connection)
-                await trio.sleep(LAST_POLL_SECONDS)
+                    self.writer.on_writable(connection)
+                await trio.sleep(SHUTDOWN_POLL_SECONDS)
 
     async def _wait(self) -> None:
         node = self._node
@@ -197,7 +197,7 @@ class Reactor:
             await trio.lowlevel.checkpoint()
             return
         deadline_ns = node.raft_clock.next_ns
-        if (timer_ns := node.desk.timers.next_ns()) is not None:
+        if (timer_ns := node.registry.timers.next_ns()) is not None:
             deadline_ns = min(deadline_ns, timer_ns)
         with trio.move_on_after(max(0.0, (deadline_ns - node.clock.monotonic_ns()) / 1e9)):
             await trio.lowlevel.wait_readable(self._epoll.fileno())
@@ -206,7 +206,7 @@ class Reactor:
         """One tick: read, route, propose, persist, apply, reply."""
         node = self._node
         started_ns = time.monotonic_ns()
-        self._input_ends_ns = started_ns + INPUT_NS
+        self._input_deadline_ns = started_ns + INPUT_NS
         node.begin_tick()
         self.acceptor.handshakes.seen = 0
         self._serve(events)
@@ -216,34 +216,38 @@ class Reactor:
             self._end_pauses(started_ns)
         # Group commit: input that arrived meanwhile can share the log entry and the fsync.
         while node.has_writes() and not self._persisting:
-            if node.switch is not None and True in [side.shard.batch.is_urgent for side in node.visited]:
+            if node.shard_router is not None and True in [
+                shard_ctx.shard.batch.is_urgent for shard_ctx in node.visited
+            ]:
                 break
-            expects = not node.pools.has_writes and True in [side.shard.expects_more() for side in node.visited]
-            if time.monotonic_ns() - started_ns >= (EXPECT_NS if expects else GATHER_NS):
+            expects = not node.pools.has_writes and True in [
+                shard_ctx.shard.expects_more() for shard_ctx in node.visited
+            ]
+            if time.monotonic_ns() - started_ns >= (COMMIT_DELAY_NS if expects else GROUP_COMMIT_NS):
                 break
-            more = self._epoll.poll(NEXT_SECONDS if expects else 0, EVENTS_A_TICK)
+            more = self._epoll.poll(EPOLL_WAIT_SECONDS if expects else 0, EVENTS_PER_TICK)
             if not more:
                 break
             self._serve(more)
         self._persist()
         self._send()
         node.end_tick(idle=not events)
-        if node.desk.outgoing:
+        if node.registry.outgoing:
             self._send()
         node.liveness.on_progress()
         self._apply_back_pressure()
-        self._has_started = False
+        self._started_job = False
         while (job := node.jobs.take()) is not None:
             self.on_job(job)
-            self._has_started = True
-        for side in node.visited:
-            while side.wanting_snapshot:
-                self.on_wanting_snapshot(side, side.wanting_snapshot.pop())
+            self._started_job = True
+        for shard_ctx in node.visited:
+            while shard_ctx.snapshot_requests:
+                self.on_snapshot_needed(shard_ctx, shard_ctx.snapshot_requests.pop())
         if node.shutdown_requested is not None and node.stopping.may_stop():
             self.stopping = True
         node.raft_clock.sleep()
         took_ns = time.monotonic_ns() - started_ns
-        node.statistics.tick_took(took_ns // 1000)
+        node.statistics.record_tick(took_ns // 1000)
         if took_ns > LONG_TICK_NS:
             node.observer.took("tick", took_ns)
 
@@ -280,7 +284,7 @@ class Reactor:
                 try:
                     data = connection.recv(connection.receive_bytes)
                 except OSError as error:
-                    if error.errno not in AGAIN:
+                    if error.errno not in RETRY_ERRNOS:
                         self.close(connection)
                     continue
                 if not data:
@@ -289,22 +293,22 @@ class Reactor:
                 size = len(data)
                 received += size
                 if size >= RECEIVE_BYTES or connection.receive_bytes != RECEIVE_BYTES:
-                    self._adapt(connection, size)
+                    self._adapt_read_size(connection, size)
                 session = connection.session
                 receive(session, data)
                 if size >= LARGE_CHUNK_BYTES and session.link is None:
-                    late = time.monotonic_ns() >= self._input_ends_ns
+                    late = time.monotonic_ns() >= self._input_deadline_ns
                 if (session.backlog or session.unread) and self._is_behind(session):
                     self._stop_reading(connection)
             if event & _WRITABLE and not connection.session.closed:
-                self.writer.go_on(connection)
+                self.writer.on_writable(connection)
         statistics.input_bytes += received
 
     def _serve_while_busy(self) -> None:
         """Called during a long-running script: flush output and serve the clients that can be answered now."""
-        busy, desk = self._node.busy, self._node.desk
-        for fd, _ in self._epoll.poll(0, EVENTS_A_TICK):
-            connection = self._connections.get(fd) or self.acceptor.look_at(fd)
+        busy, registry = self._node.busy, self._node.registry
+        for fd, _ in self._epoll.poll(0, EVENTS_PER_TICK):
+            connection = self._connections.get(fd) or self.acceptor.handle_event(fd)
             if connection is None or not busy.may_read(connection.session):
                 if connection is not None and isinstance(connection.session.link, IncomingLink):
                     self._intercept(connection, connection.session.link)
@@ -312,7 +316,7 @@ class Reactor:
             try:
                 data = connection.recv(RECEIVE_BYTES)
             except OSError as error:
-                if error.errno not in AGAIN:
+                if error.errno not in RETRY_ERRNOS:
                     self.close(connection)
                 continue
             if data:
@@ -320,7 +324,7 @@ class Reactor:
             else:
                 self.close(connection)
         self.links.send_while_busy(self._busy_responder.take_frames())
-        desk.send_within_tick(self.writer.send_all)
+        registry.send_within_tick(self.writer.send_all)
 
     def _intercept(self, connection: Connection, link: IncomingLink) -> None:
         """Read a peer's link during a script. If the link has ended, a later tick closes it."""
@@ -340,11 +344,11 @@ class Reactor:
             while self._intercepted:
                 self._node.receive(self._intercepted.pop(), b"")
         elif fd in self.links:
-            self.links.look_at(fd, event)
-        elif (connection := self.acceptor.look_at(fd)) is not None:
+            self.links.handle_event(fd, event)
+        elif (connection := self.acceptor.handle_event(fd)) is not None:
             self._serve([(connection.fd, select.EPOLLIN)])
 
-    def _adapt(self, connection: Connection, size: int) -> None:
+    def _adapt_read_size(self, connection: Connection, size: int) -> None:
         """Adapt the next read size: grow after a full read, shrink after a small one."""
         if size == connection.receive_bytes:
             connection.receive_bytes = RECEIVE_LARGE_BYTES
@@ -354,14 +358,14 @@ class Reactor:
     def _end_of_input(self, connection: Connection) -> None:
         """Handle EOF from a client. Pending replies are sent before closing, which clients such as `nc` rely on."""
         if not connection.ended:
-            self._node.desk.end_wait(connection.session)
+            self._node.registry.end_wait(connection.session)
             connection.ended = True
             if not self.writer.is_done(connection):
                 self.writer.watch(connection, connection.watching & ~_INPUT)
                 return
         self.close(connection)
 
-    def _hear_no_more(self) -> None:
+    def _stop_client_input(self) -> None:
         """At shutdown, stop accepting and reading clients. Their pending replies are still sent."""
         self.acceptor.listen([])
         for connection in list(self._connections.values()):
@@ -374,7 +378,7 @@ class Reactor:
         node = self._node
         if self._persisting:
             if not self._persistence.finished():
-                node.speak()
+                node.send_urgent()
                 return
             self._persisting = False
             node.on_persisted(self._persistence.take())
@@ -382,14 +386,14 @@ class Reactor:
         while persists := node.drive_raft(entries_first=not self._persistence.threaded):
             # Send entries and read replies now, so that they overlap with the local fsync.
             self._send()
-            if not self._persistence.write(persists, self.wake, patient=not node.sides[0].serves):
+            if not self._persistence.write(persists, self.wake, is_follower=not node.shards[0].holds_lease):
                 self._persisting = True
                 return
             node.on_persisted(persists)
             before_ns, self._persisted_ns = self._persisted_ns, time.monotonic_ns()
             if self._persisted_ns - before_ns < SCHEDULE_NS and node.peers.has_links():
-                self._exchanges_until_ns = self._persisted_ns + int(EXCHANGE_SECONDS * 1e9)
-            if not node.sides[0].serves:
+                self._replicating_until_ns = self._persisted_ns + int(REPLICATION_WAIT_SECONDS * 1e9)
+            if not node.shards[0].holds_lease:
                 # The leader waits for the acknowledgement.
                 self.links.send_frames()
 
@@ -442,7 +446,7 @@ class Reactor:
     @staticmethod
     def _is_behind(session: Session) -> bool:
         """Whether a client has too much unprocessed input to read more."""
-        return bool(session.unread) or len(session.backlog) > MOST_BACKLOG
+        return bool(session.unread) or len(session.backlog) > MAX_BACKLOG
 
     def _stop_reading(self, connection: Connection) -> None:
         if connection.watching & _INPUT:
@@ -458,7 +462,7 @@ class Reactor:
         if limits.normal.soft_bytes or limits.pubsub.soft_bytes:
             for connection in [each for each in self._connections.values() if each.unsent]:
                 self.writer.check_output_limit(connection)
-        for connection in self.acceptor.look_after():
+        for connection in self.acceptor.housekeep():
             self.close(connection)
         timeout_ms = self._node.settings.timeout * 1000
         if not timeout_ms:
@@ -477,7 +481,7 @@ class Reactor:
         self._epoll.unregister(connection.fd)
         self._paused.discard(connection)
         connection.socket.close()
-        self._node.desk.close(connection.session)
+        self._node.registry.close(connection.session)
         # Break the reference cycle: the old generation is never collected (`gc_control`).
         connection.session.transport = None
 

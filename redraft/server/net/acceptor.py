@@ -14,7 +14,7 @@ import time
 from redraft.node.node import Node
 from redraft.server.net.certificates import Certificates
 from redraft.server.net.connection import (
-    AGAIN,
+    RETRY_ERRNOS,
     TOO_MANY_CLIENTS,
     ByteSocket,
     Connection,
@@ -23,13 +23,13 @@ from redraft.server.net.connection import (
     refusal_of,
     send_and_close,
 )
-from redraft.server.net.reserved_connections import Surplus
+from redraft.server.net.reserved_connections import ReservedConnections
 from redraft.server.net.tls import TlsSocket
 from redraft.server.net.tls_handshakes import Handshake, Handshakes
 
 log = logging.getLogger("redraft.server")
 
-ACCEPTS_A_TICK = 256
+ACCEPTS_PER_TICK = 256
 
 
 class Acceptor:
@@ -47,17 +47,17 @@ class Acceptor:
         self._epoll = epoll
         self._connections = connections
         self.handshakes = Handshakes(epoll, certificates)
-        self._surplus = Surplus(node)
+        self._reserved = ReservedConnections(node)
         self._listeners = {listener.socket.fileno(): listener for listener in listeners}
         for fd in self._listeners:
             epoll.register(fd, select.EPOLLIN)
-        self._left_alone: list[int] = []
+        self._suspended: list[int] = []
         """Listeners suspended after a failed accept. Housekeeping resumes them."""
         for listener in listeners:
             for sock, peer in listener.early:
                 self._admit(sock, listener, peer)
 
-    def look_at(self, fd: int) -> Connection | None:
+    def handle_event(self, fd: int) -> Connection | None:
         """Handle an event on a listener or a pending handshake.
 
         Return the connection if a handshake completed: it may have buffered commands that epoll will not report.
@@ -65,7 +65,7 @@ class Acceptor:
         if fd in self._listeners:
             self._accept(self._listeners[fd])
         elif fd in self.handshakes and (handshake := self.handshakes.maybe_finish(fd)) is not None:
-            return self._welcome(handshake)
+            return self._on_handshake_done(handshake)
         return None
 
     @property
@@ -77,8 +77,8 @@ class Acceptor:
         """Replace the set of listeners, closing those no longer in it."""
         wanted = {listener.socket.fileno(): listener for listener in listeners}
         for fd in self._listeners.keys() - wanted.keys():
-            if fd in self._left_alone:
-                self._left_alone.remove(fd)
+            if fd in self._suspended:
+                self._suspended.remove(fd)
             else:
                 self._epoll.unregister(fd)
             self._listeners[fd].socket.close()
@@ -96,12 +96,12 @@ class Acceptor:
         self._epoll.register(connection.fd, select.EPOLLIN)
 
     def _accept(self, listener: Listener) -> None:
-        for _ in range(ACCEPTS_A_TICK):
+        for _ in range(ACCEPTS_PER_TICK):
             try:
                 sock, peer = listener.socket.accept()
             except OSError as error:
-                if error.errno not in AGAIN:
-                    self._leave_alone(listener, error)
+                if error.errno not in RETRY_ERRNOS:
+                    self._suspend(listener, error)
                 return
             sock.setblocking(False)
             self._admit(sock, listener, peer)
@@ -110,14 +110,14 @@ class Acceptor:
         """Admit an accepted connection, start its TLS handshake, or reject it."""
         raw = sock.socket if isinstance(sock, TlsSocket) else sock
         is_full = self._clients() >= self._node.settings.maxclients
-        if listener.tls and is_full and not self._surplus.has_room():
+        if listener.tls and is_full and not self._reserved.has_capacity():
             # An error reply cannot be sent before the TLS handshake.
-            self._note_refused(TOO_MANY_CLIENTS, peer)
+            self._record_rejection(TOO_MANY_CLIENTS, peer)
             sock.close()
         elif listener.tls:
             addresses = prepare(raw, listener, peer, self._node.settings.tcp_keepalive)
             self.handshakes.begin(sock, listener, peer, addresses)
-        elif not self._is_refused(sock, listener, peer):
+        elif not self._maybe_reject(sock, listener, peer):
             addresses = prepare(raw, listener, peer, self._node.settings.tcp_keepalive)
             self._epoll.register(sock.fileno(), select.EPOLLIN)
             self.open(sock, addresses, unix=listener.unix)
@@ -126,34 +126,34 @@ class Acceptor:
         """Count the connections that `maxclients` limits, which excludes peer links."""
         return len(self._connections) + len(self.handshakes) - len(self._node.inbound.linked_from())
 
-    def _leave_alone(self, listener: Listener, error: OSError) -> None:
+    def _suspend(self, listener: Listener, error: OSError) -> None:
         """Stop polling a listener for a moment when accepting fails, most likely for lack of descriptors. Otherwise the
         waiting connection would be reported in every tick."""
         fd = listener.socket.fileno()
-        self._left_alone.append(fd)
+        self._suspended.append(fd)
         self._epoll.unregister(fd)
         text = "cannot accept connections for now: %s"
-        self._node.often.warning(log, "", text, error.strerror)
+        self._node.log_throttle.warning(log, "", text, error.strerror)
 
-    def _is_refused(self, sock: ByteSocket, listener: Listener, peer: object) -> bool:
+    def _maybe_reject(self, sock: ByteSocket, listener: Listener, peer: object) -> bool:
         """If the client must be rejected, send the error, close the socket and return True."""
         refusal = refusal_of(self._node.settings, self._clients(), listener, peer)
-        if refusal is None or (refusal is TOO_MANY_CLIENTS and self._surplus.has_room()):
+        if refusal is None or (refusal is TOO_MANY_CLIENTS and self._reserved.has_capacity()):
             return False
-        self._note_refused(refusal, peer)
+        self._record_rejection(refusal, peer)
         send_and_close(sock, refusal)
         return True
 
-    def _note_refused(self, refusal: bytes, peer: object) -> None:
+    def _record_rejection(self, refusal: bytes, peer: object) -> None:
         """Count and log a rejected connection."""
         node = self._node
         node.statistics.connections_rejected += 1
         if refusal is TOO_MANY_CLIENTS:
             text = "rejecting new clients: maxclients (%d) reached"
-            node.often.warning(log, "", text, node.settings.maxclients)
+            node.log_throttle.warning(log, "", text, node.settings.maxclients)
         elif isinstance(peer, tuple):
             text = "rejected client %s: protected-mode is on and no password is set"
-            node.often.warning(log, peer[0], text, peer[0])
+            node.log_throttle.warning(log, peer[0], text, peer[0])
 
     def open(self, sock: ByteSocket, addresses: tuple[str, str], *, unix: bool) -> Connection:
         """Create a session for a socket that is already registered for input."""
@@ -161,34 +161,34 @@ class Acceptor:
         connection = Connection(sock, session)
         session.transport = connection
         if self._clients() >= self._node.settings.maxclients:
-            self._surplus.add(connection)
+            self._reserved.add(connection)
         self._connections[connection.fd] = connection
         return connection
 
-    def _welcome(self, handshake: Handshake) -> Connection | None:
+    def _on_handshake_done(self, handshake: Handshake) -> Connection | None:
         """Admit or reject a client whose TLS handshake has completed."""
-        if self._is_refused(handshake.socket, handshake.listener, handshake.peer):
+        if self._maybe_reject(handshake.socket, handshake.listener, handshake.peer):
             return None
         connection = self.open(handshake.socket, handshake.addresses, unix=False)
         connection.session.encrypted = True
         return connection
 
-    def look_after(self) -> list[Connection]:
+    def housekeep(self) -> list[Connection]:
         """Expire slow handshakes and resume suspended listeners.
 
         Return the connections beyond `maxclients` that did not identify as peers in time. They have been sent the
         error; the caller closes them.
         """
-        self.handshakes.cut_overdue(time.monotonic_ns())
-        overdue = self._surplus.overdue()
+        self.handshakes.abort_overdue(time.monotonic_ns())
+        overdue = self._reserved.overdue()
         for connection in overdue:
-            self._note_refused(TOO_MANY_CLIENTS, None)
+            self._record_rejection(TOO_MANY_CLIENTS, None)
             try:
                 connection.send(TOO_MANY_CLIENTS)
             except OSError as error:
                 log.debug("could not send the maxclients error: %s", error)
-        while self._left_alone:
-            self._epoll.register(self._left_alone.pop(), select.EPOLLIN)
+        while self._suspended:
+            self._epoll.register(self._suspended.pop(), select.EPOLLIN)
         return overdue
 
     def close(self) -> None:

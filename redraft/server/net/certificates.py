@@ -21,7 +21,7 @@ from redraft.errors import UserError, reason_of
 
 log = logging.getLogger("redraft.tls")
 
-WATCHED = (
+RELOAD_OPTIONS = (
     "tls-port", "tls-cert-file", "tls-key-file", "tls-key-file-pass",
     "tls-client-cert-file", "tls-client-key-file", "tls-client-key-file-pass",
     "tls-ca-cert-file", "tls-ca-cert-dir", "tls-auth-clients",
@@ -55,7 +55,7 @@ class Certificates:
         """Raises UserError if the options or their files are invalid."""
         self._settings = settings
         self._contexts = _read(settings)
-        for name in WATCHED:
+        for name in RELOAD_OPTIONS:
             settings.on_change(name, self._reload)
 
     @property
@@ -107,7 +107,7 @@ def _server(settings: Settings) -> ssl.SSLContext:
         try:
             context.load_dh_params(settings.tls_dh_params_file)
         except (OSError, ValueError) as error:
-            raise _useless("tls-dh-params-file", settings.tls_dh_params_file, "parameters", error) from error
+            raise _load_error("tls-dh-params-file", settings.tls_dh_params_file, "parameters", error) from error
     return context
 
 
@@ -126,7 +126,7 @@ def peer_context(settings: Settings) -> ssl.SSLContext:
 
 def peer_options(settings: Settings) -> dict[str, Any]:
     """Export the TLS options that a sidecar process needs to dial peers."""
-    return {name: getattr(settings, name) for name in (each.replace("-", "_") for each in WATCHED)}
+    return {name: getattr(settings, name) for name in (each.replace("-", "_") for each in RELOAD_OPTIONS)}
 
 
 def peer_context_of(options: dict[str, Any]) -> ssl.SSLContext:
@@ -176,7 +176,7 @@ def _load_pair(context: ssl.SSLContext, settings: Settings, certificate: str, ke
             f"in PEM, or the password is wrong ({_reason(error)})"
         ) from error
     except (OSError, ValueError) as error:
-        raise _useless(key, key_path, "a key", error) from error
+        raise _load_error(key, key_path, "a key", error) from error
 
 
 def _load_cas(context: ssl.SSLContext, settings: Settings, when: str) -> None:
@@ -190,7 +190,7 @@ def _load_cas(context: ssl.SSLContext, settings: Settings, when: str) -> None:
     try:
         context.load_verify_locations(file or None, directory or None)
     except OSError as error:
-        raise _useless("tls-ca-cert-file", file, "certificates in PEM", error) from error
+        raise _load_error("tls-ca-cert-file", file, "certificates in PEM", error) from error
 
 
 def _check_readable(name: str, path: str) -> None:
@@ -205,7 +205,7 @@ def _text(settings: Settings, name: str) -> str:
     return str(getattr(settings, name.replace("-", "_")))
 
 
-def _useless(name: str, path: str, wanted: str, error: Exception) -> UserError:
+def _load_error(name: str, path: str, wanted: str, error: Exception) -> UserError:
     return UserError(f"redraft: {name}: cannot load {wanted} from '{path}' ({_reason(error)})")
 
 

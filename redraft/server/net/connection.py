@@ -23,7 +23,7 @@ from redraft.server.net.tls import TlsSocket
 
 log = logging.getLogger("redraft.server")
 
-AGAIN = (errno.EAGAIN, errno.EWOULDBLOCK, errno.EINTR)
+RETRY_ERRNOS = (errno.EAGAIN, errno.EWOULDBLOCK, errno.EINTR)
 """Error codes that mean "try again" on a non-blocking socket."""
 RECEIVE_BYTES = 16 * 1024
 """Initial read size; it grows after a read that fills the buffer."""
@@ -139,7 +139,7 @@ def prepare(sock: socket.socket, listener: Listener, peer: object, keepalive_sec
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     if keepalive_seconds:
         keep_alive(sock, keepalive_seconds)
-    return _shown(peer), _shown(sock.getsockname())
+    return _format_address(peer), _format_address(sock.getsockname())
 
 
 def keep_alive(sock: socket.socket, seconds: int) -> None:
@@ -150,7 +150,7 @@ def keep_alive(sock: socket.socket, seconds: int) -> None:
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
 
 
-def _shown(address: object) -> str:
+def _format_address(address: object) -> str:
     """An address as CLIENT LIST shows it."""
     assert isinstance(address, tuple)
     host, port = address[0], address[1]

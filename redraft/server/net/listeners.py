@@ -25,7 +25,7 @@ from redraft.server.net.connection import Listener
 
 log = logging.getLogger("redraft.server")
 
-EVERY_ADDRESS = {"*": "0.0.0.0", "::*": "::"}
+WILDCARD_ADDRESSES = {"*": "0.0.0.0", "::*": "::"}
 """The wildcards of the option `bind`, and the addresses that they stand for."""
 
 
@@ -112,7 +112,7 @@ def _bind_addresses(
 def _hosts(settings: Settings) -> list[tuple[str, bool]]:
     """Return the `bind` addresses, each with whether it is optional."""
     words = [(word.removeprefix("-"), word.startswith("-")) for word in settings.bind or ("127.0.0.1",)]
-    return [(EVERY_ADDRESS.get(host, host), optional) for host, optional in words]
+    return [(WILDCARD_ADDRESSES.get(host, host), optional) for host, optional in words]
 
 
 def check_ports(settings: Settings, ports: Sequence[int]) -> None:
@@ -155,10 +155,12 @@ def _bind_port(settings: Settings, port: int, *, shared: bool) -> list[Listener]
     return listeners
 
 
-def _bind_tcp(host: str, port: int, backlog: int, beside: Sequence[Listener], *, shared: bool = False) -> socket.socket:
+def _bind_tcp(
+    host: str, port: int, backlog: int, siblings: Sequence[Listener], *, shared: bool = False
+) -> socket.socket:
     """Bind a TCP listener. Raises OSError.
 
-    `beside` holds this process's listeners on the same port. With `shared`, other processes may bind the same address.
+    `siblings` holds this process's listeners on the same port. With `shared`, other processes may bind the same address.
     """
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     sock = socket.socket(family, socket.SOCK_STREAM)
@@ -167,14 +169,14 @@ def _bind_tcp(host: str, port: int, backlog: int, beside: Sequence[Listener], *,
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         # When `bind` changes between a wildcard and one address, both sockets need SO_REUSEPORT for a moment.
-        agreeing = [sock, *(listener.socket for listener in beside)] if beside or shared else []
-        for each in agreeing:
+        reusing = [sock, *(listener.socket for listener in siblings)] if siblings or shared else []
+        for each in reusing:
             each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         try:
             sock.bind((host, port))
             sock.listen(backlog)
         finally:
-            for each in () if shared else agreeing:
+            for each in () if shared else reusing:
                 each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 0)
         sock.setblocking(False)
     except OSError:

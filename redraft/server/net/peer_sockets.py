@@ -16,16 +16,16 @@ import trio
 
 from redraft.ids import NodeId
 from redraft.node.node import Node
-from redraft.node.transport.framing import frame_head, framed
+from redraft.node.transport.framing import frame_header, framed
 from redraft.server.net.connection import ByteSocket
 
 log = logging.getLogger("redraft.server")
 
 _ENDED = select.EPOLLIN | select.EPOLLHUP | select.EPOLLERR | select.EPOLLRDHUP
 
-MOST_UNSENT_BYTES = 256 << 20
+MAX_UNSENT_BYTES = 256 << 20
 STUCK_SECONDS = 60.0
-"""A link is closed if it buffers over `MOST_UNSENT_BYTES` and makes no progress for this long. Size alone is not
+"""A link is closed if it buffers over `MAX_UNSENT_BYTES` and makes no progress for this long. Size alone is not
 enough: one value can exceed the limit, and a peer can stall temporarily."""
 COPIED_BYTES = 64 << 10
 """Frames up to this size are joined with their length prefix; larger ones are sent without copying."""
@@ -41,7 +41,7 @@ class OutgoingLink:
         self.lost = trio.Event()
         self._unsent: deque[memoryview] = deque()
         self._unsent_bytes = 0
-        self._moved_at = time.monotonic()
+        self._progress_at = time.monotonic()
         """When the link last made progress or had an empty buffer."""
         self.watched = 0
         """The epoll events currently registered."""
@@ -55,14 +55,14 @@ class OutgoingLink:
         """Send a frame, buffering whatever the socket does not accept. Raises OSError."""
         idle = not self._unsent
         if idle:
-            self._moved_at = time.monotonic()
-        elif self._unsent_bytes > MOST_UNSENT_BYTES and time.monotonic() - self._moved_at > STUCK_SECONDS:
+            self._progress_at = time.monotonic()
+        elif self._unsent_bytes > MAX_UNSENT_BYTES and time.monotonic() - self._progress_at > STUCK_SECONDS:
             raise OSError("the peer has stopped reading")
         if len(frame) <= COPIED_BYTES:
             self._unsent.append(memoryview(framed(frame)))
         else:
-            self._unsent += (memoryview(frame_head(len(frame))), memoryview(frame))
-        self._unsent_bytes += len(frame_head(0)) + len(frame)
+            self._unsent += (memoryview(frame_header(len(frame))), memoryview(frame))
+        self._unsent_bytes += len(frame_header(0)) + len(frame)
         if idle:
             self.flush()
 
@@ -75,7 +75,7 @@ class OutgoingLink:
             except BlockingIOError:
                 return
             self._unsent_bytes -= sent
-            self._moved_at = time.monotonic()
+            self._progress_at = time.monotonic()
             if sent < len(first):
                 self._unsent[0] = first[sent:]
                 return
@@ -91,7 +91,7 @@ class OutgoingLink:
             return True
 
 
-class LinkSockets:
+class PeerSockets:
     """A node's outbound peer links."""
 
     def __init__(self, node: Node, epoll: select.epoll, wake: Callable[[], None]) -> None:
@@ -123,9 +123,9 @@ class LinkSockets:
         """Close the link to a peer that was removed or changed its address."""
         link = self._by_peer.get(peer)
         if link is not None:
-            self._lose(link)
+            self._disconnect(link)
 
-    def look_at(self, fd: int, event: int) -> None:
+    def handle_event(self, fd: int, event: int) -> None:
         """Handle an epoll event on a link."""
         link = self._links[fd]
         try:
@@ -133,16 +133,16 @@ class LinkSockets:
                 link.flush()
                 self._watch(link)
             if event & _ENDED and link.is_closed():
-                self._lose(link)
+                self._disconnect(link)
         except OSError:
-            self._lose(link)
+            self._disconnect(link)
 
     def _watch(self, link: OutgoingLink) -> None:
         if link.watched != link.events:
             link.watched = link.events
             self._epoll.modify(link.fd, link.watched)
 
-    def _lose(self, link: OutgoingLink) -> None:
+    def _disconnect(self, link: OutgoingLink) -> None:
         del self._links[link.fd], self._by_peer[link.peer]
         self._epoll.unregister(link.fd)
         link.socket.close()
@@ -153,7 +153,7 @@ class LinkSockets:
         """Send each peer its pending frame."""
         while self._broken:
             if not (link := self._broken.pop()).lost.is_set():
-                self._lose(link)
+                self._disconnect(link)
         for peer, frame in self._node.take_frames():
             link = self._by_peer[peer]
             try:
@@ -161,7 +161,7 @@ class LinkSockets:
                 self._watch(link)
             except OSError as error:
                 log.debug("link to node %d failed: %s", peer, error)
-                self._lose(link)
+                self._disconnect(link)
 
     def send_while_busy(self, frames: list[tuple[NodeId, bytes]]) -> None:
         """Send frames, and earlier unsent bytes, from within a script. The node is not called."""

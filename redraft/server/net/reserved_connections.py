@@ -10,28 +10,28 @@ from __future__ import annotations
 from redraft.node.node import Node
 from redraft.server.net.connection import Connection
 
-MOST_A_NODE = 2
+RESERVED_PER_PEER = 2
 """Reserved connections per peer: one for its link and one for a snapshot."""
-PATIENCE_NS = 1_000_000_000
+IDENTIFY_TIMEOUT_NS = 1_000_000_000
 
 
-class Surplus:
+class ReservedConnections:
     """The connections beyond `maxclients` that have not yet identified themselves as nodes."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self._until_ns: dict[Connection, int] = {}
 
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether a reserved connection is available."""
         node = self._node
         self._forget_known()
-        return not node.loading and len(self._until_ns) < MOST_A_NODE * len(node.members.others())
+        return not node.loading and len(self._until_ns) < RESERVED_PER_PEER * len(node.members.peer_addresses())
 
     def add(self, connection: Connection) -> None:
         """Track a connection accepted beyond `maxclients`."""
-        connection.session.mark_surplus()
-        self._until_ns[connection] = self._node.clock.monotonic_ns() + PATIENCE_NS
+        connection.session.mark_over_limit()
+        self._until_ns[connection] = self._node.clock.monotonic_ns() + IDENTIFY_TIMEOUT_NS
 
     def overdue(self) -> list[Connection]:
         """The connections that have not identified themselves as nodes in time."""

@@ -1,6 +1,6 @@
 """A minimal asynchronous, pipelining RESP client.
 
-It can also connect to the local node (`connect_within`). Those commands take the normal client path, so they are
+It can also connect to the local node (`connect_in_process`). Those commands take the normal client path, so they are
 forwarded, routed to shards, counted and monitored like any others.
 """
 
@@ -77,7 +77,7 @@ class Client:
         self._stream.socket.close()
 
 
-def connect_within(acceptor: Acceptor, name: str) -> Stream:
+def connect_in_process(acceptor: Acceptor, name: str) -> Stream:
     """Open an authenticated in-process connection to this node, with `name` as its address. Raises OSError."""
     here, there = socket.socketpair()
     for end in (here, there):

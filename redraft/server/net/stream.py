@@ -24,9 +24,9 @@ while loading a snapshot is not sent another."""
 class Stream:
     """Async send and receive on a non-blocking plain or TLS socket."""
 
-    def __init__(self, sock: ByteSocket, *, is_near: bool = True) -> None:
+    def __init__(self, sock: ByteSocket, *, is_local: bool = True) -> None:
         self.socket = sock
-        self.is_near = is_near
+        self.is_local = is_local
         """Whether the remote end is on this machine, judging by IP address."""
 
     async def send_all(self, data: bytes) -> None:
@@ -54,11 +54,11 @@ class Stream:
         self.socket.close()
 
 
-async def shake(sock: TlsSocket) -> None:
+async def do_handshake(sock: TlsSocket) -> None:
     """Complete the TLS handshake. Raises OSError."""
     while True:
         try:
-            sock.shake()
+            sock.do_handshake()
             return
         except BlockingIOError:
             wait = trio.lowlevel.wait_writable if sock.wants_to_write() else trio.lowlevel.wait_readable
@@ -75,17 +75,17 @@ async def connect(address: str, context: ssl.SSLContext | None = None) -> Stream
         if isinstance(tried, ExceptionGroup) and isinstance(last := tried.exceptions[-1], OSError) and last.errno:
             raise OSError(last.errno, os.strerror(last.errno)) from None  # trio's message omits the cause
         raise
-    is_near = opened.socket.getsockname()[0] == opened.socket.getpeername()[0]
+    is_local = opened.socket.getsockname()[0] == opened.socket.getpeername()[0]
     sock = socket.socket(fileno=opened.socket.detach())
     try:
         sock.setblocking(False)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         keep_alive(sock, KEEPALIVE_SECONDS)
         if context is None:
-            return Stream(sock, is_near=is_near)
+            return Stream(sock, is_local=is_local)
         over_tls = TlsSocket(sock, context, server_side=False)
-        await shake(over_tls)
-        return Stream(over_tls, is_near=is_near)
+        await do_handshake(over_tls)
+        return Stream(over_tls, is_local=is_local)
     except BaseException:
         sock.close()
         raise

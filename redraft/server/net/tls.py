@@ -33,7 +33,7 @@ RECORD_BYTES = 16 * 1024
 RECEIVE_BYTES = 256 * 1024
 SEND_BYTES = 256 * 1024
 """Maximum plaintext encrypted per call, about half a millisecond of work."""
-MOST_UNASKED_BYTES = 64 * 1024
+MAX_KEY_UPDATE_BYTES = 64 * 1024
 """Limit on buffered KeyUpdate responses, for a peer that requests them without reading."""
 
 _received = memoryview(bytearray(RECEIVE_BYTES))
@@ -48,16 +48,16 @@ class TlsError(OSError):
 
 
 class TlsSocket:
-    """A socket with TLS on top. `shake` must have returned before `send` and `recv` are called."""
+    """A socket with TLS on top. `do_handshake` must have returned before `send` and `recv` are called."""
 
     __slots__ = (
         "_encrypted",
+        "_handshake_done",
         "_incoming",
         "_object",
         "_outgoing",
-        "_owed_bytes",
         "_read",
-        "_shaken",
+        "_unreported_bytes",
         "_write",
         "socket",
     )
@@ -71,9 +71,9 @@ class TlsSocket:
         self._write = self._object.write
         self._encrypted = memoryview(b"")
         """Ciphertext not yet written to the socket."""
-        self._owed_bytes = 0
+        self._unreported_bytes = 0
         """Plaintext bytes in `_encrypted` that `send` has not yet reported as sent."""
-        self._shaken = False
+        self._handshake_done = False
 
     def fileno(self) -> int:
         """The socket's descriptor."""
@@ -83,18 +83,18 @@ class TlsSocket:
         """Whether ciphertext is waiting for the socket to become writable."""
         return bool(self._encrypted)
 
-    def shake(self) -> None:
+    def do_handshake(self) -> None:
         """Advance the handshake. Raises BlockingIOError until it is complete, and OSError on failure."""
-        while not self._shaken:
+        while not self._handshake_done:
             try:
                 self._object.do_handshake()
-                self._shaken = True
+                self._handshake_done = True
             except ssl.SSLWantReadError:
                 self._flush()
                 self._receive()
             except ssl.SSLError as error:
-                self._send_last()
-                raise _broken(error) from error
+                self._send_alert()
+                raise _to_tls_error(error) from error
         self._flush()
 
     def recv(self, _size: int, /) -> bytes:
@@ -103,7 +103,7 @@ class TlsSocket:
         The size is ignored, because epoll would not report data left in the TLS buffers.
         """
         try:
-            ended = not self._receive(or_end=True)
+            ended = not self._receive(allow_eof=True)
         except BlockingIOError:
             if not self._incoming.pending:
                 raise
@@ -122,9 +122,9 @@ class TlsSocket:
         except ssl.SSLWantReadError:
             pass
         except ssl.SSLError as error:
-            self._send_last()
-            raise _broken(error) from error
-        if self._outgoing.pending > MOST_UNASKED_BYTES:
+            self._send_alert()
+            raise _to_tls_error(error) from error
+        if self._outgoing.pending > MAX_KEY_UPDATE_BYTES:
             raise TlsError(errno.EPROTO, "the peer requests key updates without reading")
         if not pieces and not ended:
             raise BlockingIOError(errno.EAGAIN, "incomplete TLS record")
@@ -134,16 +134,16 @@ class TlsSocket:
         """Send a prefix of `data` and return its length. Raises BlockingIOError, OSError."""
         if self._encrypted:
             self._flush()
-            if self._owed_bytes:
-                taken, self._owed_bytes = self._owed_bytes, 0
+            if self._unreported_bytes:
+                taken, self._unreported_bytes = self._unreported_bytes, 0
                 return taken
         try:
             taken = self._write(data) if len(data) <= RECORD_BYTES else self._encrypt(memoryview(data)[:SEND_BYTES])
         except ssl.SSLError as error:
-            raise _broken(error) from error
-        self._owed_bytes = taken
+            raise _to_tls_error(error) from error
+        self._unreported_bytes = taken
         self._flush()
-        self._owed_bytes = 0
+        self._unreported_bytes = 0
         return taken
 
     def sendmsg(self, pieces: Iterable[memoryview], /) -> int:
@@ -162,24 +162,24 @@ class TlsSocket:
 
     def close(self) -> None:
         """Send close_notify if possible, then close the socket."""
-        if self._shaken and not self._encrypted:
+        if self._handshake_done and not self._encrypted:
             # Do not wait for the peer's close_notify, although OpenSSL expects it.
             with suppress(ssl.SSLError):
                 self._object.unwrap()
-            self._send_last()
+            self._send_alert()
         self.socket.close()
 
     def check(self) -> None:
         """Assert the invariants."""
-        assert self._owed_bytes == 0 or self._encrypted, "sent bytes were not reported"
-        assert self._shaken or self._owed_bytes == 0
+        assert self._unreported_bytes == 0 or self._encrypted, "sent bytes were not reported"
+        assert self._handshake_done or self._unreported_bytes == 0
 
-    def _receive(self, *, or_end: bool = False) -> int:
+    def _receive(self, *, allow_eof: bool = False) -> int:
         """Read ciphertext into the BIO and return its size. Raises BlockingIOError, OSError."""
         size = self.socket.recv_into(_received)
         if size:
             self._incoming.write(_received[:size])
-        elif not or_end:
+        elif not allow_eof:
             raise ConnectionResetError(errno.ECONNRESET, "connection closed during the TLS handshake")
         return size
 
@@ -204,7 +204,7 @@ class TlsSocket:
             if error.errno != errno.ENOTCONN:
                 raise
 
-    def _send_last(self) -> None:
+    def _send_alert(self) -> None:
         """Send a pending TLS alert, best effort; the peer sees EOF in any case."""
         alert = self._outgoing.read()
         if alert and not self._encrypted:
@@ -222,7 +222,7 @@ class PeekableTlsSocket(TlsSocket):
 
     def peek(self) -> bytes:
         """Advance the handshake, and return the first bytes received. Raises BlockingIOError, OSError."""
-        self.shake()
+        self.do_handshake()
         self._peeked = self.recv(RECEIVE_BYTES)
         return self._peeked
 
@@ -232,7 +232,7 @@ class PeekableTlsSocket(TlsSocket):
         return peeked or super().recv(size)
 
 
-def _broken(error: ssl.SSLError) -> TlsError:
+def _to_tls_error(error: ssl.SSLError) -> TlsError:
     """Convert an SSLError, whose error number could be mistaken for a socket's errno."""
-    words: Any = getattr(error, "verify_message", None) or error.reason or error
-    return TlsError(errno.EPROTO, f"TLS: {words}".replace("_", " ").lower().replace("tls: ", "TLS: ", 1))
+    detail: Any = getattr(error, "verify_message", None) or error.reason or error
+    return TlsError(errno.EPROTO, f"TLS: {detail}".replace("_", " ").lower().replace("tls: ", "TLS: ", 1))

@@ -21,7 +21,7 @@ log = logging.getLogger("redraft.tls")
 
 HANDSHAKE_SECONDS = 10.0
 """Timeout for a handshake, which needs two round trips."""
-MOST_A_TICK = 8
+MAX_PER_TICK = 8
 
 
 class Handshake(NamedTuple):
@@ -41,15 +41,15 @@ class Handshakes:
     def __init__(self, epoll: select.epoll, certificates: Certificates | None) -> None:
         self._epoll = epoll
         self._certificates = certificates
-        self._under_way: dict[int, Handshake] = {}
+        self._pending: dict[int, Handshake] = {}
         self.seen = 0
         """Handshakes advanced in this tick. The reactor resets it."""
 
     def __len__(self) -> int:
-        return len(self._under_way)
+        return len(self._pending)
 
     def __contains__(self, fd: int) -> bool:
-        return fd in self._under_way
+        return fd in self._pending
 
     def begin(
         self, sock: socket.socket | TlsSocket, listener: Listener, peer: object, addresses: tuple[str, str]
@@ -61,43 +61,43 @@ class Handshakes:
             over_tls, event = sock, select.EPOLLOUT  # fires at once: the client may have nothing more to send
         else:
             over_tls, event = TlsSocket(sock, self._certificates.server, server_side=True), select.EPOLLIN
-        self._under_way[fd] = Handshake(over_tls, listener, peer, addresses, until_ns)
+        self._pending[fd] = Handshake(over_tls, listener, peer, addresses, until_ns)
         self._epoll.register(fd, event)
 
     def maybe_finish(self, fd: int) -> Handshake | None:
         """Advance a handshake. If it completes, remove and return it; its socket stays registered for input."""
-        if self.seen >= MOST_A_TICK:
+        if self.seen >= MAX_PER_TICK:
             return None
         self.seen += 1
-        handshake = self._under_way[fd]
+        handshake = self._pending[fd]
         try:
-            handshake.socket.shake()
+            handshake.socket.do_handshake()
         except BlockingIOError:
             self._epoll.modify(fd, select.EPOLLOUT if handshake.socket.wants_to_write() else select.EPOLLIN)
             return None
         except OSError as error:
-            self._cut(handshake, str(error))
+            self._abort(handshake, str(error))
             return None
-        del self._under_way[fd]
+        del self._pending[fd]
         self._epoll.modify(fd, select.EPOLLIN)
         return handshake
 
-    def cut_overdue(self, now_ns: int) -> None:
+    def abort_overdue(self, now_ns: int) -> None:
         """Abort the handshakes that have timed out."""
-        for handshake in [each for each in self._under_way.values() if each.until_ns < now_ns]:
-            self._cut(handshake, f"TLS handshake timed out after {HANDSHAKE_SECONDS:g} s")
+        for handshake in [each for each in self._pending.values() if each.until_ns < now_ns]:
+            self._abort(handshake, f"TLS handshake timed out after {HANDSHAKE_SECONDS:g} s")
 
     def close_all(self) -> None:
         """Close the sockets of all unfinished handshakes."""
-        for handshake in self._under_way.values():
+        for handshake in self._pending.values():
             handshake.socket.close()
-        self._under_way.clear()
+        self._pending.clear()
 
     def check(self) -> None:
         """Assert the invariants."""
-        assert all(fd == handshake.socket.fileno() for fd, handshake in self._under_way.items())
+        assert all(fd == handshake.socket.fileno() for fd, handshake in self._pending.items())
 
-    def _cut(self, handshake: Handshake, reason: str) -> None:
+    def _abort(self, handshake: Handshake, reason: str) -> None:
         log.log(VERBOSE, "client %s disconnected: %s", handshake.addresses[0], reason)
-        del self._under_way[handshake.socket.fileno()]
+        del self._pending[handshake.socket.fileno()]
         handshake.socket.close()

@@ -15,11 +15,11 @@ from redraft.node.clients.session import Session
 from redraft.node.node import Node
 from redraft.resp.budget import GUARANTEED_BYTES
 from redraft.server.net.backpressure import Backpressure
-from redraft.server.net.connection import AGAIN, Connection
+from redraft.server.net.connection import RETRY_ERRNOS, Connection
 
 log = logging.getLogger("redraft.server")
 
-SEND_PIECES = 64
+MAX_SEND_BUFFERS = 64
 """Maximum buffers per `sendmsg` call."""
 CHECK_BYTES = 1 << 20
 """The total size of unsent replies is checked each time it grows by this much."""
@@ -46,8 +46,8 @@ class Writer:
     def send_all(self) -> None:
         """Send the ready replies, with one system call per connection. Inlined because this is the hot path."""
         node = self._node
-        while node.desk.outgoing:
-            sessions = node.desk.take_outgoing()
+        while node.registry.outgoing:
+            sessions = node.registry.take_outgoing()
             sent_bytes = 0
             for session in sessions:
                 if session.closed:
@@ -60,13 +60,13 @@ class Writer:
                     try:
                         sent = connection.send(data)
                     except OSError as error:
-                        if error.errno not in AGAIN:
+                        if error.errno not in RETRY_ERRNOS:
                             self._close(connection)
                             continue
                         sent = 0
                     sent_bytes += sent
                     if sent < len(data):
-                        self._keep(connection, memoryview(data)[sent:])
+                        self._buffer(connection, memoryview(data)[sent:])
                 if session.killed or session.close_after_reply or out or connection.ended:
                     self._finish(connection)
             node.statistics.output_bytes += sent_bytes
@@ -78,9 +78,9 @@ class Writer:
         if session.closed:
             return
         if session.out:
-            self._keep(connection, memoryview(b"".join(session.out)))
+            self._buffer(connection, memoryview(b"".join(session.out)))
             session.out.clear()
-        if connection.ended and self._node.desk.end_wait(session):
+        if connection.ended and self._node.registry.end_wait(session):
             self._wake()
         if session.killed or self.is_done(connection):
             self._close(connection)
@@ -91,14 +91,14 @@ class Writer:
         session = connection.session
         return (
             (
-                (connection.ended and not session.is_owed())
+                (connection.ended and not session.has_pending_replies())
                 or (session.close_after_reply and session.blocked is None and not session.segments)
             )
             and not session.out
             and not connection.unsent
         )
 
-    def _keep(self, connection: Connection, data: memoryview) -> None:
+    def _buffer(self, connection: Connection, data: memoryview) -> None:
         """Buffer `data` until the socket is writable, and enforce the output limits."""
         connection.unsent.append(data)
         connection.unsent_bytes += len(data)
@@ -124,16 +124,18 @@ class Writer:
             largest = connections.pop()
             excess -= largest.unsent_bytes
             text = "disconnected client %s: its %d bytes of unread replies do not fit in this node's memory"
-            self._node.often.warning(log, largest.session.host, text, largest.session.address, largest.unsent_bytes)
+            self._node.log_throttle.warning(
+                log, largest.session.host, text, largest.session.address, largest.unsent_bytes
+            )
             self._close(largest)
 
-    def go_on(self, connection: Connection) -> None:
+    def on_writable(self, connection: Connection) -> None:
         """Send buffered output now that the socket is writable."""
         unsent = connection.unsent
         try:
-            sent = connection.socket.sendmsg(islice(unsent, SEND_PIECES))
+            sent = connection.socket.sendmsg(islice(unsent, MAX_SEND_BUFFERS))
         except OSError as error:
-            if error.errno not in AGAIN:
+            if error.errno not in RETRY_ERRNOS:
                 self._close(connection)
             return
         self._node.statistics.output_bytes += sent
@@ -170,7 +172,7 @@ class Writer:
         if over:
             session = connection.session
             text = "disconnected client %s: output buffer limit exceeded with %d bytes of replies unread"
-            self._node.often.warning(log, session.host, text, session.address, size)
+            self._node.log_throttle.warning(log, session.host, text, session.address, size)
             self._close(connection)
 
     def watch(self, connection: Connection, events: int) -> None:

@@ -58,7 +58,7 @@ class ControlClient:
         if isinstance(request, SetConfig):
             # Values that cannot change may differ between processes, so they are checked here and not distributed.
             options = self._settings.parse_changes(request.pairs, fixed=_PORTS)
-            local = {option.name.encode() for option in options if option.settled or option.name in _PORTS}
+            local = {option.name.encode() for option in options if option.is_fixed or option.name in _PORTS}
             request = SetConfig([pair for pair in request.pairs if pair[0].lower() not in local])
         if not self._is_connected:
             raise CommandError(_PARENT_GONE)

@@ -25,7 +25,7 @@ import trio
 
 from redraft.common.addresses import split_address
 from redraft.levels import NEWEST
-from redraft.node.transport.handshake import GreetingError
+from redraft.node.transport.handshake import HandshakeError
 from redraft.server.loop.peer_dialer import ask
 from redraft.server.net.stream import connect
 from redraft.server.processes.control_messages import FD_VARIABLE
@@ -36,14 +36,14 @@ LEADER_SECONDS = 10.0
 """How long to wait for a leader before warning that there is none, perhaps for lack of a quorum."""
 LEVEL_SECONDS = 3.0
 """How long to wait until all nodes accept every command; they never will if one runs an older version."""
-LOOK_SECONDS = 0.1
+POLL_SECONDS = 0.1
 """Poll interval while waiting for the nodes."""
-FIRST_PAUSE_SECONDS, LAST_PAUSE_SECONDS = 0.5, 30.0
+MIN_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 0.5, 30.0
 """Minimum and maximum restart backoff."""
-WELL_SECONDS = 60.0
+BACKOFF_RESET_SECONDS = 60.0
 """Uptime after which a node's restart backoff is reset."""
 WATCHDOG_SECONDS = 0.5
-STOPPING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 class Child(NamedTuple):
@@ -80,7 +80,7 @@ class LocalCluster:
         self._stopping = trio.Event()
         self._starting = trio.Lock()
         """Held while a node is restarted, so that `_stop` does not miss it."""
-        self._ended_well = True
+        self._exited_cleanly = True
         self._control = control
         self._started: set[str] = set()
         """The children that have registered or exited cleanly at least once."""
@@ -91,11 +91,11 @@ class LocalCluster:
     def run(self) -> int:
         """Run until stopped. Return 0 if all nodes ran until then and shut down cleanly, else 1."""
         trio.run(self._run)
-        return 0 if self._ended_well and not self._failed else 1
+        return 0 if self._exited_cleanly and not self._failed else 1
 
     async def _run(self) -> None:
         try:
-            with trio.open_signal_receiver(*STOPPING) as signals:
+            with trio.open_signal_receiver(*STOP_SIGNALS) as signals:
                 async with trio.open_nursery() as nursery:
                     for child in self._children:
                         self._processes[child.name] = await self._start(child, nursery)
@@ -105,7 +105,7 @@ class LocalCluster:
                     nursery.start_soon(self._announce)
                     async with trio.open_nursery() as running:
                         for child in self._children:
-                            running.start_soon(self._follow, child, nursery)
+                            running.start_soon(self._supervise, child, nursery)
                     nursery.cancel_scope.cancel()
         finally:
             with trio.CancelScope(shield=True):
@@ -158,42 +158,42 @@ class LocalCluster:
 
     def _begin_stop(self, nursery: trio.Nursery) -> None:
         self._stopping.set()
-        sd_notify.tell("STOPPING=1")
+        sd_notify.notify("STOPPING=1")
         nursery.start_soon(self._stop)
 
     async def _notify_systemd(self, control: ControlServer) -> None:
         await self._all_started.wait()
         state = "READY=1"
         while not self._stopping.is_set():
-            sd_notify.tell(state)
+            sd_notify.notify(state)
             state = "WATCHDOG=1"
             await trio.sleep(WATCHDOG_SECONDS)
             await control.ping()
 
-    async def _follow(self, child: Child, nursery: trio.Nursery) -> None:
+    async def _supervise(self, child: Child, nursery: trio.Nursery) -> None:
         """Relay a child's output and restart it after a failure, if enabled. A clean exit is final: a client shut the
         node down, or it left the cluster."""
-        pause = FIRST_PAUSE_SECONDS
+        pause = MIN_BACKOFF_SECONDS
         while True:
             began = trio.current_time()
-            status = await self._follow_process(child)
+            status = await self._relay_output(child)
             if not self._address or self._stopping.is_set():
                 return
             if not status:
                 self._on_started(child)  # A node that was removed must not keep the others from being ready.
                 return
             self._on_failed(child, nursery)
-            pause = FIRST_PAUSE_SECONDS if trio.current_time() - began > WELL_SECONDS else pause
+            pause = MIN_BACKOFF_SECONDS if trio.current_time() - began > BACKOFF_RESET_SECONDS else pause
             with trio.move_on_after(pause):
                 await self._stopping.wait()
                 return
-            pause = min(2 * pause, LAST_PAUSE_SECONDS)
+            pause = min(2 * pause, MAX_BACKOFF_SECONDS)
             async with self._starting:
                 if self._stopping.is_set():
                     return
                 self._processes[child.name] = await self._start(child, nursery)
 
-    async def _follow_process(self, child: Child) -> int:
+    async def _relay_output(self, child: Child) -> int:
         """Relay a child's output until it exits, then report and return its exit status."""
         process = self._processes[child.name]
         assert process.stdout is not None
@@ -210,7 +210,7 @@ class LocalCluster:
         if self._stopping.is_set() and status in (0, -signal.SIGTERM):
             self._print(child.name, "stopped")
             return status
-        self._ended_well = self._ended_well and bool(self._address) and not self._stopping.is_set()
+        self._exited_cleanly = self._exited_cleanly and bool(self._address) and not self._stopping.is_set()
         again = "restarting it" if self._address and status else "not restarting it"
         self._print(child.name, how if self._stopping.is_set() else f"{how}; {again}")
         return status
@@ -239,30 +239,30 @@ class LocalCluster:
         bootstrapping and needs every node."""
         addresses = []
         for child in self._children:
-            while (runs := self._runs(child)) and not await self._answers(child.address):
-                await trio.sleep(LOOK_SECONDS)
+            while (runs := self._is_running(child)) and not await self._responds(child.address):
+                await trio.sleep(POLL_SECONDS)
             if runs:
                 addresses.append(child.address)
         if not addresses:
             return
-        with trio.move_on_after(LEADER_SECONDS) as patience:
+        with trio.move_on_after(LEADER_SECONDS) as timeout:
             await self._wait_leader(addresses)
-        if patience.cancelled_caught:
-            ended = ", ".join(child.name for child in self._children if not self._runs(child))
+        if timeout.cancelled_caught:
+            ended = ", ".join(child.name for child in self._children if not self._is_running(child))
             self._print("", "no leader yet, so writes will fail" + (f"; see above why {ended} exited" if ended else ""))
             self._print("", "Ctrl-C stops all nodes")
             await self._wait_leader(addresses)
         with trio.move_on_after(LEVEL_SECONDS):  # some commands are rejected until the feature level rises
             for each in addresses:
                 while not await self._has_newest_level(each):
-                    await trio.sleep(LOOK_SECONDS)
+                    await trio.sleep(POLL_SECONDS)
         address = self._address or addresses[0]
         host, port = split_address(address)
-        there = f"{'' if host == '127.0.0.1' else f'-h {host} '}{'--tls ' if self._context else ''}-p {port}"
-        self._print("", f"ready; try: redis-cli {there}, redraft members -a {address}")
+        cli_options = f"{'' if host == '127.0.0.1' else f'-h {host} '}{'--tls ' if self._context else ''}-p {port}"
+        self._print("", f"ready; try: redis-cli {cli_options}, redraft members -a {address}")
         self._print("", "Ctrl-C stops all nodes")
 
-    def _runs(self, child: Child) -> bool:
+    def _is_running(self, child: Child) -> bool:
         return self._processes[child.name].poll() is None
 
     def _print(self, name: str, line: str) -> None:
@@ -271,7 +271,7 @@ class LocalCluster:
     async def _wait_leader(self, addresses: list[str]) -> None:
         """Wait until any node reports a leader; some may have exited."""
         while True not in [await self._has_leader(each) for each in addresses]:
-            await trio.sleep(LOOK_SECONDS)
+            await trio.sleep(POLL_SECONDS)
 
     async def _has_leader(self, address: str) -> bool:
         """Whether the node reports a leader."""
@@ -286,7 +286,7 @@ class LocalCluster:
         status = await self._ask(address, b"REDRAFT", b"STATUS")
         return dict(zip(status[::2], status[1::2], strict=True)).get(name) if isinstance(status, list) else None
 
-    async def _answers(self, address: str) -> bool:
+    async def _responds(self, address: str) -> bool:
         """Whether the node responds to PING."""
         return await self._ask(address, b"PING") is not None
 
@@ -299,5 +299,5 @@ class LocalCluster:
                     if password:
                         await ask(stream, b"AUTH", password)
                     return await ask(stream, *words)
-        except (OSError, GreetingError, trio.TooSlowError):
+        except (OSError, HandshakeError, trio.TooSlowError):
             return None

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from redraft.cluster.metadata_group import Proposal, decode_proposal
-from redraft.errors import DamagedDataError
-from redraft.ids import CONFIG_GROUP, GroupId, Index, Term
+from redraft.errors import CorruptDataError
+from redraft.ids import METADATA_GROUP, GroupId, Index, Term
 from redraft.raft.errors import RaftError
 from redraft.raft.membership import ConfChange, decode_change
 from redraft.raft.messages import Entry, EntryKind
@@ -14,7 +14,7 @@ from redraft.shard import entry as entries
 from redraft.shard.entry import EntryHeader, LoggedCommand
 
 
-class Shown(NamedTuple):
+class DecodedEntry(NamedTuple):
     """A decoded log entry, or a range of unreadable entries."""
 
     kind: str
@@ -28,22 +28,22 @@ class Shown(NamedTuple):
     damage: str = ""
 
 
-def decoded(group: GroupId, entry: Entry) -> Shown:
+def decode_stored_entry(group: GroupId, entry: Entry) -> DecodedEntry:
     """Decode an entry. A corrupt one is returned with the kind "damaged"."""
-    shown = Shown("empty", entry.index, entry.index, entry.term)
+    record = DecodedEntry("empty", entry.index, entry.index, entry.term)
     try:
         if entry.kind is EntryKind.NOOP:
-            return shown._replace(kind="no-op")
+            return record._replace(kind="no-op")
         if entry.kind is EntryKind.CHANGE:
-            return shown._replace(kind="change", change=decode_change(entry.data))
+            return record._replace(kind="change", change=decode_change(entry.data))
         if not entry.data:
-            return shown
-        if group == CONFIG_GROUP:
-            return shown._replace(kind="table", proposal=decode_proposal(entry.data))
+            return record
+        if group == METADATA_GROUP:
+            return record._replace(kind="table", proposal=decode_proposal(entry.data))
         commands = list(entries.commands(entry.data))
-        return shown._replace(kind=_kind(commands), header=entries.header(entry.data), commands=commands)
-    except (DamagedDataError, RaftError) as error:
-        return shown._replace(kind="damaged", damage=str(error))
+        return record._replace(kind=_kind(commands), header=entries.header(entry.data), commands=commands)
+    except (CorruptDataError, RaftError) as error:
+        return record._replace(kind="damaged", damage=str(error))
 
 
 def _kind(commands: list[LoggedCommand]) -> str:

@@ -24,11 +24,11 @@ from typing import NamedTuple
 
 from msgspec import structs
 
-from redraft.cluster.changes import Survive
+from redraft.cluster.changes import ForceNewCluster
 from redraft.cluster.metadata_group import Proposal, encode_proposal
-from redraft.errors import DamagedDataError
-from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, Index, NodeId, Term
-from redraft.node.peers.amnesia import without_left
+from redraft.errors import CorruptDataError
+from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, Index, NodeId, Term
+from redraft.node.peers.amnesia import without_former_groups
 from redraft.raft.errors import InvalidChangeError
 from redraft.raft.membership import (
     LEAVE_JOINT,
@@ -69,29 +69,29 @@ class Survivor(NamedTuple):
         return self.conf.members() == self.conf.voters == (self.node,)
 
 
-def shards_elsewhere(directory: DataDirectory, store: LogStore) -> list[GroupId]:
+def missing_shards(directory: DataDirectory, store: LogStore) -> list[GroupId]:
     """Return the shards that have no replica on this node."""
     groups = shard_groups(directory.identity)
     return [group for group in groups if store.group(group).start.conf.is_unknown]
 
 
-def look(directory: DataDirectory, store: LogStore, images: Sequence[Image]) -> Survivor:
+def read_survivor(directory: DataDirectory, store: LogStore, images: Sequence[Image]) -> Survivor:
     """Read the Raft state of the first shard with a local replica. Raises StorageError, DamagedDataError."""
-    elsewhere = shards_elsewhere(directory, store)
+    elsewhere = missing_shards(directory, store)
     shards = zip(shard_groups(directory.identity), images, strict=True)
     group, image = next((each for each in shards if each[0] not in elsewhere), (FIRST_SHARD_GROUP, images[0]))
-    return _look_at_shard(directory, store, image, group)
+    return _read_shard(directory, store, image, group)
 
 
-def _look_at_shard(directory: DataDirectory, store: LogStore, image: Image, group: GroupId) -> Survivor:
+def _read_shard(directory: DataDirectory, store: LogStore, image: Image, group: GroupId) -> Survivor:
     meta = image.meta()
     if meta is None:
-        return _look(directory, store, group, Index(0), ConfState())
+        return _read_group(directory, store, group, Index(0), ConfState())
     point = point_of(image.path, meta)
-    return _look(directory, store, group, point.applied.index, point.applied.conf)
+    return _read_group(directory, store, group, point.applied.index, point.applied.conf)
 
 
-def _look(
+def _read_group(
     directory: DataDirectory, store: LogStore, group: GroupId, applied: Index, applied_conf: ConfState
 ) -> Survivor:
     log, identity = store.group(group), directory.identity
@@ -106,21 +106,21 @@ def _look(
         entries = log.entries(index, end, SCAN_BYTES)
         for entry in entries:
             if entry.kind is EntryKind.CHANGE:
-                _follow(confs, entry)
+                _apply_change(confs, entry)
         index = Index(entries[-1].index + 1)
     last, hard = log.last_index(), log.hard_state
     cluster_id = directory.identity.cluster_id
     return Survivor(node, cluster_id, confs.current, hard.commit, last, log.term(last), hard.term)
 
 
-def _follow(confs: Configurations, entry: Entry) -> None:
+def _apply_change(confs: Configurations, entry: Entry) -> None:
     try:
         confs.append(entry.index, decode_change(entry.data))
     except InvalidChangeError as error:
-        raise DamagedDataError(f"log entry {entry.index} is an invalid membership change: {error}") from error
+        raise CorruptDataError(f"log entry {entry.index} is an invalid membership change: {error}") from error
 
 
-ANY_TABLE = b"0"
+ANY_METADATA_VERSION = b"0"
 """Metadata version recorded in the changes: zero, as the survivor's metadata may predate the version last recorded."""
 
 
@@ -132,9 +132,9 @@ def removals(survivor: Survivor) -> list[ConfChange]:
         changes.append(LEAVE_JOINT)
         conf = changed(conf, LEAVE_JOINT)
     if own not in conf.voters:
-        changes.append(ConfChange((MemberChange(ChangeKind.ADD_VOTER, own),), ANY_TABLE))
+        changes.append(ConfChange((MemberChange(ChangeKind.ADD_VOTER, own),), ANY_METADATA_VERSION))
     others = [member for member in conf.members() if member != own]
-    changes += [ConfChange((MemberChange(ChangeKind.REMOVE, member),), ANY_TABLE) for member in others]
+    changes += [ConfChange((MemberChange(ChangeKind.REMOVE, member),), ANY_METADATA_VERSION) for member in others]
     return changes
 
 
@@ -143,7 +143,7 @@ def recover(directory: DataDirectory, store: LogStore, images: Sequence[Image]) 
     own = structs.replace(
         directory.identity, cluster_id=secrets.token_hex(20), recovering=True, outdated=False, removed=False
     )
-    directory.become(own)
+    directory.set_identity(own)
     complete_recovery(directory, store, images)
 
 
@@ -151,33 +151,33 @@ def complete_recovery(directory: DataDirectory, store: LogStore, images: Sequenc
     """Finish a pending recovery before Raft reads the log; return whether there was one. Raises StorageError."""
     if not directory.identity.recovering:
         return False
-    config = _look(directory, store, CONFIG_GROUP, Index(0), ConfState())
-    for group in shards_elsewhere(directory, store):
+    config = _read_group(directory, store, METADATA_GROUP, Index(0), ConfState())
+    for group in missing_shards(directory, store):
         store.restore(group, SnapshotMeta(conf=ConfState(voters=(config.node,))))
         store.sync()
-    survive = Proposal(config.node, secrets.randbits(63), Survive(config.node))
+    survive = Proposal(config.node, secrets.randbits(63), ForceNewCluster(config.node))
     updates = [
         *(
-            taking_over(group, _look_at_shard(directory, store, image, group))
+            takeover_update(group, _read_shard(directory, store, image, group))
             for group, image in zip(shard_groups(directory.identity), images, strict=True)
         ),
-        taking_over(CONFIG_GROUP, config, encode_proposal(survive)),
+        takeover_update(METADATA_GROUP, config, encode_proposal(survive)),
     ]
     updates = [update for update in updates if update.entries]
     if updates:
         store.write(updates)
         store.sync()
-    if (lives := directory.lives()) is not None:
-        directory.keep_lives(without_left(lives))
-    directory.become(structs.replace(directory.identity, recovering=False))
+    if (lives := directory.read_boot_history()) is not None:
+        directory.save_boot_history(without_former_groups(lives))
+    directory.set_identity(structs.replace(directory.identity, recovering=False))
     return True
 
 
-def taking_over(group: GroupId, survivor: Survivor, last_words: bytes = b"") -> GroupUpdate:
+def takeover_update(group: GroupId, survivor: Survivor, final_entry: bytes = b"") -> GroupUpdate:
     """Build the log update that makes the survivor a group's only member; it has no entries if that is already so."""
     term = Term(max(survivor.term, survivor.last_term) + 1)
     data = [(EntryKind.CHANGE, encode_change(change)) for change in removals(survivor)]
-    if data and last_words:
-        data.append((EntryKind.NORMAL, last_words))
+    if data and final_entry:
+        data.append((EntryKind.NORMAL, final_entry))
     entries = [Entry(Index(survivor.last + n), term, kind, each) for n, (kind, each) in enumerate(data, 1)]
     return GroupUpdate(group, HardState(term, survivor.node, survivor.commit), entries)

@@ -16,10 +16,10 @@ from itertools import chain, takewhile
 from pathlib import Path
 from typing import NamedTuple
 
-from redraft.errors import DamagedDataError, UserError
-from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, Index, NodeId
+from redraft.errors import CorruptDataError, UserError
+from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, Index, NodeId
 from redraft.raft.messages import ConfState, Entry
-from redraft.server.recovery.force_new_cluster import SCAN_BYTES, shards_elsewhere
+from redraft.server.recovery.force_new_cluster import SCAN_BYTES, missing_shards
 from redraft.server.recovery.restore import RestoredShard, restore
 from redraft.server.store.shard_storage import open_shard, point_of, shard_groups
 from redraft.storage.directory import DataDirectory
@@ -27,7 +27,7 @@ from redraft.storage.image import Image
 from redraft.storage.log_store import LogStore
 
 
-class Remains(NamedTuple):
+class SurvivorData(NamedTuple):
     """The open stores of a stopped node."""
 
     directory: DataDirectory
@@ -37,7 +37,7 @@ class Remains(NamedTuple):
 
     def groups(self) -> set[GroupId]:
         """Return the groups that this node has a replica of."""
-        return {CONFIG_GROUP, *shard_groups(self.directory.identity)} - {*shards_elsewhere(self.directory, self.store)}
+        return {METADATA_GROUP, *shard_groups(self.directory.identity)} - {*missing_shards(self.directory, self.store)}
 
     def end(self, group: GroupId) -> tuple[int, int]:
         """Return the term and index of the last log entry; the greater pair is more up to date."""
@@ -47,8 +47,8 @@ class Remains(NamedTuple):
     def first_conf(self, group: GroupId) -> ConfState:
         """Return the membership at the start of the log."""
         conf, identity = self.store.group(group).start.conf, self.directory.identity
-        founders = sorted(identity.first_voters) or [identity.node_id]
-        return conf if conf.members() else ConfState(voters=tuple(map(NodeId, founders)))
+        initial_members = sorted(identity.first_voters) or [identity.node_id]
+        return conf if conf.members() else ConfState(voters=tuple(map(NodeId, initial_members)))
 
     def entries(self, group: GroupId, after: Index) -> Iterator[Entry]:
         """Yield the log entries after an index, committed or not."""
@@ -75,33 +75,35 @@ class Remains(NamedTuple):
         """Return a shard as its log alone, which must never have been compacted."""
         return RestoredShard(group, (), self.entries(group, Index(0)), self.first_conf(group))
 
-    def joint(self, group: GroupId, best: Remains) -> Index:
+    def splice_index(self, group: GroupId, best: SurvivorData) -> Index:
         """Return the earliest index at which the log of `best` can be spliced onto this image and log."""
         return max(self.flushed(group), best.store.group(group).start.index)
 
-    def leads_to(self, group: GroupId, best: Remains) -> bool:
+    def can_splice(self, group: GroupId, best: SurvivorData) -> bool:
         """Whether both logs have the same entry at the splice index."""
-        joint, logs = self.joint(group, best), (self.store.group(group), best.store.group(group))
-        return all(joint <= log.last_index() for log in logs) and len({log.term(joint) for log in logs}) == 1
+        splice_index, logs = self.splice_index(group, best), (self.store.group(group), best.store.group(group))
+        return (
+            all(splice_index <= log.last_index() for log in logs) and len({log.term(splice_index) for log in logs}) == 1
+        )
 
-    def shard_with_log_of(self, group: GroupId, best: Remains) -> RestoredShard:
+    def shard_with_log_of(self, group: GroupId, best: SurvivorData) -> RestoredShard:
         """Return this image with the entries from it to the end of the log of `best`."""
-        own, joint = self.shard(group), self.joint(group, best)
-        before = takewhile(lambda entry: entry.index <= joint, own.entries)
-        return own._replace(entries=chain(before, best.entries(group, joint)))
+        own, splice_index = self.shard(group), self.splice_index(group, best)
+        before = takewhile(lambda entry: entry.index <= splice_index, own.entries)
+        return own._replace(entries=chain(before, best.entries(group, splice_index)))
 
 
 @contextmanager
-def opened(path: Path) -> Iterator[Remains]:
+def open_survivor(path: Path) -> Iterator[SurvivorData]:
     """Open a stopped node's directory. Raises UserError, StorageError, DamagedDataError."""
     directory = DataDirectory(path)
     try:
         store, images = LogStore.of(directory), dict[GroupId, Image]()
         try:
             for group in shard_groups(directory.identity):
-                with suppress(DamagedDataError):  # `choose_images` finds a substitute or reports the failure
+                with suppress(CorruptDataError):  # `choose_images` finds a substitute or reports the failure
                     images[group] = open_shard(directory, store, group).image
-            yield Remains(directory, store, images)
+            yield SurvivorData(directory, store, images)
         finally:
             for image in images.values():
                 image.close()
@@ -110,7 +112,7 @@ def opened(path: Path) -> Iterator[Remains]:
         directory.close()
 
 
-def choose(survivors: Sequence[Remains]) -> dict[GroupId, Remains]:
+def choose(survivors: Sequence[SurvivorData]) -> dict[GroupId, SurvivorData]:
     """Pick the survivor with the most up-to-date log for each group, omitting shards that none has.
 
     Raises UserError if the survivors belong to different clusters.
@@ -133,20 +135,22 @@ def choose(survivors: Sequence[Remains]) -> dict[GroupId, Remains]:
 class ChosenImage(NamedTuple):
     """The image chosen for a shard."""
 
-    survivor: Remains | None
+    survivor: SurvivorData | None
     """The survivor that provides it; None if the log alone suffices."""
     is_whole: bool = True
 
 
-def choose_images(chosen: Mapping[GroupId, Remains], survivors: Sequence[Remains]) -> dict[GroupId, ChosenImage]:
+def choose_images(
+    chosen: Mapping[GroupId, SurvivorData], survivors: Sequence[SurvivorData]
+) -> dict[GroupId, ChosenImage]:
     """Choose each shard's image. Slow, since it verifies them. Raises UserError, StorageError."""
-    return {group: _choose_image(group, best, survivors) for group, best in chosen.items() if group != CONFIG_GROUP}
+    return {group: _choose_image(group, best, survivors) for group, best in chosen.items() if group != METADATA_GROUP}
 
 
-def _choose_image(group: GroupId, best: Remains, survivors: Sequence[Remains]) -> ChosenImage:
+def _choose_image(group: GroupId, best: SurvivorData, survivors: Sequence[SurvivorData]) -> ChosenImage:
     """Prefer the best log's own image, then a compatible one, then none; use a corrupt image only as a last resort."""
     for each in (best, *(each for each in survivors if each is not best and group in each.groups())):
-        if group in each.images and each.leads_to(group, best) and each.images[group].is_whole():
+        if group in each.images and each.can_splice(group, best) and each.images[group].is_whole():
             return ChosenImage(each)
     if not best.store.group(group).start.index:
         return ChosenImage(None)
@@ -158,7 +162,7 @@ def _choose_image(group: GroupId, best: Remains, survivors: Sequence[Remains]) -
     return ChosenImage(best, is_whole=False)
 
 
-def unite(chosen: Mapping[GroupId, Remains], images: Mapping[GroupId, ChosenImage], path: Path) -> None:
+def merge(chosen: Mapping[GroupId, SurvivorData], images: Mapping[GroupId, ChosenImage], path: Path) -> None:
     """Build a single-node cluster at `path` from the chosen logs and images. Raises UserError, StorageError."""
 
     def shard(group: GroupId) -> RestoredShard:
@@ -168,7 +172,7 @@ def unite(chosen: Mapping[GroupId, Remains], images: Mapping[GroupId, ChosenImag
             return best.shard_without_image(group)
         return survivor.shard_with_log_of(group, best)
 
-    config = chosen[CONFIG_GROUP]
+    config = chosen[METADATA_GROUP]
     count = max(each.directory.identity.shards for each in chosen.values())
     shards = [shard(GroupId(FIRST_SHARD_GROUP + place)) for place in range(count)]
-    restore(path, config.first_conf(CONFIG_GROUP), [*config.entries(CONFIG_GROUP, Index(0))], shards)
+    restore(path, config.first_conf(METADATA_GROUP), [*config.entries(METADATA_GROUP, Index(0))], shards)

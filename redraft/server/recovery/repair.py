@@ -26,20 +26,20 @@ from typing import NamedTuple
 
 import msgspec
 
-from redraft.cluster.changes import Change, Survive
 from redraft.cluster.changes import BootstrapCluster as Founding
+from redraft.cluster.changes import Change, ForceNewCluster
 from redraft.cluster.metadata_group import Proposal, encode_proposal
 from redraft.cluster.records import NodeRecord
-from redraft.cluster.table import Table
-from redraft.errors import DamagedDataError, StorageError
-from redraft.ids import CONFIG_GROUP, NO_NODE, GroupId, Index, NodeId, Term
+from redraft.cluster.table import ClusterMetadata
+from redraft.errors import CorruptDataError, StorageError
+from redraft.ids import METADATA_GROUP, NO_NODE, GroupId, Index, NodeId, Term
 from redraft.keyspace.keyspace import Keyspace, KeyspaceMeta
-from redraft.node.peers.amnesia import without_left
+from redraft.node.peers.amnesia import without_former_groups
 from redraft.raft.errors import RaftError
 from redraft.raft.membership import Configurations, decode_change
 from redraft.raft.messages import ConfState, Entry, EntryKind, HardState, Position, SnapshotMeta
-from redraft.server.recovery.entry_decoding import decoded
-from redraft.server.recovery.repair_slots import Remains, require_known_owners, told_ownership
+from redraft.server.recovery.entry_decoding import decode_stored_entry
+from redraft.server.recovery.repair_slots import SalvagedShard, ownership_from_metadata, require_known_owners
 from redraft.server.recovery.restore import table_after
 from redraft.server.store.shard_storage import DiskShardStorage, point_of, shard_groups
 from redraft.shard.shard import AppliedPoint, FlushPoint
@@ -55,11 +55,11 @@ from redraft.storage.stopped import StoppedDirectory
 from redraft.values import codec
 
 BATCH_BYTES = 4 << 20
-Filled = tuple[Entry, Hole | None]
+SalvagedEntry = tuple[Entry, Hole | None]
 """A log entry, paired with its hole if it is a placeholder for an unreadable entry."""
 
 
-class KeptImage(NamedTuple):
+class SalvagedImage(NamedTuple):
     """The result of salvaging one image."""
 
     keys: int
@@ -75,7 +75,7 @@ class RepairResult(NamedTuple):
 
     damage: list[str]
     """Descriptions of corruption that affects a whole store."""
-    images: dict[GroupId, KeptImage]
+    images: dict[GroupId, SalvagedImage]
     entries: dict[GroupId, tuple[int, Index]]
     """Number of salvaged entries and last index, by group."""
     lost_entries: list[tuple[GroupId, Hole]]
@@ -99,8 +99,8 @@ def members_of(directory: StoppedDirectory, scratch: Path) -> set[NodeId]:
             confs = list(_confs(directory.identity, log, state, _applied(directory, state.group)))
             members.update(confs[-1].members())
             ever_members.update(*(conf.members() for conf in confs))
-    if reason or _refusal(directory.path / "log"):
-        with suppress(DamagedDataError):
+    if reason or _startup_error(directory.path / "log"):
+        with suppress(CorruptDataError):
             members |= read_peers(directory.path, directory.identity).keys() - ever_members
     return members
 
@@ -120,7 +120,7 @@ def _salvage_log(directory: StoppedDirectory, scratch: Path, stack: ExitStack) -
 
 
 def _applied(directory: StoppedDirectory, group: GroupId) -> AppliedPoint:
-    point = None if group == CONFIG_GROUP else _point(directory, group, [])
+    point = None if group == METADATA_GROUP else _point(directory, group, [])
     return AppliedPoint() if point is None else point.applied
 
 
@@ -153,7 +153,7 @@ def _point(directory: StoppedDirectory, group: GroupId, damage: list[str]) -> Fl
         return None
 
 
-def make_anew(old: StoppedDirectory, new: Path, scratch: Path) -> RepairResult:
+def rebuild_directory(old: StoppedDirectory, new: Path, scratch: Path) -> RepairResult:
     """Salvage `old` into `new`, a durable directory that a node can start from.
 
     Raises StorageError, or UserError if slot ownership cannot be determined.
@@ -161,25 +161,25 @@ def make_anew(old: StoppedDirectory, new: Path, scratch: Path) -> RepairResult:
     identity, groups = old.identity, shard_groups(old.identity)
     found = RepairResult([], {}, {}, [], [])
     damage = found.damage
-    refusal = _refusal(old.path / "log")
+    refusal = _startup_error(old.path / "log")
     with ExitStack() as stack:
         log, reason = _salvage_log(old, scratch, stack)
         directory = stack.enter_context(DataDirectory(new, identity))
         store = stack.enter_context(closing(LogStore.of(directory)))
-        states = {group: GroupState(group, None, SnapshotMeta(), Index(0)) for group in (CONFIG_GROUP, *groups)}
+        states = {group: GroupState(group, None, SnapshotMeta(), Index(0)) for group in (METADATA_GROUP, *groups)}
         states |= {state.group: state for state in log.groups() if state.group in states}
         damage += [reason] if reason else []
         damage += log.damage
         lacks_writes = log.count_missing_writes(log.db.latest_sequence_number()) > 0
-        is_log_whole = not (damage or refusal)
-        config = states[CONFIG_GROUP]
-        changes = list(_with_founding(identity, _filled(log, config, config.start)))
-        found.entries[CONFIG_GROUP] = _copy_log(changes, config, config.start, store, found.lost_entries)
+        is_log_intact = not (damage or refusal)
+        config = states[METADATA_GROUP]
+        changes = list(_fill_with_bootstrap(identity, _fill_holes(log, config, config.start)))
+        found.entries[METADATA_GROUP] = _copy_log(changes, config, config.start, store, found.lost_entries)
         table = _table(changes)
-        shards: dict[GroupId, Remains] = {}
+        shards: dict[GroupId, SalvagedShard] = {}
         for group in groups:
             state, point = states[group], _point(old, group, damage)
-            if point is not None and _has_all(log, state, point) and _has_lost_keys(old, group):
+            if point is not None and _log_covers_image(log, state, point) and _has_lost_keys(old, group):
                 found.replayed.append(group)
                 point = None
             base = state.start
@@ -194,25 +194,29 @@ def make_anew(old: StoppedDirectory, new: Path, scratch: Path) -> RepairResult:
                 )
             if point is not None and point.applied.index > base.index:
                 base = SnapshotMeta(point.applied.index, point.applied.term, point.applied.conf)
-            found.entries[group] = _copy_log(_filled(log, state, base), state, base, store, found.lost_entries)
+            found.entries[group] = _copy_log(_fill_holes(log, state, base), state, base, store, found.lost_entries)
             has_lost_image = point is None and base.index > 0
             if has_lost_image:
                 damage.append(f"shard {group}: the writes up to entry {base.index} are lost: only the image had them")
                 empty = Keyspace()
                 if len(groups) > 1:
-                    empty.ownership = told_ownership(table, group, is_log_whole=is_log_whole and not found.lost_entries)
+                    empty.ownership = ownership_from_metadata(
+                        table, group, is_log_intact=is_log_intact and not found.lost_entries
+                    )
                 point = FlushPoint(AppliedPoint(base.index, base.term, 0, base.conf), empty.meta())
-            image = found.images[group] = _keep_image(None if has_lost_image else old, directory, store, group, point)
-            shards[group] = Remains(image.keyspace.ownership, has_lost_image, _filled(log, state, base))
+            image = found.images[group] = _salvage_image(
+                None if has_lost_image else old, directory, store, group, point
+            )
+            shards[group] = SalvagedShard(image.keyspace.ownership, has_lost_image, _fill_holes(log, state, base))
         if len(groups) > 1:
             if damage or found.lost_entries:
                 require_known_owners(table, shards)
-            _have_settled(identity, store)
+            _append_slot_recovery(identity, store)
         store.sync()
-        metadata_damage = _keep_metadata(old, directory)
+        metadata_damage = _salvage_metadata(old, directory)
     _check(new)
-    is_loss_told = bool(damage) or any(group != CONFIG_GROUP for group, _ in found.lost_entries)
-    if refusal and (len(groups) > 1 or (lacks_writes and not is_loss_told)):
+    is_loss_reported = bool(damage) or any(group != METADATA_GROUP for group, _ in found.lost_entries)
+    if refusal and (len(groups) > 1 or (lacks_writes and not is_loss_reported)):
         damage.append(f"{refusal}: if a group had entries after the last salvaged one, they are lost")
     elif refusal and not (damage or found.lost_entries):
         damage.append(f"{refusal}: the image already contains those writes, so nothing is lost")
@@ -220,28 +224,28 @@ def make_anew(old: StoppedDirectory, new: Path, scratch: Path) -> RepairResult:
     return found
 
 
-def _keep_metadata(old: StoppedDirectory, new: DataDirectory) -> list[str]:
+def _salvage_metadata(old: StoppedDirectory, new: DataDirectory) -> list[str]:
     """Copy the known peers, and report the metadata files that would prevent a start. A lone node needs neither."""
     damage = []
     try:
         for node, incarnation in read_peers(old.path, old.identity).items():
-            new.remember(node, incarnation)
-    except DamagedDataError as error:
+            new.save_incarnation(node, incarnation)
+    except CorruptDataError as error:
         damage.append(f"{error}: the file is dropped, which loses no keys")
     lives = old.path / "lives.json"
     try:
         if lives.exists():
-            without_left(lives.read_bytes())
-    except DamagedDataError as error:
+            without_former_groups(lives.read_bytes())
+    except CorruptDataError as error:
         damage.append(f"{lives}: {error}: the file is dropped, which loses no keys")
     return damage
 
 
-def _has_all(log: LogReader, state: GroupState, point: FlushPoint) -> bool:
+def _log_covers_image(log: LogReader, state: GroupState, point: FlushPoint) -> bool:
     """Whether the log is intact from its first entry up to the image's applied index."""
     if state.start.index:
         return False
-    whole = takewhile(lambda filled: filled[1] is None, _filled(log, state, state.start))
+    whole = takewhile(lambda filled: filled[1] is None, _fill_holes(log, state, state.start))
     return any((entry.index, entry.term) == (point.applied.index, point.applied.term) for entry, _ in whole)
 
 
@@ -254,51 +258,54 @@ def _proposed(identity: NodeIdentity, change: Change) -> bytes:
     return encode_proposal(Proposal(NodeId(identity.node_id), secrets.randbits(63), change))
 
 
-def _founding(identity: NodeIdentity) -> bytes:
+def _bootstrap_entry(identity: NodeIdentity) -> bytes:
     """Build a bootstrap proposal from the node's identity. It is a no-op if the metadata is already initialized."""
     nodes = {NodeId(identity.node_id): NodeRecord("")}
     return _proposed(identity, Founding(nodes, identity.first_shards or identity.shards, identity.replicas))
 
 
-def _with_founding(identity: NodeIdentity, entries: Iterable[Filled]) -> Iterator[Filled]:
+def _fill_with_bootstrap(identity: NodeIdentity, entries: Iterable[SalvagedEntry]) -> Iterator[SalvagedEntry]:
     """Fill holes in the metadata log with bootstrap entries: any hole may have held the one that later changes need."""
     for entry, hole in entries:
-        yield (entry if hole is None else Entry(entry.index, entry.term, EntryKind.NORMAL, _founding(identity))), hole
+        yield (
+            (entry if hole is None else Entry(entry.index, entry.term, EntryKind.NORMAL, _bootstrap_entry(identity))),
+            hole,
+        )
 
 
-def _table(changes: Iterable[Filled]) -> Table:
+def _table(changes: Iterable[SalvagedEntry]) -> ClusterMetadata:
     """Replay the metadata log and return the resulting metadata."""
-    table = Table()
+    table = ClusterMetadata()
     for entry, _ in changes:
         if entry.kind is EntryKind.NORMAL:
             table = table_after(table, entry)
     return table
 
 
-def _have_settled(identity: NodeIdentity, store: LogStore) -> None:
+def _append_slot_recovery(identity: NodeIdentity, store: LogStore) -> None:
     """Append the metadata entries that make the node resolve slot ownership before serving."""
-    log = store.group(CONFIG_GROUP)
+    log = store.group(METADATA_GROUP)
     term, last = Term(log.hard_state.term + 1), log.last_index()
-    data = _founding(identity), _proposed(identity, Survive(NodeId(identity.node_id)))
+    data = _bootstrap_entry(identity), _proposed(identity, ForceNewCluster(NodeId(identity.node_id)))
     entries = [Entry(Index(last + number), term, EntryKind.NORMAL, each) for number, each in enumerate(data, 1)]
-    store.write([GroupUpdate(CONFIG_GROUP, HardState(term, NO_NODE, entries[-1].index), entries)])
+    store.write([GroupUpdate(METADATA_GROUP, HardState(term, NO_NODE, entries[-1].index), entries)])
 
 
-def _keep_image(
+def _salvage_image(
     old: StoppedDirectory | None, new: DataDirectory, store: LogStore, group: GroupId, point: FlushPoint | None
-) -> KeptImage:
+) -> SalvagedImage:
     """Write a shard's new image at `point`; it is empty if `old` is None."""
     if point is None:
-        return KeptImage(0, Index(0), [], Keyspace().meta())
+        return SalvagedImage(0, Index(0), [], Keyspace().meta())
     lost: list[LostKeys] = []
     with ExitStack() as stack:
         reader = None if old is None else stack.enter_context(old.image(group))
         image = stack.enter_context(closing(Image(new.image_path(group))))
         keys = _copy_image(reader, DiskShardStorage(image, store, group), point, lost)
-    return KeptImage(keys, point.applied.index, lost, point.keyspace)
+    return SalvagedImage(keys, point.applied.index, lost, point.keyspace)
 
 
-def _refusal(log: Path) -> str:
+def _startup_error(log: Path) -> str:
     """Why a node would refuse to start with this log; empty if it would start."""
     try:
         LogStore(log).close()
@@ -321,7 +328,7 @@ def _copy_image(reader: ImageReader | None, storage: DiskShardStorage, point: Fl
             continue
         try:
             codec.decode(record)
-        except DamagedDataError as error:
+        except CorruptDataError as error:
             lost.append(LostKeys(b"", b"", str(error), key))
             continue
         keys += 1
@@ -335,7 +342,11 @@ def _copy_image(reader: ImageReader | None, storage: DiskShardStorage, point: Fl
 
 
 def _copy_log(
-    entries: Iterable[Filled], state: GroupState, base: SnapshotMeta, store: LogStore, lost: list[tuple[GroupId, Hole]]
+    entries: Iterable[SalvagedEntry],
+    state: GroupState,
+    base: SnapshotMeta,
+    store: LogStore,
+    lost: list[tuple[GroupId, Hole]],
 ) -> tuple[int, Index]:
     """Write a group's new log, starting after `base`. Return the number of salvaged entries and the last index."""
     group, term = state.group, base.term
@@ -367,11 +378,11 @@ def _add_hole(lost: list[tuple[GroupId, Hole]], group: GroupId, hole: Hole) -> N
     lost.append((group, hole))
 
 
-def _filled(log: LogReader, state: GroupState, base: SnapshotMeta) -> Iterator[Filled]:
+def _fill_holes(log: LogReader, state: GroupState, base: SnapshotMeta) -> Iterator[SalvagedEntry]:
     """Yield the entries after `base`, substituting a no-op, paired with its hole, for each unreadable one."""
     for found in log.entries(state, Index(base.index + 1), Index(LAST_NUMBER)):
         if isinstance(found, Entry):
-            damage = decoded(state.group, found).damage
+            damage = decode_stored_entry(state.group, found).damage
             if not damage:
                 yield found, None
                 continue

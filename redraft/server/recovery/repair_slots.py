@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple, NoReturn
 
-from redraft.cluster.table import Table
+from redraft.cluster.table import ClusterMetadata
 from redraft.commands.context import Context
 from redraft.errors import CommandError, UserError
 from redraft.ids import GroupId, Index
@@ -32,11 +32,11 @@ from redraft.storage.log_reader import Hole
 
 STEPS = {b"SEAL", b"UNSEAL", b"GIVE", b"RECEIVE", b"BULK", b"BRING", b"OWN", b"DECLINE", b"CLEAR", b"SETTLE"}
 """The internal commands that change what a shard owns (`commands.slot_moves`)."""
-WORDS_BEFORE_KEYS = {b"BULK": 7, b"BRING": 6, b"OWN": 7}
+ARGS_BEFORE_KEYS = {b"BULK": 7, b"BRING": 6, b"OWN": 7}
 """The steps that carry keys, with the number of arguments before the keys."""
 
 
-class Remains(NamedTuple):
+class SalvagedShard(NamedTuple):
     """The readable state of a shard."""
 
     ownership: Ownership | None
@@ -46,9 +46,9 @@ class Remains(NamedTuple):
     """The entries after the image. A placeholder for a lost entry is paired with its hole."""
 
 
-def told_ownership(table: Table, group: GroupId, *, is_log_whole: bool) -> Ownership | None:
+def ownership_from_metadata(table: ClusterMetadata, group: GroupId, *, is_log_intact: bool) -> Ownership | None:
     """Derive the slots of a shard whose image is lost from the cluster metadata. Raises UserError."""
-    if not is_log_whole or table.recovery:
+    if not is_log_intact or table.recovery:
         _refuse(group, "its image is lost, and the cluster metadata may be stale")
     if any(group in (move.source, move.to) for move in table.moves.values()):
         _refuse(group, "its image is lost, and it had a slot migration in progress")
@@ -57,22 +57,22 @@ def told_ownership(table: Table, group: GroupId, *, is_log_whole: bool) -> Owner
     return Ownership(table.shards[group].slots, table.shards[group].epoch, over=table.last_move)
 
 
-class _Followed(NamedTuple):
+class _Replayed(NamedTuple):
     """A shard's state after replaying its log."""
 
     ownership: Ownership
     has_hole: bool
-    untaken: dict[int, Index]
+    rejected: dict[int, Index]
     """Migrations whose keys were rejected after the corruption, with the index of the first such entry."""
 
 
-def require_known_owners(table: Table, shards: Mapping[GroupId, Remains]) -> None:
+def require_known_owners(table: ClusterMetadata, shards: Mapping[GroupId, SalvagedShard]) -> None:
     """Raise UserError if slot ownership recovery could drop readable keys."""
-    followed = {group: _follow(table, group, remains) for group, remains in shards.items()}
-    held = {group: each.ownership for group, each in followed.items()}
+    replayed = {group: _replay(table, group, salvaged) for group, salvaged in shards.items()}
+    held = {group: each.ownership for group, each in replayed.items()}
     settled = owners(held, {}, lambda group, slots: 0)  # metadata and key counts matter only for unowned slots
-    for group, each in followed.items():
-        for number, index in each.untaken.items():
+    for group, each in replayed.items():
+        for number, index in each.rejected.items():
             move = table.moves.get(number)
             if move is None or move.source not in held or bits_of(move.slots) & ~bits_of(held[move.source].slots):
                 _refuse(group, f"entry {index} imports keys for a migration whose earlier steps are lost")
@@ -81,32 +81,32 @@ def require_known_owners(table: Table, shards: Mapping[GroupId, Remains]) -> Non
                 _refuse(group, f"its lost entries transferred slots to shard {other}")
 
 
-def _follow(table: Table, group: GroupId, remains: Remains) -> _Followed:
+def _replay(table: ClusterMetadata, group: GroupId, salvaged: SalvagedShard) -> _Replayed:
     """Replay the migration steps in a shard's log. Raises UserError."""
     keyspace = Keyspace()
-    keyspace.ownership = remains.ownership or Ownership(table.began_with(group))
+    keyspace.ownership = salvaged.ownership or Ownership(table.initial_slots(group))
     context, has_hole = Context(keyspace), False
-    untaken: dict[int, Index] = {}
-    for entry, hole in remains.entries:
+    rejected: dict[int, Index] = {}
+    for entry, hole in salvaged.entries:
         has_hole |= hole is not None
         if entry.kind is not EntryKind.NORMAL or not entry.data or not (has_hole or b"REDRAFT" in entry.data):
             continue
         for _, argv in entries.commands(entry.data):
             if argv[0] == b"REDRAFT" and argv[1] in STEPS:
-                is_stale = not _is_taken(context, argv)
-                if is_stale and argv[1] in WORDS_BEFORE_KEYS and (has_hole or remains.has_lost_image):
-                    untaken.setdefault(int(argv[2]), entry.index)
+                is_stale = not _apply_step(context, argv)
+                if is_stale and argv[1] in ARGS_BEFORE_KEYS and (has_hole or salvaged.has_lost_image):
+                    rejected.setdefault(int(argv[2]), entry.index)
             elif has_hole and not all(map(keyspace.ownership.owns, _slots(argv))):
                 _refuse(group, f"entry {entry.index} writes to a slot that was acquired in lost entries")
-    return _Followed(keyspace.ownership, has_hole, untaken)
+    return _Replayed(keyspace.ownership, has_hole, rejected)
 
 
-def _is_taken(context: Context, argv: list[bytes]) -> bool:
+def _apply_step(context: Context, argv: list[bytes]) -> bool:
     """Execute a migration step without its keys. Return False if it is stale."""
     handler = TABLE.lookup_logged(argv).handler
     assert handler is not None
     try:
-        handler(context, argv[: WORDS_BEFORE_KEYS.get(argv[1])])
+        handler(context, argv[: ARGS_BEFORE_KEYS.get(argv[1])])
     except CommandError:
         return False
     return True

@@ -20,9 +20,9 @@ from msgspec import structs
 
 from redraft.cluster.metadata_group import decode_proposal
 from redraft.cluster.slot_moves import RefusedError
-from redraft.cluster.table import Table
+from redraft.cluster.table import ClusterMetadata
 from redraft.errors import UserError, reason_of
-from redraft.ids import CONFIG_GROUP, NO_NODE, GroupId, Index, NodeId
+from redraft.ids import METADATA_GROUP, NO_NODE, GroupId, Index, NodeId
 from redraft.raft.messages import ConfState, Entry, EntryKind, HardState, SnapshotMeta
 from redraft.server.recovery.force_new_cluster import complete_recovery
 from redraft.server.store.shard_storage import open_shard, point_of, shard_groups
@@ -39,7 +39,7 @@ from redraft.storage.image import Image
 from redraft.storage.log_store import GroupUpdate, LogStore
 from redraft.storage.rocks import translated
 
-MOST_ENTRIES = 1000
+MAX_ENTRIES = 1000
 """Maximum entries per write batch."""
 
 
@@ -69,12 +69,14 @@ def restore(path: Path, conf: ConfState, config: Sequence[Entry], shards: Sequen
     """Build a single-node cluster at `path` from all shards and the metadata log `config`, whose initial membership is
     `conf`. Raises UserError, StorageError."""
     require_empty(path)
-    table = Table()
-    founders: dict[GroupId, ConfState] = {}
+    table = ClusterMetadata()
+    initial_members: dict[GroupId, ConfState] = {}
     for entry in config:
         if entry.kind is EntryKind.NORMAL:
             table = table_after(table, entry)
-            founders = {group: ConfState(voters=each.replicas) for group, each in table.shards.items()} | founders
+            initial_members = {
+                group: ConfState(voters=each.replicas) for group, each in table.shards.items()
+            } | initial_members
     identity = NodeIdentity(
         FORMAT, table.last_node + 1, secrets.token_hex(20), incarnation=new_incarnation(), recovering=True,
         shards=len(shards), replicas=table.copies, first_shards=table.first_shards or len(table.shards),
@@ -87,23 +89,23 @@ def restore(path: Path, conf: ConfState, config: Sequence[Entry], shards: Sequen
                 _copy(shard.files, directory.image_path(shard.group))
         store = LogStore.of(directory)
         stack.callback(store.close)
-        store.restore(CONFIG_GROUP, SnapshotMeta(conf=conf))
-        _write(store, CONFIG_GROUP, config)
+        store.restore(METADATA_GROUP, SnapshotMeta(conf=conf))
+        _write(store, METADATA_GROUP, config)
         for shard in shards:
             if shard.files:
-                start = _copied(directory, shard.group)
+                start = _image_position(directory, shard.group)
             else:
-                start = SnapshotMeta(conf=shard.conf or founders[shard.group])
+                start = SnapshotMeta(conf=shard.conf or initial_members[shard.group])
             store.restore(shard.group, start)
             _write(store, shard.group, shard.entries)
         images = [open_shard(directory, store, group).image for group in shard_groups(identity)]
         for image in images:
             stack.callback(image.close)
         complete_recovery(directory, store, images)
-        directory.become(structs.replace(directory.identity, unfinished=False))
+        directory.set_identity(structs.replace(directory.identity, unfinished=False))
 
 
-def _copied(directory: DataDirectory, group: GroupId) -> SnapshotMeta:
+def _image_position(directory: DataDirectory, group: GroupId) -> SnapshotMeta:
     """Return the log position and membership of a restored image. Raises UserError."""
     image = Image(directory.image_path(group))
     meta = image.meta()
@@ -114,7 +116,7 @@ def _copied(directory: DataDirectory, group: GroupId) -> SnapshotMeta:
     return SnapshotMeta(applied.index, applied.term, applied.conf)
 
 
-def table_after(table: Table, entry: Entry) -> Table:
+def table_after(table: ClusterMetadata, entry: Entry) -> ClusterMetadata:
     """Return the metadata after applying an entry; a rejected proposal changes nothing. Raises DamagedDataError."""
     try:
         return table.after(decode_proposal(entry.data).change)
@@ -135,13 +137,13 @@ def _write(store: LogStore, group: GroupId, entries: Iterable[Entry]) -> None:
     batch: list[Entry] = []
     for entry in entries:
         batch.append(entry)
-        if len(batch) == MOST_ENTRIES:
-            _write_some(store, group, batch)
+        if len(batch) == MAX_ENTRIES:
+            _write_batch(store, group, batch)
             batch = []
     if batch:
-        _write_some(store, group, batch)
+        _write_batch(store, group, batch)
 
 
-def _write_some(store: LogStore, group: GroupId, batch: list[Entry]) -> None:
+def _write_batch(store: LogStore, group: GroupId, batch: list[Entry]) -> None:
     last = batch[-1]
     store.write([GroupUpdate(group, HardState(last.term, NodeId(NO_NODE), Index(last.index)), batch)])

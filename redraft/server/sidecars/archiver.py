@@ -21,7 +21,7 @@ import trio
 from redraft.errors import reason_of
 from redraft.server.net.certificates import peer_options
 from redraft.server.net.listeners import own_address
-from redraft.server.sidecars.archiver_ipc import LENGTH, Orders, decode_told, encode_orders
+from redraft.server.sidecars.archiver_ipc import LENGTH, ArchiverConfig, decode_report, encode_config
 
 if TYPE_CHECKING:
     from redraft.node.node import Node
@@ -29,16 +29,16 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("redraft.archive")
 
-LOOK_SECONDS = 0.5
+POLL_SECONDS = 0.5
 """Poll interval for changes in settings or leadership."""
-FIRST_PAUSE_SECONDS = 1.0
-LAST_PAUSE_SECONDS = 30.0
+MIN_BACKOFF_SECONDS = 1.0
+MAX_BACKOFF_SECONDS = 30.0
 """Upper limit of the restart backoff."""
-SILENT_SECONDS = 60.0
+STALL_SECONDS = 60.0
 """The archiver reports every second, and counts as stalled after this much silence."""
 MAX_LAG_MS = 60_000
 """The archive counts as failing when the latest restorable time is older than this."""
-END_SECONDS = 3.0
+EXIT_TIMEOUT_SECONDS = 3.0
 """Grace period for the archiver to exit."""
 NICENESS = 10
 """The process runs at a lower priority than the node."""
@@ -55,14 +55,14 @@ class Archive:
         self.until_ms = 0
         """The latest restorable time, as the archiver reports it (`cli.backup.coverage`)."""
         self._gaps = 0
-        self._heard_at = 0.0
-        self._last_words = ""
+        self._last_report_at = 0.0
+        self._last_error = ""
         """The archiver's latest error output, reported if it exits."""
-        self._is_at_work = False
+        self._is_active = False
 
     def status(self) -> str:
         """Return the status for INFO. `standby` means that another node is responsible."""
-        if not self._is_at_work:
+        if not self._is_active:
             return "standby" if self._node.settings.archive_log else "off"
         return "failing" if self.trouble else "ok" if self.until_ms else "starting"
 
@@ -77,27 +77,27 @@ class Archive:
 
     async def run(self) -> None:
         """Keep the archiver running whenever it is needed, until cancelled."""
-        pause = FIRST_PAUSE_SECONDS
+        pause = MIN_BACKOFF_SECONDS
         while True:
-            orders = self._orders()
-            self._is_at_work = orders is not None
-            if orders is None:
-                self.until_ms, self.trouble, pause = 0, "", FIRST_PAUSE_SECONDS
-                await self._reactor.pause(LOOK_SECONDS)
+            config = self._config()
+            self._is_active = config is not None
+            if config is None:
+                self.until_ms, self.trouble, pause = 0, "", MIN_BACKOFF_SECONDS
+                await self._reactor.pause(POLL_SECONDS)
                 continue
             began = trio.current_time()
-            await self._follow(orders)
-            if self._orders() == orders:
-                pause = FIRST_PAUSE_SECONDS if trio.current_time() - began > LAST_PAUSE_SECONDS else pause
+            await self._run_process(config)
+            if self._config() == config:
+                pause = MIN_BACKOFF_SECONDS if trio.current_time() - began > MAX_BACKOFF_SECONDS else pause
                 await trio.sleep(pause)
-                pause = min(2 * pause, LAST_PAUSE_SECONDS)
+                pause = min(2 * pause, MAX_BACKOFF_SECONDS)
             else:
                 self.until_ms = 0  # it may describe another location
 
-    def _orders(self) -> Orders | None:
+    def _config(self) -> ArchiverConfig | None:
         """Return the archiver's configuration, or None if this node should not archive now."""
         settings = self._node.settings
-        if not settings.archive_log or not self._node.config.leads():
+        if not settings.archive_log or not self._node.config.is_ready_leader():
             return None
         listeners, tls = self._reactor.acceptor.listeners, settings.tls_cluster
         if any(listener.socket.fileno() < 0 for listener in listeners):  # the node is shutting down
@@ -105,9 +105,9 @@ class Archive:
         if not (address := own_address(listeners, tls=tls)):
             address, tls = own_address(listeners, tls=True), True
         options = peer_options(settings) if tls else {}
-        return Orders(settings.archive_log, settings.archive_keep, address, settings.requirepass, options)
+        return ArchiverConfig(settings.archive_log, settings.archive_keep, address, settings.requirepass, options)
 
-    async def _follow(self, orders: Orders) -> None:
+    async def _run_process(self, config: ArchiverConfig) -> None:
         """Run the archiver until it exits or its configuration changes."""
         try:
             process = await trio.lowlevel.open_process(
@@ -119,30 +119,30 @@ class Archive:
                 start_new_session=True,  # avoid signals sent to the node's process group
             )
         except OSError as error:
-            self._complain(f"could not start the archiver: {reason_of(error)}")
+            self._report_error(f"could not start the archiver: {reason_of(error)}")
             return
         try:
             with suppress(OSError):  # optional, and service sandboxes may forbid it
                 os.setpriority(os.PRIO_PROCESS, process.pid, NICENESS)
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._watch, orders, nursery.cancel_scope)
-                await self._listen(process, encode_orders(orders))
+                nursery.start_soon(self._watch, config, nursery.cancel_scope)
+                await self._listen(process, encode_config(config))
                 status = await process.wait()
-                self._complain(self._last_words or f"the archiver exited with status {status}")
+                self._report_error(self._last_error or f"the archiver exited with status {status}")
                 nursery.cancel_scope.cancel()
         finally:
             with trio.CancelScope(shield=True):
-                await _end(process)
+                await _stop_process(process)
 
-    async def _listen(self, process: trio.Process, orders: bytes) -> None:
+    async def _listen(self, process: trio.Process, config: bytes) -> None:
         """Send the configuration, then process reports until the archiver exits."""
         assert process.stdin is not None
         assert process.stdout is not None
-        self._heard_at, self._last_words, rest = trio.current_time(), "", b""
+        self._last_report_at, self._last_error, rest = trio.current_time(), "", b""
         try:
-            await process.stdin.send_all(LENGTH.pack(len(orders)) + orders)
+            await process.stdin.send_all(LENGTH.pack(len(config)) + config)
             async for data in process.stdout:
-                self._heard_at = trio.current_time()
+                self._last_report_at = trio.current_time()
                 *lines, rest = (rest + data).split(b"\n")
                 for line in lines:
                     self._on_line(line)
@@ -151,52 +151,52 @@ class Archive:
 
     def _on_line(self, line: bytes) -> None:
         try:
-            told = decode_told(line)
+            report = decode_report(line)
         except msgspec.MsgspecError:  # not a report; probably a traceback
-            self._last_words = line.decode(errors="replace").strip() or self._last_words
+            self._last_error = line.decode(errors="replace").strip() or self._last_error
             return
-        if told.backup:
-            log.info("archive-log: created backup %s", told.backup)
-        if told.gap:
+        if report.backup:
+            log.info("archive-log: created backup %s", report.backup)
+        if report.gap:
             self._gaps += 1
             self.until_ms = 0
-        if told.until_ms:
-            self.until_ms = told.until_ms
-        if told.trouble:
-            self._last_words = told.trouble
-            self._complain(told.trouble)
-        elif told.until_ms and self._node.sides[0].clocks.now_us() // 1000 - told.until_ms > MAX_LAG_MS:
-            self._complain(f"the latest restorable time is more than {MAX_LAG_MS // 1000} s old")
-        elif told.until_ms:
+        if report.until_ms:
+            self.until_ms = report.until_ms
+        if report.trouble:
+            self._last_error = report.trouble
+            self._report_error(report.trouble)
+        elif report.until_ms and self._node.shards[0].clocks.now_us() // 1000 - report.until_ms > MAX_LAG_MS:
+            self._report_error(f"the latest restorable time is more than {MAX_LAG_MS // 1000} s old")
+        elif report.until_ms:
             if self.trouble:
                 log.info("archive-log: archiving resumed")
-            self._last_words = self.trouble = ""
+            self._last_error = self.trouble = ""
 
-    async def _watch(self, orders: Orders, scope: trio.CancelScope) -> None:
+    async def _watch(self, config: ArchiverConfig, scope: trio.CancelScope) -> None:
         """Cancel `scope` when the configuration changes. Until then, warn if the archiver stops reporting."""
-        while self._orders() == orders:
-            if trio.current_time() - self._heard_at > SILENT_SECONDS:
-                self._complain(f"{orders.place} does not respond")
-            await self._reactor.pause(LOOK_SECONDS)
+        while self._config() == config:
+            if trio.current_time() - self._last_report_at > STALL_SECONDS:
+                self._report_error(f"{config.place} does not respond")
+            await self._reactor.pause(POLL_SECONDS)
         scope.cancel()
 
-    def _complain(self, sentence: str) -> None:
+    def _report_error(self, message: str) -> None:
         """Record and log an archiving error, unless it repeats the previous one."""
-        sentence = sentence.removeprefix("redraft: ")
-        if sentence != self.trouble:
-            log.warning("archive-log: %s", sentence)
-            self.trouble = sentence
+        message = message.removeprefix("redraft: ")
+        if message != self.trouble:
+            log.warning("archive-log: %s", message)
+            self.trouble = message
 
 
-async def _end(process: trio.Process) -> None:
+async def _stop_process(process: trio.Process) -> None:
     """Stop the archiver gracefully, or kill it after the grace period."""
     assert process.stdin is not None
     assert process.stdout is not None
     await process.stdin.aclose()
-    with trio.move_on_after(END_SECONDS):
+    with trio.move_on_after(EXIT_TIMEOUT_SECONDS):
         await process.wait()
     if process.returncode is None:
         process.kill()
-        with trio.move_on_after(END_SECONDS):  # a process stuck on a dead disk survives SIGKILL
+        with trio.move_on_after(EXIT_TIMEOUT_SECONDS):  # a process stuck on a dead disk survives SIGKILL
             await process.wait()
     await process.stdout.aclose()

@@ -11,7 +11,7 @@ LENGTH = Struct(">I")
 """Length prefix of the configuration. The pipe then stays open; closing it stops the archiver."""
 
 
-class Orders(msgspec.Struct, frozen=True):
+class ArchiverConfig(msgspec.Struct, frozen=True):
     """What to archive, and where."""
 
     place: str
@@ -25,7 +25,7 @@ class Orders(msgspec.Struct, frozen=True):
     """The result of `certificates.peer_options`; empty without TLS."""
 
 
-class Told(msgspec.Struct, frozen=True, omit_defaults=True):
+class ArchiverReport(msgspec.Struct, frozen=True, omit_defaults=True):
     """A progress report from the archiver, as one JSON line. An empty report is a heartbeat."""
 
     until_ms: int = 0
@@ -38,7 +38,7 @@ class Told(msgspec.Struct, frozen=True, omit_defaults=True):
     """Why archiving is failing; empty while it works."""
 
 
-encode_orders = msgspec.msgpack.Encoder().encode
-decode_orders = msgspec.msgpack.Decoder(Orders).decode
-encode_told = msgspec.json.Encoder().encode
-decode_told = msgspec.json.Decoder(Told).decode
+encode_config = msgspec.msgpack.Encoder().encode
+decode_config = msgspec.msgpack.Decoder(ArchiverConfig).decode
+encode_report = msgspec.json.Encoder().encode
+decode_report = msgspec.json.Decoder(ArchiverReport).decode

@@ -20,10 +20,10 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from redraft.node.transport.keepalive import WORDS, Board
+from redraft.node.transport.keepalive import WORDS, SharedStatus
 from redraft.server.net.certificates import peer_options
 from redraft.server.sidecars import keepalive_main
-from redraft.server.sidecars.keepalive_ipc import Orders, encode_orders
+from redraft.server.sidecars.keepalive_ipc import KeepaliveConfig, encode_config
 
 if TYPE_CHECKING:
     from redraft.node.node import Node
@@ -31,20 +31,20 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("redraft.peers")
 
-LOOK_SECONDS = 0.5
+POLL_SECONDS = 0.5
 """Interval for checking that the sidecar is running and has the current configuration."""
-FIRST_PAUSE_SECONDS = 0.1
-LAST_PAUSE_SECONDS = 30.0
-END_SECONDS = 1.0
+MIN_BACKOFF_SECONDS = 0.1
+MAX_BACKOFF_SECONDS = 30.0
+EXIT_TIMEOUT_SECONDS = 1.0
 """Grace period for the sidecar to exit."""
 
 
-def orders_of(node: Node) -> Orders:
+def keepalive_config(node: Node) -> KeepaliveConfig:
     """Build the sidecar's configuration from the node's current state."""
     settings, caller = node.settings, node.caller
-    return Orders(
+    return KeepaliveConfig(
         caller.id, caller.cluster.id, caller.cluster.secret, caller.cluster.password, caller.incarnation,
-        caller.introduction, caller.address, caller.meets_older, node.members.others(),
+        caller.introduction, caller.address, caller.meets_older, node.members.peer_addresses(),
         peer_options(settings) if settings.tls_cluster else {},
     )  # fmt: skip
 
@@ -58,7 +58,7 @@ def _memory_file() -> int:
         return os.dup(file.fileno())
 
 
-class PulseKeeper:
+class KeepaliveSupervisor:
     """Supervises a node's keepalive process."""
 
     def __init__(self, node: Node, reactor: Reactor) -> None:
@@ -67,33 +67,33 @@ class PulseKeeper:
         self._reactor = reactor
         self._descriptor = _memory_file()
         os.ftruncate(self._descriptor, 8 * WORDS)
-        board = mmap.mmap(self._descriptor, 8 * WORDS)
-        node.liveness.board = Board(memoryview(board).cast("q"))
+        shared_status = mmap.mmap(self._descriptor, 8 * WORDS)
+        node.liveness.shared_status = SharedStatus(memoryview(shared_status).cast("q"))
         self._process: subprocess.Popen[bytes] | None = None
-        self._told: Orders | None = None
+        self._sent_config: KeepaliveConfig | None = None
 
     async def run(self) -> None:
         """Start, reconfigure and restart the sidecar until cancelled."""
-        pause, since = FIRST_PAUSE_SECONDS, trio.current_time()
+        pause, since = MIN_BACKOFF_SECONDS, trio.current_time()
         try:
             while True:
-                orders = orders_of(self._node)
+                config = keepalive_config(self._node)
                 if self._process is not None and (status := self._process.poll()) is not None:
                     log.warning("the keepalive process exited with status %d; restarting it", status)
-                    self._end()
-                    if trio.current_time() - since > LAST_PAUSE_SECONDS:
-                        pause = FIRST_PAUSE_SECONDS
+                    self._stop()
+                    if trio.current_time() - since > MAX_BACKOFF_SECONDS:
+                        pause = MIN_BACKOFF_SECONDS
                     await trio.sleep(pause)
-                    pause = min(2 * pause, LAST_PAUSE_SECONDS)
-                if self._process is None and orders.peers:
+                    pause = min(2 * pause, MAX_BACKOFF_SECONDS)
+                if self._process is None and config.peers:
                     since = trio.current_time()
                     self._start()
-                if self._process is not None and orders != self._told:
-                    self._tell(orders)
-                await self._reactor.pause(LOOK_SECONDS)
+                if self._process is not None and config != self._sent_config:
+                    self._send_config(config)
+                await self._reactor.pause(POLL_SECONDS)
         finally:
-            self._end()
-            self._node.liveness.board = Board([0] * WORDS)
+            self._stop()
+            self._node.liveness.shared_status = SharedStatus([0] * WORDS)
             os.close(self._descriptor)
 
     def _start(self) -> None:
@@ -112,10 +112,10 @@ class PulseKeeper:
         assert self._process.stdin is not None
         os.set_blocking(self._process.stdin.fileno(), False)
 
-    def _tell(self, orders: Orders) -> None:
+    def _send_config(self, config: KeepaliveConfig) -> None:
         assert self._process is not None
         assert self._process.stdin is not None
-        data = encode_orders(orders)
+        data = encode_config(config)
         framed = keepalive_main.LENGTH.pack(len(data)) + data
         try:
             # A full pipe means that the sidecar is stuck.
@@ -123,26 +123,26 @@ class PulseKeeper:
                 self._process.kill()
         except OSError:
             self._process.kill()
-        self._told = orders
+        self._sent_config = config
 
-    def _end(self) -> None:
-        process, self._process, self._told = self._process, None, None
+    def _stop(self) -> None:
+        process, self._process, self._sent_config = self._process, None, None
         if process is None:
             return
         assert process.stdin is not None
         process.stdin.close()
         try:
-            process.wait(END_SECONDS)
+            process.wait(EXIT_TIMEOUT_SECONDS)
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()
 
 
-async def keep_pulse(node: Node, reactor: Reactor) -> None:
+async def run_keepalive(node: Node, reactor: Reactor) -> None:
     """Run the keepalive sidecar until cancelled. If the system does not allow it, warn and continue without."""
     try:
-        keeper = PulseKeeper(node, reactor)
+        supervisor = KeepaliveSupervisor(node, reactor)
     except OSError as error:
         log.warning("out-of-band keepalives are disabled: %s", error)
         await trio.sleep_forever()
-    await keeper.run()
+    await supervisor.run()

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     import ssl
 
 
-class Orders(msgspec.Struct, frozen=True):
+class KeepaliveConfig(msgspec.Struct, frozen=True):
     """The sidecar's identity and peers; each message replaces the last. Implements `node.peers.dialer.Caller`."""
 
     id: NodeId
@@ -43,7 +43,7 @@ class Orders(msgspec.Struct, frozen=True):
     def on_accepted(self, peer: NodeId) -> None:
         """Do nothing: the sidecar does not track accepted peers."""
 
-    def but_for_peers(self) -> Orders:
+    def without_peers(self) -> KeepaliveConfig:
         """Return the configuration without the peers: the part common to all senders."""
         return structs.replace(self, peers={})
 
@@ -58,14 +58,14 @@ class Orders(msgspec.Struct, frozen=True):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(Orders).decode
+_decode = msgspec.msgpack.Decoder(KeepaliveConfig).decode
 
 
-def encode_orders(orders: Orders) -> bytes:
+def encode_config(config: KeepaliveConfig) -> bytes:
     """Serialize the configuration."""
-    return _encode(orders)
+    return _encode(config)
 
 
-def decode_orders(data: bytes) -> Orders:
+def decode_config(data: bytes) -> KeepaliveConfig:
     """Deserialize the configuration."""
     return _decode(data)

@@ -1,7 +1,7 @@
 """The keepalive sidecar (see `node.transport.keepalive`): `python -IS keepalive_main.py FD PATHS`.
 
 It is a process rather than a thread because one C call in the node can hold the GIL for seconds. It reads the node's
-progress from shared memory (descriptor FD). Its configuration (`Orders`) and any updates arrive on standard input,
+progress from shared memory (descriptor FD). Its configuration (`KeepaliveConfig`) and any updates arrive on standard input,
 which keeps secrets off the command line.
 
 It dials each peer, over TLS if configured, and performs the normal handshake. It then sends keepalives while the node
@@ -25,63 +25,63 @@ from typing import TYPE_CHECKING, BinaryIO
 
 if TYPE_CHECKING:
     from redraft.ids import NodeId
-    from redraft.node.transport.keepalive import Board
-    from redraft.server.sidecars.keepalive_ipc import Orders
+    from redraft.node.transport.keepalive import SharedStatus
+    from redraft.server.sidecars.keepalive_ipc import KeepaliveConfig
 
-FIRST_PAUSE_SECONDS = 0.05
-LAST_PAUSE_SECONDS = 1.0
-GREETING_SECONDS = 5.0
-QUIET_NS = 1_000_000_000
+MIN_BACKOFF_SECONDS = 0.05
+MAX_BACKOFF_SECONDS = 1.0
+HANDSHAKE_TIMEOUT_SECONDS = 5.0
+IDLE_INTERVAL_NS = 1_000_000_000
 """Keepalive interval while there is no stall to report."""
-LEAST_INTERVAL_SECONDS = 0.005
+MIN_INTERVAL_SECONDS = 0.005
 RECEIVE_BYTES = 4096
 LENGTH = struct.Struct("<I")
 
 
-class Beat:
+class KeepaliveSender:
     """A thread that sends keepalives to one peer with a fixed configuration."""
 
-    def __init__(self, orders: Orders, board: Board, peer: NodeId, address: str) -> None:
-        self._orders = orders
-        self._board = board
+    def __init__(self, config: KeepaliveConfig, shared_status: SharedStatus, peer: NodeId, address: str) -> None:
+        self._config = config
+        self._shared_status = shared_status
         self._peer = peer
         self._address = address
-        self._over = threading.Event()
+        self._stopped = threading.Event()
         threading.Thread(target=self._run, name=f"keepalive to {peer}", daemon=True).start()
 
     def end(self) -> None:
         """Stop the thread after a configuration change."""
-        self._over.set()
+        self._stopped.set()
 
     def _run(self) -> None:
         from redraft.errors import RedraftError
 
-        pause = FIRST_PAUSE_SECONDS
-        while not self._over.is_set():
+        pause = MIN_BACKOFF_SECONDS
+        while not self._stopped.is_set():
             try:
                 with self._dial() as sock:
-                    pause = FIRST_PAUSE_SECONDS
-                    self._beat(sock)
+                    pause = MIN_BACKOFF_SECONDS
+                    self._send_loop(sock)
             except (OSError, RedraftError):
                 # The node's own link hits the same error and logs it.
-                self._over.wait(pause)
-                pause = min(2 * pause, LAST_PAUSE_SECONDS)
+                self._stopped.wait(pause)
+                pause = min(2 * pause, MAX_BACKOFF_SECONDS)
 
     def _dial(self) -> socket.socket:
         """Connect and perform the peer handshake. Raises OSError, RedraftError."""
         from redraft.common.addresses import split_address
-        from redraft.node.peers.dialer import Call
+        from redraft.node.peers.dialer import OutboundHandshake
         from redraft.node.transport.handshake import NONCE_BYTES
         from redraft.resp.client import ErrorReply
 
-        sock = socket.create_connection(split_address(self._address), timeout=GREETING_SECONDS)
+        sock = socket.create_connection(split_address(self._address), timeout=HANDSHAKE_TIMEOUT_SECONDS)
         try:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            context = self._orders.tls_context()
+            context = self._config.tls_context()
             if context is not None:
                 sock = context.wrap_socket(sock)
-            call = Call(self._orders, self._peer, b"PULSE", os.urandom(NONCE_BYTES))
-            reply = ask(sock, call.greeting())
+            call = OutboundHandshake(self._config, self._peer, b"PULSE", os.urandom(NONCE_BYTES))
+            reply = ask(sock, call.hello_command())
             if isinstance(reply, ErrorReply):
                 reply = ask(sock, call.on_refused(str(reply)))
             reply = ask(sock, call.on_answered(reply))
@@ -92,24 +92,24 @@ class Beat:
             raise
         return sock
 
-    def _beat(self, sock: socket.socket) -> None:
+    def _send_loop(self, sock: socket.socket) -> None:
         """Send keepalives until stopped. Raises OSError."""
         from redraft.common.clock import SystemClock
         from redraft.node.transport.framing import framed
-        from redraft.node.transport.keepalive import encode_pulse
+        from redraft.node.transport.keepalive import encode_keepalive
 
-        now_ns, board = SystemClock.monotonic_ns, self._board
+        now_ns, shared_status = SystemClock.monotonic_ns, self._shared_status
         last_ns = 0
-        while not self._over.wait(max(LEAST_INTERVAL_SECONDS, board.pause_ms(now_ns()) / 1000)):
-            pulse = board.pulse_for(self._peer, now_ns())
-            if pulse.excuses or now_ns() - last_ns >= QUIET_NS:
+        while not self._stopped.wait(max(MIN_INTERVAL_SECONDS, shared_status.pause_ms(now_ns()) / 1000)):
+            pulse = shared_status.keepalive_for(self._peer, now_ns())
+            if pulse.explains_silence or now_ns() - last_ns >= IDLE_INTERVAL_NS:
                 last_ns = now_ns()
-                sock.sendall(framed(encode_pulse(pulse)))
+                sock.sendall(framed(encode_keepalive(pulse)))
 
 
 def ask(sock: socket.socket, words: list[bytes]) -> object:
     """Send a command and read the reply, which may be an error. Raises OSError, GreetingError."""
-    from redraft.node.transport.handshake import GreetingError
+    from redraft.node.transport.handshake import HandshakeError
     from redraft.resp.client import NOTHING, BadReplyError, ReplyReader
     from redraft.shard.entry import pack
 
@@ -119,29 +119,29 @@ def ask(sock: socket.socket, words: list[bytes]) -> object:
         while (reply := reader.next()) is NOTHING:
             data = sock.recv(RECEIVE_BYTES)
             if not data:
-                raise GreetingError("the peer closed the connection")
+                raise HandshakeError("the peer closed the connection")
             reader.feed(data)
     except BadReplyError as error:
-        raise GreetingError("the peer's reply is not valid RESP") from error
+        raise HandshakeError("the peer's reply is not valid RESP") from error
     return reply
 
 
-def follow(orders: BinaryIO, board: Board) -> None:
+def follow(config: BinaryIO, shared_status: SharedStatus) -> None:
     """Apply configuration updates until the pipe closes."""
-    from redraft.server.sidecars.keepalive_ipc import decode_orders
+    from redraft.server.sidecars.keepalive_ipc import decode_config
 
-    beats: dict[tuple[NodeId, str], Beat] = {}
-    common: Orders | None = None
-    while len(head := orders.read(LENGTH.size)) == LENGTH.size:
-        told = decode_orders(orders.read(LENGTH.unpack(head)[0]))
-        if told.but_for_peers() != common:
-            wanted, common = set(), told.but_for_peers()
+    senders: dict[tuple[NodeId, str], KeepaliveSender] = {}
+    common: KeepaliveConfig | None = None
+    while len(head := config.read(LENGTH.size)) == LENGTH.size:
+        update = decode_config(config.read(LENGTH.unpack(head)[0]))
+        if update.without_peers() != common:
+            wanted, common = set(), update.without_peers()
         else:
-            wanted = set(told.peers.items())
-        for over in beats.keys() - wanted:
-            beats.pop(over).end()
-        for peer, address in told.peers.items() - beats.keys():
-            beats[peer, address] = Beat(told, board, peer, address)
+            wanted = set(update.peers.items())
+        for over in senders.keys() - wanted:
+            senders.pop(over).end()
+        for peer, address in update.peers.items() - senders.keys():
+            senders[peer, address] = KeepaliveSender(update, shared_status, peer, address)
 
 
 def main(argv: list[str]) -> None:
@@ -154,10 +154,10 @@ def main(argv: list[str]) -> None:
 
     sys.path[:1] = []
     sys.path += [path for path in argv[2].split(os.pathsep) if path not in sys.path]
-    from redraft.node.transport.keepalive import WORDS, Board
+    from redraft.node.transport.keepalive import WORDS, SharedStatus
 
     words = memoryview(mmap.mmap(int(argv[1]), 8 * WORDS, access=mmap.ACCESS_READ)).cast("q")
-    follow(sys.stdin.buffer, Board(words))
+    follow(sys.stdin.buffer, SharedStatus(words))
     os._exit(0)
 
 

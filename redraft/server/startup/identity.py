@@ -22,13 +22,13 @@ from redraft.ids import NodeId
 from redraft.server.net.certificates import Certificates
 from redraft.server.net.connection import Listener
 from redraft.server.startup.await_cluster import wait_for_invitation
-from redraft.server.startup.join import ask_to_join, check_reachable
+from redraft.server.startup.join import check_reachable, join_cluster
 from redraft.storage.directory import FORMAT, DataDirectory, NodeIdentity, alone, new_incarnation, read_identity
 
 log = logging.getLogger("redraft.cluster")
 
 
-def members_to_found(settings: Settings) -> dict[NodeId, str]:
+def parse_initial_members(settings: Settings) -> dict[NodeId, str]:
     """Validate the cluster options and return the members of `initial-cluster`. Raises UserError."""
     try:
         members = read_members(settings.initial_cluster) if settings.initial_cluster else {}
@@ -57,7 +57,7 @@ def are_on_one_host(members: dict[NodeId, str]) -> bool:
     return len({split_address(each)[0] for each in members.values()}) <= 1
 
 
-def may_found_again(settings: Settings, members: dict[NodeId, str]) -> bool:
+def needs_member_probe(settings: Settings, members: dict[NodeId, str]) -> bool:
     """Whether startup would bootstrap a cluster on a port that an existing member may have used. Raises
     StorageError."""
     if settings.join or settings.await_cluster or not (settings.port or settings.tls_port):
@@ -96,7 +96,7 @@ def open_directory(
     directory = None if known is None else DataDirectory(path)
     first = None
     if directory is None:
-        first = _first(settings, members, address, certificates, None, listeners)
+        first = _new_identity(settings, members, address, certificates, None, listeners)
         directory = DataDirectory(path, first)
     elif directory.identity.founding or (directory.identity.removed and settings.rejoin):
         try:
@@ -105,9 +105,9 @@ def open_directory(
                     "%s belongs to a node that was removed from its cluster: deleting its data and rejoining", path
                 )
                 settings.join = settings.rejoin
-            first = _first(settings, members, address, certificates, directory.identity, listeners)
+            first = _new_identity(settings, members, address, certificates, directory.identity, listeners)
             if first is not None:
-                directory.begin_anew(first)
+                directory.reinitialize(first)
         except BaseException:
             directory.close()
             raise
@@ -139,7 +139,7 @@ def open_directory(
     return directory
 
 
-def _first(
+def _new_identity(
     settings: Settings,
     members: dict[NodeId, str],
     address: str,
@@ -155,20 +155,20 @@ def _first(
             exit_code=2,
         )
     if settings.join:
-        return trio.run(ask_to_join, settings, address, certificates.peer, listeners)
+        return trio.run(join_cluster, settings, address, certificates.peer, listeners)
     if members:
         shards, replicas = settings.initial_shards, _replicas(settings)
         if known is not None and known.cluster_id == new_cluster_id(settings.initial_cluster, shards, replicas):
             return None
-        node = founder(settings, members, address)
-        return _invited(Invitation(node, settings.initial_cluster, shards, replicas))
+        node = initial_member_id(settings, members, address)
+        return _bootstrap_identity(Invitation(node, settings.initial_cluster, shards, replicas))
     if known is None and settings.await_cluster:
         check_reachable(address)
-        told = trio.run(wait_for_invitation, settings, listeners, certificates)
-        if isinstance(told, Invitation):
-            return _invited(told)
-        settings.join = told.address
-        return trio.run(ask_to_join, settings, address, certificates.peer, listeners)
+        request = trio.run(wait_for_invitation, settings, listeners, certificates)
+        if isinstance(request, Invitation):
+            return _bootstrap_identity(request)
+        settings.join = request.address
+        return trio.run(join_cluster, settings, address, certificates.peer, listeners)
     if known is None:
         check_may_bootstrap(settings)
     if known is None and settings.cluster_secret and not settings.bootstrap:
@@ -180,7 +180,7 @@ def _first(
     return alone(settings.initial_shards, _replicas(settings)) if known is None else None
 
 
-def _invited(invitation: Invitation) -> NodeIdentity:
+def _bootstrap_identity(invitation: Invitation) -> NodeIdentity:
     """Build the identity of an initial member."""
     addresses = {int(node): each for node, each in read_members(invitation.members).items()}
     shards = invitation.shards
@@ -195,7 +195,7 @@ def _replicas(settings: Settings) -> int:
     return settings.replicas if settings.initial_shards > 1 else 0
 
 
-def founder(settings: Settings, members: dict[NodeId, str], address: str) -> NodeId:
+def initial_member_id(settings: Settings, members: dict[NodeId, str], address: str) -> NodeId:
     """Find this node in `initial-cluster`, by id or else by address or port. Raises UserError."""
     if settings.node_id:
         if NodeId(settings.node_id) not in members:

@@ -13,12 +13,12 @@ from typing import Any
 
 import trio
 
-from redraft.common.addresses import is_anywhere, is_loopback, split_address
-from redraft.common.log_throttle import Often
+from redraft.common.addresses import is_loopback, is_wildcard, split_address
+from redraft.common.log_throttle import LogThrottle
 from redraft.config.settings import Settings
 from redraft.errors import UserError, reason_of
 from redraft.levels import NEWEST
-from redraft.node.transport.handshake import GreetingError, join_proof
+from redraft.node.transport.handshake import HandshakeError, join_proof
 from redraft.server.loop.peer_dialer import ask
 from redraft.server.net.connection import Listener
 from redraft.server.net.stream import Stream, connect
@@ -26,21 +26,21 @@ from redraft.storage.directory import FORMAT, JOINING_FILE, NodeIdentity, joinin
 
 log = logging.getLogger("redraft.cluster")
 
-PATIENCE_SECONDS = 60.0
+TIMEOUT_SECONDS = 60.0
 PAUSE_SECONDS = 0.5
-ANSWER_SECONDS = 15.0
+REPLY_TIMEOUT_SECONDS = 15.0
 """Timeout of one attempt; longer than the remote node takes to report its own timeout."""
-PASSING = ("CLUSTERDOWN", "founded", "UNKNOWN", "LOADING", "closed the connection")
+RETRYABLE_ERRORS = ("CLUSTERDOWN", "founded", "UNKNOWN", "LOADING", "closed the connection")
 """Substrings that mark an error as retryable."""
 
 
 def check_reachable(address: str) -> None:
     """Raise UserError if peers could not dial `address` because it is empty or a wildcard."""
-    if not address or is_anywhere(address):
+    if not address or is_wildcard(address):
         raise UserError("redraft: this node has no address that peers can connect to: set --announce-address")
 
 
-async def _is_here(address: str, listeners: Sequence[Listener]) -> bool:
+async def _is_own_address(address: str, listeners: Sequence[Listener]) -> bool:
     """Whether `address` resolves only to this node's own listeners."""
     try:
         found = await trio.socket.getaddrinfo(*split_address(address), type=socket.SOCK_STREAM)
@@ -50,28 +50,28 @@ async def _is_here(address: str, listeners: Sequence[Listener]) -> bool:
     return {place[:2] for *_, place in found} <= own
 
 
-async def ask_to_join(
+async def join_cluster(
     settings: Settings, address: str, context: ssl.SSLContext | None, listeners: Sequence[Listener] = ()
 ) -> NodeIdentity:
     """Join the cluster as `address` and return the new identity. Raises UserError on rejection or timeout."""
     check_reachable(address)
-    if settings.join == address or await _is_here(settings.join, listeners):
+    if settings.join == address or await _is_own_address(settings.join, listeners):
         raise UserError(
             f"redraft: {settings.join} is this node itself: --join needs the address of an existing member",
             exit_code=2,
         )
     directory = Path(settings.dir)
     is_new = not directory.exists()
-    often = Often(time.monotonic_ns)
+    log_throttle = LogThrottle(time.monotonic_ns)
     what, why = f"cannot reach {settings.join}", "timed out"
-    with trio.move_on_after(PATIENCE_SECONDS):
+    with trio.move_on_after(TIMEOUT_SECONDS):
         while True:
             try:
-                with trio.fail_after(ANSWER_SECONDS):
-                    return await _ask_once(settings, address, context)
-            except GreetingError as error:
+                with trio.fail_after(REPLY_TIMEOUT_SECONDS):
+                    return await _try_join(settings, address, context)
+            except HandshakeError as error:
                 text = str(error)
-                if not any(word in text for word in PASSING):
+                if not any(word in text for word in RETRYABLE_ERRORS):
                     (directory / JOINING_FILE).unlink(missing_ok=True)
                     if is_new:
                         with suppress(OSError):
@@ -84,7 +84,7 @@ async def ask_to_join(
                 what, why = f"cannot reach {settings.join}", reason_of(error)
             except trio.TooSlowError:
                 what, why = f"cannot reach {settings.join}", "timed out"
-            often.warning(log, "", "%s yet: %s", what, why)
+            log_throttle.warning(log, "", "%s yet: %s", what, why)
             await trio.sleep(PAUSE_SECONDS)
     raise UserError(f"redraft: {what}: {why}")
 
@@ -104,17 +104,17 @@ async def _check_addresses(stream: Stream, address: str) -> None:
             )
 
 
-async def _ask_once(settings: Settings, address: str, context: ssl.SSLContext | None) -> NodeIdentity:
+async def _try_join(settings: Settings, address: str, context: ssl.SSLContext | None) -> NodeIdentity:
     async with await connect(settings.join, context) as stream:
         if settings.requirepass:
             await ask(stream, b"AUTH", settings.requirepass)
-        if not stream.is_near:
+        if not stream.is_local:
             await _check_addresses(stream, address)
         incarnation = joining_incarnation(Path(settings.dir))
         proof = join_proof(settings.cluster_secret, address, incarnation)
         reply = await ask(stream, b"REDRAFT", b"JOIN", address.encode(), incarnation.encode(), proof, b"%d" % NEWEST)
     if not isinstance(reply, list) or len(reply) < 4:
-        raise GreetingError("unexpected reply to REDRAFT JOIN")
+        raise HandshakeError("unexpected reply to REDRAFT JOIN")
     number, cluster_id, first_voters, addresses, *rest = reply
     log.info("joined the cluster as node %d", number)
     return NodeIdentity(

@@ -23,40 +23,40 @@ from contextlib import closing
 from typing import Any, NamedTuple
 
 from redraft.errors import UserError
-from redraft.server.loop.peer_dialer import LAST_PAUSE_SECONDS
+from redraft.server.loop.peer_dialer import MAX_BACKOFF_SECONDS
 from redraft.server.net.certificates import Certificates
-from redraft.server.net.connection import AGAIN, Listener
+from redraft.server.net.connection import RETRY_ERRNOS, Listener
 from redraft.server.net.tls import PeekableTlsSocket
 
 log = logging.getLogger("redraft.cluster")
 
-LISTEN_SECONDS = LAST_PAUSE_SECONDS + 0.2
+LISTEN_SECONDS = MAX_BACKOFF_SECONDS + 0.2
 OVERTIME_SECONDS = 2.0
 """Extra time for sockets that are ready at the deadline, bounded so that new connections cannot stall startup."""
-SURPLUS_CALLERS = 8
+EXTRA_CONNECTIONS = 8
 """Newest connections kept beyond `maxclients`, since a member's handshake arrives shortly after it connects."""
-GREETING = re.compile(rb"\*\d\r\n\$7\r\nREDRAFT\r\n\$4\r\nPEER\r\n(?:\$\d+\r\n.*\r\n){2}\$\d+\r\n(\d+)\r\n")
+PEER_HANDSHAKE = re.compile(rb"\*\d\r\n\$7\r\nREDRAFT\r\n\$4\r\nPEER\r\n(?:\$\d+\r\n.*\r\n){2}\$\d+\r\n(\d+)\r\n")
 """Matches REDRAFT PEER up to the dialing node's id (`node.transport.handshake`)."""
-GREETING_BYTES = 256
+PEEK_BYTES = 256
 
 
-class _Caller(NamedTuple):
+class _Inbound(NamedTuple):
     socket: socket.socket | PeekableTlsSocket
     peer: Any
     listener: Listener
 
 
-def listen_for_members(
+def probe_for_members(
     listeners: Sequence[Listener],
     maxclients: int,
-    founders: Collection[int] = (),
+    initial_members: Collection[int] = (),
     certificates: Certificates | None = None,
 ) -> list[Listener]:
     """Accept connections for `LISTEN_SECONDS` and return the listeners with those connections attached.
 
-    Raises UserError as soon as a node outside `founders` connects. TLS listeners need `certificates`.
+    Raises UserError as soon as a node outside `initial_members` connects. TLS listeners need `certificates`.
     """
-    callers: list[_Caller] = []
+    callers: list[_Inbound] = []
     deadline = time.monotonic() + LISTEN_SECONDS
     try:
         with selectors.DefaultSelector() as selector:
@@ -71,9 +71,9 @@ def listen_for_members(
                     if isinstance(key.data, Listener):
                         _accept(selector, key.data, callers, certificates)
                     else:
-                        _on_ready(selector, key.data, callers, founders)
-                while len(callers) > maxclients + SURPLUS_CALLERS:
-                    _send_away(selector, callers.pop(maxclients), founders)
+                        _on_ready(selector, key.data, callers, initial_members)
+                while len(callers) > maxclients + EXTRA_CONNECTIONS:
+                    _evict(selector, callers.pop(maxclients), initial_members)
     except BaseException:
         for caller in callers:
             caller.socket.close()
@@ -85,17 +85,17 @@ def listen_for_members(
 
 
 def _accept(
-    selector: selectors.BaseSelector, listener: Listener, callers: list[_Caller], certificates: Certificates | None
+    selector: selectors.BaseSelector, listener: Listener, callers: list[_Inbound], certificates: Certificates | None
 ) -> None:
     try:
         sock, peer = listener.socket.accept()
     except OSError as error:
-        if error.errno not in AGAIN:
+        if error.errno not in RETRY_ERRNOS:
             log.warning("cannot accept connections for now: %s", error.strerror)
             selector.unregister(listener.socket)
         return
     sock.setblocking(False)
-    caller = _Caller(sock, peer, listener)
+    caller = _Inbound(sock, peer, listener)
     if listener.tls:
         assert certificates is not None
         caller = caller._replace(socket=PeekableTlsSocket(sock, certificates.server, server_side=True))
@@ -104,10 +104,10 @@ def _accept(
 
 
 def _on_ready(
-    selector: selectors.BaseSelector, caller: _Caller, callers: list[_Caller], founders: Collection[int]
+    selector: selectors.BaseSelector, caller: _Inbound, callers: list[_Inbound], initial_members: Collection[int]
 ) -> None:
     """Inspect a caller, and keep polling it until its first bytes have arrived. Raises UserError."""
-    sock, first = caller.socket, _look_at(caller, founders)
+    sock, first = caller.socket, _peek(caller, initial_members)
     if first is None:
         must_write = isinstance(sock, PeekableTlsSocket) and sock.wants_to_write()
         selector.modify(sock, selectors.EVENT_WRITE if must_write else selectors.EVENT_READ, caller)
@@ -118,25 +118,25 @@ def _on_ready(
         sock.close()
 
 
-def _send_away(selector: selectors.BaseSelector, caller: _Caller, founders: Collection[int]) -> None:
+def _evict(selector: selectors.BaseSelector, caller: _Inbound, initial_members: Collection[int]) -> None:
     """Inspect an excess connection one last time and close it. Raises UserError."""
     with closing(caller.socket):
         if caller.socket in selector.get_map():
             selector.unregister(caller.socket)
-            _look_at(caller, founders)
+            _peek(caller, initial_members)
 
 
-def _look_at(caller: _Caller, founders: Collection[int]) -> bytes | None:
+def _peek(caller: _Inbound, initial_members: Collection[int]) -> bytes | None:
     """Peek at a caller's first bytes: None if there are none yet, empty if it has disconnected. Raises UserError if
-    the caller is a node other than the `founders`."""
+    the caller is a node other than the `initial_members`."""
     sock = caller.socket
     try:
-        first = sock.peek() if isinstance(sock, PeekableTlsSocket) else sock.recv(GREETING_BYTES, socket.MSG_PEEK)
+        first = sock.peek() if isinstance(sock, PeekableTlsSocket) else sock.recv(PEEK_BYTES, socket.MSG_PEEK)
     except BlockingIOError:
         return None
     except OSError:
         return b""
-    if (greeting := GREETING.match(first)) and int(greeting[1]) not in founders:
+    if (handshake := PEER_HANDSHAKE.match(first)) and int(handshake[1]) not in initial_members:
         raise UserError(
             f"redraft: refusing to bootstrap: the directory has no data, but a node at {caller.peer[0]} considers "
             "this address a member of its cluster. Remove the old member with redraft remove, then start this node "

@@ -27,13 +27,13 @@ import trio
 
 from redraft.config.settings import Settings
 from redraft.errors import RedraftError
-from redraft.node.base.process_info import Fsyncs
+from redraft.node.base.process_info import FsyncHistogram
 from redraft.node.shards.ready_loop import Persist
 from redraft.storage.log_store import GroupUpdate, LogStore
 
 FAST_NS = 800_000
 SLOW_NS = 2_000_000
-PATIENT_FACTOR = 4
+FOLLOWER_FACTOR = 4
 """Multiplier of both thresholds on followers. Their input during an fsync is mostly further entries, which then share
 one write, whereas the thread would cost an extra wake-up and tick."""
 SLOW_WRITE_NS = 20_000_000
@@ -44,7 +44,7 @@ SYNC_SECONDS = 1.0
 """The fsync delay of `appendfsync everysec`."""
 
 
-class Persistence:
+class LogWriter:
     """Writes and fsyncs a node's Raft log. Only fsyncs run outside the node's thread."""
 
     def __init__(self, store: LogStore, settings: Settings) -> None:
@@ -55,7 +55,7 @@ class Persistence:
         self.threaded = False
         """Whether fsyncs currently run in the persister thread."""
         self.fsyncs = 0
-        self.durations = Fsyncs()
+        self.durations = FsyncHistogram()
         self.last_ns = 0
         self._unsynced = False
         self._requests: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
@@ -64,22 +64,22 @@ class Persistence:
         self._error: RedraftError | None = None
         self._thread: threading.Thread | None = None
 
-    def expect_us(self, fsync_us: float) -> None:
+    def seed_latency_us(self, fsync_us: float) -> None:
         """Seed the moving average of fsync latency."""
         self.mean_ns = fsync_us * 1000
         self.threaded = self.mean_ns > SLOW_NS
 
-    def write(self, persists: list[Persist], wake: Callable[[], None], *, patient: bool = False) -> bool:
+    def write(self, persists: list[Persist], wake: Callable[[], None], *, is_follower: bool = False) -> bool:
         """Persist the Readies. Return True if they are done, or False if the fsync continues in the thread.
 
-        The thread calls `wake` when `finished` becomes true. Set `patient` on followers. Raises StorageError.
+        The thread calls `wake` when `finished` becomes true. Set `is_follower` on followers. Raises StorageError.
         """
         needs_fsync = any(persist.needs_fsync(self._settings.appendfsync) for persist in persists)
         if needs_fsync:
-            limit_ns = (FAST_NS if self.threaded else SLOW_NS) * (PATIENT_FACTOR if patient else 1)
+            limit_ns = (FAST_NS if self.threaded else SLOW_NS) * (FOLLOWER_FACTOR if is_follower else 1)
             self.threaded = self.mean_ns > limit_ns
         updates = [GroupUpdate(group, ready.hard_state, ready.entries) for group, _, ready in persists]
-        is_fast = self.mean_ns <= SLOW_NS * PATIENT_FACTOR and self._mean_write_ns <= SLOW_WRITE_NS
+        is_fast = self.mean_ns <= SLOW_NS * FOLLOWER_FACTOR and self._mean_write_ns <= SLOW_WRITE_NS
         started_ns = time.monotonic_ns()
         self._store.write(updates, may_wait=needs_fsync and is_fast)
         self._mean_write_ns += (time.monotonic_ns() - started_ns - self._mean_write_ns) * MEAN_WEIGHT
@@ -119,7 +119,7 @@ class Persistence:
         self._unsynced = False  # before the fsync, which may miss what the node's thread writes meanwhile
         self._store.sync()
         self.last_ns = time.monotonic_ns() - started_ns
-        self.durations.took(self.last_ns)
+        self.durations.record(self.last_ns)
         self.mean_ns += (self.last_ns - self.mean_ns) * MEAN_WEIGHT
         self.fsyncs += 1
 

@@ -17,11 +17,11 @@ from typing import NamedTuple
 
 import trio
 
-from redraft.errors import DamagedDataError, StorageError
+from redraft.errors import CorruptDataError, StorageError
 from redraft.ids import GroupId
 from redraft.node.base.integrity import LOG, image_name
 from redraft.node.node import Node
-from redraft.node.shards.context import Side
+from redraft.node.shards.context import ShardContext
 from redraft.server.store.shard_storage import DiskShardStorage
 from redraft.storage.log_store import LogStore
 from redraft.storage.scrub import CHUNK_BYTES, Check, Corruption, Verifier
@@ -79,22 +79,26 @@ class Scrubber:
         """Verify every store once. Raises StorageError if a repair fails."""
         node = self._node
         self._is_pass_complete = True
-        for side in list(node.sides):
-            await self._scrub_image(side)
+        for shard_ctx in list(node.shards):
+            await self._scrub_image(shard_ctx)
         await self._scrub_log()
         if self._is_pass_complete:
             node.integrity.scrub_passes += 1
             node.integrity.last_scrub_s = node.clock.now_ms() // 1000
 
-    async def _scrub_image(self, side: Side) -> None:
-        if not side.flusher.has_stable_image():
+    async def _scrub_image(self, shard_ctx: ShardContext) -> None:
+        if not shard_ctx.flusher.has_stable_image():
             return
-        storage, name = self._storages[side.shard.group], image_name(side.shard.group)
-        check = self._verifier.check_image(storage.image.path, side.shard.flushed, storage.watch_image())
+        storage, name = self._storages[shard_ctx.shard.group], image_name(shard_ctx.shard.group)
+        check = self._verifier.check_image(storage.image.path, shard_ctx.shard.flushed, storage.watch_image())
         reason = await self._run_check(name, check)
-        if reason and side.flusher.has_stable_image() and self._has_room(name, reason, storage.image.size_bytes()):
-            side.stir()
-            side.flusher.on_image_damaged(DamagedDataError(reason))
+        if (
+            reason
+            and shard_ctx.flusher.has_stable_image()
+            and self._has_space(name, reason, storage.image.size_bytes())
+        ):
+            shard_ctx.activate()
+            shard_ctx.flusher.on_image_corrupt(CorruptDataError(reason))
             self._wake()
 
     async def _scrub_log(self) -> None:
@@ -106,7 +110,7 @@ class Scrubber:
                 return
 
     def _repair_log(self, reason: str) -> None:
-        if not self._has_room(LOG, reason, self._store.size_bytes()):
+        if not self._has_space(LOG, reason, self._store.size_bytes()):
             return
         if self._store.can_replace():
             self._store.rebuild(reason)
@@ -114,7 +118,7 @@ class Scrubber:
         else:
             self._postpone(LOG, reason, "the file system cannot exchange directories; replace this node")
 
-    def _has_room(self, name: str, reason: str, size_bytes: int) -> bool:
+    def _has_space(self, name: str, reason: str, size_bytes: int) -> bool:
         """Whether a second copy of a store fits on the disk. A repair that runs out of space would stop the node."""
         free, total = self._node.process.disk_size()
         if self._node.is_disk_full or (total and free < 2 * size_bytes):
@@ -139,7 +143,7 @@ class Scrubber:
                 except StorageError as error:
                     integrity.scrub_errors += 1
                     self._debt_bytes = MIN_SLICE_BYTES
-                    self._node.often.warning(log, "scrub", "the scrub could not check %s: %s", name, str(error))
+                    self._node.log_throttle.warning(log, "scrub", "the scrub could not check %s: %s", name, str(error))
                     break
                 integrity.scrub_bytes += done.read_bytes
                 self._debt_bytes = max(done.read_bytes, done.cpu_seconds * BYTES_PER_CPU_SECOND, MIN_SLICE_BYTES)

@@ -19,12 +19,12 @@ from typing import NamedTuple
 import msgspec
 from msgspec import structs
 
-from redraft.errors import DamagedDataError, StorageError
+from redraft.errors import CorruptDataError, StorageError
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.replica.flusher import ImageDigest, ImageWriter, ShardStorage
-from redraft.raft.messages import OUTSIDE, ConfState, SnapshotMeta
-from redraft.server.system.gc_control import none_collected
+from redraft.raft.messages import NON_MEMBER, ConfState, SnapshotMeta
+from redraft.server.system.gc_control import gc_suspended
 from redraft.shard.shard import AppliedPoint, FlushPoint
 from redraft.storage import image as images
 from redraft.storage.checkpoint_writer import CheckpointWriter
@@ -36,9 +36,9 @@ from redraft.storage.markers import CLEAR_MARKER, NEW_IMAGE, NEW_IMAGE_MARKER, R
 from redraft.storage.open_images import OpenImages
 from redraft.storage.rocks import translated
 
-REST_EVERY = 500
-REST_SECONDS = 0.001
-"""Worker threads sleep this long every `REST_EVERY` records, or the node's thread would wait 5 ms for the GIL."""
+YIELD_EVERY = 500
+YIELD_SECONDS = 0.001
+"""Worker threads sleep this long every `YIELD_EVERY` records, or the node's thread would wait 5 ms for the GIL."""
 
 UNFINISHED_CHECKPOINT = f"{NEW_IMAGE}.tmp"
 """RocksDB's temporary directory for a checkpoint that will become the new image."""
@@ -78,7 +78,7 @@ class DiskShardStorage:
 
     def _may_link(self, other: DiskShardStorage) -> bool:
         """Whether `other` is on the same file system. If not, a checkpoint would copy the whole image in one call."""
-        self.image.make_place()
+        self.image.ensure_directory()
         with translated(f"inspecting the image {other.image.path}"):
             return other.image.path.stat().st_dev == self.image.path.parent.stat().st_dev
 
@@ -139,7 +139,7 @@ class DiskShardStorage:
             self.incoming.rename(aside)
         return aside
 
-    def let_go(self) -> None:
+    def discard_prepared(self) -> None:
         """Discard the prepared snapshot, so that its files may be changed."""
         self._prepared = None
 
@@ -149,7 +149,7 @@ class DiskShardStorage:
         Raises StorageError, or DamagedDataError if the image is corrupt.
         """
         taken = self.copy_to(directory)
-        _check_snapshot(directory, taken, rests=True)
+        _check_snapshot(directory, taken, yields=True)
         return taken
 
     def copy_to(self, directory: Path) -> SnapshotMeta:
@@ -172,7 +172,7 @@ class DiskShardStorage:
         image = Image(self.incoming)
         try:
             point = _point_of_snapshot(image, meta)
-            with none_collected():
+            with gc_suspended():
                 keyspace = Keyspace.load(point.keyspace, image.items())
         finally:
             image.close()
@@ -190,7 +190,7 @@ class DiskShardStorage:
         with self._replacing:
             self.image.close()
             path = self.image.path
-            _mark(path, SNAPSHOT_MARKER, meta)
+            _write_marker(path, SNAPSHOT_MARKER, meta)
             complete_install(path, self._store, self._group, is_whole=True)
             self.image.reopen()
             self.image.open_for_writing()
@@ -202,10 +202,10 @@ class DiskShardStorage:
 
         Once the marker is durable, startup completes an interrupted deletion.
         """
-        self.let_go()
+        self.discard_prepared()
         with self._replacing:
             self.image.close()
-            _mark(self.image.path, CLEAR_MARKER, SnapshotMeta(conf=OUTSIDE))
+            _write_marker(self.image.path, CLEAR_MARKER, SnapshotMeta(conf=NON_MEMBER))
             complete_install(self.image.path, self._store, self._group)
             self.image.reopen()
             self.image.open_for_writing()
@@ -215,21 +215,21 @@ class DiskShardStorage:
         """Load the keyspace and its applied position. Read-only: the next flush cleans up. Raises DamagedDataError."""
         meta = self.image.meta()
         log = self._store.group(self._group)
-        log.keep_terms_behind(Index(0))
+        log.cache_terms_after(Index(0))
         if meta is None:
             if log.start.index:
-                raise DamagedDataError(
+                raise CorruptDataError(
                     f"the log of shard {self._group} begins after entry {log.start.index}, but its image is empty"
                 )
             return Keyspace(), AppliedPoint()
         point = point_of(self.image.path, meta)
         if point.applied.index < log.start.index:
-            raise DamagedDataError(
+            raise CorruptDataError(
                 f"the image of shard {self._group} ends at entry {point.applied.index},"
                 f" but its log begins after entry {log.start.index}"
             )
         if point.applied.index > log.last_index():
-            raise DamagedDataError(
+            raise CorruptDataError(
                 f"the image of shard {self._group} is at entry {point.applied.index}, but its log ends at entry "
                 f"{log.last_index()}: log files are missing"
             )
@@ -264,10 +264,10 @@ class DiskShardStorage:
             new.close()
         applied = point.applied
         meta = SnapshotMeta(applied.index, applied.term, applied.conf)
-        _check_snapshot(new.path, meta, rests=True)
+        _check_snapshot(new.path, meta, yields=True)
         with self._replacing:
             self.image.close()
-            _mark(self.image.path, NEW_IMAGE_MARKER, meta)
+            _write_marker(self.image.path, NEW_IMAGE_MARKER, meta)
             complete_install(self.image.path, self._store, self._group, is_whole=True)
             self.image.reopen()
             self.image.open_for_writing()
@@ -292,7 +292,7 @@ def open_shard(
     `opened` tracks the node's open images.
     """
     path = directory.image_path(group)
-    if not store.is_aside:
+    if not store.is_rebuilding:
         _complete_restore(path, store, group)
     complete_install(path, store, group)
     return DiskShardStorage(Image(path, opened), store, group)
@@ -308,7 +308,7 @@ def new_shard(
     _restore_log(directory.image_path(group), store, group, SnapshotMeta(conf=conf))
     identity = directory.identity
     first_shards = identity.first_shards or identity.shards
-    directory.become(structs.replace(identity, shards=identity.shards + 1, first_shards=first_shards))
+    directory.set_identity(structs.replace(identity, shards=identity.shards + 1, first_shards=first_shards))
     storage = open_shard(directory, store, group, opened)
     storage.image.open_for_writing()
     return storage
@@ -319,7 +319,7 @@ def point_of(path: Path, meta: ImageMeta) -> FlushPoint:
     try:
         return _decode_point(meta.state)
     except msgspec.MsgspecError as error:
-        raise DamagedDataError(f"the image {path} has no readable state: {error}") from error
+        raise CorruptDataError(f"the image {path} has no readable state: {error}") from error
 
 
 def _digest(point: FlushPoint, records: Iterator[tuple[bytes, bytes]]) -> ImageDigest:
@@ -330,8 +330,8 @@ def _digest(point: FlushPoint, records: Iterator[tuple[bytes, bytes]]) -> ImageD
         if key[:4] in named:
             whole.update(b"%d %d " % (len(key), len(record)) + key + record)
             keys += 1
-            if keys % REST_EVERY == 0:
-                time.sleep(REST_SECONDS)
+            if keys % YIELD_EVERY == 0:
+                time.sleep(YIELD_SECONDS)
     return ImageDigest(point, keys, whole.hexdigest())
 
 
@@ -345,26 +345,26 @@ class _Prepared(NamedTuple):
 def _point_of_snapshot(image: Image, expected: SnapshotMeta) -> FlushPoint:
     meta = image.meta()
     if meta is None:
-        raise DamagedDataError("the snapshot is empty")
+        raise CorruptDataError("the snapshot is empty")
     point = point_of(image.path, meta)
     if point.applied.index != expected.index or point.applied.term != expected.term:
-        raise DamagedDataError(f"the snapshot is at entry {point.applied.index} instead of {expected.index}")
+        raise CorruptDataError(f"the snapshot is at entry {point.applied.index} instead of {expected.index}")
     return point
 
 
-def _check_snapshot(path: Path, expected: SnapshotMeta, *, rests: bool = False) -> None:
-    """Verify a snapshot or image by reading it all; `rests` yields the GIL periodically. Raises DamagedDataError."""
+def _check_snapshot(path: Path, expected: SnapshotMeta, *, yields: bool = False) -> None:
+    """Verify a snapshot or image by reading it all; `yields` yields the GIL periodically. Raises DamagedDataError."""
     image = Image(path)
     try:
         _point_of_snapshot(image, expected)
         for number, _ in enumerate(image.items(), 1):
-            if rests and number % REST_EVERY == 0:
-                time.sleep(REST_SECONDS)
+            if yields and number % YIELD_EVERY == 0:
+                time.sleep(YIELD_SECONDS)
     finally:
         image.close()
 
 
-def _mark(image: Path, name: str, meta: SnapshotMeta) -> None:
+def _write_marker(image: Path, name: str, meta: SnapshotMeta) -> None:
     """Durably write a marker file that records a pending replacement. Raises StorageError."""
     with translated(f"replacing the image {image}"):
         write_file(image.with_name(name), msgspec.msgpack.encode(meta))
@@ -378,10 +378,10 @@ def _restore_log(image: Path, store: LogStore, group: GroupId, start: SnapshotMe
     """
     store.restore(group, start)
     store.sync()
-    if store.is_aside:
+    if store.is_rebuilding:
         with translated(f"making {image.parent}"):
             make_directory(image.parent)
-        _mark(image, RESTORE_MARKER, start)
+        _write_marker(image, RESTORE_MARKER, start)
         store.after_replacement.append(partial(_remove_restore_marker, image))
 
 

@@ -6,16 +6,16 @@ would be needed by both at once, and a few small log entries never make a flush 
 
 from __future__ import annotations
 
-from redraft.node.shards.context import Side
+from redraft.node.shards.context import ShardContext
 
 MIN_SHRINK_BYTES = 8 << 20
 
 
-def flush_if_shrunk(side: Side, used_bytes: int) -> None:
+def flush_if_shrunk(shard_ctx: ShardContext, used_bytes: int) -> None:
     """Record the current size of a shard's keys, and request a flush if it is a quarter below their peak."""
-    executor = side.shard.executor
+    executor = shard_ctx.shard.executor
     peak = executor.peak_bytes = max(executor.peak_bytes, used_bytes)
-    if peak - used_bytes >= max(MIN_SHRINK_BYTES, peak // 4) and side.shard.is_held:
+    if peak - used_bytes >= max(MIN_SHRINK_BYTES, peak // 4) and shard_ctx.shard.is_held:
         executor.peak_bytes = used_bytes
-        side.stir()
-        side.flusher.request()
+        shard_ctx.activate()
+        shard_ctx.flusher.request()

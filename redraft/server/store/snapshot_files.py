@@ -17,7 +17,7 @@ from typing import BinaryIO
 
 import msgspec
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.storage.directory import sync_file
 
 CHUNK_BYTES = 256 * 1024
@@ -31,7 +31,7 @@ class File(msgspec.Struct, frozen=True, array_like=True):
     crc: int
 
 
-_decode_record = msgspec.msgpack.Decoder(list[File]).decode
+_decode_manifest = msgspec.msgpack.Decoder(list[File]).decode
 
 
 def list_files(directory: Path) -> list[File]:
@@ -50,7 +50,7 @@ def crc_of(path: Path) -> int:
 
 
 @dataclass(slots=True)
-class _Begun:
+class _PartialFile:
     """A partially received file."""
 
     file: File
@@ -69,28 +69,28 @@ class IncomingFiles:
     def __init__(self, directory: Path, files: Sequence[File]) -> None:
         self._directory = directory
         self._files = files
-        self._missing: deque[_Begun] = deque()
+        self._missing: deque[_PartialFile] = deque()
         """The incomplete files, in transfer order. The first is open."""
         self._open: BinaryIO | None = None
-        self.held = self._look()
+        self.held = self._scan()
         """Bytes of each file that were already present."""
         self._open_next()
 
-    def _look(self) -> list[int]:
+    def _scan(self) -> list[int]:
         directory, record = self._directory, self._directory.with_name(self._directory.name + ".files")
         directory.mkdir(exist_ok=True)
-        begun = _read_record(record)
+        begun = _read_manifest(record)
         wanted = {file.name for file in self._files}
         for path in directory.iterdir():
             if path.is_dir():
                 shutil.rmtree(path)
             elif path.name not in wanted:
                 path.unlink()
-        held = [self._look_at(file, directory / file.name, file in begun) for file in self._files]
+        held = [self._reusable_bytes(file, directory / file.name, file in begun) for file in self._files]
         record.write_bytes(msgspec.msgpack.encode(list(self._files)))
         return held
 
-    def _look_at(self, file: File, path: Path, is_begun: bool) -> int:
+    def _reusable_bytes(self, file: File, path: Path, is_resumable: bool) -> int:
         """Return how many bytes of a file can be reused: all if its CRC matches, or an unverified prefix."""
         if not file.size:
             path.write_bytes(b"")
@@ -98,10 +98,10 @@ class IncomingFiles:
         size, crc = (path.stat().st_size, crc_of(path)) if path.exists() else (0, 0)
         if size == file.size and crc == file.crc:
             return size
-        if size >= file.size or not is_begun:
+        if size >= file.size or not is_resumable:
             path.unlink(missing_ok=True)
             size, crc = 0, 0
-        self._missing.append(_Begun(file, file.size - size, crc))
+        self._missing.append(_PartialFile(file, file.size - size, crc))
         return size
 
     def _open_next(self) -> None:
@@ -119,7 +119,7 @@ class IncomingFiles:
         """
         while data:
             if self._open is None:
-                raise DamagedDataError("received more bytes than the snapshot has")
+                raise CorruptDataError("received more bytes than the snapshot has")
             begun = self._missing[0]
             taken = data[: begun.left]
             self._open.write(taken)
@@ -129,11 +129,11 @@ class IncomingFiles:
             if not begun.left:
                 self._end_file(begun)
 
-    def _end_file(self, begun: _Begun) -> None:
+    def _end_file(self, begun: _PartialFile) -> None:
         self.close()
         if begun.crc != begun.file.crc:
             (self._directory / begun.file.name).unlink()
-            raise DamagedDataError(f"checksum mismatch in the received file {begun.file.name}")
+            raise CorruptDataError(f"checksum mismatch in the received file {begun.file.name}")
         self._missing.popleft()
         self._open_next()
 
@@ -149,9 +149,9 @@ class IncomingFiles:
             self._open = None
 
 
-def _read_record(path: Path) -> set[File]:
+def _read_manifest(path: Path) -> set[File]:
     """Read the manifest of the previous attempt."""
     try:
-        return set(_decode_record(path.read_bytes()))
+        return set(_decode_manifest(path.read_bytes()))
     except (FileNotFoundError, msgspec.MsgspecError, UnicodeDecodeError):
         return set()

@@ -10,14 +10,14 @@ import logging
 import time
 from threading import Lock
 
-from redraft.common.log_throttle import Often
+from redraft.common.log_throttle import LogThrottle
 from redraft.errors import StorageError
 from redraft.storage.directory import DataDirectory
 
 log = logging.getLogger("redraft")
 
 
-class PromisesFile:
+class WatermarkFile:
     """Thread-safe writer of the peer watermark file."""
 
     def __init__(self, directory: DataDirectory) -> None:
@@ -25,7 +25,7 @@ class PromisesFile:
         """The newest content. The main thread sets it."""
         self._directory = directory
         self._lock = Lock()
-        self._often = Often(time.monotonic_ns)
+        self._log_throttle = LogThrottle(time.monotonic_ns)
 
     def keep(self, data: bytes) -> None:
         """Set the content and write it now."""
@@ -36,6 +36,6 @@ class PromisesFile:
         """Write the latest content. A failure is only logged, since the node can run without the file."""
         with self._lock:
             try:
-                self._directory.keep_promises(self.newest)
+                self._directory.save_watermarks(self.newest)
             except StorageError as error:
-                self._often.warning(log, "", "could not save the peers' durability watermarks: %s", error)
+                self._log_throttle.warning(log, "", "could not save the peers' durability watermarks: %s", error)

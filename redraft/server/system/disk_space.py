@@ -13,20 +13,20 @@ from collections.abc import Callable
 log = logging.getLogger("redraft.server")
 
 NEARLY_FULL_PERCENT = 10.0
-ROOM_AGAIN_PERCENT = 12.0
+RECOVERED_PERCENT = 12.0
 """Above this free percentage, the recovery is logged and the warning is re-armed."""
-LOOKS_LEFT = 5
+FORECAST_SAMPLES = 5
 """Also warn if the disk will be full within this many samples at the current rate."""
 MB = 1 << 20
 
 
-class DiskRoom:
+class DiskSpaceMonitor:
     """Monitors free space on a directory's file system."""
 
     def __init__(self, directory: str, stat: Callable[[str], os.statvfs_result] = os.statvfs) -> None:
         self._directory = directory
         self._stat = stat
-        self._tell_below = NEARLY_FULL_PERCENT
+        self._warn_below = NEARLY_FULL_PERCENT
         self.free_percent = 100.0
         """Free percentage at the last sample."""
         self._free_bytes = 0
@@ -40,7 +40,7 @@ class DiskRoom:
             return 0, 0
         return found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize
 
-    def look(self) -> None:
+    def sample(self) -> None:
         """Sample the free space and warn if it is low."""
         try:
             found = self._stat(self._directory)
@@ -51,15 +51,15 @@ class DiskRoom:
             return  # a file system that reports no size
         self.free_percent = 100 * found.f_bavail / found.f_blocks
         free_bytes = found.f_bavail * found.f_frsize
-        fills_up = free_bytes < LOOKS_LEFT * (self._free_bytes - free_bytes)
+        fills_up = free_bytes < FORECAST_SAMPLES * (self._free_bytes - free_bytes)
         self._free_bytes = free_bytes
-        if self.free_percent < self._tell_below or (fills_up and self._tell_below == NEARLY_FULL_PERCENT):
-            self._tell_below = min(self.free_percent, NEARLY_FULL_PERCENT) / 2
+        if self.free_percent < self._warn_below or (fills_up and self._warn_below == NEARLY_FULL_PERCENT):
+            self._warn_below = min(self.free_percent, NEARLY_FULL_PERCENT) / 2
             log.warning(
                 "the disk of %s %s: %.1f%% (%d MB) free; the node stops if a write fails", self._directory,
                 "is nearly full" if self.free_percent < NEARLY_FULL_PERCENT else "will soon be full", self.free_percent,
                 free_bytes // MB,
             )  # fmt: skip
-        elif self.free_percent > ROOM_AGAIN_PERCENT and not fills_up and self._tell_below < NEARLY_FULL_PERCENT:
-            self._tell_below = NEARLY_FULL_PERCENT
+        elif self.free_percent > RECOVERED_PERCENT and not fills_up and self._warn_below < NEARLY_FULL_PERCENT:
+            self._warn_below = NEARLY_FULL_PERCENT
             log.warning("the disk of %s has enough space again: %.1f%% free", self._directory, self.free_percent)

@@ -13,8 +13,8 @@ from collections.abc import Callable
 
 from redraft.config.scalar_types import OptionError
 from redraft.config.settings import Settings
-from redraft.storage.open_images import FILES_OF_AN_IMAGE, MOST_OPEN, OpenImages
-from redraft.storage.rocks import most_open_files
+from redraft.storage.open_images import FILES_PER_IMAGE, MAX_OPEN, OpenImages
+from redraft.storage.rocks import max_open_files
 
 log = logging.getLogger("redraft.server")
 
@@ -24,44 +24,44 @@ HTTP = 160
 """Descriptors for the HTTP port, if enabled: its clients and its internal connections to the node."""
 DATABASES = 2
 """The log has one share of descriptors, and all images together have at least another."""
-LEAST_SHARE = 4
+MIN_SHARE = 4
 """Clients get at least one in this many descriptors, even at the expense of the storage reserve."""
 
 _TOO_MANY = "The operating system is not able to handle the specified number of clients, try with %d"
 
 
-def make_room(settings: Settings, images: OpenImages) -> None:
+def apply_fd_limits(settings: Settings, images: OpenImages) -> None:
     """Raise the soft limit for `maxclients` and the images, and lower both if they still do not fit."""
-    most = _raised_limit(_wanted(settings))
-    fits = _clients_within(settings, most)
+    limit = _raised_limit(_wanted(settings))
+    fits = _clients_within(settings, limit)
     if settings.maxclients > fits:
         log.warning(
             "the limit of %d file descriptors (ulimit -n) allows only %d clients: maxclients is lowered from %d",
-            most, fits, settings.maxclients,
+            limit, fits, settings.maxclients,
         )  # fmt: skip
         settings.maxclients = fits
-    images.limit_files(_left_for_images(settings, most))
-    settings.on_change("maxclients", _follower(settings, images))
+    images.limit_files(_left_for_images(settings, limit))
+    settings.on_change("maxclients", _maxclients_hook(settings, images))
 
 
-def _follower(settings: Settings, images: OpenImages) -> Callable[[], None]:
-    def follow() -> None:
+def _maxclients_hook(settings: Settings, images: OpenImages) -> Callable[[], None]:
+    def on_change() -> None:
         """Handle CONFIG SET maxclients. Raises OptionError if there are too few descriptors."""
-        most = _raised_limit(_wanted(settings))
-        fits = _clients_within(settings, most)
+        limit = _raised_limit(_wanted(settings))
+        fits = _clients_within(settings, limit)
         if settings.maxclients > fits:
             raise OptionError(_TOO_MANY % fits)
-        images.limit_files(_left_for_images(settings, most))
+        images.limit_files(_left_for_images(settings, limit))
 
-    return follow
+    return on_change
 
 
 def _wanted(settings: Settings) -> int:
-    return settings.maxclients + _reserved(settings, resource.RLIM_INFINITY) + MOST_OPEN * FILES_OF_AN_IMAGE
+    return settings.maxclients + _reserved(settings, resource.RLIM_INFINITY) + MAX_OPEN * FILES_PER_IMAGE
 
 
 def _left_for_images(settings: Settings, limit: int) -> int:
-    return most_open_files(limit) + max(0, limit - settings.maxclients - _reserved(settings, limit))
+    return max_open_files(limit) + max(0, limit - settings.maxclients - _reserved(settings, limit))
 
 
 def _raised_limit(wanted: int) -> int:
@@ -69,18 +69,18 @@ def _raised_limit(wanted: int) -> int:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY or soft >= wanted:
         return wanted if soft == resource.RLIM_INFINITY else soft
-    most = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
+    limit = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
     try:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (most, hard))
+        resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
     except (OSError, ValueError) as error:
         log.warning("could not raise the file descriptor limit above %d: %s", soft, error)
         return soft
-    return most
+    return limit
 
 
 def _reserved(settings: Settings, limit: int) -> int:
-    return RESERVED + (HTTP if settings.http_port >= 0 else 0) + DATABASES * most_open_files(limit)
+    return RESERVED + (HTTP if settings.http_port >= 0 else 0) + DATABASES * max_open_files(limit)
 
 
 def _clients_within(settings: Settings, limit: int) -> int:
-    return max(limit - _reserved(settings, limit), limit // LEAST_SHARE, 1)
+    return max(limit - _reserved(settings, limit), limit // MIN_SHARE, 1)

@@ -11,11 +11,11 @@ import gc
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-_reading: list[None] = []
+_loading: list[None] = []
 """One element per image being loaded; a list serves as a thread-safe counter."""
 
 
-def take_over() -> None:
+def enable_manual_gc() -> None:
     """Freeze the loaded data and disable automatic collection in favour of `collect_young`."""
     gc.collect()
     gc.freeze()
@@ -23,17 +23,17 @@ def take_over() -> None:
 
 
 @contextmanager
-def none_collected() -> Iterator[None]:
+def gc_suspended() -> Iterator[None]:
     """Suspend collection while data is loaded, then freeze it. May be used from any thread."""
-    _reading.append(None)
+    _loading.append(None)
     try:
         yield
     finally:
-        _reading.pop()
+        _loading.pop()
         gc.freeze()
 
 
 def collect_young() -> None:
     """Collect the young generations, unless an image is being loaded."""
-    if not _reading:
+    if not _loading:
         gc.collect(1)

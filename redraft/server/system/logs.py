@@ -85,26 +85,26 @@ class DroppingQueueHandler(logging.handlers.QueueHandler):
             )
 
 
-class _Forgiving(logging.Handler):
+class _TolerantHandler(logging.Handler):
     """A handler that survives write errors and reports them, rate-limited, on standard error."""
 
-    _tell_again = 0.0
+    _next_report_at = 0.0
 
     def handleError(self, record: logging.LogRecord) -> None:
         now = time.monotonic()
-        if now >= self._tell_again:
-            self._tell_again = now + RETRY_SECONDS
+        if now >= self._next_report_at:
+            self._next_report_at = now + RETRY_SECONDS
             with suppress(OSError, ValueError):
                 print(f"redraft: the log cannot be written: {sys.exception()}", file=sys.stderr)
 
 
-class _Rotating(_Forgiving, logging.handlers.BaseRotatingHandler):
+class _Rotating(_TolerantHandler, logging.handlers.BaseRotatingHandler):
     """A rotating handler. If rotation fails, it keeps the current file and retries later, so no lines are lost."""
 
-    _rotate_again = 0.0
+    _next_rotation_at = 0.0
 
     def shouldRollover(self, record: logging.LogRecord) -> int:
-        if time.monotonic() < self._rotate_again:
+        if time.monotonic() < self._next_rotation_at:
             if self.stream is None:
                 self.stream = self._open()
             return False
@@ -114,13 +114,13 @@ class _Rotating(_Forgiving, logging.handlers.BaseRotatingHandler):
         try:
             super().doRollover()  # type: ignore[misc]
         except OSError as error:
-            self._rotate_again = time.monotonic() + RETRY_SECONDS
+            self._next_rotation_at = time.monotonic() + RETRY_SECONDS
             if self.stream is None:
                 self.stream = self._open()
             logging.getLogger("redraft.logs").warning("could not rotate the log file: %s", error)
 
 
-class _StreamHandler(_Forgiving, logging.StreamHandler):  # type: ignore[type-arg]
+class _StreamHandler(_TolerantHandler, logging.StreamHandler):  # type: ignore[type-arg]
     """Logs to standard output."""
 
 

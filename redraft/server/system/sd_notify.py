@@ -14,7 +14,7 @@ log = logging.getLogger("redraft.server")
 SOCKET_VARIABLE = "NOTIFY_SOCKET"
 
 
-def tell(state: str) -> None:
+def notify(state: str) -> None:
     """Send systemd a state such as `READY=1`."""
     path = os.environ.get(SOCKET_VARIABLE, "")
     if not path:

@@ -20,19 +20,26 @@ from typing import Any
 import trio
 
 from redraft.errors import CommandError
-from redraft.node.clients.migrate_request import CARRIER_ADDRESS, CONNECTING, IO_ERROR, REFUSED, WRITING, Migration
+from redraft.node.clients.migrate_request import (
+    CONNECTING,
+    IO_ERROR,
+    MIGRATE_CLIENT_ADDRESS,
+    REFUSED,
+    WRITING,
+    Migration,
+)
 from redraft.rdb.types import STREAM_LISTPACKS_2
 from redraft.resp.client import ErrorReply
 from redraft.resp.reply import OK, Status
 from redraft.server.loop.reactor import Reactor
-from redraft.server.net.resp_client import Client, StepError, Words, connect_within
+from redraft.server.net.resp_client import Client, StepError, Words, connect_in_process
 from redraft.server.net.stream import connect
 
-KEPT_SECONDS = 10.0
+IDLE_SECONDS = 10.0
 """Idle timeout of a cached connection."""
-MOST_AT_ONCE = 16
+MAX_CONCURRENT = 16
 """Maximum concurrent MIGRATE calls; the rest are queued."""
-KEYS_AT_ONCE = 500
+BATCH_KEYS = 500
 """Keys that are read, sent and deleted together."""
 ATTEMPTS = 10
 """Maximum attempts when keys change during the transfer."""
@@ -40,56 +47,56 @@ KEEP_CHANGING = "ERR the keys kept changing during MIGRATE: they are still here,
 _NO_KEY = Status(b"NOKEY")
 
 
-class KeptClients:
+class ConnectionCache:
     """A cache of idle connections to MIGRATE targets."""
 
     def __init__(self) -> None:
-        self._kept: dict[tuple[str, int], list[Client]] = {}
+        self._idle: dict[tuple[str, int], list[Client]] = {}
 
     def __len__(self) -> int:
-        return sum(map(len, self._kept.values()))
+        return sum(map(len, self._idle.values()))
 
-    def keep(self, place: tuple[str, int], client: Client) -> None:
+    def keep(self, address: tuple[str, int], client: Client) -> None:
         """Return an idle connection to the cache."""
         client.idle_since = trio.current_time()
-        self._kept.setdefault(place, []).append(client)
+        self._idle.setdefault(address, []).append(client)
 
-    def maybe_take(self, place: tuple[str, int]) -> Client | None:
+    def maybe_take(self, address: tuple[str, int]) -> Client | None:
         """Take the most recently used connection to an address, if any."""
-        clients = self._kept.get(place)
+        clients = self._idle.get(address)
         return clients.pop() if clients else None
 
     def close_idle(self) -> None:
         """Close the connections that have exceeded the idle timeout."""
-        oldest = trio.current_time() - KEPT_SECONDS
-        for place, clients in list(self._kept.items()):
+        oldest = trio.current_time() - IDLE_SECONDS
+        for address, clients in list(self._idle.items()):
             while clients and clients[0].idle_since < oldest:
                 clients.pop(0).close()
             if not clients:
-                del self._kept[place]
+                del self._idle[address]
 
 
-class Migrations:
+class MigrateRunner:
     """Moves keys to other servers."""
 
     def __init__(self, reactor: Reactor, start: Callable[[Callable[[], Awaitable[None]]], None]) -> None:
         """`start` spawns a background task."""
         self._reactor = reactor
         self._start = start
-        self._turns = trio.Semaphore(MOST_AT_ONCE)
-        self.kept = KeptClients()
+        self._semaphore = trio.Semaphore(MAX_CONCURRENT)
+        self.cache = ConnectionCache()
 
     @property
     def cached_connections(self) -> int:
         """The number of cached connections."""
-        return len(self.kept)
+        return len(self.cache)
 
     def begin(self, migration: Migration, done: Callable[[Any], None]) -> None:
         """Move keys; `done` is called with the reply later."""
         self._start(partial(self._run, migration, done))
 
     async def _run(self, migration: Migration, done: Callable[[Any], None]) -> None:
-        async with self._turns:
+        async with self._semaphore:
             try:
                 reply = await self._migrate(migration)
             except CommandError as error:
@@ -101,12 +108,12 @@ class Migrations:
 
     async def _migrate(self, migration: Migration) -> Any:
         """Migrate all keys and return the reply. Raises CommandError, StepError."""
-        async with connect_within(self._reactor.acceptor, CARRIER_ADDRESS) as stream:
+        async with connect_in_process(self._reactor.acceptor, MIGRATE_CLIENT_ADDRESS) as stream:
             own = Client(stream)
             await _ask(own, [(b"SELECT", b"%d" % migration.source)])
             found, refusals = 0, []
-            for begin in range(0, len(migration.keys), KEYS_AT_ONCE):
-                moved, refused = await self._move(own, migration, migration.keys[begin : begin + KEYS_AT_ONCE])
+            for begin in range(0, len(migration.keys), BATCH_KEYS):
+                moved, refused = await self._move(own, migration, migration.keys[begin : begin + BATCH_KEYS])
                 found += moved
                 refusals += refused
         if refusals:
@@ -130,7 +137,7 @@ class Migrations:
             if not restores:
                 break
             option = (b"REPLACE",) if migration.replaces or attempt else ()
-            replies = await self._bring(migration, [(*words, *option) for words in restores.values()])
+            replies = await self._send(migration, [(*words, *option) for words in restores.values()])
             refusals += [reply for reply in replies if isinstance(reply, ErrorReply)]
             keys = [key for key, reply in zip(restores, replies, strict=True) if not isinstance(reply, ErrorReply)]
             if migration.copies or not keys:
@@ -141,42 +148,42 @@ class Migrations:
             if last is not None:
                 pairs = zip(streams, last[:-1], strict=True)
                 late = [(*restores[key][:3], payload) for key, payload in pairs if payload != restores[key][3]]
-                return found, refusals + (await self._bring_late(own, migration, late) if late else [])
+                return found, refusals + (await self._resend_streams(own, migration, late) if late else [])
         else:
             raise CommandError(KEEP_CHANGING)
         if not migration.copies:
             await _ask(own, [(b"UNWATCH",)])
         return found, refusals
 
-    async def _bring_late(self, own: Client, migration: Migration, restores: list[Words]) -> list[ErrorReply]:
+    async def _resend_streams(self, own: Client, migration: Migration, restores: list[Words]) -> list[ErrorReply]:
         """Resend streams that changed just before their deletion, restoring them locally on failure.
 
         Return the target's errors. Raises CommandError, StepError.
         """
         back = restores
         try:
-            replies = await self._bring(migration, [(*words, b"REPLACE") for words in restores])
+            replies = await self._send(migration, [(*words, b"REPLACE") for words in restores])
             back = [words for words, reply in zip(restores, replies, strict=True) if isinstance(reply, ErrorReply)]
             return [reply for reply in replies if isinstance(reply, ErrorReply)]
         finally:
             if back:
                 await _ask(own, back)
 
-    async def _bring(self, migration: Migration, restores: list[Words]) -> list[Any]:
+    async def _send(self, migration: Migration, restores: list[Words]) -> list[Any]:
         """Send RESTORE commands to the target and return its replies. Raises CommandError, StepError."""
-        client = self.kept.maybe_take((migration.host, migration.port))
+        client = self.cache.maybe_take((migration.host, migration.port))
         if client is not None:
             try:
-                return await self._bring_by(client, migration, restores)
+                return await self._send_on(client, migration, restores)
             except StepError as error:
                 if error.timed_out:
                     raise
                 # The target closed the cached connection; reconnect.
-        return await self._bring_by(await self._connect(migration), migration, restores)
+        return await self._send_on(await self._connect(migration), migration, restores)
 
-    async def _bring_by(self, client: Client, migration: Migration, restores: list[Words]) -> list[Any]:
+    async def _send_on(self, client: Client, migration: Migration, restores: list[Words]) -> list[Any]:
         client.timeout_seconds = migration.timeout_ms / 1000
-        is_well = False
+        is_reusable = False
         try:
             first = [(b"AUTH", *migration.credentials)] if migration.credentials else []
             if client.database != migration.destination:
@@ -186,11 +193,11 @@ class Migrations:
                     raise CommandError(REFUSED.format(error=reply))
             client.database = migration.destination
             replies = await client.ask(restores)
-            is_well = True
+            is_reusable = True
             return replies
         finally:
-            if is_well:
-                self.kept.keep((migration.host, migration.port), client)
+            if is_reusable:
+                self.cache.keep((migration.host, migration.port), client)
             else:
                 client.close()
 

@@ -25,13 +25,13 @@ from pathlib import Path
 import trio
 
 from redraft.commands.dump_contents import content_of
-from redraft.errors import CommandError, DamagedDataError, StorageError
+from redraft.errors import CommandError, CorruptDataError, StorageError
 from redraft.ids import FIRST_SHARD_GROUP, SLOT_COUNT, GroupId
 from redraft.keyspace.image_keys import key_of, slot_of
-from redraft.keyspace.lazy_free import Graveyard
+from redraft.keyspace.lazy_free import LazyFreeQueue
 from redraft.keyspace.ownership import Ownership
 from redraft.node.clients.session import NO_REPLY, Session
-from redraft.node.clients.sync_request import EVERYTHING, Parts
+from redraft.node.clients.sync_request import EVERYTHING, RdbContents
 from redraft.node.commands.connection import REDIS_VERSION
 from redraft.node.node import Node
 from redraft.rdb import file_writer
@@ -48,25 +48,25 @@ from redraft.values import codec
 
 log = logging.getLogger("redraft.server")
 
-MOST_AT_ONCE = 4
+MAX_CONCURRENT = 4
 DIRECTORY = "copy-"
 """Name prefix of the checkpoint directories next to an image."""
-SILENCE_SECONDS = 60.0
+STALL_SECONDS = 60.0
 """An export is aborted if the client reads nothing for this long."""
-LOOK_SECONDS = 0.5
+POLL_SECONDS = 0.5
 """Poll interval for deleting a checkpoint that is no longer in use."""
-PIECE_BYTES = 256 * 1024
-REST_EVERY = 100
-REST_SECONDS = 0.001
-"""The thread sleeps this long every `REST_EVERY` keys, or the node's thread would wait 5 ms for the GIL."""
+CHUNK_BYTES = 256 * 1024
+YIELD_EVERY = 100
+YIELD_SECONDS = 0.001
+"""The thread sleeps this long every `YIELD_EVERY` keys, or the node's thread would wait 5 ms for the GIL."""
 FREED_MEMBERS = 1000
 """How many members of a large value are freed at once."""
-PAUSES_SECONDS = (0.001, 0.05)
+BACKOFF_SECONDS = (0.001, 0.05)
 """Minimum and maximum poll interval while a client reads a chunk."""
 
 
-class Copies:
-    """Runs exports and holds backup checkpoints; implements `node.clients.sync_request.Copier`."""
+class CheckpointExporter:
+    """Runs exports and holds backup checkpoints; implements `node.clients.sync_request.RdbExporter`."""
 
     def __init__(
         self,
@@ -80,54 +80,56 @@ class Copies:
         self._reactor = reactor
         self._storages = storages
         self._start = start
-        self._kept: dict[Session, Path] = {}
+        self._pinned: dict[Session, Path] = {}
         """The checkpoint directory pinned by each session."""
-        self._turns = trio.Semaphore(MOST_AT_ONCE)
-        self._free = list(range(MOST_AT_ONCE))
+        self._semaphore = trio.Semaphore(MAX_CONCURRENT)
+        self._free = list(range(MAX_CONCURRENT))
         """Unused checkpoint directory numbers."""
         for storage in storages.values():
             for left in storage.image.path.parent.glob(f"{DIRECTORY}*"):  # left by a node that was killed
                 shutil.rmtree(left, ignore_errors=True)
 
-    def begin(self, session: Session, groups: Sequence[GroupId], parts: Parts = EVERYTHING, *, is_file: bool) -> None:
+    def begin(
+        self, session: Session, groups: Sequence[GroupId], parts: RdbContents = EVERYTHING, *, is_file: bool
+    ) -> None:
         """Start an export to a session."""
         self._start(partial(self._run, session, groups, parts, is_file))
 
     def keep(self, session: Session, group: GroupId) -> None:
         """Create a checkpoint of a shard and pin it for a session."""
-        self._start(partial(self._keep, session, group))
+        self._start(partial(self._pin, session, group))
 
     def read(self, session: Session, name: str, offset: int, size: int) -> None:
         """Reply with a byte range of a file in the session's checkpoint. Raises CommandError."""
-        directory = self._kept.get(session)
+        directory = self._pinned.get(session)
         if directory is None or not (path := directory / name).is_file() or path.parent != directory:
             raise CommandError("ERR no such file: create a checkpoint with REDRAFT IMAGE first")
         self._start(partial(self._read, session, path, offset, size))
 
-    async def _keep(self, session: Session, group: GroupId) -> None:
-        desk, storage = self._node.desk, self._storages[group]
-        async with self._turns:
+    async def _pin(self, session: Session, group: GroupId) -> None:
+        registry, storage = self._node.registry, self._storages[group]
+        async with self._semaphore:
             number = self._free.pop()
             directory = storage.image.path.parent / f"{DIRECTORY}{number}"
             try:
                 await self._flush([group])
-                await self._copy(group, directory)
+                await self._checkpoint(group, directory)
                 point, files = await trio.to_thread.run_sync(_files_of, directory)
                 applied, ownership = point.applied, self._ownership(group, point)
-                told = [[file.name.encode(), file.size, file.crc] for file in files]
-                self._kept[session] = directory
+                manifest = [[file.name.encode(), file.size, file.crc] for file in files]
+                self._pinned[session] = directory
                 slots = [list(pair) for pair in ownership.whole()]
-                desk.unblock(session, [applied.index, applied.term, applied.time_ms, told, slots])
+                registry.unblock(session, [applied.index, applied.term, applied.time_ms, manifest, slots])
                 self._reactor.wake()
-                while not session.closed and self._kept.get(session) is directory:
-                    await trio.sleep(LOOK_SECONDS)
+                while not session.closed and self._pinned.get(session) is directory:
+                    await trio.sleep(POLL_SECONDS)
             except StorageError as error:
                 log.warning("export to %s failed: %s", session.address, error)
-                desk.unblock(session, CommandError(f"ERR export failed: {error}"))
+                registry.unblock(session, CommandError(f"ERR export failed: {error}"))
                 self._reactor.wake()
             finally:
-                if self._kept.get(session) is directory:
-                    del self._kept[session]
+                if self._pinned.get(session) is directory:
+                    del self._pinned[session]
                 self._free.append(number)
                 shutil.rmtree(directory, ignore_errors=True)
 
@@ -140,54 +142,54 @@ class Copies:
             except OSError as error:
                 return CommandError(f"ERR cannot read the checkpoint: {error.strerror}")
 
-        self._node.desk.unblock(session, await trio.to_thread.run_sync(read))
+        self._node.registry.unblock(session, await trio.to_thread.run_sync(read))
         self._reactor.wake()
 
-    async def _run(self, session: Session, groups: Sequence[GroupId], parts: Parts, is_file: bool) -> None:
-        desk = self._node.desk
-        async with self._turns:
+    async def _run(self, session: Session, groups: Sequence[GroupId], parts: RdbContents, is_file: bool) -> None:
+        registry = self._node.registry
+        async with self._semaphore:
             number = self._free.pop()
             directories = [self._storages[group].image.path.parent / f"{DIRECTORY}{number}" for group in groups]
             has_begun = False
             try:
                 await self._flush(groups)
                 for group, directory in zip(groups, directories, strict=True):
-                    await self._copy(group, directory)
-                if is_file and (self._node.config.table.moves or not await self._fit(groups, directories)):
+                    await self._checkpoint(group, directory)
+                if is_file and (self._node.config.table.moves or not await self._covers_all_slots(groups, directories)):
                     raise StorageError("a slot migration is in progress: retry later")
                 has_begun = True
-                await self._send(session, _pieces(directories, groups, parts, is_file=is_file))
+                await self._send(session, _chunks(directories, groups, parts, is_file=is_file))
             except StorageError as error:
                 log.warning("export to %s failed: %s", session.address, error)
                 if has_begun:
                     session.killed = True  # the client has a truncated export
-                    desk.outgoing[session] = None
+                    registry.outgoing[session] = None
                 else:
-                    desk.unblock(session, CommandError(f"ERR export failed: {error}"))
+                    registry.unblock(session, CommandError(f"ERR export failed: {error}"))
             finally:
                 self._free.append(number)
                 for directory in directories:
                     shutil.rmtree(directory, ignore_errors=True)
         if not session.closed and session.blocked is not None:
-            desk.unblock(session, NO_REPLY)
+            registry.unblock(session, NO_REPLY)
         self._reactor.wake()
 
     async def _flush(self, groups: Sequence[GroupId]) -> None:
         """Flush everything applied so far to the images."""
-        for side in [side for side in self._node.sides if side.shard.group in groups]:
+        for shard_ctx in [shard_ctx for shard_ctx in self._node.shards if shard_ctx.shard.group in groups]:
             flushed = trio.Event()
-            side.stir()
-            side.flusher.request(flushed.set)
+            shard_ctx.activate()
+            shard_ctx.flusher.request(flushed.set)
             self._reactor.wake()
             await flushed.wait()
 
-    async def _copy(self, group: GroupId, directory: Path) -> None:
+    async def _checkpoint(self, group: GroupId, directory: Path) -> None:
         """Create a verified checkpoint of a shard. Raises StorageError, also if the replica was dropped meanwhile."""
         copy, meta = partial(self._storages[group].checkpoint, directory), None
         try:
             meta = await trio.to_thread.run_sync(copy)
-        except DamagedDataError as error:
-            self._node.sides[group - FIRST_SHARD_GROUP].flusher.on_image_damaged(error)
+        except CorruptDataError as error:
+            self._node.shards[group - FIRST_SHARD_GROUP].flusher.on_image_corrupt(error)
         if meta is None:  # retry outside the handler: the exception keeps the first checkpoint's files open
             await self._flush([group])
             meta = await trio.to_thread.run_sync(copy)
@@ -195,38 +197,38 @@ class Copies:
             raise StorageError(f"this node has no replica of shard {group} any more: retry")
 
     def _ownership(self, group: GroupId, point: FlushPoint) -> Ownership:
-        return point.keyspace.ownership or Ownership(self._node.slot_map.began_with(group))
+        return point.keyspace.ownership or Ownership(self._node.slot_map.initial_slots(group))
 
-    async def _fit(self, groups: Sequence[GroupId], directories: Sequence[Path]) -> bool:
+    async def _covers_all_slots(self, groups: Sequence[GroupId], directories: Sequence[Path]) -> bool:
         """Whether the checkpoints cover each slot exactly once; the metadata may be stale. Raises StorageError."""
         slots: list[int] = []
         for group, directory in zip(groups, directories, strict=True):
             slots += in_ranges(self._ownership(group, await trio.to_thread.run_sync(_point_in, directory)).slots)
         return sorted(slots) == list(range(SLOT_COUNT))
 
-    async def _send(self, session: Session, pieces: Iterator[bytes]) -> None:
+    async def _send(self, session: Session, chunks: Iterator[bytes]) -> None:
         """Send the chunks, waiting for each to drain before encoding the next. Raises StorageError."""
         mark = os.urandom(20).hex().encode()
-        piece = b"$EOF:" + mark + b"\r\n"
+        chunk = b"$EOF:" + mark + b"\r\n"
         connection: Connection = session.transport
-        desk = self._node.desk
-        while piece and not session.closed:
-            session.out.append(piece)
-            desk.outgoing[session] = None
+        registry = self._node.registry
+        while chunk and not session.closed:
+            session.out.append(chunk)
+            registry.outgoing[session] = None
             self._reactor.wake()
-            pause, most = PAUSES_SECONDS
-            left, taken_at = -1, trio.current_time()
+            pause, max_pause = BACKOFF_SECONDS
+            left, progress_at = -1, trio.current_time()
             while not session.closed and (session.out or connection.unsent):
                 await trio.sleep(pause)
-                pause = min(2 * pause, most)
+                pause = min(2 * pause, max_pause)
                 if connection.unsent_bytes != left:
-                    left, taken_at = connection.unsent_bytes, trio.current_time()
-                elif trio.current_time() - taken_at > SILENCE_SECONDS:
-                    raise StorageError(f"the client has read nothing for {SILENCE_SECONDS:.0f} s")
-            piece = await trio.to_thread.run_sync(next, pieces, b"")
+                    left, progress_at = connection.unsent_bytes, trio.current_time()
+                elif trio.current_time() - progress_at > STALL_SECONDS:
+                    raise StorageError(f"the client has read nothing for {STALL_SECONDS:.0f} s")
+            chunk = await trio.to_thread.run_sync(next, chunks, b"")
         if not session.closed:
             session.out.append(mark)
-            desk.outgoing[session] = None
+            registry.outgoing[session] = None
 
 
 def _point_in(directory: Path) -> FlushPoint:
@@ -247,27 +249,29 @@ def _files_of(directory: Path) -> tuple[FlushPoint, list[File]]:
         return point, list_files(directory)
 
 
-def _pieces(directories: Sequence[Path], groups: Sequence[GroupId], parts: Parts, *, is_file: bool) -> Iterator[bytes]:
+def _chunks(
+    directories: Sequence[Path], groups: Sequence[GroupId], parts: RdbContents, *, is_file: bool
+) -> Iterator[bytes]:
     """Encode checkpoints as chunks of an RDB file, or of bare RDB records. Raises StorageError."""
-    made = bytearray()
-    file = file_writer.FileWriter(made.extend) if is_file else None
-    add = made.extend if file is None else file.add
+    buffer = bytearray()
+    file = file_writer.FileWriter(buffer.extend) if is_file else None
+    add = buffer.extend if file is None else file.add
     if file is not None:
         file.add(file_writer.origin(REDIS_VERSION, int(time.time())))
     for directory, group in zip(directories, groups, strict=True):
         functions = parts.functions and group == FIRST_SHARD_GROUP  # every shard has the same functions
         for record in _records(directory, parts._replace(functions=functions)):
             add(record)
-            if len(made) >= PIECE_BYTES:
-                yield bytes(made)
-                made.clear()
+            if len(buffer) >= CHUNK_BYTES:
+                yield bytes(buffer)
+                buffer.clear()
     if file is not None:
         file.end()
-    if made:
-        yield bytes(made)
+    if buffer:
+        yield bytes(buffer)
 
 
-def _records(directory: Path, parts: Parts) -> Iterator[bytes]:
+def _records(directory: Path, parts: RdbContents) -> Iterator[bytes]:
     """Yield one shard's RDB records. Raises StorageError."""
     image = Image(directory)
     try:
@@ -280,7 +284,7 @@ def _records(directory: Path, parts: Parts) -> Iterator[bytes]:
             return
         numbers, has_slots = keyspace.numbers(), keyspace.has_slots
         hidden = frozenset() if keyspace.ownership is None else keyspace.ownership.hidden
-        last, graveyard = None, Graveyard()
+        last, lazy_free = None, LazyFreeQueue()
         for count, (image_key, record) in enumerate(image.items(), 1):
             number = numbers.get(image_key[:4])
             key = key_of(image_key, has_slots=has_slots)
@@ -291,11 +295,11 @@ def _records(directory: Path, parts: Parts) -> Iterator[bytes]:
                 last = number
             value, deadline_ms = codec.decode(record)
             yield file_writer.key(key, deadline_ms, encode(content_of(value)))
-            graveyard.retire(value)
+            lazy_free.retire(value)
             del value
-            while graveyard:  # free incrementally, so that other threads can take the GIL
-                graveyard.bury(FREED_MEMBERS)
-            if count % REST_EVERY == 0:
-                time.sleep(REST_SECONDS)
+            while lazy_free:  # free incrementally, so that other threads can take the GIL
+                lazy_free.free_some(FREED_MEMBERS)
+            if count % YIELD_EVERY == 0:
+                time.sleep(YIELD_SECONDS)
     finally:
         image.close()

@@ -25,16 +25,16 @@ from typing import TypeGuard
 import msgspec
 import trio
 
-from redraft.errors import CommandError, DamagedDataError, RedraftError, StorageError, reason_of
+from redraft.errors import CommandError, CorruptDataError, RedraftError, StorageError, reason_of
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.node.clients.session import Session
 from redraft.node.node import Node
-from redraft.node.shards.context import Side
+from redraft.node.shards.context import ShardContext
 from redraft.node.transport.framing import FrameError
-from redraft.node.transport.handshake import GreetingError
+from redraft.node.transport.handshake import HandshakeError
 from redraft.raft.messages import SnapshotMeta
 from redraft.resp.reply import OK
-from redraft.server.loop.peer_dialer import GREETING_SECONDS, dial, read_reply
+from redraft.server.loop.peer_dialer import HANDSHAKE_TIMEOUT_SECONDS, dial, read_reply
 from redraft.server.loop.reactor import Reactor
 from redraft.server.net.stream import Stream
 from redraft.server.store.shard_storage import DiskShardStorage
@@ -42,14 +42,14 @@ from redraft.server.store.snapshot_files import CHUNK_BYTES, File, IncomingFiles
 
 log = logging.getLogger("redraft.snapshots")
 
-MOST_CONTENTS_BYTES = 16 << 20
-ANSWER_SECONDS = 600.0
+MAX_MANIFEST_BYTES = 16 << 20
+REPLY_TIMEOUT_SECONDS = 600.0
 STALL_SECONDS = 60.0
 """A transfer is aborted if one chunk takes this long. The receiver keeps its files for the next attempt."""
 _LENGTH = struct.Struct("<I")
 
 
-class Contents(msgspec.Struct, frozen=True, array_like=True):
+class SnapshotManifest(msgspec.Struct, frozen=True, array_like=True):
     """A snapshot's metadata and its files, in transfer order."""
 
     meta: SnapshotMeta
@@ -65,74 +65,76 @@ class Contents(msgspec.Struct, frozen=True, array_like=True):
 # Sending.
 
 
-async def send_snapshot(node: Node, side: Side, reactor: Reactor, storage: DiskShardStorage, peer: NodeId) -> bool:
+async def send_snapshot(
+    node: Node, shard_ctx: ShardContext, reactor: Reactor, storage: DiskShardStorage, peer: NodeId
+) -> bool:
     """Send a shard's snapshot to a peer for installation, and return whether it arrived.
 
-    The caller must then remove the peer from `needed_behind` and `sending_snapshots`.
+    The caller must then remove the peer from `snapshot_pins` and `sending_snapshots`.
     """
     directory = storage.image.path.parent / f"sending-{peer}"
     # Retain the log until the peer catches up. Do it now, since a flush may finish during verification.
-    side.flusher.needed_behind[peer] = side.shard.flushed
+    shard_ctx.flusher.snapshot_pins[peer] = shard_ctx.shard.flushed
     try:
         try:
-            contents = await trio.to_thread.run_sync(_take, storage, directory, side.shard.group)
-        except DamagedDataError as error:
+            manifest = await trio.to_thread.run_sync(_checkpoint, storage, directory, shard_ctx.shard.group)
+        except CorruptDataError as error:
             # Repair the image, or every retry would hit the same corruption.
-            side.flusher.on_image_damaged(error)
+            shard_ctx.flusher.on_image_corrupt(error)
             raise
-        log.info("sending node %d a snapshot at index %d", peer, contents.meta.index)
+        log.info("sending node %d a snapshot at index %d", peer, manifest.meta.index)
         address, context = node.members.address(peer), reactor.peer_context()
-        with trio.fail_after(GREETING_SECONDS):
+        with trio.fail_after(HANDSHAKE_TIMEOUT_SECONDS):
             stream = await dial(node, peer, address, b"SNAPSHOT", context)
         async with stream:
-            await _send(stream, directory, contents, partial(side.sending_snapshots.__setitem__, peer))
-        side.on_snapshot_brought(peer, contents.meta)
+            await _send(stream, directory, manifest, partial(shard_ctx.sending_snapshots.__setitem__, peer))
+        shard_ctx.on_snapshot_delivered(peer, manifest.meta)
         return True
-    except (OSError, GreetingError, RedraftError, trio.TooSlowError) as error:
+    except (OSError, HandshakeError, RedraftError, trio.TooSlowError) as error:
         reason = reason_of(error) or "timed out"
-        node.often.warning(log, peer, "could not send a snapshot to node %d: %s", peer, reason)
+        node.log_throttle.warning(log, peer, "could not send a snapshot to node %d: %s", peer, reason)
         return False
     finally:
         shutil.rmtree(directory, ignore_errors=True)
         reactor.wake()
 
 
-def _take(storage: DiskShardStorage, directory: Path, group: GroupId) -> Contents:
+def _checkpoint(storage: DiskShardStorage, directory: Path, group: GroupId) -> SnapshotManifest:
     """Create a verified checkpoint in `directory` and return its manifest. Raises StorageError, DamagedDataError."""
     meta = storage.checkpoint(directory)
-    return Contents(meta, list_files(directory), group)
+    return SnapshotManifest(meta, list_files(directory), group)
 
 
 async def _send(
-    stream: Stream, directory: Path, contents: Contents, progress: Callable[[tuple[int, int]], None]
+    stream: Stream, directory: Path, manifest: SnapshotManifest, progress: Callable[[tuple[int, int]], None]
 ) -> None:
     """Send the manifest and the missing bytes, calling `progress` with (sent, total) bytes."""
-    head = msgspec.msgpack.encode(contents)
-    with trio.fail_after(ANSWER_SECONDS):
+    head = msgspec.msgpack.encode(manifest)
+    with trio.fail_after(REPLY_TIMEOUT_SECONDS):
         await stream.send_all(_LENGTH.pack(len(head)) + head)
         held = await read_reply(stream)
-    if not _fits(held, contents):
-        raise GreetingError("the peer reported invalid resume offsets")
-    whole, sent = contents.size(), sum(held)
-    for file, there in zip(contents.files, held, strict=True):
+    if not _are_valid_offsets(held, manifest):
+        raise HandshakeError("the peer reported invalid resume offsets")
+    whole, sent = manifest.size(), sum(held)
+    for file, offset in zip(manifest.files, held, strict=True):
         with (directory / file.name).open("rb") as source:
-            source.seek(there)
+            source.seek(offset)
             while chunk := source.read(CHUNK_BYTES):
                 progress((sent, whole))
                 with trio.fail_after(STALL_SECONDS):
                     await stream.send_all(chunk)
                 sent += len(chunk)
     progress((whole, whole))
-    with trio.fail_after(ANSWER_SECONDS):
+    with trio.fail_after(REPLY_TIMEOUT_SECONDS):
         await read_reply(stream)
 
 
-def _fits(held: object, contents: Contents) -> TypeGuard[list[int]]:
+def _are_valid_offsets(held: object, manifest: SnapshotManifest) -> TypeGuard[list[int]]:
     """Whether the reply holds a valid resume offset for each file."""
     return (
         isinstance(held, list)
-        and len(held) == len(contents.files)
-        and all(isinstance(n, int) and 0 <= n <= file.size for n, file in zip(held, contents.files, strict=True))
+        and len(held) == len(manifest.files)
+        and all(isinstance(n, int) and 0 <= n <= file.size for n, file in zip(held, manifest.files, strict=True))
     )
 
 
@@ -145,34 +147,34 @@ class SnapshotReceiver:
     def __init__(
         self,
         node: Node,
-        places: Mapping[GroupId, Place],
+        stagings: Mapping[GroupId, SnapshotStaging],
         session: Session,
         peer: NodeId,
     ) -> None:
         self.peer = peer
-        self.is_being_read = False
+        self.is_processing = False
         """Whether a worker thread is processing the files."""
-        self._gave_way = False
+        self._is_superseded = False
         self._node = node
-        self._side: Side
+        self._side: ShardContext
         """The snapshot's shard, set when its header arrives."""
-        self._places = places
+        self._stagings = stagings
         self._storage: DiskShardStorage
         self._session = session
         self._head = bytearray()
-        self._contents: Contents | None = None
+        self._manifest: SnapshotManifest | None = None
         self._files: IncomingFiles | None = None
         """The staged files; None until the existing ones have been scanned."""
         self._error = ""
 
     def receive(self, data: bytes) -> None:
         """Process received bytes. Raises FrameError."""
-        if self._gave_way:
+        if self._is_superseded:
             raise FrameError("superseded by a newer snapshot")
         try:
-            if self._contents is None:
-                self._take_head(data)
-            elif self._files is None or self.is_being_read:
+            if self._manifest is None:
+                self._receive_manifest(data)
+            elif self._files is None or self.is_processing:
                 raise FrameError("unexpected snapshot data")
             else:
                 self._files.write(memoryview(data))
@@ -180,40 +182,40 @@ class SnapshotReceiver:
         except (OSError, StorageError) as error:
             raise FrameError(f"cannot store the snapshot: {error}") from error
 
-    def _take_head(self, data: bytes) -> None:
+    def _receive_manifest(self, data: bytes) -> None:
         head = self._head
         head += data
         if len(head) < _LENGTH.size:
             return
         (size,) = _LENGTH.unpack_from(head)
-        if size > MOST_CONTENTS_BYTES:
+        if size > MAX_MANIFEST_BYTES:
             raise FrameError(f"snapshot manifest too large: {size} bytes")
         if len(head) < _LENGTH.size + size:
             return
         if len(head) > _LENGTH.size + size:
             raise FrameError("unexpected snapshot data")
         try:
-            contents = msgspec.msgpack.decode(bytes(head[_LENGTH.size :]), type=Contents)
+            manifest = msgspec.msgpack.decode(bytes(head[_LENGTH.size :]), type=SnapshotManifest)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise FrameError(f"invalid snapshot manifest: {error}") from error
-        place = self._places.get(contents.group)
-        if place is None:
-            self._session.answer(CommandError(f"ERR shard {contents.group} is unknown on this node"))
-            self._node.desk.outgoing[self._session] = None
+        staging = self._stagings.get(manifest.group)
+        if staging is None:
+            self._session.answer(CommandError(f"ERR shard {manifest.group} is unknown on this node"))
+            self._node.registry.outgoing[self._session] = None
             return
-        for file in contents.files:
+        for file in manifest.files:
             if "/" in file.name or file.name in ("", ".", ".."):
                 raise FrameError(f"invalid snapshot file name {file.name!r}")
-        place.take(self)
-        self._side, self._storage = place.side, place.storage
-        self._storage.let_go()
+        staging.take(self)
+        self._side, self._storage = staging.shard_ctx, staging.storage
+        self._storage.discard_prepared()
         self._side.prepared_snapshot = None
-        self._contents = contents
-        self._in_a_thread(self._look, self._ask)
+        self._manifest = manifest
+        self._in_a_thread(self._scan, self._send_offsets)
 
     def _in_a_thread(self, run: Callable[[], None], done: Callable[[], None]) -> None:
         """Call `run` in a thread, then `done` on the event loop if it succeeded and the connection is still open."""
-        self.is_being_read = self._side.reads_snapshot = True
+        self.is_processing = self._side.reads_snapshot = True
         self._node.jobs.add(partial(self._run, run), partial(self._on_job_done, done))
 
     def _run(self, run: Callable[[], None]) -> None:
@@ -223,28 +225,28 @@ class SnapshotReceiver:
             self._error = reason_of(error)
 
     def _on_job_done(self, done: Callable[[], None]) -> None:
-        self.is_being_read = self._side.reads_snapshot = False
+        self.is_processing = self._side.reads_snapshot = False
         session = self._session
         if self._error:
             text = "the snapshot from node %d cannot be used: %s"
-            self._node.often.warning(log, self.peer, text, self.peer, self._error)
+            self._node.log_throttle.warning(log, self.peer, text, self.peer, self._error)
             session.killed = True
         elif session.closed:
-            self._storage.let_go()  # no install message will follow
+            self._storage.discard_prepared()  # no install message will follow
             self.close()
             return
         else:
             done()
-        self._node.desk.outgoing[session] = None
+        self._node.registry.outgoing[session] = None
 
-    def _look(self) -> None:
-        assert self._contents is not None
-        self._files = IncomingFiles(self._storage.incoming, self._contents.files)
+    def _scan(self) -> None:
+        assert self._manifest is not None
+        self._files = IncomingFiles(self._storage.incoming, self._manifest.files)
 
-    def _ask(self) -> None:
-        assert self._contents is not None
+    def _send_offsets(self) -> None:
+        assert self._manifest is not None
         assert self._files is not None
-        index, held, whole = self._contents.meta.index, sum(self._files.held), self._contents.size()
+        index, held, whole = self._manifest.meta.index, sum(self._files.held), self._manifest.size()
         log.info(
             "receiving a snapshot from node %d at index %d: %d bytes, %d already present", self.peer, index, whole, held
         )
@@ -258,39 +260,39 @@ class SnapshotReceiver:
 
     def _prepare(self) -> None:
         assert self._files is not None
-        assert self._contents is not None
+        assert self._manifest is not None
         self._files.sync()
-        self._storage.prepare(self._contents.meta)
+        self._storage.prepare(self._manifest.meta)
 
     def _on_prepared(self) -> None:
-        assert self._contents is not None
-        self._side.prepared_snapshot = self._contents.meta.index
+        assert self._manifest is not None
+        self._side.prepared_snapshot = self._manifest.meta.index
         self._session.answer(OK)
 
     def is_open(self) -> bool:
         """Whether the transfer can continue or a thread is still processing it."""
-        return self.is_being_read or not (self._gave_way or self._session.closed)
+        return self.is_processing or not (self._is_superseded or self._session.closed)
 
-    def give_way(self) -> None:
+    def supersede(self) -> None:
         """Abort this transfer in favour of a newer one."""
-        self._gave_way = True
+        self._is_superseded = True
         self.close()
 
     def close(self) -> None:
         """Close the staged file, unless a thread is using it."""
-        if self._files is not None and not self.is_being_read:
+        if self._files is not None and not self.is_processing:
             self._files.close()
 
 
-class Place:
+class SnapshotStaging:
     """A shard's staging area for incoming snapshots.
 
     Only the newest transfer uses it, since an older one comes from a former leader or a broken connection.
     """
 
-    def __init__(self, node: Node, side: Side, storage: DiskShardStorage) -> None:
+    def __init__(self, node: Node, shard_ctx: ShardContext, storage: DiskShardStorage) -> None:
         self._node = node
-        self.side = side
+        self.shard_ctx = shard_ctx
         self.storage = storage
         self._newest: SnapshotReceiver | None = None
 
@@ -299,15 +301,15 @@ class Place:
 
         That covers interrupted transfers, and prepared snapshots that the applied log has overtaken.
         """
-        node, side = self._node, self.side
-        prepared = side.prepared_snapshot
+        node, shard_ctx = self._node, self.shard_ctx
+        prepared = shard_ctx.prepared_snapshot
         is_open = self._newest is not None and self._newest.is_open() and prepared is None
-        is_needed = prepared is not None and prepared > side.shard.flushed
-        if is_open or is_needed or side.shard.raft.installs or node.shutdown_requested is not None:
+        is_needed = prepared is not None and prepared > shard_ctx.shard.flushed
+        if is_open or is_needed or shard_ctx.shard.raft.has_pending_snapshot or node.shutdown_requested is not None:
             return
         if prepared is not None:
-            self.storage.let_go()
-            side.prepared_snapshot = None
+            self.storage.discard_prepared()
+            shard_ctx.prepared_snapshot = None
         aside = self.storage.set_incoming_aside()
         if aside is not None:
             node.jobs.add(lambda: shutil.rmtree(aside, ignore_errors=True), lambda: None)
@@ -315,8 +317,8 @@ class Place:
     def take(self, receiver: SnapshotReceiver) -> None:
         """Assign the staging area to a new transfer. Raises FrameError if it is busy."""
         newest = self._newest
-        if (newest is not None and newest.is_being_read) or self.side.shard.raft.installs:
+        if (newest is not None and newest.is_processing) or self.shard_ctx.shard.raft.has_pending_snapshot:
             raise FrameError("another snapshot is being read or installed")
         if newest is not None:
-            newest.give_way()
+            newest.supersede()
         self._newest = receiver

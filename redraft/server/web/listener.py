@@ -32,7 +32,7 @@ from hypercorn.trio.worker_context import WorkerContext
 from hypercorn.typing import ConnectionState
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from redraft.common.log_throttle import Often
+from redraft.common.log_throttle import LogThrottle
 from redraft.config.settings import Settings
 from redraft.errors import reason_of
 from redraft.http.application import new_application
@@ -42,11 +42,11 @@ from redraft.server.net.certificates import Certificates
 from redraft.server.net.connection import Listener
 from redraft.server.net.listeners import address_of, bind_http
 from redraft.server.web.node_view import NodeView
-from redraft.server.web.startup_responder import EarlyAnswers
+from redraft.server.web.startup_responder import StartupResponder
 
 log = logging.getLogger("redraft.http")
 
-MOST_CONNECTIONS = 100
+MAX_CONNECTIONS = 100
 IDLE_SECONDS = 5
 """Idle timeout between requests, and the deadline for the first request's headers."""
 REQUEST_SECONDS = 60
@@ -56,7 +56,7 @@ SEND_BYTES, SEND_SECONDS = 64 * 1024, 20
 """A client must read this many bytes within this many seconds."""
 STREAM = "redraft.stream"
 """Key of the connection in a request's ASGI state."""
-AGAIN_SECONDS = 0.1
+RETRY_SECONDS = 0.1
 """Retry delay after a failed accept (usually for lack of descriptors) or an internal error."""
 
 
@@ -70,38 +70,38 @@ class HttpPort:
         """Bind the port. Raises UserError."""
         self._certificates = certificates
         self._listeners = bind_http(settings)
-        self._early = EarlyAnswers(self._listeners, certificates)
+        self._startup_responder = StartupResponder(self._listeners, certificates)
         self.connections: dict[Stream, None] = {}
         """Open connections, oldest first."""
-        self._turn = trio.Lock()
+        self._read_lock = trio.Lock()
         self._config = _config()
         self._context = WorkerContext(None)
 
     async def run(self, node: Node, reactor: Reactor) -> None:
         """Serve until cancelled. Errors here never stop the node."""
         kind = "HTTPS" if self._listeners[0].tls else "HTTP"
-        self._early.stop()
+        self._startup_responder.stop()
         log.info("Ready to accept %s on %s", kind, ", ".join(map(address_of, self._listeners)))
         while True:
             try:
                 await self._run(NodeView(node, reactor))
             except* Exception:  # noqa: BLE001 - no fault here may end the node
-                _tell_fault("the HTTP server failed and is restarting")
-            await trio.sleep(AGAIN_SECONDS)
+                _log_exception("the HTTP server failed and is restarting")
+            await trio.sleep(RETRY_SECONDS)
 
     async def _run(self, view: NodeView) -> None:
-        application = ASGIWrapper(partial(_bounded, new_application(view)))
+        application = ASGIWrapper(partial(_with_timeout, new_application(view)))
         try:
             async with trio.open_nursery() as nursery:
                 try:
                     async with trio.open_nursery() as accepting:
-                        accepting.start_soon(view.remember)
+                        accepting.start_soon(view.sample_history)
                         for listener in self._listeners:
                             accepting.start_soon(self._accept, nursery, listener, application)
                 finally:
                     # Some hypercorn tasks cannot be cancelled, but end when their socket closes.
                     for stream in self.connections:
-                        stream.cut()
+                        stream.abort()
         finally:
             view.close()
 
@@ -117,18 +117,18 @@ class HttpPort:
                 accepted, _ = await sock.accept()
             except OSError as error:
                 log.debug("cannot accept an HTTP connection: %s", error)
-                await trio.sleep(AGAIN_SECONDS)
+                await trio.sleep(RETRY_SECONDS)
                 continue
-            if len(self.connections) >= MOST_CONNECTIONS:
-                self._make_room()
-            stream = Stream(trio.SocketStream(accepted), self._turn)
+            if len(self.connections) >= MAX_CONNECTIONS:
+                self._evict_connection()
+            stream = Stream(trio.SocketStream(accepted), self._read_lock)
             self.connections[stream] = None
             nursery.start_soon(self._serve, stream, listener.tls, application)
 
-    def _make_room(self) -> None:
+    def _evict_connection(self) -> None:
         """Evict the oldest idle connection, or the oldest one if all are active."""
         oldest = next((each for each in self.connections if not each.requests), next(iter(self.connections)))
-        oldest.cut()
+        oldest.abort()
         del self.connections[oldest]
 
     async def _serve(self, stream: Stream, tls: bool, application: Any) -> None:
@@ -143,9 +143,9 @@ class HttpPort:
         except* (OSError, trio.BrokenResourceError, trio.ClosedResourceError, ssl.SSLError) as errors:
             log.debug("HTTP connection lost: %s", errors.exceptions[0])
         except* Exception:  # noqa: BLE001 - no fault here may end the node
-            _tell_fault("an HTTP connection failed")
+            _log_exception("an HTTP connection failed")
         finally:
-            stream.cut()
+            stream.abort()
             # Break reference cycles: the old generation is never collected (`gc_control`).
             parts = [server, *([over] if tls else [])]
             if hasattr(server, "protocol"):
@@ -158,9 +158,9 @@ class HttpPort:
 class Stream(trio.abc.HalfCloseableStream):
     """An HTTP connection with a send timeout and fair scheduling of reads."""
 
-    def __init__(self, inner: trio.SocketStream, turn: trio.Lock) -> None:
+    def __init__(self, inner: trio.SocketStream, read_lock: trio.Lock) -> None:
         self._inner = inner
-        self._turn = turn
+        self._read_lock = read_lock
         self.requests = 0
         """Number of requests in progress."""
         self.serving = trio.CancelScope()
@@ -172,12 +172,12 @@ class Stream(trio.abc.HalfCloseableStream):
         """Send all of `data`. Raises BrokenResourceError, also if the client reads too slowly."""
         rest = memoryview(data)
         while rest:
-            with trio.move_on_after(SEND_SECONDS) as taking:
+            with trio.move_on_after(SEND_SECONDS) as timeout:
                 piece = rest[:SEND_BYTES]
                 while piece:
-                    piece = piece[await _unless_gone(self.socket.send(piece)) :]
-            if taking.cancelled_caught:
-                self.cut()
+                    piece = piece[await _socket_call(self.socket.send(piece)) :]
+            if timeout.cancelled_caught:
+                self.abort()
                 raise trio.BrokenResourceError("the client has stopped reading")
             rest = rest[SEND_BYTES:]
 
@@ -187,11 +187,11 @@ class Stream(trio.abc.HalfCloseableStream):
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
         """Receive bytes, then wait for this connection's turn, so that the node does its own work between two reads."""
-        data = await _unless_gone(self.socket.recv(max_bytes or RECEIVE_BYTES))
-        async with self._turn:
+        data = await _socket_call(self.socket.recv(max_bytes or RECEIVE_BYTES))
+        async with self._read_lock:
             await trio.lowlevel.checkpoint()
         if not data and not self.requests:
-            self.cut()  # hypercorn would wait for the idle timeout
+            self.abort()  # hypercorn would wait for the idle timeout
         return data
 
     async def send_eof(self) -> None:
@@ -203,13 +203,13 @@ class Stream(trio.abc.HalfCloseableStream):
         """Close the connection."""
         await self._inner.aclose()
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """Close the connection now, and wake every task that waits for it, even one that cannot be cancelled."""
         self.socket.close()
         self.serving.cancel()
 
 
-async def _unless_gone(done: Awaitable[T]) -> T:
+async def _socket_call(done: Awaitable[T]) -> T:
     """Await a socket operation, converting OSError to BrokenResourceError.
 
     trio's streams do the same, but on Python 3.13.0 their errors form reference cycles, which would leak
@@ -221,24 +221,24 @@ async def _unless_gone(done: Awaitable[T]) -> T:
         raise trio.BrokenResourceError(reason_of(error)) from None
 
 
-class Faults(Logger):
+class ErrorLogger(Logger):
     """A hypercorn logger that rate-limits exceptions."""
 
     async def exception(self, message: str, *args: Any, **kwargs: Any) -> None:
         """Log an unhandled application error."""
-        _tell_fault("an HTTP request failed")
+        _log_exception("an HTTP request failed")
 
 
-_often = Often(time.monotonic_ns)
+_log_throttle = LogThrottle(time.monotonic_ns)
 
 
-def _tell_fault(what: str) -> None:
+def _log_exception(what: str) -> None:
     """Log the current exception at most once per minute per type, so that a client cannot fill the disk with logs."""
     error = sys.exception()
-    _often.warning(log, type(error), "%s: %s", what, "".join(traceback.format_exception(error)))
+    _log_throttle.warning(log, type(error), "%s: %s", what, "".join(traceback.format_exception(error)))
 
 
-def _blame_the_client(error: h11.LocalProtocolError) -> NoReturn:
+def _reraise_as_remote(error: h11.LocalProtocolError) -> NoReturn:
     """Replaces h11's own method, which leaves the error in a reference cycle with its frame. Any client can cause such
     garbage, and it is never collected once it is old."""
     error.__class__ = h11.RemoteProtocolError  # type: ignore[assignment]
@@ -248,10 +248,10 @@ def _blame_the_client(error: h11.LocalProtocolError) -> NoReturn:
         del error
 
 
-h11.LocalProtocolError._reraise_as_remote_protocol_error = _blame_the_client  # type: ignore[assignment]
+h11.LocalProtocolError._reraise_as_remote_protocol_error = _reraise_as_remote  # type: ignore[assignment]
 
 
-async def _bounded(application: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
+async def _with_timeout(application: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
     """Run the application under the time limit for a request."""
     stream = scope["state"][STREAM]
     stream.requests += 1
@@ -265,7 +265,7 @@ async def _bounded(application: ASGIApp, scope: Scope, receive: Receive, send: S
 def _config() -> Config:
     config = Config()
     config.errorlog = log
-    config.logger_class = Faults
+    config.logger_class = ErrorLogger
     config.include_server_header = False
     config.keep_alive_timeout = IDLE_SECONDS
     config.read_timeout = REQUEST_SECONDS

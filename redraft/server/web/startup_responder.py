@@ -19,23 +19,23 @@ from redraft.server.net.connection import Listener
 
 log = logging.getLogger("redraft.http")
 
-PATIENCE_SECONDS, MOST_READS = 0.5, 4
+TIMEOUT_SECONDS, MAX_READS = 0.5, 4
 """Timeout per read, and maximum reads per request."""
-MOST_BYTES = 16 * 1024
-LIVES = b"HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\ncontent-length: 3\r\nconnection: close\r\n\r\nok\n"
-_WHY_NOT = json.dumps(
+MAX_BYTES = 16 * 1024
+LIVE_RESPONSE = b"HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\ncontent-length: 3\r\nconnection: close\r\n\r\nok\n"
+_NOT_READY_BODY = json.dumps(
     {
         "type": "about:blank", "title": "Service Unavailable", "status": 503,
         "detail": "the node is starting: loading its data or waiting for its cluster",
     }
 ).encode()  # fmt: skip
-IS_NOT_READY = (
+NOT_READY_RESPONSE = (
     b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/problem+json\r\nretry-after: 1\r\n"
-    b"content-length: %d\r\nconnection: close\r\n\r\n%b" % (len(_WHY_NOT), _WHY_NOT)
+    b"content-length: %d\r\nconnection: close\r\n\r\n%b" % (len(_NOT_READY_BODY), _NOT_READY_BODY)
 )
 
 
-class EarlyAnswers:
+class StartupResponder:
     """Answers probes on the listeners from construction until `stop`."""
 
     def __init__(self, listeners: Sequence[Listener], certificates: Certificates) -> None:
@@ -65,14 +65,14 @@ class EarlyAnswers:
     def _answer(self, listener: Listener) -> None:
         """Answer the next client. Raises OSError."""
         sock, _ = listener.socket.accept()
-        sock.settimeout(PATIENCE_SECONDS)
+        sock.settimeout(TIMEOUT_SECONDS)
         if listener.tls:
             sock = self._certificates.server.wrap_socket(sock, server_side=True)
         with sock:
             request = b""
-            for _ in range(MOST_READS):
-                request += sock.recv(MOST_BYTES)
+            for _ in range(MAX_READS):
+                request += sock.recv(MAX_BYTES)
                 if b"\r\n\r\n" in request:
                     break
-            sock.sendall(LIVES if request.split(b" ", 2)[1:2] == [b"/livez"] else IS_NOT_READY)
+            sock.sendall(LIVE_RESPONSE if request.split(b" ", 2)[1:2] == [b"/livez"] else NOT_READY_RESPONSE)
             sock.shutdown(socket.SHUT_WR)

@@ -63,7 +63,7 @@ def test_a_manual_backup_joins_the_chain_and_covers_later_shards() -> None:
     cluster, objects = FakeCluster(2), MemoryObjects(is_local=True)
     archiver = Archiver(cluster, objects).settle()
     archiver.write_rounds(2)
-    Archiver(cluster, objects, keep=1).upkeep.take()
+    Archiver(cluster, objects, keep=1).scheduler.take()
     cluster.logs[3] = []
     archiver.write_rounds(2)
     assert (len(verified(archiver.store)), archiver.gaps, restored(archiver.store)) == (1, [], cluster.state())
@@ -77,8 +77,8 @@ def test_only_one_archiver_uses_a_directory(tmp_path: Path) -> None:
 
 def test_the_last_backup_is_kept_although_the_clock_was_set_back(monkeypatch: pytest.MonkeyPatch) -> None:
     archiver = Archiver(FakeCluster(1), MemoryObjects(is_local=True), keep=1)
-    archiver.upkeep.take()
+    archiver.scheduler.take()
     archiver.cluster.write(1)
     monkeypatch.setattr(time, "time_ns", lambda: 10**18)
-    archiver.upkeep.take()
+    archiver.scheduler.take()
     assert (len(verified(archiver.store)), restored(archiver.store)) == (1, archiver.cluster.state())

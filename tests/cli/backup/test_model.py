@@ -82,7 +82,7 @@ def test_every_restore_is_exact_or_refused(seed: int, monkeypatch: pytest.Monkey
                 case 4:
                     cluster.logs[len(cluster.logs) + 1] = []
                 case 5:
-                    Archiver(cluster, objects, keep).upkeep.take()
+                    Archiver(cluster, objects, keep).scheduler.take()
             cluster.leaderless = int(random.random() < 0.05)
             archiver.step(backup=random.random() < 0.1, background=random.random() < 0.6)
         objects.interfere, objects.data, cluster.leaderless = lambda _: None, volume, 0
@@ -94,6 +94,6 @@ def test_every_restore_is_exact_or_refused(seed: int, monkeypatch: pytest.Monkey
         pass
     archiver.settle()
     newest = verified(archiver.store)[0]
-    if objects.is_local or not newest.damaged_files:  # files in a bucket are reused by their size
+    if objects.is_local or not newest.corrupt_files:  # files in a bucket are reused by their size
         assert (newest.problems, newest.until_ms, archiver.trouble) == ([], archiver.until_ms, "")
         assert restored(archiver.store) == cluster.state()

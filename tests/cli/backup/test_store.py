@@ -12,8 +12,8 @@ import pytest
 from redraft.cli.backup.objects import Directory
 from redraft.cli.backup.records import time_of
 from redraft.cli.backup.store import Store
-from redraft.cli.common.offline import moment
-from redraft.errors import DamagedDataError, UserError
+from redraft.cli.common.offline import format_time
+from redraft.errors import CorruptDataError, UserError
 from redraft.server.store.snapshot_files import File
 from support.backup_fakes import Archiver, FakeCluster, MemoryObjects, restored, verified
 from support.command_line import redraft, told
@@ -31,7 +31,7 @@ def archiver(tmp_path: Path) -> Archiver:
 
 @pytest.mark.parametrize("harm", ["deleted", "truncated", "other shard", "other archive", "no head"])
 def test_a_corrupt_log_fails_verify_and_restore(archiver: Archiver, tmp_path: Path, harm: str) -> None:
-    assert told("backup", "verify", tmp_path)["restorable-until"] == moment(archiver.until_ms)
+    assert told("backup", "verify", tmp_path)["restorable-until"] == format_time(archiver.until_ms)
     one, two = sorted(tmp_path.glob("log/*/*"))
     match harm:
         case "deleted":
@@ -50,9 +50,9 @@ def test_a_corrupt_log_fails_verify_and_restore(archiver: Archiver, tmp_path: Pa
     cluster, (backup,) = archiver.cluster, archiver.store.catalog().backups
     until_ms = time_of(cluster.logs[2][1]) - 1 if harm == "truncated" else backup.complete_ms
     assert redraft("backup", "verify", tmp_path)[0] == 1
-    assert told("backup", "list", tmp_path)["restorable-until"] == moment(until_ms)
+    assert told("backup", "list", tmp_path)["restorable-until"] == format_time(until_ms)
     for at_ms in (None, until_ms + 1):
-        with pytest.raises(UserError, match=f"earlier restorable time is {moment(until_ms)}\nuse --partial"):
+        with pytest.raises(UserError, match=f"earlier restorable time is {format_time(until_ms)}\nuse --partial"):
             restored(archiver.store, at_ms)
     assert restored(archiver.store, until_ms) == cluster.state(until_ms)
     assert restored(archiver.store, partial=True)[1] == cluster.logs[1]
@@ -60,8 +60,8 @@ def test_a_corrupt_log_fails_verify_and_restore(archiver: Archiver, tmp_path: Pa
 
 def test_a_time_before_the_backup_of_an_empty_cluster_is_refused(archiver: Archiver, tmp_path: Path) -> None:
     (backup,) = archiver.store.catalog().backups
-    assert told("backup", "list", tmp_path)["restorable-from"] == moment(backup.complete_ms)
-    with pytest.raises(UserError, match=f"later restorable time is {moment(backup.complete_ms)}"):
+    assert told("backup", "list", tmp_path)["restorable-from"] == format_time(backup.complete_ms)
+    with pytest.raises(UserError, match=f"later restorable time is {format_time(backup.complete_ms)}"):
         restored(archiver.store, backup.complete_ms - 1)
 
 
@@ -70,7 +70,7 @@ def test_a_time_in_a_gap_is_refused_with_both_neighbours(archiver: Archiver) -> 
     cluster.write(1)
     after_ms, cluster.compacted[1] = cluster.now_ms, 4
     assert [each.problems for each in verified(archiver.settle().store)] == [[], []]
-    with pytest.raises(UserError, match=f"earlier .* {moment(before_ms)}\n.*later .* {moment(after_ms)}"):
+    with pytest.raises(UserError, match=f"earlier .* {format_time(before_ms)}\n.*later .* {format_time(after_ms)}"):
         restored(archiver.store, before_ms + 1)
 
 
@@ -88,7 +88,7 @@ def test_an_older_backup_and_the_log_replace_a_corrupt_image(archiver: Archiver,
     image = max(tmp_path.glob("files/1/*"), key=lambda path: path.stat().st_size)
     image.write_bytes(bytes(image.stat().st_size))
     assert (redraft("backup", "verify", tmp_path)[0], restored(archiver.store)) == (1, archiver.cluster.state())
-    archiver.upkeep.take()
+    archiver.scheduler.take()
     assert redraft("backup", "verify", tmp_path)[0] == 0, "the next backup copies the file again"
 
 
@@ -99,8 +99,8 @@ def test_an_altered_manifest_stops_verify_restore_and_pruning(archiver: Archiver
     assert redraft("backup", "verify", tmp_path)[0] == 1
     with pytest.raises(UserError, match=f"{manifest.name} is corrupt"):
         restored(archiver.store)
-    with pytest.raises(DamagedDataError, match="not removed"):
-        archiver.upkeep.take()
+    with pytest.raises(CorruptDataError, match="not removed"):
+        archiver.scheduler.take()
 
 
 def test_pruning_deletes_only_what_redraft_wrote(archiver: Archiver, tmp_path: Path) -> None:
@@ -113,7 +113,7 @@ def test_pruning_deletes_only_what_redraft_wrote(archiver: Archiver, tmp_path: P
     archiver.store.add(1, FILE, [b"abc"])  # left by an interrupted backup
     (tmp_path / "files/1/.9.sst-00000000.redraft-part").touch()
     for _ in range(3):
-        archiver.upkeep.take()
+        archiver.scheduler.take()
     assert [key for key in foreign if not (tmp_path / key).exists()] == []
     assert not list(tmp_path.glob("files/1/*9.sst*"))
     assert [each.problems for each in verified(archiver.store)] == [[], []]
@@ -124,7 +124,7 @@ def test_a_failed_copy_leaves_no_file(tmp_path: Path, monkeypatch: pytest.Monkey
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     store = Store(Directory(tmp_path))
-    with pytest.raises(DamagedDataError, match="corrupted in transfer"):
+    with pytest.raises(CorruptDataError, match="corrupted in transfer"):
         store.add(1, FILE, [b"ab", b"d"])
     monkeypatch.setattr(os, "fsync", refuse)
     with pytest.raises(UserError, match="No space left"):

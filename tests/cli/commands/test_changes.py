@@ -9,7 +9,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from redraft.cli.commands import changes
-from redraft.cli.common.client import NO_ANSWER, RefusedError
+from redraft.cli.common.client import EXIT_UNREACHABLE, RefusedError
 from redraft.errors import UserError
 
 
@@ -26,7 +26,7 @@ class Node:
         assert verb == "CHANGES"
         later = [each for each in self.found if each[0] >= int(first)]
         if not later:
-            raise UserError("redraft: it has closed the connection", exit_code=NO_ANSWER)
+            raise UserError("redraft: it has closed the connection", exit_code=EXIT_UNREACHABLE)
         return later[:1] if "COUNT" in options else later
 
     def __enter__(self) -> Node:
@@ -52,8 +52,8 @@ def follow(redraft: Callable[..., Any], monkeypatch: pytest.MonkeyPatch) -> Call
                 raise UserError("redraft: that was the last one")
             return node
 
-        monkeypatch.setattr(changes, "Reacher", lambda *_: reach)
-        monkeypatch.setattr(changes, "AGAIN_SECONDS", 0)
+        monkeypatch.setattr(changes, "Connector", lambda *_: reach)
+        monkeypatch.setattr(changes, "RETRY_DELAY_SECONDS", 0)
         return redraft("changes", "1", "--follow", "--from", "3", "--json")
 
     return run
@@ -93,7 +93,7 @@ def test_a_replica_is_found_and_must_be_up_to_date(
         return [change(3, b"1")] if words[4] == "-" else []
 
     nodes = {"": MagicMock(side_effect=outsider), "db2:1": MagicMock(side_effect=isolated_replica)}
-    monkeypatch.setattr(changes, "Reacher", lambda *_: lambda address="": nodes[address])
+    monkeypatch.setattr(changes, "Connector", lambda *_: lambda address="": nodes[address])
     done = redraft("changes", "--json")
     assert (done.status, [each["index"] for each in done.records]) == (4, [3])
     assert "may lack the latest changes" in done.err

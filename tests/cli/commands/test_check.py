@@ -7,7 +7,7 @@ from unittest.mock import MagicMock, Mock
 import pytest
 
 from redraft.cli.commands import check
-from redraft.cli.common.client import NO_ANSWER, NodeClient
+from redraft.cli.common.client import EXIT_UNREACHABLE, NodeClient
 from redraft.errors import UserError
 
 
@@ -19,7 +19,7 @@ def test_a_node_that_closes_the_connection_ends_the_check(monkeypatch: pytest.Mo
     monkeypatch.setattr("selectors.DefaultSelector", lambda: selector)
     with pytest.raises(UserError, match="has closed the connection") as raised:
         check._writes(Mock(return_value=NodeClient("a:1")), 1, 1.0)
-    assert raised.value.exit_code == NO_ANSWER
+    assert raised.value.exit_code == EXIT_UNREACHABLE
 
 
 def test_a_node_that_hangs_ends_the_check(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from redraft.cli.commands import create
-from redraft.cli.common.client import NO_ANSWER, Tls
+from redraft.cli.common.client import EXIT_UNREACHABLE, Tls
 from redraft.errors import UserError
 
 
@@ -36,7 +36,7 @@ def test_a_starting_node_is_awaited_until_a_timeout(monkeypatch: pytest.MonkeyPa
     waited: list[float] = []
     monkeypatch.setattr(create, "time", Mock(sleep=waited.append, monotonic=lambda: sum(waited)))
     monkeypatch.setattr(create, "_wait_for_leaders", Mock())
-    refused, node = UserError("redraft: no node answers at a:1", exit_code=NO_ANSWER), Mock(password="")
+    refused, node = UserError("redraft: no node answers at a:1", exit_code=EXIT_UNREACHABLE), Mock(password="")
     monkeypatch.setattr(create, "connect_any", Mock(side_effect=[refused, refused, node]))
     create.create(["a:1"], 1, 3, "", None)
     node.assert_called_with("REDRAFT", "FOUND", "1", "1=a:1", "1", "3")
@@ -70,7 +70,7 @@ def test_only_a_node_that_is_not_up_yet_is_retried(
     monkeypatch.setattr(Tls, "context", lambda _: context)
     with pytest.raises(UserError) as raised:
         create.create(["a:1"], 1, 3, "", Tls())
-    assert (raised.value.exit_code, bool(waited)) == (NO_ANSWER, is_waited_for)
+    assert (raised.value.exit_code, bool(waited)) == (EXIT_UNREACHABLE, is_waited_for)
 
 
 @pytest.mark.parametrize(("nodes", "shards", "replicas"), [(1, 1, 1), (5, 1, 5), (2, 4, 2), (5, 4, 3)])

@@ -13,7 +13,7 @@ import pytest
 from redraft.commands.dump_contents import content_of
 from redraft.ids import FIRST_SHARD_GROUP
 from redraft.keyspace.image_keys import prefix_of
-from redraft.keyspace.keyspace import FIRST_LIMIT
+from redraft.keyspace.keyspace import INITIAL_DATABASES
 from redraft.rdb import payload
 from redraft.server.store.shard_storage import DiskShardStorage
 from redraft.slots import key_slot
@@ -76,7 +76,7 @@ def test_keys_are_shown_with_their_values(node: Path, redraft: Callable[..., Any
         == f"""\
 node 1 of cluster c1, {node}
 group 1: as of entry 13 of term 1, 2023-11-14T22:13:20.000Z
-  format 2; voters 1; {FIRST_LIMIT} databases
+  format 2; voters 1; {INITIAL_DATABASES} databases
 [0] "hash"  hash, N bytes
     "field" "value"
 [0] "set"  set, N bytes
@@ -208,7 +208,7 @@ def test_an_unsupported_image_format_is_reported(node: Path, redraft: Callable[.
 def test_an_image_that_was_never_opened_is_not_reported_as_corrupt(path: Path, redraft: Callable[..., Any]) -> None:
     """This happens when a node has more shards than open images."""
     with DataDirectory(path) as directory:
-        Image(directory.image_path(FIRST_SHARD_GROUP)).make_place()
+        Image(directory.image_path(FIRST_SHARD_GROUP)).ensure_directory()
     ended = redraft("image", "dump", path)
     assert (ended.status, "nothing was flushed yet" in ended.out) == (0, True)
 

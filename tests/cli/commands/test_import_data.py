@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from redraft.cli.common.client import NodeClient
-from redraft.cli.transfer.change_applier import Changing
+from redraft.cli.transfer.change_applier import ChangeApplier
 from redraft.errors import UserError
 from redraft.rdb import file_writer
 from redraft.rdb.contents import ListContent, StringContent
@@ -66,7 +66,7 @@ def test_an_aborted_import_warns_that_its_keys_do_not_expire(
         def end(_: object, ending: BaseException = ending) -> None:
             raise ending
 
-        monkeypatch.setattr(Changing, "close", end)
+        monkeypatch.setattr(ChangeApplier, "close", end)
         node("FLUSHALL")
         status, said = redraft("import", path, "-a", node.address)
         assert node("PEXPIRETIME", "session") > FUTURE_MS

@@ -14,7 +14,7 @@ from redraft.errors import UserError
 from redraft.server.net.connection import Listener
 from redraft.server.processes.local_cluster import Child
 from redraft.server.startup import member_probe
-from redraft.server.startup.identity import may_found_again, members_to_found
+from redraft.server.startup.identity import needs_member_probe, parse_initial_members
 from redraft.storage.directory import FORMAT, DataDirectory, NodeIdentity
 
 
@@ -112,12 +112,12 @@ def test_the_port_of_a_new_process_has_one_listener_with_any_member_list(
         passed_over.append(sorted(founders))
         return []
 
-    monkeypatch.setattr(processes, "listen_for_members", listen)
+    monkeypatch.setattr(processes, "probe_for_members", listen)
     start(path, "--initial-cluster", machines)
     words = [
         word for name in ("dir", "port", "shared-port", "initial-cluster") for word in (f"--{name}", started[0][name])
     ]
     own = Settings.from_command_line(words)
-    if may_found_again(own, members := members_to_found(own)):
+    if needs_member_probe(own, members := parse_initial_members(own)):
         passed_over.append(sorted(members))
     assert passed_over == [founders]

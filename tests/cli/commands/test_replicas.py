@@ -10,13 +10,13 @@ import pytest
 from redraft.cli.commands.replicas import (
     STUCK_SECONDS,
     differences,
-    in_words,
+    format_replica_move,
     promote,
     rebalance_replicas,
+    remove_node,
     replicas,
-    take_out,
 )
-from redraft.cli.common.client import NO_ANSWER, AnyNode, NodeClient, Reacher, RefusedError
+from redraft.cli.common.client import EXIT_UNREACHABLE, Connector, FailoverClient, NodeClient, RefusedError
 from redraft.cli.common.progress import ProgressLine
 from redraft.errors import UserError
 
@@ -33,10 +33,10 @@ class Node:
         self.answers = list(answers)
         self.asked: list[str] = []
 
-    def __call__(self, *words: str, meanwhile: Callable[[], None] | None = None) -> Any:
+    def __call__(self, *words: str, on_wait: Callable[[], None] | None = None) -> Any:
         self.asked.append(" ".join(words[1:]))
-        if meanwhile is not None:
-            meanwhile()
+        if on_wait is not None:
+            on_wait()
         answer = self.answers.pop(0)
         if isinstance(answer, Exception):
             raise answer
@@ -75,7 +75,7 @@ def test_a_dry_run_moves_nothing(capsys: pytest.CaptureFixture[str]) -> None:
     assert found == [{"id": 3, "from": [1, 2], "to": [1, 4]}]
     assert node.asked == ["REBALANCE PLAN"]
     assert capsys.readouterr() == ("", ""), "the plan is the answer"
-    assert in_words(found[0]) == "shard 3: from nodes 1 2 to 1 4"
+    assert format_replica_move(found[0]) == "shard 3: from nodes 1 2 to 1 4"
 
 
 def test_a_rejected_request_is_reported() -> None:
@@ -98,7 +98,7 @@ def test_diff_describes_the_changes_between_two_metadata_versions() -> None:
 
 def nobody() -> NodeClient:
     """There is no other node."""
-    raise UserError("redraft: no node answers at b:1: Connection refused", exit_code=NO_ANSWER)
+    raise UserError("redraft: no node answers at b:1: Connection refused", exit_code=EXIT_UNREACHABLE)
 
 
 def test_node_removal_waits_while_replicas_are_being_transferred(
@@ -107,7 +107,7 @@ def test_node_removal_waits_while_replicas_are_being_transferred(
     """Transferring a large shard is a single step, during which the metadata does not change."""
     gone = RefusedError("redraft: ERR node 2 is not a member")
     node = Node(LATE, [b"version", 7], *[LATE, [b"version", 8]] * 9, gone, [b"version", 9])
-    take_out(cast(NodeClient, node), nobody, 2, "REMOVE", "2")
+    remove_node(cast(NodeClient, node), nobody, 2, "REMOVE", "2")
     assert node.asked == ["REMOVE 2", "TABLE"] * 11
     assert capsys.readouterr().err.splitlines() == [
         "draining node 2",
@@ -116,14 +116,14 @@ def test_node_removal_waits_while_replicas_are_being_transferred(
     leaderless = RefusedError(f"{LATE}, but nobody leads shard 3: see redraft status")
     stuck = Node(leaderless, [b"version", 7], leaderless, [b"version", 7])
     with pytest.raises(RefusedError, match="nobody leads shard 3"):
-        take_out(cast(NodeClient, stuck), nobody, 2, "REMOVE", "2")
+        remove_node(cast(NodeClient, stuck), nobody, 2, "REMOVE", "2")
     now = iter([0.0, STUCK_SECONDS - 1, STUCK_SECONDS])
     monkeypatch.setattr("redraft.cli.commands.replicas.time.monotonic", lambda: next(now))
     stuck = Node(*[LATE, [b"version", 7]] * 3)
     with pytest.raises(RefusedError, match="not done in time"):
-        take_out(cast(NodeClient, stuck), nobody, 2, "REMOVE", "2")
+        remove_node(cast(NodeClient, stuck), nobody, 2, "REMOVE", "2")
     with pytest.raises(RefusedError, match="not a member"):
-        take_out(cast(NodeClient, Node(gone, [b"version", 7])), nobody, 2, "REMOVE", "2")
+        remove_node(cast(NodeClient, Node(gone, [b"version", 7])), nobody, 2, "REMOVE", "2")
 
 
 def test_node_removal_yields_to_a_later_conflicting_request() -> None:
@@ -135,9 +135,9 @@ def test_node_removal_yields_to_a_later_conflicting_request() -> None:
 
     node = Node(LATE, answers(4), LATE, answers(5, 8))
     with pytest.raises(UserError, match="has chosen node 5 to replace node 2"):
-        take_out(cast(NodeClient, node), nobody, 2, "REPLACE", "2", "4", successor=4)
+        remove_node(cast(NodeClient, node), nobody, 2, "REPLACE", "2", "4", successor=4)
     with pytest.raises(UserError, match="has chosen no other node to replace node 2"):
-        take_out(cast(NodeClient, Node(LATE, answers(None))), nobody, 2, "REPLACE", "2", "4", successor=4)
+        remove_node(cast(NodeClient, Node(LATE, answers(None))), nobody, 2, "REPLACE", "2", "4", successor=4)
 
 
 @pytest.mark.parametrize(
@@ -146,24 +146,24 @@ def test_node_removal_yields_to_a_later_conflicting_request() -> None:
 )
 def test_completion_is_checked_on_another_node_if_the_queried_node_dies(words: tuple[str, ...], then: str) -> None:
     """After a false success, an operator would delete the data of a node that is still a member."""
-    dead = UserError("redraft: a:1 has closed the connection", exit_code=NO_ANSWER)
+    dead = UserError("redraft: a:1 has closed the connection", exit_code=EXIT_UNREACHABLE)
     here, gone = ([b"version", 8, b"nodes", [[b"id", each, b"leaving", 0]]] for each in (2, 1))
     other = Node(here, b"OK")
-    take_out(cast(NodeClient, Node(LATE, [b"version", 7], dead)), lambda: cast(NodeClient, other), 2, *words)
+    remove_node(cast(NodeClient, Node(LATE, [b"version", 7], dead)), lambda: cast(NodeClient, other), 2, *words)
     assert other.asked == ["TABLE", then]
-    take_out(cast(NodeClient, Node(dead)), lambda: cast(NodeClient, Node(gone)), 2, *words)
+    remove_node(cast(NodeClient, Node(dead)), lambda: cast(NodeClient, Node(gone)), 2, *words)
     alone = cast(NodeClient, Node(LATE, [b"version", 7], dead))
     with pytest.raises(UserError, match="may still be a member" if words == ("LEAVE",) else "no node answers"):
-        take_out(alone, nobody, 2, *words)
+        remove_node(alone, nobody, 2, *words)
 
 
 def test_a_promotion_is_reported_even_if_the_node_that_made_it_is_lost() -> None:
-    dead = UserError("redraft: a:1 has closed the connection", exit_code=NO_ANSWER)
+    dead = UserError("redraft: a:1 has closed the connection", exit_code=EXIT_UNREACHABLE)
     already = RefusedError("redraft: ERR node 4 is a voter already")
 
-    def cluster(*answers: Any) -> AnyNode:
+    def cluster(*answers: Any) -> FailoverClient:
         nodes = iter([Node(answer) for answer in answers])
-        return AnyNode(cast(Reacher, lambda: next(nodes)))
+        return FailoverClient(cast(Connector, lambda: next(nodes)))
 
     assert promote(cluster(dead, already), 4) == {"promoted": 4}
     with pytest.raises(RefusedError, match="is a voter already"):

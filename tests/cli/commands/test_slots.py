@@ -10,11 +10,11 @@ import pytest
 
 from redraft.cli.commands import cluster as command_line
 from redraft.cli.commands import slots as slots_module
-from redraft.cli.commands.slots import cancel, ended_in_words, for_people, in_a_line, move, rebalance_slots
+from redraft.cli.commands.slots import cancel, format_completed, move, rebalance_slots, status_line, table_rows
 from redraft.cli.common import slot_weights
-from redraft.cli.common.client import NO_ANSWER, Asked, NodeClient, RefusedError
+from redraft.cli.common.client import EXIT_UNREACHABLE, CommandSender, NodeClient, RefusedError
 from redraft.cli.common.tables import size
-from redraft.cluster.slot_moves import HAVE_BEGUN, IS_DIVIDED
+from redraft.cluster.slot_moves import ALREADY_SPLIT, STALE_SPLIT
 from redraft.errors import UserError
 
 HALVES = {1: [b"0-8191"], 2: [b"8192-16383"]}
@@ -50,14 +50,14 @@ class Cluster:
         """Per node address, the time spent on each slot at each poll; absent if the node has slot statistics off."""
 
     @contextmanager
-    def reach(self, address: str) -> Iterator[Asked]:
+    def reach(self, address: str) -> Iterator[CommandSender]:
         def answer(*words: str) -> Any:
             assert words == ("CLUSTER", "SLOT-STATS", "SLOTSRANGE", "0", "16383")
             if not self.spent_us[address]:
                 return [[0, flat({"key-count": 0})]]
             return [[slot, flat({"cpu-usec": spent})] for slot, spent in self.spent_us[address].pop(0).items()]
 
-        yield cast(Asked, answer)
+        yield cast(CommandSender, answer)
 
     def __call__(self, *words: str) -> Any:
         assert words[0] == "REDRAFT"
@@ -83,7 +83,7 @@ class Cluster:
 
 @pytest.fixture(autouse=True)
 def _at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(slots_module, "LOOK_SECONDS", 0)
+    monkeypatch.setattr(slots_module, "POLL_SECONDS", 0)
     monkeypatch.setattr(slot_weights, "LOAD_SECONDS", 0)
 
 
@@ -97,7 +97,7 @@ def test_a_migration_is_awaited_while_its_leader_is_stale_or_down() -> None:
 
 
 def test_losing_the_connection_reports_that_the_migration_continues() -> None:
-    lost = UserError("redraft: a:1 has closed the connection", exit_code=NO_ANSWER)
+    lost = UserError("redraft: a:1 has closed the connection", exit_code=EXIT_UNREACHABLE)
     cluster = Cluster(([3], [row(3, "copies")]), ([3], lost))
     with pytest.raises(UserError, match="a:1 has closed the connection; move 3 is still running; see redraft moves"):
         move(cast(NodeClient, cluster), "0-4095", 2, waits=True)
@@ -142,7 +142,7 @@ def test_migrations_are_cancelled_in_reverse_order_so_that_none_starts(
 ) -> None:
     cluster = Cluster(([3, 4, 5], [row(2, "done"), row(3, "copies"), row(4, "waits"), row(5, "waits")]))
     cluster.once_asked = [([], [row(2, "done"), *(row(number, "cancelled") for number in (3, 4, 5))])]
-    monkeypatch.setattr(command_line, "AnyNode", lambda _: nullcontext(cluster))
+    monkeypatch.setattr(command_line, "FailoverClient", lambda _: nullcontext(cluster))
     assert command_line.run("cancel", words) == 0
     assert cluster.asked == ["CANCEL 5", "CANCEL 4", "CANCEL 3"]
     told = [f"move {number} was cancelled: the slots 0-4095 were not migrated" for number in (3, 4, 5)]
@@ -171,14 +171,14 @@ def test_slot_ownership_gives_the_outcome_of_a_cancelled_migration_not_in_the_hi
 
 def test_repeating_a_completed_split_is_not_an_error() -> None:
     cluster = Cluster(([], []))
-    cluster.refusals["SPLIT"] = RefusedError(f"redraft: ERR shard 1 {IS_DIVIDED}")
+    cluster.refusals["SPLIT"] = RefusedError(f"redraft: ERR shard 1 {ALREADY_SPLIT}")
     assert slots_module.split(cast(NodeClient, cluster), 1, "INTO", "2") == []
 
 
 def test_a_split_does_not_mistake_another_migration_for_its_own() -> None:
     cluster = Cluster(([], [row(3, "done")]))
-    cluster.refusals["SPLIT"] = RefusedError(f"redraft: ERR {HAVE_BEGUN}")
-    with pytest.raises(RefusedError, match=HAVE_BEGUN):
+    cluster.refusals["SPLIT"] = RefusedError(f"redraft: ERR {STALE_SPLIT}")
+    with pytest.raises(RefusedError, match=STALE_SPLIT):
         slots_module.split(cast(NodeClient, cluster), 1, "INTO", "2")
     assert cluster.asked == ["SPLIT 1 INTO 2 AFTER 2"] * 2
 
@@ -263,16 +263,16 @@ def test_a_repeated_rebalance_waits_for_the_migrations_of_the_first() -> None:
 
 def test_migrations_have_human_readable_output() -> None:
     half = row(3, "copies", percent=50) | {"gap": 17}
-    assert in_a_line(half) == "move 3 [##########..........] 50 %, 2.0 MB, 1.0 MB/s, about 2 s left"
-    assert for_people([half])[0] == {
+    assert status_line(half) == "move 3 [##########..........] 50 %, 2.0 MB, 1.0 MB/s, about 2 s left"
+    assert table_rows([half])[0] == {
         "id": 3, "slots": "0-4095", "from": 1, "to": 2, "state": "copies", "done": "50 %", "keys": 1000,
         "size": "2.0 MB", "rate": "1.0 MB/s", "gap": 17, "left": "2 s", "pause": "7.1 ms", "attempts": 1,
         "problem": "",
     }  # fmt: skip
-    assert for_people([half], with_bars=True)[0]["done"] == "[##########..........] 50 %"
+    assert table_rows([half], with_bars=True)[0]["done"] == "[##########..........] 50 %"
     stuck = row(3, "is stuck", percent=50) | {"problem": "there is no memory"}
-    assert in_a_line(stuck) == "move 3 [##########..........] is stuck: there is no memory"
-    assert ended_in_words(row(3, "done")) == (
+    assert status_line(stuck) == "move 3 [##########..........] is stuck: there is no memory"
+    assert format_completed(row(3, "done")) == (
         "slots 0-4095: from shard 1 to 2, 1000 keys, 2.0 MB in 2.0 s; commands paused for 7.1 ms"
     )
     assert [size(999), size(2_340), size(5_000_000_000)] == ["999 B", "2.3 kB", "5.0 GB"]
@@ -302,7 +302,7 @@ def test_an_empty_migration_list_is_reported(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(command_line, "_change", lambda *_: [])
-    monkeypatch.setattr(command_line, "AnyNode", nullcontext)
+    monkeypatch.setattr(command_line, "FailoverClient", nullcontext)
     assert command_line.run("moves", ["-a", "127.0.0.1:1"]) == 0
     assert capsys.readouterr().out == "no slots have moved\n"
 

@@ -13,7 +13,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from redraft.cli.common.client import PASSWORD_VARIABLE, NodeClient, Reacher, Tls, add_node_options, tls_of
+from redraft.cli.common.client import PASSWORD_VARIABLE, Connector, NodeClient, Tls, add_node_options, tls_of
 from redraft.cli.common.parser import Parser
 from redraft.errors import UserError
 from support.processes import Server, free_port
@@ -87,7 +87,7 @@ def test_unreachable_addresses_are_reported_and_the_next_is_tried(
 
 
 def test_reconnecting_finds_the_cluster_when_all_seed_nodes_are_down(server: Server) -> None:
-    reach = Reacher(f"127.0.0.1:{server.port}", "s3cret", None)
+    reach = Connector(f"127.0.0.1:{server.port}", "s3cret", None)
     reach().close()
     reach.addresses = f"127.0.0.1:{free_port()}"
     with reach() as node:
@@ -97,7 +97,7 @@ def test_reconnecting_finds_the_cluster_when_all_seed_nodes_are_down(server: Ser
 def test_an_unreachable_node_is_reported_once(tmp_path: Path) -> None:
     """The node is both a seed address and a discovered member."""
     server = Server(tmp_path / "node").wait_ready()
-    reach = Reacher(f"127.0.0.1:{server.port}", "", None)
+    reach = Connector(f"127.0.0.1:{server.port}", "", None)
     reach().close()
     server.kill()
     with pytest.raises(UserError) as raised:

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from redraft.cli.common.client import NO_ANSWER, NodeClient, RefusedError
-from redraft.cli.common.health_check import survey, survey_here
+from redraft.cli.common.client import EXIT_UNREACHABLE, NodeClient, RefusedError
+from redraft.cli.common.health_check import check_cluster, check_node
 from redraft.errors import UserError
 
 ADDRESSES = {1: "10.0.0.1:6379", 2: "10.0.0.2:6379", 3: "10.0.0.3:6379"}
@@ -51,10 +51,10 @@ class Cluster:
 
     def look(self) -> tuple[str, list[str]]:
         by_address = {address: node for node, address in ADDRESSES.items()}
-        found = survey(self.node(1), lambda address: self.node(by_address[address]))
+        found = check_cluster(self.node(1), lambda address: self.node(by_address[address]))
         assert [row["id"] for row in found.nodes] == [1, 2, 3]
-        assert "\n" not in found.in_a_line()
-        return found.state, found.wrong
+        assert "\n" not in found.status_line()
+        return found.state, found.problems
 
 
 class _Node(NodeClient):
@@ -117,7 +117,7 @@ def test_a_healthy_cluster_has_no_findings(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize(
-    ("says", "member", "wrong"),
+    ("says", "member", "problems"),
     [
         ({"clock-offset-ms": -1500}, {}, "the clock of node 2 at 10.0.0.2:6379 is 1500 ms behind"),
         ({"disk-free-percent": 9}, {}, "the disk of node 2 at 10.0.0.2:6379 is nearly full: 9 % free"),
@@ -136,24 +136,26 @@ def test_a_healthy_cluster_has_no_findings(cluster: Cluster) -> None:
         ({"node-id": 9}, {}, "node 2 at 10.0.0.2:6379 is missing: the process at that address is node 9"),
     ],
 )  # fmt: skip
-def test_a_single_fault_is_reported(cluster: Cluster, says: dict[str, Any], member: dict[str, Any], wrong: str) -> None:
+def test_a_single_fault_is_reported(
+    cluster: Cluster, says: dict[str, Any], member: dict[str, Any], problems: str
+) -> None:
     cluster.says[2] |= says
     cluster.members[2] |= member
-    assert cluster.look() == ("degraded", [wrong])
+    assert cluster.look() == ("degraded", [problems])
 
 
 def test_a_single_node_can_be_checked(cluster: Cluster) -> None:
-    cluster.silent[1] = UserError("redraft: 10.0.0.2:6379 does not answer: timed out", exit_code=NO_ANSWER)
-    found = survey_here(cluster.node(2))
-    assert (found.state, found.wrong, found.in_a_line()) == ("well", [], "well: node 2 answers")
+    cluster.silent[1] = UserError("redraft: 10.0.0.2:6379 does not answer: timed out", exit_code=EXIT_UNREACHABLE)
+    found = check_node(cluster.node(2))
+    assert (found.state, found.problems, found.status_line()) == ("well", [], "well: node 2 answers")
     cluster.says[2]["disk-free-percent"] = 1
-    assert survey_here(cluster.node(2)).in_a_line() == (
+    assert check_node(cluster.node(2)).status_line() == (
         "degraded: the disk of node 2 at 10.0.0.2:6379 is nearly full: 1 % free"
     )
 
 
 def test_an_unresponsive_node_is_reported(cluster: Cluster) -> None:
-    cluster.silent[3] = UserError("redraft: no node answers at 10.0.0.3:6379: Connection refused", NO_ANSWER)
+    cluster.silent[3] = UserError("redraft: no node answers at 10.0.0.3:6379: Connection refused", EXIT_UNREACHABLE)
     assert cluster.look() == ("degraded", ["node 3 at 10.0.0.3:6379 does not answer (Connection refused)"])
 
 
@@ -165,13 +167,13 @@ def test_a_node_with_another_password_is_not_reported_as_down(cluster: Cluster) 
 
 def test_a_missing_leader_is_reported(cluster: Cluster) -> None:
     cluster.leads = False
-    state, wrong = cluster.look()
+    state, problems = cluster.look()
     assert state == "no leader"
-    assert wrong[0].startswith("no node leads, although a majority is reachable")
+    assert problems[0].startswith("no node leads, although a majority is reachable")
     for node in (2, 3):
-        cluster.silent[node] = UserError("redraft: no node answers: timed out", NO_ANSWER)
-    state, wrong = cluster.look()
-    assert (state, wrong[0], len(wrong)) == ("no leader", "there is no majority: 1 of 3 voters answer", 3)
+        cluster.silent[node] = UserError("redraft: no node answers: timed out", EXIT_UNREACHABLE)
+    state, problems = cluster.look()
+    assert (state, problems[0], len(problems)) == ("no leader", "there is no majority: 1 of 3 voters answer", 3)
 
 
 def test_a_newly_started_node_need_not_know_the_leader(cluster: Cluster) -> None:
@@ -194,13 +196,13 @@ def test_one_leaderless_shard_among_several_is_reported(cluster: Cluster) -> Non
     assert cluster.look() == ("well", [])
     cluster.silent[3] = RefusedError("redraft: WRONGPASS invalid password")
     assert cluster.look()[0] == "degraded", "what it leads it does not tell"
-    cluster.silent[3] = UserError("redraft: no node answers: timed out", NO_ANSWER)
-    state, wrong = cluster.look()
-    assert (state, len(wrong)) == ("no leader", 2)
-    assert wrong[0].startswith("no node leads shard 2, although a majority is reachable: an election is in progress")
+    cluster.silent[3] = UserError("redraft: no node answers: timed out", EXIT_UNREACHABLE)
+    state, problems = cluster.look()
+    assert (state, len(problems)) == ("no leader", 2)
+    assert problems[0].startswith("no node leads shard 2, although a majority is reachable: an election is in progress")
     cluster.silent[2] = cluster.silent[3]
-    state, wrong = cluster.look()
-    assert (state, wrong[0]) == ("no leader", "no node leads shards 2 3: no majority of its nodes answers")
+    state, problems = cluster.look()
+    assert (state, problems[0]) == ("no leader", "no node leads shards 2 3: no majority of its nodes answers")
     del cluster.silent[2]
     cluster.shards[3], cluster.held_elsewhere = 1, {2}
     assert cluster.look()[1][0] == "no node leads shard 2: no majority of its nodes answers"
@@ -212,11 +214,11 @@ def test_nodes_of_the_first_release_count_like_any_other(older: set[int], asked:
     cluster = Cluster()
     cluster.first_release = older
     by_address = {address: node for node, address in ADDRESSES.items()}
-    found = survey(cluster.node(asked), lambda address: cluster.node(by_address[address]))
-    assert found.in_a_line() == "well: node 1 leads, all 3 nodes answer"
-    assert survey_here(cluster.node(asked)).state == "well"
+    found = check_cluster(cluster.node(asked), lambda address: cluster.node(by_address[address]))
+    assert found.status_line() == "well: node 1 leads, all 3 nodes answer"
+    assert check_node(cluster.node(asked)).state == "well"
     cluster.leads = False
-    cluster.silent = dict.fromkeys((2, 3), UserError("redraft: timed out", NO_ANSWER))
+    cluster.silent = dict.fromkeys((2, 3), UserError("redraft: timed out", EXIT_UNREACHABLE))
     assert cluster.look()[1][0] == "there is no majority: 1 of 3 voters answer"
 
 
@@ -237,4 +239,4 @@ def test_the_leader_of_another_cluster_is_not_the_leader() -> None:
 def test_a_non_member_is_degraded() -> None:
     cluster = Cluster()
     del cluster.members[3]
-    assert survey_here(cluster.node(3)).in_a_line().startswith("degraded: node 3 is not a member")
+    assert check_node(cluster.node(3)).status_line().startswith("degraded: node 3 is not a member")

@@ -10,7 +10,7 @@ import pytest
 
 from redraft.cli.commands import changes
 from redraft.cli.common import read_barrier
-from redraft.cli.common.client import NO_ANSWER, RefusedError
+from redraft.cli.common.client import EXIT_UNREACHABLE, RefusedError
 from redraft.errors import UserError
 from support.fleet import Fleet, say
 from support.processes import ReplyError
@@ -41,7 +41,7 @@ def test_stale_reads_do_not_hide_that_a_node_is_isolated(
     if is_isolated:
         fleet.cut(number)
         fleet.pass_time(1000)
-    monkeypatch.setattr(changes, "Reacher", lambda *_: lambda address="": connect(fleet, 1 if address else number))
+    monkeypatch.setattr(changes, "Connector", lambda *_: lambda address="": connect(fleet, 1 if address else number))
     done = redraft("changes")
     assert done.status == (4 if is_isolated else 0), done.err
     assert '"k" "v"' in done.out
@@ -67,7 +67,7 @@ def test_a_follower_that_stays_behind_its_leader_is_refused(monkeypatch: pytest.
 
 
 def test_an_unreachable_leader_is_an_error_only_with_stale_reads(capsys: pytest.CaptureFixture[str]) -> None:
-    reach = MagicMock(side_effect=UserError("redraft: no node answers", exit_code=NO_ANSWER))
+    reach = MagicMock(side_effect=UserError("redraft: no node answers", exit_code=EXIT_UNREACHABLE))
     read_barrier.catch_up(reach, replica(3), 1)
     assert "cannot check whether" in capsys.readouterr().err
     with pytest.raises(UserError, match="may lack the latest changes"):

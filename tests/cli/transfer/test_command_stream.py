@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from redraft.cli.transfer.command_stream import BadStreamError, Change, Changes, CommandStream
+from redraft.cli.transfer.command_stream import BadStreamError, Change, ChangeBuilder, CommandStream
 from redraft.shard.entry import pack
 
 commands = st.lists(st.lists(st.binary(max_size=70), min_size=1, max_size=4), max_size=8)
@@ -61,7 +61,7 @@ def test_a_malformed_command_is_reported_with_its_offset(data: bytes) -> None:
 
 
 def test_a_transaction_is_one_change_and_each_command_has_its_database() -> None:
-    changes = Changes()
+    changes = ChangeBuilder()
     words = [
         b"SET a 1",
         b"select 3",
@@ -80,9 +80,9 @@ def test_a_transaction_is_one_change_and_each_command_has_its_database() -> None
         Change([(3, [b"SET", b"b", b"1"]), (0, [b"SET", b"c", b"1"])], 6),
         Change([(0, [b"DEL", b"a"])], 9),
     ]
-    assert not changes.is_inside
+    assert not changes.is_in_transaction
     changes.take([b"MULTI"], 10)
-    assert changes.is_inside
+    assert changes.is_in_transaction
     with pytest.raises(BadStreamError):
         changes.take([b"SELECT", b"x"], 11)
 

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from redraft.cli.transfer.eof_marker import MARK_BYTES, CopyEnd
+from redraft.cli.transfer.eof_marker import MARK_BYTES, RdbTransfer
 from redraft.cli.transfer.spool import Spool
 from redraft.errors import UserError
 
@@ -27,9 +27,9 @@ def test_an_rdb_transfer_ends_at_its_eof_marker_or_length(copy: bytes, rest: byt
     if marked:
         copy = sent[: sent.index(MARK)]  # a server picks a marker that does not occur in the payload
         rest = sent[len(copy) + MARK_BYTES :]
-    end = CopyEnd(b"$EOF:" + MARK if marked else b"$%d" % len(copy))
+    end = RdbTransfer(b"$EOF:" + MARK if marked else b"$%d" % len(copy))
     taken, at = b"", 0
-    while not end.is_over:
+    while not end.is_complete:
         taken += end.take(sent[at : at + step])
         at += step
     assert taken == copy
@@ -40,7 +40,7 @@ def test_an_rdb_transfer_ends_at_its_eof_marker_or_length(copy: bytes, rest: byt
 @pytest.mark.parametrize("head", [b"", b"$", b"$x", b"$EOF:short", b"-ERR not now", b"+OK"])
 def test_an_invalid_transfer_header_is_rejected(head: bytes) -> None:
     with pytest.raises(UserError, match="sent no snapshot"):
-        CopyEnd(head)
+        RdbTransfer(head)
 
 
 @given(steps=st.lists(st.binary(min_size=1, max_size=30) | st.integers(1, 40), max_size=40))

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from redraft.cli.common.client import RefusedError
-from redraft.cli.transfer.replay_pipeline import ChangeLane
+from redraft.cli.transfer.replay_pipeline import ReplayPipeline
 from redraft.resp.client import ErrorReply
 
 
@@ -34,21 +34,21 @@ def test_a_batch_completes_even_if_every_command_is_rejected() -> None:
     done = [b"OK", b"QUEUED", b"QUEUED", [1, b"OK"]]
     node: Any = Node(*refused, *done)
     errors: list[list[bytes]] = []
-    lane = ChangeLane(lambda: node, b"marker", lambda argv, _: errors.append(argv), print)
+    pipeline = ReplayPipeline(lambda: node, b"marker", lambda argv, _: errors.append(argv), print)
     for argv in ([b"NEW", b"a"], [b"INCR", b"a"]):
-        lane.add([(0, argv)], b"")
-        lane.send()
-        lane.wait()
+        pipeline.add([(0, argv)], b"")
+        pipeline.send()
+        pipeline.wait()
     assert errors == [[b"NEW", b"a"]]
     assert (len(node.sent), node.replies) == (2, [])
 
 
 def test_reading_the_marker_is_retried_until_the_node_is_ready(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("redraft.cli.transfer.replay_pipeline.PAUSE_SECONDS", 0)
+    monkeypatch.setattr("redraft.cli.transfer.replay_pipeline.RETRY_DELAY_SECONDS", 0)
     starting = Mock(side_effect=RefusedError("redraft: LOADING Redis is loading the dataset in memory", exit_code=4))
     ready = Node(b"OK", b"QUEUED", b"QUEUED", [1, b"OK"])
-    lane = ChangeLane(Mock(side_effect=[starting, ready]), b"marker", print, print)
-    lane.add([(0, [b"INCR", b"a"])], b"")
-    lane.send()
-    lane.wait()
+    pipeline = ReplayPipeline(Mock(side_effect=[starting, ready]), b"marker", print, print)
+    pipeline.add([(0, [b"INCR", b"a"])], b"")
+    pipeline.send()
+    pipeline.wait()
     assert (len(ready.sent), ready.replies) == (1, [])

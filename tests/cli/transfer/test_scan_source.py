@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from redraft.cli.transfer.scan_source import Scanned
+from redraft.cli.transfer.scan_source import ScanSource
 from redraft.cli.transfer.selection import Selection
 from redraft.errors import UserError
 from redraft.rdb import functions, payload
@@ -17,7 +17,7 @@ from redraft.rdb.file import Library
 def records(dumped: bytes) -> list[object]:
     """Return what is imported from a source with no keys and the given FUNCTION DUMP reply."""
     connect: Any = lambda: nullcontext(lambda *_: dumped)  # noqa: E731
-    return [*Scanned(connect, {}, Selection((), ())).records()]
+    return [*ScanSource(connect, {}, Selection((), ())).records()]
 
 
 def test_functions_from_a_newer_redis_are_imported() -> None:

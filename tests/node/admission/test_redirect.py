@@ -286,6 +286,6 @@ def test_forwarded_commands_are_never_redirected(fleet: Fleet) -> None:
     migration."""
     node, session, argv = fleet[3].node, fleet[3].connect().session, [b"GET", b"k"]
     command = node.table.lookup(argv)
-    assert node.sides[0].resolver.maybe_moved(session, command, argv) is not None
-    session.is_guest = True
-    assert node.sides[0].resolver.maybe_moved(session, command, argv) is None
+    assert node.shards[0].resolver.maybe_moved(session, command, argv) is not None
+    session.is_internal = True
+    assert node.shards[0].resolver.maybe_moved(session, command, argv) is None

@@ -49,7 +49,7 @@ def outcome(world: World, settle: Callable[[], None], chunks: list[list[str]]) -
         client.ask(*chunk)
         settle()
     table = world.node.table
-    calls = [(each.name, each.calls + each.passed_calls, each.rejected_calls, each.failed_calls) for each in table]
+    calls = [(each.name, each.calls + each.forwarded_calls, each.rejected_calls, each.failed_calls) for each in table]
     return client.raw, world.node.statistics.errors, [each for each in calls if any(each[1:])], client.session.killed
 
 

@@ -6,7 +6,7 @@ import hiredis
 import pytest
 
 from redraft.ids import NodeId
-from redraft.node.base.read_permit import OutdatedPermissionError
+from redraft.node.base.read_permit import StalePermitError
 from redraft.node.transport.outbox import decode_frame
 from redraft.raft.messages import HeartbeatReply
 from support.fleet import RAFT_TICK_MS, Fleet, say
@@ -45,12 +45,12 @@ def tick_others(fleet: Fleet) -> list[tuple[NodeId, bytes]]:
 
 def lead_without_the_first(fleet: Fleet) -> None:
     """Suspend node 1 while another node is elected and acknowledges a write."""
-    while not any(fleet[node].node.sides[0].serves for node in OTHERS):
+    while not any(fleet[node].node.shards[0].holds_lease for node in OTHERS):
         for node in OTHERS:
             fleet[node].clock.ns += RAFT_TICK_MS * 1_000_000
             fleet[node].node.raft_tick()
         tick_others(fleet)
-    writer = fleet[next(node for node in OTHERS if fleet[node].node.sides[0].serves)].connect()
+    writer = fleet[next(node for node in OTHERS if fleet[node].node.shards[0].holds_lease)].connect()
     writer.ask("SET k new")
     for _ in range(6):
         tick_others(fleet)
@@ -110,7 +110,7 @@ def test_a_read_late_in_a_long_tick_rechecks_the_lease(fleet: Fleet) -> None:
     say(fleet, client, "SET k old")
     first = fleet[1]
     first.node.begin_tick()
-    assert first.node.sides[0].serves
+    assert first.node.shards[0].holds_lease
     lead_without_the_first(fleet)
     first.node.receive(client.session, GET)
     first._persist()
@@ -124,12 +124,12 @@ def test_a_restarted_node_ignores_responses_to_requests_from_before_the_restart(
     fleet.settle()
     end_the_lease(fleet)
     leader = fleet[1].node
-    leader.sides[0].leadership.follow()
-    leader.sides[0].reads.on_question(NodeId(2), 1)
+    leader.shards[0].leadership.refresh()
+    leader.shards[0].reads.on_read_index_request(NodeId(2), 1)
     fleet[1].tick()
-    round_ = leader.sides[0].shard.raft.leader._rounds.newest  # type: ignore[union-attr]
+    round_ = leader.shards[0].shard.raft.leader._rounds.newest  # type: ignore[union-attr]
     leader.incoming.on_peer_lost(NodeId(2))
-    leader.sides[0].shard.raft.step(HeartbeatReply(NodeId(3), NodeId(1), leader.sides[0].shard.raft.term, round_))
+    leader.shards[0].shard.raft.step(HeartbeatReply(NodeId(3), NodeId(1), leader.shards[0].shard.raft.term, round_))
     fleet[1].frames.clear()
     fleet[1].tick()
     told = [index for to, data in fleet[1].frames if to == 2 for index in decode_frame(data).read_indexes]
@@ -147,8 +147,8 @@ def test_commands_that_waited_for_a_read_index_get_a_new_time_slice(fleet: Fleet
         world.clock.ns += 10_000_000
     fleet.settle()
     assert client.replies() == [None, None, 0, 0]
-    assert fleet[place].node.sides[0].reads._next_number <= 2
-    assert fleet[place].node.sides[0].reads._next_context <= 3
+    assert fleet[place].node.shards[0].reads._next_number <= 2
+    assert fleet[place].node.shards[0].reads._next_context <= 3
 
 
 @pytest.mark.parametrize("clients", [1, 8], ids=["alone", "in a crowd"])
@@ -158,22 +158,22 @@ def test_a_lease_check_does_not_cover_later_client_input(
     """No time passes between the two. A read batch checks the lease again when it executes."""
     node = fleet[1].node
     sessions = [fleet[1].connect().session for _ in range(clients)]
-    earlier = node.sides[0].leadership.permission()
+    earlier = node.shards[0].leadership.permit()
     assert earlier is not None
     node.input.expect(clients)
     for session in sessions[1:]:
         node.receive(session, GET)
-    monkeypatch.setattr(node.sides[0].leadership, "permission", lambda: earlier)
-    with pytest.raises(OutdatedPermissionError):
-        node.sides[0].crowd.execute() if node.sides[0].crowd.gathered else node.receive(sessions[0], GET)
+    monkeypatch.setattr(node.shards[0].leadership, "permit", lambda: earlier)
+    with pytest.raises(StalePermitError):
+        node.shards[0].crowd.execute() if node.shards[0].crowd.queued else node.receive(sessions[0], GET)
     assert not any(session.out for session in sessions)
 
 
 def test_a_lease_check_does_not_cover_later_forwarded_requests(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
     """The follower forwards the whole transaction."""
-    earlier = fleet[1].node.sides[0].leadership.permission()
-    monkeypatch.setattr(fleet[1].node.sides[0].leadership, "permission", lambda: earlier)
-    with pytest.raises(OutdatedPermissionError):
+    earlier = fleet[1].node.shards[0].leadership.permit()
+    monkeypatch.setattr(fleet[1].node.shards[0].leadership, "permit", lambda: earlier)
+    with pytest.raises(StalePermitError):
         say(fleet, fleet[2].connect(), "MULTI", "GET k", "EXEC")
 
 
@@ -182,23 +182,23 @@ def test_a_permit_does_not_cover_later_input_of_a_blocked_session(
 ) -> None:
     client, node = fleet[1].connect(), fleet[1].node
     say(fleet, client, "BLPOP list 0")
-    earlier = node.sides[0].leadership.permission()
+    earlier = node.shards[0].leadership.permit()
     say(fleet, client, "GET k")
-    node.desk.release(client.session)
-    monkeypatch.setattr(node.sides[0].leadership, "permission", lambda: earlier)
-    with pytest.raises(OutdatedPermissionError):
-        node.desk.resume(client.session)
+    node.registry.release(client.session)
+    monkeypatch.setattr(node.shards[0].leadership, "permit", lambda: earlier)
+    with pytest.raises(StalePermitError):
+        node.registry.resume(client.session)
 
 
 def test_a_read_index_does_not_cover_a_read_that_arrived_after_it_was_requested(fleet: Fleet) -> None:
     """The test injects the late read into the round in progress."""
-    reads = fleet[2].node.sides[0].reads
+    reads = fleet[2].node.shards[0].reads
     for client in (fleet[2].connect(), fleet[2].connect()):
         client.ask("GET k")
         fleet[2].tick()
     (under_way,) = reads._rounds.values()
-    under_way.reads.append(reads.gathered.pop())
-    with pytest.raises(OutdatedPermissionError):
+    under_way.reads.append(reads.queued.pop())
+    with pytest.raises(StalePermitError):
         fleet.settle()
 
 

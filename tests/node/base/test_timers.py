@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from redraft.node.base.timers import FEW, Timers
+from redraft.node.base.timers import MIN_COMPACTION_SIZE, Timers
 from redraft.node.clients.session import Session
 from support.fleet import Fleet
 from support.world import World
@@ -38,23 +38,23 @@ def test_timers_fire_in_order_unless_cancelled() -> None:
 def test_served_blocking_commands_leave_no_timers(world: World) -> None:
     worker, other = world.connect(), world.connect()
     world.connect().ask("BLPOP idle 3000")
-    for _ in range(4 * FEW):
+    for _ in range(4 * MIN_COMPACTION_SIZE):
         worker.ask("BLPOP q 3600")
         world.settle()
         other("RPUSH q x")
         assert len(worker.replies()) == 1
-    assert len(world.node.desk.timers) == 1
-    assert len(world.node.desk.timers._heap) <= FEW + 1
+    assert len(world.node.registry.timers) == 1
+    assert len(world.node.registry.timers._heap) <= MIN_COMPACTION_SIZE + 1
 
 
 def test_an_unblocked_session_command_leaves_no_timer(world: World) -> None:
     sleeper, other = world.connect(), world.connect()
-    for _ in range(4 * FEW):
+    for _ in range(4 * MIN_COMPACTION_SIZE):
         sleeper.ask("WAIT 1 1000000")
         world.settle()
         other("CLIENT", "UNBLOCK", sleeper.id)
         assert sleeper.replies() == [0]
-    assert len(world.node.desk.timers._heap) <= FEW + 1
+    assert len(world.node.registry.timers._heap) <= MIN_COMPACTION_SIZE + 1
 
 
 @pytest.mark.parametrize("command", ["INCR n", "BLPOP l 0", "BLPOP l 100", "WAIT 1 0", "GET n"])

@@ -33,7 +33,7 @@ def asked(fleet: Fleet, *lines: str, transaction: bool = False, database: int = 
     """Return the leader's (node 1) response to a request from node 2."""
     commands = b"".join(pack(tuple(line.encode().split())) for line in lines)
     node = fleet[1].node
-    term = node.sides[0].shard.raft.term if token else 0
+    term = node.shards[0].shard.raft.term if token else 0
     request = Request(9, 1, database, 2, commands, transaction, 0, token, term)
     node.incoming.receive_frame(NodeId(2), Frame(requests=[request]))
     answers = []
@@ -47,7 +47,7 @@ def asked(fleet: Fleet, *lines: str, transaction: bool = False, database: int = 
 
 def everywhere_alike(fleet: Fleet) -> None:
     fleet.pass_time(200)
-    assert len({repr(state(world.node.sides[0].shard.keyspace)) for world in fleet.worlds.values()}) == 1
+    assert len({repr(state(world.node.shards[0].shard.keyspace)) for world in fleet.worlds.values()}) == 1
 
 
 def test_select_uses_the_replicated_database_count() -> None:
@@ -114,7 +114,7 @@ def test_a_malformed_forwarded_request_closes_the_link() -> None:
         Request(8, 1, 0, 2, b"PING\r\n*"),
     ):
         with pytest.raises(FrameError):
-            fleet[1].node.sides[0].guests.on_request(NodeId(2), request)
+            fleet[1].node.shards[0].guests.on_request(NodeId(2), request)
     assert asked(fleet, "NOSUCH", "SET", "MULTI", database=0, transaction=True).startswith(b"-EXECABORT")
     everywhere_alike(fleet)
 

@@ -57,7 +57,7 @@ def test_a_pipeline_stops_at_maxmemory_on_all_replicas(write: str, node: int) ->
     replies = say(fleet, fleet[node].connect(), *map(write.format, range(8)), "SET small 1", "DBSIZE")
     assert replies[3:] == [OOM] * 6 + [3]
     fleet.pass_time(100)
-    assert [fleet[each].node.sides[0].shard.keyspace.database(0).size for each in (1, 2, 3)] == [3, 3, 3]
+    assert [fleet[each].node.shards[0].shard.keyspace.database(0).size for each in (1, 2, 3)] == [3, 3, 3]
 
 
 def test_clients_of_one_tick_stop_at_maxmemory() -> None:
@@ -95,9 +95,9 @@ def test_a_copy_is_logged_only_if_it_fits(world: World, client: Client, write: s
     client("GEOADD", "geo", 1, 1, value)
     client("RPUSH list string")
     client("CONFIG SET memory-capacity 1mb")
-    index = world.node.sides[0].shard.applied.index
+    index = world.node.shards[0].shard.applied.index
     assert client.pipeline(write, "EXISTS to") == [REFUSED, 0]
-    assert world.node.sides[0].shard.applied.index == index
+    assert world.node.shards[0].shard.applied.index == index
     client("CONFIG SET memory-capacity 16mb")
     client(write)
     world.restart()
@@ -112,7 +112,7 @@ def test_memory_that_the_process_uses_besides_keys_lowers_the_write_limit(world:
 
 def test_a_shard_is_flushed_after_a_short_peak_so_that_a_restart_skips_it() -> None:
     world = World()
-    shard = world.node.sides[0].shard
+    shard = world.node.shards[0].shard
     world.connect().pipeline("SETBIT a 80000000 1", "DEL a")
     assert shard.flushed < shard.applied.index
     flush_if_shrunk(world.node, shard.keyspace.memory_bytes())
@@ -295,7 +295,7 @@ def test_a_subscriber_whose_patterns_multiply_a_message_is_closed(client: Client
 def test_overwritten_copies_do_not_pile_up_for_lazy_freeing(world: World, client: Client) -> None:
     client("CONFIG SET memory-capacity 1gb")
     client("RPUSH", "list", *range(11_000))
-    command, shard = TABLE.by_name[b"copy"], world.node.sides[0].shard
+    command, shard = TABLE.by_name[b"copy"], world.node.shards[0].shard
     for _ in range(10):
         shard.executor.write(None, command, [[b"COPY", b"list", b"to", b"REPLACE"]], 0)
-    assert len(shard.keyspace.graveyard) <= 1
+    assert len(shard.keyspace.lazy_free) <= 1

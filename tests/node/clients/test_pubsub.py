@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from redraft.common.glob import matcher
-from redraft.node.clients.registry import SENT_SOON
+from redraft.node.clients.registry import MAX_FANOUT_PER_TICK
 from support.fleet import Fleet, say
 from support.tries import tries
 from support.world import Client, World
@@ -42,7 +42,7 @@ def test_disconnecting_or_quitting_unsubscribes(world: World, client: Client, ot
 
 
 def test_delivery_to_thousands_of_subscribers_is_spread_over_ticks(world: World) -> None:
-    listeners = [world.connect() for _ in range(2 * SENT_SOON + 1)]
+    listeners = [world.connect() for _ in range(2 * MAX_FANOUT_PER_TICK + 1)]
     for listener in listeners:
         listener.ask("SUBSCRIBE x")
     world.settle()
@@ -54,9 +54,9 @@ def test_delivery_to_thousands_of_subscribers_is_spread_over_ticks(world: World)
     for _ in range(3):
         world.tick()
         served.append(sum(listener.replies() == [message("x", "1"), message("x", "2")] for listener in listeners))
-    assert served == [SENT_SOON, SENT_SOON, 1]
+    assert served == [MAX_FANOUT_PER_TICK, MAX_FANOUT_PER_TICK, 1]
     assert publisher.replies() == [len(listeners)] * 2
-    assert not world.node.has_rest()
+    assert not world.node.has_deferred_work()
 
 
 def test_a_message_is_encoded_once_for_each_protocol(world: World, client: Client, other: Client) -> None:
@@ -64,7 +64,7 @@ def test_a_message_is_encoded_once_for_each_protocol(world: World, client: Clien
     twins = [world.connect(), world.connect()]
     for listener in (client, other, *twins):
         listener("SUBSCRIBE x")
-    assert world.node.channels.publish_here(next(iter(client.session.subscriptions.by_kind)), b"x", b"m" * 1000) == 4
+    assert world.node.channels.publish_locally(next(iter(client.session.subscriptions.by_kind)), b"x", b"m" * 1000) == 4
     held = [listener.session.out[-1] for listener in (client, other, *twins)]
     assert held[0] is held[2] is held[3]
     assert held[0] == held[1].replace(b">", b"*", 1)
@@ -167,13 +167,13 @@ def test_a_message_reaches_subscribers_on_all_nodes(fleet: Fleet) -> None:
 def test_publishing_needs_no_leader_and_leaves_nothing_in_the_log(fleet: Fleet) -> None:
     listener, publisher = fleet[2].connect(), fleet[3].connect()
     say(fleet, listener, "SUBSCRIBE x")
-    last = fleet[2].node.sides[0].shard.raft.commit_index
+    last = fleet[2].node.shards[0].shard.raft.commit_index
     assert say(fleet, publisher, "PUBLISH x 1") == [0]
     assert listener.replies() == [message("x", "1")]
     fleet.kill(1)
     assert say(fleet, publisher, "PUBLISH x 2") == [0]
     assert listener.replies() == [message("x", "2")]
-    assert fleet[2].node.sides[0].shard.raft.commit_index == last
+    assert fleet[2].node.shards[0].shard.raft.commit_index == last
 
 
 def test_a_forwarded_transaction_publishes_on_the_node_of_its_client(fleet: Fleet) -> None:

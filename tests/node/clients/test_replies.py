@@ -89,14 +89,14 @@ def test_writes_that_come_during_an_fsync_share_the_next_entry(world: World) -> 
     world.hold = True
     clients[0].ask("INCR count")
     world.settle()
-    before = world.node.sides[0].shard.raft.last_index
+    before = world.node.shards[0].shard.raft.last_index
     for client in clients[1:]:
         client.ask("INCR count")
         world.settle()
     world.release()
     world.settle()
     assert [client.replies() for client in clients] == [[number] for number in range(1, 11)]
-    assert world.node.sides[0].shard.raft.last_index == before + 1
+    assert world.node.shards[0].shard.raft.last_index == before + 1
 
 
 def test_a_write_is_applied_even_if_its_client_disconnects(world: World, client: Client, other: Client) -> None:

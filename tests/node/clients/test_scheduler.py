@@ -6,12 +6,12 @@ from random import Random
 
 import pytest
 
-from redraft.node.clients.scheduler import PIECE_BYTES, SLOW_PIECE_BYTES, TURN_NS
+from redraft.node.clients.scheduler import PIECE_BYTES, SLOW_PIECE_BYTES, TIME_SLICE_NS
 from support.fleet import Fleet, say
 from support.tries import tries
 from support.world import Client, World
 
-LOOK_NS = TURN_NS // 100
+LOOK_NS = TIME_SLICE_NS // 100
 """Makes a time slice last 100 clock reads, at one read per command."""
 PING = b"*1\r\n$4\r\nPING\r\n"
 
@@ -36,7 +36,7 @@ def test_a_client_behind_a_flood_is_served_in_the_same_tick(busy: World) -> None
 
 @pytest.mark.parametrize("unit", [b"x\n", b"\n", b'"a"\n', b"GET k\r\n", b"*0\r\n", b"NOSUCH a b\r\n"])
 def test_a_large_chunk_is_parsed_in_pieces(busy: World, unit: bytes) -> None:
-    busy.clock.look_ns = TURN_NS // 2
+    busy.clock.look_ns = TIME_SLICE_NS // 2
     client, other = busy.connect(), busy.connect()
     client.send(unit * (300_000 // len(unit)))
     busy.tick()
@@ -73,7 +73,7 @@ def test_the_time_slice_is_checked_after_a_slow_read(world: World) -> None:
     command = world.node.table.find(b"lrange")
     assert command is not None
     command.calls, command.nanoseconds = 1, 1_000_000_000
-    world.clock.look_ns = TURN_NS
+    world.clock.look_ns = TIME_SLICE_NS
     client.ask(*["LRANGE l 0 -1"] * 50)
     world.tick()
     assert len(client.replies()) <= 8
@@ -87,7 +87,7 @@ def test_writes_are_charged_by_the_cost_of_their_command(world: World) -> None:
     client("SET", "k", "v")
     command = world.node.table.find(b"set")
     assert command is not None
-    command.calls, command.nanoseconds = 10, 10 * TURN_NS // 5
+    command.calls, command.nanoseconds = 10, 10 * TIME_SLICE_NS // 5
     client.ask(*[f"SET k{number} v" for number in range(50)])
     world.tick()
     assert world.node.statistics is not None
@@ -111,19 +111,19 @@ def test_writes_that_traverse_large_values_take_one_tick_each(world: World, clie
 def test_a_follower_forwards_slow_writes_one_by_one_even_to_a_new_leader(fleet: Fleet, ticks: int) -> None:
     client, leader = fleet[3].connect(), fleet[1].node
     say(fleet, client, "SADD s " + " ".join(map(str, range(1100))))
-    before = leader.sides[0].shard.applied.index
+    before = leader.shards[0].shard.applied.index
     client.ask(*["INCR n", "SUNIONSTORE d s"] * 4)
     for _ in range(ticks):
         fleet.tick_all()
-    leader.sides[0].leadership.hand_over(leader.sides[0].shard.raft, fleet[2].id)
+    leader.shards[0].leadership.transfer_leadership(leader.shards[0].shard.raft, fleet[2].id)
     fleet.pass_time(1000)
     assert client.replies()[::2] == [1, 2, 3, 4]
-    assert leader.sides[0].shard.applied.index > before + 4
+    assert leader.shards[0].shard.applied.index > before + 4
 
 
 def test_a_previously_fast_read_is_timed_individually(world: World, client: Client) -> None:
     client.pipeline(*["SMEMBERS s"] * 100)
-    world.clock.look_ns = TURN_NS
+    world.clock.look_ns = TIME_SLICE_NS
     client.ask(*["SMEMBERS s"] * 50)
     world.tick()
     assert len(client.replies()) == 1
@@ -144,9 +144,9 @@ def test_a_descheduled_client_that_disconnects_is_cleaned_up(busy: World) -> Non
     client = busy.connect()
     client.send(b"x\ny\n" * 200_000)
     busy.tick()
-    assert busy.node.has_rest()
+    assert busy.node.has_deferred_work()
     client.hang_up()
-    assert not busy.node.has_rest()
+    assert not busy.node.has_deferred_work()
     busy.settle()
 
 
@@ -175,7 +175,7 @@ def test_forwarded_commands_are_time_sliced_on_the_leader() -> None:
     flood.ask(*lines)
     fleet.tick_all()
     fleet.tick_all()
-    assert leader.node.has_rest()
+    assert leader.node.has_deferred_work()
     other.send(PING)
     fleet.tick_all()
     assert other.replies() == [b"PONG"]
@@ -222,7 +222,7 @@ def answered(world: World, client: Client, sent: list[bytes]) -> bytes:
 def test_time_slicing_does_not_change_replies(seed: int) -> None:
     sent = chunks(Random(seed))
     calm, busy = World(), World()
-    busy.clock.look_ns = TURN_NS // Random(seed).choice((1, 2, 5, 20))
+    busy.clock.look_ns = TIME_SLICE_NS // Random(seed).choice((1, 2, 5, 20))
     expected = answered(calm, calm.connect("10.1.1.1:1"), sent)
     client = busy.connect("10.1.1.1:1")
     for data in sent:
@@ -239,7 +239,7 @@ def test_nothing_overtakes_the_rest_of_a_preempted_run(node: int) -> None:
     client = fleet[node].connect()
     assert say(fleet, client, "SET a 1", "SET b 2", "READONLY") == [b"OK", b"OK", b"OK"]
     # The time slice is long enough to collect the reads but too short to execute them.
-    fleet[node].clock.look_ns = TURN_NS // 4
+    fleet[node].clock.look_ns = TIME_SLICE_NS // 4
     client.ask("GET a", "STRLEN b", "EXISTS a", "SET a 3", "ECHO end", "STRLEN a", "GET a")
     fleet.pass_time(200)
     assert client.replies() == [b"1", 1, 1, b"OK", b"end", 1, b"3"]

@@ -22,7 +22,7 @@ def argvs(reply: object) -> list[list[list[bytes]]]:
 
 
 def test_changes_are_the_same_at_every_node(fleet: Fleet) -> None:
-    first = fleet[1].node.sides[0].shard.raft.commit_index + 1
+    first = fleet[1].node.shards[0].shard.raft.commit_index + 1
     client = fleet[1].connect()
     assert say(fleet, client, "SET a 1") == [b"OK"]
     assert say(fleet, client, "SELECT 3", "SET b 2") == [b"OK", b"OK"]
@@ -36,7 +36,7 @@ def test_changes_are_the_same_at_every_node(fleet: Fleet) -> None:
 
 def test_a_log_reader_also_learns_about_the_preceding_entry(fleet: Fleet) -> None:
     """This lets the reader verify that the log still contains what it has copied."""
-    client, raft = fleet[1].connect(), fleet[1].node.sides[0].shard.raft
+    client, raft = fleet[1].connect(), fleet[1].node.shards[0].shard.raft
     assert say(fleet, client, "SET a 1") == [b"OK"]
     last = raft.commit_index
     for first, before in ((1, [0, 0]), (last, [last - 1, raft.term]), (last + 1, [last, raft.term])):
@@ -62,7 +62,7 @@ def test_a_blocked_reader_receives_the_next_change(fleet: Fleet) -> None:
 def test_compacted_entries_and_invalid_arguments_are_errors(fleet: Fleet) -> None:
     client = fleet[1].connect()
     assert say(fleet, client, "SET a 1", "SET b 1") == [b"OK"] * 2
-    fleet[1].log.compact(fleet[1].node.sides[0].shard.raft.commit_index)
+    fleet[1].log.compact(fleet[1].node.shards[0].shard.raft.commit_index)
     for line, text in {
         "REDRAFT CHANGES 1 FROM 1": "GONE entry 1 was let go",
         "REDRAFT CHANGES 2 FROM 1": "shard must be between 1 and 1",

@@ -20,8 +20,8 @@ def fleet_of(size: int, leaders: tuple[int, ...]) -> Fleet:
     fleet = Fleet(size, world=WorldOfFour, redirect="moved")
     fleet[1].node.config.raft.campaign()
     for place, leader in enumerate(leaders):
-        fleet[leader].node.sides[place].shard.raft.campaign()
-        fleet[leader].node.sides[place].stir()
+        fleet[leader].node.shards[place].shard.raft.campaign()
+        fleet[leader].node.shards[place].activate()
     fleet.settle()
     fleet.pass_time(RAFT_TICK_MS)
     return fleet

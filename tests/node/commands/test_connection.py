@@ -165,7 +165,7 @@ def test_reset_restores_the_initial_connection_state(world: World, client: Clien
     for field in ("db=0", "multi=-1", "watch=0", "resp=2", "flags=N"):
         assert f" {field} " in line
     assert client("EXEC") == ReplyError("ERR EXEC without MULTI")
-    assert world.node.sides[0].watches.watchers == {}
+    assert world.node.shards[0].watches.watchers == {}
 
 
 def test_reset_ends_client_reply_off(client: Client) -> None:

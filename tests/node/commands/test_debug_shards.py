@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from support.fleet import RAFT_TICK_MS, Fleet, say
-from support.shards import WorldOfFew, place_of
+from support.shards import WorldOfFew, shard_index_of
 
 KEYS = [f"key-{number}" for number in range(16)]
 
@@ -21,7 +21,7 @@ def fleet() -> Fleet:
 
 
 def local_keys(fleet: Fleet, node: int) -> list[str]:
-    keys = [key for key in KEYS if fleet[node].node.sides[place_of(key.encode(), fleet[node])].shard.is_held]
+    keys = [key for key in KEYS if fleet[node].node.shards[shard_index_of(key.encode(), fleet[node])].shard.is_held]
     assert 0 < len(keys) < len(KEYS)
     return keys
 
@@ -53,7 +53,7 @@ def test_the_digest_covers_every_local_key(fleet: Fleet) -> None:
 
 def test_reload_replaces_every_local_keyspace(fleet: Fleet) -> None:
     client = fleet[3].connect()
-    before = [(side.shard, side.shard.keyspace) for side in fleet[3].node.sides]
+    before = [(shard_ctx.shard, shard_ctx.shard.keyspace) for shard_ctx in fleet[3].node.shards]
     replies = say(fleet, client, "DEBUG DIGEST", "DEBUG RELOAD", "DEBUG DIGEST")
     fleet[3].finish()
     assert replies + client.replies() == [replies[0], b"OK", replies[0]]

@@ -12,11 +12,11 @@ from node.placement.test_partial_replication import KEYS, answers, run
 
 from redraft.ids import FIRST_SHARD_GROUP, NO_NODE, Index, NodeId, Term
 from redraft.node.transport.outbox import decode_frame
-from redraft.node.transport.watermarks import Remembered, has_forgotten
+from redraft.node.transport.watermarks import RecordedWatermark, has_lost_state
 from redraft.raft.membership import ConfChange
 from redraft.raft.messages import Vote, VoteReply
 from support.fleet import Fleet, say
-from support.shards import SplitWorld, WorldOfFew, place_of
+from support.shards import SplitWorld, WorldOfFew, shard_index_of
 from support.world import DictStorage, World
 
 ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
@@ -65,7 +65,7 @@ def nothing_is_lost_when_it_comes_back(fleet: Fleet, world: World) -> None:
     fleet.kill(1)
     take_place(fleet, world)
     fleet.pass_time(5000)
-    assert not any(fleet[node].node.sides[0].shard.raft.leader for node in (2, 3))
+    assert not any(fleet[node].node.shards[0].shard.raft.leader for node in (2, 3))
     fleet.start(1)
     fleet.pass_time(5000)
     read_all(fleet, "b", 5)
@@ -107,8 +107,8 @@ def test_a_clone_does_not_vote_while_the_original_may_hold_a_lease() -> None:
     fleet.pass_time(3000)
     fleet.heal()
     fleet.pass_time(100)
-    raft = fleet[3].node.sides[0].shard.raft
-    assert raft.has_recollected
+    raft = fleet[3].node.shards[0].shard.raft
+    assert raft.has_recovery_quorum
     assert raft.leader_id == NO_NODE
     raft.step(Vote(NodeId(2), NodeId(3), Term(raft.term + 1), Index(1000), raft.term, pre=False))
     assert not any(isinstance(each, VoteReply) and each.granted for each in raft.ready().messages)
@@ -137,7 +137,7 @@ def test_a_restarted_original_does_not_erase_the_watermarks_of_its_clone() -> No
     fleet.heal()
     fleet.pass_time(5000)
     for node in (2, 3):
-        if fleet[node].node.sides[0].serves:
+        if fleet[node].node.shards[0].holds_lease:
             assert say(fleet, fleet[node].connect(), "GET b0") == [b"0"]
     fleet.start(1)
     fleet.pass_time(5000)
@@ -156,15 +156,15 @@ def test_a_node_of_an_older_version_is_told_why_it_is_not_trusted() -> None:
     fleet.worlds[THREE] = original
     fleet.start(3)
     original.tick()
-    (standing, *_) = [each for to, data in original.frames if to == TWO for each in decode_frame(data).standings]
-    fleet[2].node.memory.on_standing(THREE, standing)
+    (standing, *_) = [each for to, data in original.frames if to == TWO for each in decode_frame(data).watermarks]
+    fleet[2].node.memory.on_watermark(THREE, standing)
     assert forgetful_members(fleet, 2) == [3]
     fleet[2].node.raft_tick()
     fleet[2].tick()
-    told = [each for to, data in fleet[2].frames if to == THREE for each in decode_frame(data).standings][-1]
+    told = [each for to, data in fleet[2].frames if to == THREE for each in decode_frame(data).watermarks][-1]
     for each in told.groups:
-        known = each.of_you
-        assert has_forgotten(standing.starts, each.group, Remembered(known.token, known.number, known.position))
+        known = each.of_receiver
+        assert has_lost_state(standing.starts, each.group, RecordedWatermark(known.token, known.number, known.position))
 
 
 def few() -> Fleet:
@@ -175,14 +175,14 @@ def few() -> Fleet:
     fleet.start(3)
     fleet[1].node.config.raft.campaign()
     for place, node in enumerate((1, 3, 2, 4)):
-        fleet[node].node.sides[place].shard.raft.campaign()
-        fleet[node].node.sides[place].stir()
+        fleet[node].node.shards[place].shard.raft.campaign()
+        fleet[node].node.shards[place].activate()
     run(fleet, 1000)
     return fleet
 
 
 def key_of_shard_2(fleet: Fleet) -> str:
-    return next(key for key in KEYS if place_of(key.encode(), cast(SplitWorld, fleet[1])) == 1)
+    return next(key for key in KEYS if shard_index_of(key.encode(), cast(SplitWorld, fleet[1])) == 1)
 
 
 def test_a_quiesced_shard_elects_a_new_leader_when_a_clone_supersedes_the_old_one() -> None:
@@ -199,9 +199,9 @@ def test_a_quiesced_shard_elects_a_new_leader_when_a_clone_supersedes_the_old_on
     fleet.kill(2)
     take_place(fleet, original)
     run(fleet, 4000)
-    side = original.node.sides[1]
-    assert side.rests
-    assert side.shard.raft.leader is not None
+    shard_ctx = original.node.shards[1]
+    assert shard_ctx.is_quiesced
+    assert shard_ctx.shard.raft.leader is not None
     fleet.start(2)
     run(fleet, 10_000)
     assert original.node.memory.status() == ""
@@ -222,11 +222,11 @@ def test_a_node_rolled_back_as_the_sole_replica_can_gain_replicas_later(is_cut: 
     put_back()
     fleet.start(3)
     run(fleet, 3000)
-    raft = fleet[3].node.sides[1].shard.raft
+    raft = fleet[3].node.shards[1].shard.raft
     assert raft.is_alone
     lost = fleet[3].node.memory.status()
     assert lost.startswith("a majority of the voters of shard 2")  # the entry of its last election is gone
-    assert not raft.forgetful
+    assert not raft.amnesiac
     client = fleet[3].connect()
     assert say(fleet, client, f"SET {key} 1") == [b"OK"]
     fleet[3].connect().ask("REDRAFT REPLICAS 2 3 4")

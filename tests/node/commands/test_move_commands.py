@@ -8,7 +8,7 @@ from unittest import mock
 import pytest
 
 from redraft.ids import GroupId, NodeId
-from redraft.node.migration.internal_client import Line
+from redraft.node.migration.internal_client import InternalClient
 from redraft.slots import in_ranges, key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
 from support.shards import finish_moves, fleet_of_four, no_move_begins
@@ -53,7 +53,7 @@ def test_the_reported_pause_is_how_long_the_slots_were_frozen(fleet: Fleet) -> N
     shut_ms = 0
     for _ in range(40):
         fleet.tick_all()
-        shut_ms += fleet[2].node.slot_map.is_any_shut()
+        shut_ms += fleet[2].node.slot_map.is_any_frozen()
         for world in fleet.worlds.values():
             world.clock.ns += 1_000_000
     finish_moves(fleet)
@@ -63,13 +63,13 @@ def test_the_reported_pause_is_how_long_the_slots_were_frozen(fleet: Fleet) -> N
 
 def test_a_pause_spanning_a_source_failover_is_reported_by_the_new_leader(fleet: Fleet) -> None:
     begin_move(fleet)
-    while not fleet[2].node.slot_map.is_any_shut():
+    while not fleet[2].node.slot_map.is_any_frozen():
         fleet.tick_all()
-    with mock.patch.object(Line, "say"):  # the destination never receives the final message
+    with mock.patch.object(InternalClient, "submit"):  # the destination never receives the final message
         fleet.pass_time(2 * RAFT_TICK_MS)
     fleet.down.add(NodeId(2))  # like a host failure: the links stay open
     shut_ms = 2 * RAFT_TICK_MS
-    while fleet[3].node.slot_map.is_any_shut() and shut_ms < 5000:
+    while fleet[3].node.slot_map.is_any_frozen() and shut_ms < 5000:
         fleet.pass_time(RAFT_TICK_MS)
         shut_ms += RAFT_TICK_MS
     finish_moves(fleet)
@@ -83,7 +83,7 @@ def test_the_gap_counts_keys_changed_since_they_were_copied(fleet: Fleet) -> Non
     begin_move(fleet)
     while not fleet[2].node.moving.progress[1].keys:
         fleet.tick_all()
-    with deaf(fleet[1].node.sides[0].shard.raft):  # the other shard commits nothing
+    with deaf(fleet[1].node.shards[0].shard.raft):  # the other shard commits nothing
         ask(fleet, "MSET {k}1 v {k}2 v {k}3 v", node=2)
         (move,) = ask(fleet, "REDRAFT MOVES")
     assert fields(move)["gap"] == 3

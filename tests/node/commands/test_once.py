@@ -8,7 +8,7 @@ import pytest
 
 from redraft.keyspace import idempotency
 from redraft.keyspace.image_keys import prefix_of
-from redraft.levels import RECEIPTS
+from redraft.levels import IDEMPOTENT_WRITES
 from redraft.slots import key_slot
 from support.fleet import Fleet, say
 from support.world import Client, World
@@ -117,7 +117,7 @@ def test_an_idempotency_record_expires_after_its_window() -> None:
     assert client("REDRAFT ONCE a INCR n") == 2
     world.advance(61_000)
     world.settle()
-    assert len(world.node.sides[0].shard.keyspace.receipts) == 0
+    assert len(world.node.shards[0].shard.keyspace.idempotency_records) == 0
 
 
 def test_the_number_of_idempotency_records_is_limited() -> None:
@@ -146,9 +146,9 @@ def test_idempotency_records_count_towards_the_memory_quota() -> None:
     client("CONFIG SET maxmemory 1")
     client("SET k v")
     assert str(client("REDRAFT ONCE a SET k w")) == "OOM command not allowed when used memory > 'maxmemory'."
-    before = world.node.sides[0].shard.keyspace.memory_bytes()
+    before = world.node.shards[0].shard.keyspace.memory_bytes()
     assert client("REDRAFT ONCE a DEL none") == 0
-    assert world.node.sides[0].shard.keyspace.memory_bytes() > before
+    assert world.node.shards[0].shard.keyspace.memory_bytes() > before
 
 
 def test_idempotency_records_survive_flushing_the_databases(client: Client) -> None:
@@ -207,14 +207,16 @@ def test_an_idempotency_record_is_in_the_slot_of_its_write(world: World, client:
     client("REDRAFT ONCE a MSET {x}1 v {x}2 v")
     client("REDRAFT ONCE a SET a}b v")
     client("REDRAFT ONCE a FLUSHDB")
-    kept = world.node.sides[0].shard.keyspace.receipts
+    kept = world.node.shards[0].shard.keyspace.idempotency_records
     slots = [key_slot(key) for key in (b"x", b"a}b", b"a")]
-    assert [kept.keys_in_slot(slot) for slot in slots] == [[idempotency.place(slot, b"a")] for slot in slots]
+    assert [kept.keys_in_slot(slot) for slot in slots] == [[idempotency.record_key(slot, b"a")] for slot in slots]
 
 
 def test_once_is_rejected_below_its_feature_level(client: Client) -> None:
-    client.world.node.table.allow(RECEIPTS - 1)
-    assert str(client("REDRAFT ONCE a INCR n")).startswith(f"ERR 'redraft|once' needs feature level {RECEIPTS}")
+    client.world.node.table.allow(IDEMPOTENT_WRITES - 1)
+    assert str(client("REDRAFT ONCE a INCR n")).startswith(
+        f"ERR 'redraft|once' needs feature level {IDEMPOTENT_WRITES}"
+    )
 
 
 def test_the_keys_of_the_wrapped_write_are_found(client: Client) -> None:

@@ -44,7 +44,7 @@ def test_save_waits_for_the_client_s_own_writes(world: World, client: Client) ->
     world.finish()
     assert client.replies() == [b"OK", b"OK"]
     assert world.image.point is not None
-    assert world.image.point.applied.index == world.node.sides[0].shard.applied.index
+    assert world.image.point.applied.index == world.node.shards[0].shard.applied.index
     assert len(world.image.records) == 1
 
 
@@ -76,10 +76,10 @@ def test_bgsave_answers_at_once_and_refuses_a_second(world: World, client: Clien
     assert client("BGSAVE SCHEDULE") == b"Background saving scheduled"
     assert client("BGSAVE ODD") == ReplyError("ERR syntax error")
     world.finish()
-    assert world.node.sides[0].flusher.flushes == 2
+    assert world.node.shards[0].flusher.flushes == 2
     assert client("BGREWRITEAOF") == b"Background append only file rewriting started"
     world.finish()
-    assert world.node.sides[0].flusher.flushes == 3
+    assert world.node.shards[0].flusher.flushes == 3
 
 
 def test_lastsave_is_when_the_image_was_last_made_durable(world: World, client: Client) -> None:
@@ -99,11 +99,11 @@ def test_a_flush_is_a_point_in_time_snapshot_despite_concurrent_writes(world: Wo
     # Slow clock reads limit each time slice to a few steps, so the flush spans many ticks.
     world.clock.look_ns = 500_000
     random = Random(20261124)
-    world.node.sides[0].flusher.request()
+    world.node.shards[0].flusher.request()
     world.tick()
-    instant = world.node.sides[0].shard.applied.index
+    instant = world.node.shards[0].shard.applied.index
     changed = 0
-    while world.node.sides[0].flusher.phase is not Phase.FINISHING:
+    while world.node.shards[0].flusher.phase is not Phase.FINISHING:
         client.ask(f"SET key{random.randrange(2500)} new", f"DEL key{random.randrange(2500)}", "INCR count")
         changed += 1
         world.tick()
@@ -155,15 +155,15 @@ def test_a_flush_starts_automatically_after_enough_changes(settings: dict[str, i
     for number in range(200):
         client(f"SET key{number} value")
         world.finish()
-    assert 2 <= world.node.sides[0].flusher.flushes <= 10
-    assert world.node.sides[0].shard.logged_bytes_since_flush < 4000
+    assert 2 <= world.node.shards[0].flusher.flushes <= 10
+    assert world.node.shards[0].shard.logged_bytes_since_flush < 4000
 
 
 def test_a_node_without_changes_does_not_flush_by_itself(world: World, client: Client) -> None:
     for _ in range(100):
         world.advance(1000)
         client("GET key")
-    assert world.node.sides[0].flusher.flushes == 0
+    assert world.node.shards[0].flusher.flushes == 0
     assert world.jobs == []
 
 
@@ -203,14 +203,14 @@ def test_the_final_flush_includes_all_writes(world: World, client: Client, begun
     fill(client, 1000)
     if begun:
         world.clock.look_ns = 500_000
-        world.node.sides[0].flusher.request()
+        world.node.shards[0].flusher.request()
         world.tick()
-        assert world.node.sides[0].flusher.phase is Phase.WRITING
+        assert world.node.shards[0].flusher.phase is Phase.WRITING
         client.ask("SET key1 new")
         world.tick()
         world.clock.look_ns = 0
-    world.node.sides[0].flusher.run_to_end()
-    assert world.node.sides[0].shard.flushed == world.node.sides[0].shard.applied.index
+    world.node.shards[0].flusher.run_to_end()
+    assert world.node.shards[0].shard.flushed == world.node.shards[0].shard.applied.index
     assert len(world.image.records) == 1000
     keyspace = world.image.load()[0]
     assert keyspace.databases[0].get(b"key1", 0) == (b"new" if begun else b"1")

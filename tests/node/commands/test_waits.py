@@ -92,7 +92,7 @@ def test_a_new_leader_counts_writes_acknowledged_by_the_old_one(fleet: Fleet) ->
     fleet[3].hold = True
     assert say(fleet, client, "SET k v") == [b"OK"]
     fleet.kill(3)
-    fleet[2].node.sides[0].shard.raft.campaign()
+    fleet[2].node.shards[0].shard.raft.campaign()
     fleet.pass_time(1500)
     assert fleet.leader() in (1, 2)
     assert say(fleet, client, "WAIT 2 0") == [], "node 3 is not there, and lacks it"
@@ -134,9 +134,9 @@ def test_a_wait_that_times_out_as_its_node_is_removed_gets_a_reply(fleet: Fleet)
     """The node has applied its own removal, and checks leadership only after its disk write completes."""
     client, writer = fleet[1].connect(), fleet[1].connect()
     assert say(fleet, client, "SET k v", "WAIT 9 50") == [b"OK"]
-    raft = fleet[1].node.sides[0].shard.raft
+    raft = fleet[1].node.shards[0].shard.raft
     raft.change_members(ConfChange((MemberChange(ChangeKind.REMOVE, fleet[1].id),)))
-    fleet[1].node.sides[0].stir()
+    fleet[1].node.shards[0].activate()
     for is_last in (False, False, True):
         fleet[1].hold = is_last
         writer.ask("SET k " + "v" * FULL_BYTES)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.node.loop.client_input import CROWD
+from redraft.node.loop.client_input import BATCHING_CLIENTS_PER_SHARD
 from redraft.shard.entry import pack
 from support.fleet import Fleet, say
 from support.world import Client, World
 
-MANY = 2 * CROWD
+MANY = 2 * BATCHING_CLIENTS_PER_SHARD
 
 
 @pytest.fixture
@@ -76,11 +76,11 @@ def test_input_from_the_caller_of_a_slow_script_waits_for_its_reply() -> None:
     """Earlier reads execute first, one at a time if MONITOR is active."""
     world = World(busy_reply_threshold=1)
     world.clock.look_ns = 1_000_000
-    for _ in range(CROWD):
+    for _ in range(BATCHING_CLIENTS_PER_SHARD):
         world.connect().ask("GET k")
     world.connect().ask("MONITOR")
     caller, is_read = world.connect(), list[bool]()
-    world.node.busy.look = lambda: is_read.append(world.node.busy.may_read(caller.session))
+    world.node.busy.poll_sockets = lambda: is_read.append(world.node.busy.may_read(caller.session))
     caller.send(pack((b"EVAL_RO", b"for i = 1, 1e6 do end return 1", b"0")))
     world.settle()
     assert caller.replies() == [1]

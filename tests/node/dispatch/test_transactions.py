@@ -43,7 +43,7 @@ def test_an_empty_transaction_answers_an_empty_array(client: Client) -> None:
 
 def test_a_transaction_is_one_atomic_log_entry(world: World, client: Client, other: Client) -> None:
     client("SET a 0")
-    before = world.node.sides[0].shard.raft.last_index
+    before = world.node.shards[0].shard.raft.last_index
     world.hold = True
     client.ask("MULTI", "SET a 1", "SET b 1", "EXEC")
     world.settle()
@@ -52,7 +52,7 @@ def test_a_transaction_is_one_atomic_log_entry(world: World, client: Client, oth
     world.release()
     assert client.replies() == [[b"OK", b"OK"]]
     assert other("MGET a b") == [b"1", b"1"]
-    assert world.node.sides[0].shard.raft.last_index == before + 1
+    assert world.node.shards[0].shard.raft.last_index == before + 1
 
 
 def test_a_transaction_survives_a_restart_whole(world: World, client: Client) -> None:
@@ -125,9 +125,9 @@ def test_reset_and_quit_leave_a_transaction(world: World, client: Client, other:
 
 def test_a_read_only_transaction_writes_nothing_to_the_log(world: World, client: Client) -> None:
     client("SET key 1")
-    before = world.node.sides[0].shard.raft.last_index
+    before = world.node.shards[0].shard.raft.last_index
     assert execute(client, "GET key", "PING") == [b"1", b"PONG"]
-    assert world.node.sides[0].shard.raft.last_index == before
+    assert world.node.shards[0].shard.raft.last_index == before
 
 
 def test_oom_rejects_growing_writes_without_queueing_them(world: World, client: Client) -> None:
@@ -236,7 +236,7 @@ def test_an_expired_key_swapped_in_from_another_database_is_unchanged(
     if removes:
         other("DEBUG SET-ACTIVE-EXPIRE 1")
         world.advance(60)
-        assert world.node.sides[0].shard.keyspace.statistics()["keys"] == 0
+        assert world.node.shards[0].shard.keyspace.statistics()["keys"] == 0
     assert execute(client, "PING") == [b"PONG"]
 
 
@@ -313,7 +313,7 @@ def test_pending_entries_for_other_keys_do_not_invalidate_a_watch(
     else:
         world.advance(60)
     world.settle()
-    assert world.node.sides[0].shard.unapplied()[0].items, cause
+    assert world.node.shards[0].shard.unapplied()[0].items, cause
     client.ask("WATCH key", "MULTI", "SET key 1", "EXEC")
     world.settle()
     world.release()
@@ -352,7 +352,7 @@ def test_a_watched_key_that_expires_before_the_transaction_is_logged_has_changed
     other.ask(*others, "SELECT 1", "SET b 2")
     client.ask("SET c 1", "MULTI", command, "EXEC")
     world.tick()
-    assert world.node.sides[0].shard.unapplied()[-1].items
+    assert world.node.shards[0].shard.unapplied()[-1].items
     world.advance(60)
     world.release()
     assert client.replies() == [b"OK", b"OK", b"QUEUED", None]
@@ -370,7 +370,7 @@ def test_removing_a_key_that_expired_before_watch_is_not_a_change(world: World, 
     client("WATCH key")
     other("DEBUG SET-ACTIVE-EXPIRE 1")
     world.advance(60)
-    assert world.node.sides[0].shard.keyspace.statistics()["keys"] == 0
+    assert world.node.shards[0].shard.keyspace.statistics()["keys"] == 0
     assert execute(client, "PING") == [b"PONG"]
 
 
@@ -414,8 +414,8 @@ def test_disconnecting_removes_the_watches_of_a_client(world: World, client: Cli
     other("WATCH a")
     client.hang_up()
     other("UNWATCH")
-    assert world.node.sides[0].watches.watchers == {}
-    assert not world.node.sides[0].shard.keyspace.observers, "a node without watchers pays nothing"
+    assert world.node.shards[0].watches.watchers == {}
+    assert not world.node.shards[0].shard.keyspace.observers, "a node without watchers pays nothing"
 
 
 def test_a_blocking_move_into_a_watched_list_invalidates_the_watch(world: World, client: Client, other: Client) -> None:

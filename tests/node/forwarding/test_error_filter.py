@@ -73,18 +73,18 @@ def test_a_leader_batches_short_runs_of_writes_between_invalid_commands(kind: ty
     world = kind()
     client = world.connect()
     client("SET", "seen", "before")
-    before = [side.shard.applied.index for side in world.node.sides]
+    before = [shard_ctx.shard.applied.index for shard_ctx in world.node.shards]
     stretches = [[*between([f"SET {{{number}}}{key} v" for key in "ab"]), "PING"] for number in range(60)]
     replies = client.pipeline(*chain.from_iterable(stretches))
     assert replies[::5] == replies[2::5] == [b"OK"] * 60
-    assert [side.shard.applied.index for side in world.node.sides] == [index + 1 for index in before]
+    assert [shard_ctx.shard.applied.index for shard_ctx in world.node.shards] == [index + 1 for index in before]
 
 
 def test_a_partitioned_leader_serves_no_read_between_invalid_commands(fleet: Fleet) -> None:
     client = fleet[1].connect()
     fleet.cut(1)
     fleet.pass_time(3000, paused=(1,))
-    say(fleet, fleet[fleet[2].node.sides[0].shard.raft.leader_id].connect(), "SET k new")
+    say(fleet, fleet[fleet[2].node.shards[0].shard.raft.leader_id].connect(), "SET k new")
     client.ask("NOSUCH", *between(["GET k"] * 3))
     fleet.settle()
     assert not client.replies()
@@ -110,11 +110,11 @@ def test_a_disconnected_client_leaks_no_state(fleet: Fleet) -> None:
     client = fleet[2].connect()
     client.ask("NOSUCH", *between(["INCR n"] * 2))
     fleet.tick_all()
-    assert fleet[2].node.desk.parts
+    assert fleet[2].node.registry.sub_sessions
     client.hang_up()
     fleet.settle()
-    assert not fleet[2].node.desk.parts
-    assert not fleet[2].node.spreads.under_way
+    assert not fleet[2].node.registry.sub_sessions
+    assert not fleet[2].node.spreads.in_flight
 
 
 def test_invalid_commands_do_not_bypass_the_reply_limit(fleet: Fleet) -> None:

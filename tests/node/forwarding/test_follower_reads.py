@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from redraft.ids import Index
-from redraft.node.forwarding.read_index import PATIENCE_TICKS
+from redraft.node.forwarding.read_index import TIMEOUT_TICKS
 from redraft.node.transport.outbox import decode_frame
 from redraft.raft.messages import Heartbeat
 from support.fleet import RAFT_TICK_MS, Fleet, say
@@ -34,7 +34,7 @@ def test_all_reads_of_a_tick_share_one_read_index_request(fleet: Fleet) -> None:
     for client in clients:
         client.ask("GET k")
     fleet.tick_all()
-    asked = [decode_frame(data).asks for sender, _, data in fleet.frames if sender == FOLLOWER]
+    asked = [decode_frame(data).read_index_requests for sender, _, data in fleet.frames if sender == FOLLOWER]
     assert [len(numbers) for numbers in asked if numbers] == [1]
     fleet.settle()
     assert [client.replies() for client in clients] == [[None]] * 10
@@ -79,7 +79,7 @@ def test_a_lagging_node_reports_its_local_state_after_a_timeout(fleet: Fleet) ->
     client = fleet[FOLLOWER].connect()
     fleet[FOLLOWER].hold = True
     assert say(fleet, client, "SET k v", "INFO keyspace") == [b"OK"]
-    fleet.pass_time(PATIENCE_TICKS * RAFT_TICK_MS)
+    fleet.pass_time(TIMEOUT_TICKS * RAFT_TICK_MS)
     assert client.replies() == [b"# Keyspace\r\n"]
 
 
@@ -228,10 +228,10 @@ def test_replication_lag_is_reported(fleet: Fleet) -> None:
     assert lag(fleet, reader)[0] >= 4
     fleet[FOLLOWER].release()
     fleet.settle()
-    raft = fleet[FOLLOWER].node.sides[0].shard.raft
+    raft = fleet[FOLLOWER].node.shards[0].shard.raft
     assert lag(fleet, reader)[0] == 0
     beat = Heartbeat(raft.leader_id, raft.id, raft.term, Index(0), 0, Index(raft.commit_index + 1000))
-    fleet[FOLLOWER].node.sides[0].reads.on_raft_message(beat)
+    fleet[FOLLOWER].node.shards[0].reads.on_raft_message(beat)
     assert lag(fleet, reader)[0] == 1000
     fleet.cut(FOLLOWER)
     fleet.pass_time(300)
@@ -264,7 +264,7 @@ def test_busy_does_not_overtake_replies_to_commands_queued_behind_reads() -> Non
         may_read.append(world.node.busy.may_read(client.session))
         world.clock.look_ns = 0
 
-    world.node.busy.look = look
+    world.node.busy.poll_sockets = look
     world.clock.look_ns = 500_000
     client.ask("GET a", "STRLEN a", "PING")
     other.send(b'EVAL_RO "for i=1,1e6 do end" 0\r\n')

@@ -229,7 +229,7 @@ def test_a_transaction_acts_on_its_own_session_node_and_selected_databases(fleet
     session = client.session
     assert (session.name, session.database, session.protocol, session.reads_stale) == (b"me", 0, 3, True)
     assert [world.node.settings.slowlog_max_len for world in fleet.worlds.values()] == [128, 7, 128]
-    keyspace = fleet[1].node.sides[0].shard.keyspace
+    keyspace = fleet[1].node.shards[0].shard.keyspace
     assert [keyspace.database(number).peek(b"k") for number in range(3)] == [b"0", bytearray(b"1x"), None]
 
 
@@ -248,7 +248,7 @@ def test_a_held_transaction_executes_whole_when_its_node_becomes_leader(fleet: F
     fleet.kill(1)
     assert say(fleet, client, "MULTI", "SELECT 1", "INCR n", "CLIENT SETNAME me", "EXEC") == [b"OK", *[b"QUEUED"] * 3]
     fleet[2].node.config.raft.campaign()
-    fleet[2].node.sides[0].shard.raft.campaign()
+    fleet[2].node.shards[0].shard.raft.campaign()
     fleet.pass_time(3000)
     assert client.replies() == [[b"OK", 1, b"OK"]]
     assert say(fleet, client, "GET n", "CLIENT GETNAME") == [b"1", b"me"]
@@ -258,9 +258,9 @@ def test_a_response_with_the_wrong_reply_count_closes_the_link(fleet: Fleet) -> 
     client = fleet[2].connect()
     client.ask("MULTI", "INCR n", "CLIENT SETNAME me", "EXEC")
     fleet[2].tick()
-    passed = next(iter(fleet[2].node.sides[0].forwarding._requests.values()))
+    passed = next(iter(fleet[2].node.shards[0].forwarder._requests.values()))
     with pytest.raises(FrameError):
-        fleet[2].node.sides[0].forwarding.on_answer(NodeId(1), Answer(client.id, passed.number, b"*2\r\n:1\r\n:2\r\n"))
+        fleet[2].node.shards[0].forwarder.on_answer(NodeId(1), Answer(client.id, passed.number, b"*2\r\n:1\r\n:2\r\n"))
 
 
 def test_session_commands_forwarded_by_an_older_version_do_not_affect_the_leader(fleet: Fleet) -> None:
@@ -273,15 +273,15 @@ def test_session_commands_forwarded_by_an_older_version_do_not_affect_the_leader
     for number, line in enumerate(("CONFIG SET slowlog-max-len 7", "MONITOR", "CLIENT PAUSE 1000", "DEBUG SLEEP 1")):
         commands = b"".join(pack(tuple(each.encode().split())) for each in ("INCR n", line))
         ask(Request(9, number, 0, 2, commands, transaction=True))
-        assert node.desk.clients == {}
-        (guest,) = node.sides[0].proxies.sessions.values()
-        assert b"".join(guest.out).startswith(b"-EXECABORT Transaction discarded because of: '"), line
+        assert node.registry.clients == {}
+        (proxy,) = node.shards[0].proxies.sessions.values()
+        assert b"".join(proxy.out).startswith(b"-EXECABORT Transaction discarded because of: '"), line
         fleet.settle()
     commands = b"".join(pack(tuple(each.encode().split())) for each in ("INCR n", "CLIENT REPLY OFF", "SELECT 3"))
     ask(Request(9, 7, 0, 2, commands, transaction=True))
     fleet.settle()
     ask(Request(9, 8, 0, 2, pack((b"GET", b"n"))))
-    assert b"".join(guest.out) == b"$1\r\n1\r\n"
+    assert b"".join(proxy.out) == b"$1\r\n1\r\n"
     assert node.settings.slowlog_max_len == 128
 
 
@@ -315,9 +315,9 @@ def test_a_half_closed_client_of_a_follower_still_gets_its_reply(fleet: Fleet) -
         client = fleet[2].connect()
         client.ask(line)
         fleet[2].tick()
-        assert client.session.is_owed(), line
+        assert client.session.has_pending_replies(), line
         fleet.settle()
-        assert not client.session.is_owed()
+        assert not client.session.has_pending_replies()
         assert len(client.replies()) == 1
 
 
@@ -332,10 +332,10 @@ def test_a_blocked_client_that_half_closes_gets_an_available_element_or_nothing(
         say(fleet, other, "RPUSH q" + elements)
     client.ask("BLPOP q 0", "SET behind 1")
     fleet[node].tick()
-    fleet[node].node.desk.end_wait(client.session)
+    fleet[node].node.registry.end_wait(client.session)
     fleet.settle()
     assert client.replies() == ([[b"q", b"a"], b"OK"] if elements else [])
-    assert not client.session.is_owed()
+    assert not client.session.has_pending_replies()
     assert client.session.killed == (not elements)
     assert say(fleet, other, "RPUSH q b", "EXISTS behind") == [1, bool(elements)]
 
@@ -344,7 +344,7 @@ def test_a_blocked_client_that_half_closes_gets_an_available_element_or_nothing(
 def test_half_close_also_ends_a_block_if_the_leader_is_lost_first(fleet: Fleet, node: int) -> None:
     client = fleet[node].connect()
     say(fleet, client, "BLPOP q 0", "SET behind 1")
-    fleet[node].node.desk.end_wait(client.session)
+    fleet[node].node.registry.end_wait(client.session)
     fleet.cut(1)
     fleet.pass_time(3000)
     fleet.heal()
@@ -369,10 +369,10 @@ def test_a_client_killed_while_blocked_gets_no_reply(fleet: Fleet, node: int) ->
 def test_half_close_ends_a_durability_wait(fleet: Fleet, node: int) -> None:
     client = fleet[node].connect()
     say(fleet, client, "WAIT 9 0")
-    fleet[node].node.desk.end_wait(client.session)
+    fleet[node].node.registry.end_wait(client.session)
     fleet.settle()
     assert len(client.replies()) == 1
-    assert not client.session.is_owed()
+    assert not client.session.has_pending_replies()
 
 
 @pytest.mark.parametrize("node", [1, 2])
@@ -464,12 +464,12 @@ def test_a_watch_is_released_even_if_leadership_is_lost_in_the_tick_of_its_reply
             leader.incoming.receive_frame(sender, decode_frame(data))
     fleet.frames.clear()
     for node in (1, 3):  # the client's node learns of the new leader before the response arrives
-        raft = fleet[node].node.sides[0].shard.raft
+        raft = fleet[node].node.shards[0].shard.raft
         heard = Append(NodeId(2), NodeId(node), Term(raft.term + 1), raft.last_index, raft.term, [], Index(0), 1)
         raft.step(heard)
     fleet.pass_time(5000)
     if fleet.leader() != 1:
-        fleet[fleet.leader()].node.sides[0].shard.raft.transfer_leader(NodeId(1))
+        fleet[fleet.leader()].node.shards[0].shard.raft.transfer_leader(NodeId(1))
         fleet.pass_time(500)
     assert fleet.leader() == 1
     assert client.replies()[0] == b"OK"
@@ -481,9 +481,9 @@ def test_a_transaction_is_not_aborted_by_the_watches_of_an_earlier_one(fleet: Fl
     """The earlier transaction was rejected because its slot was migrating."""
     client, other = fleet[2].connect(), fleet[1].connect()
     say(fleet, client, "WATCH k", "MULTI", "SET k 1")
-    fleet[1].node.sides[0].shard.closed = frozenset({key_slot(b"k")})
+    fleet[1].node.shards[0].shard.closed = frozenset({key_slot(b"k")})
     assert say(fleet, client, "EXEC") == [None]
-    fleet[1].node.sides[0].shard.closed = frozenset()
+    fleet[1].node.shards[0].shard.closed = frozenset()
     say(fleet, other, "SET k 2")
     assert say(fleet, client, "MULTI", "SET a 1", "EXEC") == [b"OK", b"QUEUED", [b"OK"]]
 
@@ -493,7 +493,7 @@ def test_a_watch_is_released_on_a_leader_that_was_briefly_unreachable(fleet: Fle
     client = fleet[2].connect()
     client.ask("WATCH k", "SET k 1")
     fleet.tick_all()
-    fleet[2].node.sides[0].forwarding.on_leader_lost(fleet[1].id)
+    fleet[2].node.shards[0].forwarder.on_leader_lost(fleet[1].id)
     fleet.settle()
     assert client.replies() == [b"OK", b"OK"]
     assert say(fleet, client, "MULTI", "INCR n", "EXEC")[-1] is None

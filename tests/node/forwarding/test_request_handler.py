@@ -20,8 +20,8 @@ def test_the_response_to_an_abandoned_request_is_dropped() -> None:
     fleet = Fleet()
     fleet.elect()
     leader = fleet[1]
-    leader.node.sides[0].guests.on_request(SECOND, Request(5, 1, 0, 2, pack((b"INCR", b"n"))))
-    leader.node.sides[0].guests.on_request(SECOND, Request(5, 2, 0, 2, pack((b"ECHO", b"next"))))
+    leader.node.shards[0].guests.on_request(SECOND, Request(5, 1, 0, 2, pack((b"INCR", b"n"))))
+    leader.node.shards[0].guests.on_request(SECOND, Request(5, 2, 0, 2, pack((b"ECHO", b"next"))))
     answers = []
     for _ in range(5):
         fleet.tick_all()
@@ -40,7 +40,7 @@ def test_a_leader_without_outbound_links_survives_replying_to_a_proxy_session() 
     fleet = Fleet()
     fleet.elect()
     leader = fleet[1]
-    leader.node.sides[0].guests.on_request(SECOND, Request(5, 1, 0, 2, pack((b"INCR", b"n"))))
+    leader.node.shards[0].guests.on_request(SECOND, Request(5, 1, 0, 2, pack((b"INCR", b"n"))))
     fleet.tick_all()
     fleet.tick_all()  # the others have acknowledged the entry
     for other in (SECOND, NodeId(3)):
@@ -52,7 +52,7 @@ def test_a_leader_without_outbound_links_survives_replying_to_a_proxy_session() 
 def test_replies_too_large_for_a_frame_become_one_error_per_command(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("redraft.node.replica.proxy_sessions.MOST_ANSWER_BYTES", 100)
+    monkeypatch.setattr("redraft.node.replica.proxy_sessions.MAX_ANSWER_BYTES", 100)
     fleet = Fleet()
     fleet.elect()
     client = fleet[2].connect()
@@ -68,7 +68,7 @@ def test_replies_too_large_for_a_frame_become_one_error_per_command(
 def test_the_local_bulk_length_limit_does_not_apply_to_forwarded_requests() -> None:
     fleet = Fleet(proto_max_bulk_len="1mb")
     fleet.elect()
-    parser = fleet[1].node.sides[0].proxies.open(SECOND, 1).parser
+    parser = fleet[1].node.shards[0].proxies.open(SECOND, 1).parser
     assert parser.feed(b"*2\r\n$3\r\nGET\r\n$%d\r\n" % (600 << 20)) == []
     assert parser.error is None
 
@@ -82,9 +82,11 @@ def test_a_proxy_session_on_an_idle_later_shard_gets_its_reply(waits_for: str) -
         leader.clock.look_ns = 500_000
     else:
         leader.connect()("CLIENT PAUSE 100000")
-    side = leader.node.sides[3]
-    side.stir()
-    side.guests.on_request(follower.id, Request(client.id, 1, 0, 2, pack((b"GET", b"a")) * 40, group=side.shard.group))
+    shard_ctx = leader.node.shards[3]
+    shard_ctx.activate()
+    shard_ctx.guests.on_request(
+        follower.id, Request(client.id, 1, 0, 2, pack((b"GET", b"a")) * 40, group=shard_ctx.shard.group)
+    )
     for _ in range(15):
         leader.tick()
     leader.connect()("CLIENT UNPAUSE")
@@ -106,9 +108,9 @@ def paused_fleet(mode: str) -> Fleet:
 )
 def test_the_leaders_pause_holds_the_writes_that_other_nodes_forward(mode: str, lines: list[str], last: object) -> None:
     fleet = paused_fleet(mode)
-    client, applied = fleet[2].connect(), fleet[1].node.sides[0].shard.applied.index
+    client, applied = fleet[2].connect(), fleet[1].node.shards[0].shard.applied.index
     assert len(say(fleet, client, *lines)) == len(lines) - 1
-    assert fleet[1].node.sides[0].shard.applied.index == applied
+    assert fleet[1].node.shards[0].shard.applied.index == applied
     say(fleet, fleet[1].connect(), "CLIENT UNPAUSE")
     assert client.replies() == [last]
 
@@ -137,7 +139,7 @@ def test_paused_writes_go_to_the_next_leader(lines: list[str], replies: list[obj
     client, leader = fleet[2].connect(), fleet[1].node
     early = say(fleet, client, *lines)
     assert len(early) < len(lines)
-    leader.sides[0].leadership.hand_over(leader.sides[0].shard.raft, NodeId(3))
+    leader.shards[0].leadership.transfer_leadership(leader.shards[0].shard.raft, NodeId(3))
     fleet.pass_time(2 * RAFT_TICK_MS)
     assert early + client.replies() == replies
     leader.pause.end()
@@ -181,7 +183,7 @@ def test_a_disconnect_closes_the_proxy_sessions_on_all_shards() -> None:
         assert say(fleet, client, f"BLPOP {{{key}}}list 0.01") == []
         fleet.pass_time(2 * RAFT_TICK_MS)
         client.replies()
-    assert [len(fleet[node].node.desk.guests) for node in (1, 2)] == [1, 3]
+    assert [len(fleet[node].node.registry.proxies) for node in (1, 2)] == [1, 3]
     client.hang_up()
     fleet.settle()
-    assert [len(fleet[node].node.desk.guests) for node in (1, 2)] == [0, 0]
+    assert [len(fleet[node].node.registry.proxies) for node in (1, 2)] == [0, 0]

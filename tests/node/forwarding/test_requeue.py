@@ -29,7 +29,7 @@ def gather(fleet: Fleet, *sent: tuple[Client, tuple[str, ...]]) -> Client:
 
 def lose(fleet: Fleet) -> None:
     """Stall node 1 until another node is elected, then let it learn of the new leader."""
-    while not (fleet[2].node.sides[0].serves or fleet[3].node.sides[0].serves):
+    while not (fleet[2].node.shards[0].holds_lease or fleet[3].node.shards[0].holds_lease):
         fleet.pass_time(RAFT_TICK_MS, paused=(1,))
     fleet[1].release()
     fleet.pass_time(500)
@@ -84,8 +84,8 @@ def test_a_write_logged_only_by_the_old_leader_is_executed_by_the_new_one(fleet:
     fleet.cut(1)
     client.ask("INCR n", "INCR n")
     fleet.tick_all()
-    assert fleet[1].node.sides[0].shard.has_in_flight()
-    while not (fleet[2].node.sides[0].serves or fleet[3].node.sides[0].serves):
+    assert fleet[1].node.shards[0].shard.has_in_flight()
+    while not (fleet[2].node.shards[0].holds_lease or fleet[3].node.shards[0].holds_lease):
         fleet.pass_time(RAFT_TICK_MS, paused=(1,))
     fleet.heal()
     fleet.pass_time(500)
@@ -98,7 +98,7 @@ def test_the_outcome_is_unknown_if_it_is_not_resolved_in_time(fleet: Fleet, comm
     client = fleet[1].connect()
     fleet.cut(1)
     client.ask(command)
-    while fleet[1].node.sides[0].shard.raft.leader is not None:
+    while fleet[1].node.shards[0].shard.raft.leader is not None:
         fleet.pass_time(RAFT_TICK_MS)
     assert client.replies() == []
     fleet.pass_time(FOLLOW_MS + RAFT_TICK_MS)
@@ -119,7 +119,7 @@ def test_requeued_writes_are_rejected_if_no_leader_is_elected_in_time(fleet: Fle
     gather(fleet, (client, ("INCR n",)))
     fleet.cut(1)
     fleet.pass_time(HOLD_MS)
-    assert fleet[1].node.sides[0].shard.raft.leader is None
+    assert fleet[1].node.shards[0].shard.raft.leader is None
     assert client.replies() == []
     fleet.pass_time(HOLD_MS)
     assert client.replies() == [ReplyError(NO_LEADER)]

@@ -83,7 +83,7 @@ def test_a_batch_rejected_by_one_leader_is_executed_by_the_next(fleet: Fleet, cl
     for client in clients:
         client.ask("INCR n")
     fleet.tick_all()
-    fleet[1].node.sides[0].leadership.hand_over(fleet[1].node.sides[0].shard.raft, fleet[3].id)
+    fleet[1].node.shards[0].leadership.transfer_leadership(fleet[1].node.shards[0].shard.raft, fleet[3].id)
     fleet.pass_time(2000)
     assert sorted(reply for client in clients for reply in client.replies()) == list(range(1, MANY + 1))
 
@@ -121,9 +121,9 @@ def test_a_malformed_response_closes_the_link_and_fails_its_clients(
     for client in clients:
         client.ask("SET k v")
     fleet[2].tick()
-    [sent] = fleet[2].node.sides[0].forwarding._requests.values()
+    [sent] = fleet[2].node.shards[0].forwarder._requests.values()
     with pytest.raises(FrameError):
-        fleet[2].node.sides[0].forwarding.on_answer(sent.to, Answer(sent.session.id, sent.number, answer))
+        fleet[2].node.shards[0].forwarder.on_answer(sent.to, Answer(sent.session.id, sent.number, answer))
     fleet[2].node.on_link_lost(sent.to)
     fleet[2].tick()
     assert [str(*client.replies()) for client in clients] == [UNKNOWN_OUTCOME] * MANY

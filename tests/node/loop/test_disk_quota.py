@@ -104,10 +104,10 @@ def test_an_idle_node_low_on_disk_drops_the_log_retained_for_followers() -> None
     world.node.process = disk = Disk()
     client = world.connect()
     assert client("SET a 1") == b"OK"
-    world.node.sides[0].flusher.request()
+    world.node.shards[0].flusher.request()
     world.finish()
-    raft = world.node.sides[0].shard.raft
-    assert world.node.sides[0].shard.logged_bytes_since_flush == 0
+    raft = world.node.shards[0].shard.raft
+    assert world.node.shards[0].shard.logged_bytes_since_flush == 0
     assert raft.first_index < raft.last_index
     disk.is_full = True
     world.node.raft_tick()
@@ -126,7 +126,7 @@ def test_a_node_skips_a_flush_that_may_not_fit_on_disk() -> None:
         world.node.raft_tick()
         world.finish()
         assert refused([client("SET a 1")]) == [True]
-        assert world.node.sides[0].flusher.flushes == expected
+        assert world.node.shards[0].flusher.flushes == expected
         disk.left_bytes += 30 << 20
 
 

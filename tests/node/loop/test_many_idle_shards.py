@@ -15,11 +15,11 @@ import redraft
 from redraft.cluster.slot_moves import SplitShard
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.node.base.process_info import NoProcess
-from redraft.node.base.round_robin import AT_A_TIME, Rota
-from redraft.node.loop.quiescence import IDLE_TICKS, LEAST_IDLE_TICKS, TURN_TICKS
-from redraft.node.transport.clock_messages import ClockWord, StateWord
+from redraft.node.base.round_robin import SHARDS_PER_POLL, RoundRobin
+from redraft.node.loop.quiescence import IDLE_TICKS, MAINTENANCE_TICKS, MIN_IDLE_TICKS
+from redraft.node.transport.clock_messages import ClockReport, ShardClockReport
 from redraft.node.transport.framing import framed
-from redraft.node.transport.keepalive import Belief, Pulse, encode_pulse
+from redraft.node.transport.keepalive import Keepalive, LeaderView, encode_keepalive
 from redraft.node.transport.outbox import Frame
 from redraft.shard.shard import UNKNOWN_OUTCOME
 from redraft.slots import in_ranges
@@ -27,7 +27,7 @@ from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.links import keepalive_link
 from support.shards import SplitWorld, fleet_of_two_shards, know_each_other
 
-FEW, MANY = 2 * AT_A_TIME, 6 * AT_A_TIME
+FEW, MANY = 2 * SHARDS_PER_POLL, 6 * SHARDS_PER_POLL
 SOURCES = str(Path(redraft.__file__).parent)
 
 
@@ -45,11 +45,11 @@ def founded(shards: int) -> Fleet:
     know_each_other(fleet)
     for world in fleet.worlds.values():
         world.node.process = SmallDisk()
-        world.node.balance.homes()  # computed once per metadata version
-    for group, home in fleet[1].node.balance.homes().items():
-        side = fleet[home].node.sides[group - FIRST_SHARD_GROUP]
-        side.shard.raft.campaign()
-        side.stir()
+        world.node.balance.preferred_leaders()  # computed once per metadata version
+    for group, home in fleet[1].node.balance.preferred_leaders().items():
+        shard_ctx = fleet[home].node.shards[group - FIRST_SHARD_GROUP]
+        shard_ctx.shard.raft.campaign()
+        shard_ctx.activate()
     fleet.settle()
     return fleet
 
@@ -115,7 +115,7 @@ def test_wake_and_quiesce_cost_is_independent_of_the_number_of_quiesced_shards(f
 def test_disconnect_cost_is_independent_of_the_shard_count(fleets: tuple[Fleet, Fleet]) -> None:
     def cost(fleet: Fleet) -> int:
         client = fleet[1].connect()
-        return lines_of(lambda: fleet[1].node.desk.close(client.session))
+        return lines_of(lambda: fleet[1].node.registry.close(client.session))
 
     few, many = map(cost, fleets)
     assert many == few
@@ -146,32 +146,32 @@ def test_shards_quiesce_sooner_when_many_are_active() -> None:
 def test_a_raft_tick_visits_a_subset_of_active_shards_and_all_with_pending_output() -> None:
     fleet = founded(FEW)
     node = fleet[1].node
-    led = {side for side in node.sides if side.shard.raft.leader is not None}
+    led = {shard_ctx for shard_ctx in node.shards if shard_ctx.shard.raft.leader is not None}
     had_turns: set[object] = set()
-    for _ in range(TURN_TICKS):
+    for _ in range(MAINTENANCE_TICKS):
         fleet.settle()
-        node.drop_idle_sides()
-        node.drop_idle_sides()
+        node.drop_idle_shards()
+        node.drop_idle_shards()
         fleet[1].clock.ns += RAFT_TICK_MS * 1_000_000
         node.raft_tick()
-        assert len(node.in_turn) <= FEW // TURN_TICKS + 1
+        assert len(node.in_turn) <= FEW // MAINTENANCE_TICKS + 1
         assert {*node.visited} == led | {*node.in_turn}
         had_turns.update(node.in_turn)
-    assert had_turns == {*node.sides}
+    assert had_turns == {*node.shards}
 
 
 def test_many_shards_fail_over_within_two_seconds() -> None:
     fleet = quiet(MANY)
     fleet.kill(2)
     fleet.pass_time(2000)
-    assert {side.shard.raft.leader_id for node in (1, 3) for side in fleet[node].node.sides} == {1, 3}
+    assert {shard_ctx.shard.raft.leader_id for node in (1, 3) for shard_ctx in fleet[node].node.shards} == {1, 3}
 
 
 def resting_soon() -> Fleet:
     """Three nodes, of which the first leads the shard of the key `a`."""
     fleet = fleet_of_two_shards()
     for world in fleet.worlds.values():  # as with a thousand active shards
-        world.node.resting.patience_ticks, world.node.resting.many_awake = LEAST_IDLE_TICKS, 1
+        world.node.resting.idle_threshold_ticks, world.node.resting.many_awake = MIN_IDLE_TICKS, 1
     return fleet
 
 
@@ -179,7 +179,7 @@ def test_a_read_with_a_lost_read_index_request_completes_despite_early_quiescenc
     fleet = resting_soon()
     client = fleet[2].connect()
     assert say(fleet, client, "SET a v") == [b"OK"]
-    with mock.patch.object(fleet[2].node.peers, "ask_read_index") as lost:
+    with mock.patch.object(fleet[2].node.peers, "request_read_index") as lost:
         client.ask("GET a")
         fleet.pass_time(2000)
     assert (lost.call_count, client.replies()) == (1, [b"v"])
@@ -194,18 +194,18 @@ def test_a_write_sent_to_a_silent_leader_gets_a_reply_despite_early_quiescence(n
     client.ask("SET a w")
     fleet.pass_time(4000)
     assert [str(reply) for reply in client.replies()] == [UNKNOWN_OUTCOME]
-    assert fleet[node].node.sides[1].rests
+    assert fleet[node].node.shards[1].is_quiesced
 
 
 def test_a_read_held_after_its_shard_starts_to_quiesce_completes() -> None:
     fleet = fleet_of_two_shards()
-    client, side = fleet[2].connect(), fleet[2].node.sides[1]
+    client, shard_ctx = fleet[2].connect(), fleet[2].node.shards[1]
     assert say(fleet, client, "SET a v") == [b"OK"]
     fleet.pass_time(1500)
     fleet.cuts.add((fleet[2].id, fleet[1].id))  # the leader is still reachable
     client.ask("GET a")
     fleet.pass_time(1500)
-    assert (side.rests, client.replies()) == (True, [])
+    assert (shard_ctx.is_quiesced, client.replies()) == (True, [])
     fleet._break(fleet[2].id, fleet[1].id)
     fleet.pass_time(6000)
     assert [str(reply).split()[0] for reply in client.replies()] == ["CLUSTERDOWN"]
@@ -216,14 +216,14 @@ def test_a_read_behind_the_request_of_a_closed_client_completes_despite_quiescen
     world = fleet[2]
     gone, client = world.connect(), world.connect()
     assert say(fleet, client, "SET a v") == [b"OK"]
-    while fleet[1].node.sides[1].idle_ticks < IDLE_TICKS:
+    while fleet[1].node.shards[1].idle_ticks < IDLE_TICKS:
         fleet.pass_time(RAFT_TICK_MS)
-    with mock.patch.object(world.node.peers, "ask_read_index"):
+    with mock.patch.object(world.node.peers, "request_read_index"):
         assert say(fleet, gone, "GET a") == say(fleet, client, "GET a") == []
     world.close(gone)
     fleet.pass_time(RAFT_TICK_MS)
     world.tick()
-    assert world.node.sides[1].shard.raft.rests
+    assert world.node.shards[1].shard.raft.is_quiesced
     fleet._break(world.id, fleet[1].id)  # the leader is still reachable
     fleet.pass_time(6000)
     assert [str(reply).split()[0] for reply in client.replies()] == ["CLUSTERDOWN"]
@@ -232,8 +232,8 @@ def test_a_read_behind_the_request_of_a_closed_client_completes_despite_quiescen
 def test_the_clocks_in_a_frame_have_a_constant_cost_per_shard() -> None:
     def cost(shards: int) -> float:
         node = Fleet(world=type("World", (SplitWorld,), {"shards": shards}))[1].node
-        states = [StateWord(side.shard.group, node.now_ms, 1) for side in node.sides[1:]]
-        frame = Frame(clocks=ClockWord(node.now_ms, 0, states=states))
+        states = [ShardClockReport(shard_ctx.shard.group, node.now_ms, 1) for shard_ctx in node.shards[1:]]
+        frame = Frame(clocks=ClockReport(node.now_ms, 0, states=states))
         return lines_of(lambda: node.incoming.receive_frame(NodeId(2), frame)) / shards
 
     assert cost(FEW) <= cost(16)
@@ -242,7 +242,7 @@ def test_the_clocks_in_a_frame_have_a_constant_cost_per_shard() -> None:
 def test_a_peer_restart_is_persisted_once_for_all_shards() -> None:
     fleet = founded(8)
     kept: list[bytes] = []
-    fleet[1].node.memory.others.keep = kept.append
+    fleet[1].node.memory.peer_watermarks.save = kept.append
     fleet.kill(3)
     fleet.start(3)
     fleet.settle()
@@ -263,16 +263,16 @@ def test_the_metadata_cost_of_a_split_is_linear_in_its_parts() -> None:
 
 def test_only_the_newest_state_in_a_batch_of_keepalives_is_processed() -> None:
     node = founded(2)[1].node
-    raft = node.sides[1].shard.raft
-    pulses = [Pulse(1, 200, False, [Belief(GroupId(2), term, NodeId(2))]) for term in (7, 8, 9)]
-    with mock.patch.object(raft, "hear_pulse") as heard:
-        keepalive_link(node, NodeId(2)).receive(b"".join(framed(encode_pulse(each)) for each in pulses))
+    raft = node.shards[1].shard.raft
+    pulses = [Keepalive(1, 200, False, [LeaderView(GroupId(2), term, NodeId(2))]) for term in (7, 8, 9)]
+    with mock.patch.object(raft, "on_keepalive") as heard:
+        keepalive_link(node, NodeId(2)).receive(b"".join(framed(encode_keepalive(each)) for each in pulses))
     heard.assert_called_once_with(2, 9, 2)
 
 
 def test_round_robin_visits_every_shard_and_active_shards_every_time() -> None:
-    rota, sides = Rota(), range(2 * AT_A_TIME + 1)
+    rota, shards = RoundRobin(), range(2 * SHARDS_PER_POLL + 1)
     for _ in range(2):
-        turns = [rota.take(sides, [5]) for _ in range(3)]
-        assert {side for turn in turns for side in turn} == {*sides}
-        assert all(turn.count(5) == 1 and len(turn) <= AT_A_TIME + 1 for turn in turns)
+        turns = [rota.take(shards, [5]) for _ in range(3)]
+        assert {shard_ctx for turn in turns for shard_ctx in turn} == {*shards}
+        assert all(turn.count(5) == 1 and len(turn) <= SHARDS_PER_POLL + 1 for turn in turns)

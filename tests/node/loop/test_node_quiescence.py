@@ -8,11 +8,11 @@ import pytest
 from node.loop.test_ticker import MS, SECOND, leaderless_ms, live
 
 from redraft.ids import NodeId
-from redraft.levels import ALL_RESTING
+from redraft.levels import FULL_QUIESCENCE
 from redraft.node.loop.quiescence import FIRST_IDLE_TICKS, IDLE_TICKS
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
 from support.fleet import RAFT_TICK_MS, Fleet, say
-from support.shards import WorldOfFour, know_each_other, place_of
+from support.shards import WorldOfFour, know_each_other, shard_index_of
 
 ALL_REST = (FIRST_IDLE_TICKS + IDLE_TICKS) * RAFT_TICK_MS
 
@@ -39,10 +39,10 @@ def config_leaders(fleet: Fleet) -> list[int]:
 
 
 def test_nodes_take_two_ticks_a_second_and_keep_their_leader(fleet: Fleet) -> None:
-    term = fleet[1].node.sides[0].shard.raft.term
+    term = fleet[1].node.shards[0].shard.raft.term
     assert max(live(fleet, 60 * SECOND).values()) <= 125
     assert all_rest(fleet)
-    assert [world.node.sides[0].shard.raft.term for world in fleet.worlds.values()] == [term] * 3
+    assert [world.node.shards[0].shard.raft.term for world in fleet.worlds.values()] == [term] * 3
 
 
 @pytest.mark.parametrize("node", [1, 2])
@@ -59,13 +59,13 @@ def test_a_shard_that_is_only_read_keeps_its_lease(fleet: Fleet) -> None:
     for _ in range(2 * ALL_REST // SECOND):
         assert say(fleet, client, "GET a") == [None]
         live(fleet, SECOND)
-        assert leader.sides[0].shard.raft.has_lease(leader.monotonic_ms())
+        assert leader.shards[0].shard.raft.has_lease(leader.monotonic_ms())
 
 
 def test_a_quiesced_cluster_reports_healthy(fleet: Fleet) -> None:
     live(fleet, 60 * SECOND)
     assert all_rest(fleet)
-    assert 0 <= fleet[2].node.sides[0].reads.lag_ms() <= SECOND
+    assert 0 <= fleet[2].node.shards[0].reads.lag_ms() <= SECOND
     (status,) = say(fleet, fleet[1].connect(), "REDRAFT STATUS")
     assert isinstance(status, list)
     assert status[status.index(b"serves") + 1] == 1
@@ -76,7 +76,7 @@ def test_keys_expire_on_time(fleet: Fleet) -> None:
     fleet.pass_time(59 * SECOND)
     assert all_rest(fleet)
     fleet.pass_time(2 * SECOND)
-    assert [world.node.sides[0].shard.keyspace.database(0).size for world in fleet.worlds.values()] == [0] * 3
+    assert [world.node.shards[0].shard.keyspace.database(0).size for world in fleet.worlds.values()] == [0] * 3
 
 
 @pytest.mark.parametrize("phase_ms", range(0, 500, 100))
@@ -103,7 +103,7 @@ def test_a_leader_that_is_killed_is_replaced_within_two_election_timeouts(fleet:
 def test_a_partitioned_leader_serves_no_reads_and_steps_down(fleet: Fleet) -> None:
     fleet.cuts |= {pair for other in (NodeId(2), NodeId(3)) for pair in ((NodeId(1), other), (other, NodeId(1)))}
     live(fleet, 3 * SECOND)
-    assert fleet[1].node.sides[0].shard.raft.leader is None
+    assert fleet[1].node.shards[0].shard.raft.leader is None
     assert config_leaders(fleet) in ([2], [3])
     assert say(fleet, fleet[2].connect(), "SET a 1") == [b"OK"]
     assert say(fleet, fleet[1].connect(), "GET a") != [None]
@@ -126,9 +126,9 @@ def test_a_follower_kept_awake_by_its_disk_detects_a_silent_leader(
     followers = [fleet[node].node for node in (2, 3)]
     with monkeypatch.context() as slow:
         for node in followers:
-            slow.setattr(node.resting, "_begin", lambda _: None)
+            slow.setattr(node.resting, "_quiesce", lambda _: None)
         fleet.pass_time(ALL_REST)
-        assert all(node.sides[0].shard.raft.rests and not node.sides[0].rests for node in followers)
+        assert all(node.shards[0].shard.raft.is_quiesced and not node.shards[0].is_quiesced for node in followers)
         fleet.down.add(NodeId(1))
         fleet.pass_time(SECOND + RAFT_TICK_MS)
     fleet.pass_time(SECOND)
@@ -138,22 +138,23 @@ def test_a_follower_kept_awake_by_its_disk_detects_a_silent_leader(
 def test_an_older_peer_disables_node_quiescence() -> None:
     fleet = Fleet()
     fleet.kill(3)
-    fleet[3].level = ALL_RESTING - 1
+    fleet[3].level = FULL_QUIESCENCE - 1
     fleet.start(3)
     fleet.elect()
     live(fleet, 2 * ALL_REST)
-    assert fleet[1].node.config.table.level == ALL_RESTING - 1
+    assert fleet[1].node.config.table.level == FULL_QUIESCENCE - 1
     assert not any(
-        world.node.sides[0].shard.raft.rests or world.node.config.raft.rests for world in fleet.worlds.values()
+        world.node.shards[0].shard.raft.is_quiesced or world.node.config.raft.is_quiesced
+        for world in fleet.worlds.values()
     )
 
 
 def test_the_keepalive_distinguishes_sleep_from_a_stall_and_reports_a_stall_in_time(fleet: Fleet) -> None:
     node, clock = fleet[1].node, fleet[1].clock
     live(fleet, (node.raft_clock.next_ns - clock.ns) // MS)
-    board = node.liveness.board
-    assert not board.pulse_for(NodeId(2), node.raft_clock.next_ns).excuses
-    assert board.pulse_for(NodeId(2), clock.ns + 600 * MS).excuses
+    shared_status = node.liveness.shared_status
+    assert not shared_status.keepalive_for(NodeId(2), node.raft_clock.next_ns).explains_silence
+    assert shared_status.keepalive_for(NodeId(2), clock.ns + 600 * MS).explains_silence
 
 
 def test_a_single_node_ticks_once_a_second_and_expires_keys_on_time() -> None:
@@ -163,7 +164,7 @@ def test_a_single_node_ticks_once_a_second_and_expires_keys_on_time() -> None:
     live(fleet, 5 * SECOND)
     assert live(fleet, 20 * SECOND)[1] <= 21
     live(fleet, 5700 + 2 * RAFT_TICK_MS)
-    assert fleet[1].node.sides[0].shard.keyspace.database(0).size == 0
+    assert fleet[1].node.shards[0].shard.keyspace.database(0).size == 0
 
 
 def test_the_first_write_after_waking_is_rejected_if_another_shard_filled_memory() -> None:
@@ -172,9 +173,9 @@ def test_the_first_write_after_waking_is_rejected_if_another_shard_filled_memory
     know_each_other(fleet)
     live(fleet, 2 * ALL_REST)
     world = fleet[1]
-    assert all(side.rests for side in world.node.sides)
+    assert all(shard_ctx.is_quiesced for shard_ctx in world.node.shards)
     assert isinstance(world, WorldOfFour)
-    keys = {place_of(key.encode(), world): key for key in "abcdefgh"}
+    keys = {shard_index_of(key.encode(), world): key for key in "abcdefgh"}
     client = world.connect()
     assert say(fleet, client, f"SET {keys[1]} {'v' * 60_000}") == [b"OK"]
     live(fleet, SECOND)
@@ -192,7 +193,7 @@ def test_skipped_ticks_do_not_count_as_silence_of_the_metadata_leader(fleet: Fle
     node.on_link_opened(NodeId(1))
     world.tick()
     with mock.patch.object(raft, "_timeout_ticks", raft.election_ticks):  # the minimum randomized timeout
-        assert raft.ticks_to_due() >= raft.election_ticks - 1
+        assert raft.ticks_to_deadline() >= raft.election_ticks - 1
 
 
 def test_a_leader_with_a_skewed_wall_clock_transfers_leadership(fleet: Fleet) -> None:
@@ -221,10 +222,10 @@ def test_a_watch_survives_quiescence(fleet: Fleet) -> None:
 def test_followers_that_time_out_notify_their_leader_that_they_are_awake(fleet: Fleet) -> None:
     """The leader may only be slow, and would otherwise stay quiesced while they elect another."""
     fleet.cuts |= {(NodeId(1), NodeId(2)), (NodeId(1), NodeId(3))}
-    while fleet[2].node.sides[0].rests:
+    while fleet[2].node.shards[0].is_quiesced:
         fleet.pass_time(RAFT_TICK_MS)
-    assert not fleet[1].node.sides[0].rests
-    assert not fleet[1].node.config.raft.rests
+    assert not fleet[1].node.shards[0].is_quiesced
+    assert not fleet[1].node.config.raft.is_quiesced
 
 
 def test_a_leader_that_becomes_the_sole_voter_while_quiescing_wakes() -> None:
@@ -233,12 +234,12 @@ def test_a_leader_that_becomes_the_sole_voter_while_quiescing_wakes() -> None:
     fleet.elect()
     know_each_other(fleet)
     node = fleet[1].node
-    raft = node.sides[0].shard.raft
-    while not raft.rests:
+    raft = node.shards[0].shard.raft
+    while not raft.is_quiesced:
         fleet.pass_time(RAFT_TICK_MS)
-    assert not node.sides[0].rests
+    assert not node.shards[0].is_quiesced
     raft.change_members(ConfChange((MemberChange(ChangeKind.ADD_LEARNER, NodeId(2)),)))
     fleet.settle()
     assert raft.is_alone
     fleet.pass_time(RAFT_TICK_MS)
-    assert not raft.rests
+    assert not raft.is_quiesced

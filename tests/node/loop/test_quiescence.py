@@ -9,7 +9,7 @@ import pytest
 
 from redraft.cluster.slot_moves import MoveSlots
 from redraft.ids import GroupId, NodeId
-from redraft.node.loop.quiescence import LEAST_IDLE_TICKS
+from redraft.node.loop.quiescence import MIN_IDLE_TICKS
 from redraft.node.transport.outbox import Frame, decode_frame
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, say
@@ -24,7 +24,7 @@ KEYS = [f"key:{place}" for place in range(4)]
 def impatient(fleet: Fleet) -> Fleet:
     """Make a cluster's first node lead every shard, with a short quiescence delay."""
     for world in fleet.worlds.values():
-        world.node.resting.patience_ticks = PATIENCE_TICKS
+        world.node.resting.idle_threshold_ticks = PATIENCE_TICKS
     fleet.elect()
     return fleet
 
@@ -32,10 +32,10 @@ def impatient(fleet: Fleet) -> Fleet:
 def lead(fleet: Fleet, *nodes: int) -> None:
     """Assign the given leaders to the shards, in order."""
     for place, node in enumerate(nodes):
-        side = fleet[node].node.sides[place]
-        if not side.serves:
-            side.shard.raft.campaign()
-            side.stir()
+        shard_ctx = fleet[node].node.shards[place]
+        if not shard_ctx.holds_lease:
+            shard_ctx.shard.raft.campaign()
+            shard_ctx.activate()
     fleet.settle()
 
 
@@ -53,7 +53,7 @@ def fleet() -> Fleet:
 def resting(fleet: Fleet) -> dict[int, list[int]]:
     """Return the indexes of the quiesced shards on each running node."""
     return {
-        node: [side.place for side in world.node.sides if side.rests]
+        node: [shard_ctx.place for shard_ctx in world.node.shards if shard_ctx.is_quiesced]
         for node, world in fleet.worlds.items()
         if node not in fleet.down
     }
@@ -63,7 +63,11 @@ def leaders(fleet: Fleet) -> list[int]:
     """Return the leaseholder of each shard."""
     return [
         next(
-            (node for node, world in fleet.worlds.items() if node not in fleet.down and world.node.sides[place].serves),
+            (
+                node
+                for node, world in fleet.worlds.items()
+                if node not in fleet.down and world.node.shards[place].holds_lease
+            ),
             0,
         )
         for place in range(4)
@@ -79,15 +83,15 @@ def test_a_new_leader_that_quiesces_at_once_still_removes_a_departing_member(
 ) -> None:
     """The transferee has already reconciled all shards with this metadata version when it becomes leader."""
     for world in fleet.worlds.values():
-        world.node.resting.patience_ticks = 0
+        world.node.resting.idle_threshold_ticks = 0
     client = fleet[1].connect()
     client.ask("REDRAFT REMOVE 2")
     with monkeypatch.context() as late:
-        late.setattr(fleet[2].node.placing, "tick", lambda: None)
+        late.setattr(fleet[2].node.reconciler, "tick", lambda: None)
         fleet.pass_time(3000)
     fleet.pass_time(10_000)
     assert client.replies() == [b"OK"]
-    assert all(side.shard.raft.conf.voters == (1, 3) for side in fleet[1].node.sides)
+    assert all(shard_ctx.shard.raft.conf.voters == (1, 3) for shard_ctx in fleet[1].node.shards)
 
 
 def test_a_quiesced_shard_is_writable_and_readable_from_every_node(fleet: Fleet) -> None:
@@ -120,14 +124,14 @@ def test_one_frame_each_way_renews_the_leases_of_all_shards_that_are_awake() -> 
     fleet.cut(3)
     leader = fleet[1].node
     fleet[1].clock.ns += 20 * RAFT_TICK_MS * 1_000_000
-    assert [side.leadership.permission() for side in leader.sides] == [None] * 4
+    assert [shard_ctx.leadership.permit() for shard_ctx in leader.shards] == [None] * 4
     leader.raft_tick()
     sent = []
     for _ in range(5):
         fleet.tick_all()
         sent += [(sender, to) for sender, to, _ in fleet.frames]
     assert sent == [(1, 2), (2, 1)]
-    assert None not in [side.leadership.permission() for side in leader.sides]
+    assert None not in [shard_ctx.leadership.permit() for shard_ctx in leader.shards]
 
 
 def test_quiesced_shards_fail_over_when_their_leader_dies(fleet: Fleet) -> None:
@@ -155,7 +159,7 @@ def test_a_request_does_not_delay_the_election(fleet: Fleet) -> None:
     fleet.down.add(fleet[2].id)
     fleet.pass_time(900)
     for node in (1, 3):
-        fleet[node].node.sides[1].stir()
+        fleet[node].node.shards[1].activate()
     fleet.pass_time(250)
     assert leaders(fleet)[1] in (1, 3)
 
@@ -164,7 +168,7 @@ def test_the_first_candidate_to_time_out_need_not_campaign_twice(fleet: Fleet) -
     """The other follower heard from the dead node more recently, and responds as soon as it also times out."""
     fleet.frames.clear()
     fleet.down.add(fleet[2].id)
-    first = fleet[1].node.sides[1].shard.raft.successor
+    first = fleet[1].node.shards[1].shard.raft.successor
     fleet.pass_time(300)
     fleet[4 - first].node.resting.on_frame(NodeId(2))
     fleet.pass_time(1100)
@@ -197,13 +201,13 @@ def test_a_partitioned_node_neither_keeps_nor_gains_leadership(fleet: Fleet) -> 
 
 
 def test_slots_can_migrate_from_a_quiesced_shard(fleet: Fleet) -> None:
-    client, leader = fleet[1].connect(), fleet[2].node.sides[1]
+    client, leader = fleet[1].connect(), fleet[2].node.shards[1]
     assert say(fleet, client, *[f"SET {key} v" for key in KEYS]) == [b"OK"] * 4
     fleet.pass_time(ALL_REST)
-    leader.leadership.follow()  # as when it is visited once more
-    assert leader.rests
-    assert not leader.serves
-    fleet[3].node.changes.ask(MoveSlots(((4096, 8191),), GroupId(3)), lambda _: None)
+    leader.leadership.refresh()  # as when it is visited once more
+    assert leader.is_quiesced
+    assert not leader.holds_lease
+    fleet[3].node.changes.propose(MoveSlots(((4096, 8191),), GroupId(3)), lambda _: None)
     fleet.pass_time(ALL_REST)
     assert not fleet[3].node.config.table.moves
     assert say(fleet, client, *[f"GET {key}" for key in KEYS]) == [b"v"] * 4
@@ -217,7 +221,7 @@ def test_a_shard_wakes_to_expire_a_key(fleet: Fleet) -> None:
     fleet.pass_time(ALL_REST)
     assert resting(fleet)[1] == [1, 2, 3]
     fleet.pass_time(15_000)
-    assert [len(side.shard.keyspace.databases[0]) for side in fleet[1].node.sides] == [0] * 4
+    assert [len(shard_ctx.shard.keyspace.databases[0]) for shard_ctx in fleet[1].node.shards] == [0] * 4
 
 
 def configure(fleet: Fleet, line: str) -> None:
@@ -231,10 +235,10 @@ def test_a_shard_with_expired_keys_stays_quiesced_until_they_are_to_be_removed(f
     assert say(fleet, fleet[1].connect(), *[f"SET {key} v PX 100" for key in KEYS]) == [b"OK"] * 4
     fleet.pass_time(ALL_REST)
     assert resting(fleet) == {1: [1, 2, 3], 2: [1, 2, 3], 3: [1, 2, 3]}
-    assert [len(side.shard.keyspace.databases[0]) for side in fleet[1].node.sides] == [1] * 4
+    assert [len(shard_ctx.shard.keyspace.databases[0]) for shard_ctx in fleet[1].node.shards] == [1] * 4
     configure(fleet, on)
     fleet.pass_time(ALL_REST)
-    assert [len(side.shard.keyspace.databases[0]) for side in fleet[1].node.sides] == [0] * 4
+    assert [len(shard_ctx.shard.keyspace.databases[0]) for shard_ctx in fleet[1].node.shards] == [0] * 4
 
 
 @pytest.mark.parametrize("size", [1, 3])
@@ -254,10 +258,10 @@ def test_a_shard_wakes_to_expire_an_idempotency_record_with_active_expiry_off(fl
     configure(fleet, "CONFIG SET active-expire no once-window 12")
     assert say(fleet, fleet[1].connect(), f"REDRAFT ONCE name INCR {KEYS[1]}") == [1]
     fleet.pass_time(ALL_REST)
-    side = fleet[2].node.sides[1]
-    assert (side.rests, len(side.shard.keyspace.receipts)) == (True, 1)
+    shard_ctx = fleet[2].node.shards[1]
+    assert (shard_ctx.is_quiesced, len(shard_ctx.shard.keyspace.idempotency_records)) == (True, 1)
     fleet.pass_time(12_000)
-    assert len(side.shard.keyspace.receipts) == 0
+    assert len(shard_ctx.shard.keyspace.idempotency_records) == 0
 
 
 def test_a_blocked_client_is_served_or_times_out_on_time(fleet: Fleet) -> None:
@@ -274,13 +278,15 @@ def test_a_blocked_client_is_served_or_times_out_on_time(fleet: Fleet) -> None:
 
 def test_a_leader_deposed_while_quiesced_grants_no_read_index(fleet: Fleet) -> None:
     """After a pause, its first input is a request from a node that is also unaware of the new leader."""
-    group = fleet[2].node.sides[1].shard.group
+    group = fleet[2].node.shards[1].shard.group
     fleet.frames.clear()
     fleet.down.add(fleet[2].id)
     fleet.pass_time(2000)
     assert say(fleet, fleet[1].connect(), f"SET {KEYS[1]} new") == [b"OK"]
     node = fleet[2].node
-    node.incoming.receive_frame(NodeId(3), Frame(asks=[99], asked_groups=[group], asked_epochs=[0]))
+    node.incoming.receive_frame(
+        NodeId(3), Frame(read_index_requests=[99], read_index_groups=[group], read_index_epochs=[0])
+    )
     fleet[2].tick()
     answers = [each for _, data in fleet[2].frames for each in decode_frame(data).read_indexes]
     assert [each for each in answers if not each.refused] == []
@@ -289,12 +295,12 @@ def test_a_leader_deposed_while_quiesced_grants_no_read_index(fleet: Fleet) -> N
 def test_time_spent_quiesced_does_not_count_as_leader_silence(fleet: Fleet) -> None:
     """The leader transfers leadership, and its messages arrive after the new leader's."""
     fleet.pass_time(10 * ALL_REST)
-    side = fleet[2].node.sides[1]
-    side.leadership.hand_over(side.shard.raft, NodeId(3))
-    side.stir()
+    shard_ctx = fleet[2].node.shards[1]
+    shard_ctx.leadership.transfer_leadership(shard_ctx.shard.raft, NodeId(3))
+    shard_ctx.activate()
     fleet.cuts.add((NodeId(2), NodeId(1)))
     fleet.pass_time(RAFT_TICK_MS)
-    change = fleet[1].node.sides[1].leadership.changes.kept[-1]
+    change = fleet[1].node.shards[1].leadership.changes.recent[-1]
     assert (change.leader, change.reason) == (3, "node 2 stepped down or lost its quorum")
 
 
@@ -308,33 +314,33 @@ def test_a_quiesced_shard_evicts_keys_for_other_shards() -> None:
     for number in range(50):
         assert say(fleet, client, f"SET {{{KEYS[2]}}}{number} {value}") == [b"OK"]
         fleet.pass_time(RAFT_TICK_MS)
-    assert len(fleet[1].node.sides[1].shard.keyspace.databases[0]) < 70
+    assert len(fleet[1].node.shards[1].shard.keyspace.databases[0]) < 70
 
 
 def test_a_key_expires_on_time_after_its_shard_quiesces_again(fleet: Fleet) -> None:
     """A read woke the shard without changing its log, and no state remains from the first quiescence."""
-    client, side = fleet[1].connect(), fleet[2].node.sides[1]
+    client, shard_ctx = fleet[1].connect(), fleet[2].node.shards[1]
     assert say(fleet, client, f"SET {KEYS[1]} v EX 14") == [b"OK"]
     timers = set()
     for _ in range(3):
         fleet.pass_time(ALL_REST)
-        assert side.rests
-        timers.add(len(fleet[2].node.desk.timers))
+        assert shard_ctx.is_quiesced
+        timers.add(len(fleet[2].node.registry.timers))
         assert say(fleet, client, f"GET {KEYS[1]}") == [b"v"]
     assert len(timers) == 1
     fleet.pass_time(14_000 - 3 * ALL_REST + 1000)
-    assert len(side.shard.keyspace.databases[0]) == 0
+    assert len(shard_ctx.shard.keyspace.databases[0]) == 0
 
 
 def test_a_leader_stays_awake_to_abort_a_pending_leadership_transfer(fleet: Fleet) -> None:
     """The transferee never receives the request."""
-    side = fleet[2].node.sides[1]
+    shard_ctx = fleet[2].node.shards[1]
     assert say(fleet, fleet[2].connect(), f"SET {KEYS[1]} v") == [b"OK"]
     for _ in range(PATIENCE_TICKS + 10):
-        if not side.shard.raft.rests:
+        if not shard_ctx.shard.raft.is_quiesced:
             fleet.pass_time(RAFT_TICK_MS)
-    assert (side.shard.raft.rests, side.rests) == (True, False)
-    side.leadership.hand_over(side.shard.raft, NodeId(3))
+    assert (shard_ctx.shard.raft.is_quiesced, shard_ctx.is_quiesced) == (True, False)
+    shard_ctx.leadership.transfer_leadership(shard_ctx.shard.raft, NodeId(3))
     fleet[2].tick()
     fleet[2].frames.clear()
     fleet.pass_time(ALL_REST // 2)
@@ -354,40 +360,40 @@ def test_only_the_leader_exports_a_quiesced_shard(fleet: Fleet) -> None:
 def test_a_node_with_a_skewed_wall_clock_gives_up_leading_quiesced_shards(fleet: Fleet) -> None:
     fleet[2].clock.wall_ms += 60_000
     fleet.pass_time(6000)
-    assert not any(side.shard.raft.leader for side in fleet[2].node.sides)
+    assert not any(shard_ctx.shard.raft.leader for shard_ctx in fleet[2].node.shards)
     assert resting(fleet) == {1: [1, 2, 3], 2: [1, 2, 3], 3: [1, 2, 3]}
 
 
 def test_a_queued_flush_starts_even_if_its_shard_has_quiesced(fleet: Fleet) -> None:
     """Log repair waits for such a flush, and the node acknowledges nothing until then."""
     world = fleet[2]
-    side = world.node.sides[1]
-    side.stir()
-    side.flusher.request()
+    shard_ctx = world.node.shards[1]
+    shard_ctx.activate()
+    shard_ctx.flusher.request()
     fleet.settle()
-    side.flusher.cover_gap(side.shard.applied.index)
+    shard_ctx.flusher.cover_gap(shard_ctx.shard.applied.index)
     fleet.pass_time(ALL_REST)
-    assert side.rests
+    assert shard_ctx.is_quiesced
     for _ in range(2):
         world.run_jobs()
         fleet.settle()
-    assert side.flusher.flushes == 2
+    assert shard_ctx.flusher.flushes == 2
 
 
 def test_a_follower_that_wakes_as_its_leader_quiesces_wakes_the_leader(fleet: Fleet) -> None:
     """The leader has announced quiescence, but its shard is skipped only from the next tick on."""
-    leader, followers = fleet[2].node.sides[1], [fleet[node].node.sides[1] for node in (1, 3)]
-    leader.stir()
-    while leader.rests or not leader.shard.raft.rests:
+    leader, followers = fleet[2].node.shards[1], [fleet[node].node.shards[1] for node in (1, 3)]
+    leader.activate()
+    while leader.is_quiesced or not leader.shard.raft.is_quiesced:
         fleet.pass_time(RAFT_TICK_MS)
     term = leader.shard.raft.term
-    for node, side in zip((1, 3), followers, strict=True):
-        side.stir()
+    for node, shard_ctx in zip((1, 3), followers, strict=True):
+        shard_ctx.activate()
         fleet[node].node.raft_tick()
-        fleet[node].node.resting.patience_ticks = 1000
+        fleet[node].node.resting.idle_threshold_ticks = 1000
     fleet.settle()
     fleet.pass_time(2000)
-    assert [side.shard.raft.term for side in (leader, *followers)] == [term] * 3
+    assert [shard_ctx.shard.raft.term for shard_ctx in (leader, *followers)] == [term] * 3
 
 
 def fall_silent(fleet: Fleet, node: int) -> None:
@@ -418,7 +424,7 @@ def test_shards_quiesce_while_a_node_is_down_and_it_catches_up_on_return(fleet: 
     assert resting(fleet) == {1: [1, 2, 3], 2: [1, 2, 3]}
     fleet.down.clear() if is_silent else fleet.start(3)
     fleet.pass_time(6 * RAFT_TICK_MS)
-    assert [len(side.shard.keyspace.databases[0]) for side in fleet[3].node.sides] == [1] * 4
+    assert [len(shard_ctx.shard.keyspace.databases[0]) for shard_ctx in fleet[3].node.shards] == [1] * 4
 
 
 @pytest.mark.parametrize("is_silent", [False, True])
@@ -428,7 +434,7 @@ def test_a_quiesced_leader_steps_down_when_it_loses_its_second_follower(fleet: F
     assert resting(fleet)[2] == [1, 2, 3]
     fall_silent(fleet, 1) if is_silent else fleet.kill(1)
     fleet.pass_time(3000)
-    assert [side.shard.raft.leader for side in fleet[2].node.sides] == [None] * 4
+    assert [shard_ctx.shard.raft.leader for shard_ctx in fleet[2].node.shards] == [None] * 4
     assert resting(fleet) == {2: []}
 
 
@@ -437,24 +443,24 @@ def test_a_node_that_returns_as_a_shard_quiesces_catches_up(fleet: Fleet) -> Non
     fall_silent(fleet, 3)
     fleet.pass_time(2000)
     assert say(fleet, fleet[2].connect(), f"SET {KEYS[1]} new") == [b"OK"]
-    leader = fleet[2].node.sides[1]
+    leader = fleet[2].node.shards[1]
     for _ in range(ALL_REST // RAFT_TICK_MS):
-        if not leader.shard.raft.rests:
+        if not leader.shard.raft.is_quiesced:
             fleet.pass_time(RAFT_TICK_MS)
-    assert (leader.shard.raft.rests, leader.rests) == (True, False)
+    assert (leader.shard.raft.is_quiesced, leader.is_quiesced) == (True, False)
     fleet.down.clear()
     fleet[2].node.incoming.receive_frame(NodeId(3), Frame())
     fleet.pass_time(3 * RAFT_TICK_MS)
-    assert len(fleet[3].node.sides[1].shard.keyspace.databases[0]) == 1
+    assert len(fleet[3].node.shards[1].shard.keyspace.databases[0]) == 1
 
 
-@pytest.mark.parametrize(("delay_ticks", "patience_ticks"), [(2, PATIENCE_TICKS), (3, LEAST_IDLE_TICKS)])
+@pytest.mark.parametrize(("delay_ticks", "patience_ticks"), [(2, PATIENCE_TICKS), (3, MIN_IDLE_TICKS)])
 def test_shards_quiesce_even_if_frames_take_several_ticks(fleet: Fleet, delay_ticks: int, patience_ticks: int) -> None:
     """Such delays occur between regions, and on nodes with too many active shards."""
     for world in fleet.worlds.values():
-        world.node.resting.patience_ticks = patience_ticks
+        world.node.resting.idle_threshold_ticks = patience_ticks
     for place, node in enumerate(leaders(fleet)):
-        fleet[node].node.sides[place].stir()
+        fleet[node].node.shards[place].activate()
     under_way = deque([[] for _ in range(delay_ticks)])
     seen = []
     for _ in range(60):
@@ -488,19 +494,19 @@ def test_no_shard_stays_leaderless_in_a_partial_partition(fleet: Fleet, cuts: st
 def test_a_shard_woken_in_the_tick_in_which_it_quiesces_is_not_ticked_twice(fleet: Fleet) -> None:
     """Double ticks would halve the duration of the follower's lease promise."""
     node = fleet[2].node
-    side = node.sides[1]
+    shard_ctx = node.shards[1]
     say(fleet, fleet[2].connect(), f"SET {KEYS[1]} v")
-    while not side.shard.raft.rests:
+    while not shard_ctx.shard.raft.is_quiesced:
         fleet.pass_time(RAFT_TICK_MS)
-    assert not side.rests
+    assert not shard_ctx.is_quiesced
     node.settings.maxmemory_policy, node.settings.maxmemory = "allkeys-lru", 1
     node.raft_tick()
-    assert node.awake.count(side) == 1
+    assert node.awake.count(shard_ctx) == 1
 
 
 def test_a_node_that_ignores_a_waking_follower_is_suspected_after_an_election_timeout(fleet: Fleet) -> None:
     """The last shard, which that node also leads, gets no requests."""
-    fleet[2].node.door.on_lost(NodeId(9))  # it sends a ping now
+    fleet[2].node.fencing.on_lost(NodeId(9))  # it sends a ping now
     fleet.settle()
     fall_silent(fleet, 2)
     for node in (1, 3):
@@ -510,11 +516,11 @@ def test_a_node_that_ignores_a_waking_follower_is_suspected_after_an_election_ti
 
 
 def test_a_migration_wakes_only_its_own_shards(fleet: Fleet) -> None:
-    fleet[1].node.changes.ask(MoveSlots(((0, 9),), GroupId(2)), lambda _: None)
+    fleet[1].node.changes.propose(MoveSlots(((0, 9),), GroupId(2)), lambda _: None)
     for _ in range(20):
         fleet.pass_time(RAFT_TICK_MS)
         assert all({2, 3} <= {*places} for places in resting(fleet).values())
-    assert fleet[1].node.slot_map.places[0] == 1
+    assert fleet[1].node.slot_map.shard_indexes[0] == 1
 
 
 def test_a_read_pending_on_a_quiesced_follower_follows_its_slot(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -523,7 +529,7 @@ def test_a_read_pending_on_a_quiesced_follower_follows_its_slot(fleet: Fleet, mo
     key, staying, *_ = [key for key in map(str, range(20)) if key_slot(key.encode()) // 4096 == 1]
     slot = key_slot(key.encode())
     writer, reader = fleet[2].connect(), fleet[3].connect()
-    leader, follower = fleet[2].node.sides[1], fleet[3].node.sides[1]
+    leader, follower = fleet[2].node.shards[1], fleet[3].node.shards[1]
     assert say(fleet, writer, f"SET {key} old") == [b"OK"]
     while leader.idle_ticks < PATIENCE_TICKS:
         fleet.pass_time(RAFT_TICK_MS)
@@ -540,7 +546,7 @@ def test_a_read_pending_on_a_quiesced_follower_follows_its_slot(fleet: Fleet, mo
             receive(NodeId(2), late.pop(0))
 
     fleet.pass_time(RAFT_TICK_MS)
-    assert leader.shard.raft.rests
+    assert leader.shard.raft.is_quiesced
     until_the_rest = len(late)
     assert say(fleet, writer, f"SET {key} new") == [b"OK"]
     assert say(fleet, reader, f"GET {key}") == []
@@ -548,8 +554,8 @@ def test_a_read_pending_on_a_quiesced_follower_follows_its_slot(fleet: Fleet, mo
     monkeypatch.setattr(follower.reads, "needs_ticks", lambda: False)  # the answer must be right even without that
     deliver(until_the_rest)
     fleet.pass_time(RAFT_TICK_MS)
-    assert follower.rests
-    fleet[1].node.changes.ask(MoveSlots(((slot, slot),), GroupId(1)), lambda _: None)
+    assert follower.is_quiesced
+    fleet[1].node.changes.propose(MoveSlots(((slot, slot),), GroupId(1)), lambda _: None)
     while leader.shard.keyspace.databases[0].size:
         fleet.pass_time(RAFT_TICK_MS)
     assert say(fleet, writer, f"SET {staying} v") == [b"OK"]  # its entry tells that the deletion is committed

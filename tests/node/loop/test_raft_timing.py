@@ -20,11 +20,11 @@ def fleet() -> Fleet:
 
 
 def groups(world: World) -> tuple[RaftNode, RaftNode]:
-    return world.node.config.raft, world.node.sides[0].shard.raft
+    return world.node.config.raft, world.node.shards[0].shard.raft
 
 
 def lease_left_ms(fleet: Fleet, node: int = 1) -> int:
-    return fleet[node].node.sides[0].shard.raft.lease_until_ms - fleet[node].clock.ns // 1_000_000
+    return fleet[node].node.shards[0].shard.raft.lease_until_ms - fleet[node].clock.ns // 1_000_000
 
 
 def test_a_lease_is_as_long_as_its_followers_promise(fleet: Fleet) -> None:
@@ -33,14 +33,14 @@ def test_a_lease_is_as_long_as_its_followers_promise(fleet: Fleet) -> None:
     say(fleet, client, "SET k old")
     assert say(fleet, client, "CONFIG SET election-timeout 3000") == [b"OK"]
     fleet.pass_time(RAFT_TICK_MS)
-    assert fleet[1].node.sides[0].serves
+    assert fleet[1].node.shards[0].holds_lease
     assert lease_left_ms(fleet) == 9 * RAFT_TICK_MS - 100
     fleet.cut(1)
     for _ in range(3000 // RAFT_TICK_MS):
         fleet.pass_time(RAFT_TICK_MS)
-        serving = [node for node in (1, 2, 3) if fleet[node].node.sides[0].leadership.permission() is not None]
+        serving = [node for node in (1, 2, 3) if fleet[node].node.shards[0].leadership.permit() is not None]
         assert len(serving) <= 1
-    assert fleet[1].node.sides[0].shard.raft.role is Role.LEADER, "it has not missed its majority for long enough"
+    assert fleet[1].node.shards[0].shard.raft.role is Role.LEADER, "it has not missed its majority for long enough"
     assert say(fleet, other, "SET k new") == [b"OK"]
     assert say(fleet, client, "GET k") == []
 
@@ -77,9 +77,9 @@ def test_the_timing_of_both_groups_follows_the_settings() -> None:
 
 
 def test_parameters_without_a_setting_are_unchanged(fleet: Fleet) -> None:
-    before = fleet[2].node.sides[0].shard.raft.config
+    before = fleet[2].node.shards[0].shard.raft.config
     say(fleet, fleet[2].connect(), "CONFIG SET election-timeout 1000", "CONFIG SET election-timeout 500")
-    assert fleet[2].node.sides[0].shard.raft.config == before
+    assert fleet[2].node.shards[0].shard.raft.config == before
 
 
 def test_a_leader_logs_a_timing_mismatch_once(fleet: Fleet, caplog: pytest.LogCaptureFixture) -> None:

@@ -7,7 +7,7 @@ from unittest import mock
 import pytest
 
 from redraft.ids import NodeId
-from redraft.node.loop.shutdown import ANSWER_MS, LINGER_MS, Stopping
+from redraft.node.loop.shutdown import DRAIN_TIMEOUT_MS, LINGER_MS, GracefulShutdown
 from redraft.raft.progress import ProgressState
 from redraft.shard.shard import UNKNOWN_OUTCOME
 from support.fleet import Fleet, deaf, say
@@ -37,7 +37,7 @@ def test_a_leader_transfers_both_groups_and_lingers() -> None:
     assert stopping.may_stop()
 
 
-def stop(fleet: Fleet, node: int) -> Stopping:
+def stop(fleet: Fleet, node: int) -> GracefulShutdown:
     """Run a node's shutdown until it stops reading from clients."""
     stopping = fleet[node].node.stopping
     assert not stopping.may_stop()
@@ -87,7 +87,7 @@ def test_shutdown_waits_for_replies_only_until_a_timeout() -> None:
     client.ask("INCR n")
     fleet.settle()
     assert not stopping.may_stop()
-    fleet.pass_time(ANSWER_MS)
+    fleet.pass_time(DRAIN_TIMEOUT_MS)
     assert stopping.may_stop()
 
 
@@ -103,7 +103,7 @@ def test_a_command_unanswered_at_shutdown_gets_an_unknown_outcome_error(
     client.ask(command, "INCR behind")
     fleet.settle()
     assert not stopping.may_stop()
-    fleet.pass_time(ANSWER_MS)
+    fleet.pass_time(DRAIN_TIMEOUT_MS)
     assert stopping.may_stop()
     fleet.settle()
     was_begun = say(fleet, fleet[3].connect(), "EXISTS behind") == [1]
@@ -117,7 +117,7 @@ def test_a_client_blocked_on_an_isolated_leader_gets_an_unknown_outcome_at_shutd
     fleet.cut(1)
     stopping = stop(fleet, 1)
     assert not stopping.may_stop()
-    fleet.pass_time(ANSWER_MS)
+    fleet.pass_time(DRAIN_TIMEOUT_MS)
     assert stopping.may_stop()
     fleet.settle()
     assert client.replies() == [ReplyError(UNKNOWN_OUTCOME)]
@@ -127,14 +127,14 @@ def test_a_client_blocked_on_an_isolated_leader_gets_an_unknown_outcome_at_shutd
 def test_shutdown_waits_until_writes_forwarded_by_peers_are_answered(fleet: Fleet) -> None:
     """The node learns late that the write is committed."""
     fleet.pass_time(1000)
-    client, stopping, raft = fleet[2].connect(), fleet[1].node.stopping, fleet[1].node.sides[0].shard.raft
+    client, stopping, raft = fleet[2].connect(), fleet[1].node.stopping, fleet[1].node.shards[0].shard.raft
     fleet[2].hold = fleet[3].hold = True
     assert say(fleet, client, "INCR n") == []
     with deaf(raft):
         fleet[2].release()
         fleet[3].release()
         fleet.settle()
-        with mock.patch.object(fleet[1].node.sides[0].leadership, "heirs", return_value=[]):
+        with mock.patch.object(fleet[1].node.shards[0].leadership, "transfer_candidates", return_value=[]):
             assert not stopping.may_stop()
         fleet.pass_time(LINGER_MS)
         assert not stopping.may_stop()
@@ -157,21 +157,21 @@ def test_two_stopping_nodes_do_not_pass_leadership_back_and_forth() -> None:
     fleet = Fleet(2)
     fleet.elect()
     fleet.pass_time(1000)
-    first_term = fleet[1].node.sides[0].shard.raft.term
+    first_term = fleet[1].node.shards[0].shard.raft.term
     stopped: set[int] = set()
     for _ in range(40):
         stopped |= {node for node in (1, 2) if fleet[node].node.stopping.may_stop()}
         fleet.pass_time(50)
     assert stopped == {1, 2}
-    assert fleet[1].node.sides[0].shard.raft.term <= first_term + 2
+    assert fleet[1].node.shards[0].shard.raft.term <= first_term + 2
 
 
 def test_leadership_is_not_transferred_to_an_amnesiac_node() -> None:
     fleet = Fleet()
     fleet.elect()
-    raft = fleet[1].node.sides[0].shard.raft
-    raft.distrust(NodeId(3), knows_it=True)
+    raft = fleet[1].node.shards[0].shard.raft
+    raft.mark_peer_amnesiac(NodeId(3), is_aware=True)
     assert say(fleet, fleet[1].connect(), "SET k v") == [b"OK"]
     assert raft.leader is not None
     assert raft.leader.followers[NodeId(3)].state is ProgressState.REPLICATE
-    assert [heir for _, heir in fleet[1].node.sides[0].leadership.heirs(raft)] == [2]
+    assert [transferee for _, transferee in fleet[1].node.shards[0].leadership.transfer_candidates(raft)] == [2]

@@ -8,7 +8,7 @@ import pytest
 
 from redraft.ids import Index, NodeId, Term
 from redraft.node.loop.quiescence import IDLE_TICKS
-from redraft.node.transport.keepalive import Pulse
+from redraft.node.transport.keepalive import Keepalive
 from redraft.raft.messages import Heartbeat, Vote
 from support.fleet import RAFT_TICK_MS, Fleet, say
 
@@ -25,7 +25,7 @@ def fleet() -> Fleet:
 def idle_fleet() -> Fleet:
     fleet = Fleet()
     for world in fleet.worlds.values():
-        world.node.resting.first_patience_ticks = 1 << 30  # `test_node_quiescence` covers what follows
+        world.node.resting.first_idle_threshold_ticks = 1 << 30  # `test_node_quiescence` covers what follows
     fleet.elect()
     fleet.pass_time((IDLE_TICKS + 2) * RAFT_TICK_MS)
     return fleet
@@ -49,7 +49,7 @@ def live(fleet: Fleet, milliseconds: int, *, until_led: bool = False) -> Counter
             fleet.settle()  # which wakes all
             for world in running.values():
                 world.node.raft_clock.sleep()
-        if now_ns == end_ns or (until_led and any(world.node.sides[0].serves for world in running.values())):
+        if now_ns == end_ns or (until_led and any(world.node.shards[0].holds_lease for world in running.values())):
             return taken
         now_ns = min(end_ns, *(world.node.raft_clock.next_ns for world in running.values()))
 
@@ -69,7 +69,7 @@ def test_an_idle_leader_has_a_lease_at_every_moment(fleet: Fleet) -> None:
     leader = fleet[1].node
     for _ in range(10 * SECOND // 7):
         live(fleet, 7)
-        assert leader.sides[0].shard.raft.has_lease(leader.monotonic_ms())
+        assert leader.shards[0].shard.raft.has_lease(leader.monotonic_ms())
 
 
 def leaderless_ms(fleet: Fleet) -> int:
@@ -87,7 +87,7 @@ def leaderless_ms(fleet: Fleet) -> int:
 def test_an_idle_leader_that_dies_is_replaced_as_soon_as_a_busy_one(phase_ms: int) -> None:
     idle, busy = idle_fleet(), idle_fleet()
     for world in busy.worlds.values():
-        world.node.resting.patience_ticks = 1 << 30
+        world.node.resting.idle_threshold_ticks = 1 << 30
     for fleet in (idle, busy):
         live(fleet, 3 * SECOND + phase_ms)
     assert leaderless_ms(idle) <= leaderless_ms(busy)
@@ -95,13 +95,13 @@ def test_an_idle_leader_that_dies_is_replaced_as_soon_as_a_busy_one(phase_ms: in
 
 def heartbeat(fleet: Fleet) -> Heartbeat:
     """The leader's next heartbeat to node 2."""
-    raft = fleet[1].node.sides[0].shard.raft
+    raft = fleet[1].node.shards[0].shard.raft
     return Heartbeat(NodeId(1), NodeId(2), raft.term, raft.commit_index, 1000, raft.commit_index)
 
 
 def promises(fleet: Fleet) -> bool:
     """Whether node 2 refuses votes, except in a leadership transfer."""
-    raft = fleet[2].node.sides[0].shard.raft
+    raft = fleet[2].node.shards[0].shard.raft
     term = raft.term
     raft.step(Vote(NodeId(3), NodeId(2), Term(term + 1), Index(1 << 30), term))
     return raft.term == term
@@ -111,7 +111,7 @@ def promises(fleet: Fleet) -> bool:
 def test_a_lease_promise_starts_at_the_heartbeat_however_long_the_node_slept(fleet: Fleet, works_ms: int) -> None:
     """The node wakes early, and may do other work before it reads the leader's message."""
     node, clock = fleet[2].node, fleet[2].clock
-    raft = node.sides[0].shard.raft
+    raft = node.shards[0].shard.raft
     live(fleet, SECOND)
     live(fleet, (node.raft_clock.next_ns - clock.ns) // MS)
     assert node.raft_clock.next_ns - clock.ns > 5 * RAFT_TICK_MS * MS
@@ -134,7 +134,7 @@ def test_a_lease_promise_starts_at_the_heartbeat_however_long_the_node_slept(fle
 
 def test_a_paused_node_does_not_replay_missed_ticks(fleet: Fleet) -> None:
     """Queued leader messages are read before the next tick, so no election starts."""
-    raft = fleet[2].node.sides[0].shard.raft
+    raft = fleet[2].node.shards[0].shard.raft
     fleet[2].clock.ns += 60 * SECOND * MS
     fleet[2].node.begin_tick()
     raft.step(heartbeat(fleet))
@@ -151,14 +151,14 @@ def test_an_idle_leader_adapts_to_the_shorter_timeout_of_its_followers(fleet: Fl
     leader = fleet[1].node
     for _ in range(10 * SECOND // 50):
         live(fleet, 50)
-        assert leader.sides[0].shard.raft.has_lease(leader.monotonic_ms())
+        assert leader.shards[0].shard.raft.has_lease(leader.monotonic_ms())
 
 
 def test_a_node_with_a_stalled_leader_skips_no_ticks(fleet: Fleet) -> None:
     follower = fleet[2].node
-    assert follower.resting.ticks_to_due() > 1
-    follower.liveness.on_pulse(NodeId(1), Pulse(1, 120, receiving=False, beliefs=[]))
-    assert follower.resting.ticks_to_due() == 1
+    assert follower.resting.ticks_to_deadline() > 1
+    follower.liveness.on_keepalive(NodeId(1), Keepalive(1, 120, receiving=False, leader_views=[]))
+    assert follower.resting.ticks_to_deadline() == 1
 
 
 @pytest.mark.parametrize(("takes_ms", "next_ms"), [(0, 50), (20, 50), (25, 50), (80, 105)])

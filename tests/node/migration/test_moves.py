@@ -11,11 +11,11 @@ import pytest
 from redraft.cluster.slot_moves import CancelMove, MoveSlots
 from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT, GroupId
-from redraft.node.base.slot_map import SHUT, SlotMap
-from redraft.node.forwarding.read_index import PATIENCE_TICKS
+from redraft.node.base.slot_map import FROZEN, SlotMap
+from redraft.node.forwarding.read_index import TIMEOUT_TICKS
 from redraft.slots import key_slot, ranges_of
 from support.fleet import RAFT_TICK_MS, Fleet, say
-from support.shards import SplitWorld, WorldOfFour, finish_moves, fleet_of_four, know_each_other, place_of
+from support.shards import SplitWorld, WorldOfFour, finish_moves, fleet_of_four, know_each_other, shard_index_of
 
 KEYS = [f"key-{number}" for number in range(40)]
 
@@ -27,22 +27,24 @@ def fleet() -> Fleet:
 
 
 def keys_at(fleet: Fleet, place: int) -> list[str]:
-    return [key for key in KEYS if place_of(key.encode(), cast(SplitWorld, fleet[1])) == place]
+    return [key for key in KEYS if shard_index_of(key.encode(), cast(SplitWorld, fleet[1])) == place]
 
 
 def ask_to_move(fleet: Fleet, keys: list[str], to: int) -> None:
     """Migrate the slots of the given keys to a shard."""
     errors: list[CommandError | None] = []
     slots = ranges_of({key_slot(key.encode()) for key in keys})
-    fleet[3].node.changes.ask(MoveSlots(slots, GroupId(to + 1)), errors.append)
+    fleet[3].node.changes.propose(MoveSlots(slots, GroupId(to + 1)), errors.append)
     fleet.settle()
     assert errors == [None]
 
 
 def holders(fleet: Fleet, node: int, key: str) -> list[int]:
     """Return the indexes of a node's shards that contain a key."""
-    sides = fleet[node].node.sides
-    return [side.place for side in sides if side.shard.keyspace.databases[0].peek(key.encode()) is not None]
+    shards = fleet[node].node.shards
+    return [
+        shard_ctx.place for shard_ctx in shards if shard_ctx.shard.keyspace.databases[0].peek(key.encode()) is not None
+    ]
 
 
 @pytest.mark.parametrize(("source", "to"), [(0, 2), (1, 0), (1, 3)])
@@ -142,7 +144,7 @@ def test_a_migration_survives_leader_failures(fleet: Fleet, killed: tuple[int, .
     moved = keys_at(fleet, 1)
     client = fleet[3].connect()
     assert say(fleet, client, *[f"SET {key} v" for key in KEYS]) == [b"OK"] * len(KEYS)
-    fleet[3].node.changes.ask(
+    fleet[3].node.changes.propose(
         MoveSlots(ranges_of({key_slot(key.encode()) for key in moved}), GroupId(1)), lambda _: None
     )
     for world in fleet.worlds.values():
@@ -169,8 +171,8 @@ def test_a_cancelled_migration_changes_nothing(fleet: Fleet) -> None:
     client = fleet[3].connect()
     assert say(fleet, client, *[f"SET {key} v" for key in KEYS]) == [b"OK"] * len(KEYS)
     slots = ranges_of({key_slot(key.encode()) for key in moved})
-    fleet[3].node.changes.ask(MoveSlots(slots, GroupId(1)), lambda _: None)
-    fleet[3].node.changes.ask(CancelMove(1), lambda _: None)
+    fleet[3].node.changes.propose(MoveSlots(slots, GroupId(1)), lambda _: None)
+    fleet[3].node.changes.propose(CancelMove(1), lambda _: None)
     finish_moves(fleet)
     (ended,) = fleet[1].node.config.table.ended
     assert not ended.end.is_done
@@ -196,16 +198,16 @@ def test_a_scan_returns_every_key_that_exists_throughout(fleet: Fleet) -> None:
 
 def test_internal_replies_from_two_shards_are_not_sent_to_a_socket(fleet: Fleet) -> None:
     slots = ranges_of({key_slot(key.encode()) for key in keys_at(fleet, 1)})
-    fleet[2].node.changes.ask(MoveSlots(slots, GroupId(1)), lambda _: None)
-    desk, most = fleet[2].node.desk, 0
+    fleet[2].node.changes.propose(MoveSlots(slots, GroupId(1)), lambda _: None)
+    registry, most = fleet[2].node.registry, 0
     for _ in range(100):
         for world in fleet.worlds.values():
             world.node.raft_tick()
         fleet.tick_all()
-        most = max(most, len(desk.parts))
-        desk.outgoing.update(dict.fromkeys(desk.parts.values()))  # as after each wait that has ended
+        most = max(most, len(registry.sub_sessions))
+        registry.outgoing.update(dict.fromkeys(registry.sub_sessions.values()))  # as after each wait that has ended
         fleet[2].frames += fleet[2].node.take_frames()
-        assert desk.take_outgoing().keys().isdisjoint(desk.parts.values())
+        assert registry.take_outgoing().keys().isdisjoint(registry.sub_sessions.values())
     assert most == 2
     assert not fleet[2].node.config.table.moves
 
@@ -214,18 +216,18 @@ def test_a_migration_spans_several_ticks_when_one_node_leads_both_shards() -> No
     """On such a node every internal command completes immediately."""
     fleet = Fleet(1, world=WorldOfFour)
     fleet.elect()
-    for side in fleet[1].node.sides[1:]:
-        side.shard.raft.campaign()
+    for shard_ctx in fleet[1].node.shards[1:]:
+        shard_ctx.shard.raft.campaign()
     know_each_other(fleet)
     node, client, name = fleet[1].node, fleet[1].connect(), KEYS[0]
     say(fleet, client, *[f"SET {{{name}}}{number} {'v' * 1_000_000}" for number in range(20)])
-    node.changes.ask(MoveSlots(ranges_of({key_slot(name.encode())}), GroupId(4)), lambda _: None)
+    node.changes.propose(MoveSlots(ranges_of({key_slot(name.encode())}), GroupId(4)), lambda _: None)
     fleet[1].clock.look_ns = 1_000_000
     brought = [0]
     while node.config.table.last_move == 0 or node.config.table.moves:
         node.raft_tick()
         fleet.tick_all()
-        brought.append(len(node.sides[3].shard.keyspace.databases[0]))
+        brought.append(len(node.shards[3].shard.keyspace.databases[0]))
     assert brought[-1] == 20
     assert max(later - now for now, later in pairwise(brought)) <= 4
 
@@ -245,7 +247,7 @@ def test_a_single_node_does_not_send_internal_replies_to_a_socket() -> None:
         node.receive(client.session, data)
         persists = node.drive_raft()
         node.take_frames()
-        assert node.desk.take_outgoing().keys().isdisjoint(node.desk.parts.values())
+        assert node.registry.take_outgoing().keys().isdisjoint(node.registry.sub_sessions.values())
         world._write(persists)
         node.on_persisted(persists)
 
@@ -261,7 +263,7 @@ def test_migrated_keys_are_evicted_like_any_others(fleet: Fleet) -> None:
     finish_moves(fleet)
     fleet.pass_time(1000)
     say(fleet, client, *(f"SET {later}{number} {'x' * 100}" for number in range(200)))
-    say(fleet, client, f"CONFIG SET maxmemory {fleet[1].node.sides[0].room.used_bytes()[0] * 3 // 4}")
+    say(fleet, client, f"CONFIG SET maxmemory {fleet[1].node.shards[0].room.used_bytes()[0] * 3 // 4}")
     left = [len(keys) for keys in say(fleet, client, f"KEYS {moved}*", f"KEYS {later}*")]  # type: ignore[arg-type]
     assert left[0] < 120
     assert left[1] > 180
@@ -270,13 +272,13 @@ def test_migrated_keys_are_evicted_like_any_others(fleet: Fleet) -> None:
 def test_leftover_source_keys_are_neither_counted_nor_iterated(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
     """Iterating over a million keys would stall each DBSIZE for half a second."""
     monkeypatch.setattr("redraft.commands.slot_moves.CLEARED_KEYS", 1)
-    monkeypatch.setattr("redraft.node.migration.throttle.BUSY_A_SECOND", 0)
+    monkeypatch.setattr("redraft.node.migration.throttle.BUSY_COMMANDS_PER_SECOND", 0)
     client, tag = fleet[2].connect(), "{" + keys_at(fleet, 1)[0] + "}"
     say(fleet, client, *(f"SET {tag}{number} v" for number in range(60)))
     ask_to_move(fleet, [tag], 2)
     while fleet[1].node.config.table.moves:
         fleet.pass_time(RAFT_TICK_MS)
-    assert fleet[2].node.sides[1].shard.keyspace.databases[0].size > 50
+    assert fleet[2].node.shards[1].shard.keyspace.databases[0].size > 50
     monkeypatch.setattr("redraft.keyspace.slot_counts.slots_of", None)
     size, info, shards = say(fleet, client, "DBSIZE", "INFO keyspace", "REDRAFT SHARDS")
     assert size == 60
@@ -287,7 +289,7 @@ def test_leftover_source_keys_are_neither_counted_nor_iterated(fleet: Fleet, mon
 def test_source_cleanup_emits_no_keyspace_events(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
     """The source deletes the keys incrementally, and some reach their old expiry time first."""
     monkeypatch.setattr("redraft.commands.slot_moves.CLEARED_KEYS", 1)
-    monkeypatch.setattr("redraft.node.migration.throttle.BUSY_A_SECOND", 0)
+    monkeypatch.setattr("redraft.node.migration.throttle.BUSY_COMMANDS_PER_SECOND", 0)
     listener, client = fleet[2].connect(), fleet[3].connect()
     tag = "{" + keys_at(fleet, 1)[0] + "}"
     say(fleet, client, *(f"SET {tag}{number} v PX 2000" for number in range(60)))
@@ -297,7 +299,7 @@ def test_source_cleanup_emits_no_keyspace_events(fleet: Fleet, monkeypatch: pyte
     say(fleet, client, *(f"PERSIST {tag}{number}" for number in range(60)))
     fleet.pass_time(RAFT_TICK_MS)
     say(fleet, listener, "CONFIG SET notify-keyspace-events KA", "PSUBSCRIBE __key*")
-    assert fleet[2].node.sides[1].shard.keyspace.databases[0].size > 50
+    assert fleet[2].node.shards[1].shard.keyspace.databases[0].size > 50
     fleet.pass_time(2500)
     assert say(fleet, client, "DBSIZE", f"DEL {tag}0") == [60, 1]
     fleet.pass_time(RAFT_TICK_MS)
@@ -311,16 +313,16 @@ def test_a_read_retried_after_failover_is_routed_to_the_new_slot_owner(
     key = keys_at(fleet, 1)[0]
     client = fleet[3].connect()
     assert say(fleet, client, f"SET {key} v") == [b"OK"]
-    silent = fleet[2].node.sides[1]
-    monkeypatch.setattr(silent.reads, "on_question", lambda *_: None)
+    silent = fleet[2].node.shards[1]
+    monkeypatch.setattr(silent.reads, "on_read_index_request", lambda *_: None)
     monkeypatch.setattr(silent.guests, "on_request", lambda *_: None)
     client.ask(f"GET {key}")
-    fleet.pass_time(PATIENCE_TICKS * RAFT_TICK_MS)
+    fleet.pass_time(TIMEOUT_TICKS * RAFT_TICK_MS)
     ask_to_move(fleet, keys_at(fleet, 1), 2)
     finish_moves(fleet)
     assert client.replies() == []
-    silent.leadership.hand_over(silent.shard.raft, fleet[3].id)
-    silent.stir()
+    silent.leadership.transfer_leadership(silent.shard.raft, fleet[3].id)
+    silent.activate()
     fleet.pass_time(1000)
     assert client.replies() == [b"v"]
 
@@ -348,7 +350,7 @@ def test_a_node_without_metadata_serves_no_commands_for_the_initial_slots(fleet:
     node.config.tables[1:] = []
     slot_map = SlotMap(node, 4)
     assert slot_map.refresh()
-    assert slot_map.places == [SHUT] * SLOT_COUNT
+    assert slot_map.shard_indexes == [FROZEN] * SLOT_COUNT
 
 
 def test_a_leader_without_metadata_lets_scripts_use_the_initial_slots_of_its_shard(fleet: Fleet) -> None:
@@ -370,10 +372,10 @@ def test_slots_transferred_to_a_shard_that_does_not_exist_locally_are_frozen(fle
     ask_to_move(fleet, keys, 3)
     node = fleet[2].node
     [number] = node.config.table.moves
-    slot_map = SlotMap(cast(Any, SimpleNamespace(config=node.config, sides=node.sides[:3])), 4)
-    slot_map.done = {number}
+    slot_map = SlotMap(cast(Any, SimpleNamespace(config=node.config, shards=node.shards[:3])), 4)
+    slot_map.completed_moves = {number}
     assert slot_map.refresh()
-    assert {slot_map.places[key_slot(key.encode())] for key in keys} == {SHUT}
+    assert {slot_map.shard_indexes[key_slot(key.encode())] for key in keys} == {FROZEN}
 
 
 @pytest.mark.parametrize("pattern", ["*", "key-*"])
@@ -414,14 +416,16 @@ def test_leader_balancing_does_not_interrupt_a_migration(
 ) -> None:
     """The copy would restart, and would never finish if a leader's clock is intermittently skewed."""
     node = fleet[2].node
-    side = next(side for side in node.sides[1:] if node.balance.homes()[side.shard.group] != node.id)
+    shard_ctx = next(
+        shard_ctx for shard_ctx in node.shards[1:] if node.balance.preferred_leaders()[shard_ctx.shard.group] != node.id
+    )
     with monkeypatch.context() as slow:
         for world in fleet.worlds.values():
             slow.setattr(world.node.moving, "step", lambda: None)
-        source, to = (side.place, 0) if is_source else (0, side.place)
+        source, to = (shard_ctx.place, 0) if is_source else (0, shard_ctx.place)
         ask_to_move(fleet, keys_at(fleet, source), to)
         fleet.pass_time(15_000)
-        assert side.shard.raft.leader is not None
+        assert shard_ctx.shard.raft.leader is not None
     finish_moves(fleet)
     fleet.pass_time(15_000)
-    assert side.shard.raft.leader is None
+    assert shard_ctx.shard.raft.leader is None

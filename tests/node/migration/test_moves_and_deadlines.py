@@ -25,7 +25,7 @@ def fleet() -> Fleet:
 
 def begin_move(fleet: Fleet) -> None:
     """Start migrating all slots of the second shard to the first, and run until keys are in flight."""
-    fleet[3].node.changes.ask(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
+    fleet[3].node.changes.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
     fleet.settle()
     source = fleet[2].node
     source.raft_tick()
@@ -37,7 +37,7 @@ def begin_move(fleet: Fleet) -> None:
 
 def test_a_slow_chunk_does_not_shift_expiry_times(fleet: Fleet) -> None:
     client = fleet[3].connect()
-    deadline_ms = fleet[1].node.sides[0].state_ms + 60_000
+    deadline_ms = fleet[1].node.shards[0].state_ms + 60_000
     assert say(fleet, client, *[f"SET {key} v PXAT {deadline_ms}" for key in KEYS]) == [b"OK"] * len(KEYS)
     begin_move(fleet)
     for world in fleet.worlds.values():
@@ -48,11 +48,11 @@ def test_a_slow_chunk_does_not_shift_expiry_times(fleet: Fleet) -> None:
 
 @pytest.mark.parametrize("ahead_ms", [-5000, 5000])
 def test_a_ttl_is_preserved_between_shards_with_different_clocks(fleet: Fleet, ahead_ms: int) -> None:
-    client, clocks = fleet[3].connect(), fleet[1].node.sides[0].clocks
+    client, clocks = fleet[3].connect(), fleet[1].node.shards[0].clocks
     for world in fleet.worlds.values():
-        side = world.node.sides[1 if ahead_ms < 0 else 0]
+        shard_ctx = world.node.shards[1 if ahead_ms < 0 else 0]
         now_ns = world.node.clock.monotonic_ns()
-        side.clocks.state.set(clocks.now_ns(now_ns) + abs(ahead_ms) * 1_000_000, now_ns)
+        shard_ctx.clocks.state.set(clocks.now_ns(now_ns) + abs(ahead_ms) * 1_000_000, now_ns)
     assert say(fleet, client, *[f"SET {key} v PX 60000" for key in KEYS]) == [b"OK"] * len(KEYS)
     begin_move(fleet)
     finish_moves(fleet)

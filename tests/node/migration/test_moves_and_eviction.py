@@ -12,7 +12,7 @@ from redraft.cluster.slot_moves import CancelMove, MoveSlots
 from redraft.ids import GroupId
 from redraft.keyspace.migration_ledger import MigrationLedger
 from redraft.node.migration.internal_client import Steps
-from redraft.node.migration.task import Carrier
+from redraft.node.migration.task import MigrationTask
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.shards import finish_moves, fleet_of_four
@@ -25,7 +25,7 @@ CHANGES = ["REDRAFT MERGE 1 2", "REDRAFT MERGE 2 1", "REDRAFT MOVE 4096-7000 3",
 @pytest.fixture
 def fleet(monkeypatch: pytest.MonkeyPatch) -> Fleet:
     """Node 1 leads shard 1, and node 2 the three others. Keys move and are deleted in many steps."""
-    monkeypatch.setattr("redraft.node.migration.chunks.PART_KEYS", 3)
+    monkeypatch.setattr("redraft.node.migration.chunks.CHUNK_KEYS", 3)
     monkeypatch.setattr("redraft.commands.slot_moves.CLEARED_KEYS", 10)
     monkeypatch.setattr("redraft.node.migration.usage_transfer.KEYS_PER_COMMAND", 5)
     return fleet_of_four()
@@ -46,7 +46,7 @@ def fill(fleet: Fleet, policy: str = "allkeys-lru") -> int:
     ask(fleet, *[f"RPUSH {key} {'v' * 9000}" if key in MOVED[::2] else f"SET {key} {'v' * 900}" for key in KEYS])
     ask(fleet, *[f"EXPIRE {key} 9999" for key in KEYS])
     fleet.pass_time(2 * RAFT_TICK_MS)
-    limit = fleet[1].node.sides[0].room.used_bytes()[0] * 100 // 96
+    limit = fleet[1].node.shards[0].room.used_bytes()[0] * 100 // 96
     configure(fleet, f"maxmemory {limit}")
     return limit
 
@@ -60,18 +60,18 @@ def finish(fleet: Fleet) -> None:
 
 def move_with(fleet: Fleet, monkeypatch: pytest.MonkeyPatch, meanwhile: Callable[[], object]) -> None:
     """Move all slots of shard 2 to shard 1, and call `meanwhile` between the copy and the hand-over."""
-    hand_over = Carrier._hand_over
+    transfer_leadership = MigrationTask._cut_over
     with monkeypatch.context() as paused:
 
-        def pause(carrier: Carrier) -> Steps:
+        def pause(carrier: MigrationTask) -> Steps:
             paused.setattr(
-                "redraft.node.migration.manager.Moving.step", lambda self: setattr(self, "is_held_up", False)
+                "redraft.node.migration.manager.Moving.step", lambda self: setattr(self, "has_deferred_work", False)
             )
             yield carrier._bring([b"0", b"{%b}absent" % MOVED[0].encode(), b""])
-            yield from hand_over(carrier)
+            yield from transfer_leadership(carrier)
 
-        paused.setattr(Carrier, "_hand_over", pause)
-        fleet[3].node.changes.ask(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
+        paused.setattr(MigrationTask, "_cut_over", pause)
+        fleet[3].node.changes.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
         fleet.pass_time(5 * RAFT_TICK_MS)
         assert fleet[1].node.duplicates.total_bytes() > 200_000
         meanwhile()
@@ -109,15 +109,15 @@ def test_the_limit_holds_for_writes_during_a_move(fleet: Fleet, monkeypatch: pyt
     def write() -> None:
         ask(fleet, *[f"SET {{b}}{number} {'v' * 2000} EX 99999" for number in range(50)])
         fleet.pass_time(5 * RAFT_TICK_MS)
-        assert 0.85 * limit < node.sides[0].room.used_bytes()[0] - node.duplicates.total_bytes() < 1.02 * limit
-        assert all(node.sides[0].shard.keyspace.databases[0].peek(key.encode()) is not None for key in MOVED)
+        assert 0.85 * limit < node.shards[0].room.used_bytes()[0] - node.duplicates.total_bytes() < 1.02 * limit
+        assert all(node.shards[0].shard.keyspace.databases[0].peek(key.encode()) is not None for key in MOVED)
 
     move_with(fleet, monkeypatch, write)
 
 
 def test_a_cancelled_move_evicts_nothing(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
     def cancel() -> None:
-        fleet[3].node.changes.ask(CancelMove(1), lambda _: None)
+        fleet[3].node.changes.propose(CancelMove(1), lambda _: None)
         fleet.pass_time(2 * RAFT_TICK_MS)
 
     fill(fleet)
@@ -129,7 +129,7 @@ def test_a_cancelled_move_evicts_nothing(fleet: Fleet, monkeypatch: pytest.Monke
 def test_a_replica_that_missed_the_start_evicts_nothing(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
     def forget() -> None:
         for world in fleet.worlds.values():
-            world.node.sides[0].shard.keyspace.migrations = MigrationLedger()
+            world.node.shards[0].shard.keyspace.migrations = MigrationLedger()
 
     fill(fleet)
     move_with(fleet, monkeypatch, forget)
@@ -139,7 +139,7 @@ def test_a_replica_that_missed_the_start_evicts_nothing(fleet: Fleet, monkeypatc
 def test_the_source_releases_the_dict_entries_of_moved_keys(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.undo()
     staying, leaving = sorted(MOVED[:2], key=lambda key: key_slot(key.encode()))
-    source = fleet[2].node.sides[1].shard.keyspace
+    source = fleet[2].node.shards[1].shard.keyspace
     ask(fleet, "MSET " + " ".join(f"{{{staying}}}{number} v" for number in range(1100)))
     fleet.pass_time(2 * RAFT_TICK_MS)
     before = sum(map(sys.getsizeof, source.databases[0].segments))

@@ -27,7 +27,7 @@ def load(fleet: Fleet, client: Client) -> None:
 def libraries(fleet: Fleet) -> list[set[str]]:
     """Return the library names on each shard's leader."""
     return [
-        {name for side in (fleet[1].node.sides[place],) for name in side.shard.keyspace.library.functions}
+        {name for shard_ctx in (fleet[1].node.shards[place],) for name in shard_ctx.shard.keyspace.library.functions}
         for place in range(4)
     ]
 
@@ -47,7 +47,7 @@ def test_a_library_is_on_all_shards_or_on_none(fleet: Fleet, is_deleted: bool, s
     else:
         load(fleet, client)
     fleet.settle()
-    fleet[1].node.changes.ask(MoveSlots(((5000, 5100),), GroupId(1)), lambda _: None)
+    fleet[1].node.changes.propose(MoveSlots(((5000, 5100),), GroupId(1)), lambda _: None)
     for _ in range(20):
         fleet.pass_time(RAFT_TICK_MS)
     assert not fleet[1].node.config.table.moves

@@ -11,7 +11,7 @@ from redraft.cluster.slot_moves import MoveSlots
 from redraft.ids import GroupId
 from redraft.node.migration import chunks
 from redraft.node.placement import leader_balancer
-from redraft.node.routing.local_shards import NEWS_MS
+from redraft.node.routing.local_shards import STALE_TOPOLOGY_MS
 from redraft.slots import key_slot, ranges_of
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.shards import finish_moves, fleet_of_four
@@ -37,11 +37,11 @@ def test_a_forwarded_command_ignores_the_redirect_setting_of_the_leader(fleet: F
     fleet[2].clock.ns += 3_000_000_000
     client.ask(f"MSET {one} 1 {other} 2")
     for _ in range(4):
-        if not leader.sides[1].forwarding.held:
+        if not leader.shards[1].forwarder.held:
             fleet.tick_all()
-    assert leader.sides[1].forwarding.held
-    leader.sides[1].shard.closed = frozenset({key_slot(key.encode()) for key in keys_at(1)[2:3]})
-    leader.follow_slots()
+    assert leader.shards[1].forwarder.held
+    leader.shards[1].shard.closed = frozenset({key_slot(key.encode()) for key in keys_at(1)[2:3]})
+    leader.refresh_routing()
     fleet.settle()
     fleet.pass_time(4 * RAFT_TICK_MS)
     assert client.replies() == [b"OK"]
@@ -60,15 +60,15 @@ def test_no_command_sees_a_partly_migrated_slot(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch, asking: list[str]
 ) -> None:
     """Redis replies TRYAGAIN in that state, or ASK for one key. In redraft a slot changes owner atomically."""
-    monkeypatch.setattr(chunks, "PART_KEYS", 1)
+    monkeypatch.setattr(chunks, "CHUNK_KEYS", 1)
     monkeypatch.setattr(chunks, "QUIET_FACTOR", 1)
     tag = keys_at(1)[0]
     slot, keys = key_slot(tag.encode()), [f"{{{tag}}}{number}" for number in range(20)]
     for world in fleet.worlds.values():
         world.node.settings.redirect = "moved"
     assert say(fleet, fleet[2].connect(), f"MSET {' 0 '.join(keys)} 0") == [b"OK"]
-    fleet[3].node.changes.ask(MoveSlots(((slot, slot),), GroupId(1)), lambda _: None)
-    there = fleet[1].node.sides[0].shard.keyspace.databases[0]
+    fleet[3].node.changes.propose(MoveSlots(((slot, slot),), GroupId(1)), lambda _: None)
+    there = fleet[1].node.shards[0].shard.keyspace.databases[0]
     lines = [*asking, f"MSET {' 1 '.join(keys)} 1", *asking, f"MGET {' '.join(keys)}"]
     clients = {node: fleet[node].connect() for node in (1, 2, 3)}
     told: dict[int, list[object]] = {node: [] for node in clients}
@@ -101,7 +101,7 @@ def test_operator_queries_cover_all_shards(fleet: Fleet) -> None:
     """Cluster clients sum DBSIZE over the leaders, but operators and `redraft rebalance` query one node."""
     say(fleet, fleet[3].connect(), *[f"SET {key} v" for key in KEYS])
     slots = ranges_of({key_slot(key.encode()) for key in keys_at(1)})
-    fleet[3].node.changes.ask(MoveSlots(slots, GroupId(3)), lambda _: None)
+    fleet[3].node.changes.propose(MoveSlots(slots, GroupId(3)), lambda _: None)
     finish_moves(fleet)
     for node in (1, 2, 3):
         fleet[node].node.settings.redirect = "moved"
@@ -114,18 +114,18 @@ def test_operator_queries_cover_all_shards(fleet: Fleet) -> None:
 
 def test_the_former_owner_of_slots_still_reports_their_keys(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
     """The client may not know yet that another node leads their shard (see `local_shards`)."""
-    monkeypatch.setattr(leader_balancer, "SETTLED_NS", 1 << 62)
+    monkeypatch.setattr(leader_balancer, "MIN_TENURE_NS", 1 << 62)
     say(fleet, fleet[3].connect(), *[f"SET {key} v" for key in KEYS])
     for world in fleet.worlds.values():
         world.node.settings.redirect = "moved"
-    fleet.pass_time(NEWS_MS + RAFT_TICK_MS)
+    fleet.pass_time(STALE_TOPOLOGY_MS + RAFT_TICK_MS)
     client = fleet[1].connect()
     here = {key.encode() for key in keys_at(0)}
     assert {*cast(list[bytes], say(fleet, client, "KEYS *")[0])} == here
     gone = key_slot(keys_at(0)[0].encode())
-    fleet[3].node.changes.ask(MoveSlots(((gone, gone),), GroupId(3)), lambda _: None)
+    fleet[3].node.changes.propose(MoveSlots(((gone, gone),), GroupId(3)), lambda _: None)
     finish_moves(fleet)
-    fleet.pass_time(NEWS_MS + RAFT_TICK_MS)
+    fleet.pass_time(STALE_TOPOLOGY_MS + RAFT_TICK_MS)
     assert {*cast(list[bytes], say(fleet, client, "KEYS *")[0])} >= here
     assert str(say(fleet, client, f"GET {keys_at(0)[0]}")[0]) == f"MOVED {gone} 10.0.0.2:7000"
     assert {*cast(list[bytes], say(fleet, client, "KEYS *")[0])} == here - {keys_at(0)[0].encode()}

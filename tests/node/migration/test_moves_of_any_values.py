@@ -52,10 +52,10 @@ def contents(keyspace: Keyspace, now_ms: int) -> dict[bytes, Any]:
 @pytest.mark.parametrize("seed", range(tries(3)))
 def test_the_destination_matches_the_source_at_ownership_transfer(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     random = Random(seed)
-    monkeypatch.setattr("redraft.node.migration.chunks.PART_KEYS", random.choice((1, 3, 250)))
-    monkeypatch.setattr("redraft.node.migration.chunks.PART_BYTES", random.choice((60, 300)))
+    monkeypatch.setattr("redraft.node.migration.chunks.CHUNK_KEYS", random.choice((1, 3, 250)))
+    monkeypatch.setattr("redraft.node.migration.chunks.CHUNK_BYTES", random.choice((60, 300)))
     fleet = fleet_of_four()
-    source, to, own = fleet[2].node.sides[1].shard, fleet[1].node.sides[0].shard, Ownership.own
+    source, to, own = fleet[2].node.shards[1].shard, fleet[1].node.shards[0].shard, Ownership.own
     found: list[dict[bytes, Any]] = []
 
     def compare(self: Ownership, move: int) -> Ownership:
@@ -76,7 +76,7 @@ def test_the_destination_matches_the_source_at_ownership_transfer(seed: int, mon
     for _ in range(300):
         change()
     say(fleet, client, "PING")
-    fleet[3].node.changes.ask(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
+    fleet[3].node.changes.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
     while not found:
         change()
         for world in fleet.worlds.values():

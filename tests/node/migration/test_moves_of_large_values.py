@@ -33,13 +33,13 @@ SEEN = [
 
 @pytest.fixture
 def fleet(monkeypatch: pytest.MonkeyPatch) -> Fleet:
-    monkeypatch.setattr("redraft.node.migration.chunks.PART_KEYS", 8)
-    monkeypatch.setattr("redraft.node.migration.chunks.PART_BYTES", 600)
+    monkeypatch.setattr("redraft.node.migration.chunks.CHUNK_KEYS", 8)
+    monkeypatch.setattr("redraft.node.migration.chunks.CHUNK_BYTES", 600)
     return fleet_of_four()
 
 
 def move(fleet: Fleet) -> None:
-    fleet[3].node.changes.ask(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
+    fleet[3].node.changes.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
 
 
 def pass_a_moment(fleet: Fleet) -> None:
@@ -64,14 +64,14 @@ def test_a_large_collection_arrives_unchanged(fleet: Fleet, monkeypatch: pytest.
     assert max(sizes) <= 8
     assert fleet[1].node.config.table.ended[-1].end.keys == KEYS
     for world in fleet.worlds.values():
-        world.node.sides[0].shard.keyspace.check()
+        world.node.shards[0].shard.keyspace.check()
 
 
 def test_a_value_touched_between_chunks_after_the_seal_arrives_intact(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Eviction can do this; clients can no longer access the key."""
-    client, source, touched = fleet[3].connect(), fleet[2].node.sides[1].shard.keyspace, []
+    client, source, touched = fleet[3].connect(), fleet[2].node.shards[1].shard.keyspace, []
     say(fleet, client, *BUILT)
     portion_of = Hash.portion
 

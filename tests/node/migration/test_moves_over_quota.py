@@ -23,15 +23,15 @@ KEYS = [key for key in (f"key-{number}" for number in range(400)) if key_slot(ke
 @pytest.fixture
 def fleet(monkeypatch: pytest.MonkeyPatch) -> Fleet:
     """Three nodes and four shards; the first leads the first shard, the second all others."""
-    monkeypatch.setattr("redraft.node.migration.chunks.PART_KEYS", 10)
-    monkeypatch.setattr("redraft.node.migration.chunks.PART_BYTES", 4000)
+    monkeypatch.setattr("redraft.node.migration.chunks.CHUNK_KEYS", 10)
+    monkeypatch.setattr("redraft.node.migration.chunks.CHUNK_BYTES", 4000)
     monkeypatch.setattr("redraft.node.migration.chunks.QUIET_FACTOR", 1)
     return fleet_of_four()
 
 
 def begin_move(fleet: Fleet) -> dict[str, Any]:
     """Start migrating all slots of the second shard to the first, and return the status after a while."""
-    fleet[3].node.changes.ask(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
+    fleet[3].node.changes.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
     fleet.pass_time(20 * RAFT_TICK_MS)
     (((*words,),),) = say(fleet, fleet[3].connect(), "REDRAFT MOVES")
     return {name.decode(): value for name, value in zip(words[::2], words[1::2], strict=True)}
@@ -39,7 +39,7 @@ def begin_move(fleet: Fleet) -> dict[str, Any]:
 
 def keys_here(fleet: Fleet) -> int:
     """Return the first shard's key count, including hidden keys."""
-    return fleet[1].node.sides[0].shard.keyspace.databases[0].size
+    return fleet[1].node.shards[0].shard.keyspace.databases[0].size
 
 
 def test_keys_stay_at_the_source_while_the_destination_is_out_of_memory(fleet: Fleet) -> None:
@@ -65,7 +65,7 @@ def test_a_migration_proceeds_if_the_destination_can_evict(fleet: Fleet) -> None
     assert say(fleet, client, "SET a v") == [b"OK"]
     leader.settings.maxmemory = 100_000  # the keys take 65,000 bytes, twice that during the migration
     leader.settings.maxmemory_policy = "allkeys-lru"
-    leader.sides[0].evictor.follow_policy()
+    leader.shards[0].evictor.apply_policy()
     begin_move(fleet)
     assert not leader.config.table.moves
 
@@ -74,9 +74,9 @@ def test_an_oversized_key_is_reported_and_the_migration_can_be_cancelled(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
-        "redraft.node.migration.internal_client.MOST_UNANSWERED", 1
+        "redraft.node.migration.internal_client.MAX_UNANSWERED", 1
     )  # chunks in the same entry are rejected together
-    client, raft = fleet[3].connect(), fleet[1].node.sides[0].shard.raft
+    client, raft = fleet[3].connect(), fleet[1].node.shards[0].shard.raft
     assert say(fleet, client, *[f"SET {key} v" for key in KEYS[:30]], f"SET {KEYS[30]} {'v' * 5000}")[-1] == b"OK"
     assert raft.leader is not None
     raft.leader._config = structs.replace(raft.leader._config, max_entry_bytes=4000)
@@ -84,7 +84,7 @@ def test_an_oversized_key_is_reported_and_the_migration_can_be_cancelled(
     assert told["state"] == b"is stuck"
     assert KEYS[30].encode() in told["problem"]
     assert b"too large" in told["problem"]
-    fleet[3].node.changes.ask(CancelMove(1), lambda _: None)
+    fleet[3].node.changes.propose(CancelMove(1), lambda _: None)
     fleet.pass_time(20 * RAFT_TICK_MS)
     assert not fleet[1].node.config.table.moves
     assert keys_here(fleet) == 0
@@ -95,7 +95,7 @@ def test_a_migration_reports_why_its_keys_were_rejected(fleet: Fleet, monkeypatc
     client = fleet[3].connect()
     assert say(fleet, client, *[f"SET {key} v" for key in KEYS[:30]])[-1] == b"OK"
     with monkeypatch.context() as patched:
-        patched.setattr(Keyspace, "by_word", lambda self: {b"no number": self.databases[0]})
+        patched.setattr(Keyspace, "by_label", lambda self: {b"no number": self.databases[0]})
         told = begin_move(fleet)
     assert told["state"] == b"is stuck"
     assert b"ERR" in told["problem"]

@@ -24,7 +24,7 @@ def key_of_second_shard() -> str:
 
 
 def ask_to_move(fleet: Fleet, key: str, to: int) -> None:
-    fleet[3].node.changes.ask(MoveSlots(ranges_of({key_slot(key.encode())}), GroupId(to)), lambda _: None)
+    fleet[3].node.changes.propose(MoveSlots(ranges_of({key_slot(key.encode())}), GroupId(to)), lambda _: None)
     fleet.settle()
 
 
@@ -32,16 +32,16 @@ def test_a_leadership_transfer_during_a_migration_loses_no_write(fleet: Fleet) -
     key, client = key_of_second_shard(), fleet[3].connect()
     assert say(fleet, client, f"SET {key} 0") == [b"OK"]
     ask_to_move(fleet, key, 1)
-    source, heir = fleet[2].node, fleet[3].node
+    source, transferee = fleet[2].node, fleet[3].node
     source.raft_tick()
     while not source.moving.progress[1].keys:
         fleet.tick_all()
-    source.sides[1].leadership.hand_over(source.sides[1].shard.raft, heir.id)
-    source.sides[1].stir()
+    source.shards[1].leadership.transfer_leadership(source.shards[1].shard.raft, transferee.id)
+    source.shards[1].activate()
     for _ in range(30):
         client.ask(f"INCR {key}")
         fleet.tick_all()
-        if not heir.sides[1].serves:
+        if not transferee.shards[1].holds_lease:
             for node in (1, 3):
                 fleet[node].clock.ns += 1_000_000
                 fleet[node].node.raft_tick()
@@ -69,7 +69,7 @@ def test_stale_reads_see_the_writes_of_their_own_connection(fleet: Fleet) -> Non
 def test_an_idempotent_write_is_applied_once_whenever_its_slot_migrates(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("redraft.node.migration.chunks.PART_KEYS", 1)
+    monkeypatch.setattr("redraft.node.migration.chunks.CHUNK_KEYS", 1)
     key, client = key_of_second_shard(), fleet[3].connect()
     assert say(fleet, client, *[f"SET {{{key}}}{n} v" for n in range(5)]) == [b"OK"] * 5
     ask_to_move(fleet, key, 1)
@@ -104,12 +104,12 @@ def test_a_source_that_lost_its_seal_gives_up_slots_that_the_destination_owns(fl
     received = [b"RECEIVE", b"1", b"1", b"%d-%d" % (slot, slot), b"0-4095"]
     owned = [b"OWN", b"1", b"1", b"0", b"%d" % leader.now_ms, library.encode(library.EMPTY)]
     for argv in ([b"REDRAFT", *received], [b"REDRAFT", *owned]):
-        leader.sides[0].shard.add_write(None, leader.table.lookup_logged(argv), argv, 0)
-        leader.sides[0].stir()
+        leader.shards[0].shard.add_write(None, leader.table.lookup_logged(argv), argv, 0)
+        leader.shards[0].activate()
     fleet.settle()
     ask_to_move(fleet, key, 1)
     if is_cancelled:
-        leader.changes.ask(CancelMove(1), lambda _: None)
+        leader.changes.propose(CancelMove(1), lambda _: None)
     finish_moves(fleet)
     (ended,) = leader.config.table.ended
     assert ended.end.is_done
@@ -134,8 +134,8 @@ def test_a_transaction_is_discarded_if_its_slot_stays_frozen_too_long(fleet: Fle
     key, client, other = key_of_second_shard(), fleet[2].connect(), fleet[2].connect()
     assert say(fleet, client, "MULTI", f"SET {key} 1") == [b"OK", b"QUEUED"]
     assert say(fleet, other, "MULTI") == [b"OK"]
-    fleet[2].node.sides[1].shard.closed = frozenset({key_slot(key.encode())})
-    fleet[2].node.follow_slots()
+    fleet[2].node.shards[1].shard.closed = frozenset({key_slot(key.encode())})
+    fleet[2].node.refresh_routing()
     assert say(fleet, client, "EXEC", "PING") + say(fleet, other, f"SET {key} 2", "PING", "EXEC", "PING") == []
     fleet.pass_time(6000)
     is_moving, pong = client.replies()
@@ -152,8 +152,8 @@ def test_a_transaction_is_discarded_if_its_slot_stays_frozen_too_long(fleet: Fle
 def test_a_timeout_on_a_frozen_slot_disconnects_a_client_in_close_mode(fleet: Fleet, line: str) -> None:
     key, client = key_of_second_shard(), fleet[2].connect()
     assert say(fleet, client, "CLIENT ON-UNKNOWN-OUTCOME close") == [b"OK"]
-    fleet[2].node.sides[1].shard.closed = frozenset({key_slot(key.encode())})
-    fleet[2].node.follow_slots()
+    fleet[2].node.shards[1].shard.closed = frozenset({key_slot(key.encode())})
+    fleet[2].node.refresh_routing()
     say(fleet, client, *line.format(key=key).split("|"))
     fleet.pass_time(6000)
     assert client.closed
@@ -164,11 +164,11 @@ def test_a_transaction_that_cannot_be_forwarded_stays_open_during_a_migration(fl
     key, client, node = key_of_second_shard(), fleet[1].connect(), fleet[1].node
     fleet.cut_between(1, 2)
     assert say(fleet, client, "MULTI", f"SET {key} 1", "EXEC") == [b"OK", b"QUEUED"]
-    assert node.sides[1].forwarding.held
-    node.sides[1].shard.closed = frozenset({key_slot(key.encode())})
-    node.follow_slots()
+    assert node.shards[1].forwarder.held
+    node.shards[1].shard.closed = frozenset({key_slot(key.encode())})
+    node.refresh_routing()
     fleet.tick_all()
-    assert not node.sides[1].forwarding.held
+    assert not node.shards[1].forwarder.held
     node.check()
 
 
@@ -177,7 +177,7 @@ def test_a_timeout_on_frozen_slots_reports_the_cause(fleet: Fleet, is_cut: bool,
     key, client = key_of_second_shard(), fleet[1].connect()
     ask_to_move(fleet, key, 3)
     fleet[2].node.raft_tick()
-    while not fleet[1].node.slot_map.is_any_shut():
+    while not fleet[1].node.slot_map.is_any_frozen():
         fleet.tick_all()
     fleet.kill(2)  # it leads both shards
     if is_cut:
@@ -204,11 +204,11 @@ def test_a_leader_with_stale_metadata_rejects_writes_to_slots_that_migrated_agai
         finish_moves(fleet)
         ask_to_move(fleet, key, 3)
         finish_moves(fleet)
-        first = fleet[1].node.sides[0]
-        first.leadership.hand_over(first.shard.raft, behind.id)
-        first.stir()
+        first = fleet[1].node.shards[0]
+        first.leadership.transfer_leadership(first.shard.raft, behind.id)
+        first.activate()
         fleet.pass_time(2 * RAFT_TICK_MS)
-        assert behind.sides[0].serves
+        assert behind.shards[0].holds_lease
         client = fleet[2].connect()
         client.ask(f"SET {key} v")
         fleet.settle()

@@ -8,7 +8,7 @@ import pytest
 
 from redraft.cluster.slot_moves import MoveSlots
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index, NodeId
-from redraft.levels import BULKS
+from redraft.levels import BULK_MIGRATION
 from redraft.node.migration import chunks, task
 from redraft.node.transport.framing import FrameError
 from redraft.node.transport.outbox import Frame, Request
@@ -25,8 +25,8 @@ TEXT = "a-value-that-nobody-sends"
 
 @pytest.fixture(autouse=True)
 def _small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(chunks, "PART_KEYS", 1)
-    monkeypatch.setattr(chunks, "PART_BYTES", 2000)
+    monkeypatch.setattr(chunks, "CHUNK_KEYS", 1)
+    monkeypatch.setattr(chunks, "CHUNK_BYTES", 2000)
 
 
 def listen(
@@ -52,7 +52,7 @@ def filled(fleet: Fleet) -> Fleet:
 
 
 def move(fleet: Fleet, to: int = 1) -> None:
-    fleet[3].node.changes.ask(MoveSlots(SLOTS, GroupId(to)), lambda _: None)
+    fleet[3].node.changes.propose(MoveSlots(SLOTS, GroupId(to)), lambda _: None)
 
 
 def log_of(fleet: Fleet, node: int, group: int = 1) -> list[Entry]:
@@ -65,7 +65,7 @@ def expect_moved_at_once(fleet: Fleet) -> None:
     assert fleet[1].node.config.table.ended[-1].end.attempts == 1
     assert log_of(fleet, 1) == log_of(fleet, 2) == log_of(fleet, 3)
     for world in fleet.worlds.values():
-        assert [world.node.sides[0].shard.keyspace.databases[0].peek(key.encode()) for key in KEYS] == [
+        assert [world.node.shards[0].shard.keyspace.databases[0].peek(key.encode()) for key in KEYS] == [
             TEXT.encode()
         ] * len(KEYS)
 
@@ -93,17 +93,17 @@ def test_neither_a_split_nor_a_merge_sends_a_value_of_any_kind(monkeypatch: pyte
         say(fleet, client, order)
         finish_moves(fleet)
         assert sent == {1: 0, 2: 0, 3: 0}
-        assert [world.node.sides[place].shard.keyspace.databases[0].size for world in fleet.worlds.values()] == [8] * 3
+        assert [world.node.shards[place].shard.keyspace.databases[0].size for world in fleet.worlds.values()] == [8] * 3
         assert say(fleet, client, *seen) == before
 
 
 def test_two_local_shards_share_the_memory_of_migrating_strings() -> None:
     fleet, key = filled(fleet_of_four()), KEYS[0].encode()
-    before = [world.node.sides[1].shard.keyspace.databases[0].peek(key) for world in fleet.worlds.values()]
+    before = [world.node.shards[1].shard.keyspace.databases[0].peek(key) for world in fleet.worlds.values()]
     move(fleet)
     finish_moves(fleet)
     for world, value in zip(fleet.worlds.values(), before, strict=True):
-        assert world.node.sides[0].shard.keyspace.databases[0].peek(key) is value
+        assert world.node.shards[0].shard.keyspace.databases[0].peek(key) is value
 
 
 def test_a_restart_does_not_depend_on_deleted_source_keys(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -112,7 +112,7 @@ def test_a_restart_does_not_depend_on_deleted_source_keys(monkeypatch: pytest.Mo
     move(fleet)
     finish_moves(fleet)
     assert sent == {1: 0, 2: 0, 3: 0}
-    source = fleet[3].node.sides[1]
+    source = fleet[3].node.shards[1]
     source.flusher.run_to_end()
     assert not source.shard.keyspace.databases[0].size
     fleet.kill(3)
@@ -125,10 +125,10 @@ def test_a_follower_with_different_keys_gets_the_payload_before_the_next_heartbe
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     fleet = filled(fleet_of_four())
-    fleet[3].node.sides[1].shard.keyspace.databases[0].put(KEYS[7].encode(), b"of another moment")
+    fleet[3].node.shards[1].shard.keyspace.databases[0].put(KEYS[7].encode(), b"of another moment")
     sent = listen(fleet, monkeypatch)
     move(fleet)
-    while not fleet[3].node.abridging.misses:
+    while not fleet[3].node.payload_elision.misses:
         fleet.pass_time(RAFT_TICK_MS)
     assert log_of(fleet, 3) == log_of(fleet, 1)
     finish_moves(fleet)
@@ -138,7 +138,7 @@ def test_a_follower_with_different_keys_gets_the_payload_before_the_next_heartbe
 
 def test_keys_that_the_destination_leader_cannot_rebuild_are_sent_afterwards(monkeypatch: pytest.MonkeyPatch) -> None:
     fleet = filled(fleet_of_four())
-    fleet[1].node.sides[1].shard.keyspace.databases[0].delete(KEYS[7].encode())
+    fleet[1].node.shards[1].shard.keyspace.databases[0].delete(KEYS[7].encode())
     sent = listen(fleet, monkeypatch)
     move(fleet)
     finish_moves(fleet)
@@ -149,11 +149,11 @@ def test_keys_that_the_destination_leader_cannot_rebuild_are_sent_afterwards(mon
 def test_elision_stops_for_a_leader_that_has_none_of_the_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chunks, "QUIET_FACTOR", 1)
     fleet = filled(fleet_of_four())
-    fleet[1].node.sides[1].shard.keyspace.flush_all()
+    fleet[1].node.shards[1].shard.keyspace.flush_all()
     move(fleet)
     finish_moves(fleet)
     expect_moved_at_once(fleet)
-    assert task.MOST_MISSES <= fleet[1].node.abridging.misses < len(KEYS) // 3
+    assert task.MAX_MISSES <= fleet[1].node.payload_elision.misses < len(KEYS) // 3
 
 
 def test_a_large_value_with_one_missed_chunk_arrives_intact() -> None:
@@ -162,7 +162,7 @@ def test_a_large_value_with_one_missed_chunk_arrives_intact() -> None:
     fleet.pass_time(RAFT_TICK_MS)
     other = bytearray(TEXT.encode() * 600)
     other[3000] = 0
-    fleet[1].node.sides[1].shard.keyspace.databases[0].put(key.encode(), other)
+    fleet[1].node.shards[1].shard.keyspace.databases[0].put(key.encode(), other)
     move(fleet)
     finish_moves(fleet)
     assert b"slot_move_misses:1\r\n" in fleet[1].connect()("INFO", "shards")
@@ -180,7 +180,7 @@ def test_only_a_node_that_does_not_hold_the_source_is_sent_the_keys(monkeypatch:
     move(fleet)
     finish_moves(fleet)
     assert sent == {node: len(KEYS) if node == stranger else 0 for node in (1, 2, 3)}
-    assert not any(world.node.abridging.misses for world in fleet.worlds.values())
+    assert not any(world.node.payload_elision.misses for world in fleet.worlds.values())
     assert say(fleet, fleet[3].connect(), f"MGET {' '.join(KEYS)}") == [[TEXT.encode()] * len(KEYS)]
 
 
@@ -196,8 +196,8 @@ def test_client_writes_to_the_destination_do_not_prevent_elision(monkeypatch: py
         end()
         congested.append(fleet[1].node.congested())
 
-    end = fleet[1].node.sides[0].shard.end_batch
-    monkeypatch.setattr(fleet[1].node.sides[0].shard, "end_batch", end_batch)
+    end = fleet[1].node.shards[0].shard.end_batch
+    monkeypatch.setattr(fleet[1].node.shards[0].shard, "end_batch", end_batch)
     sent = listen(fleet, monkeypatch, write)
     move(fleet)
     finish_moves(fleet)
@@ -214,7 +214,7 @@ def test_a_key_changed_before_the_copy_reaches_it_is_sent_once(monkeypatch: pyte
     unchanged = [max(KEYS, key=lambda key: key_slot(key.encode()))]
 
     def write() -> None:
-        fleet[2].node.sides[1].shard.raft.tell_commit()  # or the others would miss the key
+        fleet[2].node.shards[1].shard.raft.broadcast_commit()  # or the others would miss the key
         if unchanged and any(each.keys for each in carrying.values()):
             client.ask(f"SETRANGE {unchanged.pop()} 0 a")
 
@@ -228,7 +228,7 @@ def test_a_key_changed_before_the_copy_reaches_it_is_sent_once(monkeypatch: pyte
 def test_a_cluster_with_an_older_node_uses_the_old_migration_format() -> None:
     class Older(WorldOfOne):
         def _open(self) -> None:
-            self.level = BULKS - 1
+            self.level = BULK_MIGRATION - 1
             super()._open()
 
     fleet = Fleet(world=Older)
@@ -248,7 +248,7 @@ def test_an_idle_node_deletes_migrated_keys_without_waiting_for_raft_ticks(monke
     move(fleet)
     finish_moves(fleet)
     assert len(KEYS) > 40  # at one key a Raft tick, most would be left
-    assert [world.node.sides[1].shard.keyspace.databases[0].size for world in fleet.worlds.values()] == [0] * 3
+    assert [world.node.shards[1].shard.keyspace.databases[0].size for world in fleet.worlds.values()] == [0] * 3
 
 
 def test_a_malformed_origin_closes_the_link() -> None:
@@ -256,13 +256,13 @@ def test_a_malformed_origin_closes_the_link() -> None:
     command = b"*8\r\n$7\r\nREDRAFT\r\n$4\r\nBULK\r\n" + b"$1\r\n1\r\n" * 4 + b"$4\r\nnone\r\n"
     request = Request(9, 1, 0, 2, command, group=FIRST_SHARD_GROUP, is_internal=True)
     with pytest.raises(FrameError, match="origin"):
-        fleet[1].node.incoming.receive_frame(NodeId(2), Frame(requests=[request], is_abridged=True))
+        fleet[1].node.incoming.receive_frame(NodeId(2), Frame(requests=[request], is_elided=True))
 
 
 def test_underestimated_values_do_not_produce_an_oversized_entry(monkeypatch: pytest.MonkeyPatch) -> None:
     """A collection's size is estimated from a sample of its members."""
-    monkeypatch.setattr(chunks, "PART_KEYS", 250)
-    monkeypatch.setattr(chunks, "PART_BYTES", 20_000)
+    monkeypatch.setattr(chunks, "CHUNK_KEYS", 250)
+    monkeypatch.setattr(chunks, "CHUNK_BYTES", 20_000)
     fleet, long_bytes = fleet_of_four(), 50_000
     fields = " ".join(f"f{number} {'x' * long_bytes if number == 1 else 'y'}" for number in range(40))
     say(fleet, fleet[2].connect(), *[f"HSET {key} {fields}" for key in KEYS[:12]])
@@ -270,20 +270,20 @@ def test_underestimated_values_do_not_produce_an_oversized_entry(monkeypatch: py
     finish_moves(fleet)
     assert say(fleet, fleet[1].connect(), *[f"HSTRLEN {key} f1" for key in KEYS[:12]]) == [long_bytes] * 12
     longest = max(len(each.data) for each in log_of(fleet, 1))
-    assert long_bytes < longest < chunks.QUIET_FACTOR * chunks.PART_BYTES + long_bytes
+    assert long_bytes < longest < chunks.QUIET_FACTOR * chunks.CHUNK_BYTES + long_bytes
 
 
 def test_elision_works_on_a_node_that_loaded_the_source_from_its_image(monkeypatch: pytest.MonkeyPatch) -> None:
     """Values built incrementally take more memory than the same values loaded from disk."""
-    monkeypatch.setattr(chunks, "PART_KEYS", 250)
+    monkeypatch.setattr(chunks, "CHUNK_KEYS", 250)
     fleet = fleet_of_four()
     say(fleet, fleet[2].connect(), *[f"SADD {key} m{number}" for key in KEYS for number in range(10)])
     fleet.pass_time(RAFT_TICK_MS)
-    fleet[3].node.sides[1].flusher.run_to_end()
+    fleet[3].node.shards[1].flusher.run_to_end()
     fleet.kill(3)
     fleet.start(3)
     fleet.pass_time(5 * RAFT_TICK_MS)
     move(fleet)
     finish_moves(fleet)
-    assert [world.node.abridging.misses for world in fleet.worlds.values()] == [0] * 3
+    assert [world.node.payload_elision.misses for world in fleet.worlds.values()] == [0] * 3
     assert say(fleet, fleet[1].connect(), *[f"SCARD {key}" for key in KEYS]) == [10] * len(KEYS)

@@ -11,7 +11,7 @@ import pytest
 from redraft.cluster.slot_moves import EndMove, MoveSlots
 from redraft.ids import GroupId, NodeId
 from redraft.keyspace import library
-from redraft.node.shards.context import Side
+from redraft.node.shards.context import ShardContext
 from redraft.node.transport.outbox import Answer, Frame, Request
 from redraft.shard.entry import pack
 from redraft.slots import key_slot
@@ -33,22 +33,22 @@ def apart() -> Fleet:
     fleet = Fleet(4, world=WorldOfFew, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet[1].node.config.raft.campaign()
     for place, node in enumerate((1, 3, 2, 4)):
-        fleet[node].node.sides[place].shard.raft.campaign()
-        fleet[node].node.sides[place].stir()
+        fleet[node].node.shards[place].shard.raft.campaign()
+        fleet[node].node.shards[place].activate()
     know_each_other(fleet)
     return fleet
 
 
-def put(side: Side, *words: bytes) -> None:
+def put(shard_ctx: ShardContext, *words: bytes) -> None:
     """Put an internal command into the batch of a shard's leader."""
     argv = [b"REDRAFT", *words]
-    side.shard.add_write(None, side._node.table.lookup_logged(argv), argv, 0)
-    side.stir()
+    shard_ctx.shard.add_write(None, shard_ctx._node.table.lookup_logged(argv), argv, 0)
+    shard_ctx.activate()
 
 
 @contextmanager
-def applying_nothing(side: Side) -> Iterator[None]:
-    log = side.shard.raft._log
+def applying_nothing(shard_ctx: ShardContext) -> Iterator[None]:
+    log = shard_ctx.shard.raft._log
     with (
         mock.patch.object(log, "take_committed", return_value=[]),
         mock.patch.object(log, "has_output", log.has_unstable),
@@ -59,18 +59,18 @@ def applying_nothing(side: Side) -> Iterator[None]:
 def answer_of_a_late_heir(*commands: tuple[bytes, ...]) -> Answer:
     """Return a new leader's response to a stale-epoch request accepted before it applied a seal."""
     fleet = fleet_of_four()
-    heir = fleet[3].node
-    with applying_nothing(heir):
-        fleet[1].node.changes.ask(MOVE, lambda _: None)
+    transferee = fleet[3].node
+    with applying_nothing(transferee):
+        fleet[1].node.changes.propose(MOVE, lambda _: None)
         fleet.pass_time(10 * RAFT_TICK_MS)
-        fleet[1].node.sides[0].leadership.hand_over(fleet[1].node.sides[0].shard.raft, heir.id)
+        fleet[1].node.shards[0].leadership.transfer_leadership(fleet[1].node.shards[0].shard.raft, transferee.id)
         fleet.settle()
         by_old_map = Request(99, 1, 0, 2, b"".join(map(pack, commands)), epoch=1)
-        heir.incoming.receive_frame(NodeId(2), Frame(requests=[by_old_map]))
-        assert heir.sides[0].forwarding.held or heir.sides[0].reads.gathered
-    with mock.patch.object(heir.peers, "send_answer") as send_answer:
+        transferee.incoming.receive_frame(NodeId(2), Frame(requests=[by_old_map]))
+        assert transferee.shards[0].forwarder.held or transferee.shards[0].reads.queued
+    with mock.patch.object(transferee.peers, "send_answer") as send_answer:
         fleet.pass_time(2 * RAFT_TICK_MS)
-    heir.check()
+    transferee.check()
     answer: Answer
     (answer,) = (call.args[1] for call in send_answer.call_args_list if call.args[1].session == 99)
     return answer
@@ -115,16 +115,16 @@ def test_a_watch_survives_when_a_reverted_seal_unblocks_its_proxy_session(apart:
 
 
 def test_a_source_that_repeats_a_lost_seal_logs_no_write_after_it(apart: Fleet) -> None:
-    source, destination = apart[1].node, apart[3].node.sides[1]
+    source, destination = apart[1].node, apart[3].node.shards[1]
     put(destination, b"RECEIVE", b"1", b"1", SLOTS, b"4096-8191")
     put(destination, b"OWN", b"1", b"1", b"0", b"0", library.encode(library.EMPTY))
-    source.changes.ask(MOVE, lambda _: None)
+    source.changes.propose(MOVE, lambda _: None)
     apart.settle()
     client = apart[1].connect()
     with applying_nothing(source):
-        last_index = source.sides[0].shard.raft._log.last_index
+        last_index = source.shards[0].shard.raft._log.last_index
         apart.pass_time(2 * RAFT_TICK_MS)
-        assert source.sides[0].shard.raft._log.last_index > last_index
+        assert source.shards[0].shard.raft._log.last_index > last_index
         assert say(apart, client, f"SET {KEY} v") == []
     finish_moves(apart)
     assert client.replies() + say(apart, client, f"GET {KEY}") == [b"OK", b"v"]
@@ -134,13 +134,13 @@ def test_slots_stay_frozen_until_the_seal_of_an_ended_migration_is_reverted() ->
     """The old leader cancelled the migration while the new one sealed. The write after the seal is kept."""
     fleet = fleet_of_four()
     source, client = fleet[1].node, fleet[1].connect()
-    source.changes.ask(MOVE, lambda _: None)
+    source.changes.propose(MOVE, lambda _: None)
     fleet.settle()
-    source.changes.ask(EndMove(1, is_done=False), lambda _: None)
+    source.changes.propose(EndMove(1, is_done=False), lambda _: None)
     fleet.settle()
     put(source, b"SEAL", b"1", SLOTS, b"0-4095")
     assert say(fleet, client, f"SET {KEY} v") == [b"OK"]
-    assert source.sides[0].shard.keyspace.hidden() == {SLOT}
+    assert source.shards[0].shard.keyspace.hidden() == {SLOT}
     client.ask("DBSIZE", f"GET {KEY}")
     fleet.settle()
     fleet.pass_time(10 * RAFT_TICK_MS)
@@ -153,7 +153,7 @@ def move_during_a_pause(fleet: Fleet, *asked: tuple[Client, str], moves: Sequenc
     for client, pipeline in asked:
         assert say(fleet, client, *pipeline.split(",")) == []
     for move in moves:
-        fleet[1].node.changes.ask(move, lambda _: None)
+        fleet[1].node.changes.propose(move, lambda _: None)
         finish_moves(fleet)
     fleet[1].node.pause.end()
     fleet.pass_time(2 * RAFT_TICK_MS)
@@ -201,9 +201,9 @@ def test_a_paused_proxied_transaction_aborts_if_its_watched_key_migrated() -> No
 
 def test_proxy_sessions_of_two_shards_get_replies_when_their_keys_move_to_a_third() -> None:
     fleet = fleet_of_four()
-    last = fleet[2].node.sides[3]
-    last.leadership.hand_over(last.shard.raft, NodeId(1))
-    last.stir()
+    last = fleet[2].node.shards[3]
+    last.leadership.transfer_leadership(last.shard.raft, NodeId(1))
+    last.activate()
     fleet.pass_time(2 * RAFT_TICK_MS)
     far = next(key for key in map(str, range(24)) if key_slot(key.encode()) >= 3 * 4096)
     far_move = MoveSlots(((key_slot(far.encode()),) * 2,), MOVE.to)
@@ -217,7 +217,7 @@ def test_a_blocking_move_ends_when_its_destination_slot_is_sealed(node: int) -> 
     fleet = fleet_of_four()
     waiting, client = fleet[node].connect(), fleet[1].connect()
     assert say(fleet, waiting, f"BLMOVE {OTHER} {KEY} LEFT LEFT 0") == []
-    fleet[1].node.changes.ask(MOVE, lambda _: None)
+    fleet[1].node.changes.propose(MOVE, lambda _: None)
     finish_moves(fleet)
     assert say(fleet, client, f"RPUSH {OTHER} element", f"LLEN {OTHER}", f"LLEN {KEY}") == [1, 1, 0]
     assert str(*waiting.replies()).startswith("CROSSSLOT")
@@ -229,7 +229,7 @@ def test_a_client_can_watch_a_migrated_key_before_source_cleanup() -> None:
     client = fleet[3].connect()
     assert say(fleet, client, f"WATCH {OTHER}") == [b"OK"]
     with mock.patch.object(fleet[1].node.moving, "_clear"):
-        fleet[1].node.changes.ask(MOVE, lambda _: None)
+        fleet[1].node.changes.propose(MOVE, lambda _: None)
         finish_moves(fleet)
         assert say(fleet, client, f"WATCH {KEY}", "MULTI", f"SET {KEY} v", "EXEC") == [b"OK", b"OK", b"QUEUED", None]
 
@@ -239,8 +239,8 @@ def test_a_pop_delayed_by_a_migration_loses_no_element_in_a_source_failover() ->
     fleet = fleet_of_four()
     source, waiting, pushing = fleet[1].node, fleet[3].connect(), fleet[2].connect()
     move_during_a_pause(fleet, (waiting, f"BLPOP {KEY} 0"))
-    source.sides[0].leadership.hand_over(source.sides[0].shard.raft, NodeId(3))
-    source.sides[0].stir()
+    source.shards[0].leadership.transfer_leadership(source.shards[0].shard.raft, NodeId(3))
+    source.shards[0].activate()
     assert say(fleet, pushing, f"RPUSH {KEY} element") == [1]
     fleet.pass_time(2 * RAFT_TICK_MS)
     assert say(fleet, pushing, f"LLEN {KEY}") == [0]
@@ -252,11 +252,11 @@ def test_a_lost_write_disconnects_a_client_whose_next_command_waits_for_a_slot()
     fleet = fleet_of_four()
     node, client = fleet[1].node, fleet[1].connect()
     node.settings.on_unknown_outcome = "close"
-    node.sides[0].shard.closed |= {SLOT}
-    node.follow_slots()
+    node.shards[0].shard.closed |= {SLOT}
+    node.refresh_routing()
     fleet.cut(1)
     assert say(fleet, client, f"SET {OTHER} v") == []
-    while node.sides[0].shard.raft.leader is not None:
+    while node.shards[0].shard.raft.leader is not None:
         fleet.pass_time(RAFT_TICK_MS)
     assert say(fleet, client, f"GET {KEY}") == []
     fleet[1].clock.ns += 60_000_000_000
@@ -273,7 +273,7 @@ def test_a_blocked_read_misses_no_entry_when_its_stream_migrates(apart: Fleet, n
     say(apart, adding, f"XADD {KEY} 1-1 old v")
     assert say(apart, waiting, f"XREAD BLOCK 0 STREAMS {KEY} $") == []
     apart[1].node.pause.begin(60_000, writes_only=False)
-    apart[1].node.changes.ask(MOVE, lambda _: None)
+    apart[1].node.changes.propose(MOVE, lambda _: None)
     finish_moves(apart)
     assert say(apart, adding, f"XADD {KEY} 2-1 new v") == [b"2-1"]
     apart[1].node.pause.end()
@@ -294,12 +294,12 @@ def test_a_readonly_client_sees_its_write_that_has_followed_its_key(pipeline: st
     with ExitStack() as lag:
         if not knows_of_move:
             lag.enter_context(applying_nothing(node))
-            lag.enter_context(applying_nothing(node.sides[1]))
+            lag.enter_context(applying_nothing(node.shards[1]))
             lag.enter_context(deaf(node.config.raft))
-        fleet[1].node.changes.ask(MOVE, lambda _: None)
+        fleet[1].node.changes.propose(MOVE, lambda _: None)
         finish_moves(fleet)
         if knows_of_move:
-            lag.enter_context(applying_nothing(node.sides[1]))
+            lag.enter_context(applying_nothing(node.shards[1]))
         fleet[1].node.pause.end()
         fleet.settle()
         assert client.replies()[0] == b"OK"
@@ -330,16 +330,16 @@ UNBLOCKED = ReplyError("UNBLOCKED client unblocked via CLIENT UNBLOCK")
 def seal(fleet: Fleet) -> None:
     """Freeze the slot on the first shard's leader and batch the seal, without continuing the migration."""
     source = fleet[1].node
-    source.sides[0].shard.closed |= {SLOT}
-    source.follow_slots()
+    source.shards[0].shard.closed |= {SLOT}
+    source.refresh_routing()
     put(source, b"SEAL", b"1", SLOTS, b"0-4095")
 
 
 def unseal(fleet: Fleet) -> None:
     source = fleet[1].node
     put(source, b"UNSEAL", b"1")
-    source.sides[0].shard.closed -= {SLOT}
-    source.follow_slots()
+    source.shards[0].shard.closed -= {SLOT}
+    source.refresh_routing()
     fleet.pass_time(2 * RAFT_TICK_MS)
 
 

@@ -6,15 +6,15 @@ from random import Random
 
 import pytest
 
-from redraft.cluster.changes import Survive
+from redraft.cluster.changes import ForceNewCluster
 from redraft.cluster.metadata_group import Proposal, encode_proposal
 from redraft.cluster.records import Recovery
 from redraft.cluster.slot_moves import MoveSlots
-from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, Index, NodeId
-from redraft.keyspace.ownership import Coming, Leaving, Ownership
-from redraft.node.migration.manager import Moving
+from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, Index, NodeId
+from redraft.keyspace.ownership import IncomingMigration, OutgoingMigration, Ownership
+from redraft.node.migration.manager import MigrationManager
 from redraft.node.migration.slot_recovery import owners
-from redraft.server.recovery.force_new_cluster import Survivor, taking_over
+from redraft.server.recovery.force_new_cluster import Survivor, takeover_update
 from redraft.slots import in_ranges, key_slot, ranges_of
 from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
 from support.memory_log import MemoryStorage
@@ -35,9 +35,9 @@ def decided(held: dict[GroupId, Ownership], slot: int = 7, **told: GroupId) -> G
 
 
 MOVED = ((7, 7),)
-SOURCE = Ownership((), leaving={1: Leaving(MOVED)})
-TAKES = Ownership((), coming={1: Coming(MOVED, 1, 2)})
-HAS = Ownership(MOVED, coming={1: Coming(MOVED, 1, -1, is_owned=True)})
+SOURCE = Ownership((), leaving={1: OutgoingMigration(MOVED)})
+TAKES = Ownership((), coming={1: IncomingMigration(MOVED, 1, 2)})
+HAS = Ownership(MOVED, coming={1: IncomingMigration(MOVED, 1, -1, is_owned=True)})
 
 
 @pytest.mark.parametrize(
@@ -48,8 +48,16 @@ HAS = Ownership(MOVED, coming={1: Coming(MOVED, 1, -1, is_owned=True)})
         (Ownership(MOVED), Ownership(MOVED, over=1), TWO),
         (SOURCE, TAKES, ONE),
         (SOURCE, HAS, TWO),
-        (Ownership((), leaving={1: Leaving(MOVED, is_given=True)}), TAKES, ONE),
-        (Ownership((), leaving={1: Leaving(MOVED, is_given=True)}, coming={1: Coming(MOVED, 9, -1)}), TAKES, TWO),
+        (Ownership((), leaving={1: OutgoingMigration(MOVED, is_transferred=True)}), TAKES, ONE),
+        (
+            Ownership(
+                (),
+                leaving={1: OutgoingMigration(MOVED, is_transferred=True)},
+                coming={1: IncomingMigration(MOVED, 9, -1)},
+            ),
+            TAKES,
+            TWO,
+        ),
         (Ownership((), over=1), TAKES, TWO),
         (Ownership((), over=1), Ownership(()), THREE),
     ],
@@ -63,7 +71,7 @@ class Held:
 
     def __init__(self, fleet: Fleet) -> None:
         world = fleet[1]
-        self.logs: dict[GroupId, MemoryStorage] = {CONFIG_GROUP: world.config_log}
+        self.logs: dict[GroupId, MemoryStorage] = {METADATA_GROUP: world.config_log}
         self.logs |= {group: image.log for group, image in world.storages.items()}
         self.ends: list[dict[GroupId, Index]] = []
 
@@ -88,8 +96,8 @@ def take_over(node: NodeId, group: GroupId, log: MemoryStorage) -> None:
     last = log.last_index()
     commit = min(log.hard_state.commit, last)
     survivor = Survivor(node, "old", log.start.conf, commit, last, log.term(last), log.hard_state.term)
-    words = encode_proposal(Proposal(node, 1, Survive(node))) if group == CONFIG_GROUP else b""
-    update = taking_over(group, survivor, words)
+    words = encode_proposal(Proposal(node, 1, ForceNewCluster(node))) if group == METADATA_GROUP else b""
+    update = takeover_update(group, survivor, words)
     log.write(update.hard_state, update.entries)
 
 
@@ -101,14 +109,14 @@ def test_a_survivor_unaware_of_the_destination_shard_serves_the_transferred_slot
     with deaf(world.node.config.raft):
         say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1")
         finish_moves(fleet)
-        assert (len(world.node.sides), world.node.slot_map.is_any_shut()) == (1, True)
+        assert (len(world.node.shards), world.node.slot_map.is_any_frozen()) == (1, True)
         for node in (1, 2, 3):
             fleet.kill(node)
-    take_over(NodeId(3), CONFIG_GROUP, world.config_log)
+    take_over(NodeId(3), METADATA_GROUP, world.config_log)
     take_over(NodeId(3), FIRST_SHARD_GROUP, world.log)
     fleet.start(3)
     fleet.pass_time(20 * RAFT_TICK_MS)
-    assert not fleet[3].node.slot_map.is_any_shut()
+    assert not fleet[3].node.slot_map.is_any_frozen()
     replies = say(fleet, fleet[3].connect(), *[f"SET {key} v" for key in KEYS], "DBSIZE")
     assert replies == [b"OK"] * len(KEYS) + [len(KEYS)]
     assert say(fleet, fleet[3].connect(), "MULTI", "DBSIZE", "EXEC")[-1] == [len(KEYS)]
@@ -122,34 +130,34 @@ def test_a_survivor_resolves_a_slot_with_two_owners_when_leases_are_disabled() -
     client, world, slot = fleet[1].connect(), fleet[3], key_slot(b"a")
     assert say(fleet, client, "SET a old") == [b"OK"]
     fleet.pass_time(RAFT_TICK_MS)
-    with deaf(world.node.sides[1].shard.raft):  # this log of the survivor ends before the seal
+    with deaf(world.node.shards[1].shard.raft):  # this log of the survivor ends before the seal
         assert say(fleet, client, f"REDRAFT MOVE {slot} 1") == [[1]]
         finish_moves(fleet)
         assert say(fleet, client, "SET a new") == [b"OK"]
         for node in (1, 2, 3):
             fleet.kill(node)
-    take_over(NodeId(3), CONFIG_GROUP, world.config_log)
+    take_over(NodeId(3), METADATA_GROUP, world.config_log)
     for group, image in world.storages.items():
         take_over(NodeId(3), group, image.log)
     fleet.start(3)
     assert world.node.settings.max_clock_drift == world.node.settings.election_timeout
-    assert [side.shard.keyspace.database(0).size for side in world.node.sides] == [1, 1]
+    assert [shard_ctx.shard.keyspace.database(0).size for shard_ctx in world.node.shards] == [1, 1]
     fleet.pass_time(40 * RAFT_TICK_MS)
     assert world.node.config.table.recovery is Recovery.NONE
     assert say(fleet, world.connect(), "GET a", "DBSIZE") == [b"new", 1]
-    assert [side.shard.keyspace.database(0).size for side in world.node.sides] == [1, 0]
+    assert [shard_ctx.shard.keyspace.database(0).size for shard_ctx in world.node.shards] == [1, 0]
 
 
 @pytest.mark.parametrize("seed", range(tries(4)))
 def test_writes_before_the_earliest_log_end_survive(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Slots migrate under load, then one node survives. Cleanup is off, because a source cannot recover keys that it
     has deleted."""
-    monkeypatch.setattr(Moving, "_clear", lambda self: None)
+    monkeypatch.setattr(MigrationManager, "_clear", lambda self: None)
     random, fleet = Random(seed), Fleet(world=WorldOfFour)
     fleet.elect()
-    for side in fleet[1].node.sides[1:]:
-        side.shard.raft.campaign()
-        side.stir()
+    for shard_ctx in fleet[1].node.shards[1:]:
+        shard_ctx.shard.raft.campaign()
+        shard_ctx.activate()
     fleet.settle()
     know_each_other(fleet)
     held, client = Held(fleet), fleet[1].connect()
@@ -157,7 +165,7 @@ def test_writes_before_the_earliest_log_end_survive(seed: int, monkeypatch: pyte
     for _ in range(300):
         if random.random() < 0.05:
             slots = ranges_of(key_slot(key.encode()) for key in random.sample(KEYS, 4))
-            fleet[1].node.changes.ask(MoveSlots(slots, GroupId(random.randrange(1, 5))), lambda _: None)
+            fleet[1].node.changes.propose(MoveSlots(slots, GroupId(random.randrange(1, 5))), lambda _: None)
         if random.random() < 0.2:
             fleet[1].clock.ns += RAFT_TICK_MS * 1_000_000
             fleet[1].node.raft_tick()
@@ -184,5 +192,5 @@ def test_writes_before_the_earliest_log_end_survive(seed: int, monkeypatch: pyte
     monkeypatch.undo()
     fleet.pass_time(20 * RAFT_TICK_MS)
     assert say(fleet, after, *[f"SET {key} v" for key in KEYS], "DBSIZE") == [b"OK"] * len(KEYS) + [len(KEYS)]
-    assert not any(side.shard.keyspace.hidden() for side in fleet[1].node.sides)
+    assert not any(shard_ctx.shard.keyspace.hidden() for shard_ctx in fleet[1].node.shards)
     assert say(fleet, after, "REDRAFT MOVE 0-16383 TO 1") != []

@@ -8,15 +8,15 @@ import hiredis
 import pytest
 from msgspec import structs
 
-from redraft.cluster.changes import Found, Survive
+from redraft.cluster.changes import BootstrapCluster, ForceNewCluster
 from redraft.cluster.metadata_group import encode_proposal
 from redraft.cluster.records import NodeRecord
 from redraft.cluster.slot_moves import MoveSlots, RefusedError, SplitShard
-from redraft.cluster.table import Table
+from redraft.cluster.table import ClusterMetadata
 from redraft.ids import NO_NODE, GroupId, NodeId
 from redraft.levels import FRESH_PLANS, MOVES
 from redraft.node.placement import auto_split
-from redraft.node.placement.auto_split import BUSY_LOOKS
+from redraft.node.placement.auto_split import OVERLOADED_CHECKS
 from redraft.slots import SlotRanges, key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.shards import WorldOfOne, know_each_other
@@ -24,13 +24,13 @@ from support.shards import WorldOfOne, know_each_other
 KEYS = [f"key-{number}" for number in range(40)]
 
 
-LOOK_TICKS = 20
+CHECK_INTERVAL_TICKS = 20
 
 
 @pytest.fixture
 def fleet(monkeypatch: pytest.MonkeyPatch) -> Fleet:
     """Three nodes that sample load every two seconds."""
-    monkeypatch.setattr(auto_split, "LOOK_TICKS", LOOK_TICKS)
+    monkeypatch.setattr(auto_split, "CHECK_INTERVAL_TICKS", CHECK_INTERVAL_TICKS)
     fleet = Fleet(world=WorldOfOne)
     fleet.elect()
     know_each_other(fleet)
@@ -41,7 +41,9 @@ def finish(fleet: Fleet) -> None:
     """Run until all migrations and their cleanup have finished."""
     for _ in range(200):
         fleet.pass_time(RAFT_TICK_MS)
-        hidden = [side.shard.keyspace.hidden() for world in fleet.worlds.values() for side in world.node.sides]
+        hidden = [
+            shard_ctx.shard.keyspace.hidden() for world in fleet.worlds.values() for shard_ctx in world.node.shards
+        ]
         if not fleet[1].node.config.table.moves and not any(hidden):
             return
     raise AssertionError("a move has no end")
@@ -60,7 +62,7 @@ def test_one_shard_becomes_four_and_one_again(fleet: Fleet, caplog: pytest.LogCa
     finish(fleet)
     assert owners(fleet) == [4096] * 4
     for node in (1, 2, 3):
-        assert [len(side.shard.keyspace.databases[0]) > 0 for side in fleet[node].node.sides] == [True] * 4
+        assert [len(shard_ctx.shard.keyspace.databases[0]) > 0 for shard_ctx in fleet[node].node.shards] == [True] * 4
         assert say(fleet, fleet[node].connect(), *[f"GET {key}" for key in KEYS], "DBSIZE") == [b"v"] * 40 + [40]
     for emptied in (2, 3, 4):
         assert say(fleet, client, f"REDRAFT MERGE 1 {emptied}") != [[]]
@@ -85,9 +87,9 @@ def test_returning_and_restarted_nodes_create_the_new_shards(fleet: Fleet) -> No
     fleet.start(2)
     fleet.pass_time(40 * RAFT_TICK_MS)
     for node in (1, 2, 3):
-        sides = fleet[node].node.sides
-        assert len(sides) == 3
-        assert sum(len(side.shard.keyspace.databases[0]) for side in sides) == len(KEYS)
+        shards = fleet[node].node.shards
+        assert len(shards) == 3
+        assert sum(len(shard_ctx.shard.keyspace.databases[0]) for shard_ctx in shards) == len(KEYS)
         assert say(fleet, fleet[node].connect(), *[f"GET {key}" for key in KEYS]) == [b"v"] * len(KEYS)
 
 
@@ -101,7 +103,10 @@ def test_a_node_that_missed_a_split_counts_for_quorum_after_another_is_lost(flee
     fleet.kill(1)
     fleet.start(3)
     fleet.pass_time(10_000)
-    assert [[side.serves for side in fleet[node].node.sides] for node in (2, 3)] == [[True, True], [False, False]]
+    assert [[shard_ctx.holds_lease for shard_ctx in fleet[node].node.shards] for node in (2, 3)] == [
+        [True, True],
+        [False, False],
+    ]
     assert say(fleet, fleet[3].connect(), *[f"GET {key}" for key in KEYS]) == [b"v"] * len(KEYS)
 
 
@@ -225,7 +230,7 @@ def test_an_impossible_split_is_rejected_with_a_reason(fleet: Fleet) -> None:
     }.items():
         (reply,) = say(fleet, client, line)
         assert text in str(reply)
-    assert fleet[1].node.sides[0].shard.raft.leader_id != NO_NODE
+    assert fleet[1].node.shards[0].shard.raft.leader_id != NO_NODE
 
 
 def test_the_last_node_of_a_cluster_bootstraps_a_new_shard_alone(fleet: Fleet) -> None:
@@ -233,23 +238,23 @@ def test_the_last_node_of_a_cluster_bootstraps_a_new_shard_alone(fleet: Fleet) -
     fleet.kill(2)
     fleet.kill(3)
     node = fleet[1].node
-    table = node.config.table.after(SplitShard(GroupId(1), (((0, 99),),), 0)).after(Survive(node.id))
+    table = node.config.table.after(SplitShard(GroupId(1), (((0, 99),),), 0)).after(ForceNewCluster(node.id))
     node.config.tables.append(table)
-    node.follow_slots()
+    node.refresh_routing()
     fleet.pass_time(2 * RAFT_TICK_MS)
-    assert node.sides[1].shard.raft.leader is not None
+    assert node.shards[1].shard.raft.leader is not None
 
 
 def test_an_oversized_shard_is_split_until_all_parts_are_small_enough(fleet: Fleet) -> None:
     client = fleet[1].connect()
     assert say(fleet, client, *[f"SET {key} {'v' * 5000}" for key in KEYS]) == [b"OK"] * len(KEYS)
-    fleet.pass_time(2 * LOOK_TICKS * RAFT_TICK_MS)
+    fleet.pass_time(2 * CHECK_INTERVAL_TICKS * RAFT_TICK_MS)
     assert owners(fleet) == [16384]
     for world in fleet.worlds.values():
         world.node.settings.auto_split = 120_000  # the keys take 200,000 bytes
-    fleet.pass_time(4 * LOOK_TICKS * RAFT_TICK_MS)
+    fleet.pass_time(4 * CHECK_INTERVAL_TICKS * RAFT_TICK_MS)
     assert owners(fleet) == [8192, 8192]
-    fleet.pass_time(4 * LOOK_TICKS * RAFT_TICK_MS)
+    fleet.pass_time(4 * CHECK_INTERVAL_TICKS * RAFT_TICK_MS)
     assert owners(fleet) == [8192, 8192]
     assert say(fleet, client, "DBSIZE") == [len(KEYS)]
 
@@ -258,9 +263,9 @@ def test_keys_awaiting_cleanup_do_not_trigger_another_split(fleet: Fleet, monkey
     monkeypatch.setattr("redraft.node.migration.manager.Moving._clear", lambda _: None)  # as if there were very many
     say(fleet, fleet[1].connect(), "MSET " + " ".join(f"key-{number} {'v' * 500}" for number in range(400)))
     for world in fleet.worlds.values():
-        world.node.settings.auto_split = world.node.sides[0].shard.keyspace.memory_bytes() * 2 // 3
-    fleet.pass_time(3 * LOOK_TICKS * RAFT_TICK_MS)
-    assert fleet[1].node.sides[0].shard.keyspace.hidden()
+        world.node.settings.auto_split = world.node.shards[0].shard.keyspace.memory_bytes() * 2 // 3
+    fleet.pass_time(3 * CHECK_INTERVAL_TICKS * RAFT_TICK_MS)
+    assert fleet[1].node.shards[0].shard.keyspace.hidden()
     assert owners(fleet) == [8192, 8192]
 
 
@@ -269,7 +274,7 @@ def ask_for(fleet: Fleet, keys: list[str], looks: int) -> None:
     for world in fleet.worlds.values():
         world.clock.look_ns = 1000
     client = fleet[1].connect()
-    for _ in range(looks * LOOK_TICKS):
+    for _ in range(looks * CHECK_INTERVAL_TICKS):
         assert say(fleet, client, *[f"INCR {key}" for key in keys])[-1]
         fleet.pass_time(RAFT_TICK_MS)
 
@@ -278,12 +283,12 @@ def test_an_overloaded_shard_is_split_at_its_load_median(fleet: Fleet) -> None:
     for world in fleet.worlds.values():
         world.node.settings.auto_split_load = 10 * len(KEYS)  # half of the requests
     keys = [key for key in KEYS if key_slot(key.encode()) < 6000]
-    ask_for(fleet, KEYS, BUSY_LOOKS - 2)
+    ask_for(fleet, KEYS, OVERLOADED_CHECKS - 2)
     assert owners(fleet) == [16384], "it does not last yet"
-    fleet.pass_time(2 * LOOK_TICKS * RAFT_TICK_MS)
+    fleet.pass_time(2 * CHECK_INTERVAL_TICKS * RAFT_TICK_MS)
     for world in fleet.worlds.values():
         world.node.settings.auto_split_load = 10 * len(keys)
-    ask_for(fleet, keys, BUSY_LOOKS + 2)
+    ask_for(fleet, keys, OVERLOADED_CHECKS + 2)
     finish(fleet)
     first, second = owners(fleet)
     assert 1000 < first < 5000
@@ -295,14 +300,14 @@ def test_an_overloaded_shard_is_split_at_its_load_median(fleet: Fleet) -> None:
 def test_a_shard_with_a_single_hot_slot_is_not_split(fleet: Fleet, caplog: pytest.LogCaptureFixture) -> None:
     for world in fleet.worlds.values():
         world.node.settings.auto_split_load = 10
-    ask_for(fleet, ["one"] * 5, BUSY_LOOKS + 2)
+    ask_for(fleet, ["one"] * 5, OVERLOADED_CHECKS + 2)
     assert owners(fleet) == [16384]
     assert "one slot has most of the load" in caplog.text
 
 
-def table_of_two() -> Table:
+def table_of_two() -> ClusterMetadata:
     """Metadata in which the first shard owns slots 0 to 8191."""
-    table = Table().after(Found({NodeId(1): NodeRecord("10.0.0.1:7000")}, 2))
+    table = ClusterMetadata().after(BootstrapCluster({NodeId(1): NodeRecord("10.0.0.1:7000")}, 2))
     return structs.replace(table, level=MOVES)
 
 

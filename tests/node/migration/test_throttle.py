@@ -8,8 +8,8 @@ from redraft.cluster.slot_moves import CancelMove, MoveSlots
 from redraft.ids import GroupId
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.migration import chunks, task, throttle
-from redraft.node.migration.internal_client import Line
-from redraft.node.migration.throttle import MovePace
+from redraft.node.migration.internal_client import InternalClient
+from redraft.node.migration.throttle import MigrationThrottle
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, say
 from support.shards import fleet_of_four
@@ -17,30 +17,30 @@ from support.world import World
 
 
 def test_a_busy_node_throttles_as_configured_and_resumes_when_load_stops() -> None:
-    pace = MovePace(World(move_rest=40).node.settings)
-    pace.look(5000, 1000)
+    pace = MigrationThrottle(World(move_rest=40).node.settings)
+    pace.sample(5000, 1000)
     assert not pace.is_quiet()
-    assert sum(map(pace.take_turn, range(1000, 2000))) == 25
-    assert sum(pace.take_turn(now_ms, haste=2) for now_ms in range(2000, 3000)) == 100
-    pace.look(5010, 3000)
+    assert sum(map(pace.try_acquire, range(1000, 2000))) == 25
+    assert sum(pace.try_acquire(now_ms, urgency=2) for now_ms in range(2000, 3000)) == 100
+    pace.sample(5010, 3000)
     assert pace.is_quiet()
-    assert all(map(pace.take_turn, range(3000, 3100)))
+    assert all(map(pace.try_acquire, range(3000, 3100)))
 
 
 def test_a_migration_speeds_up_until_it_outpaces_client_writes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Clients change three keys for each one-key chunk."""
-    monkeypatch.setattr(chunks, "PART_KEYS", 1)
-    monkeypatch.setattr(throttle, "BUSY_A_SECOND", 0)
+    monkeypatch.setattr(chunks, "CHUNK_KEYS", 1)
+    monkeypatch.setattr(throttle, "BUSY_COMMANDS_PER_SECOND", 0)
     monkeypatch.setattr(task, "FEW_CHANGES", 4)
-    monkeypatch.setattr(task, "PACED_CHANGES", 5)
+    monkeypatch.setattr(task, "THROTTLED_CHANGES", 5)
     fleet = fleet_of_four()
     keys = [key for key in (f"key-{number}" for number in range(80)) if key_slot(key.encode()) // 4096 == 1]
     client, moving, hastes = fleet[2].connect(), fleet[2].node.moving, set()
     fleet[2].node.settings.move_rest = 3 * RAFT_TICK_MS
     say(fleet, client, *[f"SET {key} 0" for key in keys])
-    fleet[3].node.changes.ask(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
+    fleet[3].node.changes.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
     for number in range(2000):
         for world in fleet.worlds.values():
             world.clock.ns += RAFT_TICK_MS * 250_000
@@ -49,7 +49,7 @@ def test_a_migration_speeds_up_until_it_outpaces_client_writes(
             for world in fleet.worlds.values():
                 world.node.raft_tick()
         fleet.tick_all()
-        hastes |= {each.haste for each in moving.progress.values() if each.phase == "follows"}
+        hastes |= {each.urgency for each in moving.progress.values() if each.phase == "follows"}
         if fleet[2].node.config.table.ended:
             break
     assert hastes >= {0, 1, 2}
@@ -57,10 +57,10 @@ def test_a_migration_speeds_up_until_it_outpaces_client_writes(
 
 
 def test_a_node_that_was_idle_for_an_hour_is_busy_as_soon_as_clients_come() -> None:
-    pace = MovePace(World().node.settings)
-    pace.look(2000, 3_600_000)
+    pace = MigrationThrottle(World().node.settings)
+    pace.sample(2000, 3_600_000)
     assert not pace.is_quiet()
-    pace.look(2001, 3_600_100)
+    pace.sample(2001, 3_600_100)
     assert pace.is_quiet()
 
 
@@ -69,11 +69,11 @@ def test_follower_traffic_also_counts_as_busy(monkeypatch: pytest.MonkeyPatch) -
     fleet = fleet_of_four()
     say(fleet, fleet[2].connect(), *[f"SET key-{number} v" for number in range(1000)])
     fleet.pass_time(RAFT_TICK_MS)
-    fleet[3].node.changes.ask(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
+    fleet[3].node.changes.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
     fleet.settle()
     found: list[int] = []
-    monkeypatch.setattr(MovePace, "take_turn", lambda *_: False)
-    monkeypatch.setattr(fleet[3].node.moving._pace, "look", lambda commands, _: found.append(commands))
+    monkeypatch.setattr(MigrationThrottle, "try_acquire", lambda *_: False)
+    monkeypatch.setattr(fleet[3].node.moving._throttle, "sample", lambda commands, _: found.append(commands))
     fleet.pass_time(RAFT_TICK_MS)
     assert found[0] >= 1000
 
@@ -87,15 +87,15 @@ def test_a_sealed_or_cancelled_migration_does_not_wait_for_the_key_count(
     monkeypatch.setattr(Keyspace, "count_slots", lambda *_: True)
     # otherwise it never pauses
     monkeypatch.setattr("redraft.node.migration.throttle.MovePace.is_quiet", lambda _: False)
-    fleet[3].node.changes.ask(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
+    fleet[3].node.changes.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
     fleet.pass_time(10 * RAFT_TICK_MS)
     assert not fleet[2].node.moving.progress
     if is_sealed:
         seal = [b"REDRAFT", b"SEAL", b"1", b"4096-8191", b"4096-8191"]
-        side = fleet[2].node.sides[1]
-        Line(fleet[2].node, fleet[2].node.desk, side).say_here(seal, side.shard.raft.term)
+        shard_ctx = fleet[2].node.shards[1]
+        InternalClient(fleet[2].node, fleet[2].node.registry, shard_ctx).submit_locally(seal, shard_ctx.shard.raft.term)
     else:
-        fleet[3].node.changes.ask(CancelMove(1), lambda _: None)
+        fleet[3].node.changes.propose(CancelMove(1), lambda _: None)
     fleet.pass_time(10 * RAFT_TICK_MS)
     key = next(key for key in map(str, range(99)) if key_slot(key.encode()) // 4096 == 1)
     assert say(fleet, fleet[2].connect(), f"SET {key} v") == [b"OK"]

@@ -11,11 +11,11 @@ import pytest
 
 from redraft.cluster.changes import Admit, Change, Retire
 from redraft.ids import FIRST_SHARD_GROUP, Index, NodeId
-from redraft.levels import NEWEST, WITNESSES
-from redraft.node.placement.reconciler import Placing
+from redraft.levels import JOINT_PROMOTION, NEWEST
+from redraft.node.placement.reconciler import Reconciler
 from redraft.node.status.members import member_statuses
-from redraft.node.transport.clock_messages import ClockWord
-from redraft.node.transport.outbox import Peers
+from redraft.node.transport.clock_messages import ClockReport
+from redraft.node.transport.outbox import Outbox
 from redraft.raft.log import Gap
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
 from redraft.raft.messages import ConfState
@@ -42,12 +42,12 @@ def read_all(fleet: Fleet, name: str, count: int) -> None:
 def states(fleet: Fleet) -> list[tuple[int, bool]]:
     """Return each running node's applied index and whether it is amnesiac."""
     up = [world.node for node, world in fleet.worlds.items() if node not in fleet.down]
-    return [(node.sides[0].shard.applied.index, bool(node.memory.forgotten())) for node in up]
+    return [(node.shards[0].shard.applied.index, bool(node.memory.forgotten())) for node in up]
 
 
 def forgetful_members(fleet: Fleet, of: int) -> list[int]:
     statuses = member_statuses(fleet[of].node)
-    return [status.id for status in statuses if status.forgetful]
+    return [status.id for status in statuses if status.amnesiac]
 
 
 def all_alike(fleet: Fleet) -> None:
@@ -99,7 +99,7 @@ def test_a_rollback_is_detected_by_the_boot_epoch(caplog: pytest.LogCaptureFixtu
     fleet.start(2)
     fleet.start(3)
     fleet.pass_time(10_000)
-    assert not any(world.node.sides[0].serves for world in fleet.worlds.values() if world.node.id != 1)
+    assert not any(world.node.shards[0].holds_lease for world in fleet.worlds.values() if world.node.id != 1)
     assert forgetful_members(fleet, 2) == [3] == forgetful_members(fleet, 3)
     assert "is waiting for node 1, which may have newer data" in fleet[3].node.memory.status()
     fleet.start(1)
@@ -132,7 +132,7 @@ def test_a_node_detects_that_its_directory_is_a_copy(caplog: pytest.LogCaptureFi
     fleet.start(3)
     fleet.pass_time(10_000)
     assert "the data directory is a copy" in caplog.text
-    assert not any(fleet[node].node.sides[0].serves for node in (2, 3))
+    assert not any(fleet[node].node.shards[0].holds_lease for node in (2, 3))
     fleet.start(1)
     fleet.pass_time(5000)
     read_all(fleet, "b", 20)
@@ -181,7 +181,7 @@ def test_a_rolled_back_node_cannot_elect_a_candidate_that_lacks_its_lost_entries
     fleet.start(2)
     fleet.start(3)
     fleet.pass_time(10_000)
-    assert not any(fleet[node].node.sides[0].serves for node in (2, 3))
+    assert not any(fleet[node].node.shards[0].holds_lease for node in (2, 3))
     fleet.start(1)
     fleet.pass_time(5000)
     read_all(fleet, "b", 20)
@@ -202,14 +202,14 @@ def test_the_amnesiac_state_survives_a_restart() -> None:
     put_back()
     fleet.start(3)
     fleet.pass_time(300)
-    assert fleet[3].node.sides[0].shard.raft.forgetful
+    assert fleet[3].node.shards[0].shard.raft.amnesiac
     fleet.kill(1)
     fleet.kill(3)
     fleet.start(3)
-    assert fleet[3].node.sides[0].shard.raft.forgetful
+    assert fleet[3].node.shards[0].shard.raft.amnesiac
     fleet.start(2)
     fleet.pass_time(10_000)
-    assert not any(fleet[node].node.sides[0].serves for node in (2, 3))
+    assert not any(fleet[node].node.shards[0].holds_lease for node in (2, 3))
     fleet.start(1)
     fleet.pass_time(5000)
     read_all(fleet, "b", 20)
@@ -243,7 +243,7 @@ def test_in_a_two_node_cluster_the_amnesiac_votes_for_the_intact_node() -> None:
     fleet.kill(2)
     put_back()
     fleet.pass_time(3000)
-    assert not fleet[1].node.sides[0].serves
+    assert not fleet[1].node.shards[0].holds_lease
     fleet.start(2)
     fleet.pass_time(5000)
     assert fleet.leader() == 1
@@ -281,7 +281,7 @@ def test_an_amnesiac_majority_continues_with_the_best_log_and_reports_it(caplog:
     put_back_1 = fleet[1].copy()
     write(fleet, "c", 5)
     fleet.pass_time(300)
-    remembered = [fleet[node].node.memory.others.take_unsaved() for node in (1, 2)]
+    remembered = [fleet[node].node.memory.peer_watermarks.take_unsaved() for node in (1, 2)]
     for node in (1, 2, 3):
         fleet.kill(node)
     for node, put_back, promises in zip((1, 2), (put_back_1, put_back_2), remembered, strict=True):
@@ -318,7 +318,7 @@ def test_rolled_back_nodes_wait_for_a_restarting_node() -> None:
         fleet[node].born_ns = 10 + node
         fleet.start(node)
     fleet.pass_time(60_000)
-    assert not any(fleet[node].node.sides[0].serves for node in (1, 2))
+    assert not any(fleet[node].node.shards[0].holds_lease for node in (1, 2))
     assert "is waiting for node 3, which may have newer data" in fleet[1].node.memory.status()
     remembered = fleet[3].copy()
     fleet.start(3)
@@ -349,7 +349,7 @@ def test_the_best_log_wins_when_every_node_lost_a_little() -> None:
         put_back[node] = fleet[node].copy()
         write(fleet, f"{node}-", 3)
     fleet.pass_time(300)
-    remembered = {node: fleet[node].node.memory.others.take_unsaved() for node in (1, 2, 3)}
+    remembered = {node: fleet[node].node.memory.peer_watermarks.take_unsaved() for node in (1, 2, 3)}
     for node in (1, 2, 3):
         fleet.kill(node)
     for node in (1, 2, 3):
@@ -367,15 +367,15 @@ def test_the_best_log_wins_when_every_node_lost_a_little() -> None:
 
 def test_nodes_that_send_no_watermarks_are_trusted(monkeypatch: pytest.MonkeyPatch) -> None:
     """They run an older version."""
-    take_frames = Peers.take_frames
+    take_frames = Outbox.take_frames
 
-    def without_standings(self: Peers, word: Callable[[], ClockWord]) -> list[tuple[NodeId, bytes]]:
+    def without_standings(self: Outbox, word: Callable[[], ClockReport]) -> list[tuple[NodeId, bytes]]:
         for frame in self._frames.values():
-            frame.standings.clear()
-        self._offered.clear()
+            frame.watermarks.clear()
+        self._piggybacked.clear()
         return take_frames(self, word)
 
-    monkeypatch.setattr(Peers, "take_frames", without_standings)
+    monkeypatch.setattr(Outbox, "take_frames", without_standings)
     fleet = Fleet(3)
     fleet.elect(1)
     write(fleet, "a", 5)
@@ -398,7 +398,7 @@ def test_an_amnesiac_majority_of_one_joint_config_half_waits_for_the_other_half(
     fleet.cut(3)
     write(fleet, "b", 10)
     fleet.pass_time(300)
-    remembered = {node: fleet[node].node.memory.others.take_unsaved() for node in (1, 2)}
+    remembered = {node: fleet[node].node.memory.peer_watermarks.take_unsaved() for node in (1, 2)}
     for node in (1, 2, 3, 4):
         fleet.kill(node)
     fleet.cuts.clear()
@@ -408,8 +408,8 @@ def test_an_amnesiac_majority_of_one_joint_config_half_waits_for_the_other_half(
     for node in (1, 2, 3):
         fleet.start(node)
     fleet.pass_time(20_000)
-    assert [fleet[node].node.sides[0].shard.raft.forgetful for node in (1, 2, 3)] == [True, True, False]
-    assert not any(fleet[node].node.sides[0].serves for node in (1, 2, 3))
+    assert [fleet[node].node.shards[0].shard.raft.amnesiac for node in (1, 2, 3)] == [True, True, False]
+    assert not any(fleet[node].node.shards[0].holds_lease for node in (1, 2, 3))
     fleet.start(4)
     fleet.pass_time(5000)
     read_all(fleet, "b", 10)
@@ -429,9 +429,9 @@ def test_a_node_stays_in_the_recovery_quorum_until_its_removal_commits() -> None
     fleet.start(3)
     fleet.pass_time(500)
     fleet.cut(1)
-    fleet[3].node.sides[0].shard.raft.successor = NodeId(2)
+    fleet[3].node.shards[0].shard.raft.successor = NodeId(2)
     fleet.pass_time(5000, paused=(1,))
-    assert fleet[2].node.sides[0].serves
+    assert fleet[2].node.shards[0].holds_lease
     client = fleet[2].connect()
     assert say(fleet, client, "SET b 1") == [b"OK"]
     fleet.kill(3)
@@ -439,10 +439,10 @@ def test_a_node_stays_in_the_recovery_quorum_until_its_removal_commits() -> None
     fleet.kill(2)
     fleet.cuts.clear()
     fleet.start(3)
-    fleet[1].node.sides[0].shard.raft.change_members(ConfChange((MemberChange(ChangeKind.REMOVE, NodeId(2)),), b"0"))
+    fleet[1].node.shards[0].shard.raft.change_members(ConfChange((MemberChange(ChangeKind.REMOVE, NodeId(2)),), b"0"))
     fleet.pass_time(20_000)
-    assert fleet[3].node.sides[0].shard.raft.forgetful
-    assert not any(fleet[node].node.sides[0].serves for node in (1, 3))
+    assert fleet[3].node.shards[0].shard.raft.amnesiac
+    assert not any(fleet[node].node.shards[0].holds_lease for node in (1, 3))
     fleet.start(2)
     fleet.pass_time(5000)
     assert say(fleet, fleet[fleet.leader()].connect(), "GET b") == [b"1"]
@@ -465,7 +465,7 @@ def test_recovery_does_not_wait_for_a_node_removed_since_the_copy() -> None:
     fleet.kill(3)
     put_back()
     fleet.pass_time(5000)
-    assert not fleet[2].node.sides[0].serves
+    assert not fleet[2].node.shards[0].holds_lease
     fleet.start(3)
     fleet.pass_time(10_000)
     read_all(fleet, "b", 5)
@@ -510,7 +510,7 @@ def test_a_node_restarted_during_catch_up_finishes_it_in_an_idle_group() -> None
     fleet.cut_between(2, 3)
     fleet.start(3)
     fleet.pass_time(300)
-    assert fleet[3].node.sides[0].shard.raft.forgetful
+    assert fleet[3].node.shards[0].shard.raft.amnesiac
     fleet[3].restart()  # the leader sees the new link before it sees the old one close
     fleet.heal()
     fleet[1].node.memory.on_link_opened(NodeId(3))
@@ -530,7 +530,7 @@ def test_a_lease_does_not_rely_on_an_amnesiac_node() -> None:
         fleet.start(node)
     fleet.pass_time(12_000)
     if fleet.leader() != 1:
-        fleet[fleet.leader()].node.sides[0].shard.raft.transfer_leader(NodeId(1))
+        fleet[fleet.leader()].node.shards[0].shard.raft.transfer_leader(NodeId(1))
     fleet.pass_time(500)
     write(fleet, "b", 1)
     fleet.kill(3)
@@ -546,9 +546,9 @@ def test_a_lease_does_not_rely_on_an_amnesiac_node() -> None:
 
 def damage_unapplied(fleet: Fleet, node: int) -> None:
     """Make a node's log store report its first unapplied entry as unreadable."""
-    index = Index(fleet[node].node.sides[0].shard.applied.index + 1)
-    assert index <= fleet[node].node.sides[0].shard.raft.last_index
-    fleet[node].node.log_repair.on_damaged("the data is corrupt", {FIRST_SHARD_GROUP: Gap(index, index)})
+    index = Index(fleet[node].node.shards[0].shard.applied.index + 1)
+    assert index <= fleet[node].node.shards[0].shard.raft.last_index
+    fleet[node].node.log_repair.on_corruption("the data is corrupt", {FIRST_SHARD_GROUP: Gap(index, index)})
     fleet[node].node.log_repair.on_replaced()
 
 
@@ -570,7 +570,7 @@ def test_a_node_that_drops_an_acknowledged_entry_elects_no_candidate_without_it(
         fleet.start(2)
     fleet.heal()
     fleet.pass_time(5000)
-    assert [fleet[node].node.sides[0].shard.raft.leader for node in (2, 3)] == [None, None]
+    assert [fleet[node].node.shards[0].shard.raft.leader for node in (2, 3)] == [None, None]
     fleet.start(1)
     fleet.pass_time(4000)
     all_alike(fleet)
@@ -585,7 +585,7 @@ def test_a_leader_that_drops_an_entry_steps_down_and_gets_it_from_the_new_leader
     fleet.tick_all()
     damage_unapplied(fleet, 1)
     fleet.settle()
-    assert fleet[1].node.sides[0].shard.raft.leader is None
+    assert fleet[1].node.shards[0].shard.raft.leader is None
     assert forgetful_members(fleet, 2) == [1]
     fleet.pass_time(3000)
     all_alike(fleet)
@@ -597,15 +597,15 @@ def two_voters_and_a_learner() -> tuple[Fleet, Callable[[], None]]:
     fleet = Fleet(3, auto_rebalance=False)
     fleet.elect(1)
     know_each_other(fleet)
-    with mock.patch.object(Placing, "tick"):
-        fleet[1].node.sides[0].shard.raft.change_members(
+    with mock.patch.object(Reconciler, "tick"):
+        fleet[1].node.shards[0].shard.raft.change_members(
             ConfChange((MemberChange(ChangeKind.ADD_LEARNER, NodeId(3)),), b"0")
         )
         fleet.pass_time(300)
         put_back = fleet[1].copy()
         write(fleet, "a", 10)
         fleet.pass_time(300)
-    assert fleet[2].node.sides[0].shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2)), learners=(NodeId(3),))
+    assert fleet[2].node.shards[0].shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2)), learners=(NodeId(3),))
     return fleet, put_back
 
 
@@ -613,9 +613,9 @@ def test_one_of_two_voters_cannot_commit_with_a_third_unknown_to_the_other() -> 
     """If that voter lost its state, recovery would not consult the third."""
     fleet, put_back = two_voters_and_a_learner()
     fleet.cut(2)
-    fleet[1].node.placing.look_soon()
+    fleet[1].node.reconciler.reconcile_soon()
     fleet.pass_time(100)
-    assert fleet[3].node.sides[0].shard.raft.conf.voters == (1, 2, 3)
+    assert fleet[3].node.shards[0].shard.raft.conf.voters == (1, 2, 3)
     assert say(fleet, fleet[1].connect(), "SET b 1") == []
     fleet.kill(1)
     put_back()
@@ -624,29 +624,29 @@ def test_one_of_two_voters_cannot_commit_with_a_third_unknown_to_the_other() -> 
     fleet.pass_time(10_000)
     read_all(fleet, "a", 10)
     all_alike(fleet)
-    assert fleet[3].node.sides[0].shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
+    assert fleet[3].node.shards[0].shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
 
 
 def test_a_voter_is_added_in_one_step_while_an_older_node_requires_it() -> None:
-    with mock.patch("redraft.node.placement.reconciler.WITNESSES", NEWEST + 1):
+    with mock.patch("redraft.node.placement.reconciler.JOINT_PROMOTION", NEWEST + 1):
         fleet, _ = two_voters_and_a_learner()
-        with mock.patch.object(Placing, "_place"):
+        with mock.patch.object(Reconciler, "_reconcile_groups"):
             fleet[2].node.members.incarnation = "announced"
             fleet.pass_time(1000)
         fleet.cut(2)
-        fleet[1].node.placing.look_soon()
+        fleet[1].node.reconciler.reconcile_soon()
         fleet.pass_time(100)
-    assert fleet[3].node.sides[0].shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
+    assert fleet[3].node.shards[0].shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
 
 
 def test_adding_a_voter_needs_witnesses_while_an_initial_member_version_is_unknown() -> None:
     """The cluster is below the required feature level only because a member has not announced its version."""
     fleet = Fleet(3, auto_rebalance=False)
-    raft = fleet[1].node.sides[0].shard.raft
+    raft = fleet[1].node.shards[0].shard.raft
     with deaf(fleet[2].node.config.raft):
         fleet.elect(1)
         fleet.pass_time(500)
-        assert fleet[1].node.config.table.level < WITNESSES
+        assert fleet[1].node.config.table.level < JOINT_PROMOTION
         raft.change_members(ConfChange((MemberChange(ChangeKind.ADD_LEARNER, NodeId(3)),), b"0"))
         fleet.pass_time(2000)
         assert raft.conf.learners == (3,)
@@ -665,7 +665,7 @@ def fleet_without_a_founder() -> Fleet:
 
 def change_table(fleet: Fleet, change: Change) -> None:
     errors: list[object] = []
-    fleet[1].node.changes.ask(change, errors.append)
+    fleet[1].node.changes.propose(change, errors.append)
     fleet.settle()
     assert errors == [None]
 
@@ -702,12 +702,12 @@ def test_a_node_that_lost_its_vote_for_an_unknown_voter_does_not_vote_in_that_te
     fleet, _ = two_voters_and_a_learner()
     put_back = fleet[1].copy()
     write(fleet, "b", 10)
-    with mock.patch.object(Placing, "tick"):
+    with mock.patch.object(Reconciler, "tick"):
         fleet.pass_time(300)
     fleet.cut(2)
-    fleet[1].node.placing.look_soon()
+    fleet[1].node.reconciler.reconcile_soon()
     fleet.pass_time(100)
-    fleet[1].node.sides[0].shard.raft.transfer_leader(NodeId(3))
+    fleet[1].node.shards[0].shard.raft.transfer_leader(NodeId(3))
     fleet.pass_time(400)
     voted = fleet[1].log.hard_state
     assert voted.vote == 3
@@ -717,7 +717,7 @@ def test_a_node_that_lost_its_vote_for_an_unknown_voter_does_not_vote_in_that_te
     fleet.heal()
     fleet.start(1)
     fleet.pass_time(10_000)
-    assert fleet[fleet.leader()].node.sides[0].shard.raft.term > voted.term
+    assert fleet[fleet.leader()].node.shards[0].shard.raft.term > voted.term
     read_all(fleet, "b", 10)
 
 
@@ -729,7 +729,7 @@ def test_a_promotion_is_answered_when_the_next_change_can_be_made() -> None:
         fleet.pass_time(50)
         replies = client.replies()
     assert replies == [b"OK"]
-    assert fleet[1].node.sides[0].shard.raft.applied_conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
+    assert fleet[1].node.shards[0].shard.raft.applied_conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
 
 
 def test_two_amnesiacs_are_not_a_majority_if_a_better_log_has_five_voters() -> None:
@@ -738,12 +738,12 @@ def test_two_amnesiacs_are_not_a_majority_if_a_better_log_has_five_voters() -> N
     fleet.elect(1)
     know_each_other(fleet)
     learners = tuple(MemberChange(ChangeKind.ADD_LEARNER, NodeId(node)) for node in (4, 5))
-    with mock.patch.object(Placing, "tick"):
-        fleet[1].node.sides[0].shard.raft.change_members(ConfChange(learners, b"0"))
+    with mock.patch.object(Reconciler, "tick"):
+        fleet[1].node.shards[0].shard.raft.change_members(ConfChange(learners, b"0"))
         fleet.pass_time(300)
         put_backs = [fleet[node].copy() for node in (1, 2)]
     fleet.pass_time(2000)
-    assert fleet[3].node.sides[0].shard.raft.conf.voters == (1, 2, 3, 4, 5)
+    assert fleet[3].node.shards[0].shard.raft.conf.voters == (1, 2, 3, 4, 5)
     fleet.cut(3)
     write(fleet, "a", 1)
     for node in (1, 2, 4, 5):
@@ -753,7 +753,7 @@ def test_two_amnesiacs_are_not_a_majority_if_a_better_log_has_five_voters() -> N
         put_back()
         fleet.start(node)
     fleet.pass_time(6000)
-    assert [fleet[node].node.sides[0].shard.raft.leader for node in (1, 2, 3)] == [None, None, None]
+    assert [fleet[node].node.shards[0].shard.raft.leader for node in (1, 2, 3)] == [None, None, None]
     fleet.start(4)
     fleet.start(5)
     fleet.pass_time(4000)
@@ -766,8 +766,8 @@ def test_an_amnesiac_that_lost_a_demotion_need_not_match_the_log_of_the_learner(
     fleet.elect(1)
     write(fleet, "a", 3)
     put_back = fleet[1].copy()
-    with mock.patch.object(Placing, "tick"):
-        fleet[1].node.sides[0].shard.raft.change_members(
+    with mock.patch.object(Reconciler, "tick"):
+        fleet[1].node.shards[0].shard.raft.change_members(
             ConfChange((MemberChange(ChangeKind.ADD_LEARNER, NodeId(3)),), b"0")
         )
         write(fleet, "b", 3)

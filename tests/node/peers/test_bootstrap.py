@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from redraft.ids import NodeId
-from redraft.node.peers.dialer import Call, OutcastError
+from redraft.node.peers.dialer import FencedError, OutboundHandshake
 from redraft.node.transport.handshake import NONCE_BYTES, Introduction
 from redraft.raft.status import Role
 from support.fleet import Fleet, say
@@ -28,7 +28,7 @@ class Founders:
         """A node with nothing in its directory."""
         node = self.fleet[number].node
         node.members.incarnation = incarnation
-        node.door.introduction = Introduction(f"life of {number} {incarnation}")
+        node.fencing.introduction = Introduction(f"life of {number} {incarnation}")
         others = [each for each in self.fleet.worlds if each != number]
         node.founding.begin(others, lambda: self.founded.append(number))
 
@@ -43,9 +43,9 @@ class Founders:
 
     def greet(self, caller: int, answerer: int) -> None:
         """One node dials another. Raises OutcastError."""
-        call = Call(self.fleet[caller].node.caller, NodeId(answerer), b"FRAMES", b"n" * NONCE_BYTES)
+        call = OutboundHandshake(self.fleet[caller].node.caller, NodeId(answerer), b"FRAMES", b"n" * NONCE_BYTES)
         client = self.fleet[answerer].connect()
-        reply = ask(client, call.on_answered(ask(client, call.greeting())))
+        reply = ask(client, call.on_answered(ask(client, call.hello_command())))
         if isinstance(reply, ReplyError):
             call.on_refused(str(reply))
         call.on_accepted()
@@ -60,7 +60,7 @@ class Founders:
 
 
 def roles(fleet: Fleet) -> list[Role]:
-    return [fleet[number].node.sides[0].shard.raft.role for number in (1, 2, 3) if NodeId(number) not in fleet.down]
+    return [fleet[number].node.shards[0].shard.raft.role for number in (1, 2, 3) if NodeId(number) not in fleet.down]
 
 
 def test_initial_members_elect_a_leader_once_all_have_connected() -> None:
@@ -122,7 +122,7 @@ def test_two_wiped_members_elect_no_leader_and_the_third_rejects_them() -> None:
     assert roles(fleet) == [Role.FOLLOWER] * 2
     fleet.start(1)
     for number in (2, 3):
-        with pytest.raises(OutcastError, match=f"node 1 says: node {number} has a different data directory"):
+        with pytest.raises(FencedError, match=f"node 1 says: node {number} has a different data directory"):
             founders.greet(number, 1)
 
 
@@ -148,9 +148,9 @@ def test_a_wiped_member_stays_inactive_until_all_peers_accept_it() -> None:
     fleet.pass_time(1000)
     founders.wipe(3)
     fleet.pass_time(2000)
-    raft = fleet[3].node.sides[0].shard.raft
+    raft = fleet[3].node.shards[0].shard.raft
     assert (raft.term, raft.last_index) == (0, 0)
-    with pytest.raises(OutcastError):
+    with pytest.raises(FencedError):
         founders.greet(3, 2)
 
 
@@ -160,10 +160,10 @@ def test_a_member_that_starts_late_has_the_current_watermarks_of_its_peers(caplo
     third = fleet[3].node
     third.founding.begin([NodeId(1)], lambda: None)
     fleet.pass_time(200)
-    third.founding.on_let_in(NodeId(1))
+    third.founding.on_accepted(NodeId(1))
     fleet.elect(3)
     fleet.pass_time(200)
-    assert not any(fleet[node].node.memory.is_forgetful(NodeId(other)) for node in (1, 2, 3) for other in (1, 2, 3))
+    assert not any(fleet[node].node.memory.is_amnesiac(NodeId(other)) for node in (1, 2, 3) for other in (1, 2, 3))
     assert "has lost acknowledged state" not in caplog.text
 
 

@@ -9,10 +9,10 @@ from redraft.errors import OldCopyError
 from redraft.ids import Index, NodeId, Term
 from redraft.node.base.credentials import Cluster
 from redraft.node.commands.all import TABLE
-from redraft.node.peers.dialer import Call, OutcastError
+from redraft.node.peers.dialer import FencedError, OutboundHandshake
 from redraft.node.status.members import member_statuses
 from redraft.node.transport.framing import framed
-from redraft.node.transport.handshake import NONCE_BYTES, OUTCAST, REFUSED, GreetingError, Introduction
+from redraft.node.transport.handshake import FENCED, NONCE_BYTES, REFUSED, HandshakeError, Introduction
 from redraft.node.transport.outbox import Frame, decode_frame, encode_frame
 from redraft.raft.messages import ConfState, Heartbeat, SnapshotMeta
 from support.fleet import Fleet, deaf
@@ -38,9 +38,9 @@ def node(number: int, run_id: str, incarnation: str = "same", **settings: object
     # otherwise it would bootstrap its own cluster
     members = SnapshotMeta(conf=ConfState(voters=(NodeId(1), TWO, THREE)))
     world = World(node_id=number, start=members, **settings)
-    world.node.door.introduction = Introduction(run_id)
+    world.node.fencing.introduction = Introduction(run_id)
     world.node.members.incarnation = incarnation
-    world.node.members.address_here = f"10.0.0.{number}:7000"
+    world.node.members.own_address = f"10.0.0.{number}:7000"
     return world
 
 
@@ -74,18 +74,18 @@ def test_a_clone_is_told_to_stop_and_the_original_stays_connected(fleet: Fleet) 
     assert answer_of(second) == "", "it waits: the first may be gone without a word"
     pass_ticks(here, 2000, first)
     told = answer_of(second)
-    assert told.startswith(f"{OUTCAST}node 2 is already running at 10.0.0.2:7000; only one copy of a data directory")
+    assert told.startswith(f"{FENCED}node 2 is already running at 10.0.0.2:7000; only one copy of a data directory")
     assert not first.closed
     assert here.node.inbound.link_of(TWO).run_id == "first"
 
 
 def test_a_rejected_node_stops_only_if_the_peer_has_authenticated(fleet: Fleet) -> None:
-    call = Call(node(2, "second").node.caller, NodeId(1), b"FRAMES", b"n" * NONCE_BYTES)
-    with pytest.raises(GreetingError):
-        call.on_refused(f"{OUTCAST}says who it likes")
-    call.on_answered(ask(fleet[1].connect(), call.greeting()))
-    with pytest.raises(OutcastError, match="node 1 says: it runs already"):
-        call.on_refused(f"{OUTCAST}it runs already")
+    call = OutboundHandshake(node(2, "second").node.caller, NodeId(1), b"FRAMES", b"n" * NONCE_BYTES)
+    with pytest.raises(HandshakeError):
+        call.on_refused(f"{FENCED}says who it likes")
+    call.on_answered(ask(fleet[1].connect(), call.hello_command()))
+    with pytest.raises(FencedError, match="node 1 says: it runs already"):
+        call.on_refused(f"{FENCED}it runs already")
 
 
 def test_a_silent_process_is_replaced_by_a_later_boot_and_rejected_on_return(fleet: Fleet) -> None:
@@ -98,7 +98,7 @@ def test_a_silent_process_is_replaced_by_a_later_boot_and_rejected_on_return(fle
     assert silent.closed
     back = greet(node(2, "first"), here)
     pass_ticks(here, 2100, second)
-    assert answer_of(back).startswith(OUTCAST)
+    assert answer_of(back).startswith(FENCED)
     assert not second.closed
 
 
@@ -138,7 +138,7 @@ def test_frames_received_during_a_local_pause_prove_liveness(fleet: Fleet) -> No
     here.clock.ns += 60_000_000_000
     pass_ticks(here, 100)
     pass_ticks(here, 2000, first)
-    assert answer_of(second).startswith(OUTCAST)
+    assert answer_of(second).startswith(FENCED)
 
 
 def test_long_delayed_frames_do_not_prove_liveness(fleet: Fleet) -> None:
@@ -150,7 +150,7 @@ def test_long_delayed_frames_do_not_prove_liveness(fleet: Fleet) -> None:
     second = greet(node(2, "second"), here)
     for _ in range(50):
         pass_ticks(here, 50)
-        speak(first, {}, echo=old)
+        speak(first, {}, pong=old)
     assert answer_of(second) == "b'OK'"
 
 
@@ -164,8 +164,8 @@ def test_a_peer_with_slow_pongs_is_not_replaced(fleet: Fleet) -> None:
         pass_ticks(here, TICK_MS)
         beats.append(beat_of(here, 2))
         if ticks >= 50 and not first.closed:
-            speak(first, {}, echo=beats[-50])
-    assert answer_of(second).startswith(OUTCAST)
+            speak(first, {}, pong=beats[-50])
+    assert answer_of(second).startswith(FENCED)
     assert not first.closed
 
 
@@ -176,8 +176,8 @@ def test_a_pong_for_an_earlier_process_is_ignored(fleet: Fleet) -> None:
     for _ in range(42):
         pass_ticks(here, 50)
         if not first.closed:
-            speak(first, echo=here.node.door._first_beat + 10_000)
-            speak(first, echo=17)
+            speak(first, pong=here.node.fencing._first_ping + 10_000)
+            speak(first, pong=17)
     assert answer_of(second) == "b'OK'"
 
 
@@ -187,8 +187,8 @@ def test_a_replaced_link_delivers_nothing_more(fleet: Fleet) -> None:
     old = here.node.inbound.link_of(TWO)
     first.hang_up()
     greet(node(2, "second"), here)
-    old.receive(framed(encode_frame(Frame(beat=99))))
-    assert here.node.inbound.link_of(TWO).beat == 0
+    old.receive(framed(encode_frame(Frame(ping=99))))
+    assert here.node.inbound.link_of(TWO).ping == 0
 
 
 def test_the_same_process_can_reconnect_immediately(fleet: Fleet) -> None:
@@ -200,7 +200,7 @@ def test_the_same_process_can_reconnect_immediately(fleet: Fleet) -> None:
 
 def test_a_clone_cannot_send_a_snapshot(fleet: Fleet) -> None:
     here = fleet[1]
-    here.node.door.receive_snapshot = lambda session, peer: pytest.fail("it was let in")
+    here.node.fencing.receive_snapshot = lambda session, peer: pytest.fail("it was let in")
     speak(greet(node(2, "first"), here))
     told = answer_of(greet(node(2, "second"), here, b"SNAPSHOT"))
     assert told == f"{REFUSED}duplicate node 2: another process with id 2 is connected to this node"
@@ -208,9 +208,9 @@ def test_a_clone_cannot_send_a_snapshot(fleet: Fleet) -> None:
 
 def test_an_outbound_link_to_a_clone_of_the_connected_peer_is_not_used(fleet: Fleet) -> None:
     here = fleet[1]
-    here.node.door.introduction = Introduction("one")
+    here.node.fencing.introduction = Introduction("one")
     speak(greet(node(2, "first"), here))
-    with pytest.raises(GreetingError, match="duplicate node 2"):
+    with pytest.raises(HandshakeError, match="duplicate node 2"):
         greet(here, node(2, "second"))
     greet(here, node(2, "first"))
 
@@ -233,7 +233,7 @@ def test_a_clone_is_rejected_even_by_a_node_not_connected_to_the_original(fleet:
     pass_ticks(here, 2400, third, run_ids={TWO: "first"})
     assert answer_of(second) == "", "what the third says may be of before"
     pass_ticks(here, 1000, third, run_ids={TWO: "first"})
-    assert answer_of(second).startswith(f"{OUTCAST}node 2 is already running")
+    assert answer_of(second).startswith(f"{FENCED}node 2 is already running")
 
 
 def test_a_process_that_no_peer_reports_any_more_is_replaced_immediately(fleet: Fleet, third: Client) -> None:
@@ -244,7 +244,7 @@ def test_a_process_that_no_peer_reports_any_more_is_replaced_immediately(fleet: 
     assert answer_of(second) == "b'OK'"
     third.hang_up()
     fleet[1].settle()
-    assert THREE not in fleet[1].node.door._reports
+    assert THREE not in fleet[1].node.fencing._reports
 
 
 def test_reports_from_a_silent_peer_are_ignored(fleet: Fleet, third: Client) -> None:
@@ -281,14 +281,14 @@ def test_both_peers_break_a_tie_between_two_clones_the_same_way(
         speak(third, {TWO: there})
         if not link.closed:
             speak(link)
-    assert answer_of(other).startswith(OUTCAST) is stays
+    assert answer_of(other).startswith(FENCED) is stays
 
 
 def test_the_clone_with_more_connected_peers_wins(fleet: Fleet, third: Client) -> None:
     here = fleet[1]
     first = greet(node(2, "a"), here)
     answer_of(first)
-    here.node.members.is_stranger = lambda peer: False  # type: ignore[method-assign]
+    here.node.members.is_unknown_peer = lambda peer: False  # type: ignore[method-assign]
     fourth = greet(node(4, "fourth", "of 4"), here)
     assert answer_of(fourth) == "b'OK'"
     second = greet(node(2, "b"), here)
@@ -332,15 +332,15 @@ def test_idle_links_carry_pings(fleet: Fleet) -> None:
 
 def test_an_unknown_peer_is_rejected(fleet: Fleet) -> None:
     with_id = [answer_of(greet(node(number, "x", f"of {number}"), fleet[1])) for number in (4, 1000)]
-    assert with_id == [f"{REFUSED}node {peer} is not a known member" for n in (4, 1000)]
-    assert not fleet[1].node.members.met.keys() & {4, 1000}, "and what it says of itself is not kept"
+    assert with_id == [f"{REFUSED}node {n} is not a known member" for n in (4, 1000)]
+    assert not fleet[1].node.members.incarnations.keys() & {4, 1000}, "and what it says of itself is not kept"
     assert not fleet[1].node.members.announced_addresses
 
 
 def test_a_single_node_contacted_by_a_later_member_stops_as_a_stale_copy() -> None:
     alone = World()
     kept = []
-    alone.node.members.keep_outdated = lambda: kept.append(True)
+    alone.node.members.mark_outdated = lambda: kept.append(True)
     alone.node.config.raft.campaign()
     alone.settle()
     pass_ticks(alone, 1000)
@@ -370,8 +370,8 @@ def test_a_lagging_node_accepts_an_unknown_leader() -> None:
     behind.config.raft.step(Heartbeat(sender=NodeId(9), to=THREE, term=Term(7), commit=Index(0), round=1))
     behind.on_link_opened(NodeId(9))
     assert behind.config.raft.leader_id == 9
-    assert not behind.members.is_stranger(NodeId(9))
-    assert behind.members.is_stranger(NodeId(8))
+    assert not behind.members.is_unknown_peer(NodeId(9))
+    assert behind.members.is_unknown_peer(NodeId(8))
 
 
 def test_a_learner_accepts_an_unknown_leader_while_the_old_leader_is_still_up() -> None:
@@ -380,11 +380,11 @@ def test_a_learner_accepts_an_unknown_leader_while_the_old_leader_is_still_up() 
     fleet.add(NodeId(4))
     new = fleet[4].node
     new.config.raft.step(Heartbeat(sender=NodeId(1), to=NodeId(4), term=Term(1), commit=Index(0), round=1))
-    assert new.members.is_stranger(NodeId(9))
+    assert new.members.is_unknown_peer(NodeId(9))
     with deaf(new.config.raft):
         fleet.pass_time(2000)
-    assert (new.config.raft.leader_id, new.members.is_heard(NodeId(1))) == (1, True)
-    assert not new.members.is_stranger(NodeId(9))
+    assert (new.config.raft.leader_id, new.members.is_reachable(NodeId(1))) == (1, True)
+    assert not new.members.is_unknown_peer(NodeId(9))
 
 
 def test_a_provisionally_admitted_non_member_is_disconnected() -> None:
@@ -402,14 +402,14 @@ def test_a_removed_node_is_served_for_a_grace_period(fleet: Fleet) -> None:
     client = fleet[1].connect()
     client.ask("REDRAFT REMOVE 3")
     members = fleet[1].node.members
-    while not members.is_gone(THREE):
+    while not members.is_removed(THREE):
         fleet.pass_time(50)
     fleet.pass_time(2000)
-    assert THREE in members.others()
+    assert THREE in members.peer_addresses()
     assert not link.closed
     fleet.pass_time(2000)
     assert link.closed
-    assert THREE not in members.others()
+    assert THREE not in members.peer_addresses()
 
 
 def test_a_cluster_id_mismatch_is_logged_once(fleet: Fleet, caplog: pytest.LogCaptureFixture) -> None:
@@ -429,15 +429,15 @@ def test_a_node_silent_for_two_seconds_is_logged_once_and_marked_unreachable(
     assert answer_of(second) == "b'OK'"
     pass_ticks(world, 3000, second)
     assert not caplog.messages
-    assert world.node.members.is_heard(TWO)
+    assert world.node.members.is_reachable(TWO)
     pass_ticks(world, 1500)
-    assert world.node.members.is_heard(TWO)
+    assert world.node.members.is_reachable(TWO)
     pass_ticks(world, 3000)
-    assert not world.node.members.is_heard(TWO)
+    assert not world.node.members.is_reachable(TWO)
     assert [status.reachable for status in member_statuses(world.node)] == [True, False, True]
     speak(second)
     pass_ticks(world, 1000, second)
-    assert world.node.members.is_heard(TWO)
+    assert world.node.members.is_reachable(TWO)
     assert caplog.messages == [
         "node 2 at 10.0.0.2:7000 has been silent for 2 s",
         "node 2 at 10.0.0.2:7000 is responding again",
@@ -466,12 +466,12 @@ def test_an_older_version_is_admitted_until_the_feature_level_rises(fleet: Fleet
 def test_a_dialer_falls_back_to_the_old_handshake() -> None:
     fleet, caller = Fleet(), node(2, "first")
     caller.node.config.tables[:] = caller.node.config.tables[:1]
-    call = Call(caller.node.caller, NodeId(1), b"FRAMES", b"n" * NONCE_BYTES)
-    assert len(call.greeting()) == 8
+    call = OutboundHandshake(caller.node.caller, NodeId(1), b"FRAMES", b"n" * NONCE_BYTES)
+    assert len(call.hello_command()) == 8
     words = call.on_refused("ERR wrong number of arguments for 'redraft|peer' command")
     assert len(words) == 7
     assert len(call.on_answered(ask(fleet[1].connect(), words))) == 6
-    with pytest.raises(GreetingError):
+    with pytest.raises(HandshakeError):
         call.on_refused("ERR wrong number of arguments for 'redraft|peer' command")
 
 
@@ -491,14 +491,14 @@ def pair(one: dict[str, bytes], other: dict[str, bytes]) -> tuple[World, World]:
     for world in worlds:
         settings = world.settings
         world.node.cluster = Cluster("a cluster", settings.cluster_secret, settings.requirepass)
-        world.node.members.is_stranger = lambda peer: False
+        world.node.members.is_unknown_peer = lambda peer: False
     return worlds
 
 
 def is_let_in(caller: World, answerer: World) -> bool:
     try:
         return answer_of(greet(caller, answerer)) == "b'OK'"
-    except GreetingError:
+    except HandshakeError:
         return False
 
 
@@ -523,8 +523,8 @@ def test_without_a_secret_the_password_is_the_secret(
 def test_a_peer_without_a_valid_proof_is_rejected(fleet: Fleet) -> None:
     """Such a peer can simply ignore the proof that it receives."""
     client = fleet[1].connect()
-    words = Call(node(2, "x").node.caller, NodeId(1), b"FRAMES", b"n" * NONCE_BYTES)
-    made_up = words.on_answered(ask(client, words.greeting()))
+    words = OutboundHandshake(node(2, "x").node.caller, NodeId(1), b"FRAMES", b"n" * NONCE_BYTES)
+    made_up = words.on_answered(ask(client, words.hello_command()))
     made_up[3] = b"0" * 64
     assert "wrong cluster secret" in str(ask(client, made_up))
     assert client.session.link is None

@@ -33,7 +33,7 @@ def leave(world: type[World] = World, **settings: object) -> tuple[Fleet, Client
 def wait_removed(fleet: Fleet) -> None:
     """Run until the first node has removed the third from the metadata."""
     for _ in range(400):
-        if fleet[1].node.members.is_gone(THREE):
+        if fleet[1].node.members.is_removed(THREE):
             return
         fleet.pass_time(RAFT_TICK_MS)
         for world in fleet.worlds.values():
@@ -59,8 +59,8 @@ def test_a_write_on_a_departing_node_waits_for_a_slow_disk_as_usual() -> None:
     fleet[2].hold = True
     assert say(fleet, client, "INCR n") == []
     for _ in range(1500 // RAFT_TICK_MS):
-        for raft in (fleet[1].node.sides[0].shard.raft, fleet[1].node.config.raft):
-            raft.hear_pulse(NodeId(2), raft.term, NodeId(1))
+        for raft in (fleet[1].node.shards[0].shard.raft, fleet[1].node.config.raft):
+            raft.on_keepalive(NodeId(2), raft.term, NodeId(1))
         fleet.pass_time(RAFT_TICK_MS)
     fleet[2].release()
     fleet.settle()
@@ -92,7 +92,7 @@ def test_metadata_changes_do_not_shorten_the_grace_period() -> None:
     fleet, link = leave()
     wait_removed(fleet)
     for _ in range(2000 // RAFT_TICK_MS):
-        fleet[1].node.placing.look_soon()
+        fleet[1].node.reconciler.reconcile_soon()
         fleet.pass_time(RAFT_TICK_MS)
     assert not link.closed
 

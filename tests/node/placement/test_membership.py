@@ -51,7 +51,7 @@ def test_a_follower_changes_the_metadata_and_the_groups_converge(fleet: Fleet) -
     assert say(fleet, fleet[2].connect(), "REDRAFT REMOVE 3", wait_ms=2000) == b"OK"
     for node in (1, 2):
         assert nodes_known_to(fleet, node) == [1, 2]
-        assert fleet[node].node.sides[0].shard.raft.conf.voters == (1, 2)
+        assert fleet[node].node.shards[0].shard.raft.conf.voters == (1, 2)
         assert fleet[node].node.config.raft.conf.voters == (1, 2)
     assert fleet[3].node.members.was_removed()
 
@@ -71,17 +71,17 @@ def test_peers_relay_the_address_of_a_node_that_cannot_reach_the_metadata_leader
     fleet.cut_between(1, 3)
     fleet.pass_time(1000)
     members = fleet[3].node.members
-    members.address_here = "10.0.0.33:7000"
-    fleet[3].node.placing.look_soon()
+    members.own_address = "10.0.0.33:7000"
+    fleet[3].node.reconciler.reconcile_soon()
     fleet.pass_time(1000)
-    assert fleet[1].node.config.table.nodes[NodeId(3)].address == members.address_here
+    assert fleet[1].node.config.table.nodes[NodeId(3)].address == members.own_address
 
 
 def test_a_wildcard_bind_without_an_advertised_address_keeps_the_old_address(fleet: Fleet) -> None:
     before = fleet[1].node.config.table
     members = fleet[3].node.members
-    members.configured, members.address_here = {}, "0.0.0.0:7000"
-    fleet[3].node.placing.look_soon()
+    members.configured, members.own_address = {}, "0.0.0.0:7000"
+    fleet[3].node.reconciler.reconcile_soon()
     fleet.pass_time(1000)
     assert fleet[1].node.config.table == before
     assert members.address(NodeId(3)) == "10.0.0.3:7000"
@@ -89,7 +89,7 @@ def test_a_wildcard_bind_without_an_advertised_address_keeps_the_old_address(fle
 
 def test_a_node_without_an_advertised_address_accepts_no_joins() -> None:
     world = World()
-    world.node.members.address_here = "[::]:7000"
+    world.node.members.own_address = "[::]:7000"
     client = world.connect()
     proof = join_proof(world.node.cluster.secret, "10.0.0.2:7000", "second").decode()
     assert "start it with --announce-address" in str(client(f"REDRAFT JOIN 10.0.0.2:7000 second {proof}"))
@@ -111,8 +111,8 @@ def test_a_node_is_dropped_from_the_metadata_only_after_it_stops_voting(fleet: F
 def test_a_new_node_knows_its_peers_when_no_initial_member_remains() -> None:
     members = Fleet()[3].node.members
     members.configured = {}
-    members.first_known = {NodeId(7): "10.0.0.7:7000", NodeId(8): "10.0.0.8:7000"}
-    assert members.others() == members.first_known
+    members.initial_addresses = {NodeId(7): "10.0.0.7:7000", NodeId(8): "10.0.0.8:7000"}
+    assert members.peer_addresses() == members.initial_addresses
 
 
 def test_a_change_without_quorum_fails_with_an_error(fleet: Fleet) -> None:
@@ -132,7 +132,7 @@ def test_a_new_node_can_be_removed_through_a_node_that_does_not_know_it_yet(flee
     client = fleet[3].connect()
     fleet.cut(3)
     node = fleet[1].node
-    node.changes.ask(Admit("10.0.0.4:7000", "fourth", node.config.table.level), lambda error: None)
+    node.changes.propose(Admit("10.0.0.4:7000", "fourth", node.config.table.level), lambda error: None)
     fleet.settle()
     assert (nodes_known_to(fleet, 1), nodes_known_to(fleet, 3)) == ([1, 2, 3, 4], [1, 2, 3])
     client.ask("REDRAFT REMOVE 4")
@@ -173,13 +173,13 @@ def test_a_dead_replacement_node_can_be_abandoned() -> None:
 def test_a_known_peer_is_recognized_and_an_impostor_is_rejected(fleet: Fleet) -> None:
     members = fleet[1].node.members
     kept: list[tuple[int, str]] = []
-    members.remember = lambda node, incarnation: kept.append((node, incarnation))
-    assert members.refusal(NodeId(2), "first") == ""
-    assert members.refusal(NodeId(2), "first") == ""
+    members.save_incarnation = lambda node, incarnation: kept.append((node, incarnation))
+    assert members.rejection_reason(NodeId(2), "first") == ""
+    assert members.rejection_reason(NodeId(2), "first") == ""
     assert kept == [(2, "first")]
-    assert "has a different data directory" in members.refusal(NodeId(2), "second")
+    assert "has a different data directory" in members.rejection_reason(NodeId(2), "second")
     # A node that has just joined is neither a known peer nor in the metadata.
-    assert members.refusal(NodeId(4), "fourth") == ""
+    assert members.rejection_reason(NodeId(4), "fourth") == ""
 
 
 def test_earlier_metadata_versions_can_be_queried(fleet: Fleet) -> None:
@@ -188,7 +188,7 @@ def test_earlier_metadata_versions_can_be_queried(fleet: Fleet) -> None:
     assert say(fleet, client, "REDRAFT TABLE 0") == [b"version", 0, b"level", 1, *nothing]
     newest = fleet[2].node.config.table.version
     assert str(say(fleet, client, f"REDRAFT TABLE {newest}")) != str(say(fleet, client, "REDRAFT TABLE 0"))
-    assert str(say(fleet, client, f"REDRAFT TABLE {newest + 1}")) == f"ERR version must be between 0 and {version}"
+    assert str(say(fleet, client, f"REDRAFT TABLE {newest + 1}")) == f"ERR version must be between 0 and {newest}"
 
 
 def test_a_node_is_dropped_only_after_the_shard_leader_confirms_that_it_left(
@@ -197,25 +197,25 @@ def test_a_node_is_dropped_only_after_the_shard_leader_confirms_that_it_left(
     """The metadata leader's own replica may be stale: still empty, and created under an earlier membership."""
     fleet[1].node.config.raft.transfer_leader(NodeId(2))
     fleet.pass_time(100)
-    assert fleet[2].node.config.leads()
-    behind, of_all = fleet[2].node.sides[0].shard, RaftNode.conf.fget
+    assert fleet[2].node.config.is_ready_leader()
+    behind, of_all = fleet[2].node.shards[0].shard, RaftNode.conf.fget
     old = ConfState(voters=(NodeId(1), NodeId(2)))
     behind.applied = structs.replace(behind.applied, conf=old)
     with monkeypatch.context() as patched:
         patched.setattr(RaftNode, "conf", property(lambda raft: old if raft is behind.raft else of_all(raft)))
-        patched.setattr(fleet[1].node.placing, "_place_group", lambda *_: None)
+        patched.setattr(fleet[1].node.reconciler, "_reconcile_group", lambda *_: None)
         fleet[1].connect().ask("REDRAFT REMOVE 3")
         fleet.pass_time(3000)
         assert fleet[2].node.config.table.leaving() == {3: 0}
-        assert fleet[1].node.sides[0].shard.raft.conf.voters == (1, 2, 3)
+        assert fleet[1].node.shards[0].shard.raft.conf.voters == (1, 2, 3)
     fleet.pass_time(3000)
     assert nodes_known_to(fleet, 2) == [1, 2]
-    assert fleet[1].node.sides[0].shard.raft.conf.voters == (1, 2)
+    assert fleet[1].node.shards[0].shard.raft.conf.voters == (1, 2)
 
 
 def test_a_leader_with_stale_metadata_changes_no_members(fleet: Fleet) -> None:
     """It would undo an earlier leader's change, and a removed node would vote again."""
-    shard = fleet[1].node.sides[0].shard
+    shard = fleet[1].node.shards[0].shard
     newer = fleet[1].node.config.table.version + 2
     shard.applied = structs.replace(shard.applied, table_version=newer)
     client = fleet[1].connect()
@@ -231,9 +231,9 @@ def test_a_leader_with_stale_metadata_changes_no_members(fleet: Fleet) -> None:
 
 def test_every_replica_knows_the_metadata_version_of_the_last_membership_change(fleet: Fleet) -> None:
     before = fleet[1].node.config.table.version
-    assert fleet[1].node.sides[0].shard.applied.table_version == 0
+    assert fleet[1].node.shards[0].shard.applied.table_version == 0
     say(fleet, fleet[1].connect(), "REDRAFT REMOVE 3", wait_ms=2000)
-    applied = [fleet[node].node.sides[0].shard.applied for node in (1, 2)]
+    applied = [fleet[node].node.shards[0].shard.applied for node in (1, 2)]
     assert applied[0].table_version == applied[1].table_version == before + 1
 
 
@@ -252,7 +252,7 @@ def test_a_node_reports_its_view_of_peers_without_a_leader(fleet: Fleet) -> None
     client = fleet[3].connect()
     assert say(fleet, client, "SET k v") == b"OK"
     fleet.pass_time(1000)
-    last = fleet[3].node.sides[0].shard.raft.last_index
+    last = fleet[3].node.shards[0].shard.raft.last_index
     fleet.kill(1)
     fleet.kill(2)
     fleet.pass_time(3000)
@@ -318,18 +318,18 @@ def test_a_leader_with_stale_metadata_does_not_promote_a_removed_node(fleet: Fle
     """The fourth node joins and leaves before the shard's leader has taken a step, so no member changes. The next
     leader knows only that it has joined."""
     first, behind, fourth = fleet[1].node, fleet[2].node, NodeId(4)
-    with mock.patch.object(first.placing, "_place"):
-        first.changes.ask(Admit("10.0.0.4:7000", "fourth", first.config.table.level), lambda _: None)
+    with mock.patch.object(first.reconciler, "_reconcile_groups"):
+        first.changes.propose(Admit("10.0.0.4:7000", "fourth", first.config.table.level), lambda _: None)
         fleet.settle()
         fleet.add(fourth)
         fleet.pass_time(100)
     with deaf(behind.config.raft):
-        first.changes.ask(Retire(fourth), lambda _: None)
+        first.changes.propose(Retire(fourth), lambda _: None)
         fleet.settle()
         fleet.pass_time(2000)
         assert nodes_known_to(fleet, 1) == [1, 2, 3]
-        first.sides[0].leadership.hand_over(first.sides[0].shard.raft, behind.id)
+        first.shards[0].leadership.transfer_leadership(first.shards[0].shard.raft, behind.id)
         fleet.pass_time(2000)
-        assert behind.sides[0].shard.raft.leader is not None
+        assert behind.shards[0].shard.raft.leader is not None
         assert nodes_known_to(fleet, 2) == [1, 2, 3, 4]
-        assert behind.sides[0].shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
+        assert behind.shards[0].shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))

@@ -12,24 +12,24 @@ from msgspec import structs
 from redraft.cluster.changes import Place
 from redraft.cluster.metadata_group import decode_proposal
 from redraft.cluster.slot_moves import MoveSlots
-from redraft.cluster.table import Table
-from redraft.errors import DamagedDataError
+from redraft.cluster.table import ClusterMetadata
+from redraft.errors import CorruptDataError
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index, NodeId, Term
 from redraft.keyspace.library import sha1
 from redraft.node.dispatch.forward_request import ForwardedRequest
-from redraft.node.loop.quiescence import LEAST_IDLE_TICKS
-from redraft.node.placement.leader_balancer import Balance
-from redraft.node.placement.reconciler import LOOK_TICKS, TELL_AGAIN_TICKS
+from redraft.node.loop.quiescence import MIN_IDLE_TICKS
+from redraft.node.placement.leader_balancer import LeaderBalancer
+from redraft.node.placement.reconciler import CHECK_INTERVAL_TICKS, REANNOUNCE_TICKS
 from redraft.node.routing.shard_router import LEADERS_MS
 from redraft.node.transport.outbox import Frame, Request, decode_frame
-from redraft.node.transport.watermarks import Remembered
+from redraft.node.transport.watermarks import RecordedWatermark
 from redraft.raft.messages import AppendReply, ConfState, EntryKind
 from redraft.shard.entry import pack
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
 from support.memory_log import MemoryStorage
 from support.processes import ReplyError
-from support.shards import SplitWorld, WorldOfFew, WorldOfOne, fleet_of_four, know_each_other, place_of
+from support.shards import SplitWorld, WorldOfFew, WorldOfOne, fleet_of_four, know_each_other, shard_index_of
 from support.world import Client
 
 KEYS = [f"key-{number}" for number in range(24)]
@@ -41,9 +41,9 @@ def fleet() -> Fleet:
     fleet = Fleet(4, world=WorldOfFew, heartbeat_interval=RAFT_TICK_MS, databases=32)
     fleet[1].node.config.raft.campaign()
     for place in range(4):
-        leader = fleet[(1, 3, 2, 4)[place]].node.sides[place]
+        leader = fleet[(1, 3, 2, 4)[place]].node.shards[place]
         leader.shard.raft.campaign()
-        leader.stir()
+        leader.activate()
     run(fleet, 10 * RAFT_TICK_MS)
     assert [shard.replicas for shard in fleet[4].node.config.table.shards.values()] == [(1, 2), (3, 4)] * 2
     return fleet
@@ -72,7 +72,7 @@ def test_the_slot_map_is_returned_even_if_a_shard_stays_leaderless(fleet: Fleet)
     assert [(*each[:2], each[2][0]) for each in ranges] == [
         (*each, b"10.0.0.%d" % node) for each, node in zip(slots, (1, 4, 2, 4), strict=True)
     ]
-    key = next(key for key in KEYS if place_of(key.encode(), cast(SplitWorld, fleet[1])) == 0)
+    key = next(key for key in KEYS if shard_index_of(key.encode(), cast(SplitWorld, fleet[1])) == 0)
     assert say(fleet, client, f"SET {key} v") == [b"OK"]
 
 
@@ -99,11 +99,13 @@ def answers(fleet: Fleet, client: Client, count: int = 1) -> list[Any]:
 
 def holders(fleet: Fleet, place: int) -> list[int]:
     """The nodes that have data of a shard."""
-    return [node for node, world in fleet.worlds.items() if world.node.sides[place].shard.keyspace.statistics()["keys"]]
+    return [
+        node for node, world in fleet.worlds.items() if world.node.shards[place].shard.keyspace.statistics()["keys"]
+    ]
 
 
 def place(fleet: Fleet, key: str) -> int:
-    return place_of(key.encode(), cast(SplitWorld, fleet[1]))
+    return shard_index_of(key.encode(), cast(SplitWorld, fleet[1]))
 
 
 @pytest.mark.parametrize("asked", [1, 2, 3, 4])
@@ -136,14 +138,14 @@ def test_a_client_blocked_on_a_non_member_survives_a_leadership_transfer(fleet: 
     lucky, patient, hasty = (fleet[1].connect() for _ in range(3))
     assert say(fleet, lucky, f"BLPOP {key} 0") == []
     assert say(fleet, patient, f"BLPOP {key} 0") == say(fleet, hasty, f"BLPOP {key} 2") == []
-    side = fleet[3].node.sides[1]
+    shard_ctx = fleet[3].node.shards[1]
     run(fleet, 1000)
     say(fleet, fleet[4].connect(), f"RPUSH {key} first")
     assert lucky.replies() == [[key.encode(), b"first"]]
-    side.leadership.hand_over(side.shard.raft, NodeId(4))
-    side.stir()
+    shard_ctx.leadership.transfer_leadership(shard_ctx.shard.raft, NodeId(4))
+    shard_ctx.activate()
     run(fleet, 900)
-    assert fleet[4].node.sides[1].serves
+    assert fleet[4].node.shards[1].holds_lease
     assert patient.replies() == hasty.replies() == []
     run(fleet, 300)
     assert hasty.replies() == [None]
@@ -161,9 +163,9 @@ def move(fleet: Fleet, shard: int, *nodes: int) -> Any:
 def test_a_replica_move_completes_if_the_shard_quiesces_between_steps(fleet: Fleet) -> None:
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
-        world.node.resting.patience_ticks = 1
+        world.node.resting.idle_threshold_ticks = 1
     run(fleet, 1000)
-    assert fleet[3].node.sides[1].rests
+    assert fleet[3].node.shards[1].is_quiesced
     assert move(fleet, 2, 1, 2) == b"OK"
 
 
@@ -171,10 +173,10 @@ def test_a_new_leader_that_quiesces_at_once_completes_the_replica_move(fleet: Fl
     """The departing leader transfers to a node that has already reconciled all shards with this metadata version."""
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
-        world.node.resting.patience_ticks = 0
+        world.node.resting.idle_threshold_ticks = 0
     run(fleet, 1000)
     assert move(fleet, 2, 4) == b"OK"
-    assert fleet[4].node.sides[1].shard.raft.conf.voters == (4,)
+    assert fleet[4].node.shards[1].shard.raft.conf.voters == (4,)
 
 
 def test_reads_pending_on_a_dropped_replica_complete_despite_early_quiescence(
@@ -185,37 +187,37 @@ def test_reads_pending_on_a_dropped_replica_complete_despite_early_quiescence(
         world.settings.auto_rebalance = False
     key = next(key for key in KEYS if place(fleet, key) == 1)
     assert say(fleet, fleet[4].connect(), f"SET {key} v") == [b"OK"]
-    side = fleet[4].node.sides[1]
-    side._node.resting.patience_ticks, side._node.resting.many_awake = (
-        LEAST_IDLE_TICKS,
+    shard_ctx = fleet[4].node.shards[1]
+    shard_ctx._node.resting.idle_threshold_ticks, shard_ctx._node.resting.many_awake = (
+        MIN_IDLE_TICKS,
         1,
     )  # as with a thousand active shards
     fleet[2].connect().ask("REDRAFT REPLICAS 2 3")
     readers: list[Client] = []
-    while side.shard.is_held:
+    while shard_ctx.shard.is_held:
         assert len(readers) < 100
         readers.append(fleet[4].connect())
         readers[-1].ask(f"GET {key}")
         run(fleet, RAFT_TICK_MS)
     run(fleet, 2000)
     assert [reader.replies() for reader in readers] == [[b"v"]] * len(readers)
-    assert side.rests
+    assert shard_ctx.is_quiesced
 
 
 def test_the_last_log_position_of_a_dropped_replica_survives_a_restart(fleet: Fleet) -> None:
     """Nodes unaware of its removal may still rely on it (`raft.member`)."""
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
-    raft = fleet[3].node.sides[1].shard.raft
+    raft = fleet[3].node.shards[1].shard.raft
     assert raft.conf.is_voter(raft.id)
     assert move(fleet, 2, 4) == b"OK"
     fleet.pass_time(2000)
-    raft = fleet[3].node.sides[1].shard.raft
+    raft = fleet[3].node.shards[1].shard.raft
     assert raft.conf.is_unknown
-    assert raft.had.index > 0
+    assert raft.position_at_removal.index > 0
     fleet.kill(3)
     fleet.start(3)
-    assert fleet[3].node.sides[1].shard.raft.had == raft.had
+    assert fleet[3].node.shards[1].shard.raft.position_at_removal == raft.position_at_removal
 
 
 class WorldOfThree(SplitWorld):
@@ -228,16 +230,16 @@ def test_an_amnesiac_learns_of_a_new_member_from_the_departed_one() -> None:
     """Node 1 has lost the change that replaced node 2 with node 4, and node 3 never received it."""
     fleet = Fleet(4, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS)
     fleet[4].node.config.raft.campaign()
-    fleet[1].node.sides[0].shard.raft.campaign()
+    fleet[1].node.shards[0].shard.raft.campaign()
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
     run(fleet, 3000)
-    key = next(key for key in KEYS if place_of(key.encode(), cast(SplitWorld, fleet[1])) == 0)
+    key = next(key for key in KEYS if shard_index_of(key.encode(), cast(SplitWorld, fleet[1])) == 0)
     put_back = fleet[1].copy()
     fleet.cut(3)
     assert move(fleet, 1, 1, 3, 4) == b"OK"
     run(fleet, 1000)
-    assert fleet[2].node.sides[0].shard.raft.conf.is_unknown
+    assert fleet[2].node.shards[0].shard.raft.conf.is_unknown
     assert say(fleet, fleet[1].connect(), f"SET {key} v") == [b"OK"]
     fleet.kill(1)
     fleet.kill(4)
@@ -245,7 +247,7 @@ def test_an_amnesiac_learns_of_a_new_member_from_the_departed_one() -> None:
     fleet.heal()
     fleet.start(1)
     run(fleet, 30_000)
-    assert not any(fleet[node].node.sides[0].serves for node in (1, 2, 3))
+    assert not any(fleet[node].node.shards[0].holds_lease for node in (1, 2, 3))
     fleet.start(4)
     run(fleet, 10_000)
     assert say(fleet, fleet[4].connect(), f"GET {key}") == [b"v"]
@@ -257,7 +259,7 @@ def test_a_node_that_lost_a_new_shard_waits_for_all_peers_that_may_have_watermar
     If the shard is new to node 2, both count as amnesiac."""
     fleet = Fleet(5, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet[4].node.config.raft.campaign()
-    fleet[1].node.sides[0].shard.raft.campaign()
+    fleet[1].node.shards[0].shard.raft.campaign()
     run(fleet, 3000)
     put_back = fleet[3].copy()
     fleet.cut_between(2, 3)
@@ -266,9 +268,9 @@ def test_a_node_that_lost_a_new_shard_waits_for_all_peers_that_may_have_watermar
     assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
     run(fleet, 8000)
     fleet.cut(2)
-    new = fleet[1].node.sides[2]
+    new = fleet[1].node.shards[2]
     assert new.shard.raft.conf.voters == (1, 2, 3)
-    key = next(key for key in KEYS if fleet[1].node.slot_map.places[key_slot(key.encode())] == 2)
+    key = next(key for key in KEYS if fleet[1].node.slot_map.shard_indexes[key_slot(key.encode())] == 2)
     assert say(fleet, fleet[1].connect(), f"SET {key} v") == [b"OK"]
     fleet.kill(1)
     fleet.kill(3)
@@ -276,8 +278,8 @@ def test_a_node_that_lost_a_new_shard_waits_for_all_peers_that_may_have_watermar
     fleet.heal()
     fleet.start(3)
     run(fleet, 30_000)
-    assert len(fleet[3].node.sides) == 3
-    assert not any(fleet[node].node.sides[2].serves for node in (2, 3))
+    assert len(fleet[3].node.shards) == 3
+    assert not any(fleet[node].node.shards[2].holds_lease for node in (2, 3))
     fleet.start(1)
     run(fleet, 10_000)
     assert say(fleet, fleet[4].connect(), f"GET {key}") == [b"v"]
@@ -287,13 +289,13 @@ def test_an_amnesiac_with_fsync_always_waits_even_if_its_metadata_is_intact() ->
     """A power failure cannot explain the loss, so the absent voter may have days of missing writes."""
     fleet = Fleet(5, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet[4].node.config.raft.campaign()
-    fleet[1].node.sides[0].shard.raft.campaign()
+    fleet[1].node.shards[0].shard.raft.campaign()
     run(fleet, 3000)
     fleet.cut(2)
     assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
     run(fleet, 8000)
     put_back = fleet[3].copy()
-    key = next(key for key in KEYS if fleet[1].node.slot_map.places[key_slot(key.encode())] == 2)
+    key = next(key for key in KEYS if fleet[1].node.slot_map.shard_indexes[key_slot(key.encode())] == 2)
     assert say(fleet, fleet[1].connect(), f"SET {key} v") == [b"OK"]
     run(fleet, 500)
     fleet.kill(1)
@@ -302,7 +304,7 @@ def test_an_amnesiac_with_fsync_always_waits_even_if_its_metadata_is_intact() ->
     fleet.heal()
     fleet.start(3)
     run(fleet, 20_000)
-    assert not any(fleet[node].node.sides[2].serves for node in (2, 3))
+    assert not any(fleet[node].node.shards[2].holds_lease for node in (2, 3))
     fleet.start(1)
     run(fleet, 10_000)
     assert say(fleet, fleet[4].connect(), f"GET {key}") == [b"v"]
@@ -312,11 +314,11 @@ def test_a_node_that_dropped_a_replica_while_amnesiac_waits_when_it_is_added_bac
     """Its old acknowledgements may count if an old snapshot readmits it. Until then it does not prevent quiescence."""
     fleet = Fleet(4, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS)
     fleet[4].node.config.raft.campaign()
-    fleet[1].node.sides[0].shard.raft.campaign()
+    fleet[1].node.shards[0].shard.raft.campaign()
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
     run(fleet, 3000)
-    key = next(key for key in KEYS if place_of(key.encode(), cast(SplitWorld, fleet[1])) == 0)
+    key = next(key for key in KEYS if shard_index_of(key.encode(), cast(SplitWorld, fleet[1])) == 0)
     put_back = fleet[3].copy()
     assert say(fleet, fleet[1].connect(), f"SET {key} v") == [b"OK"]
     run(fleet, 1000)
@@ -329,18 +331,18 @@ def test_a_node_that_dropped_a_replica_while_amnesiac_waits_when_it_is_added_bac
     assert move(fleet, 1, 1, 2, 4) == b"OK"
     run(fleet, 1000)
     for _ in range(2):
-        raft = fleet[3].node.sides[0].shard.raft
+        raft = fleet[3].node.shards[0].shard.raft
         assert raft.conf.is_unknown
-        assert raft.forgetful
+        assert raft.amnesiac
         assert fleet[3].node.memory.status() == ""
-        assert not any(fleet[node].node.memory.is_forgetful(NodeId(3)) for node in (1, 3, 4))
+        assert not any(fleet[node].node.memory.is_amnesiac(NodeId(3)) for node in (1, 3, 4))
         fleet.kill(3)
         fleet.start(3)
         run(fleet, 1000)
     fleet.heal()
     assert move(fleet, 1, 1, 2, 3) == b"OK"
     run(fleet, 1000)
-    assert not fleet[3].node.sides[0].shard.raft.forgetful
+    assert not fleet[3].node.shards[0].shard.raft.amnesiac
     assert say(fleet, fleet[3].connect(), f"GET {key}") == [b"v"]
 
 
@@ -359,7 +361,7 @@ def test_a_rolled_back_node_drops_its_stale_replica_again(fleet: Fleet) -> None:
     put_back()
     fleet.start(3)
     run(fleet, 10_000)
-    assert fleet[3].node.sides[1].shard.raft.conf.is_unknown
+    assert fleet[3].node.shards[1].shard.raft.conf.is_unknown
     assert holders(fleet, 1) == [1, 4]
     assert fleet[3].node.memory.status() == ""
     assert say(fleet, fleet[3].connect(), *[f"GET {key}" for key in KEYS]) == [b"1"] * len(KEYS)
@@ -369,14 +371,14 @@ def test_a_node_that_lost_a_new_shard_does_not_elect_one_of_its_initial_members(
     """Node 2 knows neither that the shard has moved nor that node 3 ever had a log of it."""
     fleet = Fleet(7, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet[6].node.config.raft.campaign()
-    fleet[1].node.sides[0].shard.raft.campaign()
+    fleet[1].node.shards[0].shard.raft.campaign()
     run(fleet, 3000)
     put_back = fleet[3].copy()
     fleet.cut_between(2, 3)
     assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
     run(fleet, 5000)
-    sides = [fleet[node].node.sides[2] for node in (1, 2, 3)]
-    assert [side.shard.raft.conf.voters for side in sides] == [(1, 2, 3)] * 3
+    shards = [fleet[node].node.shards[2] for node in (1, 2, 3)]
+    assert [shard_ctx.shard.raft.conf.voters for shard_ctx in shards] == [(1, 2, 3)] * 3
     fleet.cut(2)
     client = fleet[1].connect()
     client.ask("REDRAFT REPLICAS 3 1 4 5")
@@ -390,14 +392,14 @@ def test_a_node_that_lost_a_new_shard_does_not_elect_one_of_its_initial_members(
     for other in (1, 4, 5):
         fleet.cut_between(3, other)
     fleet.start(3)
-    while len(fleet[3].node.sides) < 3:
+    while len(fleet[3].node.shards) < 3:
         run(fleet, RAFT_TICK_MS)
     fleet.cut(2, 3)
     run(fleet, 10_000)
-    assert not fleet[2].node.sides[2].serves
+    assert not fleet[2].node.shards[2].holds_lease
     fleet.heal()
     run(fleet, 5000)
-    assert fleet[2].node.sides[2].shard.raft.conf.is_unknown
+    assert fleet[2].node.shards[2].shard.raft.conf.is_unknown
 
 
 def test_a_shard_moves_to_other_nodes_and_the_old_replicas_are_dropped(fleet: Fleet) -> None:
@@ -411,7 +413,7 @@ def test_a_shard_moves_to_other_nodes_and_the_old_replicas_are_dropped(fleet: Fl
     assert (record.replicas, record.leaving, record.left) == ((3, 4), (), ())
     assert holders(fleet, 0) == [3, 4]
     for node in (1, 2):
-        raft = fleet[node].node.sides[0].shard.raft
+        raft = fleet[node].node.shards[0].shard.raft
         assert (raft.last_index, raft.conf.is_unknown) == (0, True)
     for node in (1, 2, 3):
         assert say(fleet, fleet[node].connect(), "DBSIZE") == [len(KEYS)]
@@ -426,14 +428,14 @@ def test_a_replica_is_not_dropped_while_a_thread_reads_its_snapshot(fleet: Fleet
     """Otherwise the node would report deleted files as ready to install."""
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
-    side = fleet[1].node.sides[0]
-    side.reads_snapshot = True
+    shard_ctx = fleet[1].node.shards[0]
+    shard_ctx.reads_snapshot = True
     assert move(fleet, 1, 3, 4) == b"OK"
     run(fleet, 1000)
-    assert not side.shard.raft.conf.is_unknown
-    side.reads_snapshot = False
+    assert not shard_ctx.shard.raft.conf.is_unknown
+    shard_ctx.reads_snapshot = False
     run(fleet, 1000)
-    assert side.shard.raft.conf.is_unknown
+    assert shard_ctx.shard.raft.conf.is_unknown
     assert fleet[1].node.config.table.shards[FIRST_SHARD_GROUP].left == ()
 
 
@@ -442,10 +444,10 @@ def test_a_client_stays_blocked_when_its_node_drops_the_replica(fleet: Fleet) ->
     key = next(key for key in KEYS if place(fleet, key) == 1)
     client = fleet[4].connect()
     assert say(fleet, client, f"BLPOP {key} 0") == []
-    assert fleet[3].node.sides[1].serves
+    assert fleet[3].node.shards[1].holds_lease
     assert move(fleet, 2, 3, 1) == b"OK"
     run(fleet, 6000)
-    assert not fleet[4].node.sides[1].shard.is_held
+    assert not fleet[4].node.shards[1].shard.is_held
     assert client.replies() == []
     assert say(fleet, fleet[2].connect(), f"RPUSH {key} element") == [1]
     assert client.replies() == [[key.encode(), b"element"]]
@@ -461,7 +463,7 @@ def test_a_node_with_stale_metadata_keeps_a_reassigned_replica(fleet: Fleet) -> 
     assert move(fleet, 1, 3, 4) == b"OK"
     run(fleet, 1000)
     for node in (3, 4):
-        fleet[node].node.sides[0].flusher.request()
+        fleet[node].node.shards[0].flusher.request()
     run(fleet, 1000)
     assert move(fleet, 1, 1, 4) == b"OK"
     run(fleet, 1000)
@@ -491,21 +493,21 @@ def test_a_leader_with_stale_metadata_does_not_add_a_node_that_has_left(fleet: F
         world.settings.auto_rebalance = False
     run(fleet, 20 * RAFT_TICK_MS)
     first, behind = fleet[1].node, fleet[2].node
-    side = first.sides[0]
-    with mock.patch.object(first.placing, "_place"):
-        first.changes.ask(Place(FIRST_SHARD_GROUP, (NodeId(2), NodeId(3))), lambda _: None)
+    shard_ctx = first.shards[0]
+    with mock.patch.object(first.reconciler, "_reconcile_groups"):
+        first.changes.propose(Place(FIRST_SHARD_GROUP, (NodeId(2), NodeId(3))), lambda _: None)
         run(fleet, 2 * RAFT_TICK_MS)
-    with deaf(behind.config.raft), mock.patch.object(fleet[3].node.placing, "_let_go"):
-        first.changes.ask(Place(FIRST_SHARD_GROUP, (NodeId(1), NodeId(2))), lambda _: None)
+    with deaf(behind.config.raft), mock.patch.object(fleet[3].node.reconciler, "_drop_replicas"):
+        first.changes.propose(Place(FIRST_SHARD_GROUP, (NodeId(1), NodeId(2))), lambda _: None)
         fleet.settle()
         run(fleet, 40 * RAFT_TICK_MS)
         assert first.config.table.shards[FIRST_SHARD_GROUP].left == (3,)
-        side.leadership.hand_over(side.shard.raft, behind.id)
-        side.stir()
+        shard_ctx.leadership.transfer_leadership(shard_ctx.shard.raft, behind.id)
+        shard_ctx.activate()
         run(fleet, 40 * RAFT_TICK_MS)
-        assert behind.sides[0].shard.raft.leader is not None
+        assert behind.shards[0].shard.raft.leader is not None
         assert behind.config.table.shards[FIRST_SHARD_GROUP].replicas == (2, 3)
-        assert behind.sides[0].shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2)))
+        assert behind.shards[0].shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2)))
 
 
 def test_a_stalled_leader_does_not_become_sole_voter_without_confirmation(fleet: Fleet) -> None:
@@ -514,14 +516,14 @@ def test_a_stalled_leader_does_not_become_sole_voter_without_confirmation(fleet:
         world.settings.auto_rebalance = False
     run(fleet, 20 * RAFT_TICK_MS)
     node = fleet[1].node
-    raft = node.sides[0].shard.raft
-    with mock.patch.object(node.placing, "_place"):
-        node.changes.ask(Place(FIRST_SHARD_GROUP, (NodeId(1),)), lambda _: None)
+    raft = node.shards[0].shard.raft
+    with mock.patch.object(node.reconciler, "_reconcile_groups"):
+        node.changes.propose(Place(FIRST_SHARD_GROUP, (NodeId(1),)), lambda _: None)
         run(fleet, 2 * RAFT_TICK_MS)
     fleet.cut(1)
     fleet.pass_time(3000, paused=(1,))
     assert raft.leader is not None
-    node.placing.look_soon()
+    node.reconciler.reconcile_soon()
     run(fleet, 3000)
     assert raft.conf.voters == (1, 2)
     fleet.heal()
@@ -534,9 +536,9 @@ def test_acknowledgements_for_a_new_replica_belong_to_the_current_boot_epoch(
 ) -> None:
     """Otherwise the node would be considered amnesiac."""
     node = fleet[1].node
-    assert node.memory.others.known(NodeId(3), FIRST_SHARD_GROUP) == Remembered()
+    assert node.memory.peer_watermarks.known(NodeId(3), FIRST_SHARD_GROUP) == RecordedWatermark()
     node.config.tables.append(node.config.table.after(Place(FIRST_SHARD_GROUP, (NodeId(1), NodeId(3)))))
-    assert node.memory.others.known(NodeId(3), FIRST_SHARD_GROUP).token == fleet[3].node.run_id
+    assert node.memory.peer_watermarks.known(NodeId(3), FIRST_SHARD_GROUP).token == fleet[3].node.run_id
 
 
 def forget_commits(log: MemoryStorage, commit: int) -> None:
@@ -546,7 +548,7 @@ def forget_commits(log: MemoryStorage, commit: int) -> None:
 
 def index_of_table(log: MemoryStorage, version: int) -> int:
     """The entry that created a metadata version."""
-    table = Table()
+    table = ClusterMetadata()
     for entry in log.entries(log.first_index(), Index(log.last_index() + 1), 1 << 30):
         if entry.kind is EntryKind.NORMAL:
             table = table.after(decode_proposal(entry.data).change)
@@ -579,7 +581,7 @@ def test_replicas_and_leaders_are_rebalanced_on_request(fleet: Fleet) -> None:
     assert answers(fleet, client) == [b"OK"]
     assert say(fleet, client, "REDRAFT REBALANCE PLAN", "REDRAFT BALANCE-LEADERS") == [[], b"OK"]
     run(fleet, 10 * RAFT_TICK_MS)
-    serving = [node for number in range(4) for node in fleet.worlds if fleet[node].node.sides[number].serves]
+    serving = [node for number in range(4) for node in fleet.worlds if fleet[node].node.shards[number].holds_lease]
     assert sorted(serving) == [1, 2, 3, 4]
 
 
@@ -616,9 +618,11 @@ def test_invalid_requests_are_rejected(fleet: Fleet, words: str, error: str) -> 
 
 def test_leadership_is_not_transferred_to_a_departing_member(fleet: Fleet) -> None:
     node = fleet[1].node
-    assert [heir for _, heir in node.sides[0].leadership.heirs(node.sides[0].shard.raft)] == [2]
+    assert [
+        transferee for _, transferee in node.shards[0].leadership.transfer_candidates(node.shards[0].shard.raft)
+    ] == [2]
     node.config.tables.append(node.config.table.after(Place(FIRST_SHARD_GROUP, (NodeId(1), NodeId(3)))))
-    assert node.sides[0].leadership.heirs(node.sides[0].shard.raft) == []
+    assert node.shards[0].leadership.transfer_candidates(node.shards[0].shard.raft) == []
 
 
 def test_a_pipeline_is_sent_to_all_its_shards_in_one_tick(fleet: Fleet) -> None:
@@ -630,7 +634,7 @@ def test_a_pipeline_is_sent_to_all_its_shards_in_one_tick(fleet: Fleet) -> None:
     client.ask(*[line for key in KEYS for line in (f"SET {key} {key}", f"GET {key}", "SET too many words")], "PING")
     fleet.tick_all()
     requests = [request for _, _, data in fleet.frames for request in decode_frame(data).requests]
-    led = {side.shard.group for side in fleet[1].node.sides if side.serves}
+    led = {shard_ctx.shard.group for shard_ctx in fleet[1].node.shards if shard_ctx.holds_lease}
     assert {request.group for request in requests if request.commands} == {1, 2, 3, 4} - led
     fleet.settle()
     wrong = ReplyError("ERR syntax error")
@@ -663,7 +667,7 @@ def test_a_remote_blocked_stream_read_is_unaffected_by_other_slots_migrating(fle
     client = fleet[4].connect()
     assert say(fleet, client, f"XREAD BLOCK 0 STREAMS {stream} $") == []
     slot = key_slot(moved.encode())
-    fleet[4].node.changes.ask(MoveSlots(((slot, slot),), GroupId(3)), lambda _: None)
+    fleet[4].node.changes.propose(MoveSlots(((slot, slot),), GroupId(3)), lambda _: None)
     run(fleet, 40 * RAFT_TICK_MS)
     assert fleet[4].node.config.table.ended
     assert client.replies() == []
@@ -676,14 +680,14 @@ def test_a_proxy_session_that_forwarded_again_survives_the_loss_of_the_target(fl
     key = next(key for key in KEYS if place(fleet, key) == 0)
     assert say(fleet, fleet[4].connect(), f"SET {key} 1") == [b"OK"]
     node = fleet[1].node
-    [guest] = node.desk.guests
-    forwarding = node.sides[1].forwarding
-    forwarding.forward(ForwardedRequest(guest, [[b"GET", b"k"]]))
-    forwarding.step()
+    [proxy] = node.registry.proxies
+    forwarder = node.shards[1].forwarder
+    forwarder.forward(ForwardedRequest(proxy, [[b"GET", b"k"]]))
+    forwarder.step()
     node.check()
     fleet.kill(3)
     run(fleet, RAFT_TICK_MS)
-    assert not forwarding._known
+    assert not forwarder._proxy_nodes
 
 
 def test_a_non_member_does_not_report_the_leader_as_silent(fleet: Fleet) -> None:
@@ -692,13 +696,13 @@ def test_a_non_member_does_not_report_the_leader_as_silent(fleet: Fleet) -> None
         world.settings.auto_rebalance = False
     assert move(fleet, 1, 3, 4) == b"OK"
     run(fleet, 5000)
-    old, new = (3, 4) if fleet[3].node.sides[0].serves else (4, 3)
-    side = fleet[old].node.sides[0]
-    side.leadership.hand_over(side.shard.raft, NodeId(new))
+    old, new = (3, 4) if fleet[3].node.shards[0].holds_lease else (4, 3)
+    shard_ctx = fleet[old].node.shards[0]
+    shard_ctx.leadership.transfer_leadership(shard_ctx.shard.raft, NodeId(new))
     run(fleet, 1000)
     for node in (1, 2):
-        change = fleet[node].node.sides[0].leadership.changes.kept[-1]
-        assert (change.leader, change.reason) == (new, f"node {leader} stepped down or lost its quorum")
+        change = fleet[node].node.shards[0].leadership.changes.recent[-1]
+        assert (change.leader, change.reason) == (new, f"node {old} stepped down or lost its quorum")
 
 
 def test_shards_also_quiesce_on_non_members(fleet: Fleet) -> None:
@@ -708,18 +712,18 @@ def test_shards_also_quiesce_on_non_members(fleet: Fleet) -> None:
     for asked in (1, 3):
         assert say(fleet, fleet[asked].connect(), f"INCR {key}") == [1 if asked == 1 else 2]
     run(fleet, 5000)
-    assert fleet[1].node.sides[3].rests
-    side = fleet[4].node.sides[3]
-    side.leadership.hand_over(side.shard.raft, NodeId(3))
-    side.stir()
+    assert fleet[1].node.shards[3].is_quiesced
+    shard_ctx = fleet[4].node.shards[3]
+    shard_ctx.leadership.transfer_leadership(shard_ctx.shard.raft, NodeId(3))
+    shard_ctx.activate()
     run(fleet, 5000)
-    assert fleet[3].node.sides[3].shard.raft.leader is not None
-    assert fleet[1].node.sides[3].rests
+    assert fleet[3].node.shards[3].shard.raft.leader is not None
+    assert fleet[1].node.shards[3].is_quiesced
     assert say(fleet, fleet[1].connect(), f"INCR {key}") == [3]
     fleet.kill(1)
     fleet.start(1)
     run(fleet, 5000)
-    assert [side.rests for side in fleet[1].node.sides] == [False, True, True, True]
+    assert [shard_ctx.is_quiesced for shard_ctx in fleet[1].node.shards] == [False, True, True, True]
     assert say(fleet, fleet[1].connect(), f"INCR {key}") == [4]
 
 
@@ -728,7 +732,7 @@ def test_an_older_leader_does_not_keep_a_shard_awake_on_non_members(fleet: Fleet
     for _ in range(50):
         for world in fleet.worlds.values():
             for peer in world.node.peers.linked_to():
-                world.node.placing.on_link_opened(peer)
+                world.node.reconciler.on_link_opened(peer)
         run(fleet, RAFT_TICK_MS)
     assert [len(world.node.awake) for world in fleet.worlds.values()] == [1] * 4
 
@@ -739,16 +743,16 @@ def test_an_older_node_learns_the_leader_of_a_previously_unknown_shard(
     """It discards announcements for unknown shards."""
     fleet = Fleet(5, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet[4].node.config.raft.campaign()
-    fleet[1].node.sides[0].shard.raft.campaign()
+    fleet[1].node.shards[0].shard.raft.campaign()
     run(fleet, 3000)
-    monkeypatch.setattr(fleet[5].node.incoming, "tell_leader", lambda side: None)
+    monkeypatch.setattr(fleet[5].node.incoming, "tell_leader", lambda shard_ctx: None)
     fleet.cut_between(4, 5)
     assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
     run(fleet, 3000)
-    assert len(fleet[5].node.sides) == 2
+    assert len(fleet[5].node.shards) == 2
     fleet.heal()
-    run(fleet, TELL_AGAIN_TICKS * RAFT_TICK_MS)
-    key = next(key for key in KEYS if fleet[1].node.slot_map.places[key_slot(key.encode())] == 2)
+    run(fleet, REANNOUNCE_TICKS * RAFT_TICK_MS)
+    key = next(key for key in KEYS if fleet[1].node.slot_map.shard_indexes[key_slot(key.encode())] == 2)
     assert say(fleet, fleet[5].connect(), f"SET {key} v") == [b"OK"]
 
 
@@ -756,7 +760,7 @@ def test_a_non_member_learns_the_leader_even_with_no_more_nodes_than_replicas() 
     """An operator may place a shard on fewer nodes."""
     fleet = Fleet(3, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet[1].node.config.raft.campaign()
-    fleet[1].node.sides[0].shard.raft.campaign()
+    fleet[1].node.shards[0].shard.raft.campaign()
     run(fleet, 3000)
     assert move(fleet, 1, 1) == b"OK"
     fleet.kill(2)
@@ -771,11 +775,11 @@ def test_a_read_only_script_is_also_known_to_the_next_leader(fleet: Fleet) -> No
     key = next(key for key in KEYS if place(fleet, key) == 3)
     client, sha = fleet[1].connect(), sha1(b"return(KEYS[1])")
     assert say(fleet, client, f"EVAL_RO return(KEYS[1]) 1 {key}", f"EVALSHA_RO {sha} 1 {key}") == [key.encode()] * 2
-    side = fleet[4].node.sides[3]
-    side.leadership.hand_over(side.shard.raft, NodeId(3))
-    side.stir()
+    shard_ctx = fleet[4].node.shards[3]
+    shard_ctx.leadership.transfer_leadership(shard_ctx.shard.raft, NodeId(3))
+    shard_ctx.activate()
     run(fleet, 1000)
-    assert fleet[3].node.sides[3].serves
+    assert fleet[3].node.shards[3].holds_lease
     assert say(fleet, client, f"EVALSHA_RO {sha} 1 {key}") == [key.encode()]
 
 
@@ -799,12 +803,16 @@ def test_a_quiesced_shard_reports_a_departure_once_the_metadata_group_is_back(fl
     for node in (1, 2):
         fleet.kill(node)
     run(fleet, 20_000)
-    side, tables = fleet[3].node.sides[1], fleet[3].node.config.tables
-    assert (side.rests, side.shard.raft.conf.voters, tables[-1].shards[side.shard.group].leaving) == (True, (3,), (4,))
+    shard_ctx, tables = fleet[3].node.shards[1], fleet[3].node.config.tables
+    assert (
+        shard_ctx.is_quiesced,
+        shard_ctx.shard.raft.conf.voters,
+        tables[-1].shards[shard_ctx.shard.group].leaving,
+    ) == (True, (3,), (4,))
     for node in (1, 2):
         fleet.start(node)
     run(fleet, 5000)
-    assert (tables[-1].shards[side.shard.group].leaving, tables[-1].shards[side.shard.group].left) == ((), ())
+    assert (tables[-1].shards[shard_ctx.shard.group].leaving, tables[-1].shards[shard_ctx.shard.group].left) == ((), ())
 
 
 def test_a_new_replica_with_stale_metadata_rejects_writes_to_migrated_slots(fleet: Fleet) -> None:
@@ -815,17 +823,17 @@ def test_a_new_replica_with_stale_metadata_rejects_writes_to_migrated_slots(flee
     key, behind = next(key for key in KEYS if place(fleet, key) == 0), fleet[3].node
     slot = key_slot(key.encode())
     with deaf(behind.config.raft):
-        fleet[4].node.changes.ask(MoveSlots(((slot, slot),), GroupId(3)), lambda _: None)
+        fleet[4].node.changes.propose(MoveSlots(((slot, slot),), GroupId(3)), lambda _: None)
         run(fleet, 40 * RAFT_TICK_MS)
-        fleet[1].node.sides[0].flusher.request()
+        fleet[1].node.shards[0].flusher.request()
         run(fleet, 1000)
         assert move(fleet, 1, 1, 3) == b"OK"
         run(fleet, 1000)
-        first = fleet[1].node.sides[0]
-        first.leadership.hand_over(first.shard.raft, behind.id)
-        first.stir()
+        first = fleet[1].node.shards[0]
+        first.leadership.transfer_leadership(first.shard.raft, behind.id)
+        first.activate()
         run(fleet, 2 * RAFT_TICK_MS)
-        assert behind.sides[0].serves
+        assert behind.shards[0].holds_lease
         client = fleet[3].connect()
         client.ask(f"SET {key} v")
         fleet.settle()
@@ -841,10 +849,10 @@ def test_a_leader_with_stale_metadata_lets_scripts_use_slots_that_its_log_owns(f
     key, other = [key for key in KEYS if place(fleet, key) == 0][:2]
     slot, call = key_slot(key.encode()), "EVAL return(redis.call(unpack(ARGV)))"
     with deaf(fleet[3].node.config.raft):
-        fleet[4].node.changes.ask(MoveSlots(((slot, slot),), GroupId(2)), lambda _: None)
+        fleet[4].node.changes.propose(MoveSlots(((slot, slot),), GroupId(2)), lambda _: None)
         run(fleet, 40 * RAFT_TICK_MS)
-        assert fleet[3].node.sides[1].serves
-        assert (fleet[3].node.slot_map.places[slot], fleet[1].node.slot_map.places[slot]) == (0, 1)
+        assert fleet[3].node.shards[1].holds_lease
+        assert (fleet[3].node.slot_map.shard_indexes[slot], fleet[1].node.slot_map.shard_indexes[slot]) == (0, 1)
         client = fleet[1].connect()
         assert say(fleet, client, "MULTI", f"INCR {key}", f"{call} 1 {key} INCR {key}", "EXEC")[-1] == [1, 2]
         assert "non local key" in str(say(fleet, client, f"{call} 1 {key} INCR {other}"))
@@ -853,24 +861,28 @@ def test_a_leader_with_stale_metadata_lets_scripts_use_slots_that_its_log_owns(f
 def test_a_new_leader_rechecks_a_write_accepted_before_it_applied_a_seal() -> None:
     """The third node's map has the slot at its new shard already, so the seal changes nothing in that map."""
     fleet = fleet_of_four()
-    key, heir = next(key for key in KEYS if place(fleet, key) == 0), fleet[3].node
-    slot, log = key_slot(key.encode()), heir.sides[0].shard.raft._log
+    key, transferee = next(key for key in KEYS if place(fleet, key) == 0), fleet[3].node
+    slot, log = key_slot(key.encode()), transferee.shards[0].shard.raft._log
     with (
         mock.patch.object(log, "take_committed", return_value=[]),
         mock.patch.object(log, "has_output", log.has_unstable),
     ):
-        fleet[1].node.changes.ask(MoveSlots(((slot, slot),), GroupId(2)), lambda _: None)
+        fleet[1].node.changes.propose(MoveSlots(((slot, slot),), GroupId(2)), lambda _: None)
         run(fleet, 10 * RAFT_TICK_MS)
-        fleet[1].node.sides[0].leadership.hand_over(fleet[1].node.sides[0].shard.raft, heir.id)
+        fleet[1].node.shards[0].leadership.transfer_leadership(fleet[1].node.shards[0].shard.raft, transferee.id)
         fleet.settle()
-        assert (heir.sides[0].shard.raft.leader_id, heir.sides[0].serves, heir.slot_map.places[slot]) == (
-            heir.id,
+        assert (
+            transferee.shards[0].shard.raft.leader_id,
+            transferee.shards[0].holds_lease,
+            transferee.slot_map.shard_indexes[slot],
+        ) == (
+            transferee.id,
             False,
             1,
         )
         by_old_map = Request(99, 1, 0, 2, pack((b"SET", key.encode(), b"v")), epoch=1)
-        heir.incoming.receive_frame(NodeId(2), Frame(requests=[by_old_map]))
-        assert heir.sides[0].forwarding.held
+        transferee.incoming.receive_frame(NodeId(2), Frame(requests=[by_old_map]))
+        assert transferee.shards[0].forwarder.held
     run(fleet, 2 * RAFT_TICK_MS)
     assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"v"]
 
@@ -883,10 +895,10 @@ def test_a_leader_with_single_shard_metadata_rejects_writes_to_migrated_slots() 
     with deaf(behind.config.raft):
         fleet[1].connect().ask("REDRAFT SPLIT 1")
         run(fleet, 3000)
-        assert fleet[1].node.slot_map.places[key_slot(key.encode())] == 1
-        fleet[1].node.sides[0].leadership.hand_over(fleet[1].node.sides[0].shard.raft, behind.id)
+        assert fleet[1].node.slot_map.shard_indexes[key_slot(key.encode())] == 1
+        fleet[1].node.shards[0].leadership.transfer_leadership(fleet[1].node.shards[0].shard.raft, behind.id)
         run(fleet, 2 * RAFT_TICK_MS)
-        assert behind.sides[0].serves
+        assert behind.shards[0].holds_lease
         client = fleet[3].connect()
         client.ask(f"SET {key} v")
         fleet.settle()
@@ -899,18 +911,18 @@ def test_a_first_leader_that_crashed_early_elects_no_candidate_without_its_entri
     fleet = Fleet(3, world=WorldOfOne, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet.elect()
     know_each_other(fleet)
-    with mock.patch.object(fleet[2].node.memory, "_become_whole"):
+    with mock.patch.object(fleet[2].node.memory, "_finish_recovery"):
         assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
         run(fleet, 8000)
-        assert fleet[2].node.sides[1].is_in_charge()
-        key = next(key for key in KEYS if fleet[1].node.slot_map.places[key_slot(key.encode())] == 1)
+        assert fleet[2].node.shards[1].is_effective_leader()
+        key = next(key for key in KEYS if fleet[1].node.slot_map.shard_indexes[key_slot(key.encode())] == 1)
         fleet.cut(1)
         assert say(fleet, fleet[2].connect(), f"SET {key} v") == [b"OK"]
         fleet.kill(2)
     fleet.kill(3)
     fleet.heal()
     fleet.start(2)
-    assert fleet[2].node.sides[1].shard.raft.forgetful
+    assert fleet[2].node.shards[1].shard.raft.amnesiac
     run(fleet, 30_000)
     assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"v"]
 
@@ -921,12 +933,12 @@ def test_the_first_leader_of_a_shard_sets_its_time_by_the_clocks_of_all_nodes() 
     for node in (1, 3):
         fleet[node].clock.wall_ms -= 60_000
     fleet.pass_time(3 * RAFT_TICK_MS)
-    side = fleet[2].node.sides[0]
-    side.shard.raft.campaign()
+    shard_ctx = fleet[2].node.shards[0]
+    shard_ctx.shard.raft.campaign()
     fleet.settle()
-    assert side.shard.raft.leader is not None
+    assert shard_ctx.shard.raft.leader is not None
     assert not fleet[2].node.config.table.nodes
-    assert side.clocks.now_ms() == fleet[2].clock.now_ms()
+    assert shard_ctx.clocks.now_ms() == fleet[2].clock.now_ms()
 
 
 def test_an_amnesiac_consults_the_replacement_of_a_removed_node() -> None:
@@ -934,14 +946,14 @@ def test_an_amnesiac_consults_the_replacement_of_a_removed_node() -> None:
     fleet = Fleet(5, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet.elect()
     run(fleet, 4000)
-    assert fleet[1].node.sides[0].shard.raft.conf.voters == (1, 2, 3)
+    assert fleet[1].node.shards[0].shard.raft.conf.voters == (1, 2, 3)
     put_back = fleet[1].copy()
     fleet.kill(3)
     client = fleet[1].connect()
     client.ask("REDRAFT REMOVE 2")
     assert answers(fleet, client) == [b"OK"]
     fleet.kill(2)
-    (successor,) = {*fleet[1].node.sides[0].shard.raft.conf.voters} - {1, 3}
+    (successor,) = {*fleet[1].node.shards[0].shard.raft.conf.voters} - {1, 3}
     key = next(key for key in KEYS if place(fleet, key) == 0)
     client.ask(f"SET {key} v")
     assert answers(fleet, client) == [b"OK"]
@@ -951,7 +963,7 @@ def test_an_amnesiac_consults_the_replacement_of_a_removed_node() -> None:
     fleet.start(3)
     fleet.start(1)
     run(fleet, 8000)
-    assert [fleet[node].node.sides[0].shard.raft.leader for node in (1, 3)] == [None, None]
+    assert [fleet[node].node.shards[0].shard.raft.leader for node in (1, 3)] == [None, None]
     fleet.start(successor)
     run(fleet, 8000)
     client = fleet[1].connect()
@@ -975,11 +987,11 @@ def fleet_that_knows_copies(*, node_gone_after: int) -> Fleet:
 def test_a_copy_made_while_a_log_was_new_does_not_treat_it_as_new() -> None:
     """Node 2 has since acknowledged a write that only node 3 has, and node 3 is down for longer than the timeout."""
     fleet = fleet_that_knows_copies(node_gone_after=5)
-    with mock.patch.object(fleet[2].node.memory, "_become_whole"):
+    with mock.patch.object(fleet[2].node.memory, "_finish_recovery"):
         assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
         run(fleet, 8000)
         put_back = fleet[2].copy()
-        key = next(key for key in KEYS if fleet[1].node.slot_map.places[key_slot(key.encode())] == 1)
+        key = next(key for key in KEYS if fleet[1].node.slot_map.shard_indexes[key_slot(key.encode())] == 1)
         fleet.cut(1)
     run(fleet, RAFT_TICK_MS)
     assert say(fleet, fleet[2].connect(), f"SET {key} v") == [b"OK"]
@@ -990,7 +1002,7 @@ def test_a_copy_made_while_a_log_was_new_does_not_treat_it_as_new() -> None:
     fleet.heal()
     fleet.start(2)
     run(fleet, 12_000)
-    assert [fleet[node].node.sides[1].shard.raft.leader for node in (1, 2)] == [None, None]
+    assert [fleet[node].node.shards[1].shard.raft.leader for node in (1, 2)] == [None, None]
     fleet.start(3)
     run(fleet, 8000)
     assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"v"]
@@ -999,7 +1011,7 @@ def test_a_copy_made_while_a_log_was_new_does_not_treat_it_as_new() -> None:
 def begin_second_shard(fleet: Fleet) -> None:
     """Split the only shard, and go on until all nodes have a log of the new one."""
     assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
-    while any(len(world.node.sides) < 2 for world in fleet.worlds.values()):
+    while any(len(world.node.shards) < 2 for world in fleet.worlds.values()):
         run(fleet, RAFT_TICK_MS)
 
 
@@ -1007,11 +1019,11 @@ def test_an_amnesiac_does_not_recover_with_a_peer_whose_log_is_merely_new() -> N
     """Node 3 has an empty log of the shard, and node 2 has lost a write that node 1 has."""
     fleet = fleet_that_knows_copies(node_gone_after=2)
     begin_second_shard(fleet)
-    with deaf(fleet[3].node.sides[1].shard.raft):
+    with deaf(fleet[3].node.shards[1].shard.raft):
         run(fleet, 8000)
-        assert fleet[3].node.sides[1].shard.raft.forgetful
+        assert fleet[3].node.shards[1].shard.raft.amnesiac
         put_back = fleet[2].copy()
-        key = next(key for key in KEYS if fleet[2].node.slot_map.places[key_slot(key.encode())] == 1)
+        key = next(key for key in KEYS if fleet[2].node.slot_map.shard_indexes[key_slot(key.encode())] == 1)
         assert say(fleet, fleet[2].connect(), f"SET {key} v") == [b"OK"]
         fleet.kill(2)
         fleet.kill(1)
@@ -1019,7 +1031,7 @@ def test_an_amnesiac_does_not_recover_with_a_peer_whose_log_is_merely_new() -> N
     fleet[2].born_ns = 2
     fleet.start(2)
     run(fleet, 8000)
-    assert [fleet[node].node.sides[1].shard.raft.leader for node in (2, 3)] == [None, None]
+    assert [fleet[node].node.shards[1].shard.raft.leader for node in (2, 3)] == [None, None]
     fleet.start(1)
     run(fleet, 8000)
     assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"v"]
@@ -1032,12 +1044,12 @@ def test_a_first_leader_deposed_at_once_elects_no_candidate_without_its_entries(
     fleet.elect()
     know_each_other(fleet)
     begin_second_shard(fleet)
-    memory, raft = fleet[2].node.memory, fleet[2].node.sides[1].shard.raft
-    follow = memory._follow
-    with mock.patch.object(memory, "_follow", side_effect=lambda: raft.commit_index or follow()):
+    memory, raft = fleet[2].node.memory, fleet[2].node.shards[1].shard.raft
+    follow = memory._advance_recovery
+    with mock.patch.object(memory, "_advance_recovery", side_effect=lambda: raft.commit_index or follow()):
         run(fleet, 8000)
-        assert fleet[2].node.sides[1].is_in_charge()
-        key = next(key for key in KEYS if fleet[1].node.slot_map.places[key_slot(key.encode())] == 1)
+        assert fleet[2].node.shards[1].is_effective_leader()
+        key = next(key for key in KEYS if fleet[1].node.slot_map.shard_indexes[key_slot(key.encode())] == 1)
         fleet.cut(1)
         assert say(fleet, fleet[2].connect(), f"SET {key} v") == [b"OK"]
         fleet.kill(3)
@@ -1054,7 +1066,7 @@ def test_two_nodes_with_new_logs_start_a_shard_without_the_third() -> None:
     assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
     fleet.kill(3)
     run(fleet, 10_000)
-    assert any(fleet[node].node.sides[1].is_in_charge() for node in (1, 2))
+    assert any(fleet[node].node.shards[1].is_effective_leader() for node in (1, 2))
 
 
 class WorldOfSingles(SplitWorld):
@@ -1106,16 +1118,18 @@ def test_a_non_member_learns_the_leader_after_the_replicas_roll_back_their_term(
     for node in (3, 4, 3, 4):
         fleet.kill(node)
         fleet.start(node)
-        fleet[7 - node].node.sides[1].stir()
+        fleet[7 - node].node.shards[1].activate()
         run(fleet, 2000)
-    last = fleet[1].node.sides[1].shard.raft.leader_id
+    last = fleet[1].node.shards[1].shard.raft.leader_id
     for node, put_back in zip(holding, put_backs, strict=True):
         fleet.kill(node)
         put_back()
     for node in holding:
         fleet.start(node)
-    with mock.patch.object(Balance, "hand_over"):  # otherwise leadership might return to the previous leader
-        with mock.patch.object(fleet[last].node.sides[1].shard.raft, "campaign"):  # the other one is elected
+    with mock.patch.object(
+        LeaderBalancer, "transfer_leadership"
+    ):  # otherwise leadership might return to the previous leader
+        with mock.patch.object(fleet[last].node.shards[1].shard.raft, "campaign"):  # the other one is elected
             run(fleet, 3000)
         run(fleet, 5000)
         client = fleet[1].connect()
@@ -1172,7 +1186,7 @@ def test_a_rolled_back_former_sole_replica_waits_for_possible_current_holders(is
     fleet.kill(3)
     fleet.start(2)
     run(fleet, 10_000)
-    assert fleet[2].node.sides[1].shard.raft.leader is None
+    assert fleet[2].node.shards[1].shard.raft.leader is None
     fleet.start(3)
     run(fleet, 5000)
     assert holders(fleet, 1) == [3]
@@ -1193,8 +1207,10 @@ def test_a_node_rolled_back_to_before_a_shard_existed_does_not_lead_it_empty() -
     fleet.start(2)
     for _ in range(5000 // RAFT_TICK_MS):
         run(fleet, RAFT_TICK_MS)
-        assert all(side.shard.raft.leader is None for side in fleet[2].node.sides[group - FIRST_SHARD_GROUP :])
-    assert fleet[2].node.sides[-1].shard.raft.conf.is_unknown
+        assert all(
+            shard_ctx.shard.raft.leader is None for shard_ctx in fleet[2].node.shards[group - FIRST_SHARD_GROUP :]
+        )
+    assert fleet[2].node.shards[-1].shard.raft.conf.is_unknown
 
 
 def test_a_sole_replica_resumes_from_a_copy_after_hearing_from_all_nodes() -> None:
@@ -1207,13 +1223,13 @@ def test_a_sole_replica_resumes_from_a_copy_after_hearing_from_all_nodes() -> No
     assert fleet[2].node.memory.status() == ""
 
 
-@pytest.mark.parametrize(("down", "most_ms"), [((), 100), ((1, 3), 2500)], ids=["all are up", "all others are down"])
-def test_a_sole_replica_leads_soon_after_startup(down: tuple[int, ...], most_ms: int) -> None:
+@pytest.mark.parametrize(("down", "max_ms"), [((), 100), ((1, 3), 2500)], ids=["all are up", "all others are down"])
+def test_a_sole_replica_leads_soon_after_startup(down: tuple[int, ...], max_ms: int) -> None:
     fleet = fleet_of_singles()
     for node in (2, *down):
         fleet.kill(node)
     fleet.start(2)
-    run(fleet, most_ms)
+    run(fleet, max_ms)
     assert say(fleet, fleet[2].connect(), "INCR a") == [2]
 
 
@@ -1230,7 +1246,7 @@ def test_a_copy_from_before_the_first_election_does_not_lead_a_moved_shard() -> 
     fleet.cut(2)
     fleet.start(2)
     run(fleet, 5000)
-    assert fleet[2].node.sides[1].shard.raft.leader is None
+    assert fleet[2].node.shards[1].shard.raft.leader is None
 
 
 @pytest.mark.parametrize("is_copy", [False, True], ids=["whole disk", "copy of the directory"])
@@ -1269,7 +1285,7 @@ def test_a_shard_held_back_at_startup_later_transfers_leadership_without_delay()
     leaderless_ms = 0
     for _ in range(4000 // RAFT_TICK_MS):
         run(fleet, RAFT_TICK_MS)
-        leaderless_ms += RAFT_TICK_MS * all(fleet[node].node.sides[1].shard.raft.leader is None for node in (2, 3))
+        leaderless_ms += RAFT_TICK_MS * all(fleet[node].node.shards[1].shard.raft.leader is None for node in (2, 3))
     assert holders(fleet, 1) == [3]
     assert leaderless_ms < 200
 
@@ -1304,19 +1320,19 @@ def test_a_replica_reassigned_while_awaiting_its_drop_keeps_acknowledged_entries
     fleet.kill(3)
     put_back()
     fleet.start(3)
-    side, key = fleet[3].node.sides[1], next(key for key in KEYS if place(fleet, key) == 1)
-    with mock.patch.object(side.flusher, "uses_image", return_value=True):
+    shard_ctx, key = fleet[3].node.shards[1], next(key for key in KEYS if place(fleet, key) == 1)
+    with mock.patch.object(shard_ctx.flusher, "uses_image", return_value=True):
         run(fleet, 10_000)
-        assert side.replica.is_deaf
+        assert shard_ctx.replica.ignores_raft
         client = fleet[1].connect()
         with deaf(fleet[3].node.config.raft):  # it requests the latest metadata again, after this change
             client.ask("REDRAFT REPLICAS 2 3")
-            run(fleet, 2 * LOOK_TICKS * RAFT_TICK_MS)
+            run(fleet, 2 * CHECK_INTERVAL_TICKS * RAFT_TICK_MS)
         run(fleet, 3000)
         writer = fleet[1].connect()
         writer.ask(f"SET {key} acknowledged")
         assert answers(fleet, writer) == [b"OK"]
-    side.stir()
+    shard_ctx.activate()
     run(fleet, 5000)
     assert holders(fleet, 1) == [3]
     assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"acknowledged"]
@@ -1324,18 +1340,20 @@ def test_a_replica_reassigned_while_awaiting_its_drop_keeps_acknowledged_entries
 
 def test_a_digest_that_finds_corruption_in_a_quiesced_shard_gets_a_reply() -> None:
     fleet = fleet_of_singles()
-    world, side = fleet[2], fleet[2].node.sides[1]
+    world, shard_ctx = fleet[2], fleet[2].node.shards[1]
     run(fleet, 1000)
     client = world.connect()
-    with mock.patch.object(side.flusher._storage, "digest", return_value=mock.Mock(side_effect=DamagedDataError("it"))):
+    with mock.patch.object(
+        shard_ctx.flusher._storage, "digest", return_value=mock.Mock(side_effect=CorruptDataError("it"))
+    ):
         client.ask("REDRAFT DIGEST 2")
-        while not side.flusher._digests:
+        while not shard_ctx.flusher._digests:
             world.run_jobs()
             fleet.pass_time(RAFT_TICK_MS)
     with mock.patch.object(world, "run_jobs"):
         fleet.pass_time(30_000)
-    assert side.rests
-    assert not side.is_visited
+    assert shard_ctx.is_quiesced
+    assert not shard_ctx.is_visited
     for _ in range(10):
         world.run_jobs()
         fleet.pass_time(RAFT_TICK_MS)
@@ -1345,12 +1363,12 @@ def test_a_digest_that_finds_corruption_in_a_quiesced_shard_gets_a_reply() -> No
 def test_a_sole_replica_cancels_the_waiters_in_its_log_at_startup() -> None:
     """Otherwise the next element would be popped for a disconnected client."""
     fleet = fleet_of_singles()
-    committed = fleet[2].node.sides[1].shard.raft.commit_index
+    committed = fleet[2].node.shards[1].shard.raft.commit_index
     assert say(fleet, fleet[2].connect(), "BLPOP {a}queue 0") == []
     fleet.kill(2)
     forget_commits(fleet[2].storages[GroupId(2)].log, committed)
     fleet.start(2)
-    shard = fleet[2].node.sides[1].shard
+    shard = fleet[2].node.shards[1].shard
     with mock.patch("redraft.raft.leader.Leader.on_persisted"):  # as if its first fsync took long
         run(fleet, 500)
         assert shard.raft.leader is not None
@@ -1370,7 +1388,7 @@ def test_one_of_two_voters_that_lost_only_its_shard_elects_the_other(fleet: Flee
         put_back = fleet[2].copy()
         fleet[3].connect().ask("REDRAFT REPLICAS 2 2 3")
         run(fleet, 3000)
-        assert fleet[2].node.sides[1].shard.raft.conf == ConfState(voters=(NodeId(2), NodeId(3)))
+        assert fleet[2].node.shards[1].shard.raft.conf == ConfState(voters=(NodeId(2), NodeId(3)))
         assert say(fleet, fleet[3].connect(), f"SET {key} v") == [b"OK"]
         fleet.kill(2)
     fleet.kill(3)
@@ -1387,27 +1405,27 @@ def test_a_new_leader_that_quiesces_before_reconciling_still_reports_departures(
     """Regression test for a failure found in simulation."""
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
-        world.node.resting.patience_ticks = 0
+        world.node.resting.idle_threshold_ticks = 0
     run(fleet, 1000)
-    heir, leader = fleet[1].node, fleet[3].node.sides[1]
-    with mock.patch.object(fleet[3].node.placing, "_tell_who_left"):
-        with deaf(heir.sides[1].shard.raft):
+    transferee, leader = fleet[1].node, fleet[3].node.shards[1]
+    with mock.patch.object(fleet[3].node.reconciler, "_report_departed"):
+        with deaf(transferee.shards[1].shard.raft):
             fleet[3].connect().ask("REDRAFT REPLICAS 2 1 3")
             run(fleet, 1000)
-        with mock.patch.object(heir.placing, "tick"):
+        with mock.patch.object(transferee.reconciler, "tick"):
             run(fleet, 2000)
-            leader.leadership.hand_over(leader.shard.raft, heir.id)
+            leader.leadership.transfer_leadership(leader.shard.raft, transferee.id)
             run(fleet, 1000)
-    assert heir.sides[1].shard.raft.leader is not None
-    assert heir.sides[1].rests
-    assert heir.config.table.shards[GroupId(2)].leaving == (4,)
+    assert transferee.shards[1].shard.raft.leader is not None
+    assert transferee.shards[1].is_quiesced
+    assert transferee.config.table.shards[GroupId(2)].leaving == (4,)
     run(fleet, 3000)
-    assert heir.config.table.shards[GroupId(2)].leaving == ()
+    assert transferee.config.table.shards[GroupId(2)].leaving == ()
 
 
 def name_a_second_voter_unheard(fleet: Fleet) -> None:
     """Start moving the second shard from node 2 to node 3, which misses its promotion entry."""
-    leader, learner = (fleet[node].node.sides[1].shard.raft for node in (2, 3))
+    leader, learner = (fleet[node].node.shards[1].shard.raft for node in (2, 3))
     say(fleet, fleet[1].connect(), "REDRAFT REPLICAS 2 3")
     step = learner.step
 
@@ -1430,7 +1448,7 @@ def test_a_sole_voter_rolled_back_during_a_promotion_consults_all_nodes(comes_ba
     fleet[2].born_ns += 1
     fleet.start(2)
     run(fleet, 8000)
-    assert [fleet[node].node.sides[1].shard.raft.leader for node in (2, 3)] == [None, None]
+    assert [fleet[node].node.shards[1].shard.raft.leader for node in (2, 3)] == [None, None]
     if comes_back:
         fleet.start(4)
     else:
@@ -1461,7 +1479,7 @@ def test_a_former_holder_whose_other_voter_left_waits_for_the_current_holder() -
     fleet = fleet_of_singles(5)
 
     def hold_at(*nodes: int) -> None:
-        fleet[1].node.changes.ask(Place(GroupId(2), tuple(map(NodeId, nodes))), lambda _: None)
+        fleet[1].node.changes.propose(Place(GroupId(2), tuple(map(NodeId, nodes))), lambda _: None)
         run(fleet, 3500)
 
     hold_at(2, 3)
@@ -1483,13 +1501,13 @@ def test_a_former_holder_waits_for_a_sole_voter_that_is_gaining_two_more() -> No
     fleet = fleet_of_singles(5)
     forget_a_move(fleet, fleet[2].copy(), is_copy=True)
     fleet.cut(3)
-    fleet[1].node.changes.ask(Place(GroupId(2), (NodeId(2), NodeId(3), NodeId(4))), lambda _: None)
+    fleet[1].node.changes.propose(Place(GroupId(2), (NodeId(2), NodeId(3), NodeId(4))), lambda _: None)
     run(fleet, 500)
     assert fleet[1].node.config.table.shards[GroupId(2)].replicas == (2, 3, 4)
     fleet.start(2)
     fleet[2].settings.node_gone_after = 2
     run(fleet, 8000)
-    assert fleet[2].node.sides[1].shard.raft.leader is None
+    assert fleet[2].node.shards[1].shard.raft.leader is None
 
 
 def test_a_sole_voter_rolled_back_during_a_promotion_leads_again() -> None:
@@ -1512,7 +1530,7 @@ def test_a_rolled_back_former_holder_does_not_lead_after_a_long_partition() -> N
     fleet.start(2)
     fleet[2].settings.node_gone_after = 2
     run(fleet, 8000)
-    assert fleet[2].node.sides[1].shard.raft.leader is None
+    assert fleet[2].node.shards[1].shard.raft.leader is None
     fleet.heal()
     run(fleet, 5000)
     assert say(fleet, fleet[2].connect(), "GET a") == [b"2"]
@@ -1526,10 +1544,10 @@ def test_a_former_holder_ignores_its_stale_metadata_once_it_reaches_the_metadata
     fleet[2].settings.node_gone_after = 2
     fleet.heal_between(2, 4)
     run(fleet, 8000)
-    assert fleet[1].node.config.leads()
+    assert fleet[1].node.config.is_ready_leader()
     fleet.heal_between(2, 1)
     run(fleet, 4000)
-    assert fleet[2].node.sides[1].shard.raft.leader is None
+    assert fleet[2].node.shards[1].shard.raft.leader is None
 
 
 @pytest.mark.parametrize("is_given_back", [False, True], ids=["it is to leave", "its heir is to leave"])
@@ -1537,14 +1555,14 @@ def test_a_former_holder_waits_for_a_successor_not_yet_recorded_in_the_metadata(
     fleet = fleet_of_singles(5)
     put_back = fleet[2].copy()
     say(fleet, fleet[1].connect(), "REDRAFT REPLICAS 2 3")
-    with mock.patch.object(fleet[3].node.placing, "_tell_who_left"):
+    with mock.patch.object(fleet[3].node.reconciler, "_report_departed"):
         run(fleet, 2000)
-        assert fleet[3].node.sides[1].shard.raft.is_alone
+        assert fleet[3].node.shards[1].shard.raft.is_alone
         fleet.cut(3)
     assert say(fleet, fleet[3].connect(), "SET a 2") == [b"OK"]
     fleet.kill(2)
     if is_given_back:
-        fleet[1].node.changes.ask(Place(GroupId(2), (NodeId(2),)), lambda _: None)
+        fleet[1].node.changes.propose(Place(GroupId(2), (NodeId(2),)), lambda _: None)
         run(fleet, 500)
         assert fleet[1].node.config.table.shards[GroupId(2)].replicas == (2,)
     put_back()
@@ -1552,7 +1570,7 @@ def test_a_former_holder_waits_for_a_successor_not_yet_recorded_in_the_metadata(
     fleet.start(2)
     fleet[2].settings.node_gone_after = 2
     run(fleet, 8000)
-    assert fleet[2].node.sides[1].shard.raft.leader is None
+    assert fleet[2].node.shards[1].shard.raft.leader is None
 
 
 @pytest.mark.parametrize(("has_moved", "leads"), [(False, True), (True, False)], ids=["still its own", "moved away"])
@@ -1571,7 +1589,7 @@ def test_a_rolled_back_sole_voter_leads_without_a_dead_peer_only_if_still_assign
     fleet.start(2)
     fleet[2].settings.node_gone_after = 2
     run(fleet, 10_000)
-    assert (fleet[2].node.sides[1].shard.raft.leader is not None) == leads
+    assert (fleet[2].node.shards[1].shard.raft.leader is not None) == leads
 
 
 def test_a_sole_voter_that_lost_a_whole_shard_reports_the_loss() -> None:

@@ -25,7 +25,7 @@ def test_a_push_goes_to_the_blocked_client_and_leaves_no_element(world: World, c
     assert client("RPUSH list a") == 1
     assert waiting.replies() == [[b"list", b"a"]]
     assert client("EXISTS list") == 0
-    assert world.node.sides[0].shard.keyspace.waiters.by_token == {}
+    assert world.node.shards[0].shard.keyspace.waiters.by_token == {}
 
 
 def test_blocked_clients_are_served_in_arrival_order(world: World, client: Client) -> None:
@@ -38,7 +38,7 @@ def test_blocked_clients_are_served_in_arrival_order(world: World, client: Clien
 
 def test_a_wait_and_the_push_may_be_in_one_entry(world: World) -> None:
     first, second, pusher = world.connect(), world.connect(), world.connect()
-    before = world.node.sides[0].shard.raft.last_index
+    before = world.node.shards[0].shard.raft.last_index
     second.ask("BLPOP list 0")
     first.ask("BLPOP list 0")
     pusher.ask("RPUSH list a", "LPUSH list b", "LLEN list")
@@ -46,7 +46,7 @@ def test_a_wait_and_the_push_may_be_in_one_entry(world: World) -> None:
     assert second.replies() == [[b"list", b"a"]]
     assert first.replies() == [[b"list", b"b"]]
     assert pusher.replies() == [1, 1, 0]
-    assert world.node.sides[0].shard.raft.last_index == before + 1
+    assert world.node.shards[0].shard.raft.last_index == before + 1
 
 
 def test_a_transaction_completes_before_blocked_clients_are_served(world: World, client: Client) -> None:
@@ -239,7 +239,7 @@ def test_a_disconnected_client_pops_nothing(world: World, client: Client) -> Non
     assert client(f"CLIENT KILL ID {killed.id}") == 1
     client("RPUSH list a")
     assert behind.replies() == [[b"list", b"a"]]
-    assert world.node.sides[0].shard.keyspace.waiters.by_token == {}
+    assert world.node.shards[0].shard.keyspace.waiters.by_token == {}
 
 
 def test_a_client_that_disconnects_before_its_wait_commits_pops_nothing(world: World, client: Client) -> None:
@@ -253,8 +253,8 @@ def test_a_client_that_disconnects_before_its_wait_commits_pops_nothing(world: W
     world.release()
     world.settle()
     assert client.replies() == [1, 1]
-    assert world.node.sides[0].shard.keyspace.waiters.by_token == {}
-    assert len(world.node.sides[0].blocking) == 0
+    assert world.node.shards[0].shard.keyspace.waiters.by_token == {}
+    assert len(world.node.shards[0].blocking) == 0
 
 
 def test_waiters_do_not_survive_a_restart(world: World) -> None:
@@ -318,9 +318,9 @@ def test_a_blocked_move_that_changes_a_watched_key_aborts_the_transaction(world:
 
 def test_blocked_stream_readers_consume_nothing_and_are_all_served(world: World, client: Client) -> None:
     client("XADD s 1-1 f v")
-    before = world.node.sides[0].shard.raft.last_index
+    before = world.node.shards[0].shard.raft.last_index
     readers = [blocked(world, "XREAD BLOCK 0 STREAMS s $") for _ in range(3)]
-    assert world.node.sides[0].shard.raft.last_index == before, "a reader is no business of the log"
+    assert world.node.shards[0].shard.raft.last_index == before, "a reader is no business of the log"
     client("XADD s 1-2 f w")
     assert [each.replies() for each in readers] == [[[[b"s", [[b"1-2", [b"f", b"w"]]]]]]] * 3
 
@@ -390,7 +390,7 @@ def test_a_blocked_read_ends_on_timeout_or_disconnect(world: World, client: Clie
     world.advance(100)
     world.settle()
     assert timed.replies() == [None]
-    assert world.node.sides[0].shard.keyspace.waiters.by_token == {}
+    assert world.node.shards[0].shard.keyspace.waiters.by_token == {}
 
 
 def test_non_blocking_reads_are_batched_with_other_commands(world: World) -> None:

@@ -11,7 +11,7 @@ from redraft.ids import NodeId
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.processes import ReplyError
-from support.shards import SplitWorld, place_of
+from support.shards import SplitWorld, shard_index_of
 from support.world import Client, World
 
 LIMIT = 100_000
@@ -89,9 +89,9 @@ def test_an_idle_shard_evicts_for_another_shard(policy: str) -> None:
 def test_a_policy_change_applies_immediately_to_quiesced_shards() -> None:
     world = SplitWorld(maxmemory=LIMIT, maxmemory_policy="allkeys-lru")
     client = world.connect()
-    first, second = ({place_of(b"%d" % n, world): str(n) for n in range(20)}[place] for place in (0, 1))
+    first, second = ({shard_index_of(b"%d" % n, world): str(n) for n in range(20)}[place] for place in (0, 1))
     client(f"SET {second} {'x' * 50_000}")
-    while not world.node.sides[1].rests:
+    while not world.node.shards[1].is_quiesced:
         world.advance(RAFT_TICK_MS)
         world.node.raft_tick()
         world.settle()
@@ -232,14 +232,14 @@ def test_replicas_agree_and_a_new_leader_continues_evicting(policy: str) -> None
                 client.ask(*(f"SET {number} {'x' * 100} EX 1000" for number in numbers), f"GET {numbers[0]}")
             fleet.settle()
         fleet.pass_time(100)
-        keyspaces = [fleet[node].node.sides[0].shard.keyspace for node in (1, 2, 3)]
+        keyspaces = [fleet[node].node.shards[0].shard.keyspace for node in (1, 2, 3)]
         held = [[sorted(segment.items()) for segment in each.databases[0].segments] for each in keyspaces]
         assert held[0] == held[1]
         assert held[1] == held[2]
         assert LIMIT * 0.8 < keyspaces[0].memory_bytes() <= LIMIT
-        assert fleet[leader].node.sides[0].evictor.evicted_keys > 100
+        assert fleet[leader].node.shards[0].evictor.evicted_keys > 100
         if leader == 1:
-            fleet[1].node.sides[0].leadership.hand_over(fleet[1].node.sides[0].shard.raft, NodeId(2))
+            fleet[1].node.shards[0].leadership.transfer_leadership(fleet[1].node.shards[0].shard.raft, NodeId(2))
             fleet.pass_time(100)
             assert fleet.leader() == 2
 
@@ -269,7 +269,7 @@ def test_eviction_after_lowering_the_limit_spans_several_ticks() -> None:
     keys = [3000]
     while world.wants_tick() or keys[-1] == 3000:
         world.tick()
-        keys.append(len(world.node.sides[0].shard.keyspace.databases[0]))
+        keys.append(len(world.node.shards[0].shard.keyspace.databases[0]))
     assert keys[-1] < 800
     assert max(before - now for before, now in pairwise(keys)) <= 500
 
@@ -301,9 +301,9 @@ def test_with_only_idempotency_records_left_the_node_reports_oom_and_idles(polic
 
 
 def test_eviction_for_a_large_value_spans_several_ticks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("redraft.node.replica.eviction.GROWN_NS", 2_000_000)
+    monkeypatch.setattr("redraft.node.replica.eviction.GROWTH_BUDGET_NS", 2_000_000)
     world = World(maxmemory_policy="allkeys-lru")
-    client, database = world.connect(), world.node.sides[0].shard.keyspace.databases[0]
+    client, database = world.connect(), world.node.shards[0].shard.keyspace.databases[0]
     fill(client, 7000)
     limit = used(client)
     client.pipeline(f"CONFIG SET maxmemory {limit}", "SET a 1")

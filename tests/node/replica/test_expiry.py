@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.node.replica.expiry import FEW_KEYS, INTERVAL_MS, MOST_KEYS, SLICE_NS
+from redraft.node.replica.expiry import INTERVAL_MS, MAX_KEYS, MIN_KEYS, SLICE_NS
 from redraft.shard import entry
 from support.world import Client, World
 
@@ -22,9 +22,9 @@ def test_an_expired_key_is_removed_by_a_log_entry(world: World, client: Client) 
     assert client("DBSIZE") == 1
     world.advance(INTERVAL_MS)
     assert client("DBSIZE") == 0
-    assert logged(world)[3:] == [(0, [b"REDRAFT", b"REAP", b"%d" % FEW_KEYS])]
+    assert logged(world)[3:] == [(0, [b"REDRAFT", b"REAP", b"%d" % MIN_KEYS])]
     world.advance(20)
-    assert logged(world)[4:] == [(3, [b"REDRAFT", b"REAP", b"%d" % FEW_KEYS])]
+    assert logged(world)[4:] == [(3, [b"REDRAFT", b"REAP", b"%d" % MIN_KEYS])]
     assert client.pipeline("SELECT 3", "DBSIZE") == [b"OK", 1]
 
 
@@ -86,34 +86,34 @@ def test_a_write_removes_an_expired_key_that_it_accesses(world: World, client: C
 
 
 def test_many_expired_keys_are_removed_in_successive_batches(world: World, client: Client) -> None:
-    count = 2 * MOST_KEYS + 100
+    count = 2 * MAX_KEYS + 100
     for start in range(0, count, 100):
         client.pipeline(*(f"SET key{number} 1 PX 10" for number in range(start, start + 100)))
     world.clock.ns += 10_000_000
     sizes = []
     for _ in range(3):
         world.tick()
-        sizes.append(len(world.node.sides[0].shard.keyspace.databases[0]))
-    assert sizes == [count - MOST_KEYS, count - 2 * MOST_KEYS, 100], "what one slice holds has time"
+        sizes.append(len(world.node.shards[0].shard.keyspace.databases[0]))
+    assert sizes == [count - MAX_KEYS, count - 2 * MAX_KEYS, 100], "what one slice holds has time"
     assert not world.wants_tick()
     world.advance(INTERVAL_MS)
-    assert len(world.node.sides[0].shard.keyspace.databases[0]) == 0
+    assert len(world.node.shards[0].shard.keyspace.databases[0]) == 0
 
 
 def test_expiry_batches_shrink_when_they_are_slow(world: World, client: Client) -> None:
-    for start in range(0, 3 * MOST_KEYS, 100):
+    for start in range(0, 3 * MAX_KEYS, 100):
         client.pipeline(*(f"SET key{number} 1 PX 10" for number in range(start, start + 100)))
     world.clock.ns += 10_000_000
     command = world.node.table.find(b"redraft|reap")
     sizes = []
     for took_ns in (SLICE_NS, 2 * SLICE_NS, 100 * SLICE_NS):
-        before = len(world.node.sides[0].shard.keyspace.databases[0])
+        before = len(world.node.shards[0].shard.keyspace.databases[0])
         world.tick()
-        sizes.append(before - len(world.node.sides[0].shard.keyspace.databases[0]))
+        sizes.append(before - len(world.node.shards[0].shard.keyspace.databases[0]))
         command.nanoseconds += took_ns
-    assert sizes == [MOST_KEYS, MOST_KEYS, MOST_KEYS // 2]
+    assert sizes == [MAX_KEYS, MAX_KEYS, MAX_KEYS // 2]
     world.tick()
-    assert logged(world)[-1][1][-1] == b"%d" % FEW_KEYS
+    assert logged(world)[-1][1][-1] == b"%d" % MIN_KEYS
 
 
 def test_removal_keeps_up_with_the_expiry_rate(world: World, client: Client) -> None:
@@ -124,9 +124,9 @@ def test_removal_keeps_up_with_the_expiry_rate(world: World, client: Client) -> 
         client.send(b"".join(b"SET %d:%d 1 PX 100\r\n" % (millisecond, number) for number in range(60)))
         world.advance(1)
         world.settle()
-        sizes.append(len(world.node.sides[0].shard.keyspace.databases[0]))
+        sizes.append(len(world.node.shards[0].shard.keyspace.databases[0]))
     check()
-    assert max(sizes) < 6000 + MOST_KEYS
+    assert max(sizes) < 6000 + MAX_KEYS
 
 
 def test_removal_keeps_up_when_more_keys_expire_per_tick_than_fit_in_a_batch(world: World, client: Client) -> None:
@@ -137,13 +137,13 @@ def test_removal_keeps_up_when_more_keys_expire_per_tick_than_fit_in_a_batch(wor
         client.send(b"".join(b"SET %d:%d 1 PX 100\r\n" % (number, key) for key in range(2000)))
         world.clock.ns += 20_000_000
         world.tick()
-        sizes.append(len(world.node.sides[0].shard.keyspace.databases[0]))
+        sizes.append(len(world.node.shards[0].shard.keyspace.databases[0]))
     check()
     assert max(sizes) < 15_000
 
 
 def test_the_next_batch_follows_when_the_previous_one_is_applied(world: World, client: Client) -> None:
-    client.pipeline(*(f"SET key{number} 1 PX 10" for number in range(3 * FEW_KEYS)))
+    client.pipeline(*(f"SET key{number} 1 PX 10" for number in range(3 * MIN_KEYS)))
     world.hold = True
     before = len(logged(world))
     for _ in range(5):
@@ -154,10 +154,10 @@ def test_the_next_batch_follows_when_the_previous_one_is_applied(world: World, c
 
 def test_nothing_is_proposed_while_no_key_has_expired(world: World, client: Client) -> None:
     client("SET a 1 PX 1000")
-    before = world.node.sides[0].shard.raft.last_index
+    before = world.node.shards[0].shard.raft.last_index
     for _ in range(99):
         world.advance(10)
-    assert world.node.sides[0].shard.raft.last_index == before
+    assert world.node.shards[0].shard.raft.last_index == before
 
 
 def test_keys_that_expired_during_downtime_are_removed_after_restart(world: World, client: Client) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.node.replica.flusher import MOST_FLUSHES, Phase
+from redraft.node.replica.flusher import MAX_FLUSHES, Phase
 from support.shards import SplitWorld
 
 
@@ -15,7 +15,7 @@ class WorldOfTen(SplitWorld):
 
 
 def flushing(world: SplitWorld) -> list[int]:
-    return [side.place for side in world.node.sides if side.flusher.phase is not Phase.IDLE]
+    return [shard_ctx.place for shard_ctx in world.node.shards if shard_ctx.flusher.phase is not Phase.IDLE]
 
 
 def written(**settings: object) -> SplitWorld:
@@ -35,21 +35,21 @@ def test_all_shards_are_flushed_a_few_at_a_time(is_asked: bool) -> None:
         world.settle()
     flushed: list[int] = []
     while world.jobs:
-        assert len(flushing(world)) == min(MOST_FLUSHES, world.shards - len(flushed))
+        assert len(flushing(world)) == min(MAX_FLUSHES, world.shards - len(flushed))
         assert not world.node.wants_tick(), "those that wait cost nothing"
         flushed += flushing(world)
         world.run_jobs()
         world.settle()
     assert sorted(flushed) == [*range(world.shards)]
-    assert not any(side.shard.keyspace.dirty_keys() for side in world.node.sides)
+    assert not any(shard_ctx.shard.keyspace.dirty_keys() for shard_ctx in world.node.shards)
 
 
 def test_the_repair_of_a_log_does_not_wait_for_other_shards() -> None:
     world = written()
     world.connect()("BGSAVE")
     world.settle()
-    side = next(each for each in world.node.sides if each.place not in flushing(world))
-    side.flusher.cover_gap(side.shard.applied.index)
-    side.visit()
+    shard_ctx = next(each for each in world.node.shards if each.place not in flushing(world))
+    shard_ctx.flusher.cover_gap(shard_ctx.shard.applied.index)
+    shard_ctx.visit()
     world.settle()
-    assert side.place in flushing(world)
+    assert shard_ctx.place in flushing(world)

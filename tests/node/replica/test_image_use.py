@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.ids import Index, NodeId, Term
 from redraft.levels import NEWEST, SLOTS_IN_IMAGES
 from redraft.node.replica.flusher import Phase
@@ -50,7 +50,7 @@ def test_an_old_format_snapshot_is_accepted_and_rewritten_in_the_new_format() ->
     assert fleet[1].log.first_index() > 1
     fleet.start(3)
     fleet.pass_time(1000)
-    taken = fleet[3].node.sides[0].shard.keyspace
+    taken = fleet[3].node.shards[0].shard.keyspace
     assert (len(taken.databases[0]), taken.has_slots) == (101, False)
     fleet[1].node.table.allow(NEWEST)
     assert digest(fleet, 3) == digest(fleet, 2) == digest(fleet, 1)
@@ -64,11 +64,11 @@ def test_an_old_format_snapshot_is_accepted_and_rewritten_in_the_new_format() ->
 def brought(fleet: Fleet, node: int) -> Frame:
     """Stage a snapshot on a node, and deliver the leader's request to install it."""
     world = fleet[node]
-    term = world.node.sides[0].shard.raft.term
-    meta = SnapshotMeta(Index(world.node.sides[0].shard.applied.index + 1000), term, ConfState(voters=VOTERS))
-    world.node.sides[0].prepared_snapshot = meta.index
+    term = world.node.shards[0].shard.raft.term
+    meta = SnapshotMeta(Index(world.node.shards[0].shard.applied.index + 1000), term, ConfState(voters=VOTERS))
+    world.node.shards[0].prepared_snapshot = meta.index
     message = InstallSnapshot(NodeId(1), NodeId(node), Term(term), meta, 0)
-    return Frame(raft=[(world.node.sides[0].shard.group, message)])
+    return Frame(raft=[(world.node.shards[0].shard.group, message)])
 
 
 @pytest.mark.parametrize("command", ["BGSAVE", "REDRAFT DIGEST"])
@@ -83,11 +83,11 @@ def test_no_snapshot_is_installed_while_a_thread_works_on_the_image(fleet: Fleet
     assert world.jobs
     frame = brought(fleet, 2)
     world.node.incoming.receive_frame(NodeId(1), frame)
-    assert not world.node.sides[0].shard.raft.installs
+    assert not world.node.shards[0].shard.raft.has_pending_snapshot
     while world.jobs:
         world.run_jobs()
     world.node.incoming.receive_frame(NodeId(1), frame)
-    assert world.node.sides[0].shard.raft.installs
+    assert world.node.shards[0].shard.raft.has_pending_snapshot
 
 
 def test_no_image_job_starts_while_a_snapshot_install_is_pending(fleet: Fleet) -> None:
@@ -95,10 +95,10 @@ def test_no_image_job_starts_while_a_snapshot_install_is_pending(fleet: Fleet) -
     fleet.pass_time(1000)
     world = fleet[2]
     world.node.incoming.receive_frame(NodeId(1), brought(fleet, 2))
-    world.node.sides[0].flusher.request()
+    world.node.shards[0].flusher.request()
     world.node.end_tick(idle=True)
-    assert world.node.sides[0].flusher.writer is None
-    assert not world.node.sides[0].flusher.uses_image()
+    assert world.node.shards[0].flusher.writer is None
+    assert not world.node.shards[0].flusher.uses_image()
 
 
 def test_an_installed_snapshot_is_acknowledged_again(fleet: Fleet) -> None:
@@ -106,10 +106,10 @@ def test_an_installed_snapshot_is_acknowledged_again(fleet: Fleet) -> None:
     fleet[1].connect().ask("SET k v")
     fleet.pass_time(1000)
     world = fleet[2]
-    raft = world.node.sides[0].shard.raft
+    raft = world.node.shards[0].shard.raft
     meta = SnapshotMeta(raft.commit_index, raft.term, ConfState(voters=VOTERS))
     message = InstallSnapshot(NodeId(1), NodeId(2), raft.term, meta, 0)
-    world.node.incoming.receive_frame(NodeId(1), Frame(raft=[(world.node.sides[0].shard.group, message)]))
+    world.node.incoming.receive_frame(NodeId(1), Frame(raft=[(world.node.shards[0].shard.group, message)]))
     world.settle()
     told = [message for _, data in world.frames for _, message in decode_frame(data).raft]
     assert [(type(each), each.index, each.rejected) for each in told if isinstance(each, AppendReply)] == [
@@ -123,22 +123,22 @@ def test_a_leader_with_a_corrupt_image_steps_down_and_rebuilds_it(fleet: Fleet) 
     fleet.pass_time(1000)
     fleet[1].connect().ask("BGSAVE")
     fleet[1].finish()
-    storage = fleet[1].node.sides[0].flusher._storage
+    storage = fleet[1].node.shards[0].flusher._storage
     assert isinstance(storage, DictStorage)
     storage.records.clear()
-    fleet[1].node.sides[0].flusher.on_image_damaged(DamagedDataError("the data is corrupt"))
+    fleet[1].node.shards[0].flusher.on_image_corrupt(CorruptDataError("the data is corrupt"))
     fleet.pass_time(1000)
     fleet[1].finish()
-    assert fleet[1].node.sides[0].shard.raft.leader is None
-    assert fleet[1].node.sides[0].shard.raft.leader_id in (2, 3)
+    assert fleet[1].node.shards[0].shard.raft.leader is None
+    assert fleet[1].node.shards[0].shard.raft.leader_id in (2, 3)
     assert fleet[1].node.config.raft.leader is None
     assert len(storage.records) == 2
-    assert not fleet[1].node.sides[0].flusher.makes_anew
+    assert not fleet[1].node.shards[0].flusher.needs_rebuild
 
 
 def test_a_leader_with_a_corrupt_log_steps_down(fleet: Fleet) -> None:
     fleet.pass_time(1000)
-    fleet[1].node.log_repair.on_damaged("the data is corrupt", {})
+    fleet[1].node.log_repair.on_corruption("the data is corrupt", {})
     fleet[1].node.log_repair.on_replaced()
     fleet.pass_time(1000)
     assert fleet.leader() != 1
@@ -149,12 +149,12 @@ def test_a_flush_request_completes_even_if_a_snapshot_aborted_the_previous_flush
     world, leader = fleet[2], fleet[1]
     leader.connect().ask(*(f"SET key{number} v" for number in range(1000)))
     fleet.pass_time(1000)
-    leader.node.sides[0].flusher.request()
+    leader.node.shards[0].flusher.request()
     leader.finish()
     world.clock.look_ns = 500_000
     world.node.flush()
     world.tick()
-    assert world.node.sides[0].flusher.phase is Phase.WRITING
+    assert world.node.shards[0].flusher.phase is Phase.WRITING
     client = world.connect()
     client.ask("SAVE")
     world.tick()
@@ -162,7 +162,7 @@ def test_a_flush_request_completes_even_if_a_snapshot_aborted_the_previous_flush
     assert leader.image.point is not None
     applied = leader.image.point.applied
     world.image.prepared = (leader.image.records, leader.image.point)
-    world.node.sides[0].flusher.install(SnapshotMeta(applied.index, applied.term, applied.conf))
+    world.node.shards[0].flusher.install(SnapshotMeta(applied.index, applied.term, applied.conf))
     world.finish()
     assert client.replies() == [b"OK"]
 
@@ -176,10 +176,10 @@ def test_a_displaced_snapshot_is_sent_again() -> None:
     say(fleet, fleet[1].connect(), "SET k 2")
     digest(fleet, 1)
     fleet.start(3)
-    while fleet[3].node.sides[0].prepared_snapshot is None:
+    while fleet[3].node.shards[0].prepared_snapshot is None:
         fleet.tick_all()
         fleet[1].advance(10)
         fleet[1].node.raft_tick()
-    fleet[3].node.sides[0].prepared_snapshot = Index(1)
+    fleet[3].node.shards[0].prepared_snapshot = Index(1)
     fleet.pass_time(2000)
     assert say(fleet, fleet[3].connect(), "READONLY", "GET k") == [b"OK", b"2"]

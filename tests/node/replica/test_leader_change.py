@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.levels import OLD_PLACES
+from redraft.levels import WAITER_ORDER
 from redraft.node.transport.outbox import Request, decode_frame
 from redraft.shard.entry import pack
 from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
@@ -14,9 +14,9 @@ CHANGED = ReplyError("UNBLOCKED force unblock from blocking operation, instance 
 UNBLOCKED = ReplyError("UNBLOCKED client unblocked via CLIENT UNBLOCK")
 
 
-def hand_over(fleet: Fleet, to: int) -> None:
+def transfer_leadership(fleet: Fleet, to: int) -> None:
     """Transfer leadership without a partition."""
-    fleet[fleet.leader()].node.sides[0].shard.raft.transfer_leader(fleet[to].node.id)
+    fleet[fleet.leader()].node.shards[0].shard.raft.transfer_leader(fleet[to].node.id)
     fleet.pass_time(150)
     assert fleet.leader() == to
 
@@ -32,7 +32,7 @@ def reasons(fleet: Fleet, node: int) -> list[tuple[int, str]]:
 
 
 def test_nodes_record_the_reason_for_each_leader_change(fleet: Fleet) -> None:
-    fleet[1].node.sides[0].leadership.hand_over(fleet[1].node.sides[0].shard.raft, fleet[2].node.id)
+    fleet[1].node.shards[0].leadership.transfer_leadership(fleet[1].node.shards[0].shard.raft, fleet[2].node.id)
     fleet.pass_time(150)
     assert reasons(fleet, 1) == [(2, "node 1 transferred leadership"), (1, "no previous leader known")]
     assert reasons(fleet, 3)[0] == (2, "node 1 stepped down or lost its quorum")
@@ -56,7 +56,7 @@ def test_exec_fails_when_the_leader_has_changed_since_watch(fleet: Fleet, node: 
     client = fleet[node].connect()
     say(fleet, client, "SET k v")
     assert say(fleet, client, "WATCH k", "MULTI", "SET k w") == [b"OK", b"OK", b"QUEUED"]
-    hand_over(fleet, 2)
+    transfer_leadership(fleet, 2)
     assert say(fleet, client, "EXEC", "GET k") == [None, b"v"]
     assert say(fleet, client, "WATCH k", "MULTI", "SET k w", "EXEC") == [b"OK", b"OK", b"QUEUED", [b"OK"]]
 
@@ -65,8 +65,8 @@ def test_exec_fails_when_the_leader_has_changed_since_watch(fleet: Fleet, node: 
 def test_exec_fails_when_the_same_node_leads_again_in_another_term(fleet: Fleet, node: int) -> None:
     client = fleet[node].connect()
     say(fleet, client, "WATCH k", "MULTI", "INCR k")
-    hand_over(fleet, 2)
-    hand_over(fleet, 1)
+    transfer_leadership(fleet, 2)
+    transfer_leadership(fleet, 1)
     assert say(fleet, client, "EXEC", "GET k") == [None, None]
 
 
@@ -126,13 +126,13 @@ def test_exec_that_meets_a_leader_which_has_just_stepped_down_fails(fleet: Fleet
     """The watch was on that leader, and no other node may run the transaction without it."""
     client = fleet[3].connect()
     say(fleet, client, "WATCH k", "MULTI", "SET k v")
-    fleet[1].node.sides[0].shard.raft.transfer_leader(fleet[2].node.id)
+    fleet[1].node.shards[0].shard.raft.transfer_leader(fleet[2].node.id)
     late = []
     for _ in range(20):
         late += [frame for frame in fleet.frames if frame[1] == 3]
         fleet.frames = [frame for frame in fleet.frames if frame[1] != 3]
         fleet.tick_all()
-    assert fleet[2].node.sides[0].shard.raft.leader is not None
+    assert fleet[2].node.shards[0].shard.raft.leader is not None
     client.ask("EXEC")
     fleet.tick_all()
     fleet.tick_all()
@@ -149,10 +149,10 @@ def test_an_invalidated_watch_can_be_cleared(fleet: Fleet) -> None:
     for node in (1, 3):
         client = fleet[node].connect()
         say(fleet, client, "WATCH k")
-        hand_over(fleet, 2)
+        transfer_leadership(fleet, 2)
         assert say(fleet, client, "UNWATCH", "MULTI", "SET k v", "EXEC") == [b"OK", b"OK", b"QUEUED", [b"OK"]]
         say(fleet, client, "WATCH k")
-        hand_over(fleet, 1)
+        transfer_leadership(fleet, 1)
         assert say(fleet, client, "MULTI", "DISCARD", "MULTI", "SET k v", "EXEC") == [
             b"OK", b"OK", b"OK", b"QUEUED", [b"OK"],
         ]  # fmt: skip
@@ -162,9 +162,9 @@ def test_a_queued_transaction_is_executed_by_the_next_leader(fleet: Fleet) -> No
     for node in (1, 3):
         client = fleet[node].connect()
         say(fleet, client, "MULTI", "INCR n", "INCR n")
-        hand_over(fleet, 2)
+        transfer_leadership(fleet, 2)
         assert say(fleet, client, "EXEC", "DEL n") == [[1, 2], 1]
-        hand_over(fleet, 1)
+        transfer_leadership(fleet, 1)
 
 
 def test_commands_pipelined_after_discard_are_executed(fleet: Fleet) -> None:
@@ -222,8 +222,8 @@ def test_a_failed_leadership_transfer_changes_nothing(fleet: Fleet) -> None:
 def test_a_blocked_pop_survives_two_leader_changes(fleet: Fleet, node: int, command: str) -> None:
     client = fleet[node].connect()
     assert say(fleet, client, command, "PING") == []
-    hand_over(fleet, 2)
-    hand_over(fleet, 3)
+    transfer_leadership(fleet, 2)
+    transfer_leadership(fleet, 3)
     assert client.replies() == []
     assert say(fleet, fleet[3].connect(), "RPUSH l x", "LRANGE l 0 -1") == [1, []]
     assert client.replies() == [[b"l", b"x" if command.startswith("BLPOP") else [b"x"]], b"PONG"]
@@ -232,14 +232,14 @@ def test_a_blocked_pop_survives_two_leader_changes(fleet: Fleet, node: int, comm
 @pytest.mark.parametrize("leader", [2, 3])
 def test_the_new_leader_serves_the_longest_blocked_client_first(fleet: Fleet, leader: int) -> None:
     for node in (1, 2, 3):
-        fleet[node].node.table.allow(OLD_PLACES)
-    hand_over(fleet, 2)
-    hand_over(fleet, 1)
+        fleet[node].node.table.allow(WAITER_ORDER)
+    transfer_leadership(fleet, 2)
+    transfer_leadership(fleet, 1)
     clients = [fleet[node].connect() for node in (3, 1, 2, 3, 2, 1)]
     for client in clients:
         say(fleet, client, "BLPOP l 0")
         fleet.pass_time(50)
-    hand_over(fleet, leader)
+    transfer_leadership(fleet, leader)
     late = fleet[leader].connect()
     say(fleet, late, "BLPOP l 0")
     for number, client in enumerate([*clients, late]):
@@ -252,7 +252,7 @@ def test_a_blocked_pop_keeps_its_remaining_timeout_on_the_new_leader(fleet: Flee
     client = fleet[node].connect()
     say(fleet, client, "BLPOP l 3")
     fleet.pass_time(2000)
-    hand_over(fleet, 2)
+    transfer_leadership(fleet, 2)
     fleet.pass_time(500)
     assert client.replies() == []
     fleet.pass_time(500)
@@ -354,9 +354,9 @@ def test_a_wait_without_any_response_has_an_unknown_outcome(fleet: Fleet) -> Non
 def test_a_leader_takes_a_wait_only_in_the_term_that_the_clients_node_knows(fleet: Fleet) -> None:
     """Once the log has ended that term's waits, the client's node would no longer track this one."""
     node = fleet[1].node
-    for term, refused in ((node.sides[0].shard.raft.term + 1, True), (node.sides[0].shard.raft.term, False)):
+    for term, refused in ((node.shards[0].shard.raft.term + 1, True), (node.shards[0].shard.raft.term, False)):
         commands = pack((b"BLPOP", b"l", b"0"))
-        node.sides[0].guests.on_request(fleet[3].node.id, Request(7, term, 0, 2, commands, token=9, term=term))
+        node.shards[0].guests.on_request(fleet[3].node.id, Request(7, term, 0, 2, commands, token=9, term=term))
         fleet[1].tick()
         answers = [answer for _, data in fleet[1].frames for answer in decode_frame(data).answers]
         assert [answer.refused for answer in answers] == [True] * refused
@@ -367,7 +367,7 @@ def test_a_stream_reader_on_the_leader_misses_nothing_in_a_leader_change(fleet: 
     client = fleet[1].connect()
     say(fleet, client, "XADD s 1-1 a 1")
     assert say(fleet, client, "XREAD BLOCK 0 STREAMS s $") == []
-    hand_over(fleet, 3)
+    transfer_leadership(fleet, 3)
     assert client.replies() == []
     say(fleet, fleet[3].connect(), "XADD s 2-1 b 2")
     assert client.replies() == [[[b"s", [[b"2-1", [b"b", b"2"]]]]]]
@@ -379,7 +379,7 @@ def test_a_stream_reader_on_a_follower_blocks_locally_under_any_leader(fleet: Fl
     say(fleet, clients[0], "XREAD BLOCK 0 STREAMS s $")
     say(fleet, clients[1], "XREAD BLOCK 3000 STREAMS t $", "PING")
     say(fleet, clients[2], "XREAD BLOCK 0 STREAMS t $")
-    hand_over(fleet, 3)
+    transfer_leadership(fleet, 3)
     fleet.kill(3)
     assert say(fleet, clients[3], "XREAD BLOCK 0 STREAMS s 1-1") == []
     fleet.pass_time(2000)
@@ -396,11 +396,11 @@ def test_a_stream_reader_on_a_follower_blocks_locally_under_any_leader(fleet: Fl
 def test_a_stream_reader_does_not_spin_on_a_deposed_leader(fleet: Fleet) -> None:
     """Node 3 does not learn of the change. Retrying after every rejection would loop forever."""
     client = fleet[3].connect()
-    with deaf(fleet[3].node.sides[0].shard.raft):
-        hand_over(fleet, 2)
+    with deaf(fleet[3].node.shards[0].shard.raft):
+        transfer_leadership(fleet, 2)
         assert say(fleet, client, "XREAD BLOCK 0 STREAMS s 0") == []
         fleet.pass_time(2 * RAFT_TICK_MS)
-        assert fleet[3].node.sides[0].shard.raft.leader_id == 1
+        assert fleet[3].node.shards[0].shard.raft.leader_id == 1
     say(fleet, fleet[2].connect(), "XADD s 1-1 a 1")
     fleet.pass_time(2 * RAFT_TICK_MS)
     assert client.replies() == [[[b"s", [[b"1-1", [b"a", b"1"]]]]]]
@@ -410,8 +410,8 @@ def test_a_stream_reader_of_a_node_that_gets_a_snapshot_misses_nothing(fleet: Fl
     client, writer = fleet[3].connect(), fleet[1].connect()
     say(fleet, writer, "XADD s 1-1 a 1")
     assert say(fleet, client, "XREAD BLOCK 0 STREAMS s $") == []
-    fleet[3].node.sides[0].blocking.begin_reads_again()
-    assert len(fleet[3].node.sides[0].shard.keyspace.waiters) == 0
+    fleet[3].node.shards[0].blocking.retry_reads()
+    assert len(fleet[3].node.shards[0].shard.keyspace.waiters) == 0
     say(fleet, writer, "XADD s 2-1 b 2")
     assert client.replies() == [[[b"s", [[b"2-1", [b"b", b"2"]]]]]]
 
@@ -475,7 +475,7 @@ def test_client_unblock_ends_a_wait_whose_leader_is_lost(
 def test_client_unblock_ends_a_wait_whose_leader_hands_over(fleet: Fleet) -> None:
     client, other = fleet[1].connect(), fleet[1].connect()
     say(fleet, client, "BLPOP l 0")
-    fleet[1].node.sides[0].leadership.hand_over(fleet[1].node.sides[0].shard.raft, fleet[2].node.id)
+    fleet[1].node.shards[0].leadership.transfer_leadership(fleet[1].node.shards[0].shard.raft, fleet[2].node.id)
     assert say(fleet, other, f"CLIENT UNBLOCK {client.id}") == [1]
     fleet.pass_time(500)
     assert client.replies() == [None]
@@ -539,7 +539,7 @@ def test_monitor_shows_local_clients_and_survives_a_leader_change(fleet: Fleet, 
     say(fleet, client, "SET k v", "GET k", "MULTI", "INCR n", "EXEC")
     shown = [line.split(b"] ", 1)[1] for line in monitor.replies()]
     assert shown == [b'"SET" "k" "v"', b'"GET" "k"', b'"MULTI"', b'"INCR" "n"', b'"EXEC"']
-    hand_over(fleet, 3)
+    transfer_leadership(fleet, 3)
     assert say(fleet, client, "GET k") == [b"v"]
     assert [line.split(b"] ", 1)[1] for line in monitor.replies()] == [b'"GET" "k"']
 
@@ -548,7 +548,7 @@ def test_monitor_shows_local_clients_and_survives_a_leader_change(fleet: Fleet, 
 def test_session_state_survives_a_leader_change(fleet: Fleet, node: int) -> None:
     client = fleet[node].connect()
     say(fleet, client, "SELECT 2", "CLIENT SETNAME me", "CLIENT NO-TOUCH ON")
-    hand_over(fleet, 3)
+    transfer_leadership(fleet, 3)
     assert say(fleet, client, "SET k v", "CLIENT GETNAME", "CLIENT TRACKINGINFO") == [
         b"OK", b"me", [b"flags", [b"off"], b"redirect", -1, b"prefixes", []],
     ]  # fmt: skip
@@ -600,10 +600,10 @@ def test_a_node_removed_during_a_partition_does_not_disrupt_the_cluster(fleet: F
     outside.ask("REDRAFT REMOVE 3")
     fleet.pass_time(3000)
     assert outside.replies() == [b"OK"]
-    terms = [fleet[node].node.sides[0].shard.raft.term for node in (1, 2)]
+    terms = [fleet[node].node.shards[0].shard.raft.term for node in (1, 2)]
     fleet.heal()
     fleet.pass_time(5000)
-    assert [fleet[node].node.sides[0].shard.raft.term for node in (1, 2)] == terms
+    assert [fleet[node].node.shards[0].shard.raft.term for node in (1, 2)] == terms
     assert fleet.leader() == 1
     assert say(fleet, outside, "SET k v") == [b"OK"]
     inside.ask("GET k")

@@ -21,7 +21,7 @@ def overwrite(world: World, key: str, times: int) -> None:
 
 
 def stored_bytes(world: World) -> list[int]:
-    return [side.flusher._storage.log_bytes(0, 1 << 60) for side in world.node.sides]
+    return [shard_ctx.flusher._storage.log_bytes(0, 1 << 60) for shard_ctx in world.node.shards]
 
 
 def stored_values(world: World) -> list[int]:
@@ -53,7 +53,7 @@ def test_a_quiet_shard_gives_up_only_what_exceeds_its_share() -> None:
 def test_a_hanging_snapshot_pins_the_log_only_up_to_the_limit(caplog: pytest.LogCaptureFixture) -> None:
     world = World(log_retain_entries=0, log_retain_bytes=100_000, flush_log_bytes=30_000)
     overwrite(world, "key", 1)
-    world.node.sides[0].flusher.needed_behind[2] = world.node.sides[0].shard.flushed
+    world.node.shards[0].flusher.snapshot_pins[2] = world.node.shards[0].shard.flushed
     overwrite(world, "key", 9)
     assert stored_values(world) == [9]
     overwrite(world, "key", 2)
@@ -65,7 +65,7 @@ def test_the_snapshot_of_a_large_shard_may_pin_as_much_as_the_shard_holds() -> N
     world = World(log_retain_bytes=0, flush_log_bytes=30_000)
     world.connect()("SET", "large", VALUE * 20)
     overwrite(world, "key", 1)
-    world.node.sides[0].flusher.needed_behind[2] = world.node.sides[0].shard.flushed
+    world.node.shards[0].flusher.snapshot_pins[2] = world.node.shards[0].shard.flushed
     overwrite(world, "key", 15)
     assert stored_values(world) == [15]
     overwrite(world, "key", 15)

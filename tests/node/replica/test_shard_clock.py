@@ -8,7 +8,7 @@ import pytest
 
 from redraft.ids import NodeId
 from redraft.node.peers.inbound import IncomingLink
-from redraft.node.transport.clock_messages import ClockWord
+from redraft.node.transport.clock_messages import ClockReport
 from redraft.node.transport.outbox import Frame, decode_frame
 from redraft.shard import entry
 from support.fleet import RAFT_TICK_MS, Fleet, say
@@ -33,7 +33,7 @@ def true_ms(fleet: Fleet) -> int:
 
 
 def state_ms(fleet: Fleet, node: int) -> int:
-    return fleet[node].node.sides[0].clocks.now_ms()
+    return fleet[node].node.shards[0].clocks.now_ms()
 
 
 def last_stamp_ms(fleet: Fleet, node: int) -> int:
@@ -80,10 +80,10 @@ def test_a_new_leader_continues_the_replicated_clock_regardless_of_its_own(settl
     settled.heal()
     settled.pass_time(100)
     settled.cut(1)
-    settled[2].node.sides[0].shard.raft._promise.ticks = settled[3].node.sides[0].shard.raft._promise.ticks = 0
-    settled[2].node.sides[0].shard.raft.campaign()
+    settled[2].node.shards[0].shard.raft._promise.ticks = settled[3].node.shards[0].shard.raft._promise.ticks = 0
+    settled[2].node.shards[0].shard.raft.campaign()
     settled.settle()
-    assert settled[2].node.sides[0].shard.raft.leader is not None
+    assert settled[2].node.shards[0].shard.raft.leader is not None
     again = settled[2].connect()
     assert one(settled, again, "PTTL k") == 4900, "no leap"
     settled.pass_time(200)
@@ -156,7 +156,7 @@ def test_the_clock_slews_towards_the_majority_by_one_part_in_a_thousand(settled:
     for node in (1, 2, 3):
         wall(settled, node, -10_000)
     settled.pass_time(20_000)
-    assert -14 <= leader.node.sides[0].clocks.now_ms() - true_ms(settled) <= -8
+    assert -14 <= leader.node.shards[0].clocks.now_ms() - true_ms(settled) <= -8
 
 
 def test_slewing_backwards_keeps_the_clock_monotonic(settled: Fleet) -> None:
@@ -180,7 +180,7 @@ def test_an_even_split_of_four_clocks_causes_no_slewing() -> None:
         wall(fleet, node, 60_000)
     fleet.pass_time(4000)
     assert state_ms(fleet, 1) == true_ms(fleet)
-    assert [fleet[node].node.wall_clocks.offset_ms for node in (1, 2, 3, 4)] == [0, 0, 0, 0]
+    assert [fleet[node].node.clock_offsets.offset_ms for node in (1, 2, 3, 4)] == [0, 0, 0, 0]
     wall(fleet, 2, 60_000)
     fleet.pass_time(8000)
     leader = fleet.leader()
@@ -189,12 +189,14 @@ def test_an_even_split_of_four_clocks_causes_no_slewing() -> None:
 
 
 def test_a_clock_message_advances_the_time_only_if_it_is_ahead(settled: Fleet) -> None:
-    clocks = settled[2].node.sides[0].clocks
+    clocks = settled[2].node.shards[0].clocks
     before = clocks.now_ms()
     word = settled[1].node.clock_word()
-    clocks.on_leader_word(ClockWord(word.wall_ms - 3000, word.steady_ms - 3000, word.state_ms - 3000, epoch=word.epoch))
+    clocks.on_leader_report(
+        ClockReport(word.wall_ms - 3000, word.steady_ms - 3000, word.state_ms - 3000, epoch=word.epoch)
+    )
     assert clocks.now_ms() == before
-    clocks.on_leader_word(ClockWord(word.wall_ms, word.steady_ms, word.state_ms + 7, epoch=word.epoch))
+    clocks.on_leader_report(ClockReport(word.wall_ms, word.steady_ms, word.state_ms + 7, epoch=word.epoch))
     assert clocks.now_ms() == word.state_ms + 7
 
 
@@ -293,25 +295,25 @@ def test_a_clock_reset_is_announced_with_the_first_entry(settled: Fleet) -> None
         settled.kill(node)
     for node in (1, 2, 3):
         settled.start(node)
-    while all(settled[node].node.sides[0].shard.raft.leader is None for node in (1, 2, 3)):
+    while all(settled[node].node.shards[0].shard.raft.leader is None for node in (1, 2, 3)):
         settled.pass_time(RAFT_TICK_MS)
-    term = settled[1].node.sides[0].shard.raft.term
-    assert [settled[node].node.sides[0].clocks.epoch for node in (1, 2, 3)] == [term] * 3
+    term = settled[1].node.shards[0].shard.raft.term
+    assert [settled[node].node.shards[0].clocks.epoch for node in (1, 2, 3)] == [term] * 3
 
 
 def test_a_restarted_node_follows_peers_that_know_the_latest_clock_step(settled: Fleet) -> None:
     settled.kill(3)
     settled.cut(3)
     settled.start(3)
-    clocks = settled[3].node.sides[0].clocks
+    clocks = settled[3].node.shards[0].clocks
     now_ms = true_ms(settled)
     for sender, word in (
-        (1, ClockWord(now_ms, 0, now_ms + HOUR_MS, epoch=1)),
-        (2, ClockWord(now_ms, 0, now_ms + 7, epoch=2)),
-        (1, ClockWord(now_ms, 0, now_ms + HOUR_MS, epoch=1)),
+        (1, ClockReport(now_ms, 0, now_ms + HOUR_MS, epoch=1)),
+        (2, ClockReport(now_ms, 0, now_ms + 7, epoch=2)),
+        (1, ClockReport(now_ms, 0, now_ms + HOUR_MS, epoch=1)),
     ):
-        settled[3].node.wall_clocks.on_word(NodeId(sender), word)
-        clocks.on_word(word)
+        settled[3].node.clock_offsets.on_report(NodeId(sender), word)
+        clocks.on_report(word)
     assert clocks.now_ms() == now_ms + 7
 
 
@@ -321,28 +323,28 @@ def test_a_possibly_stale_message_does_not_initialize_the_clock(settled: Fleet) 
     settled.kill(3)
     settled.start(3)
     settled.cut(3)
-    node, frame = settled[3].node, Frame(clocks=ClockWord(true_ms(settled), 0, true_ms(settled) + HOUR_MS, epoch=1))
-    node.sides[0].clocks.state.is_set = False
+    node, frame = settled[3].node, Frame(clocks=ClockReport(true_ms(settled), 0, true_ms(settled) + HOUR_MS, epoch=1))
+    node.shards[0].clocks.state.is_set = False
     link = IncomingLink(node, NodeId(1), "a process", 0, node.clock.monotonic_ns() - 7000 * MS)
     node.inbound.accept(node.open_session("", ""), link)
     node.incoming.receive_frame(NodeId(1), frame)
-    assert not node.sides[0].clocks.state.is_set
+    assert not node.shards[0].clocks.state.is_set
     link.alive_ns = node.clock.monotonic_ns() - 700 * MS
     node.incoming.receive_frame(NodeId(1), frame)
-    assert node.sides[0].clocks.now_ms() == true_ms(settled) + HOUR_MS
+    assert node.shards[0].clocks.now_ms() == true_ms(settled) + HOUR_MS
 
 
 def test_a_possibly_stale_leader_message_does_not_fix_the_clock(settled: Fleet) -> None:
     """A stalled node reads a message that is seconds old, and then the leader dies."""
-    clocks, word = settled[3].node.sides[0].clocks, settled[1].node.clock_word()
-    old = ClockWord(word.wall_ms - 2400, word.steady_ms - 2400, word.state_ms - 2400, epoch=word.epoch)
+    clocks, word = settled[3].node.shards[0].clocks, settled[1].node.clock_word()
+    old = ClockReport(word.wall_ms - 2400, word.steady_ms - 2400, word.state_ms - 2400, epoch=word.epoch)
     clocks.state.is_set = False
-    clocks.on_leader_word(old, is_late=True)
+    clocks.on_leader_report(old, is_late=True)
     assert clocks.now_ms() == word.state_ms
     clocks.state.set(word.state_ms * MS, settled[3].clock.ns)
     clocks.epoch = word.epoch + 1
-    clocks.on_leader_word(old, is_late=True)
-    clocks.on_word(word)
+    clocks.on_leader_report(old, is_late=True)
+    clocks.on_report(word)
     assert clocks.now_ms() == word.state_ms
 
 
@@ -386,17 +388,17 @@ def test_a_single_node_follows_a_lasting_forward_jump(world: World, client: Clie
 
 def test_a_first_leader_uses_its_own_clock_if_older_peers_report_none(fleet: Fleet) -> None:
     fleet[1].clock.wall_ms += HOUR_MS
-    clocks = fleet[1].node.sides[0].clocks
+    clocks = fleet[1].node.shards[0].clocks
     clocks.state.is_set = False
     for peer in (2, 3):
-        fleet[1].node.wall_clocks.forget(fleet[peer].node.id)
+        fleet[1].node.clock_offsets.forget(fleet[peer].node.id)
     clocks.lead()
     client = fleet[1].connect()
     assert one(fleet, client, f"SET k v PXAT {true_ms(fleet) + HOUR_MS + 1000}") == b"OK"
     assert one(fleet, client, "PTTL k") == 1000
     clocks.state.raise_to((true_ms(fleet) + 2 * HOUR_MS) * MS, fleet[1].clock.ns)
     assert one(fleet, client, "SET n v") == b"OK"
-    fleet[2].node.sides[0].shard.raft._promise.ticks = 0
+    fleet[2].node.shards[0].shard.raft._promise.ticks = 0
     assert state_ms(fleet, 2) >= true_ms(fleet) + 2 * HOUR_MS, "an earlier leader's entry is never undone"
 
 
@@ -419,7 +421,7 @@ def test_a_leader_with_a_skewed_clock_warns_and_transfers_leadership(
     caplog.clear()
     wall(settled, 1, 0)
     settled.pass_time(3000)
-    assert not settled[1].node.wall_clocks.is_wrong
+    assert not settled[1].node.clock_offsets.is_skewed
     assert "agrees with the majority again" in caplog.text
 
 
@@ -439,7 +441,7 @@ def test_a_node_whose_clock_is_wrong_leads_while_nobody_else_can(settled: Fleet)
     settled.start(3)
     for _ in range(10):
         settled.pass_time(1000)
-        if settled[1].node.sides[0].serves or settled[3].node.sides[0].serves:
+        if settled[1].node.shards[0].holds_lease or settled[3].node.shards[0].holds_lease:
             break
     assert one(settled, settled[settled.leader()].connect(), "SET k v") == b"OK"
 
@@ -449,7 +451,7 @@ def test_if_two_of_three_clocks_are_skewed_differently_the_third_node_leads(sett
     wall(settled, 2, -HOUR_MS)
     settled.pass_time(6000)
     assert settled.leader() == 3
-    assert [settled[node].node.wall_clocks.is_wrong for node in (1, 2, 3)] == [True, True, False]
+    assert [settled[node].node.clock_offsets.is_skewed for node in (1, 2, 3)] == [True, True, False]
     settled.kill(3)
     settled.pass_time(6000)
     assert one(settled, settled[settled.leader()].connect(), "SET k v") == b"OK", "they lead, since nobody else can"
@@ -472,7 +474,7 @@ def test_leadership_transferred_to_a_node_with_a_skewed_clock_moves_on(settled: 
     wall(settled, 2, HOUR_MS)
     settled.pass_time(4000)
     assert one(settled, settled[1].connect(), "REDRAFT TRANSFER 2") == b"OK"
-    assert settled[2].node.sides[0].shard.raft.leader is not None
+    assert settled[2].node.shards[0].shard.raft.leader is not None
     settled.pass_time(6000)
     assert settled.leader() != 2
 
@@ -498,10 +500,10 @@ def test_a_paused_peer_clock_is_eventually_detected(settled: Fleet) -> None:
     settled[3].clock.ns -= 20_000 * MS  # the clock stopped while its machine was paused ...
     wall(settled, 3, 20_000)  # ... and its wall clock was set
     settled.pass_time(70 * RAFT_TICK_MS)
-    span = settled[1].node.wall_clocks.maybe_span(settled[1].clock.ns)
+    span = settled[1].node.clock_offsets.maybe_span(settled[1].clock.ns)
     assert span is not None
     wall(settled, 1, HOUR_MS)
-    span = settled[1].node.wall_clocks.maybe_span(settled[1].clock.ns)
+    span = settled[1].node.clock_offsets.maybe_span(settled[1].clock.ns)
     assert span is not None
     assert abs(span.low_ns // MS - true_ms(settled)) < 100
     assert span.low_ns == span.high_ns
@@ -511,12 +513,12 @@ def test_the_clock_offset_of_a_long_silent_node_expires(settled: Fleet) -> None:
     settled.cut(3)
     settled.pass_time(15_000)
     wall(settled, 1, 5000)
-    span = settled[1].node.wall_clocks.maybe_span(settled[1].clock.ns)
+    span = settled[1].node.clock_offsets.maybe_span(settled[1].clock.ns)
     assert span is not None
     assert (span.high_ns - span.low_ns) // MS == 5000
     settled.pass_time(5000)
     assert settled.leader() == 1
-    assert settled[3].node.wall_clocks.maybe_span(settled[3].clock.ns) is None
+    assert settled[3].node.clock_offsets.maybe_span(settled[3].clock.ns) is None
 
 
 # Durations.

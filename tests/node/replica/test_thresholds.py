@@ -15,7 +15,7 @@ SMALL, LARGE = [b"listpack", b"intset", b"listpack"], [b"hashtable", b"hashtable
 
 def records(fleet: Fleet, place: int) -> list[bytes]:
     """The image's records of the three keys at a node."""
-    database = fleet[place].node.sides[0].shard.keyspace.databases[0]
+    database = fleet[place].node.shards[0].shard.keyspace.databases[0]
     values = [database.peek(key) for key in (b"h", b"s", b"z")]
     return [codec.encode(value, None) for value in values if value is not None]
 
@@ -40,11 +40,11 @@ def test_the_setting_of_the_leader_applies_on_every_node(fleet: Fleet) -> None:
 def test_a_new_leader_applies_its_own_thresholds(fleet: Fleet) -> None:
     client = fleet[2].connect()
     say(fleet, client, LOWER)
-    fleet[1].node.sides[0].shard.raft.transfer_leader(fleet[2].node.id)
+    fleet[1].node.shards[0].shard.raft.transfer_leader(fleet[2].node.id)
     fleet.pass_time(150)
     assert fleet.leader() == 2
     assert say(fleet, client, *MEMBERS, *ENCODINGS)[3:] == LARGE
-    thresholds = [fleet[place].node.sides[0].shard.keyspace.thresholds for place in (1, 2, 3)]
+    thresholds = [fleet[place].node.shards[0].shard.keyspace.thresholds for place in (1, 2, 3)]
     assert thresholds[0] == thresholds[1] == thresholds[2]
     assert thresholds[0].hash_max_listpack_entries == 2
 
@@ -54,12 +54,12 @@ def test_compact_encodings_survive_an_image_reload_under_any_threshold(fleet: Fl
     say(fleet, client, *MEMBERS, LOWER)
     before = records(fleet, 1)
     assert [codec.encode(*codec.decode(record)) for record in before] == before
-    keyspace = fleet[1].node.sides[0].shard.keyspace
+    keyspace = fleet[1].node.shards[0].shard.keyspace
     assert type(keyspace).load(keyspace.meta(), []).thresholds == keyspace.thresholds
 
 
 def sizes(fleet: Fleet) -> list[int]:
-    return [fleet[place].node.sides[0].shard.keyspace.thresholds.stream_node_max_entries for place in (1, 2, 3)]
+    return [fleet[place].node.shards[0].shard.keyspace.thresholds.stream_node_max_entries for place in (1, 2, 3)]
 
 
 def test_every_replica_trims_a_stream_by_the_node_size_of_the_leader(fleet: Fleet) -> None:
@@ -70,7 +70,7 @@ def test_every_replica_trims_a_stream_by_the_node_size_of_the_leader(fleet: Flee
     say(fleet, leader, *(f"XADD s {number}-0 f v" for number in range(1, 101)))
     assert say(fleet, other, "XTRIM s MAXLEN ~ 55 LIMIT 30", "XTRIM s MAXLEN ~ 55 LIMIT 30") == [30, 10]
     fleet.pass_time(200)
-    streams = [fleet[place].node.sides[0].shard.keyspace.databases[0].peek(b"s") for place in (1, 2, 3)]
+    streams = [fleet[place].node.shards[0].shard.keyspace.databases[0].peek(b"s") for place in (1, 2, 3)]
     assert len({codec.encode(stream, None) for stream in streams if stream is not None}) == 1
     assert sizes(fleet) == [10] * 3
 
@@ -89,7 +89,7 @@ def test_stream_node_size_is_replicated_once_all_versions_support_it() -> None:
     say(fleet, fleet[1].connect(), "CONFIG SET stream-node-max-entries 10 hash-max-listpack-entries 2")
     fleet.pass_time(3000)
     assert sizes(fleet) == [DEFAULT.stream_node_max_entries] * 3
-    assert fleet[3].node.sides[0].shard.keyspace.thresholds.hash_max_listpack_entries == 2
+    assert fleet[3].node.shards[0].shard.keyspace.thresholds.hash_max_listpack_entries == 2
     for place in (2, 3, 1):
         assert sizes(fleet) == [DEFAULT.stream_node_max_entries] * 3
         restart(place, STREAM_NODES)
@@ -104,15 +104,15 @@ def test_a_new_leader_uses_its_own_thresholds_even_with_the_old_ones_unapplied()
     fleet = Fleet(3, auto_rebalance=False)
     fleet.elect(1)
     fleet.pass_time(2000)
-    last = fleet[2].node.sides[0].shard.raft.last_index
+    last = fleet[2].node.shards[0].shard.raft.last_index
     fleet[1].connect().ask("CONFIG SET hash-max-listpack-entries 2")
-    while fleet[2].node.sides[0].shard.raft.last_index == last:
+    while fleet[2].node.shards[0].shard.raft.last_index == last:
         fleet.tick_all()
     fleet.kill(1)
     fleet.pass_time(8000)
     node = fleet[fleet.leader()].node
     assert (
-        node.sides[0].shard.keyspace.thresholds.hash_max_listpack_entries
+        node.shards[0].shard.keyspace.thresholds.hash_max_listpack_entries
         == node.settings.hash_max_listpack_entries
         != 2
     )

@@ -5,25 +5,25 @@ from __future__ import annotations
 import pytest
 
 from redraft.node.placement import auto_split, leader_balancer
-from redraft.node.placement.auto_split import BUSY_LOOKS
+from redraft.node.placement.auto_split import OVERLOADED_CHECKS
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.shards import SplitWorld, WorldOfOne, finish_moves, fleet_of_two_shards, know_each_other
 
 KEYS = [f"key-{number}" for number in range(40)]
-LOOK_TICKS = 10
+CHECK_INTERVAL_TICKS = 10
 
 
 def without_leases(world: type[SplitWorld] = WorldOfOne) -> Fleet:
     """Three nodes, of which the first leads everything."""
     fleet = Fleet(world=world)
     fleet.elect()
-    for side in fleet[1].node.sides[1:]:
-        side.shard.raft.campaign()
-        side.stir()
+    for shard_ctx in fleet[1].node.shards[1:]:
+        shard_ctx.shard.raft.campaign()
+        shard_ctx.activate()
     know_each_other(fleet)
     configure(fleet, f"max-clock-drift {fleet[1].settings.election_timeout}")
     fleet.pass_time(RAFT_TICK_MS)
-    assert not fleet[1].node.sides[0].serves
+    assert not fleet[1].node.shards[0].holds_lease
     return fleet
 
 
@@ -39,7 +39,7 @@ def fill(fleet: Fleet, options: str = "") -> None:
 
 def keys_held(fleet: Fleet) -> list[int]:
     """How many keys each shard has in the third node's memory."""
-    return [side.shard.keyspace.database(0).size for side in fleet[3].node.sides]
+    return [shard_ctx.shard.keyspace.database(0).size for shard_ctx in fleet[3].node.shards]
 
 
 def test_a_command_that_waited_for_a_write_starts_its_quorum_check_immediately() -> None:
@@ -53,7 +53,7 @@ def test_a_leader_without_a_lease_evicts() -> None:
     configure(fleet, "maxmemory 100000 maxmemory-policy allkeys-lru")
     fill(fleet)
     fleet.pass_time(500)
-    assert 50_000 < fleet[3].node.sides[0].shard.keyspace.memory_bytes() <= 100_000
+    assert 50_000 < fleet[3].node.shards[0].shard.keyspace.memory_bytes() <= 100_000
 
 
 @pytest.mark.parametrize("node", [1, 2])
@@ -64,7 +64,7 @@ def test_a_leader_without_a_lease_refuses_writes_when_memory_is_full(node: int) 
     replies = say(fleet, client, *[f"SET {key} {'v' * 5000}" for key in KEYS])
     assert replies[0] == b"OK"
     assert str(replies[-1]).startswith("OOM")
-    assert fleet[3].node.sides[0].shard.keyspace.memory_bytes() < 110_000
+    assert fleet[3].node.shards[0].shard.keyspace.memory_bytes() < 110_000
     assert "OOM" in str(say(fleet, client, "MULTI", "SET k v", "EXEC"))
     assert "OOM" in str(say(fleet, client, "EVAL return(redis.call('SET',KEYS[1],1)) 1 k"))
     assert say(fleet, client, f"DEL {' '.join(KEYS[:5])}", "SET k v") == [5, b"OK"]
@@ -92,14 +92,14 @@ def test_a_leader_without_a_lease_migrates_slots_and_cleans_up() -> None:
 
 @pytest.mark.parametrize("limit", ["auto-split 150000", "auto-split-load 100"])
 def test_a_leader_without_a_lease_splits_its_shard(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(auto_split, "LOOK_TICKS", LOOK_TICKS)
+    monkeypatch.setattr(auto_split, "CHECK_INTERVAL_TICKS", CHECK_INTERVAL_TICKS)
     fleet = without_leases()
     fill(fleet)
     configure(fleet, limit)
     for world in fleet.worlds.values():
         world.clock.look_ns = 1000  # the load of a slot is the time that its commands take
     client = fleet[1].connect()
-    for _ in range((BUSY_LOOKS + 2) * LOOK_TICKS):
+    for _ in range((OVERLOADED_CHECKS + 2) * CHECK_INTERVAL_TICKS):
         client.ask(*[f"APPEND {key} v" for key in KEYS])
         fleet.pass_time(RAFT_TICK_MS)
     finish_moves(fleet)
@@ -109,12 +109,12 @@ def test_a_leader_without_a_lease_splits_its_shard(limit: str, monkeypatch: pyte
 
 def test_leaders_without_leases_are_balanced(monkeypatch: pytest.MonkeyPatch) -> None:
     fleet = without_leases(SplitWorld)
-    monkeypatch.setattr(leader_balancer, "SETTLED_NS", 2_000_000_000)
+    monkeypatch.setattr(leader_balancer, "MIN_TENURE_NS", 2_000_000_000)
     client = fleet[1].connect()
     for _ in range(40):  # no shard quiesces
         say(fleet, client, *[f"SET {key} v" for key in KEYS[:8]])
         fleet.pass_time(100)
-    assert [side.shard.raft.leader_id for side in fleet[3].node.sides] == [1, 2]
+    assert [shard_ctx.shard.raft.leader_id for shard_ctx in fleet[3].node.shards] == [1, 2]
 
 
 def test_a_leader_without_a_lease_reports_serving_while_it_has_a_quorum() -> None:
@@ -128,7 +128,7 @@ def test_a_leader_without_a_lease_reports_serving_while_it_has_a_quorum() -> Non
     assert says_it_serves() == 1
     fleet.cut(1)
     fleet.pass_time(fleet[1].settings.election_timeout, paused=(1,))
-    assert fleet[1].node.sides[0].governs
+    assert fleet[1].node.shards[0].is_ready_leader
     assert says_it_serves() == 0
 
 
@@ -148,17 +148,17 @@ def test_an_unknowingly_deposed_leader_neither_reads_nor_deletes() -> None:
     fleet.pass_time(2500, paused=(1,))
     assert say(fleet, fleet[2].connect(), *[f"PERSIST {key}" for key in KEYS]) == [1] * len(KEYS)
     old = fleet[1]
-    last_index = old.node.sides[0].shard.raft.status().last_index
+    last_index = old.node.shards[0].shard.raft.status().last_index
     reader, exporter = old.connect(), old.connect()
     reader.ask("GET key-0")
     exporter.ask("REDRAFT EXPORT 1")
     fleet.pass_time(3000, paused=(1,))
-    assert old.node.sides[0].shard.raft.status().last_index > last_index, "it has proposed to delete the keys"
+    assert old.node.shards[0].shard.raft.status().last_index > last_index, "it has proposed to delete the keys"
     assert reader.replies() == []
     assert "another node leads" in str(exporter.replies())
     fleet.heal()
     fleet.pass_time(1000)
-    assert [world.node.sides[0].shard.keyspace.database(0).size for world in fleet.worlds.values()] == [len(KEYS)] * 3
+    assert [world.node.shards[0].shard.keyspace.database(0).size for world in fleet.worlds.values()] == [len(KEYS)] * 3
 
 
 def test_a_leader_whose_lease_ran_out_while_it_was_paused_exports_nothing() -> None:

@@ -98,12 +98,12 @@ def test_a_shard_executes_one_run_for_all_clients(world: WorldOfFour, runs: list
 
 
 def test_large_writes_are_not_batched_with_others(world: WorldOfFour, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pipeline_batcher, "MOST_BYTES", 1000)
+    monkeypatch.setattr(pipeline_batcher, "MAX_BYTES", 1000)
     introduce(world, world.settle, "SET {} v")
     for size in (10, 10, 1000, 10, 10, 10):
         sent = [[b"SET", key_of(0).encode(), b"v" * size], [b"SET", key_of(1).encode(), b"v"]]
         world.node.receive(world.connect().session, pack_all(sent))
-    assert [len(pool.clients) for pool in world.node.pools.gathered] == [2, 1, 3]
+    assert [len(pool.clients) for pool in world.node.pools.queued] == [2, 1, 3]
 
 
 def test_a_client_does_not_wait_for_a_shard_that_only_others_have_asked_for() -> None:
@@ -148,7 +148,7 @@ def test_a_disconnect_does_not_affect_the_rest_of_the_batch(world: WorldOfFour) 
     world.release()
     world.settle()
     assert other.replies() == [2, 2]
-    assert not world.node.desk.parts
+    assert not world.node.registry.sub_sessions
 
 
 def test_a_pause_in_the_same_tick_holds_batched_commands(world: WorldOfFour) -> None:
@@ -185,7 +185,7 @@ def few() -> tuple[Fleet, str]:
     """Three nodes whose shards have two replicas each, and a key that the first node does not hold."""
     fleet = Fleet(world=WorldOfFew)
     fleet.pass_time(3000)
-    place = next(side.place for side in fleet[1].node.sides if not side.shard.is_held)
+    place = next(shard_ctx.place for shard_ctx in fleet[1].node.shards if not shard_ctx.shard.is_held)
     introduce(fleet[1], fleet.settle, "GET {}")
     assert say(fleet, fleet[1].connect(), f"SET {key_of(place)} {'v' * 100}") == OK
     return fleet, key_of(place)
@@ -205,7 +205,7 @@ def test_replies_that_are_too_large_together_are_asked_for_one_by_one(
     few: tuple[Fleet, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fleet, key = few
-    monkeypatch.setattr(request_handler, "MOST_ANSWER_BYTES", 300)
+    monkeypatch.setattr(request_handler, "MAX_ANSWER_BYTES", 300)
     clients = [fleet[1].connect() for _ in range(5)]
     for client in clients:
         client.ask(f"GET {key}")
@@ -251,9 +251,9 @@ def test_no_op_writes_are_not_logged(world: WorldOfFour) -> None:
     client = world.connect()
     run = [f"SREM {key} a" for key in KEYS]
     assert client.pipeline(*run) == [0] * len(KEYS)
-    ends = [side.shard.raft.last_index for side in world.node.sides]
+    ends = [shard_ctx.shard.raft.last_index for shard_ctx in world.node.shards]
     assert client.pipeline(*run) == [0] * len(KEYS)
-    assert [side.shard.raft.last_index for side in world.node.sides] == ends
+    assert [shard_ctx.shard.raft.last_index for shard_ctx in world.node.shards] == ends
 
 
 def test_commands_waiting_for_a_leader_are_dropped_on_disconnect() -> None:
@@ -267,8 +267,8 @@ def test_commands_waiting_for_a_leader_are_dropped_on_disconnect() -> None:
     fleet.pass_time(3000)
     assert other.replies() == [-1, -1]
     assert say(fleet, operator, f"GET {key_of(0)}", f"GET {key_of(1)}") == [None, b"1"]
-    assert not fleet[2].node.pools.under_way
-    assert not fleet[2].node.desk.parts
+    assert not fleet[2].node.pools.in_flight
+    assert not fleet[2].node.registry.sub_sessions
 
 
 @pytest.mark.parametrize(

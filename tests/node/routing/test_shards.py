@@ -10,11 +10,11 @@ import pytest
 from redraft.ids import NO_NODE, NodeId
 from redraft.keyspace.library import sha1
 from redraft.node.placement import leader_balancer
-from redraft.node.routing.local_shards import NEWS_MS
+from redraft.node.routing.local_shards import STALE_TOPOLOGY_MS
 from redraft.node.routing.shard_router import LEADERS_MS
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, say
-from support.shards import SplitWorld, WorldOfFew, WorldOfFour, know_each_other, place_of
+from support.shards import SplitWorld, WorldOfFew, WorldOfFour, know_each_other, shard_index_of
 from support.world import Client, World
 
 KEYS = [f"key-{number}" for number in range(16)]
@@ -24,12 +24,12 @@ def led_by_two(world: type[SplitWorld], **settings: object) -> Fleet:
     """Three nodes; the first leads the first shard, the second all others."""
     fleet = Fleet(world=world, **settings)
     fleet.elect()
-    for side in fleet[2].node.sides[1:]:
-        side.shard.raft.campaign()
-        side.stir()
+    for shard_ctx in fleet[2].node.shards[1:]:
+        shard_ctx.shard.raft.campaign()
+        shard_ctx.activate()
     fleet.settle()
     fleet.pass_time(RAFT_TICK_MS)
-    assert [side.serves for side in fleet[2].node.sides] == [False] + [True] * (world.shards - 1)
+    assert [shard_ctx.holds_lease for shard_ctx in fleet[2].node.shards] == [False] + [True] * (world.shards - 1)
     return fleet
 
 
@@ -39,7 +39,7 @@ def fleet(request: pytest.FixtureRequest) -> Fleet:
 
 
 def place(fleet: Fleet, key: str) -> int:
-    return place_of(key.encode(), cast(SplitWorld, fleet[1]))
+    return shard_index_of(key.encode(), cast(SplitWorld, fleet[1]))
 
 
 @pytest.mark.parametrize("asked", [1, 2, 3])
@@ -51,20 +51,20 @@ def test_a_client_of_any_node_reads_and_writes_all_keys(fleet: Fleet, asked: int
 
 
 def test_each_key_is_only_in_its_own_shard_on_every_node_even_after_a_restart(fleet: Fleet) -> None:
-    assert {place(fleet, key) for key in KEYS} == set(range(len(fleet[1].node.sides)))
+    assert {place(fleet, key) for key in KEYS} == set(range(len(fleet[1].node.shards)))
     assert say(fleet, fleet[3].connect(), *[f"SET {key} v" for key in KEYS]) == [b"OK"] * len(KEYS)
     fleet.kill(3)
     fleet.start(3)
     fleet.pass_time(10 * RAFT_TICK_MS)
     for node in (1, 2, 3):
         for key in KEYS:
-            found = [side.shard.keyspace.databases[0].peek(key.encode()) for side in fleet[node].node.sides]
+            found = [shard_ctx.shard.keyspace.databases[0].peek(key.encode()) for shard_ctx in fleet[node].node.shards]
             assert [number for number, value in enumerate(found) if value == b"v"] == [place(fleet, key)]
             assert found.count(None) == len(found) - 1
 
 
 def test_a_blocked_client_is_served_by_a_push_through_another_node(fleet: Fleet) -> None:
-    key = next(key for key in KEYS if place(fleet, key) == len(fleet[1].node.sides) - 1)
+    key = next(key for key in KEYS if place(fleet, key) == len(fleet[1].node.shards) - 1)
     waiting = fleet[1].connect()
     assert say(fleet, waiting, f"BLPOP {key} 0", "PING") == []
     assert say(fleet, fleet[3].connect(), f"RPUSH {key} element") == [1]
@@ -131,13 +131,13 @@ def test_sort_rejects_patterns_that_may_refer_to_other_shards(fleet: Fleet, aske
 
 
 def test_sort_with_an_invalid_argument_is_not_logged_on_another_shard(fleet: Fleet) -> None:
-    sides = fleet[1].node.sides
+    shards = fleet[1].node.shards
     for key in KEYS:
-        place = fleet[1].node.slot_map.places[key_slot(key.encode())]
-        logged = [side.shard.applied.index for side in sides if side.place != place]
+        place = fleet[1].node.slot_map.shard_indexes[key_slot(key.encode())]
+        logged = [shard_ctx.shard.applied.index for shard_ctx in shards if shard_ctx.place != place]
         (refused,) = say(fleet, fleet[1].connect(), f"SORT {key} LIMIT x 100")
         assert str(refused) == "ERR value is not an integer or out of range"
-        assert [side.shard.applied.index for side in sides if side.place != place] == logged
+        assert [shard_ctx.shard.applied.index for shard_ctx in shards if shard_ctx.place != place] == logged
 
 
 @pytest.mark.parametrize("words", ["SORT {key} STORE store ALPHA", "GEORADIUS {key} 1 1 9 m STORE store ASC"])
@@ -190,7 +190,7 @@ def test_a_script_does_not_see_a_migrating_key_as_missing(fleet: Fleet) -> None:
     know_each_other(fleet)
     assert say(fleet, client, f"SET {key} v") == [b"OK"]
     for node in (1, 2, 3):
-        fleet[node].node.sides[1].shard.closed = frozenset({key_slot(key.encode())})
+        fleet[node].node.shards[1].shard.closed = frozenset({key_slot(key.encode())})
         assert fleet[node].node.slot_map.refresh()
     client.send(hiredis.pack_command(("EVAL", "return redis.call('GET', ARGV[1])", 0, key)))
     fleet.settle()
@@ -204,7 +204,7 @@ def test_disconnecting_removes_the_watches_on_any_shard(fleet: Fleet) -> None:
         assert say(fleet, client, f"WATCH {two_of(fleet, number)[0]}") == [b"OK"]
         client.hang_up()
     fleet.settle()
-    assert not any(side.watches.watchers for node in (1, 2, 3) for side in fleet[node].node.sides)
+    assert not any(shard_ctx.watches.watchers for node in (1, 2, 3) for shard_ctx in fleet[node].node.shards)
 
 
 @pytest.mark.parametrize("asked", [1, 2, 3])
@@ -229,11 +229,11 @@ def test_splittable_commands_are_scattered_and_their_replies_merged(fleet: Fleet
 @pytest.mark.parametrize("asked", [1, 2, 3])
 def test_no_shard_executes_part_of_a_command_with_a_missing_argument(fleet: Fleet, asked: int) -> None:
     pairs = " ".join(f"{key} v" for key in KEYS)
-    logged = [side.shard.applied.index for side in fleet[1].node.sides]
+    logged = [shard_ctx.shard.applied.index for shard_ctx in fleet[1].node.shards]
     (refused, count) = say(fleet, fleet[asked].connect(), f"MSET {pairs} last", "DBSIZE")
     assert str(refused) == "ERR wrong number of arguments for 'mset' command"
     assert count == 0
-    assert [side.shard.applied.index for side in fleet[1].node.sides] == logged
+    assert [shard_ctx.shard.applied.index for shard_ctx in fleet[1].node.shards] == logged
 
 
 def test_a_partly_applied_write_is_not_reported_as_not_executed() -> None:
@@ -313,7 +313,7 @@ def test_a_disconnect_during_scatter_gather_leaks_no_state(fleet: Fleet) -> None
     assert say(fleet, client, f"MGET {' '.join(KEYS)}") == []
     client.hang_up()
     fleet.settle()
-    assert not fleet[3].node.desk.parts
+    assert not fleet[3].node.registry.sub_sessions
 
 
 def test_a_leaderless_shard_fails_the_whole_command_in_time(fleet: Fleet) -> None:
@@ -328,20 +328,25 @@ def test_a_leaderless_shard_fails_the_whole_command_in_time(fleet: Fleet) -> Non
 
 
 def test_leaders_are_balanced_across_nodes_and_stay_put(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leader_balancer, "SETTLED_NS", 2_000_000_000)
+    monkeypatch.setattr(leader_balancer, "MIN_TENURE_NS", 2_000_000_000)
     fleet.pass_time(4000)
-    shards = len(fleet[1].node.sides)
-    led = {place: node for node in (1, 2, 3) for place, side in enumerate(fleet[node].node.sides) if side.serves}
+    shards = len(fleet[1].node.shards)
+    led = {
+        place: node
+        for node in (1, 2, 3)
+        for place, shard_ctx in enumerate(fleet[node].node.shards)
+        if shard_ctx.holds_lease
+    }
     assert led == {place: place % 3 + 1 for place in range(shards)}
-    terms = [side.shard.raft.term for side in fleet[1].node.sides]
+    terms = [shard_ctx.shard.raft.term for shard_ctx in fleet[1].node.shards]
     fleet.pass_time(4000)
-    assert [side.shard.raft.term for side in fleet[1].node.sides] == terms
+    assert [shard_ctx.shard.raft.term for shard_ctx in fleet[1].node.shards] == terms
 
 
 def test_a_slot_map_query_waits_until_each_shard_has_a_leader() -> None:
     fleet = led_by_two(WorldOfFour)
     client = fleet[3].connect()
-    fleet[3].node.sides[3].shard.raft.leader_id = NO_NODE  # until it is reachable again
+    fleet[3].node.shards[3].shard.raft.leader_id = NO_NODE  # until it is reachable again
     assert say(fleet, client, "CLUSTER SLOTS") == []
     fleet.pass_time(1000)
     (ranges,) = cast(list[list[list[Any]]], client.replies())
@@ -353,10 +358,10 @@ def test_the_slot_map_is_served_locally_once_all_leaders_are_known() -> None:
     fleet = led_by_two(WorldOfFour, redirect="moved")
     fleet.cut_between(1, 2)
     fleet.pass_time(3000)
-    assert [side.redirect.leader() for side in fleet[1].node.sides] == [1, NO_NODE, NO_NODE, NO_NODE]
+    assert [shard_ctx.redirect.leader() for shard_ctx in fleet[1].node.shards] == [1, NO_NODE, NO_NODE, NO_NODE]
     client = fleet[3].connect()
     for place in (0, 2):
-        fleet[3].node.sides[place].shard.raft.leader_id = NO_NODE  # until it is reachable again
+        fleet[3].node.shards[place].shard.raft.leader_id = NO_NODE  # until it is reachable again
     assert say(fleet, client, "CLUSTER SLOTS") == []
     fleet.pass_time(1000)
     (ranges,) = cast(list[list[list[Any]]], client.replies())
@@ -393,18 +398,18 @@ def test_all_shards_of_a_lost_leader_fail_over_promptly_and_evenly() -> None:
     fleet = led_by_two(WorldOfMany)
     fleet.kill(2)
     fleet.pass_time(fleet[1].settings.election_timeout + 3 * RAFT_TICK_MS)
-    led = {node: [side.serves for side in fleet[node].node.sides].count(True) for node in (1, 3)}
+    led = {node: [shard_ctx.holds_lease for shard_ctx in fleet[node].node.shards].count(True) for node in (1, 3)}
     assert sorted(led.values()) == [12, 12]
 
 
 def test_keys_of_an_idle_shard_expire_on_time() -> None:
     world = SplitWorld()
     client = world.connect()
-    key = next(key for key in KEYS if place_of(key.encode(), world) == 1)
+    key = next(key for key in KEYS if shard_index_of(key.encode(), world) == 1)
     assert client.pipeline(f"SET {key} v PX 10", f"GET {key}") == [b"OK", b"v"]
     for _ in range(4):
         world.advance(1)
-    assert not world.node.sides[1].is_visited
+    assert not world.node.shards[1].is_visited
     world.clock.ns += 6_000_000
     assert client(f"GET {key}") is None
 
@@ -445,22 +450,24 @@ def test_statistics_are_summed_over_all_shards() -> None:
     assert pending + freed == len(KEYS)
 
 
-def hand_over(fleet: Fleet, shard: int, to: int) -> None:
+def transfer_leadership(fleet: Fleet, shard: int, to: int) -> None:
     """Have another node lead a shard."""
-    side = next(world.node.sides[shard] for world in fleet.worlds.values() if world.node.sides[shard].serves)
-    side.leadership.hand_over(side.shard.raft, NodeId(to))
-    side.stir()
+    shard_ctx = next(
+        world.node.shards[shard] for world in fleet.worlds.values() if world.node.shards[shard].holds_lease
+    )
+    shard_ctx.leadership.transfer_leadership(shard_ctx.shard.raft, NodeId(to))
+    shard_ctx.activate()
     fleet.settle()
     fleet.pass_time(RAFT_TICK_MS)
-    assert fleet[to].node.sides[shard].serves
+    assert fleet[to].node.shards[shard].holds_lease
 
 
 def led_by_two_for_long(monkeypatch: pytest.MonkeyPatch) -> Fleet:
     """The first two of three nodes have led all shards for some time, and keep them; all keys are there."""
-    monkeypatch.setattr(leader_balancer, "SETTLED_NS", 1 << 62)
+    monkeypatch.setattr(leader_balancer, "MIN_TENURE_NS", 1 << 62)
     fleet = led_by_two(WorldOfFour, redirect="moved")
     say(fleet, fleet[1].connect(), "CLIENT REDIRECT PROXY", *[f"SET {key} v" for key in KEYS])
-    fleet.pass_time(NEWS_MS + RAFT_TICK_MS)
+    fleet.pass_time(STALE_TOPOLOGY_MS + RAFT_TICK_MS)
     return fleet
 
 
@@ -476,10 +483,10 @@ def test_a_client_that_queries_an_incomplete_set_of_leaders_sees_all_keys(monkey
     clients = [fleet[node].connect() for node in (1, 2)]
     here = told_of_all(fleet, clients)
     assert sum(here) == len(KEYS)
-    hand_over(fleet, 3, to=3)
+    transfer_leadership(fleet, 3, to=3)
     late = fleet[2].connect()  # the client may have fetched its slot map earlier
     assert told_of_all(fleet, [*clients, late]) == [len(KEYS)] * 3
-    fleet.pass_time(NEWS_MS + RAFT_TICK_MS)
+    fleet.pass_time(STALE_TOPOLOGY_MS + RAFT_TICK_MS)
     assert told_of_all(fleet, [*clients, late]) == [here[0], here[1], here[1]]
     lost = next(key for key in KEYS if place(fleet, key) == 3)
     assert str(say(fleet, clients[1], f"GET {lost}")[0]).startswith("MOVED")
@@ -495,7 +502,7 @@ def test_a_client_that_queries_each_leader_counts_every_key_once(monkeypatch: py
     clients = [fleet[node].connect() for node in (1, 2)]
     counts = [int(cast(int, say(fleet, client, "DBSIZE")[0])) for client in clients]
     assert sum(counts) == len(KEYS)
-    hand_over(fleet, 3, to=3)
+    transfer_leadership(fleet, 3, to=3)
     assert say(fleet, clients[0], "DBSIZE") == [counts[0]]  # this node has never led the shard
     assert say(fleet, clients[1], "PING", "DBSIZE", "PING") == [b"PONG"]
     assert clients[1].closed
@@ -524,8 +531,8 @@ def test_scanning_each_leader_finds_all_keys_across_leader_changes(
     scan(1, 100)  # all of the first shard, which it leads
     scan(2, 2)
     assert len(found) < len(KEYS)
-    hand_over(fleet, 3, to=1)
-    fleet.pass_time(NEWS_MS + RAFT_TICK_MS)
+    transfer_leadership(fleet, 3, to=1)
+    fleet.pass_time(STALE_TOPOLOGY_MS + RAFT_TICK_MS)
     scan(2, 100)
     assert found == {key.encode() for key in KEYS}
 

@@ -28,7 +28,7 @@ class Blocked:
         know_each_other(fleet)
         self._fleet, self._world = fleet, fleet[busy]
         node = self._world.node
-        self._responder = BusyResponder(node.busy, node.peers, node.desk, node.table, node.clock_word)
+        self._responder = BusyResponder(node.busy, node.peers, node.registry, node.table, node.clock_word)
         self._links = {peer: frame_link(node, peer) for peer in fleet.worlds if peer != busy}
 
     def run(self, call: tuple[Any, ...], meanwhile: Callable[[], list[str]]) -> tuple[str, list[str]]:
@@ -36,11 +36,11 @@ class Blocked:
         world, results = self._world, []
 
         def look() -> None:
-            world.node.busy.look, world.clock.look_ns = lambda: None, 0
+            world.node.busy.poll_sockets, world.clock.look_ns = lambda: None, 0
             self._exchange()
             results.extend(meanwhile())
 
-        world.node.busy.look = look
+        world.node.busy.poll_sockets = look
         world.node.settings.busy_reply_threshold, world.clock.look_ns = 1, 1_000_000
         caller = world.connect()
         caller.send(hiredis.pack_command(call))
@@ -56,8 +56,8 @@ class Blocked:
         for _ in range(4):
             self._exchange()
             for peer in self._links:
-                for side in self._fleet[peer].node.sides:
-                    side.forwarding.tick()
+                for shard_ctx in self._fleet[peer].node.shards:
+                    shard_ctx.forwarder.tick()
         return [str(reply) for reply in client.replies()]
 
     def _exchange(self) -> None:

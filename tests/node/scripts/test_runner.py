@@ -7,7 +7,7 @@ from typing import Any
 import hiredis
 import pytest
 
-from redraft.node.scripts.busy_script import PATIENCE_NS
+from redraft.node.scripts.busy_script import SHUTDOWN_GRACE_NS
 from support.fleet import Fleet
 from support.processes import as_bytes
 from support.world import Client, World
@@ -240,7 +240,9 @@ def test_a_watch_may_end_while_a_script_takes_long(line: bytes) -> None:
     client, watcher = world.connect(), world.connect()
     watcher("WATCH k")
     busy, session = world.node.busy, watcher.session
-    busy.look = lambda: world.node.busy_input.receive(session, line) if line else world.node.desk.close(session)
+    busy.poll_sockets = lambda: (
+        world.node.busy_input.receive(session, line) if line else world.node.registry.close(session)
+    )
     world.clock.look_ns = 1_000_000
     assert client("EVAL", "for i = 1, 1e5 do end return redis.call('INCR', 'k')", 0) == 1
     assert not session.watched
@@ -255,12 +257,12 @@ def test_killing_a_script_does_not_abort_a_later_library_load(end: str) -> None:
     world = World(busy_reply_threshold=1)
     client, other = world.connect(), world.connect()
     world.clock.look_ns = 1_000_000
-    world.node.busy.look = lambda: world.node.busy_input.receive(other.session, b"SCRIPT KILL\r\n")
+    world.node.busy.poll_sockets = lambda: world.node.busy_input.receive(other.session, b"SCRIPT KILL\r\n")
     client.send(hiredis.pack_command(("EVAL", "while true do end", 0)))
     world.settle()
     assert "SCRIPT KILL" in str(client.replies())
     if end == "a signal":
-        world.clock.ns += PATIENCE_NS
+        world.clock.ns += SHUTDOWN_GRACE_NS
         world.node.busy.stop()
     for words in (("FUNCTION", "LOAD", LONG_LIBRARY), ("FCALL", "f", 0)):
         client.send(hiredis.pack_command(words))
@@ -286,7 +288,7 @@ def test_shutdown_lets_running_scripts_finish(world: World, client: Client) -> N
 
 def test_a_script_aborted_by_shutdown_has_no_effect(world: World, client: Client) -> None:
     client("SET c 1")
-    world.clock.look_ns = PATIENCE_NS
+    world.clock.look_ns = SHUTDOWN_GRACE_NS
     world.node.busy.stop()
     client.ask("INCR c")
     eval_long(client)
@@ -300,7 +302,7 @@ def test_a_script_interrupted_by_a_shutdown_command_has_no_effect() -> None:
     world = World(busy_reply_threshold=1)
     client, other = world.connect(), world.connect()
     world.clock.look_ns = 1_000_000
-    world.node.busy.look = lambda: world.node.busy_input.receive(other.session, b"SHUTDOWN NOSAVE\r\n")
+    world.node.busy.poll_sockets = lambda: world.node.busy_input.receive(other.session, b"SHUTDOWN NOSAVE\r\n")
     eval_long(client)
     world.settle()
     assert str(client.replies()[0]).startswith("CLUSTERDOWN ")

@@ -60,4 +60,4 @@ def test_compiled_scripts_are_bounded_in_bytes(world: World, client: Client, mon
     monkeypatch.setattr("redraft.node.scripts.runner.MAX_SCRIPT_BYTES", 500_000)
     for number in range(40):
         assert client("EVAL_RO", f"return #'{number:0100000}'", 0) == 100_000
-    assert world.node.sides[0].scripts.memory_bytes() < 3_000_000
+    assert world.node.shards[0].scripts.memory_bytes() < 3_000_000

@@ -24,7 +24,7 @@ def test_libraries_are_listed_whatever_the_case_of_the_pattern(client: Client) -
 
 
 def test_functions_from_an_older_version_that_differ_only_in_case_are_kept(world: World, client: Client) -> None:
-    keyspace = world.node.sides[0].shard.keyspace
+    keyspace = world.node.shards[0].shard.keyspace
     keyspace.library.functions = {"a": library("a", "Fo"), "b": library("b", "fo")}
     assert client("FUNCTION", "RESTORE", payloads.dump([library("c", "bar")])) == b"OK"
     assert client.pipeline("FCALL Fo 0", "FCALL fo 0") == [b"a", b"b"]

@@ -151,7 +151,7 @@ def test_one_call_can_be_killed_even_if_earlier_calls_wrote(
 
     endless = known(client, "while ARGV[1] == 'x' do end return redis.call('INCR', 'n')")
     monkeypatch.setattr(busy, "step", step_for_a_second)
-    busy.look = lambda: busy.kill(is_function=False)
+    busy.poll_sockets = lambda: busy.kill(is_function=False)
     replies = together(client, [(*endless, 0, word) for word in "aaaxaaa"])
     assert "killed by user" in str(replies.pop(3))
     assert replies == [1, 2, 3, 4, 5, 6]

@@ -34,7 +34,7 @@ def test_any_node_takes_a_script(fleet: Fleet) -> None:
         assert run(fleet, client, ("INCR", "k"), ("GET", "k")) == [[node, b"%d" % node]]
         assert say(fleet, client, "GET k") == [b"%d" % node]
     fleet.pass_time(100)
-    assert [fleet[node].node.sides[0].shard.keyspace.databases[0].peek(b"k") for node in (1, 2, 3)] == [b"3"] * 3
+    assert [fleet[node].node.shards[0].shard.keyspace.databases[0].peek(b"k") for node in (1, 2, 3)] == [b"3"] * 3
 
 
 def test_a_pipeline_keeps_its_order(fleet: Fleet) -> None:
@@ -89,7 +89,7 @@ def test_an_uncommitted_script_leaves_no_effects(fleet: Fleet) -> None:
     ask(client, ("RPUSH", "l", "c"), ("SET", "other", 1))
     fleet[1].settle()
     assert client.replies() == []
-    assert list(fleet[1].node.sides[0].shard.keyspace.databases[0].peek(b"l")) == [b"a", b"b"]
+    assert list(fleet[1].node.shards[0].shard.keyspace.databases[0].peek(b"l")) == [b"a", b"b"]
     fleet.pass_time(6000)
     assert str(client.replies()[0]).startswith("UNKNOWN ")
     fleet.heal()
@@ -101,9 +101,9 @@ def test_an_uncommitted_script_leaves_no_effects(fleet: Fleet) -> None:
 def test_scripts_that_only_read_are_answered_without_an_entry(fleet: Fleet) -> None:
     client = fleet[1].connect()
     say(fleet, client, "SET k v")
-    last = fleet[1].node.sides[0].shard.raft.last_index
+    last = fleet[1].node.shards[0].shard.raft.last_index
     assert run(fleet, client, ("GET", "k")) == [[b"v"]]
-    assert fleet[1].node.sides[0].shard.raft.last_index == last
+    assert fleet[1].node.shards[0].shard.raft.last_index == last
 
 
 def test_expired_keys_are_hidden_from_scripts_and_stay_expired(fleet: Fleet) -> None:
@@ -111,7 +111,7 @@ def test_expired_keys_are_hidden_from_scripts_and_stay_expired(fleet: Fleet) -> 
     say(fleet, client, "SET k v PX 100")
     fleet[1].advance(101)
     assert run(fleet, client, ("GET", "k"), ("EXISTS", "k")) == [[None, 0]]
-    assert fleet[1].node.sides[0].shard.applied.time_ms >= fleet[1].node.sides[0].shard.keyspace.databases[
+    assert fleet[1].node.shards[0].shard.applied.time_ms >= fleet[1].node.shards[0].shard.keyspace.databases[
         0
     ].deadlines.get(b"k", 0)
 
@@ -140,7 +140,7 @@ def test_scripts_do_not_abort_transactions_that_watch_other_keys(fleet: Fleet, n
     for other in others:
         ask(other, ("INCR", "scripts"))
         if falls_behind:
-            fleet[1].node.sides[0].replica.propose(everything=True)
+            fleet[1].node.shards[0].replica.propose(everything=True)
         fleet.tick_all()
     for _ in range(10):
         go_on()

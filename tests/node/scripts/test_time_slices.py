@@ -99,8 +99,8 @@ def test_time_slicing_does_not_change_script_replies(seed: int) -> None:
 
     def draw(key: str) -> list[tuple[Any, ...]]:
         seldom = [[("INCR", key)], [("PING",)], [("MULTI",), count(9, key), ("EXEC",)], [count(1, key + "x")]]
-        often = [[count(0, key)], [count(4, key)], [("GET", key)]]
-        return random.choice(seldom if random.random() < 0.1 else often)
+        log_throttle = [[count(0, key)], [count(4, key)], [("GET", key)]]
+        return random.choice(seldom if random.random() < 0.1 else log_throttle)
 
     sent: list[list[tuple[Any, ...]]] = [[], [], []]
     for _ in range(30):

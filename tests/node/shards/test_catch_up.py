@@ -32,10 +32,10 @@ def test_a_follower_applies_its_backlog_over_several_ticks() -> None:
             world.clock.ns += RAFT_TICK_MS * 1_000_000
             world.node.raft_tick()
         fleet.tick_all()
-        has.append(len(behind.sides[0].shard.keyspace.databases[0]))
+        has.append(len(behind.shards[0].shard.keyspace.databases[0]))
         if has[-1] == WRITES:
             break
-        assert behind.wants_tick() or not behind.sides[0].shard.raft.has_ready()
+        assert behind.wants_tick() or not behind.shards[0].shard.raft.has_ready()
     assert has[-1] == WRITES
     assert max(later - now for now, later in pairwise(has)) <= 4
 
@@ -43,7 +43,7 @@ def test_a_follower_applies_its_backlog_over_several_ticks() -> None:
 def test_a_new_leader_applies_its_backlog_over_several_ticks() -> None:
     """It keeps sending heartbeats, and accepts commands once it has caught up."""
     fleet = without_the_third()
-    behind, raft = fleet[3].node, fleet[3].node.sides[0].shard.raft
+    behind, raft = fleet[3].node, fleet[3].node.shards[0].shard.raft
     fleet[3].clock.look_ns = 5_000_000
     has, is_heir = [0], False
     for _ in range(200):
@@ -51,15 +51,15 @@ def test_a_new_leader_applies_its_backlog_over_several_ticks() -> None:
             world.clock.ns += RAFT_TICK_MS * 1_000_000
             world.node.raft_tick()
         fleet.tick_all()
-        has.append(len(behind.sides[0].shard.keyspace.databases[0]))
-        if not is_heir and raft.log_end() == fleet[1].node.sides[0].shard.raft.log_end():
+        has.append(len(behind.shards[0].shard.keyspace.databases[0]))
+        if not is_heir and raft.log_end() == fleet[1].node.shards[0].shard.raft.log_end():
             is_heir = True
-            fleet[1].node.sides[0].leadership.hand_over(fleet[1].node.sides[0].shard.raft, behind.id)
-        if behind.sides[0].serves:
+            fleet[1].node.shards[0].leadership.transfer_leadership(fleet[1].node.shards[0].shard.raft, behind.id)
+        if behind.shards[0].holds_lease:
             break
     assert has[-1] == WRITES
     assert max(later - now for now, later in pairwise(has)) <= 4
-    assert raft.term == fleet[1].node.sides[0].shard.raft.term == 2
+    assert raft.term == fleet[1].node.shards[0].shard.raft.term == 2
 
 
 def test_a_snapshot_can_stay_queued_for_minutes() -> None:
@@ -67,11 +67,11 @@ def test_a_snapshot_can_stay_queued_for_minutes() -> None:
     fleet = Fleet(log_retain_entries=0)
     fleet.elect()
     leader, client = fleet[1].node, fleet[1].connect()
-    term = leader.sides[0].shard.raft.term
+    term = leader.shards[0].shard.raft.term
 
     def write_and_flush() -> None:
         say(fleet, client, "INCR n")
-        leader.sides[0].flusher.run_to_end()
+        leader.shards[0].flusher.run_to_end()
 
     fleet.cut(3)
     write_and_flush()
@@ -79,9 +79,9 @@ def test_a_snapshot_can_stay_queued_for_minutes() -> None:
         fleet.heal()
         fleet.pass_time(120_000)
         write_and_flush()
-        assert leader.sides[0].shard.raft._log.first_index > leader.sides[0].shard.applied.index
-        assert set(leader.sides[0].wanting_snapshot) == {3}
-        leader.sides[0].wanting_snapshot.clear()
+        assert leader.shards[0].shard.raft._log.first_index > leader.shards[0].shard.applied.index
+        assert set(leader.shards[0].snapshot_requests) == {3}
+        leader.shards[0].snapshot_requests.clear()
     fleet.pass_time(5 * RAFT_TICK_MS)
-    assert fleet[3].node.sides[0].shard.applied.index == leader.sides[0].shard.applied.index
-    assert {world.node.sides[0].shard.raft.term for world in fleet.worlds.values()} == {term}
+    assert fleet[3].node.shards[0].shard.applied.index == leader.shards[0].shard.applied.index
+    assert {world.node.shards[0].shard.raft.term for world in fleet.worlds.values()} == {term}

@@ -132,7 +132,7 @@ def test_a_disconnect_before_execution_is_harmless(fleet: Fleet) -> None:
 def test_a_multi_shard_command_is_logged_as_its_sub_requests() -> None:
     fleet = Fleet(world=SplitWorld)
     fleet.elect()
-    fleet[2].node.sides[1].shard.raft.campaign()
+    fleet[2].node.shards[1].shard.raft.campaign()
     fleet.pass_time(2 * RAFT_TICK_MS)
     client = fleet[3].connect()
     say(fleet, client, "CLIENT SETNAME me")

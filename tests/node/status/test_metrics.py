@@ -9,7 +9,7 @@ import pytest
 
 from redraft.common.metric import COUNTER, HISTOGRAM, Family, Metric, histogram
 from redraft.keyspace.keyspace import Keyspace
-from redraft.node.status.metrics import METRICS, SIDES_AT_ONCE, scrape
+from redraft.node.status.metrics import METRICS, SHARDS_PER_CHUNK, scrape
 from support.fleet import Fleet, say
 from support.shards import SplitWorld, WorldOfFour
 from support.world import World
@@ -79,13 +79,13 @@ def test_the_expired_key_count_survives_a_snapshot_install(world: World) -> None
     world.advance(2)
     assert client("GET", "key") is None
     assert value(world, "redraft_shard_expired_keys_total", "1") == 1
-    world.node.sides[0].shard.install(Keyspace(), world.node.sides[0].shard.applied)
+    world.node.shards[0].shard.install(Keyspace(), world.node.shards[0].shard.applied)
     assert value(world, "redraft_shard_expired_keys_total", "1") == 1
 
 
 def test_a_scrape_yields_to_clients_between_shards() -> None:
     class WorldOfMany(SplitWorld):
-        shards = 2 * SIDES_AT_ONCE + 1
+        shards = 2 * SHARDS_PER_CHUNK + 1
 
     told = list(scrape(WorldOfMany().node))
     assert told.count(None) == 3

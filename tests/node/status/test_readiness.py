@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from redraft.ids import Index
 from redraft.node.base.state import ShutdownRequest
-from redraft.node.status.readiness import BEHIND_ENTRIES, why_not_ready
+from redraft.node.status.readiness import MAX_LAG_ENTRIES, why_not_ready
 from support.fleet import Fleet
 from support.world import World
 
@@ -32,7 +32,7 @@ def test_a_node_is_ready_as_long_as_it_reaches_the_leader(fleet: Fleet) -> None:
 
 def test_a_node_that_is_far_behind_is_not_ready(fleet: Fleet) -> None:
     node = fleet[2].node
-    node.sides[0].reads._leader_commit = Index(node.sides[0].shard.applied.index + BEHIND_ENTRIES)
+    node.shards[0].reads._leader_commit = Index(node.shards[0].shard.applied.index + MAX_LAG_ENTRIES)
     assert why_not_ready(node) == ""
-    node.sides[0].reads._leader_commit = Index(node.sides[0].reads._leader_commit + 1)
-    assert why_not_ready(node) == f"shard 1 is behind by {BEHIND_ENTRIES + 1} entries"
+    node.shards[0].reads._leader_commit = Index(node.shards[0].reads._leader_commit + 1)
+    assert why_not_ready(node) == f"shard 1 is behind by {MAX_LAG_ENTRIES + 1} entries"

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, NodeId, Term
+from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, NodeId, Term
 from redraft.node.transport.framing import FrameError, framed
-from redraft.node.transport.keepalive import MOST_SENDERS, WORDS, Belief, Board, Pulse, encode_pulse
+from redraft.node.transport.keepalive import MAX_SENDERS, WORDS, Keepalive, LeaderView, SharedStatus, encode_keepalive
 from support.fleet import RAFT_TICK_MS, Fleet
 from support.links import keepalive_link
 
@@ -21,20 +21,20 @@ def leading() -> Fleet:
     return fleet
 
 
-def pulse(fleet: Fleet, progress: int, stalled_ms: int, *, receiving: bool = False) -> Pulse:
+def pulse(fleet: Fleet, progress: int, stalled_ms: int, *, receiving: bool = False) -> Keepalive:
     """A keepalive from node 1."""
-    raft = fleet[1].node.sides[0].shard.raft
-    belief = Belief(FIRST_SHARD_GROUP, raft.term, raft.leader_id)
-    return Pulse(progress, stalled_ms, receiving, [belief])
+    raft = fleet[1].node.shards[0].shard.raft
+    belief = LeaderView(FIRST_SHARD_GROUP, raft.term, raft.leader_id)
+    return Keepalive(progress, stalled_ms, receiving, [belief])
 
 
-def follows(fleet: Fleet, pulses: list[Pulse]) -> bool:
+def follows(fleet: Fleet, pulses: list[Keepalive]) -> bool:
     """Whether node 2 still follows node 1 after receiving only these keepalives."""
     fleet.cut(1)
     for each in pulses:
         fleet.pass_time(RAFT_TICK_MS, paused=(1, 3))
-        fleet[2].node.liveness.on_pulse(ONE, each)
-    return fleet[2].node.sides[0].shard.raft.leader_id == ONE
+        fleet[2].node.liveness.on_keepalive(ONE, each)
+    return fleet[2].node.shards[0].shard.raft.leader_id == ONE
 
 
 def test_keepalives_prevent_the_replacement_of_a_stalled_leader() -> None:
@@ -58,7 +58,7 @@ def test_keepalives_read_together_count_as_one_round() -> None:
     liveness = fleet[2].node.liveness
     liveness.on_frame(ONE)
     for number in range(100):
-        liveness.on_pulse(ONE, pulse(fleet, number, 150))
+        liveness.on_keepalive(ONE, pulse(fleet, number, 150))
     assert follows(fleet, [pulse(fleet, 100, 150) for _ in range(60)])
 
 
@@ -74,61 +74,61 @@ def test_receiving_a_large_frame_proves_liveness_in_both_directions() -> None:
     for _ in range(60):
         fleet.pass_time(RAFT_TICK_MS, paused=(1, 3))
         node.liveness.on_bytes(ONE)
-    assert node.sides[0].shard.raft.leader_id == ONE
+    assert node.shards[0].shard.raft.leader_id == ONE
     now_ns = node.clock.monotonic_ns()
-    assert node.liveness.board.pulse_for(ONE, now_ns).receiving
-    assert not node.liveness.board.pulse_for(NodeId(3), now_ns).receiving
-    assert not node.liveness.board.pulse_for(ONE, now_ns + 1000 * MS).receiving
+    assert node.liveness.shared_status.keepalive_for(ONE, now_ns).receiving
+    assert not node.liveness.shared_status.keepalive_for(NodeId(3), now_ns).receiving
+    assert not node.liveness.shared_status.keepalive_for(ONE, now_ns + 1000 * MS).receiving
 
 
 def test_a_follower_that_stalls_after_a_long_receive_is_considered_live() -> None:
     """It sends nothing, because it receives only fragments of a large frame."""
     fleet = leading()
     fleet.cut(1)
-    raft = fleet[1].node.sides[0].shard.raft
-    belief = [Belief(FIRST_SHARD_GROUP, raft.term, ONE)]
-    pulses = [Pulse(number, 0, receiving=True, beliefs=belief) for number in range(60)]
-    pulses += [Pulse(60, 150, receiving=False, beliefs=belief) for _ in range(60)]
+    raft = fleet[1].node.shards[0].shard.raft
+    belief = [LeaderView(FIRST_SHARD_GROUP, raft.term, ONE)]
+    pulses = [Keepalive(number, 0, receiving=True, leader_views=belief) for number in range(60)]
+    pulses += [Keepalive(60, 150, receiving=False, leader_views=belief) for _ in range(60)]
     for each in pulses:
         fleet.pass_time(RAFT_TICK_MS, paused=(2, 3))
-        fleet[1].node.liveness.on_pulse(TWO, each)
+        fleet[1].node.liveness.on_keepalive(TWO, each)
     assert raft.leader is not None
 
 
 def test_shared_memory_holds_the_leaders_and_the_stall_duration() -> None:
     fleet = leading()
     node = fleet[1].node
-    board = node.liveness.board = Board([0] * WORDS)
+    shared_status = node.liveness.shared_status = SharedStatus([0] * WORDS)
     now_ns = node.clock.monotonic_ns()
-    fresh = board.pulse_for(TWO, now_ns + 2 * RAFT_TICK_MS * MS)
-    assert (fresh.excuses, fresh.beliefs) == (False, [])
-    held_up = board.pulse_for(TWO, now_ns + 700 * MS)
+    fresh = shared_status.keepalive_for(TWO, now_ns + 2 * RAFT_TICK_MS * MS)
+    assert (fresh.explains_silence, fresh.leader_views) == (False, [])
+    held_up = shared_status.keepalive_for(TWO, now_ns + 700 * MS)
     assert held_up.stalled_ms == 700
-    term = node.sides[0].shard.raft.term
-    assert held_up.beliefs == [Belief(CONFIG_GROUP, term, ONE), Belief(FIRST_SHARD_GROUP, term, ONE)]
+    term = node.shards[0].shard.raft.term
+    assert held_up.leader_views == [LeaderView(METADATA_GROUP, term, ONE), LeaderView(FIRST_SHARD_GROUP, term, ONE)]
 
 
 def test_a_leader_record_too_large_for_its_field_is_omitted() -> None:
-    board = Board([0] * WORDS)
-    board.believes(FIRST_SHARD_GROUP, Term(1), NodeId(1 << 20))
-    assert board.pulse_for(TWO, 1000 * MS).beliefs == []
-    board.believes(FIRST_SHARD_GROUP, Term((1 << 43) - 1), NodeId((1 << 20) - 1))
-    assert board.pulse_for(TWO, 1000 * MS).beliefs == [
-        Belief(FIRST_SHARD_GROUP, Term((1 << 43) - 1), NodeId((1 << 20) - 1))
+    shared_status = SharedStatus([0] * WORDS)
+    shared_status.set_leader(FIRST_SHARD_GROUP, Term(1), NodeId(1 << 20))
+    assert shared_status.keepalive_for(TWO, 1000 * MS).leader_views == []
+    shared_status.set_leader(FIRST_SHARD_GROUP, Term((1 << 43) - 1), NodeId((1 << 20) - 1))
+    assert shared_status.keepalive_for(TWO, 1000 * MS).leader_views == [
+        LeaderView(FIRST_SHARD_GROUP, Term((1 << 43) - 1), NodeId((1 << 20) - 1))
     ]
 
 
 def test_shared_memory_lists_a_limited_number_of_senders() -> None:
-    board = Board([0] * WORDS)
-    for sender in range(1, MOST_SENDERS + 10):
-        board.receives(NodeId(sender), 1)
-    assert board.pulse_for(NodeId(MOST_SENDERS), 1).receiving
-    assert not board.pulse_for(NodeId(MOST_SENDERS + 1), 1).receiving
+    shared_status = SharedStatus([0] * WORDS)
+    for sender in range(1, MAX_SENDERS + 10):
+        shared_status.on_partial_frame(NodeId(sender), 1)
+    assert shared_status.keepalive_for(NodeId(MAX_SENDERS), 1).receiving
+    assert not shared_status.keepalive_for(NodeId(MAX_SENDERS + 1), 1).receiving
 
 
 def test_an_invalid_keepalive_is_a_malformed_frame() -> None:
     link = keepalive_link(leading()[2].node, ONE)
-    whole = framed(encode_pulse(Pulse(1, 0, receiving=False, beliefs=[])))
+    whole = framed(encode_keepalive(Keepalive(1, 0, receiving=False, leader_views=[])))
     for byte in whole:
         link.receive(bytes([byte]))
     with pytest.raises(FrameError):
@@ -172,4 +172,4 @@ def test_a_partial_frame_on_a_closed_link_does_not_prove_liveness_on_the_next() 
         fleet[2].node.liveness.on_bytes(ONE)
         fleet[2].node.incoming.on_peer_lost(ONE)
         fleet.pass_time(200, paused=(1, 3))
-    assert fleet[2].node.sides[0].shard.raft.leader_id != ONE
+    assert fleet[2].node.shards[0].shard.raft.leader_id != ONE

@@ -10,9 +10,9 @@ from msgspec import structs
 
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index, NodeId, Term
 from redraft.keyspace.ownership import Ownership
-from redraft.node.transport.clock_messages import ClockWord
+from redraft.node.transport.clock_messages import ClockReport
 from redraft.node.transport.framing import FrameError, framed
-from redraft.node.transport.outbox import Answer, Frame, Peers, Request, decode_frame, encode_frame
+from redraft.node.transport.outbox import Answer, Frame, Outbox, Request, decode_frame, encode_frame
 from redraft.raft.messages import Heartbeat
 from redraft.shard.entry import pack
 from redraft.slots import key_slot
@@ -103,18 +103,20 @@ def test_a_link_that_carries_garbage_is_closed(fleet: Fleet, data: bytes) -> Non
 def test_a_request_without_valid_commands_closes_the_link(fleet: Fleet, commands: bytes) -> None:
     """Nothing of it is executed, whatever it begins with."""
     link = frame_link(fleet[1].node, NodeId(2))
-    applied = fleet[1].node.sides[0].shard.applied.index
+    applied = fleet[1].node.shards[0].shard.applied.index
     with pytest.raises(FrameError, match="empty or not valid RESP"):
         link.receive(framed(msgspec.msgpack.encode(Frame(requests=[Request(1, 1, 0, 2, commands)]))))
     fleet.settle()
-    assert fleet[1].node.sides[0].shard.applied.index == applied
+    assert fleet[1].node.shards[0].shard.applied.index == applied
     assert fleet[1].connect()("PING") == b"PONG"
 
 
 def test_a_request_for_an_unknown_shard_is_rejected_without_closing_the_link(fleet: Fleet) -> None:
     leader, unknown = fleet[1].node, GroupId(7)
     commands = pack((b"SET", b"k", b"v"))
-    asked = Frame(requests=[Request(9, 1, 0, 2, commands, group=unknown)], asks=[5], asked_groups=[unknown])
+    asked = Frame(
+        requests=[Request(9, 1, 0, 2, commands, group=unknown)], read_index_requests=[5], read_index_groups=[unknown]
+    )
     link = frame_link(leader, NodeId(2))
     link.receive(framed(encode_frame(asked)))
     link.receive(framed(encode_frame(Frame(raft=[(unknown, Heartbeat(NodeId(2), NodeId(1), Term(9), Index(0), 1))]))))
@@ -143,14 +145,14 @@ def test_a_message_for_a_shard_in_newer_metadata_logs_no_warning(
 
 def test_requests_from_an_older_version_target_the_first_shard(fleet: Fleet) -> None:
     leader = fleet[1].node
-    frame_link(leader, NodeId(2)).receive(framed(encode_frame(Frame(asks=[5]))))
+    frame_link(leader, NodeId(2)).receive(framed(encode_frame(Frame(read_index_requests=[5]))))
     told = [decode_frame(data) for peer, data in leader.take_frames() if peer == 2]
     assert [(answer.number, answer.refused) for frame in told for answer in frame.read_indexes] == [(5, False)]
 
 
 def test_a_stale_epoch_request_for_migrated_slots_is_rejected_and_keeps_the_link(fleet: Fleet) -> None:
     leader = fleet[1].node
-    leader.sides[0].shard.keyspace.ownership = Ownership(((0, key_slot(b"k") - 1),), epoch=3)
+    leader.shards[0].shard.keyspace.ownership = Ownership(((0, key_slot(b"k") - 1),), epoch=3)
     table = leader.config.table
     shards = {group: structs.replace(record, epoch=3) for group, record in table.shards.items()}
     leader.config.tables.append(structs.replace(table, version=table.version + 1, shards=shards))
@@ -159,7 +161,12 @@ def test_a_stale_epoch_request_for_migrated_slots_is_rejected_and_keeps_the_link
     commands = pack((b"SET", b"k", b"v"))
     for session, epoch in enumerate((2, 3, 0), 1):
         asked = Request(session, epoch, 0, 2, commands, epoch=epoch)
-        frame = Frame(requests=[asked], asks=[epoch], asked_groups=[FIRST_SHARD_GROUP], asked_epochs=[epoch])
+        frame = Frame(
+            requests=[asked],
+            read_index_requests=[epoch],
+            read_index_groups=[FIRST_SHARD_GROUP],
+            read_index_epochs=[epoch],
+        )
         link.receive(framed(encode_frame(frame)))
     fleet[1].settle()
     told = [decode_frame(data) for peer, data in [*fleet[1].frames, *leader.take_frames()] if peer == 2]
@@ -179,26 +186,26 @@ def test_a_frame_exceeds_its_size_limit_only_for_a_single_large_item(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("redraft.node.transport.outbox.FULL_BYTES", 100)
-    peers = Peers()
+    peers = Outbox()
     peers.open(NodeId(2))
     for number, size in enumerate((40, 60, 1, 500, 1, 99)):
         peers.send_answer(NodeId(2), Answer(number, 1, b"x" * size))
     peers.send_request(NodeId(2), Request(9, 1, 0, 2, b"x"))
-    frames = [decode_frame(data) for _, data in peers.take_frames(lambda: ClockWord(0, 0))]
+    frames = [decode_frame(data) for _, data in peers.take_frames(lambda: ClockReport(0, 0))]
     assert [[answer.session for answer in frame.answers] for frame in frames] == [[0, 1], [2], [3], [4, 5], []]
     assert [request.session for request in frames[-1].requests] == [9]
     peers.send_answer(NodeId(2), Answer(1, 1, b"x" * 99))
     peers.send_answer(NodeId(2), Answer(2, 1, b"x" * 99))
     peers.close(NodeId(2))
-    assert peers.take_frames(lambda: ClockWord(0, 0)) == []
+    assert peers.take_frames(lambda: ClockReport(0, 0)) == []
 
 
 @pytest.mark.parametrize("wrong", [-(1 << 60), 1 << 60])
 def test_a_clock_message_with_an_invalid_time_is_rejected(wrong: int) -> None:
-    good = Frame(clocks=ClockWord(1, 2, 3))
+    good = Frame(clocks=ClockReport(1, 2, 3))
     assert decode_frame(encode_frame(good)) == good
     for place in range(3):
         shown = [1, 2, 3]
         shown[place] = wrong
         with pytest.raises(FrameError):
-            decode_frame(encode_frame(Frame(clocks=ClockWord(*shown))))
+            decode_frame(encode_frame(Frame(clocks=ClockReport(*shown))))

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from redraft.ids import Index, Term
-from redraft.node.peers.amnesia import Memory
-from redraft.node.transport.watermarks import Remembered, Start, has_forgotten
+from redraft.node.peers.amnesia import StateLossDetector
+from redraft.node.transport.watermarks import Boot, RecordedWatermark, has_lost_state
 from redraft.raft.messages import Position
 from support.world import World
 
@@ -17,11 +17,11 @@ def at(term: int, index: int) -> Position:
     return Position(Term(term), Index(index))
 
 
-def start(number: int, token: str, term: int, index: int, whole: int = 0) -> Start:
-    return Start(token, {GROUP: at(term, index)}, {GROUP: whole} if whole else {}, number)
+def start(number: int, token: str, term: int, index: int, whole: int = 0) -> Boot:
+    return Boot(token, {GROUP: at(term, index)}, {GROUP: whole} if whole else {}, number)
 
 
-KNOWN = Remembered("a", 5, at(4, 300))
+KNOWN = RecordedWatermark("a", 5, at(4, 300))
 
 
 @pytest.mark.parametrize(
@@ -45,21 +45,21 @@ KNOWN = Remembered("a", 5, at(4, 300))
         ([start(29, "m", 4, 200), start(30, "n", 4, 310)], True),
     ],
 )
-def test_a_node_that_restarts_with_less_state_is_detected(starts: list[Start], forgot: bool) -> None:
-    assert has_forgotten(starts, GROUP, KNOWN) is forgot
+def test_a_node_that_restarts_with_less_state_is_detected(starts: list[Boot], forgot: bool) -> None:
+    assert has_lost_state(starts, GROUP, KNOWN) is forgot
 
 
 def test_the_first_reported_boot_decides_for_a_node_known_only_by_its_messages() -> None:
     """Its previous version reported no boot history."""
-    known = Remembered(position=at(4, 300))
-    assert not has_forgotten([start(1, "a", 4, 300)], GROUP, known)
-    assert has_forgotten([start(1, "a", 4, 299)], GROUP, known)
-    assert not has_forgotten([start(1, "a", 4, 299)], GROUP, Remembered())
+    known = RecordedWatermark(position=at(4, 300))
+    assert not has_lost_state([start(1, "a", 4, 300)], GROUP, known)
+    assert has_lost_state([start(1, "a", 4, 299)], GROUP, known)
+    assert not has_lost_state([start(1, "a", 4, 299)], GROUP, RecordedWatermark())
 
 
 def test_corrupt_peer_watermarks_are_handled(caplog: pytest.LogCaptureFixture) -> None:
     node = World().node
-    memory = Memory(node, node.members, node.peers)
+    memory = StateLossDetector(node, node.members, node.peers)
     memory.read(None, b'{"2": [tor')
     assert "ignoring corrupt peer watermarks" in caplog.text
 

@@ -48,7 +48,7 @@ def test_every_peer_outage_of_two_seconds_is_logged(
     async def go() -> None:
         nonlocal runs
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(peer_dialer.keep_link, cast("Any", reactor), cast("Any", None), PEER, "h:1")
+            nursery.start_soon(peer_dialer.maintain_link, cast("Any", reactor), cast("Any", None), PEER, "h:1")
             for seconds in (1.5, 10, 1, 10):
                 await trio.sleep(seconds)
                 runs = True

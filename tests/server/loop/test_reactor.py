@@ -19,13 +19,13 @@ from redraft.ids import NodeId
 from redraft.node.base.state import ShutdownRequest
 from redraft.node.clients.session import Session
 from redraft.node.shards.ready_loop import Persist
-from redraft.node.transport.framing import Frames
+from redraft.node.transport.framing import FrameDecoder
 from redraft.server.loop.reactor import (
-    EXCHANGE_SECONDS,
+    BUSY_SCHEDULE_NS,
     LARGE_CHUNK_BYTES,
-    MOST_BACKLOG,
+    MAX_BACKLOG,
+    REPLICATION_WAIT_SECONDS,
     SCHEDULE_NS,
-    SHARED_NS,
     Reactor,
 )
 from redraft.server.net.connection import Connection, Listener
@@ -39,7 +39,7 @@ REPLY_SECONDS = 120
 
 
 class SlowDisk:
-    """A `server.store.log_writer.Persistence` whose fsyncs end when the test says so."""
+    """A `server.store.log_writer.LogWriter` whose fsyncs end when the test says so."""
 
     threaded = True
 
@@ -51,7 +51,7 @@ class SlowDisk:
         self._done = False
         self._wake: Callable[[], None] = lambda: None
 
-    def write(self, persists: list[Persist], wake: Callable[[], None], *, patient: bool = False) -> bool:
+    def write(self, persists: list[Persist], wake: Callable[[], None], *, is_follower: bool = False) -> bool:
         for persist in persists:
             self._world.log.write(persist.ready.hard_state, persist.ready.entries)
         if not self.held:
@@ -137,7 +137,7 @@ async def test_clients_that_connected_during_the_member_probe_are_served(
     gone, hasty, slow = [await trio.open_tcp_stream(*listeners[0].socket.getsockname()) for _ in range(3)]
     await gone.aclose()
     await hasty.send_all(b"*2\r\n$4\r\nECHO\r\n$4\r\nPEER\r\n")
-    listeners = member_probe.listen_for_members(listeners, maxclients=2)
+    listeners = member_probe.probe_for_members(listeners, maxclients=2)
     assert len(listeners[0].early) == 2
     house = House(listeners)
     nursery.start_soon(house.reactor.run)
@@ -163,7 +163,7 @@ async def test_a_closed_connection_is_freed(house: House, nursery: trio.Nursery)
             await stream.send_all(b"SET key %d\r\nGET key\r\nWATCH key\r\nMULTI\r\nINCR key\r\n" % number)
             assert await read(stream, 31) == b"+OK\r\n$1\r\n%d\r\n+OK\r\n+OK\r\n+QUEUED\r\n" % number
             await stream.aclose()
-            await house.until(lambda: not house.world.node.desk.clients)
+            await house.until(lambda: not house.world.node.registry.clients)
             left.append(there())
         # The node may remember the last one, but not all of them.
         assert left[0] == left[1] == left[2] <= 1
@@ -181,7 +181,7 @@ async def test_writes_proposed_before_shutdown_are_answered(house: House) -> Non
         await first.send_all(b"SET a 1\r\n")
         await house.until(house.disk.waiting)
         await second.send_all(b"SET b 2\r\n")
-        await house.until(lambda: bool(house.world.node.sides[0].shard.batch.items))
+        await house.until(lambda: bool(house.world.node.shards[0].shard.batch.items))
         house.world.node.shutdown_requested = ShutdownRequest(flush=True)
         house.reactor.stopping = True
         house.reactor.wake()
@@ -204,7 +204,7 @@ async def test_a_half_closed_client_gets_its_pending_replies(house: House, nurse
     received = await read(client, 10_000)
     assert received.startswith(b"+OK\r\n*")
     assert received.endswith(b"$1\r\n1\r\n")
-    assert house.world.node.desk.clients == {}
+    assert house.world.node.registry.clients == {}
     house.reactor.stopping = True
     house.reactor.wake()
 
@@ -212,7 +212,7 @@ async def test_a_half_closed_client_gets_its_pending_replies(house: House, nurse
 async def test_a_client_that_stops_sending_gets_the_rest_of_a_large_reply(house: House, nursery: trio.Nursery) -> None:
     nursery.start_soon(house.reactor.run)
     client = await house.connect()
-    clients = house.world.node.desk.clients
+    clients = house.world.node.registry.clients
     await house.until(lambda: bool(clients))
     [session] = clients.values()
     await client.send_all(b"SETRANGE key 29999999 x\r\nGET key\r\n")
@@ -236,7 +236,7 @@ async def test_a_node_that_stops_reads_nothing_new_and_answers_what_it_has_read(
         await client.send_all(b"INCR key\r\n")
         house.disk.release()
         assert await read(client, 4) == b":1\r\n"
-        await house.until(lambda: not house.world.node.desk.clients)
+        await house.until(lambda: not house.world.node.registry.clients)
         with pytest.raises(OSError):
             await house.connect()
         house.reactor.stopping = True
@@ -252,7 +252,7 @@ async def test_a_client_that_half_closed_before_shutdown_gets_its_replies(house:
         await client.send_all(b"INCR key\r\n")
         await client.send_eof()
         await house.until(house.disk.waiting)
-        await house.until(lambda: all(each.transport.ended for each in house.world.node.desk.clients.values()))
+        await house.until(lambda: all(each.transport.ended for each in house.world.node.registry.clients.values()))
         house.world.node.stopping.on_last_input()
         house.disk.release()
         assert await read(client, 100) == b":1\r\n"
@@ -261,11 +261,11 @@ async def test_a_client_that_half_closed_before_shutdown_gets_its_replies(house:
 
 
 async def test_a_large_reply_is_fully_sent_before_exit(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("redraft.server.loop.reactor.LAST_WORD_SECONDS", REPLY_SECONDS)
+    monkeypatch.setattr("redraft.server.loop.reactor.SHUTDOWN_DRAIN_SECONDS", REPLY_SECONDS)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(house.reactor.run)
         client = await house.connect()
-        clients = house.world.node.desk.clients
+        clients = house.world.node.registry.clients
         await client.send_all(b"SETRANGE key 29999999 x\r\nGETDEL key\r\n")
         await house.until(lambda: any(each.transport.unsent for each in clients.values()))
         house.reactor.stopping = True
@@ -276,12 +276,12 @@ async def test_a_large_reply_is_fully_sent_before_exit(house: House, monkeypatch
 async def test_shutdown_does_not_wait_forever_for_a_client_that_does_not_read(
     house: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("redraft.server.loop.reactor.LAST_WORD_SECONDS", 0.01)
+    monkeypatch.setattr("redraft.server.loop.reactor.SHUTDOWN_DRAIN_SECONDS", 0.01)
     with trio.fail_after(REPLY_SECONDS):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(house.reactor.run)
             client = await house.connect()
-            clients = house.world.node.desk.clients
+            clients = house.world.node.registry.clients
             await client.send_all(b"SETRANGE key 29999999 x\r\nGET key\r\n")
             await house.until(lambda: any(each.transport.unsent for each in clients.values()))
             house.reactor.stopping = True
@@ -298,7 +298,7 @@ async def test_input_from_a_blocked_client_is_bounded(house: House, nursery: tri
     client, other = await house.connect(), await house.connect()
     await other.send_all(b"CLIENT PAUSE 1000000\r\n")
     assert await read(other, 5) == b"+OK\r\n"
-    count = 100 * MOST_BACKLOG
+    count = 100 * MAX_BACKLOG
     sent = trio.Event()
 
     async def send() -> None:
@@ -308,7 +308,7 @@ async def test_input_from_a_blocked_client_is_bounded(house: House, nursery: tri
     client.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 16)
     nursery.start_soon(send)
     await house.until(lambda: bool(house.reactor._paused))
-    waiting = max(len(each.backlog) for each in house.world.node.desk.clients.values())
+    waiting = max(len(each.backlog) for each in house.world.node.registry.clients.values())
     assert waiting < count, "it was read on and on"
     house.world.clock.ns += 1_000_000 * 1_000_000
     house.reactor.wake()
@@ -334,7 +334,7 @@ async def test_clients_are_not_read_while_the_disk_backlog_is_too_large(house: H
 
     nursery.start_soon(send)
     await house.until(lambda: bool(house.reactor._paused))
-    held = sum(len(fragment) for batch in house.world.node.sides[0].shard.unapplied() for fragment in batch.fragments)
+    held = sum(len(fragment) for batch in house.world.node.shards[0].shard.unapplied() for fragment in batch.fragments)
     assert held < 100_000_000
     house.disk.release()
     answered = len(await read(client, 21 * 5)) // 5
@@ -365,7 +365,7 @@ async def test_peers_are_read_despite_a_disk_backlog(house: House, nursery: trio
     await peer.send_all(b"PING\r\n")
     assert await read(peer, 7) == b"+PONG\r\n"
     link = Listening()
-    next(iter(house.world.node.desk.clients.values())).link = link
+    next(iter(house.world.node.registry.clients.values())).link = link
     house.disk.held = True
     await client.send_all(b"SET first 1\r\n")
     await house.until(house.disk.waiting)
@@ -410,7 +410,7 @@ def test_a_client_that_stops_sending_as_its_last_command_is_executed_gets_the_re
 async def test_a_client_that_disconnects_while_blocked_pops_nothing(house: House, nursery: trio.Nursery) -> None:
     nursery.start_soon(house.reactor.run)
     client, other = await house.connect(), await house.connect()
-    clients = house.world.node.desk.clients
+    clients = house.world.node.registry.clients
     await client.send_all(b"BLPOP first 0\r\nBLPOP second 0\r\nPING\r\n")
     await house.until(lambda: any(session.is_waiting() for session in clients.values()))
     await client.send_eof()
@@ -427,9 +427,9 @@ async def test_a_blocked_client_that_disconnects_with_unread_input_pops_nothing(
 ) -> None:
     nursery.start_soon(house.reactor.run)
     client, other = await house.connect(), await house.connect()
-    clients = house.world.node.desk.clients
+    clients = house.world.node.registry.clients
     await house.until(lambda: len(clients) == 2)
-    await client.send_all(b"BLPOP list 0\r\n" + b"PING\r\n" * 10 * MOST_BACKLOG)
+    await client.send_all(b"BLPOP list 0\r\n" + b"PING\r\n" * 10 * MAX_BACKLOG)
     await client.aclose()
     await house.until(lambda: len(clients) == 1)
     await other.send_all(b"RPUSH list a\r\nLLEN list\r\n")
@@ -520,7 +520,7 @@ def test_clients_are_read_even_if_peers_used_up_the_tick(house: House, monkeypat
 def test_messages_that_need_no_fsync_are_sent_during_one(house: House) -> None:
     said: list[str] = []
     node = house.world.node
-    node.speak = lambda: said.append("spoken")  # type: ignore[method-assign]
+    node.send_urgent = lambda: said.append("spoken")  # type: ignore[method-assign]
     house.reactor._persisting = True
     house.reactor.tick([])
     assert said == ["spoken"]
@@ -539,8 +539,8 @@ class Exchange:
     def write(self, after_ns: int) -> None:
         """Have an entry made durable, some time after the last."""
         self._now_ns += after_ns
-        self._house.world.node.sides[0].shard.raft.propose(Batch().encode(0, 0))
-        self._house.world.node.sides[0].stir()
+        self._house.world.node.shards[0].shard.raft.propose(Batch().encode(0, 0))
+        self._house.world.node.shards[0].activate()
         self._house.reactor.tick([])
 
     def poll(self, seconds: float, most: int) -> list[tuple[int, int]]:
@@ -563,7 +563,7 @@ class Exchange:
 @pytest.mark.parametrize(
     ("has_links", "gap_ns", "has_job", "polls"),
     [
-        (True, 0, False, [EXCHANGE_SECONDS]),
+        (True, 0, False, [REPLICATION_WAIT_SECONDS]),
         (False, 0, False, []),
         (True, SCHEDULE_NS, False, []),
         (True, 0, True, []),
@@ -599,8 +599,8 @@ async def test_time_slices_are_short_while_another_task_is_busy(house: House, mo
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(reactor.run)
-        await reactor.share_with(watch)()
-        assert max(turns_ns) <= 2 * SHARED_NS  # trio may schedule the reactor twice in a row
+        await reactor.track_busy_task(watch)()
+        assert max(turns_ns) <= 2 * BUSY_SCHEDULE_NS  # trio may schedule the reactor twice in a row
         await watch()
         assert min(turns_ns) >= SCHEDULE_NS
         nursery.cancel_scope.cancel()
@@ -611,7 +611,7 @@ def test_a_link_with_a_large_stalled_backlog_is_closed(monkeypatch: pytest.Monke
     ours.setblocking(False)
     now = [100.0]
     monkeypatch.setattr("redraft.server.net.peer_sockets.time.monotonic", lambda: now[0])
-    monkeypatch.setattr("redraft.server.net.peer_sockets.MOST_UNSENT_BYTES", 1 << 20)
+    monkeypatch.setattr("redraft.server.net.peer_sockets.MAX_UNSENT_BYTES", 1 << 20)
     link = OutgoingLink(NodeId(2), ours)
     link.send(b"v" * (4 << 20))
     now[0] += STUCK_SECONDS - 1
@@ -634,7 +634,7 @@ async def test_frames_arrive_as_they_were_sent_whatever_their_size() -> None:
     sizes = [0, 1, COPIED_BYTES, COPIED_BYTES + 1, 3 << 20, 5]
     for size in sizes:
         link.send(b"x" * size)
-    frames = Frames(1 << 30, bytes)
+    frames = FrameDecoder(1 << 30, bytes)
     arrived: list[bytes] = []
     while link.events & select.EPOLLOUT:
         arrived += frames.feed(theirs.recv(1 << 20))
@@ -721,7 +721,7 @@ async def test_a_node_at_maxclients_still_accepts_peers(
     assert await read(first, 7) == b"+PONG\r\n"
     alone = await house.connect()
     assert await read(alone, 100) == TOO_MANY, "nobody else is expected"
-    monkeypatch.setattr(world.node.members, "others", lambda: {NodeId(2): "10.0.0.2:7000"})
+    monkeypatch.setattr(world.node.members, "peer_addresses", lambda: {NodeId(2): "10.0.0.2:7000"})
     client, silent = await house.connect(), await house.connect()
     await client.send_all(b"PING\r\nPING\r\n")
     assert await read(client, 100) == TOO_MANY

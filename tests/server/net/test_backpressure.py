@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from unittest import mock
 
-from redraft.node.clients.scheduler import TURN_NS
+from redraft.node.clients.scheduler import TIME_SLICE_NS
 from redraft.server.net.backpressure import STALL_NS
 from redraft.server.net.connection import Connection
 from redraft.server.net.writer import Writer
@@ -21,7 +21,7 @@ class Pipeline:
         self.world, self.close, socket = World(memory_capacity=64 << 20), mock.Mock(), mock.Mock()
         client = self.world.connect()
         assert client("SET", "k", bytes(VALUE_BYTES)) == b"OK"
-        self.world.clock.look_ns = TURN_NS // 4
+        self.world.clock.look_ns = TIME_SLICE_NS // 4
         self.writer = Writer(self.world.node, mock.Mock(), self.close, lambda: None)
         socket.send, socket.sendmsg = lambda _: 0, lambda _: REPLY_BYTES
         client.session.transport = self.connection = Connection(socket, client.session)
@@ -32,7 +32,7 @@ class Pipeline:
         node = self.world.node
         self.writer.backpressure.release_stalled()
         self.writer.send_all()
-        while node.has_rest():
+        while node.has_deferred_work():
             node.begin_tick()
             self.writer.send_all()
         node.turns.check()
@@ -43,7 +43,7 @@ def test_a_slow_reader_gets_more_replies_than_may_be_unread() -> None:
     for _ in range(60):
         pipeline.run()
         assert REPLY_BYTES <= pipeline.connection.unsent_bytes < 8 << 20
-        pipeline.writer.go_on(pipeline.connection)
+        pipeline.writer.on_writable(pipeline.connection)
         pipeline.world.clock.ns += STALL_NS // 20
     assert (pipeline.connection.unsent_bytes, pipeline.close.called) == (0, False)
 

@@ -29,7 +29,7 @@ from support.certificates import HOST, Authority
 from support.processes import free_port
 from support.world import World
 
-PATIENCE_SECONDS = 120
+TIMEOUT_SECONDS = 120
 
 
 @pytest.fixture(scope="module")
@@ -62,13 +62,13 @@ class Pair:
         self.server = TlsSocket(one, certificates.server, server_side=True)
         self.client = TlsSocket(other, certificates.peer, server_side=False)
 
-    def shake(self) -> Pair:
+    def do_handshake(self) -> Pair:
         """Complete the handshake."""
         ends = [self.client, self.server]
         while ends:
             for end in list(ends):
                 try:
-                    end.shake()
+                    end.do_handshake()
                     ends.remove(end)
                 except BlockingIOError:
                     pass
@@ -109,7 +109,7 @@ def test_a_handshake_and_what_follows_may_come_byte_by_byte(certificates: Certif
         for byte in outgoing.read():
             far.send(bytes([byte]))
             try:
-                server.shake()
+                server.do_handshake()
                 shaken = True
             except BlockingIOError:
                 assert not shaken
@@ -129,20 +129,20 @@ def test_data_buffered_with_the_handshake_is_readable_from_an_empty_socket(
 ) -> None:
     pair = Pair(certificates)
     with pytest.raises(BlockingIOError):
-        pair.client.shake()
+        pair.client.do_handshake()
     with pytest.raises(BlockingIOError):
-        pair.server.shake()
-    pair.client.shake()
+        pair.server.do_handshake()
+    pair.client.do_handshake()
     # The server has not seen the end of the handshake yet.
     assert pair.client.send(b"one") == 3
-    pair.server.shake()
+    pair.server.do_handshake()
     assert pair.server.recv(1) == b"one"
     with pytest.raises(BlockingIOError):
         pair.server.recv(1)
 
 
 def test_all_received_data_is_decrypted_at_once(certificates: Certificates) -> None:
-    pair = Pair(certificates).shake()
+    pair = Pair(certificates).do_handshake()
     for number in range(100):
         assert pair.client.send(b"%d," % number)
     assert pair.server.recv(1) == b"".join(b"%d," % number for number in range(100))
@@ -151,7 +151,7 @@ def test_all_received_data_is_decrypted_at_once(certificates: Certificates) -> N
 
 
 def test_a_write_resumes_after_a_full_buffer_and_counts_each_byte_once(certificates: Certificates) -> None:
-    pair = Pair(certificates, buffer_bytes=8192).shake()
+    pair = Pair(certificates, buffer_bytes=8192).do_handshake()
     source = random.Random(seed := random.randrange(1 << 32))
     data = source.randbytes(3_000_000)
     rest, arrived, refused = memoryview(data), b"", 0
@@ -172,7 +172,7 @@ def test_a_write_resumes_after_a_full_buffer_and_counts_each_byte_once(certifica
 
 
 def test_sendmsg_sends_pieces_in_order_and_none_twice(certificates: Certificates) -> None:
-    pair = Pair(certificates, buffer_bytes=8192).shake()
+    pair = Pair(certificates, buffer_bytes=8192).do_handshake()
     source = random.Random(seed := random.randrange(1 << 32))
     pieces = [memoryview(source.randbytes(source.choice([1, 100, 5000, 40_000, 600_000]))) for _ in range(30)]
     whole, arrived = b"".join(pieces), b""
@@ -193,7 +193,7 @@ def test_sendmsg_sends_pieces_in_order_and_none_twice(certificates: Certificates
 
 
 def test_close_notify_is_eof_even_after_data_and_with_the_socket_open(certificates: Certificates) -> None:
-    pair = Pair(certificates).shake()
+    pair = Pair(certificates).do_handshake()
     other = pair.client.socket.dup()
     pair.client.send(b"last words")
     pair.client.close()
@@ -201,13 +201,13 @@ def test_close_notify_is_eof_even_after_data_and_with_the_socket_open(certificat
     # A duplicate descriptor keeps the TCP stream open, but epoll must still report EOF.
     with select.epoll() as epoll:
         epoll.register(pair.server.fileno(), select.EPOLLIN)
-        assert epoll.poll(PATIENCE_SECONDS)
+        assert epoll.poll(TIMEOUT_SECONDS)
     assert pair.server.recv(1) == b""
     other.close()
 
 
 def test_closing_sends_close_notify_even_after_the_peer_has(certificates: Certificates) -> None:
-    pair = Pair(certificates).shake()
+    pair = Pair(certificates).do_handshake()
     assert received(pair.client) == b""
     with pytest.raises(ssl.SSLWantReadError):
         pair.client._object.unwrap()
@@ -219,7 +219,7 @@ def test_closing_sends_close_notify_even_after_the_peer_has(certificates: Certif
 
 
 def test_a_close_without_close_notify_is_eof(certificates: Certificates) -> None:
-    pair = Pair(certificates).shake()
+    pair = Pair(certificates).do_handshake()
     # Closing a socket with unread data causes a reset instead of EOF.
     assert received(pair.client) == b""
     pair.client.send(b"x")
@@ -229,7 +229,7 @@ def test_a_close_without_close_notify_is_eof(certificates: Certificates) -> None
 
 
 def test_a_tampered_record_raises_a_distinct_error(certificates: Certificates) -> None:
-    pair = Pair(certificates).shake()
+    pair = Pair(certificates).do_handshake()
     pair.client.socket.send(struct.pack(">BHH", 23, 0x0303, 32) + bytes(32))
     with pytest.raises(TlsError) as caught:
         pair.server.recv(1)
@@ -244,11 +244,11 @@ def test_a_hang_up_in_the_handshake_is_an_error(certificates: Certificates) -> N
     pair = Pair(certificates)
     pair.client.socket.close()
     with pytest.raises(ConnectionResetError, match="closed during the TLS handshake"):
-        pair.server.shake()
+        pair.server.do_handshake()
 
 
 def test_a_link_carries_large_frames_over_tls(certificates: Certificates) -> None:
-    pair = Pair(certificates, buffer_bytes=8192).shake()
+    pair = Pair(certificates, buffer_bytes=8192).do_handshake()
     link = OutgoingLink(2, pair.client)  # type: ignore[arg-type]
     frames = [bytes([number]) * 200_000 for number in range(10)]
     for frame in frames:
@@ -270,7 +270,7 @@ def test_a_link_carries_large_frames_over_tls(certificates: Certificates) -> Non
 
 def shown_to_nodes(authority: Authority, **more: object) -> int:
     """Return the serial number of the certificate that a node presents when dialing."""
-    pair = Pair(Certificates(settings_of(authority, 1, **{"tls-auth-clients": "yes", **more}))).shake()
+    pair = Pair(Certificates(settings_of(authority, 1, **{"tls-auth-clients": "yes", **more}))).do_handshake()
     shown = pair.server._object.getpeercert()
     assert shown is not None
     return int(str(shown["serialNumber"]), 16)
@@ -288,18 +288,18 @@ def test_ca_certificates_can_be_loaded_from_a_directory(authority: Authority, tm
     (tmp_path / "ca.pem").write_bytes(authority.path.read_bytes())
     subprocess.run(["openssl", "rehash", str(tmp_path)], check=True)
     words = {"tls-auth-clients": "yes", "tls-ca-cert-file": "", "tls-ca-cert-dir": tmp_path}
-    Pair(Certificates(settings_of(authority, 1, **words))).shake()
+    Pair(Certificates(settings_of(authority, 1, **words))).do_handshake()
     for link in tmp_path.glob("*.0"):
         link.unlink()
     with pytest.raises(TlsError, match="unable to get local issuer certificate"):
-        Pair(Certificates(settings_of(authority, 1, **words))).shake()
+        Pair(Certificates(settings_of(authority, 1, **words))).do_handshake()
 
 
 # A reactor.
 
 
 class NoDisk:
-    """A `server.store.log_writer.Persistence` that stores nothing."""
+    """A `server.store.log_writer.LogWriter` that stores nothing."""
 
     threaded = False
 
@@ -327,7 +327,7 @@ class House:
         stream = trio.SSLStream(
             await trio.open_tcp_stream(*self.address), context, server_hostname=HOST, https_compatible=True
         )
-        with trio.fail_after(PATIENCE_SECONDS):
+        with trio.fail_after(TIMEOUT_SECONDS):
             await stream.do_handshake()
         return stream
 
@@ -345,7 +345,7 @@ def house(authority: Authority) -> Iterator[House]:
 
 async def until(condition: Callable[[], bool]) -> None:
     """Wait until a condition holds while the reactor runs."""
-    with trio.fail_after(PATIENCE_SECONDS):
+    with trio.fail_after(TIMEOUT_SECONDS):
         while not condition():
             await trio.sleep(0.001)
 
@@ -353,14 +353,14 @@ async def until(condition: Callable[[], bool]) -> None:
 async def test_commands_work_over_tls_and_plaintext(house: House, authority: Authority, nursery: trio.Nursery) -> None:
     nursery.start_soon(house.reactor.run)
     over_tls, plain = await house.connect(authority), await trio.open_tcp_stream(*house.plain_address)
-    with trio.fail_after(PATIENCE_SECONDS):
+    with trio.fail_after(TIMEOUT_SECONDS):
         await over_tls.send_all(b"PING\r\n")
         assert await over_tls.receive_some() == b"+PONG\r\n"
         await plain.send_all(b"PING\r\n")
         assert await plain.receive_some() == b"+PONG\r\n"
-    assert [session.encrypted for session in house.world.node.desk.clients.values()] == [True, False]
+    assert [session.encrypted for session in house.world.node.registry.clients.values()] == [True, False]
     await over_tls.aclose()
-    await until(lambda: len(house.world.node.desk.clients) == 1)
+    await until(lambda: len(house.world.node.registry.clients) == 1)
     house.stop()
 
 
@@ -372,11 +372,11 @@ async def test_a_peer_without_tls_is_rejected(house: House, authority: Authority
         (await trio.open_tcp_stream(*house.plain_address), b"it requires TLS"),
         (await house.connect(authority), b"it belongs to another cluster"),
     ):
-        with trio.fail_after(PATIENCE_SECONDS):
+        with trio.fail_after(TIMEOUT_SECONDS):
             await stream.send_all(greeting)
             assert said in await stream.receive_some()
     plain = await trio.open_tcp_stream(*house.plain_address)
-    with trio.fail_after(PATIENCE_SECONDS):
+    with trio.fail_after(TIMEOUT_SECONDS):
         await plain.send_all(b"REDRAFT JOIN 127.0.0.1:1 x x\r\n")
         assert b"requires TLS" in await plain.receive_some()
     house.stop()
@@ -392,14 +392,14 @@ async def test_an_unfinished_handshake_times_out(
         if number % 2:
             # A record header without its body.
             await stream.send_all(b"\x16\x03\x01\x02\x00\x01")
-    with trio.fail_after(PATIENCE_SECONDS):
+    with trio.fail_after(TIMEOUT_SECONDS):
         await until(lambda: len(house.reactor.acceptor.handshakes) == 20)
         while len(house.reactor.acceptor.handshakes):
             await trio.sleep(0.01)
             house.reactor.close_idle()
         for stream in streams:
             assert await stream.receive_some() == b""
-    assert not house.world.node.desk.clients
+    assert not house.world.node.registry.clients
     house.stop()
 
 
@@ -413,9 +413,9 @@ async def test_many_concurrent_handshakes_complete(house: House, authority: Auth
         answers.append(bytes(await stream.receive_some()))
 
     async with trio.open_nursery() as clients:
-        for _ in range(4 * tls_handshakes.MOST_A_TICK):
+        for _ in range(4 * tls_handshakes.MAX_PER_TICK):
             clients.start_soon(ask)
-    assert answers == [b"+PONG\r\n"] * 4 * tls_handshakes.MOST_A_TICK
+    assert answers == [b"+PONG\r\n"] * 4 * tls_handshakes.MAX_PER_TICK
     house.stop()
 
 
@@ -429,7 +429,7 @@ async def test_a_client_over_maxclients_is_closed_before_its_handshake(
     unfinished = await trio.open_tcp_stream(*house.address)
     await until(lambda: len(house.reactor.acceptor.handshakes) == len(house.reactor._connections) == 1)
     third = await trio.open_tcp_stream(*house.address)
-    with trio.fail_after(PATIENCE_SECONDS):
+    with trio.fail_after(TIMEOUT_SECONDS):
         assert await third.receive_some() == b""
     assert house.world.node.statistics.connections_rejected == 1
     await unfinished.aclose()
@@ -448,11 +448,11 @@ async def test_a_rejection_is_sent_after_the_handshake(
     )
     stream = await house.connect(authority)
     told = b""
-    with trio.fail_after(PATIENCE_SECONDS):
+    with trio.fail_after(TIMEOUT_SECONDS):
         while more := await stream.receive_some():
             told += more
     assert told == PROTECTED_MODE_REFUSAL
-    assert not house.world.node.desk.clients
+    assert not house.world.node.registry.clients
     house.stop()
 
 

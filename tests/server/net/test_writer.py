@@ -22,10 +22,10 @@ def test_the_soft_limit_timer_resets_when_the_client_reads(has_read: bool) -> No
     for seconds in (1, 60):
         with mock.patch("time.monotonic_ns", return_value=seconds * 10**9):
             session.out.append(b"x" * 200)
-            world.node.desk.outgoing[session] = None
+            world.node.registry.outgoing[session] = None
             writer.send_all()
             if has_read:
-                writer.go_on(connection)
+                writer.on_writable(connection)
     assert close.called != has_read
 
 
@@ -37,6 +37,6 @@ def test_the_client_with_the_most_unread_replies_is_closed_when_memory_is_short(
     for session, megabytes in zip(sessions, (5, 7, 17, 6), strict=True):  # 17 MB at once: a pop
         session.transport = Connection(socket, session)
         session.out.append(bytes(megabytes << 20))
-        world.node.desk.outgoing[session] = None
+        world.node.registry.outgoing[session] = None
     writer.send_all()
     close.assert_called_once_with(sessions[1].transport)

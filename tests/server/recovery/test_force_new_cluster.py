@@ -10,17 +10,17 @@ import msgspec
 import pytest
 from msgspec import structs
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.ids import FIRST_SHARD_GROUP, Index, NodeId, Term
 from redraft.keyspace.keyspace import Keyspace
-from redraft.node.peers.amnesia import Lives
-from redraft.node.transport.watermarks import Had
+from redraft.node.peers.amnesia import BootHistory
+from redraft.node.transport.watermarks import FormerReplica
 from redraft.raft.config import RaftConfig
 from redraft.raft.member import RaftNode
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange, changed, encode_change
-from redraft.raft.messages import OUTSIDE, ConfState, Entry, EntryKind, HardState, Position, SnapshotMeta
+from redraft.raft.messages import NON_MEMBER, ConfState, Entry, EntryKind, HardState, Position, SnapshotMeta
 from redraft.server.recovery import force_new_cluster
-from redraft.server.recovery.force_new_cluster import Survivor, complete_recovery, look, recover, removals
+from redraft.server.recovery.force_new_cluster import Survivor, complete_recovery, read_survivor, recover, removals
 from redraft.server.store.shard_storage import DiskShardStorage
 from redraft.shard.shard import AppliedPoint, FlushPoint
 from redraft.storage.directory import FORMAT, DataDirectory, NodeIdentity
@@ -107,7 +107,7 @@ def assert_recovered(path: Path) -> None:
 def test_recovery_commits_the_whole_log_without_peers(path: Path) -> None:
     opened = Opened(path)
     recover(*opened.parts)
-    assert look(*opened.parts).is_alone
+    assert read_survivor(*opened.parts).is_alone
     opened.close()
     assert_recovered(path)
     assert_recovered(path)
@@ -125,7 +125,7 @@ def test_a_shard_that_other_nodes_held_is_empty_afterwards(path: Path, flushed: 
         flush = Keyspace().begin_flush(writer)
         while not flush.step(64):
             pass
-        writer.finish(FlushPoint(AppliedPoint(conf=OUTSIDE), Keyspace().meta()))
+        writer.finish(FlushPoint(AppliedPoint(conf=NON_MEMBER), Keyspace().meta()))
     opened.close()
     assert started(path)[1].conf.is_unknown
     opened = Opened(path)
@@ -164,8 +164,8 @@ def test_recovery_survives_a_power_failure_at_any_step(
 
     opened = Opened(path)
     identities = iter(("the new identity", "the mark is gone"))
-    become = opened.directory.become
-    monkeypatch.setattr(opened.directory, "become", lambda identity: cutting(next(identities), become)(identity))
+    become = opened.directory.set_identity
+    monkeypatch.setattr(opened.directory, "set_identity", lambda identity: cutting(next(identities), become)(identity))
     monkeypatch.setattr(opened.store, "write", cutting("the log is written", opened.store.write))
     monkeypatch.setattr(opened.store, "sync", cutting("the log is synced", opened.store.sync))
     with pytest.raises(PowerCut):
@@ -187,7 +187,7 @@ def test_the_old_membership_elects_no_leader_under_the_new_cluster_id(
     recover(*opened.parts)
     identity = opened.directory.identity
     assert identity.recovering
-    assert look(*opened.parts).conf == THREE_VOTERS
+    assert read_survivor(*opened.parts).conf == THREE_VOTERS
     opened.close()
 
 
@@ -220,11 +220,11 @@ def test_membership_is_read_from_both_the_log_and_the_image(path: Path) -> None:
     image_conf = ConfState(voters=(ONE, TWO, THREE), learners=(FOUR,))
     applied = AppliedPoint(Index(5), Term(2), 0, image_conf)
     storage.writer().finish(FlushPoint(applied, Keyspace().meta()))
-    assert look(*opened.parts).conf == image_conf
+    assert read_survivor(*opened.parts).conf == image_conf
     promotion = ConfChange((MemberChange(ChangeKind.ADD_VOTER, FOUR),))
     entry = Entry(Index(7), Term(4), EntryKind.CHANGE, encode_change(promotion))
     opened.store.write([GroupUpdate(GROUP, None, [entry])])
-    found = look(*opened.parts)
+    found = read_survivor(*opened.parts)
     assert found.conf == ConfState(voters=(ONE, TWO, THREE, FOUR))
     assert (found.commit, found.last, found.last_term, found.term) == (4, 7, 4, 4)
     recover(*opened.parts)
@@ -237,28 +237,28 @@ def test_membership_is_read_from_both_the_log_and_the_image(path: Path) -> None:
 def test_an_unreadable_membership_change_is_corruption(path: Path) -> None:
     opened = Opened(path)
     opened.store.write([GroupUpdate(GROUP, None, [Entry(Index(7), Term(4), EntryKind.CHANGE, b"\xc1")])])
-    with pytest.raises(DamagedDataError, match="entry 7 is an invalid membership change"):
-        look(*opened.parts)
+    with pytest.raises(CorruptDataError, match="entry 7 is an invalid membership change"):
+        read_survivor(*opened.parts)
     opened.close()
 
 
 def test_recovery_clears_the_log_positions_of_dropped_replicas(path: Path) -> None:
-    """Otherwise the survivor could never lead a shard whose log is now shorter (`RaftNode.had`)."""
+    """Otherwise the survivor could never lead a shard whose log is now shorter (`RaftNode.position_at_removal`)."""
     opened = Opened(path)
-    opened.directory.keep_lives(
-        msgspec.json.encode(Lives(number=7, left={2: Had(Position(Term(3), Index(100)), (ONE,))}))
+    opened.directory.save_boot_history(
+        msgspec.json.encode(BootHistory(number=7, left={2: FormerReplica(Position(Term(3), Index(100)), (ONE,))}))
     )
     recover(*opened.parts)
-    lives = opened.directory.lives()
+    lives = opened.directory.read_boot_history()
     opened.close()
     assert lives is not None
-    assert msgspec.json.decode(lives, type=Lives) == Lives(number=7)
+    assert msgspec.json.decode(lives, type=BootHistory) == BootHistory(number=7)
 
 
 def test_the_recovery_marker_survives_a_restart(path: Path) -> None:
     opened = Opened(path)
     assert not complete_recovery(*opened.parts), "there was none"
-    opened.directory.become(structs.replace(opened.directory.identity, recovering=True))
+    opened.directory.set_identity(structs.replace(opened.directory.identity, recovering=True))
     opened.close()
     with DataDirectory(path) as directory:
         assert directory.identity.recovering

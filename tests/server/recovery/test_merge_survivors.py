@@ -10,14 +10,14 @@ from random import Random
 import pytest
 from storage.test_checkpoints import flip
 
-from redraft.cluster.changes import Found
+from redraft.cluster.changes import BootstrapCluster
 from redraft.cluster.metadata_group import Proposal, encode_proposal
 from redraft.cluster.records import NodeRecord
 from redraft.errors import StorageError, UserError
-from redraft.ids import CONFIG_GROUP, GroupId, Index, NodeId, Term
+from redraft.ids import METADATA_GROUP, GroupId, Index, NodeId, Term
 from redraft.keyspace.keyspace import Keyspace
 from redraft.raft.messages import ConfState, Entry, EntryKind, HardState, SnapshotMeta
-from redraft.server.recovery.merge_survivors import choose, choose_images, opened, unite
+from redraft.server.recovery.merge_survivors import choose, choose_images, merge, open_survivor
 from redraft.server.recovery.restore import RestoredShard, restore
 from redraft.server.store.shard_storage import DiskShardStorage
 from redraft.shard.shard import AppliedPoint, FlushPoint
@@ -26,7 +26,9 @@ from redraft.storage.log_store import GroupUpdate, LogStore
 from support.command_line import redraft
 
 ONE, TWO, THREE = map(NodeId, (1, 2, 3))
-FOUNDED = Found({node: NodeRecord(f"127.0.0.1:{7000 + node}", f"{node}") for node in (ONE, TWO, THREE)}, shards=2)
+FOUNDED = BootstrapCluster(
+    {node: NodeRecord(f"127.0.0.1:{7000 + node}", f"{node}") for node in (ONE, TWO, THREE)}, shards=2
+)
 CONF = ConfState(voters=(ONE, TWO, THREE))
 FIRST, SECOND = GroupId(1), GroupId(2)
 
@@ -44,7 +46,7 @@ def survivor(path: Path, node: int, ends: dict[GroupId, tuple[int, int]], cluste
         store = LogStore(directory.log_path)
         stack.callback(store.close)
         found = Entry(Index(1), Term(1), EntryKind.NORMAL, encode_proposal(Proposal(ONE, 1, FOUNDED)))
-        store.write([GroupUpdate(CONFIG_GROUP, HardState(Term(1), ONE, Index(1)), [found])])
+        store.write([GroupUpdate(METADATA_GROUP, HardState(Term(1), ONE, Index(1)), [found])])
         for group, (last, term) in ends.items():
             store.restore(group, SnapshotMeta(conf=CONF))
             store.write([GroupUpdate(group, HardState(Term(term), ONE, Index(1)), entries(group, last, term))])
@@ -55,11 +57,11 @@ def test_each_shard_comes_from_the_most_up_to_date_survivor(tmp_path: Path) -> N
     """A higher term beats a higher index, as in an election."""
     one = survivor(tmp_path / "n1", 1, {FIRST: (9, 2), SECOND: (9, 2)})
     two = survivor(tmp_path / "n2", 2, {FIRST: (8, 2), SECOND: (7, 3)})
-    with opened(one) as first, opened(two) as second:
+    with open_survivor(one) as first, open_survivor(two) as second:
         chosen = choose([first, second])
         assert {group: each.directory.path for group, each in chosen.items() if group} == {FIRST: one, SECOND: two}
-        unite(chosen, choose_images(chosen, [first, second]), tmp_path / "new")
-    with opened(tmp_path / "new") as new:
+        merge(chosen, choose_images(chosen, [first, second]), tmp_path / "new")
+    with open_survivor(tmp_path / "new") as new:
         for group, last, term in ((FIRST, 9, 2), (SECOND, 7, 3)):
             found = list(new.entries(group, Index(0)))
             assert found[:last] == entries(group, last, term)
@@ -68,7 +70,11 @@ def test_each_shard_comes_from_the_most_up_to_date_survivor(tmp_path: Path) -> N
 
 def test_survivors_of_different_clusters_are_not_merged(tmp_path: Path) -> None:
     one, two = (survivor(tmp_path / name, 1, {FIRST: (1, 1), SECOND: (1, 1)}, name) for name in ("a", "b"))
-    with opened(one) as first, opened(two) as second, pytest.raises(UserError, match="to different clusters"):
+    with (
+        open_survivor(one) as first,
+        open_survivor(two) as second,
+        pytest.raises(UserError, match="to different clusters"),
+    ):
         choose([first, second])
 
 
@@ -90,7 +96,7 @@ def test_a_node_does_not_start_from_an_incomplete_merge(tmp_path: Path) -> None:
 def with_image(path: Path, index: int, *, log_start: int = 0, is_damaged: bool = False) -> Path:
     """Give a survivor's first shard an image of an entry of term 1."""
     content, keyspace = Random(1).randbytes(5000), Keyspace().meta()
-    with opened(path) as remains:
+    with open_survivor(path) as remains:
         writer = DiskShardStorage(remains.images[FIRST], remains.store, FIRST).writer()
         writer.put(bytes(6) + b"key", b"\0" + content)
         remains.store.open_for_writing()
@@ -109,7 +115,7 @@ def test_an_intact_image_replaces_a_corrupt_one_and_the_best_log_is_kept(tmp_pat
     two = with_image(survivor(tmp_path / "n2", 2, ends | {FIRST: (last, 1)}), index)
     status, said = redraft("recover", "--dir", one, "--dir", two, "--to", tmp_path / "new", "--yes")
     assert (status, f"the one in {two} is used" in said) == (0, True), said
-    with opened(tmp_path / "new") as new:
+    with open_survivor(tmp_path / "new") as new:
         assert len([*new.images[FIRST].items()]) == 1
         assert [*new.entries(FIRST, Index(index))][: 9 - index] == entries(FIRST, 9, 1)[index:]
 
@@ -135,7 +141,7 @@ def test_a_log_that_is_complete_from_its_first_entry_needs_no_image(tmp_path: Pa
     two = with_image(survivor(tmp_path / "n2", 2, {FIRST: (8, 1), SECOND: (1, 1)}), 6, is_damaged=True)
     status, said = redraft("recover", "--dir", one, "--dir", two, "--to", tmp_path / "new", "--yes")
     assert (status, "repair" in said) == (0, False), said
-    with opened(tmp_path / "new") as new:
+    with open_survivor(tmp_path / "new") as new:
         assert [*new.entries(FIRST, new.flushed(FIRST))][:9] == entries(FIRST, 9, 1)
 
 
@@ -149,7 +155,7 @@ def test_an_image_that_cannot_be_opened_counts_as_corrupt(tmp_path: Path, broken
     status, said = redraft("recover", "--dir", one, "--dir", two, "--to", tmp_path / "new", "--yes")
     if len(broken) == 1:
         assert status == 0, said
-        with opened(tmp_path / "new") as new:
+        with open_survivor(tmp_path / "new") as new:
             assert len([*new.images[FIRST].items()]) == 1
     else:
         assert (status, "cannot be opened, and no other survivor has a substitute" in said) == (1, True), said

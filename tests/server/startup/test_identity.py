@@ -14,13 +14,13 @@ from trio.testing import MockClock
 from redraft.config.settings import Settings
 from redraft.errors import UserError
 from redraft.ids import NodeId
-from redraft.node.transport.handshake import GreetingError
+from redraft.node.transport.handshake import HandshakeError
 from redraft.server.net.certificates import Certificates
 from redraft.server.net.connection import Listener
 from redraft.server.net.stream import Stream
 from redraft.server.startup import identity as identity_module
 from redraft.server.startup import join
-from redraft.server.startup.identity import members_to_found, open_directory
+from redraft.server.startup.identity import open_directory, parse_initial_members
 from redraft.storage.directory import FORMAT, DataDirectory, NodeIdentity
 from redraft.storage.log_store import LogStore
 
@@ -30,7 +30,7 @@ LIST = "1=127.0.0.1:7001,2=127.0.0.1:7002,3=127.0.0.1:7003"
 def opened(path: Path, *words: str) -> DataDirectory:
     """Determine the identity as `server.app` does."""
     settings = Settings.from_command_line(["--dir", str(path), *words])
-    return open_directory(settings, members_to_found(settings), "127.0.0.1:7001", Certificates(settings))
+    return open_directory(settings, parse_initial_members(settings), "127.0.0.1:7001", Certificates(settings))
 
 
 def identity(path: Path, *words: str) -> NodeIdentity:
@@ -57,7 +57,7 @@ def test_require_bootstrap_refuses_an_implicit_bootstrap(path: Path) -> None:
 def test_an_implicit_bootstrap_with_a_secret_probes_and_warns_once(
     path: Path, caplog: pytest.LogCaptureFixture, ports: dict[str, int]
 ) -> None:
-    assert identity_module.may_found_again(Settings(dir=str(path), cluster_secret=b"s", **ports), {})
+    assert identity_module.needs_member_probe(Settings(dir=str(path), cluster_secret=b"s", **ports), {})
     assert identity(path, "--cluster-secret", "s") == identity(path, "--cluster-secret", "s")
     assert caplog.text.count("starting a new cluster") == 1
 
@@ -97,15 +97,15 @@ def test_initial_members_wait_for_each_other_unless_there_is_only_one(path: Path
 def test_an_unfinished_bootstrap_can_use_another_member_list(path: Path) -> None:
     first = identity(path, "--initial-cluster", LIST)
     with opened(path, "--initial-cluster", LIST) as directory:
-        directory.remember(NodeId(2), "met")
+        directory.save_incarnation(NodeId(2), "met")
         LogStore(directory.log_path).close()
     other = LIST.replace("7003", "7004")
     with opened(path, "--initial-cluster", other) as directory:
         assert directory.identity.cluster_id != first.cluster_id
         assert directory.identity.incarnation != first.incarnation
-        assert directory.met() == {}
+        assert directory.peer_incarnations() == {}
         assert not directory.log_path.exists()
-        directory.become(NodeIdentity(FORMAT, 1, "founded", [1, 2, 3]))
+        directory.set_identity(NodeIdentity(FORMAT, 1, "founded", [1, 2, 3]))
     assert identity(path, "--initial-cluster", LIST).cluster_id == "founded", "and from then on it may not"
 
 
@@ -116,7 +116,7 @@ def test_a_node_with_an_unfinished_bootstrap_can_join_instead(path: Path, monkey
     async def admitted(*_: Any) -> NodeIdentity:
         return NodeIdentity(FORMAT, 7, "theirs", [1, 2, 3], incarnation="new")
 
-    monkeypatch.setattr(identity_module, "ask_to_join", admitted)
+    monkeypatch.setattr(identity_module, "join_cluster", admitted)
     assert identity(path, "--join", "127.0.0.1:7002").node_id == 7
     assert identity(path, "--join", "127.0.0.1:7002").node_id == 7
 
@@ -124,7 +124,7 @@ def test_a_node_with_an_unfinished_bootstrap_can_join_instead(path: Path, monkey
 def test_a_removed_node_starts_only_to_rejoin(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise it would serve clients until rejected again. Its supervisor does not restart it."""
     with opened(path) as directory:
-        directory.become(structs.replace(directory.identity, removed=True))
+        directory.set_identity(structs.replace(directory.identity, removed=True))
     for words in ([], ["--join", "127.0.0.1:7002"]):
         with pytest.raises(UserError, match="node 1, which was removed from its cluster: use --rejoin") as told:
             identity(path, *words)
@@ -133,7 +133,7 @@ def test_a_removed_node_starts_only_to_rejoin(path: Path, monkeypatch: pytest.Mo
     async def admitted(*_: Any) -> NodeIdentity:
         return NodeIdentity(FORMAT, 7, "theirs", [1, 2, 3], incarnation="new")
 
-    monkeypatch.setattr(identity_module, "ask_to_join", admitted)
+    monkeypatch.setattr(identity_module, "join_cluster", admitted)
     assert identity(path, "--rejoin", "127.0.0.1:7002").node_id == 7
     assert identity(path).node_id == 7
 
@@ -168,7 +168,7 @@ def test_a_join_request_without_a_response_is_retried(
     monkeypatch.setattr(join, "connect", connect)
     settings = Settings.from_command_line(["--dir", str(path), "--join", "10.0.0.1:1"])
     clock = MockClock(autojump_threshold=0)
-    joined = trio.run(join.ask_to_join, settings, "10.0.0.4:1", None, clock=clock)
+    joined = trio.run(join.join_cluster, settings, "10.0.0.4:1", None, clock=clock)
     assert (joined.node_id, joined.incarnation) == (4, asked[0].decode())
     assert asked == asked[:1] * 2
     assert "cannot reach 10.0.0.1:1 yet: timed out" in caplog.text
@@ -191,23 +191,23 @@ def test_loopback_addresses_are_rejected_in_a_multi_host_cluster(
         return [b"address", asked] if words[1] == b"STATUS" else [4, b"theirs", [1], [1, asked]]
 
     async def connect(*_: object) -> Stream:
-        return Stream(socket.socket(), is_near=False)
+        return Stream(socket.socket(), is_local=False)
 
     monkeypatch.setattr(join, "ask", ask)
     monkeypatch.setattr(join, "connect", connect)
     settings = Settings.from_command_line(["--dir", str(path), "--join", "10.0.0.1:6379"])
     if said:
         with pytest.raises(UserError, match=f"other machines cannot reach {said}: list a reachable address"):
-            trio.run(join.ask_to_join, settings, own, None)
+            trio.run(join.join_cluster, settings, own, None)
     else:
-        assert trio.run(join.ask_to_join, settings, own, None).node_id == 4
+        assert trio.run(join.join_cluster, settings, own, None).node_id == 4
 
 
 def test_a_node_killed_while_joining_is_admitted_once(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The cluster may have admitted it already, and would reject a new name for the same address."""
     asked: list[bytes] = []
     answers: list[object] = [
-        KeyboardInterrupt(), GreetingError("it says: NOAUTH"), KeyboardInterrupt(), [4, b"theirs", [1], [1, b"h:1"]],
+        KeyboardInterrupt(), HandshakeError("it says: NOAUTH"), KeyboardInterrupt(), [4, b"theirs", [1], [1, b"h:1"]],
     ]  # fmt: skip
 
     async def ask(_: object, *words: bytes) -> object:
@@ -241,5 +241,5 @@ def test_a_failed_join_reports_the_last_error(path: Path, monkeypatch: pytest.Mo
     monkeypatch.setattr(join, "connect", connect)
     settings = Settings.from_command_line(["--dir", str(path), "--join", "10.0.0.1:1"])
     with pytest.raises(UserError, match=r"redraft: cannot reach 10\.0\.0\.1:1: Connection refused"):
-        trio.run(join.ask_to_join, settings, "10.0.0.4:1", None, clock=MockClock(autojump_threshold=0))
+        trio.run(join.join_cluster, settings, "10.0.0.4:1", None, clock=MockClock(autojump_threshold=0))
     assert not path.exists()

@@ -38,12 +38,12 @@ def greeting(sender: int) -> bytes:
 def test_initial_members_are_kept_waiting_and_later_members_are_detected(listener: Listener) -> None:
     with ExitStack() as stack:
         call(listener, stack).sendall(greeting(2))
-        (heard,) = member_probe.listen_for_members([listener], 16, founders=[1, 2])
-        ((founder, _),) = heard.early
-        assert stack.enter_context(founder).recv(1000) == greeting(2)
+        (heard,) = member_probe.probe_for_members([listener], 16, initial_members=[1, 2])
+        ((initial_member_id, _),) = heard.early
+        assert stack.enter_context(initial_member_id).recv(1000) == greeting(2)
         call(listener, stack).sendall(greeting(3))
         with pytest.raises(UserError, match=r"refusing to bootstrap.*stop the old cluster's nodes"):
-            member_probe.listen_for_members([listener], 16, founders=[1, 2])
+            member_probe.probe_for_members([listener], 16, initial_members=[1, 2])
 
 
 @pytest.mark.parametrize("maxclients", [1, 10_000])
@@ -53,20 +53,20 @@ def test_a_member_is_detected_behind_many_clients(listener: Listener, maxclients
             call(listener, stack)
         call(listener, stack).sendall(greeting(4))
         with pytest.raises(UserError, match="refusing to bootstrap"):
-            member_probe.listen_for_members([listener], maxclients)
+            member_probe.probe_for_members([listener], maxclients)
 
 
 def test_the_probe_reserves_descriptors_for_startup_and_keeps_the_first_clients(listener: Listener) -> None:
     with ExitStack() as stack:
         crowd = [call(listener, stack).getsockname() for _ in range(CROWD)]
-        (heard,) = member_probe.listen_for_members([listener], maxclients=16)
+        (heard,) = member_probe.probe_for_members([listener], maxclients=16)
         for sock, _ in heard.early:
             sock.close()
-    assert [peer for _, peer in heard.early] == crowd[:16] + crowd[-member_probe.SURPLUS_CALLERS :]
+    assert [peer for _, peer in heard.early] == crowd[:16] + crowd[-member_probe.EXTRA_CONNECTIONS :]
 
 
 def test_a_stream_of_connections_does_not_delay_startup(listener: Listener, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(member_probe, "OVERTIME_SECONDS", 0)
     with ExitStack() as stack:
         call(listener, stack)
-        assert member_probe.listen_for_members([listener], maxclients=16) == [listener]
+        assert member_probe.probe_for_members([listener], maxclients=16) == [listener]

@@ -12,7 +12,7 @@ import pytest
 
 from redraft.ids import FIRST_SHARD_GROUP, Index, NodeId, Term
 from redraft.keyspace.keyspace import Keyspace
-from redraft.raft.messages import OUTSIDE, ConfState, Entry, EntryKind, HardState, SnapshotMeta
+from redraft.raft.messages import NON_MEMBER, ConfState, Entry, EntryKind, HardState, SnapshotMeta
 from redraft.server.store import shard_storage
 from redraft.server.store.shard_storage import DiskShardStorage, open_shard
 from redraft.shard.shard import AppliedPoint, FlushPoint
@@ -70,7 +70,7 @@ def found(path: Path) -> tuple[int, int, int, ConfState, HardState]:
 
 
 WHOLE = (1, 4, 6, VOTERS, HardState(Term(4), NodeId(2), Index(5)))
-GONE = (0, 0, 0, OUTSIDE, HardState(Term(4), NodeId(2), Index(0)))
+GONE = (0, 0, 0, NON_MEMBER, HardState(Term(4), NodeId(2), Index(0)))
 
 
 def test_only_the_vote_is_kept(path: Path) -> None:
@@ -137,6 +137,6 @@ def test_a_dropped_replica_can_be_added_again(path: Path) -> None:
     flush = Keyspace().begin_flush(writer)
     while not flush.step(64):
         pass
-    writer.finish(FlushPoint(AppliedPoint(conf=OUTSIDE), Keyspace().meta()))
+    writer.finish(FlushPoint(AppliedPoint(conf=NON_MEMBER), Keyspace().meta()))
     opened.close()
     assert found(path)[:3] == (0, 0, 0)

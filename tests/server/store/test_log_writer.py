@@ -16,7 +16,7 @@ from redraft.node.shards.ready_loop import Persist
 from redraft.raft.config import RaftConfig
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import ConfState, SnapshotMeta, Vote, VoteReply
-from redraft.server.store.log_writer import Persistence
+from redraft.server.store.log_writer import LogWriter
 from redraft.storage.log_store import LogStore
 from redraft.storage.sideloaded import SIDELOADED_BYTES, numbers_in
 
@@ -29,14 +29,14 @@ class Member:
     def __init__(self, path: Path, appendfsync: str) -> None:
         self.store = LogStore(path)
         self.store.restore(FIRST_SHARD_GROUP, SnapshotMeta(conf=ConfState(voters=(ONE, TWO, THREE))))
-        self.persistence = Persistence(self.store, Settings(appendfsync=appendfsync))
+        self.persistence = LogWriter(self.store, Settings(appendfsync=appendfsync))
         self.raft = RaftNode(RaftConfig(ONE, pre_vote=False), self.store.group(FIRST_SHARD_GROUP), Index(0))
 
     def fsyncs_of_a_ready(self) -> int:
         """Persist pending state; return the number of fsyncs before it was reported durable."""
         before = self.persistence.fsyncs
         ready = self.raft.ready()
-        self.persistence.expect_us(0)  # on a slow disk a thread does it
+        self.persistence.seed_latency_us(0)  # on a slow disk a thread does it
         assert self.persistence.write([Persist(FIRST_SHARD_GROUP, self.raft, ready)], lambda: None)
         self.raft.advance(ready)
         return self.persistence.fsyncs - before
@@ -123,7 +123,7 @@ def test_a_large_entry_is_sideloaded_only_if_the_extra_fsync_is_cheap(
         member.persistence._mean_write_ns = 0
         member.fsyncs_of_a_ready()
     member.raft.propose(bytes(SIDELOADED_BYTES + 1))
-    member.persistence.expect_us(fsync_us)
+    member.persistence.seed_latency_us(fsync_us)
     member.persistence.write([Persist(FIRST_SHARD_GROUP, member.raft, member.raft.ready())], lambda: None)
     member.persistence.close()
     member.store.close()

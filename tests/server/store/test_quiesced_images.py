@@ -20,7 +20,7 @@ from redraft.storage.directory import DataDirectory
 from redraft.storage.log_store import LogStore
 from redraft.storage.open_images import OpenImages
 
-RESTING = GroupId(FIRST_SHARD_GROUP + 1)
+QUIESCENCE = GroupId(FIRST_SHARD_GROUP + 1)
 
 
 @pytest.fixture
@@ -29,7 +29,7 @@ def storages(tmp_path: Path) -> Iterator[list[DiskShardStorage]]:
     directory = DataDirectory(tmp_path / "n1")
     store = LogStore(directory.log_path)
     opened = OpenImages(threading.RLock(), 1)
-    made = [open_shard(directory, store, group, opened) for group in (FIRST_SHARD_GROUP, RESTING)]
+    made = [open_shard(directory, store, group, opened) for group in (FIRST_SHARD_GROUP, QUIESCENCE)]
     opened.open_first([storage.image for storage in made])
     yield made
     for storage in made:

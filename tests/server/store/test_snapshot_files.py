@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from redraft.errors import DamagedDataError
+from redraft.errors import CorruptDataError
 from redraft.server.store.snapshot_files import File, IncomingFiles, list_files
 
 CONTENTS = st.dictionaries(st.sampled_from("abcdef"), st.binary(max_size=40), min_size=1)
@@ -35,7 +35,7 @@ def test_interrupted_transfers_converge_on_the_files_sent_last(
             incoming = IncomingFiles(directory, files_of(contents))
             try:
                 incoming.write(memoryview(missing_of(contents, incoming.held)[:breaks_after]))
-            except DamagedDataError as error:
+            except CorruptDataError as error:
                 pytest.fail(f"what was held is of another file: {error}")
             incoming.close()
         incoming = IncomingFiles(directory, files_of(last))
@@ -80,6 +80,6 @@ def test_a_prefix_corrupted_by_a_crash_is_detected_on_completion(tmp_path: Path)
     (directory / "1.sst").write_bytes(b"\0" * 60)
     incoming = IncomingFiles(directory, files_of(sent))
     assert incoming.held == [60]
-    with pytest.raises(DamagedDataError, match="checksum mismatch"):
+    with pytest.raises(CorruptDataError, match="checksum mismatch"):
         incoming.write(memoryview(b"x" * 40))
     assert IncomingFiles(directory, files_of(sent)).held == [0]

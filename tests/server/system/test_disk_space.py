@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from redraft.server.system.disk_space import DiskRoom
+from redraft.server.system.disk_space import DiskSpaceMonitor
 
 
 def test_a_warning_is_logged_at_ten_percent_free_and_at_each_halving(
@@ -18,12 +18,12 @@ def test_a_warning_is_logged_at_ten_percent_free_and_at_each_halving(
     def stat(_: str) -> Any:
         return SimpleNamespace(f_blocks=100_000, f_bavail=int(free * 1000), f_frsize=1 << 20)
 
-    room = DiskRoom("/data", stat)
+    monitor = DiskSpaceMonitor("/data", stat)
     told = []
     for free in (10.5, 10, 9.9, 9, 5, 4.9, 4, 2.4, 9.9, 11, 13, 13, 9.9):
         caplog.clear()
-        room.look()
-        assert room.free_percent == free
+        monitor.sample()
+        assert monitor.free_percent == free
         told += [(free, message) for message in caplog.messages]
     nearly_full = "the disk of /data is nearly full: %s%% (%d MB) free; the node stops if a write fails"
     assert told == [
@@ -42,9 +42,9 @@ def test_a_rapidly_filling_disk_is_reported_regardless_of_free_space(caplog: pyt
     def stat(_: str) -> Any:
         return SimpleNamespace(f_blocks=150, f_bavail=next(left), f_frsize=1 << 20)
 
-    room = DiskRoom("/data", stat)
+    monitor = DiskSpaceMonitor("/data", stat)
     for _ in free:
-        room.look()
+        monitor.sample()
     soon_full = "the disk of /data will soon be full: 60.0% (90 MB) free; the node stops if a write fails"
     assert caplog.messages == [soon_full, "the disk of /data has enough space again: 40.0% free"]
 
@@ -53,6 +53,6 @@ def test_a_failed_disk_query_is_ignored(caplog: pytest.LogCaptureFixture) -> Non
     def stat(_: str) -> Any:
         raise OSError(5, "Input/output error")
 
-    room = DiskRoom("/data", stat)
-    room.look()
-    assert (room.free_percent, caplog.messages) == (100.0, [])
+    monitor = DiskSpaceMonitor("/data", stat)
+    monitor.sample()
+    assert (monitor.free_percent, caplog.messages) == (100.0, [])

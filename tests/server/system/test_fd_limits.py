@@ -13,14 +13,14 @@ import pytest
 
 from redraft.config.settings import Settings
 from redraft.errors import CommandError
-from redraft.node.replica.flusher import MOST_FLUSHES
+from redraft.node.replica.flusher import MAX_FLUSHES
 from redraft.server.process_info import SystemProcess
 from redraft.server.system import fd_limits
-from redraft.server.system.fd_limits import make_room
+from redraft.server.system.fd_limits import apply_fd_limits
 from redraft.server.system.logs import start_logging
 from redraft.server.web import listener, node_view
-from redraft.storage.open_images import FILES_OF_AN_IMAGE, MOST_OPEN, OpenImages
-from redraft.storage.rocks import most_open_files
+from redraft.storage.open_images import FILES_PER_IMAGE, MAX_OPEN, OpenImages
+from redraft.storage.rocks import max_open_files
 from redraft.storage.sizes import bytes_of_files
 
 
@@ -40,13 +40,13 @@ class Limit:
 
 
 def files_of_databases(limit: Limit) -> int:
-    return fd_limits.DATABASES * most_open_files(limit.soft)
+    return fd_limits.DATABASES * max_open_files(limit.soft)
 
 
 @pytest.mark.parametrize("hard", [resource.RLIM_INFINITY, 1 << 20])
 def test_the_soft_limit_is_raised_to_what_the_clients_need(monkeypatch: pytest.MonkeyPatch, hard: int) -> None:
     limit, settings = Limit(monkeypatch, 1024, hard), Settings()
-    make_room(settings, OpenImages())
+    apply_fd_limits(settings, OpenImages())
     assert settings.maxclients == 10_000
     assert limit.soft >= 10_000 + fd_limits.RESERVED + files_of_databases(limit)
 
@@ -56,7 +56,7 @@ def test_maxclients_is_lowered_and_logged_if_the_limit_cannot_be_raised(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, limit: int
 ) -> None:
     made, settings = Limit(monkeypatch, limit, limit), Settings()
-    make_room(settings, OpenImages())
+    apply_fd_limits(settings, OpenImages())
     (line,) = [record.getMessage() for record in caplog.records]
     assert line == (
         f"the limit of {limit} file descriptors (ulimit -n) allows only {settings.maxclients} clients:"
@@ -68,15 +68,15 @@ def test_maxclients_is_lowered_and_logged_if_the_limit_cannot_be_raised(
 
 
 def test_an_http_port_has_descriptors_of_its_own() -> None:
-    assert listener.MOST_CONNECTIONS + 2 * node_view.MOST_AT_ONCE < fd_limits.HTTP
+    assert listener.MAX_CONNECTIONS + 2 * node_view.MAX_CONCURRENT < fd_limits.HTTP
 
 
 def test_maxclients_cannot_exceed_the_descriptor_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     limit, settings = Limit(monkeypatch, 1024, 4096), Settings(maxclients=100)
-    make_room(settings, OpenImages())
+    apply_fd_limits(settings, OpenImages())
     settings.set_many([(b"maxclients", b"1000")])
     assert limit.soft > 1000
-    fits = 4096 - fd_limits.RESERVED - fd_limits.DATABASES * most_open_files(4096)
+    fits = 4096 - fd_limits.RESERVED - fd_limits.DATABASES * max_open_files(4096)
     with pytest.raises(CommandError) as refused:
         settings.set_many([(b"maxclients", b"10000")])
     assert refused.value.text == (
@@ -89,19 +89,19 @@ def test_maxclients_cannot_exceed_the_descriptor_limit(monkeypatch: pytest.Monke
 @pytest.mark.parametrize("hard", [1024, 4096, 12_000, 1 << 20])
 def test_open_images_use_only_descriptors_not_needed_for_clients(monkeypatch: pytest.MonkeyPatch, hard: int) -> None:
     limit, settings, images = Limit(monkeypatch, 1024, hard), Settings(), OpenImages()
-    make_room(settings, images)
-    others = settings.maxclients + fd_limits.RESERVED + most_open_files(limit.soft)
-    assert others + images.most * FILES_OF_AN_IMAGE <= limit.soft
-    assert images.most == MOST_OPEN if hard == 1 << 20 else MOST_FLUSHES < images.most < MOST_OPEN
+    apply_fd_limits(settings, images)
+    others = settings.maxclients + fd_limits.RESERVED + max_open_files(limit.soft)
+    assert others + images.max_open * FILES_PER_IMAGE <= limit.soft
+    assert images.max_open == MAX_OPEN if hard == 1 << 20 else MAX_FLUSHES < images.max_open < MAX_OPEN
 
 
 def test_fewer_clients_leave_room_for_more_images(monkeypatch: pytest.MonkeyPatch) -> None:
     settings, images = Settings(), OpenImages()
     Limit(monkeypatch, 4096, 4096)
-    make_room(settings, images)
-    few = images.most
-    settings.set_many([(b"maxclients", b"%d" % (settings.maxclients - 50 * FILES_OF_AN_IMAGE))])
-    assert images.most == few + 50
+    apply_fd_limits(settings, images)
+    few = images.max_open
+    settings.set_many([(b"maxclients", b"%d" % (settings.maxclients - 50 * FILES_PER_IMAGE))])
+    assert images.max_open == few + 50
 
 
 def test_reading_memory_usage_needs_no_new_descriptor(monkeypatch: pytest.MonkeyPatch) -> None:

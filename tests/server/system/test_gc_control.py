@@ -20,7 +20,7 @@ class Cycle:
 
 @pytest.fixture(autouse=True)
 def by_hand() -> Iterator[None]:
-    gc_control.take_over()
+    gc_control.enable_manual_gc()
     yield
     gc.unfreeze()
     gc.enable()
@@ -34,9 +34,9 @@ def test_young_garbage_is_collected() -> None:
 
 
 def test_loaded_data_is_not_scanned_during_or_after_loading() -> None:
-    with gc_control.none_collected():
+    with gc_control.gc_suspended():
         read = weakref.ref(Cycle())
-        with gc_control.none_collected():
+        with gc_control.gc_suspended():
             pass
         gc_control.collect_young()
         assert read() is not None

@@ -13,24 +13,24 @@ import pytest
 
 from redraft.server.system import sd_notify
 
-PATIENCE_SECONDS = 60
+TIMEOUT_SECONDS = 60
 
 
 def test_a_server_notifies_systemd_of_its_state(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify:
         notify.bind(str(tmp_path / "notify"))
-        notify.settimeout(PATIENCE_SECONDS)
+        notify.settimeout(TIMEOUT_SECONDS)
         words = [sys.executable, "-m", "redraft", "server", "--dir", str(tmp_path / "data"), "--port", "0"]
         environment = {**os.environ, "NOTIFY_SOCKET": str(tmp_path / "notify")}
         server = subprocess.Popen(words, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         assert notify.recv(100) == b"READY=1"
         assert notify.recv(100) == b"WATCHDOG=1"
         server.send_signal(signal.SIGTERM)
-        assert server.wait(PATIENCE_SECONDS) == 0
+        assert server.wait(TIMEOUT_SECONDS) == 0
 
 
 def test_notifications_are_skipped_without_a_listener(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "nothing"))
-    sd_notify.tell("READY=1")
+    sd_notify.notify("READY=1")
     monkeypatch.delenv("NOTIFY_SOCKET")
-    sd_notify.tell("READY=1")
+    sd_notify.notify("READY=1")

@@ -16,7 +16,7 @@ from redraft.resp.client import ErrorReply
 from redraft.server.loop.reactor import Reactor
 from redraft.server.net.resp_client import Client, StepError, Words
 from redraft.server.net.stream import Stream
-from redraft.server.transfer.migrate import KEPT_SECONDS, KeptClients, Migrations
+from redraft.server.transfer.migrate import IDLE_SECONDS, ConnectionCache, MigrateRunner
 from support import world
 from support.processes import ReplyError
 
@@ -37,14 +37,14 @@ class Source(Client):
         return asked(self._client, commands)
 
 
-class Carrier(Migrations):
+class Carrier(MigrateRunner):
     """Migrates keys to another test node, and runs `meanwhile` on the source after the first."""
 
     def __init__(self, here: world.Client, there: world.Client, meanwhile: str, *, breaks: bool) -> None:
         super().__init__(cast(Reactor, None), lambda task: None)
         self._here, self._there, self._meanwhile, self._breaks = here, there, meanwhile, breaks
 
-    async def _bring(self, migration: Migration, restores: list[Words]) -> list[Any]:
+    async def _send(self, migration: Migration, restores: list[Words]) -> list[Any]:
         if self._breaks and not self._meanwhile:
             raise StepError(WRITING)
         replies = asked(self._there, restores)
@@ -84,25 +84,25 @@ def test_writes_during_migrate_are_not_lost(write: str, breaks: bool) -> None:
 
 def test_a_connection_is_reused_and_closed_when_idle() -> None:
     async def keep_for_a_while() -> None:
-        kept, place = KeptClients(), ("target", 1)
+        cache, address = ConnectionCache(), ("target", 1)
         ends = [socket.socketpair() for _ in range(2)]
         old, new = (Client(Stream(here)) for here, _ in ends)
-        kept.keep(place, old)
-        await trio.sleep(KEPT_SECONDS / 2)
-        kept.keep(place, new)
-        assert kept.maybe_take(("other", 1)) is None
-        assert kept.maybe_take(place) is new
-        kept.keep(place, new)
-        kept.close_idle()
-        assert len(kept) == 2
-        await trio.sleep(KEPT_SECONDS * 0.6)
-        kept.close_idle()
-        assert len(kept) == 1
+        cache.keep(address, old)
+        await trio.sleep(IDLE_SECONDS / 2)
+        cache.keep(address, new)
+        assert cache.maybe_take(("other", 1)) is None
+        assert cache.maybe_take(address) is new
+        cache.keep(address, new)
+        cache.close_idle()
+        assert len(cache) == 2
+        await trio.sleep(IDLE_SECONDS * 0.6)
+        cache.close_idle()
+        assert len(cache) == 1
         assert ends[0][1].recv(1) == b""  # hung up
-        await trio.sleep(KEPT_SECONDS)
-        kept.close_idle()
-        assert len(kept) == 0
-        assert kept.maybe_take(place) is None
+        await trio.sleep(IDLE_SECONDS)
+        cache.close_idle()
+        assert len(cache) == 0
+        assert cache.maybe_take(address) is None
         for _, there in ends:
             there.close()
 

@@ -12,7 +12,7 @@ import pytest
 from redraft.rdb.file import FileReader, Key
 from support.processes import Connection, ReplyError, Server
 
-PATIENCE_SECONDS = 30
+TIMEOUT_SECONDS = 30
 
 
 def copies(server: Server) -> list[str]:
@@ -22,7 +22,7 @@ def copies(server: Server) -> list[str]:
 
 def asking(server: Server, *, filter_only: bytes | None = None) -> socket.socket:
     """A client that has sent SYNC, optionally after a filter, and is receiving an RDB file."""
-    client = socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS)
+    client = socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS)
     if filter_only is not None:
         client.sendall(b'REPLCONF rdb-filter-only "%s"\r\n' % filter_only)
         assert client.recv(5) == b"+OK\r\n"
@@ -75,7 +75,7 @@ def test_psync_serves_tools_and_rejects_replicas(server: Server) -> None:
     connection = Connection(server.port)
     connection("SET", "k", "v")
     assert connection("REPLCONF", "listening-port", 1, "capa", "eof") == b"OK"
-    with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as client:
+    with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as client:
         client.sendall(b"PSYNC ? -1\r\n")
         file = client.makefile("rb")
         word, identity, offset = file.readline().split()
@@ -97,7 +97,7 @@ def test_a_disconnect_leaves_no_temporary_files(server: Server) -> None:
     assert len(copies(server)) == 1
     assert connection("SET", "others", "are served") == b"OK"
     leaving.close()
-    until = time.monotonic() + PATIENCE_SECONDS
+    until = time.monotonic() + TIMEOUT_SECONDS
     while copies(server):
         assert time.monotonic() < until
         time.sleep(0.01)

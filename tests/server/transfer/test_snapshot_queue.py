@@ -16,7 +16,7 @@ from redraft.raft.messages import SnapshotMeta
 from redraft.raft.progress import Progress
 from redraft.server.store.snapshot_files import File
 from redraft.server.transfer import snapshots
-from redraft.server.transfer.snapshot_queue import AGAIN_SECONDS, INSTALL_SECONDS, MOST_AT_ONCE, SnapshotQueue
+from redraft.server.transfer.snapshot_queue import INSTALL_SECONDS, MAX_CONCURRENT, RETRY_SECONDS, SnapshotQueue
 
 SECONDS = 10
 """The duration of a snapshot transfer."""
@@ -33,7 +33,7 @@ class Sender:
         self.begun: list[tuple[int, int]] = []
         self.failed: list[tuple[int, int]] = []
         self.under_way = self.most = 0
-        self.sides = [self._side(group) for group in range(1, shards + 1)]
+        self.shards = [self._side(group) for group in range(1, shards + 1)]
         self.queue = SnapshotQueue(
             SimpleNamespace(linked=lambda peer: peer not in self.unlinked), self._bring, lambda: None
         )
@@ -44,14 +44,14 @@ class Sender:
             progress.wait_for_snapshot()
         return SimpleNamespace(
             shard=SimpleNamespace(group=group, raft=SimpleNamespace(leader=SimpleNamespace(followers=followers))),
-            flusher=SimpleNamespace(needed_behind={}),
+            flusher=SimpleNamespace(snapshot_pins={}),
             sending_snapshots={},
             on_snapshot_failed=lambda peer: self.failed.append((group, peer)),
         )
 
-    async def _bring(self, side: Any, peer: NodeId) -> bool:
-        self.begun.append((side.shard.group, peer))
-        side.flusher.needed_behind[peer] = 1
+    async def _bring(self, shard_ctx: Any, peer: NodeId) -> bool:
+        self.begun.append((shard_ctx.shard.group, peer))
+        shard_ctx.flusher.snapshot_pins[peer] = 1
         self.under_way += 1
         self.most = max(self.most, self.under_way)
         await (trio.sleep_forever() if peer in self.stalled else trio.sleep(SECONDS))
@@ -61,8 +61,8 @@ class Sender:
     async def want_all(self, nursery: trio.Nursery) -> None:
         """Raft asks for all snapshots, node by node."""
         for peer in self.peers:
-            for side in self.sides:
-                nursery.start_soon(self.queue.send, side, peer)
+            for shard_ctx in self.shards:
+                nursery.start_soon(self.queue.send, shard_ctx, peer)
                 await trio.sleep(0.001)
 
 
@@ -74,19 +74,19 @@ async def test_a_node_that_lacks_400_shards_gets_them_one_after_the_other(autoju
     assert sender.most == 1
     assert sender.begun == [(group, 2) for group in range(1, 401)]
     assert trio.current_time() == pytest.approx(400 * SECONDS + INSTALL_SECONDS)
-    assert not any(side.flusher.needed_behind for side in sender.sides)
+    assert not any(shard_ctx.flusher.snapshot_pins for shard_ctx in sender.shards)
 
 
 async def test_many_nodes_share_a_few_concurrent_transfers_fairly(autojump_clock: MockClock) -> None:
-    sender = Sender(5, 2 * MOST_AT_ONCE)
+    sender = Sender(5, 2 * MAX_CONCURRENT)
     async with trio.open_nursery() as nursery:
         await sender.want_all(nursery)
-    assert sender.most == MOST_AT_ONCE
+    assert sender.most == MAX_CONCURRENT
     assert sender.begun == [(group, peer) for group in range(1, 6) for peer in sender.peers]
 
 
 async def test_nodes_that_stall_do_not_hold_up_the_others(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    sender = Sender(20, MOST_AT_ONCE)
+    sender = Sender(20, MAX_CONCURRENT)
     *stalled, well = sender.peers
     sender.stalled = {*stalled}
     await sender.want_all(nursery)
@@ -100,7 +100,7 @@ async def test_no_image_is_copied_for_an_unreachable_node(autojump_clock: MockCl
     async with trio.open_nursery() as nursery:
         await sender.want_all(nursery)
     assert (sender.begun, len(sender.failed)) == ([], 20)
-    assert trio.current_time() < 2 * AGAIN_SECONDS
+    assert trio.current_time() < 2 * RETRY_SECONDS
 
 
 async def test_a_failed_snapshot_is_reported_to_raft_and_the_next_one_starts(autojump_clock: MockClock) -> None:
@@ -126,7 +126,7 @@ async def test_a_queued_snapshot_that_is_no_longer_needed_is_dropped(
     sender = Sender(3, 1)
     async with trio.open_nursery() as nursery:
         await sender.want_all(nursery)
-        change(sender.sides[1].shard.raft)
+        change(sender.shards[1].shard.raft)
     assert (sender.begun, sender.failed) == ([(1, 2), (3, 2)], [])
 
 
@@ -140,7 +140,7 @@ async def test_a_stalled_receiver_loses_its_transfer_slot(autojump_clock: MockCl
             return b"*1\r\n:0\r\n"
 
     (tmp_path / "a").write_bytes(b"records")
-    contents = snapshots.Contents(SnapshotMeta(), [File("a", 7, 0)])
-    with trio.move_on_after(snapshots.ANSWER_SECONDS) as patience, pytest.raises(trio.TooSlowError):
-        await snapshots._send(Stalling(), tmp_path, contents, lambda _: None)  # type: ignore[arg-type]
+    manifest = snapshots.SnapshotManifest(SnapshotMeta(), [File("a", 7, 0)])
+    with trio.move_on_after(snapshots.REPLY_TIMEOUT_SECONDS) as patience, pytest.raises(trio.TooSlowError):
+        await snapshots._send(Stalling(), tmp_path, manifest, lambda _: None)  # type: ignore[arg-type]
     assert not patience.cancelled_caught

@@ -17,7 +17,7 @@ from redraft.node.transport.framing import FrameError
 from redraft.raft.messages import SnapshotMeta
 from redraft.resp.reply import OK
 from redraft.server.store.snapshot_files import File
-from redraft.server.transfer.snapshots import Contents, Place, SnapshotReceiver
+from redraft.server.transfer.snapshots import SnapshotManifest, SnapshotReceiver, SnapshotStaging
 
 
 class Disk:
@@ -57,12 +57,12 @@ class Receiver:
         self.installs = False
         self.place = Disk(directory)
         self.node = SimpleNamespace(
-            prepared_snapshot=None, reads_snapshot=False, desk=SimpleNamespace(outgoing={}), shutdown_requested=None,
+            prepared_snapshot=None, reads_snapshot=False, registry=SimpleNamespace(outgoing={}), shutdown_requested=None,
             jobs=SimpleNamespace(add=lambda run, done: self.jobs.append((run, done))),
             shard=SimpleNamespace(raft=SimpleNamespace(installs=False), flushed=0, group=FIRST_SHARD_GROUP),
         )  # fmt: skip
         self.node.whole = self.node
-        self.beside = Place(self.node, self.node.sides[0], self.place)  # type: ignore[arg-type]
+        self.beside = SnapshotStaging(self.node, self.node.shards[0], self.place)  # type: ignore[arg-type]
 
     def accept(self, session: Session, node: NodeId) -> SnapshotReceiver:
         return SnapshotReceiver(self.node, {FIRST_SHARD_GROUP: self.beside}, session, node)  # type: ignore[arg-type]
@@ -75,8 +75,8 @@ class Receiver:
 
 
 def head(index: int, data: bytes, group: GroupId = FIRST_SHARD_GROUP) -> bytes:
-    contents = Contents(SnapshotMeta(Index(index), Term(1)), [File("a", len(data), zlib.crc32(data))], group)
-    encoded = msgspec.msgpack.encode(contents)
+    manifest = SnapshotManifest(SnapshotMeta(Index(index), Term(1)), [File("a", len(data), zlib.crc32(data))], group)
+    encoded = msgspec.msgpack.encode(manifest)
     return struct.pack("<I", len(encoded)) + encoded
 
 
@@ -131,11 +131,11 @@ def test_a_snapshot_being_read_or_installed_is_not_replaced(receiver: Receiver) 
     receiver.run_jobs()
     assert receiver.node.prepared_snapshot == 10
     assert session.answers == [[0], OK]
-    receiver.node.shard.raft.installs = True
+    receiver.node.shard.raft.has_pending_snapshot = True
     with pytest.raises(FrameError, match="another snapshot is being read or installed"):
         begin(receiver, 2, head(20, b"y" * 100))
     assert receiver.node.prepared_snapshot == 10
-    receiver.node.shard.raft.installs = False
+    receiver.node.shard.raft.has_pending_snapshot = False
     third, _ = begin(receiver, 2, head(20, b"y" * 100))
     receiver.run_jobs()
     third.receive(b"y" * 100)

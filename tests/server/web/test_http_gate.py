@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 from starlette.responses import PlainTextResponse
 
-from redraft.http.gate import Gate
+from redraft.http.gate import AccessControl
 
 NEAR, FAR = "127.0.0.1", "192.0.2.7"
 BASIC = "Basic " + base64.b64encode(b"default:secret").decode()
 
 
-class Door:
+class Fencing:
     """A stub with the parts of the node that access control uses."""
 
     def __init__(self, password: bytes, protected_mode: bool = True) -> None:
@@ -27,12 +27,17 @@ class Door:
     def is_protected_from(self, host: str) -> bool:
         return self.is_protected() and host != NEAR
 
-    def lets_in(self, user: bytes, password: bytes, client: str) -> bool:
+    def authenticate(self, user: bytes, password: bytes, client: str) -> bool:
         return user == b"default" and (not self._password or password == self._password)
 
 
 async def status(
-    door: Door, method: str = "GET", path: str = "/status", host: str = NEAR, name: str = "127.0.0.1:80", **headers: str
+    fencing: Fencing,
+    method: str = "GET",
+    path: str = "/status",
+    host: str = NEAR,
+    name: str = "127.0.0.1:80",
+    **headers: str,
 ) -> int:
     """Return a request's status, 200 if it is admitted. `name` is the host name that the client uses."""
     found = []
@@ -43,15 +48,15 @@ async def status(
 
     pairs = [(name.encode(), value.encode()) for name, value in {"host": name, **headers}.items()]
     scope = {"type": "http", "method": method, "path": path, "headers": pairs, "client": (host, 5)}
-    await Gate(PlainTextResponse("in"), door)(scope, None, send)  # type: ignore[arg-type]
+    await AccessControl(PlainTextResponse("in"), fencing)(scope, None, send)  # type: ignore[arg-type]
     return int(found[0])
 
 
 async def test_without_a_password_only_loopback_clients_are_admitted() -> None:
-    assert await status(Door(b"")) == 200
-    assert await status(Door(b""), host=FAR) == 403
-    assert await status(Door(b""), host=FAR, path="/livez") == 403
-    assert await status(Door(b"", protected_mode=False), host=FAR) == 200
+    assert await status(Fencing(b"")) == 200
+    assert await status(Fencing(b""), host=FAR) == 403
+    assert await status(Fencing(b""), host=FAR, path="/livez") == 403
+    assert await status(Fencing(b"", protected_mode=False), host=FAR) == 200
 
 
 @pytest.mark.parametrize(
@@ -71,13 +76,13 @@ async def test_without_a_password_only_loopback_clients_are_admitted() -> None:
     ],
 )
 async def test_a_configured_password_is_required(header: str, answer: int) -> None:
-    assert await status(Door(b"secret"), host=FAR, authorization=header) == answer
+    assert await status(Fencing(b"secret"), host=FAR, authorization=header) == answer
 
 
 async def test_a_load_balancer_needs_no_password() -> None:
-    assert await status(Door(b"secret"), host=FAR) == 401
-    assert await status(Door(b"secret"), host=FAR, path="/livez") == 200
-    assert await status(Door(b"secret"), host=FAR, path="/readyz") == 200
+    assert await status(Fencing(b"secret"), host=FAR) == 401
+    assert await status(Fencing(b"secret"), host=FAR, path="/livez") == 200
+    assert await status(Fencing(b"secret"), host=FAR, path="/readyz") == 200
 
 
 @pytest.mark.parametrize(
@@ -85,13 +90,13 @@ async def test_a_load_balancer_needs_no_password() -> None:
     [("localhost", 200), ("localhost:8080", 200), ("[::1]:8080", 200), ("evil.example", 403), ("", 403), ("[", 403)],
 )
 async def test_dns_rebinding_is_rejected(name: str, answer: int) -> None:
-    assert await status(Door(b""), name=name) == answer
-    assert await status(Door(b"", protected_mode=False), name=name) == 200
+    assert await status(Fencing(b""), name=name) == answer
+    assert await status(Fencing(b"", protected_mode=False), name=name) == 200
 
 
 async def test_cross_origin_writes_are_rejected() -> None:
-    assert await status(Door(b""), "PUT", origin="http://127.0.0.1:80") == 200
-    assert await status(Door(b""), "PUT") == 200
+    assert await status(Fencing(b""), "PUT", origin="http://127.0.0.1:80") == 200
+    assert await status(Fencing(b""), "PUT") == 200
     for origin in ("http://evil.example", "http://127.0.0.1:81", "null", "http://["):
-        assert await status(Door(b""), "PUT", origin=origin) == 403
-        assert await status(Door(b""), "GET", origin=origin) == 200
+        assert await status(Fencing(b""), "PUT", origin=origin) == 403
+        assert await status(Fencing(b""), "GET", origin=origin) == 200

@@ -118,7 +118,7 @@ async def test_a_batch_is_written_in_order(house: HttpHouse) -> None:
 
 
 async def test_an_oversized_body_is_rejected_with_a_reason(house: HttpHouse, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(node_view, "MOST_BODY_BYTES", 1 << 20)
+    monkeypatch.setattr(node_view, "MAX_BODY_BYTES", 1 << 20)
     assert (await house.ask("PUT", "/kv/a", bytes(1 << 20))).status == 204
     assert (await house.ask("PUT", "/kv/a", bytes(8 << 20))).status == 413
     assert (await house.ask("PUT", "/nothing", bytes(8 << 20))).status == 404
@@ -136,11 +136,11 @@ async def test_members_can_be_listed_and_removed(house: HttpHouse) -> None:
 async def test_a_client_can_be_redirected_to_the_leader(house: HttpHouse, monkeypatch: pytest.MonkeyPatch) -> None:
     port, members = house.http.port, house.world.node.members
     assert (await house.ask("PUT", "/kv/a?redirect=1", b"v")).status == 204
-    for side in house.world.node.sides:
-        monkeypatch.setattr(side.redirect, "leader", lambda: 2)
+    for shard_ctx in house.world.node.shards:
+        monkeypatch.setattr(shard_ctx.redirect, "leader", lambda: 2)
     monkeypatch.setattr(members, "address", {1: "[fd00::1]:6379", 2: "[fd00::2]:6379"}.get)
     answer = await house.ask("PUT", "/kv/%FF?redirect=1&nx=1", b"v")
     assert (answer.status, answer.headers["location"]) == (307, f"http://[fd00::2]:{port}/kv/%FF?redirect=1&nx=1")
     assert (await house.ask("GET", "/kv/a")).body == b"v"
-    monkeypatch.setattr(members, "address", lambda _: members.address_here)
+    monkeypatch.setattr(members, "address", lambda _: members.own_address)
     assert (await house.ask("GET", "/kv/a?redirect=1")).body == b"v"

@@ -70,7 +70,7 @@ async def test_overview_shows_health_clients_and_errors(house: HttpHouse) -> Non
     shown = " ".join(Page(await house.ask("GET", "/")).text.split())
     assert "ERR 1" in shown
     assert "<worker> client|setname" in shown
-    house.world.node.wall_clocks.is_wrong = True
+    house.world.node.clock_offsets.is_skewed = True
     assert "this node's clock is out of sync" in Page(await house.ask("GET", "/")).text
 
 

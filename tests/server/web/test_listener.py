@@ -19,7 +19,7 @@ from prometheus_client import Metric
 from prometheus_client.openmetrics import parser as openmetrics
 from prometheus_client.parser import text_string_to_metric_families
 
-from redraft.common.log_throttle import Often
+from redraft.common.log_throttle import LogThrottle
 from redraft.node.status.metrics import METRICS
 from redraft.server.net.resp_client import Client
 from redraft.server.net.stream import connect
@@ -98,7 +98,7 @@ async def test_http_uses_the_redis_password(house: HttpHouse) -> None:
     assert (await house.ask("GET", "/status")).status == 401
     assert (await house.ask("GET", "/status", Authorization="Bearer wrong")).status == 401
     assert (await house.ask("GET", "/status", Authorization="Bearer secret")).status == 200
-    assert [(each.name, each.count) for each in node.observer.access_log.entries] == [("http", 1)]
+    assert [(each.name, each.count) for each in node.observer.acl_log.entries] == [("http", 1)]
 
 
 async def ask_by_http_2(house: HttpHouse) -> None:
@@ -140,9 +140,9 @@ async def test_a_closed_connection_is_freed(house: HttpHouse) -> None:
 
 
 @pytest.fixture(autouse=True)
-def often(monkeypatch: pytest.MonkeyPatch) -> None:
+def log_throttle(monkeypatch: pytest.MonkeyPatch) -> None:
     """Reset the throttle on error logging."""
-    monkeypatch.setattr(listener, "_often", Often(time.monotonic_ns))
+    monkeypatch.setattr(listener, "_log_throttle", LogThrottle(time.monotonic_ns))
 
 
 async def test_an_internal_error_is_reported_and_the_next_request_is_served(
@@ -192,11 +192,11 @@ async def test_the_node_survives_any_http_failure(
 ) -> None:
     faults = ["a bug"]
 
-    async def remember(view: NodeView) -> None:
+    async def sample_history(view: NodeView) -> None:
         if faults:
             raise RuntimeError(faults.pop())
 
-    monkeypatch.setattr(NodeView, "remember", remember)
+    monkeypatch.setattr(NodeView, "sample_history", sample_history)
     house = HttpHouse(World())
     await nursery.start(house.run)
     await house.until(lambda: "RuntimeError: a bug" in caplog.text)
@@ -210,7 +210,7 @@ async def silent(house: HttpHouse) -> trio.SocketStream:
 
 async def test_a_new_connection_displaces_an_idle_one(monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery) -> None:
     """Idle connections cannot lock others out; a connection with an active request is kept."""
-    monkeypatch.setattr(listener, "MOST_CONNECTIONS", 3)
+    monkeypatch.setattr(listener, "MAX_CONNECTIONS", 3)
     house = HttpHouse(World())
     await nursery.start(house.run)
     asking = await silent(house)
@@ -230,14 +230,14 @@ async def test_redis_clients_are_served_between_http_requests(house: HttpHouse) 
     many = [await silent(house) for _ in range(20)]
     await house.until(lambda: len(house.http.connections) == 20)
     seen = []
-    lets_in = NodeView.lets_in
+    authenticate = NodeView.authenticate
 
     def count(*arguments: Any) -> bool:
         seen.append(arguments)
-        return lets_in(*arguments)
+        return authenticate(*arguments)
 
     with pytest.MonkeyPatch.context() as patched:
-        patched.setattr(NodeView, "lets_in", count)
+        patched.setattr(NodeView, "authenticate", count)
         for each in many:
             await each.send_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n")
         assert await client.ask([(b"PING",)]) == [b"PONG"]
