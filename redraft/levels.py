@@ -2,8 +2,8 @@
 
 During a rolling upgrade two versions apply the same log. Each new command, entry format, peer message or metadata
 change therefore gets a new level and is rejected until the cluster reaches it. The level rises automatically once every
-node has announced support (`cluster.changes.RaiseLevel`), and never falls. Older versions then cannot join, and exit with an
-error if restarted on their data directory.
+node has announced support (`cluster.changes.RaiseLevel`), and never falls. Older versions then cannot join, and exit
+with an error if restarted on their data directory.
 
 | Level | Adds                                                       | Module                         |
 |-------|------------------------------------------------------------|--------------------------------|

@@ -90,7 +90,8 @@ class RaiseLevel(msgspec.Struct, frozen=True, array_like=True, tag="rise"):
 
 
 class ConfirmEviction(msgspec.Struct, frozen=True, array_like=True, tag="confirm-eviction"):
-    """An operator has set an eviction policy, which lifts `ClusterMetadata.eviction_hold`. Needs level `EVICTION_HOLD`."""
+    """An operator has set an eviction policy, which lifts `ClusterMetadata.eviction_hold`. Needs level
+    `EVICTION_HOLD`."""
 
 
 Change = (

@@ -50,8 +50,8 @@ def next_step(
     """Return the next step for the leader `own`, or None if there is nothing to do yet.
 
     `wanted` is the desired membership, which may include `leaving` nodes (mapped to their successors). `caught_up`
-    nodes are responsive and have nearly the full log. Removal does not wait for a successor in `unable_to_vote`: it cannot
-    vote until an absent voter returns, and that voter may have to be removed next.
+    nodes are responsive and have nearly the full log. Removal does not wait for a successor in `unable_to_vote`: it
+    cannot vote until an absent voter returns, and that voter may have to be removed next.
     """
     if conf.outgoing:
         return None

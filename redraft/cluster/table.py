@@ -7,9 +7,9 @@ version (`placement`). Changes are idempotent, so a proposer unsure of the outco
 A node's *incarnation* is generated with its data directory. A node that returns with the same id and a new incarnation
 has lost Raft state that its peers rely on, so they reject it.
 
-Each shard has `ClusterMetadata.copies` replicas, or one on every node. With fewer replicas than nodes, a shard's record lists the
-desired nodes, the nodes awaiting removal, and the removed nodes that still have data. A removed node can receive the
-shard again only after it has deleted that data.
+Each shard has `ClusterMetadata.copies` replicas, or one on every node. With fewer replicas than nodes, a shard's record
+lists the desired nodes, the nodes awaiting removal, and the removed nodes that still have data. A removed node can
+receive the shard again only after it has deleted that data.
 
 Invariants (`check`): versions increase by one; node ids are never reused; every replica is on a known node; at most one
 node is leaving; no node both holds and has left a shard; the feature level never decreases, and every node has

@@ -6,7 +6,7 @@
 * Both log CLEAR to delete the leftover keys of a finished migration.
 * SETTLE is logged only after a recovery.
 * GENERATIONS precedes the keys of a split, so that the new shard's image can start as a checkpoint of the source's
-  (`node.replica.flusher`).
+  (`node.ready_loop.flusher`).
 
 Keys are transferred as image records (`values.codec`), and an empty record is a deletion. A large value is sent in
 portions; after the first, a `+` follows the database number and the data is appended. Each shard has its own clock, so

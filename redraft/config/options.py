@@ -46,7 +46,8 @@ class Option:
     * `hidden`: CONFIG GET reports it only for its exact name, not for a pattern.
     * `ignored_reason`: why the option has no effect, or empty if it has one.
     * `reloads_file`: the value names a file, which is reloaded even if CONFIG SET repeats the current value.
-    * `is_fixed`: CONFIG SET accepts only the current value. For fixed options that are mutable in Redis or absent there.
+    * `is_fixed`: CONFIG SET accepts only the current value. For fixed options that are mutable in Redis or absent
+      there.
     """
 
     name: str

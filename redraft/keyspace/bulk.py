@@ -30,7 +30,8 @@ class Bulk(msgspec.Struct, frozen=True, array_like=True):
     """A batch of migrating keys from one database."""
 
     database: bytes
-    """The database number in decimal, or `IDEMPOTENCY_DB`. Ends in `CONTINUATION_SUFFIX` if the records extend existing values."""
+    """The database number in decimal, or `IDEMPOTENCY_DB`. Ends in `CONTINUATION_SUFFIX` if the records extend existing
+    values."""
     string_keys: list[bytes]
     strings: list[bytes]
     """The values of `string_keys`."""

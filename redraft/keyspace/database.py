@@ -15,8 +15,8 @@ Flushing is copy-on-write. While log index N is being flushed, every mutating me
 key's state as of N. A value may therefore be modified in place only between `mutable()` and the end of the command
 handler.
 
-Invariants (`check`): `order` has exactly the keys of the segments; `deadlines` has only live keys; `expiry_index` mirrors
-`deadlines`; every changed key is in `dirty`, or in `dirty_strings` with its value, or exists in one of the
+Invariants (`check`): `order` has exactly the keys of the segments; `deadlines` has only live keys; `expiry_index`
+mirrors `deadlines`; every changed key is in `dirty`, or in `dirty_strings` with its value, or exists in one of the
 `dirty_slots`.
 """
 
@@ -256,7 +256,8 @@ class Database:
             self.expiry_index.remove((self.deadlines.pop(key), key))
 
     def put_silently(self, key: bytes, value: AnyValue) -> None:
-        """Like `put`, but without signaling watchers or counting a change. Call `signal_change` if the value did change."""
+        """Like `put`, but without signaling watchers or counting a change. Call `signal_change` if the value did
+        change."""
         on_change, self.on_change = self.on_change, None
         if on_change is not None:
             on_change(self, key, False)
@@ -340,7 +341,8 @@ class Database:
         self.dirty_slots |= (2 << last_slot) - (1 << first_slot)
 
     def delete(self, key: bytes, *, keep_in_index: bool = False) -> bool:
-        """Delete a key, expired or not, and return whether it existed. With `keep_in_index` the caller updates `expiry_index`."""
+        """Delete a key, expired or not, and return whether it existed. With `keep_in_index` the caller updates
+        `expiry_index`."""
         value = self.take(key, keep_in_index=keep_in_index)
         if value is None:
             return False

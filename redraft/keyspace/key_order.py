@@ -8,7 +8,8 @@ with the remaining runs.
 
 Deleting a key that is in a run only adds a tombstone to `_tombstones`.
 
-Invariants (`check`): each key is in exactly one of `_merged`, one run and `_fresh`; `_tombstones` has only keys of runs.
+Invariants (`check`): each key is in exactly one of `_merged`, one run and `_fresh`; `_tombstones` has only keys of
+runs.
 """
 
 from __future__ import annotations

@@ -447,7 +447,8 @@ class Keyspace:
     # Index maintenance.
 
     def has_index_backlog(self) -> bool:
-        """Whether `maintain_indexes` has work: keys to index, or more unmeasured values than one memory query measures."""
+        """Whether `maintain_indexes` has work: keys to index, or more unmeasured values than one memory query
+        measures."""
         for database in self.databases.values():  # called twice per tick; a generator would double the cost
             if database.order.runs or len(database.footprint.uncounted) > MEASURED_PER_QUERY:
                 return True

@@ -1,8 +1,8 @@
 """Lazy freeing: large discarded objects are freed a little per tick.
 
 Python frees an object and its contents as soon as the last reference is dropped. For a collection of a million members
-that would block clients for 50 to 300 ms. Large objects are queued here instead, and `free_some` empties them incrementally:
-dicts and sets by popping elements, collections and indexes through their `release` method.
+that would block clients for 50 to 300 ms. Large objects are queued here instead, and `free_some` empties them
+incrementally: dicts and sets by popping elements, collections and indexes through their `release` method.
 
 Invariant: no other code reads or modifies a queued object.
 """

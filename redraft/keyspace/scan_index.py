@@ -11,7 +11,8 @@ returns keys by position, never splits a position across calls, and uses the nex
 
 Storing positions would cost 40 bytes per key. Instead, keys with nearby positions share a bucket, which is sorted when
 a scan reaches it and stays sorted until a key is added. A database starts with one bucket, and has one per four slots
-above `SINGLE_BUCKET_KEYS` keys. A bucket overfilled by a hash tag is subdivided by CRC. This costs 8 to 10 bytes per key.
+above `SINGLE_BUCKET_KEYS` keys. A bucket overfilled by a hash tag is subdivided by CRC. This costs 8 to 10 bytes per
+key.
 
 New keys arrive in batches of a thousand (`keyspace.key_order`). Bucketing costs 0.5 µs per key, mostly in cache misses,
 and many databases are never scanned, so it is deferred until idle time or the first scan. That scan gets empty pages

@@ -4,15 +4,15 @@ Redis stores 24 bits in each object. A `bytes` object has no room for that, so e
 and nothing is tracked under `noeviction`. A mark is an integer that many keys share: the tick's time in milliseconds
 (LRU), or the minute and a logarithmic counter (LFU). Tracking costs about 50 bytes per key.
 
-Dicts cannot be sampled, so tracked keys are also kept in the list `tracked_keys`. Stale keys are dropped when sampled or swept,
-so deletion, expiry and migration need no hooks.
+Dicts cannot be sampled, so tracked keys are also kept in the list `tracked_keys`. Stale keys are dropped when sampled
+or swept, so deletion, expiry and migration need no hooks.
 
 This state is local to a replica. The leader chooses the keys to evict and logs their deletion; followers report their
 reads to it a few times per second.
 
 Invariant (`check`): `tracked_keys` contains each marked key exactly once.
 
-See `shard.used_keys` for the keys that a command accesses, and `node.replica.eviction` for eviction itself.
+See `shard.used_keys` for the keys that a command accesses, and `node.ready_loop.eviction` for eviction itself.
 """
 
 from __future__ import annotations

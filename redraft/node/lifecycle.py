@@ -1,7 +1,7 @@
 """Starts and stops a node, in the same way for the server, the simulator and the tests.
 
-The caller builds a `Node`, tells it where its peers are and what earlier runs recorded, calls `StateLossDetector.begin`, and then
-`begin_to_serve`.
+The caller builds a `Node`, tells it where its peers are and what earlier runs recorded, calls
+`StateLossDetector.begin`, and then `begin_to_serve`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def begin_to_serve(node: Node, persist: Callable[[list[Persist]], None]) -> None
     rafts = dict(all_groups(node))
     for group, raft in rafts.items():
         # Peers may yet reject this initial member, or report that the shard has moved.
-        if raft.is_alone and not node.founding.in_progress and group not in node.memory.held_back:
+        if raft.is_alone and not node.bootstrap.in_progress and group not in node.state_loss.held_back:
             raft.campaign()
     settle()
     node.loading = False

@@ -1,9 +1,9 @@
 """The I/O-free core of a node: the phases of a tick.
 
-On each wake-up the server calls `begin_tick`, then `ClientInput.receive` for all input. While `drive_raft` returns something
-to persist, it persists that and calls `on_persisted`. Finally it calls `end_tick` and sends the pending replies. The
-simulator does the same with virtual time and disks. While a persist runs in another thread the server skips
-`drive_raft`, so writes accumulate into the next entry; this is how group commit works.
+On each wake-up the server calls `begin_tick`, then `ClientInput.receive` for all input. While `drive_raft` returns
+something to persist, it persists that and calls `on_persisted`. Finally it calls `end_tick` and sends the pending
+replies. The simulator does the same with virtual time and disks. While a persist runs in another thread the server
+skips `drive_raft`, so writes accumulate into the next entry; this is how group commit works.
 
 The node never blocks, accesses files, or reads a clock other than the injected one. Disk work is submitted as a job,
 which the server runs in a thread and completes on the node's thread.
@@ -12,8 +12,8 @@ A tick visits only the shards activated by a command, a peer message or a timer,
 that is answered immediately does not activate its shard. Other events that do not, such as a disconnect, are handled at
 the latest in the shard's periodic work on a Raft tick.
 
-Invariants (`check`): every session with ready replies is in `SessionRegistry.outgoing`; the fast path is enabled exactly when the
-node is not loading, not paused and has no monitors.
+Invariants (`check`): every session with ready replies is in `SessionRegistry.outgoing`; the fast path is enabled
+exactly when the node is not loading, not paused and has no monitors.
 """
 
 from __future__ import annotations
@@ -114,51 +114,53 @@ class Node(NodeServices[ShardContext]):
         super().__init__(settings, clock, random, table, config, run_id, self._first_shards, factories)
 
         # Routing between shards.
-        self.spreads = ScatterGather(self, self.registry, self.limits, self.slot_map)
-        self.pools = PipelineBatcher(self, self.registry, self.limits, self.observer, self.slot_map, self.turns)
+        self.scatter_gather = ScatterGather(self, self.registry, self.limits, self.slot_map)
+        self.pipeline_batcher = PipelineBatcher(
+            self, self.registry, self.limits, self.recorder, self.slot_map, self.scheduler
+        )
         self.shard_router: ShardRouter | None = None
         """Routes commands by key; None while one shard owns all slots."""
 
         # Migration and placement.
         self.payload_elision = PayloadElision(self)
-        self.moving = MigrationManager(
-            self, self.payload_elision, self.changes, self.registry, self.peers, self.slot_map
+        self.migrations = MigrationManager(
+            self, self.payload_elision, self.proposals, self.registry, self.peers, self.slot_map
         )
-        self.settling = SlotRecovery(self, self.changes, self.registry)
-        self.splitting = AutoSplit(self, self.changes)
-        self.reconciler = Reconciler(self, self.changes, self.fencing, self.inbound, self.members, self.peers)
-        self.membership = Membership(self, self.changes, self.registry, self.members, self.reconciler)
-        self.balance = LeaderBalancer(self, self.clock_offsets)
+        self.slot_recovery = SlotRecovery(self, self.proposals, self.registry)
+        self.auto_split = AutoSplit(self, self.proposals)
+        self.reconciler = Reconciler(self, self.proposals, self.fencing, self.inbound, self.members, self.peers)
+        self.membership = Membership(self, self.proposals, self.registry, self.members, self.reconciler)
+        self.leader_balancer = LeaderBalancer(self, self.clock_offsets)
 
         # The event loop.
-        self.pace = RaftTiming(settings, config.raft)
-        self.resting = Quiescence(
-            self, self.changes, self.registry, self.fencing, self.founding, self.liveness, self.clock_offsets
+        self.raft_timing = RaftTiming(settings, config.raft)
+        self.quiescence = Quiescence(
+            self, self.proposals, self.registry, self.fencing, self.bootstrap, self.liveness, self.clock_offsets
         )
-        self.raft_clock = RaftTicker(self, self.liveness, self.raft_tick, self.resting, self.skip_raft_ticks)
-        self.incoming = PeerInput(
+        self.raft_clock = RaftTicker(self, self.liveness, self.raft_tick, self.quiescence, self.skip_raft_ticks)
+        self.peer_input = PeerInput(
             self,
             self.payload_elision,
-            self.changes,
+            self.proposals,
             self.channels,
             self.fencing,
-            self.founding,
+            self.bootstrap,
             self.inbound,
             self.liveness,
-            self.memory,
-            self.observer,
+            self.state_loss,
+            self.recorder,
             self.peers,
-            self.resting,
+            self.quiescence,
             self.clock_offsets,
         )
-        self.log_repair = LogRepair(self, self.registry, self.memory, self.integrity)
-        self.disk_quota = DiskQuota(self, self.members, self.memory)
-        self.stopping = GracefulShutdown(self, self.registry)
+        self.log_repair = LogRepair(self, self.registry, self.state_loss, self.integrity)
+        self.disk_quota = DiskQuota(self, self.members, self.state_loss)
+        self.shutdown = GracefulShutdown(self, self.registry)
 
         # Set by the server.
-        self.carrier: KeyMigrator = NoKeyMigrator()
+        self.migrate_sender: KeyMigrator = NoKeyMigrator()
         """Sends keys to other servers (MIGRATE)."""
-        self.copier: RdbExporter = NoRdbExporter()
+        self.rdb_sender: RdbExporter = NoRdbExporter()
         """Sends RDB files (SYNC)."""
         self.shared_config: SharedConfig | None = None
         """Applies CONFIG SET to the sibling processes of `--processes`."""
@@ -167,35 +169,35 @@ class Node(NodeServices[ShardContext]):
         for group in sorted(stored):
             self.add_shard(group, logs[group], stored[group], timing)
         table.allow(config.table.level)
-        self.input = ClientInput(self, self.registry, self.inbound, self.limits, self.turns, self.shards[0])
+        self.input = ClientInput(self, self.registry, self.inbound, self.limits, self.scheduler, self.shards[0])
         self.busy_input = BusyInput(self, self.busy, self.registry, self.shards[0])
         self.receive = self.input.receive
         if len(self.shards) > 1:
             self._enable_routing()
         self._subscribe()
-        follow_settings(self, self.resting)
+        follow_settings(self, self.quiescence)
 
     def _subscribe(self) -> None:
         """Connect the events of the node's components."""
         self.slots_changed.subscribe(self.refresh_routing)
         self.entries_applied.subscribe(self.membership.step)
         self.group_waking.subscribe(self.raft_clock.wake)
-        self.changes.applied.subscribe(self.eviction_hold.refresh, self.membership.on_metadata_changed)
-        self.inbound.opened.subscribe(self.clock_offsets.forget, self.resting.on_link_opened)
-        self.inbound.lost.subscribe(self.incoming.on_peer_lost, self.fencing.on_lost)
-        self.inbound.frame_received.subscribe(self.incoming.receive_frame)
-        self.inbound.bytes_received.subscribe(self.resting.on_bytes)
-        self.turns.chunk_ready.subscribe(self.input.parse)
+        self.proposals.applied.subscribe(self.eviction_hold.refresh, self.membership.on_metadata_changed)
+        self.inbound.opened.subscribe(self.clock_offsets.forget, self.quiescence.on_link_opened)
+        self.inbound.lost.subscribe(self.peer_input.on_peer_lost, self.fencing.on_lost)
+        self.inbound.frame_received.subscribe(self.peer_input.receive_frame)
+        self.inbound.bytes_received.subscribe(self.quiescence.on_bytes)
+        self.scheduler.chunk_ready.subscribe(self.input.parse)
         self.registry.resumed.subscribe(self.input.resume)
         self.registry.unwatching.subscribe(self.unwatch)
         self.registry.session_closed.subscribe(
             self._forget_session,
-            self.observer.remove_monitor,
-            self.turns.forget,
+            self.recorder.remove_monitor,
+            self.scheduler.forget,
             self.channels.forget,
-            self.pools.forget,
+            self.pipeline_batcher.forget,
         )
-        self.config.raft.on_wake_needed = self.resting.config.activate
+        self.config.raft.on_wake_needed = self.quiescence.config.activate
 
     # Shards.
 
@@ -212,8 +214,8 @@ class Node(NodeServices[ShardContext]):
         shard_ctx = ShardContext(self, shard, stored.storage, partial(SessionContext, self), self._factories)
         self.shards.append(shard_ctx)
         self.awake.append(shard_ctx)
-        self.pace.add(raft)
-        shard_ctx.woken.subscribe(partial(self.resting.wake, shard_ctx))
+        self.raft_timing.add(raft)
+        shard_ctx.woken.subscribe(partial(self.quiescence.wake, shard_ctx))
         shard_ctx.scripts.allows_admin = self.shards[0].scripts.allows_admin
         self._confine_scripts(shard_ctx)
         shard_ctx.activate()
@@ -228,10 +230,10 @@ class Node(NodeServices[ShardContext]):
         timing = self._fixed_raft_config or raft_config(self.settings, self.id, len(self.shards) + 1)
         shard_ctx = self.add_shard(group, *self._open_shard(group, _first_conf(self.config, group)), timing)
         log.info("shard %d created", group)
-        self.pace.refresh()
+        self.raft_timing.refresh()
         shard_ctx.notifications.apply_settings()
-        self.memory.begin_group(group, shard_ctx.shard.raft)
-        self.incoming.tell_leader(shard_ctx)
+        self.state_loss.begin_group(group, shard_ctx.shard.raft)
+        self.peer_input.tell_leader(shard_ctx)
         if shard_ctx.shard.raft.is_alone:
             shard_ctx.shard.raft.campaign()
         self.refresh_routing()
@@ -250,7 +252,13 @@ class Node(NodeServices[ShardContext]):
     def _enable_routing(self) -> None:
         """Route commands by key from now on. Commands for a shard that is not created yet wait for it."""
         self.shard_router = ShardRouter(
-            self, self.registry, self.pools, self.script_cache, self.slot_map, self.spreads, self.turns
+            self,
+            self.registry,
+            self.pipeline_batcher,
+            self.script_cache,
+            self.slot_map,
+            self.scatter_gather,
+            self.scheduler,
         )
         self.input.route = self.shard_router.route
         for shard_ctx in self.shards:
@@ -258,7 +266,7 @@ class Node(NodeServices[ShardContext]):
 
     def _confine_scripts(self, shard_ctx: ShardContext) -> None:
         if self.shard_router is not None:
-            shard_ctx.scripts.check_keys = partial(self.shard_router.check_keys, shard_ctx.place)
+            shard_ctx.scripts.check_keys = partial(self.shard_router.check_keys, shard_ctx.shard_index)
 
     def _scans_in_key_order(self) -> bool:
         return self.settings.scan_order == "key" and self.shard_router is None
@@ -268,7 +276,7 @@ class Node(NodeServices[ShardContext]):
         visited = self.visited
         self.visited = []
         for shard_ctx in visited:
-            shard_ctx.is_visited = shard_ctx.is_activated or shard_ctx.replica.is_busy()
+            shard_ctx.is_visited = shard_ctx.is_activated or shard_ctx.ready_loop.is_busy()
             shard_ctx.is_activated = False
             if shard_ctx.is_visited:
                 self.visited.append(shard_ctx)
@@ -300,16 +308,16 @@ class Node(NodeServices[ShardContext]):
 
     def unwatch(self, session: Session) -> None:
         """End a session's watches, here and at the leader."""
-        shard_ctx = self.shards[session.shard_ctx]
+        shard_ctx = self.shards[session.shard_index]
         if session.watches_remotely:
             shard_ctx.forwarder.close_proxy(session)
         shard_ctx.watches.unwatch(session)
 
     def _forget_session(self, session: Session) -> None:
         """Release a closed session's state, visiting only the shards that can have any."""
-        self.shards[session.shard_ctx].watches.unwatch(session)
-        for place in session.forwarded_shards:
-            self.shards[place].forwarder.close_proxy(session)
+        self.shards[session.shard_index].watches.unwatch(session)
+        for shard_index in session.forwarded_shards:
+            self.shards[shard_index].forwarder.close_proxy(session)
 
     def open_session(self, address: str, local_address: str, *, unix: bool = False) -> Session:
         """Create the session for a new client connection."""
@@ -340,8 +348,8 @@ class Node(NodeServices[ShardContext]):
             self.registry.timers.fire(now_ns)
         if not self.loading:
             for shard_ctx in self.visited:
-                shard_ctx.replica.begin_tick()
-        self.turns.run_preempted()
+                shard_ctx.ready_loop.begin_tick()
+        self.scheduler.run_preempted()
 
     def drive_raft(self, *, entries_first: bool = False) -> list[Persist]:
         """Propose batched writes and apply committed entries. Returns the Readies to persist next.
@@ -358,10 +366,10 @@ class Node(NodeServices[ShardContext]):
                 return []
             self.on_persisted(self.log_repair.end())
         persists = []
-        if self.config.raft.has_ready() and (ready := self.changes.drive_raft()) is not None:
+        if self.config.raft.has_ready() and (ready := self.proposals.drive_raft()) is not None:
             persists.append(Persist(self.config.group, self.config.raft, ready))
         for shard_ctx in self.visited:
-            if (ready := shard_ctx.replica.drive_raft(entries_first=entries_first)) is not None:
+            if (ready := shard_ctx.ready_loop.drive_raft(entries_first=entries_first)) is not None:
                 persists.append(Persist(shard_ctx.shard.group, shard_ctx.shard.raft, ready))
         if persists:
             self._persists_since_ns = self.clock.monotonic_ns()
@@ -369,11 +377,11 @@ class Node(NodeServices[ShardContext]):
 
     def _dispatch_queued(self) -> None:
         """Dispatch pipeline batches, execute batched reads, and forward batched writes and held requests."""
-        if self.pools.queued:
-            self.pools.begin()
+        if self.pipeline_batcher.queued:
+            self.pipeline_batcher.begin()
         for shard_ctx in self.visited:
-            if shard_ctx.crowd.queued:
-                shard_ctx.crowd.execute()
+            if shard_ctx.read_batcher.queued:
+                shard_ctx.read_batcher.execute()
             if shard_ctx.write_batcher.queued:
                 shard_ctx.write_batcher.send(shard_ctx.forwarder.send_now)
             if shard_ctx.forwarder.held:
@@ -390,7 +398,7 @@ class Node(NodeServices[ShardContext]):
             if group != self.config.group:
                 shard_ctx = self.shards[group - FIRST_SHARD_GROUP]
                 shard_ctx.visit()
-                shard_ctx.replica.has_advanced = True
+                shard_ctx.ready_loop.has_advanced = True
 
     def send_urgent(self) -> None:
         """Send the Raft messages that need not wait for the current persist. If the disk hangs, sending stops, so that
@@ -407,76 +415,78 @@ class Node(NodeServices[ShardContext]):
         self._advance_internal_sessions()
         if self.registry.fanout:
             self.registry.advance_fanout()
-        self.slices.step()
+        self.incremental.step()
         if self.loading:
             return
         for shard_ctx in self.visited:
-            shard_ctx.replica.end_tick(idle=idle)
+            shard_ctx.ready_loop.end_tick(idle=idle)
 
     def _advance_internal_sessions(self) -> None:
         """Advance the work that waits on internal sessions: multi-shard commands and migrations."""
-        if self.spreads.in_flight:
-            self.spreads.answer_finished()
+        if self.scatter_gather.in_flight:
+            self.scatter_gather.answer_finished()
         if self.shard_router is not None:
-            self.pools.answer_finished()
-            self.moving.step()
+            self.pipeline_batcher.answer_finished()
+            self.migrations.step()
 
     def has_deferred_work(self) -> bool:
         """Whether work is left for the next tick: unfinished commands, published messages, or keys to move."""
         left = (
             self.registry.woken
             or self.registry.fanout
-            or self.turns.preempted
-            or self.slices.unfinished
-            or self.pools.queued
+            or self.scheduler.preempted
+            or self.incremental.unfinished
+            or self.pipeline_batcher.queued
         )
-        return bool(left) or self.moving.has_deferred_work
+        return bool(left) or self.migrations.has_deferred_work
 
     def has_writes(self) -> bool:
         """Whether any writes are ready to be proposed."""
         if self.loading or self.is_repairing_log:
             return False
-        return self.pools.has_writes or True in [shard_ctx.shard.may_propose() for shard_ctx in self.visited]
+        return self.pipeline_batcher.has_writes or True in [shard_ctx.shard.may_propose() for shard_ctx in self.visited]
 
     def wants_tick(self) -> bool:
         """Whether another tick should follow at once."""
         if self.is_repairing_log and not self.log_repair.may_end():
             return self.has_deferred_work() or True in [shard_ctx.flusher.active() for shard_ctx in self.visited]
         return self.has_deferred_work() or (
-            not self.loading and True in [shard_ctx.replica.wants_tick() for shard_ctx in self.visited]
+            not self.loading and True in [shard_ctx.ready_loop.wants_tick() for shard_ctx in self.visited]
         )
 
     def raft_tick(self) -> None:
         """Advance the Raft clocks and run periodic work."""
         if not self.loading:
             now_ms = self.monotonic_ms()
-            if self.resting.tick():
-                self.awake = [shard_ctx for shard_ctx in self.awake if not (shard_ctx.place and shard_ctx.is_quiesced)]
-            self.resting.wake_needed()
+            if self.quiescence.tick():
+                self.awake = [
+                    shard_ctx for shard_ctx in self.awake if not (shard_ctx.shard_index and shard_ctx.is_quiesced)
+                ]
+            self.quiescence.wake_needed()
             self.clock_offsets.tick()
-            self.in_turn = self.resting.select_for_maintenance(self.awake)
-            for shard_ctx in self.in_turn:
+            self.ticked = self.quiescence.select_for_maintenance(self.awake)
+            for shard_ctx in self.ticked:
                 shard_ctx.visit()
                 shard_ctx.clocks.tick()
                 shard_ctx.leadership.check_wall_clock()
-            if not self.founding.in_progress:
+            if not self.bootstrap.in_progress:
                 self.config.raft.tick(now_ms)
                 for shard_ctx in self.awake:
                     shard_ctx.tick_group(now_ms)
             self.grow()
-            for part in (self.changes, self.membership, self.balance, self.settling, self.splitting):
+            for part in (self.proposals, self.membership, self.leader_balancer, self.slot_recovery, self.auto_split):
                 part.tick()
             if self.shard_router is not None:
                 self.shard_router.tick()
-                self.moving.tick()
-            for follower in (self.fencing, self.memory, self.disk_quota, self.liveness, self.pace):
+                self.migrations.tick()
+            for follower in (self.fencing, self.state_loss, self.disk_quota, self.liveness, self.raft_timing):
                 follower.tick()
-            for shard_ctx in self.in_turn:
+            for shard_ctx in self.ticked:
                 shard_ctx.on_raft_tick()
 
     def skip_raft_ticks(self, ticks: int) -> None:
         """Count Raft ticks that were skipped while idle (`ticker`)."""
-        self.resting.skip_ticks(ticks)
+        self.quiescence.skip_ticks(ticks)
         self.fencing.skip_ticks(ticks)
         for raft in (self.config.raft, *(shard_ctx.shard.raft for shard_ctx in self.awake)):
             raft.skip_ticks(ticks)
@@ -498,19 +508,19 @@ class Node(NodeServices[ShardContext]):
     def on_link_opened(self, peer: NodeId) -> None:
         """Handle a new outbound link to a peer."""
         self.peers.open(peer, self.clock.now_ms())
-        self.resting.on_link_opened(peer)
+        self.quiescence.on_link_opened(peer)
         self.reconciler.on_link_opened(peer)
-        self.memory.on_link_opened(peer)
-        self.observer.remote_slowlog.send_threshold([peer])
+        self.state_loss.on_link_opened(peer)
+        self.recorder.remote_slowlog.send_threshold([peer])
         if not self.loading:
             for shard_ctx in self.shards:
-                shard_ctx.guests.on_link_opened(peer)
+                shard_ctx.request_handler.on_link_opened(peer)
                 shard_ctx.forwarder.step()
 
     def on_link_lost(self, peer: NodeId) -> None:
         """Handle the loss of an outbound link and of the messages in flight on it."""
         self.peers.close(peer)
-        self.resting.on_link_lost(peer)
+        self.quiescence.on_link_lost(peer)
         if not self.loading:
             self.config.raft.on_lost(peer)
             for shard_ctx in self.shards:
@@ -520,10 +530,18 @@ class Node(NodeServices[ShardContext]):
         """Assert the invariants."""
         self.registry.check()
         self.channels.check()
-        self.slices.check()
-        assert self.plain == self.is_plain()
+        self.incremental.check()
+        assert self.fast_path == self.allows_fast_path()
         if not self.loading:
-            for part in (self.config, self.turns, self.memory, self.slot_map, self.spreads, self.pools, self.resting):
+            for part in (
+                self.config,
+                self.scheduler,
+                self.state_loss,
+                self.slot_map,
+                self.scatter_gather,
+                self.pipeline_batcher,
+                self.quiescence,
+            ):
                 part.check()
             for shard_ctx in self.shards:
                 shard_ctx.check_components()
@@ -539,7 +557,7 @@ class SessionContext(CallContext):
 
     def answer(self, steps: Steps) -> Any:
         """Run `steps` and return the reply, or NO_REPLY if they continue in later ticks."""
-        return self.node.slices.answer(self.session, steps, whole=self.in_transaction)
+        return self.node.incremental.answer(self.session, steps, whole=self.in_transaction)
 
 
 def _first_conf(config: MetadataGroup, group: GroupId) -> ConfState:

@@ -66,8 +66,8 @@ from redraft.raft.ready import Ready
 from redraft.raft.status import Role, Status
 
 SUCCESSOR_DELAY_TICKS, NON_SUCCESSOR_DELAY_TICKS = 2, 4
-"""The designated successor campaigns `SUCCESSOR_DELAY_TICKS` after the vote promises to a failed leader expire. The other members
-add `NON_SUCCESSOR_DELAY_TICKS` to their usual timeout."""
+"""The designated successor campaigns `SUCCESSOR_DELAY_TICKS` after the vote promises to a failed leader expire. The
+other members add `NON_SUCCESSOR_DELAY_TICKS` to their usual timeout."""
 _NEVER = 1 << 30
 """A tick count that exceeds every timeout."""
 _SCAN_BYTES = 1 << 20
@@ -403,8 +403,8 @@ class RaftNode:
         self._require_leader().read_index(contexts, now_ms)
 
     def defer_commit_broadcast(self) -> None:
-        """Piggyback the commit index on entries and heartbeats until `broadcast_commit`. Call this when more proposals are
-        imminent; it halves a busy group's messages."""
+        """Piggyback the commit index on entries and heartbeats until `broadcast_commit`. Call this when more proposals
+        are imminent; it halves a busy group's messages."""
         if self.leader is not None:
             self.leader.defer_commit_broadcast()
 
@@ -527,7 +527,8 @@ class RaftNode:
     def on_recovery_quorum(
         self, min_log: Position, term: Term, *, can_campaign: bool, skips_term: bool = False
     ) -> None:
-        """Record the recovery quorum's highest `term` and best log position, `min_log`. May be called again with updates.
+        """Record the recovery quorum's highest `term` and best log position, `min_log`. May be called again with
+        updates.
 
         `skips_term` means that this member may have voted in the next term, for a new voter unknown to the quorum.
         """

@@ -84,8 +84,8 @@ class Reader:
         return self.rows(count, 0)[0]
 
     def rows(self, count: int, suffix_bytes: int) -> tuple[list[bytes], list[bytes]]:
-        """Read `count` strings, each followed by `suffix_bytes` bytes. Returns the strings and their suffixes. For short
-        strings this is five times as fast as `string`."""
+        """Read `count` strings, each followed by `suffix_bytes` bytes. Returns the strings and their suffixes. For
+        short strings this is five times as fast as `string`."""
         data, at = self._data, self._at
         strings: list[bytes] = []
         others: list[bytes] = []

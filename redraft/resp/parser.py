@@ -5,7 +5,8 @@ between requests), waits where Redis fails (`$600000000`), and preallocates ever
 
 * A small chunk with one command is split at CRLF, and accepted if every length header matches its argument.
 * A chunk goes to hiredis only if no input is pending, it starts with `*`, it is too short for an oversized argument,
-  and it does not declare too many elements (`_declares_too_many`). Before AUTH it must also pass `_is_safe_before_auth`.
+  and it does not declare too many elements (`_declares_too_many`). Before AUTH it must also pass
+  `_is_safe_before_auth`.
 * The hiredis result is trusted if no argument contains CR, `$` or `*` (so every `\r\n$` and `\r\n*` starts a header),
   and the chunk has one `\r\n$` per argument and one `\r\n*` per command after the first. All commands were then arrays
   of bulk strings. If the last command is incomplete, the check covers the bytes before the last `\r\n*`, where the

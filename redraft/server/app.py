@@ -227,15 +227,15 @@ class App:
         node.members.mark_outdated = lambda: directory.set_identity(structs.replace(directory.identity, outdated=True))
         if identity.founding:
             others = [NodeId(number) for number in identity.first_voters if number != identity.node_id]
-            node.founding.begin(
+            node.bootstrap.begin(
                 others, lambda: directory.set_identity(structs.replace(directory.identity, founding=False))
             )
         self._watermark_file = WatermarkFile(directory)
-        node.memory.read(directory.read_boot_history(), directory.read_watermarks())
+        node.state_loss.read(directory.read_boot_history(), directory.read_watermarks())
         kept: list[bytes] = []
-        node.memory.save_boot_history = kept.append
-        node.memory.born_ns = directory.born_ns()
-        node.memory.peer_watermarks.save = self._watermark_file.keep
+        node.state_loss.save_boot_history = kept.append
+        node.state_loss.born_ns = directory.born_ns()
+        node.state_loss.peer_watermarks.save = self._watermark_file.keep
         stagings: dict[GroupId, SnapshotStaging] = {}
         self._storages = storages
 
@@ -247,14 +247,14 @@ class App:
         for shard_ctx in node.shards:
             add_staging(shard_ctx)
         node.shard_added.subscribe(add_staging)
-        node.memory.begin()
+        node.state_loss.begin()
         node.fencing.receive_snapshot = partial(SnapshotReceiver, node, stagings)
         loaded_indexes = [shard_ctx.shard.applied.index for shard_ctx in node.shards]
         # Apply the known committed entries before writing anything.
         persists = node.drive_raft()
         store.open_for_writing()
         opened.open_first(images)
-        node.memory.save_boot_history = directory.save_boot_history
+        node.state_loss.save_boot_history = directory.save_boot_history
         for data in kept[-1:]:
             directory.save_boot_history(data)
         persistence.seed_latency_us(measure_fsync_us(directory.log_path))
@@ -299,8 +299,8 @@ class App:
                 reactor.wake,
             )
             reactor.on_snapshot_needed = lambda shard_ctx, peer: start_work(partial(snapshots.send, shard_ctx, peer))
-            node.carrier = self._migrations = MigrateRunner(reactor, start_work)
-            node.copier = CheckpointExporter(node, reactor, self._storages, start_work)
+            node.migrate_sender = self._migrations = MigrateRunner(reactor, start_work)
+            node.rdb_sender = CheckpointExporter(node, reactor, self._storages, start_work)
             for option, refusal in LISTENER_OPTIONS.items():
                 self._settings.on_change(option, partial(self._rebind, node, reactor, refusal))
             if self._control is not None:
@@ -377,14 +377,14 @@ class App:
                 self._migrations.cache.close_idle()
                 if len(node.awake) < len(node.shards):
                     self._opened.close_unused({self._storages[shard_ctx.shard.group].image for shard_ctx in node.awake})
-                if (promises := node.memory.peer_watermarks.take_unsaved()) is not None:
+                if (promises := node.state_loss.peer_watermarks.take_unsaved()) is not None:
                     self._watermark_file.newest = promises
                     await trio.to_thread.run_sync(self._watermark_file.write)
 
     def _close(self, node: Node, persistence: LogWriter) -> None:
         flush_at_stop(node)
         persistence.sync_if_needed()
-        if (promises := node.memory.peer_watermarks.take_unsaved()) is not None:
+        if (promises := node.state_loss.peer_watermarks.take_unsaved()) is not None:
             self._watermark_file.keep(promises)
 
 

@@ -191,16 +191,18 @@ class SystemProcess:
         Python releases the memory of objects up to 512 bytes by itself, but glibc retains the rest. Growth leaves free
         memory too: outgrown dict tables amount to a tenth of the RSS.
         """
-        node.statistics.sample(node.clock.monotonic_ns() // 1_000_000, node.observer.commands_processed())
+        node.statistics.sample(node.clock.monotonic_ns() // 1_000_000, node.recorder.commands_processed())
         self._disk.sample()
         self.peak_rss_bytes = max(self.peak_rss_bytes, self.rss_bytes())
         self._shrink_cursor = (self._shrink_cursor + SHRINK_BATCH_SHARDS) % max(SHRINK_BATCH_SHARDS, len(node.shards))
         for shard_ctx in node.shards[self._shrink_cursor : self._shrink_cursor + SHRINK_BATCH_SHARDS]:
             shard_ctx.shard.keyspace.shrink()
         shards = self._round_robin.take(node.shards, node.awake) if self._shard_bytes else node.shards
-        self._shard_bytes.update((shard_ctx.place, shard_ctx.shard.keyspace.memory_bytes()) for shard_ctx in shards)
+        self._shard_bytes.update(
+            (shard_ctx.shard_index, shard_ctx.shard.keyspace.memory_bytes()) for shard_ctx in shards
+        )
         for shard_ctx in shards if len(node.shards) > 1 else ():
-            flush_if_shrunk(shard_ctx, self._shard_bytes[shard_ctx.place])
+            flush_if_shrunk(shard_ctx, self._shard_bytes[shard_ctx.shard_index])
         keyspaces, held = [shard_ctx.shard.keyspace for shard_ctx in shards], sum(self._shard_bytes.values())
         self._peak_key_bytes = max(self._peak_key_bytes, held)
         flushes = node.shards[0].flusher.flushes

@@ -1,8 +1,9 @@
 """The clocks that reads use for key expiry and TTLs.
 
 Key visibility depends only on the *replicated time*, the timestamp of the last applied entry. It is the same on every
-replica and never decreases. If a key has expired by the leader's clock but not by replicated time (`has_newly_expired`), a read
-of it must wait for a new entry. Otherwise a later leader with a slower clock could make the key reappear.
+replica and never decreases. If a key has expired by the leader's clock but not by replicated time
+(`has_newly_expired`), a read of it must wait for a new entry. Otherwise a later leader with a slower clock could make
+the key reappear.
 
 Commands that only report time (TTL) use the leader's clock, clamped to at least the replicated time. The leader's clock
 is the timestamp it would assign to an entry now (`state_clock`), not its wall clock.

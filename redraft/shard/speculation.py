@@ -155,8 +155,8 @@ class Speculator:
     # Speculating a batch.
 
     def speculate(self, batch: Batch, time_ms: int, seed: int, *, is_preemptible: bool) -> None:
-        """Execute a batch speculatively and fill in its log fragments. `is_preemptible` allows deferring calls to a later
-        batch. Raises GivenUpError."""
+        """Execute a batch speculatively and fill in its log fragments. `is_preemptible` allows deferring calls to a
+        later batch. Raises GivenUpError."""
         executor = self._executor
         executor.install_keyspace(self._apply_executor.keyspace)
         executor.read_context.uses = self._apply_executor.uses

@@ -38,8 +38,8 @@ class Mirror:
     ) -> None:
         """Open the database at `path`, called `what` in errors. Raises StorageError, DamagedDataError.
 
-        `skip_corruption` skips corrupt WAL records and continues, leaving holes. `skip_wal` ignores the WAL. `max_files`
-        overrides the limit on open files.
+        `skip_corruption` skips corrupt WAL records and continues, leaving holes. `skip_wal` ignores the WAL.
+        `max_files` overrides the limit on open files.
         """
         self.path = path
         self._action = f"{action} the {what} {path}"

@@ -252,7 +252,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         """Whether each shard is led by the node that should lead it, so that no leader hands over."""
         leaders = {group: self._cluster.leader(group) for group in self._cluster.groups[1:]}
         return all(
-            each is not None and each.node.balance.preferred_leaders().get(group, each.id) == each.id
+            each is not None and each.node.leader_balancer.preferred_leaders().get(group, each.id) == each.id
             for group, each in leaders.items()
         )
 
@@ -664,7 +664,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
             if machine.paused or sender not in machine.node.inbound.linked_from():
                 return
             cluster.before(machine)
-            machine.node.incoming.receive_frame(sender, frame)
+            machine.node.peer_input.receive_frame(sender, frame)
             cluster.changed(machine)
             machine.wake()
 
@@ -955,7 +955,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
 
     def _campaign(self, machine: Machine, raft: RaftNode) -> bool:
         # Who has promised a leader to wait does wait; its lease counts on that. And a founder stands still.
-        if raft._is_refusing_votes() or machine.node.founding.in_progress:
+        if raft._is_refusing_votes() or machine.node.bootstrap.in_progress:
             return False
         self._tell(f"node {machine.id} campaigns")
         self._cluster.before(machine)

@@ -1,8 +1,8 @@
 """Times in which clients ask one node, in step, and for the same kind of thing.
 
 It finds what several have sent in one tick then, and passes it on, answers it and reads for it together
-(`redraft.node.forwarder.write_batcher`, `reads`). By themselves the few clients of a simulation hardly ever meet, as thousands of real
-ones always do.
+(`redraft.node.forwarder.write_batcher`, `reads`). By themselves the few clients of a simulation hardly ever meet, as
+thousands of real ones always do.
 """
 
 from __future__ import annotations

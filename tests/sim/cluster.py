@@ -345,7 +345,9 @@ class Cluster:
     def takes_writes(self) -> bool:
         """Whether no member refuses writes for want of room on disks."""
         return not any(
-            shard_ctx.room.lacks_disk for machine in self._running_members() for shard_ctx in machine.node.shards
+            shard_ctx.memory_quota.lacks_disk
+            for machine in self._running_members()
+            for shard_ctx in machine.node.shards
         )
 
     def has_evicted(self) -> bool:
@@ -353,7 +355,7 @@ class Cluster:
         out: each shard evicts only its share, and others may lead the rest."""
         return not any(
             0 < node.settings.maxmemory < node.shards[0].shard.keyspace.memory_bytes()
-            and node.shards[0].room.evictable_bytes()
+            and node.shards[0].memory_quota.evictable_bytes()
             for node in [machine.node for machine in self._running_members()]
             if len(node.shards) == 1 and node.shards[0].shard.raft.leader is not None
         )

@@ -1,9 +1,9 @@
 """Crowds: clients of one node that send pipelines of the same command at the same instant, round after round.
 
-A node with several shards executes these together (`redraft.node.routing.pipeline_batcher`), which the other clients' pipelines, each at
-a time of its own, hardly ever bring about. Each member counts in keys of its own, all over the slots, and each key has
-a step of its own. So a reply that is another's, or stands in the wrong place, is no multiple of the right step; and one
-that is lost, doubled or old is outside of what the member has sent and was answered.
+A node with several shards executes these together (`redraft.node.routing.pipeline_batcher`), which the other clients'
+pipelines, each at a time of its own, hardly ever bring about. Each member counts in keys of its own, all over the
+slots, and each key has a step of its own. So a reply that is another's, or stands in the wrong place, is no multiple of
+the right step; and one that is lost, doubled or old is outside of what the member has sent and was answered.
 """
 
 from __future__ import annotations

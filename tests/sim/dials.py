@@ -1,4 +1,5 @@
-"""Connections that a machine makes to another, and how it greets it: as `server.loop.peer_dialer`, in the node's words."""
+"""Connections that a machine makes to another, and how it greets it: as `server.loop.peer_dialer`, in the node's
+words."""
 
 from __future__ import annotations
 

@@ -4,7 +4,8 @@ The disk is damaged, the node never comes back, and people have it removed, and 
 time, and one without which a majority still has everything.
 
 Or a copy of a directory is started beside the node that has it. That is done in a lull, when all others hear that node:
-before somebody has heard both, a copy cannot be told from the node (`node.peers.fencing`). It is the copy that must stop, soon.
+before somebody has heard both, a copy cannot be told from the node (`node.peers.fencing`). It is the copy that must
+stop, soon.
 
 Or the copy *stands in* while the machine is suspended, and the two take turns. Then neither can be refused, and each
 has forgotten what the other acknowledged meanwhile. At each turn a third node lacks that too, and the leader is away.

@@ -1,8 +1,8 @@
 """A machine's disk: what was written, what of it is durable, and what is left when the power fails.
 
-It stands for `storage.log_store` and `server.store.shard_storage`, with their durability. The log of all groups is one file
-to which whole batches are appended: a power cut leaves those that were synced, and of the others any number from the
-front; the one that was torn is dropped by its checksum. The image changes as a whole or not at all, at the end of a
+It stands for `storage.log_store` and `server.store.shard_storage`, with their durability. The log of all groups is one
+file to which whole batches are appended: a power cut leaves those that were synced, and of the others any number from
+the front; the one that was torn is dropped by its checksum. The image changes as a whole or not at all, at the end of a
 flush, after the log up to there was synced; so does everything when a snapshot is installed. A process that dies leaves
 what it has written, and a start makes that durable (RocksDB writes it to a sorted file).
 """
@@ -233,7 +233,7 @@ def copy_of(log: MemoryStorage) -> MemoryStorage:
 
 
 class SimShardStorage:
-    """A shard's image on a disk; implements `node.replica.flusher.ShardStorage`."""
+    """A shard's image on a disk; implements `node.ready_loop.flusher.ShardStorage`."""
 
     def __init__(self, disk: Disk, group: GroupId, log: SimGroupLog) -> None:
         self._disk = disk
@@ -356,7 +356,7 @@ class SimShardStorage:
 
 
 class SimImageWriter(RecordWriter):
-    """A flush in the making; implements `node.replica.flusher.ImageWriter`."""
+    """A flush in the making; implements `node.ready_loop.flusher.ImageWriter`."""
 
     def __init__(self, storage: SimShardStorage, disk: Disk, group: GroupId, *, is_new: bool) -> None:
         self._storage = storage

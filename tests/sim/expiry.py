@@ -4,9 +4,9 @@ A key that was set with a time to live, and that nobody else has touched, is the
 and gone a second after it: for a time to live that counts from when the key was set, and for a deadline as a point in
 time, where most machines' clocks are right. What may make it later is known: a word of the leader's that took long is
 all that its successor may know, so what a way between two machines took, for a while before, is allowed for. A key
-whose life has a *leap* in it (`redraft.node.replica.shard_clock`) says nothing; nor does a point in time after a leap that was made
-while the clocks that were known did not agree. If there was none of those, the time of the state must be right in the
-end.
+whose life has a *leap* in it (`redraft.node.ready_loop.shard_clock`) says nothing; nor does a point in time after a
+leap that was made while the clocks that were known did not agree. If there was none of those, the time of the state
+must be right in the end.
 """
 
 from __future__ import annotations

@@ -4,7 +4,8 @@ A copy is taken of a running machine's disk, and a while later the machine loses
 restored virtual machine or backup, or a disk that had lost writes. That is one machine at a time, so the forgetful
 are a minority; the next goes back when the last has caught up. And it is done only when all other voters are up and
 remember more of the machine than its copy has, which they keep: what nobody remembers cannot be recognised
-(`node.peers.amnesia`), and no invariant would hold. The same goes for a power cut of a machine with `appendfsync everysec`.
+(`node.peers.amnesia`), and no invariant would hold. The same goes for a power cut of a machine with `appendfsync
+everysec`.
 """
 
 from __future__ import annotations
@@ -170,7 +171,7 @@ class ForgettingChaos:
                 other = cluster.machine_of(node)
                 if other is None or not other.running or group not in dict(other.rafts()):
                     return False
-                memory = other.node.memory
+                memory = other.node.state_loss
                 known = memory.peer_watermarks.known(machine.id, group)
                 if not has_lost_state(starts, int(group), known):
                     return False

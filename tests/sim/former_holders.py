@@ -115,10 +115,10 @@ class FormerHolders(Occasions):
                 if (
                     shard_ctx.shard.raft.is_reported_non_member
                     and not shard_ctx.shard.raft.conf.is_unknown
-                    and not shard_ctx.replica.ignores_raft
+                    and not shard_ctx.ready_loop.ignores_raft
                 ):
                     long_jobs.flush(machine)
-                elif shard_ctx.replica.ignores_raft and group not in given and self._random.random() < 0.03:
+                elif shard_ctx.ready_loop.ignores_raft and group not in given and self._random.random() < 0.03:
                     given.add(group)
                     nodes = sorted([machine.id, *self._random.sample(others, cluster.copies - 1)])
                     Asking(cluster, machine, ("REDRAFT", "REPLICAS", int(group), *nodes))

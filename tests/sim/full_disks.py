@@ -1,5 +1,6 @@
 """Disks that something else fills, by turns: nodes refuse writes that need room while most are nearly full, flush at
-once, and keep no log for late followers (`redraft.node.loop.disk_quota`). When there is room again, they refuse nothing.
+once, and keep no log for late followers (`redraft.node.loop.disk_quota`). When there is room again, they refuse
+nothing.
 
 A disk that takes nothing at all is a fault of `sim.chaos`.
 """

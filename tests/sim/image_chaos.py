@@ -1,4 +1,4 @@
-"""Images that are damaged while their node runs: it makes them anew of what is in memory (`node.replica.flusher`).
+"""Images that are damaged while their node runs: it makes them anew of what is in memory (`node.ready_loop.flusher`).
 
 The next flush finds the damage, or flushes pass it by and it is found when the image is copied for a snapshot. Once it
 is found, no flush may enter that image again. That the new one is right shows when it is loaded, here or elsewhere.

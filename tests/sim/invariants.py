@@ -172,7 +172,7 @@ class Invariants:
         """A node was taken out of a shard's group, and its member begins anew with nothing."""
         record = machine.node.config.table.shards[group]
         # A node may be given the shard while it waits to let go, as long as it takes no entries.
-        holders = () if machine.shard_ctx(group).replica.ignores_raft else (*record.replicas, *record.leaving)
+        holders = () if machine.shard_ctx(group).ready_loop.ignores_raft else (*record.replicas, *record.leaving)
         require(machine.id not in holders, f"node {machine.id} lets go of shard {group}, which it is to hold")
         conf = self.groups[group].conf_of_commit
         require(not conf.is_voter(machine.id), f"node {machine.id} lets go of shard {group}, and votes in its group")
@@ -216,7 +216,7 @@ class Invariants:
         if isinstance(message, AppendReply):
             if (
                 group != METADATA_GROUP
-                and (replica := machine.shard_ctx(group).replica).drop_pending
+                and (replica := machine.shard_ctx(group).ready_loop).drop_pending
                 and not replica.ignores_raft
             ):
                 record = machine.node.config.table.shards[group]
@@ -271,7 +271,7 @@ class Invariants:
             for shard_ctx in machine.node.shards:
                 shard_ctx.blocking.check()
         if machine.node.shards[0].is_quiesced:  # the first shard does so seldom, and any client ends that
-            machine.node.resting.check()
+            machine.node.quiescence.check()
 
     def _look(self, machine: Machine, group: GroupId, raft: RaftNode) -> None:
         seen = self._seen[machine.number, group]
@@ -334,7 +334,11 @@ class Invariants:
         leader = dict(leading.rafts()).get(group) if leading is not None and leading.up else None
         if leading is None or leader is None or not _rests(leading, group):
             return
-        if leader.term == raft.term and leader.conf.has(machine.id) and not leading.node.resting.is_absent(machine.id):
+        if (
+            leader.term == raft.term
+            and leader.conf.has(machine.id)
+            and not leading.node.quiescence.is_absent(machine.id)
+        ):
             ends = [(each.commit_index, each.last_index) for each in (raft, leader)]
             require(ends[0] == ends[1], f"group {group}: node {machine.id} rests with {ends[0]}, its leader {ends[1]}")
 

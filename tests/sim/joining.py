@@ -17,7 +17,8 @@ PASSING = ("CLUSTERDOWN", "founded", "UNKNOWN", "LOADING", "closes", "nobody")
 
 
 class JoinDial(Dial):
-    """A new node asks the cluster to take it in, as `server.startup.join` does. It has no process yet that could pause."""
+    """A new node asks the cluster to take it in, as `server.startup.join` does. It has no process yet that could
+    pause."""
 
     def __init__(self, machine: Machine, to: int, incarnation: str, done: Callable[[Identity | str], None]) -> None:
         self._incarnation = incarnation

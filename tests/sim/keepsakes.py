@@ -2,8 +2,8 @@
 
 Other clients write their keys again and again, so a move brings those as changes, whatever became of their first copy.
 A *keepsake* is brought once. Meanwhile the destination's leader often gets no entries of the source: then it cannot
-make the keys that were left out of a bulk (a *miss*, see `node.migration.payload_elision`), and the move must bring them again. When
-the slots are given, each keepsake whose write was acknowledged must be there.
+make the keys that were left out of a bulk (a *miss*, see `node.migration.payload_elision`), and the move must bring
+them again. When the slots are given, each keepsake whose write was acknowledged must be there.
 """
 
 from __future__ import annotations

@@ -1,4 +1,5 @@
-"""One process's links to all others, dialled again when they break (`server.loop.peer_dialer`), and the snapshots that it sends.
+"""One process's links to all others, dialled again when they break (`server.loop.peer_dialer`), and the snapshots that
+it sends.
 
 The greeting, the frames and the answers are the node's own, byte for byte.
 """

@@ -1,7 +1,7 @@
 """One machine: a process with the real node in it, and what that needs: ticks, fsyncs, jobs, Raft's clock, links.
 
-It does what `server.loop.reactor`, `server.app` and `server.store.log_writer` do, in the same order; what they leave to the
-operating system is an event here: when a tick comes after what wakes it, when an fsync ends, when a job has run. An
+It does what `server.loop.reactor`, `server.app` and `server.store.log_writer` do, in the same order; what they leave to
+the operating system is an event here: when a tick comes after what wakes it, when an fsync ends, when a job has run. An
 fsync is awaited inside the tick (`inline`), as on a fast disk, or ticks go on meanwhile. A paused process does nothing;
 what comes for it waits in its sockets.
 
@@ -296,19 +296,19 @@ class Machine:
             members.initial_replicas = identity.copies
             members.incarnations = dict(disk.met)
             members.save_incarnation = disk.met.__setitem__
-            node.memory.born_ns = disk.born_ns
-            node.memory.read(disk.lives, disk.promises)
-            node.memory.save_boot_history = disk.save_boot_history
+            node.state_loss.born_ns = disk.born_ns
+            node.state_loss.read(disk.lives, disk.promises)
+            node.state_loss.save_boot_history = disk.save_boot_history
             if identity.founding:
-                node.founding.begin((each for each in identity.first_voters if each != identity.node), disk.founded)
-            node.memory.peer_watermarks.save = disk.save_watermarks
-            node.memory.begin()
-            node.moving = SlowMoving(
-                self, node, node.payload_elision, node.changes, node.registry, node.peers, node.slot_map
+                node.bootstrap.begin((each for each in identity.first_voters if each != identity.node), disk.founded)
+            node.state_loss.peer_watermarks.save = disk.save_watermarks
+            node.state_loss.begin()
+            node.migrations = SlowMoving(
+                self, node, node.payload_elision, node.proposals, node.registry, node.peers, node.slot_map
             )
-            node.resting.idle_threshold_ticks = REST_TICKS[self.number % len(REST_TICKS)]
-            node.resting.first_idle_threshold_ticks = FIRST_REST_TICKS[self.number % len(FIRST_REST_TICKS)]
-            node.resting.many_awake = MANY_AWAKE[(self.cluster.seed + self.number) % len(MANY_AWAKE)]
+            node.quiescence.idle_threshold_ticks = REST_TICKS[self.number % len(REST_TICKS)]
+            node.quiescence.first_idle_threshold_ticks = FIRST_REST_TICKS[self.number % len(FIRST_REST_TICKS)]
+            node.quiescence.many_awake = MANY_AWAKE[(self.cluster.seed + self.number) % len(MANY_AWAKE)]
             for shard_ctx in node.shards:
                 shard_ctx.shard.speculator.verifies_replies = True
             shards_rafts = [(shard_ctx.shard.group, shard_ctx.shard.raft) for shard_ctx in node.shards]
@@ -754,7 +754,7 @@ class Machine:
                 if sent not in self._sending:
                     self._sending.add(sent)
                     self.keeper.send_snapshot(*sent, partial(self._sending.discard, sent))
-        if node.shutdown_requested is not None and node.stopping.may_stop() and not self._pending:
+        if node.shutdown_requested is not None and node.shutdown.may_stop() and not self._pending:
             self._stop_now()
             return
         node.raft_clock.sleep()
@@ -890,7 +890,10 @@ class Machine:
         node = self.node
         node.raft_clock.tick()
         self.keeper.look()
-        if self.random.random() < KEEP_PART and (promises := node.memory.peer_watermarks.take_unsaved()) is not None:
+        if (
+            self.random.random() < KEEP_PART
+            and (promises := node.state_loss.peer_watermarks.take_unsaved()) is not None
+        ):
             self.disk.promises = promises
         if node.members.was_removed():
             self.outcast = True

@@ -86,6 +86,6 @@ OF_MOVES = (
         ("keyspace/ownership.py", "epoch=self.epoch + 1, leaving=given", "leaving=given"),
     ), shards=3, only="move"),
     Mutation("new-log-is-trusted", "who has lost the log of a shard that was added votes with an empty one", (
-        ("node/lifecycle.py", "    node.memory.begin_group(shard_ctx.shard.group, raft)\n", ""),
+        ("node/lifecycle.py", "    node.state_loss.begin_group(shard_ctx.shard.group, raft)\n", ""),
     ), shards=2, only="new_shard"),
 )  # fmt: skip

@@ -317,7 +317,7 @@ MUTATIONS = (
         ("node/loop/log_repair.py", "shard_ctx.flusher.cover_gap(starts[group].index)", "pass"),
     ), only="damage_log stop"),
     Mutation("drops-and-counts", "a node that drops entries of a damaged log does not take itself for forgetful", (
-        ("node/loop/log_repair.py", "        self._node.memory.on_entries_dropped(group, had)\n", ""),
+        ("node/loop/log_repair.py", "        self._node.state_loss.on_entries_dropped(group, had)\n", ""),
     ), only="lose_entries"),
     Mutation("copy-counts-at-once", "a node acknowledges what only the unfinished copy of its damaged log has", (
         ("node/node.py", "            self.log_repair.hold(persists)\n            return\n", "            pass\n"),

@@ -1,4 +1,5 @@
-"""One machine's pulse to the others: what `server.sidecars.keepalive_main` does, which goes on while the main thread is held up.
+"""One machine's pulse to the others: what `server.sidecars.keepalive_main` does, which goes on while the main thread is
+held up.
 
 Its dials are made and greeted by the machine, when its main thread runs; what is sent then waits for nothing.
 """

@@ -92,7 +92,7 @@ class Relays:
         relays, leader = self._relays.get(number), self._cluster.leader(source)
         if not relays:
             return True
-        progress = None if leader is None else leader.node.moving.progress.get(number)
+        progress = None if leader is None else leader.node.migrations.progress.get(number)
         is_stale = self._cluster.events.now_ns - relays[-1].began_ns > BUSY_NS // 2
         return is_stale and len(relays) < MOST and progress is not None and progress.phase != COPIES
 

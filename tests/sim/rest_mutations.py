@@ -1,8 +1,8 @@
 """Seeded bugs of shards that rest.
 
-That none wakes whose node is lost, and whom nobody asks for anything, shows in no history: `tests/node/loop/test_quiescence.py`
-has that. Nor does a node that sleeps and miscounts its ticks, since clients leave none alone for long:
-`tests/node/loop/test_ticker.py`."""
+That none wakes whose node is lost, and whom nobody asks for anything, shows in no history:
+`tests/node/loop/test_quiescence.py` has that. Nor does a node that sleeps and miscounts its ticks, since clients leave
+none alone for long: `tests/node/loop/test_ticker.py`."""
 
 from __future__ import annotations
 

@@ -6,7 +6,7 @@ from sim.mutation import Mutation
 
 OF_SHARDS = (
     Mutation("permission-of-another-shard", "who leads one shard reads another by the same lease", (
-        ("node/routing/shard_router.py", "if place:\n            permit =", "if False:\n            permit ="),
+        ("node/routing/shard_router.py", "if shard_index:\n            permit =", "if False:\n            permit ="),
     ), shards=3),
     Mutation("read-index-of-another-shard", "a read index of one shard is taken for the first one's", (
         ("node/loop/peer_input.py", "shard_ctx.reads.on_read_index(read_index)",
@@ -20,8 +20,8 @@ OF_SHARDS = (
         ("node/loop/peer_input.py", "not _can_install(shard_ctx, message)", "not _can_install(node.shards[0], message)"),
     ), shards=3),
     Mutation("keys-of-several-shards", "a command whose keys lie in several shards is executed by one", (
-        ("node/routing/shard_router.py", "return places.pop() if len(places) == 1 else MULTI_SHARD if places else 0",
-         "return max(0, min(places, default=0))"),
+        ("node/routing/shard_router.py", "return shard_indexes.pop() if len(shard_indexes) == 1 else MULTI_SHARD if shard_indexes else 0",
+         "return max(0, min(shard_indexes, default=0))"),
     ), shards=3),
     Mutation("let-go-too-early", "a node lets go of a shard when it is to leave the group, and not when it has", (
         ("node/placement/reconciler.py", "return self._node.id not in {*record.replicas, *record.leaving}",
@@ -31,16 +31,16 @@ OF_SHARDS = (
         ("node/placement/reconciler.py", "if self._has_unassigned_replica(shard_ctx, record):", "if False:"),
     ), shards=2, copies=3),
     Mutation("hears-before-it-lets-go", "a node takes entries of a shard again while it waits to let go of it", (
-        ("node/placement/reconciler.py", "if shard_ctx.replica.drop_pending:", "if False:"),
+        ("node/placement/reconciler.py", "if shard_ctx.ready_loop.drop_pending:", "if False:"),
     ), shards=2, copies=1, only="former_holder long_jobs"),
     Mutation("only-voter-goes-on", "a node that is put back to when it alone held a shard leads it at once", (
         ("node/peers/amnesia.py", "return raft.is_alone and self._node.config.raft.is_alone", "return raft.is_alone"),
     ), shards=2, copies=1, only="former_holder"),
     Mutation("pool-out-of-order", "a pool's calls for one shard are executed in another order than they came in", (
-        ("node/routing/pipeline_batcher.py", "sorted(range(len(places)), key=", "sorted(range(len(places))[::-1], key="),
+        ("node/routing/pipeline_batcher.py", "sorted(range(len(shard_indexes)), key=", "sorted(range(len(shard_indexes))[::-1], key="),
     ), shards=3, only="crowd"),
     Mutation("pool-answers-early", "a client of a pool is answered when the shard of its first key is done", (
-        ("node/routing/pipeline_batcher.py", "undone.isdisjoint(batch.places[start:end])", "undone.isdisjoint(batch.places[start:][:1])"),
+        ("node/routing/pipeline_batcher.py", "undone.isdisjoint(batch.shard_indexes[start:end])", "undone.isdisjoint(batch.shard_indexes[start:][:1])"),
     ), shards=3, only="crowd"),
     Mutation("pool-by-the-first-client", "the clients of a pool get the replies of the first one", (
         ("node/routing/pipeline_batcher.py", 'b"".join(batch.replies[start:end])', 'b"".join(batch.replies[: end - start])'),

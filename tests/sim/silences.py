@@ -1,5 +1,5 @@
-"""Times in which no client asks anything: nodes sleep then (`redraft.node.loop.ticker`), and what happens to them, their
-links and their clocks meets them asleep."""
+"""Times in which no client asks anything: nodes sleep then (`redraft.node.loop.ticker`), and what happens to them,
+their links and their clocks meets them asleep."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""Snapshots on their way, as in `server.transfer.snapshots`, but not made of files: the image's records, in a few pieces."""
+"""Snapshots on their way, as in `server.transfer.snapshots`, but not made of files: the image's records, in a few
+pieces."""
 
 from __future__ import annotations
 

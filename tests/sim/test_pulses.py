@@ -95,7 +95,7 @@ def test_who_is_held_up_out_of_its_sleep_is_excused_in_time(phase_ms: int) -> No
     """Nothing has happened for a while, so all of them sleep through most ticks of Raft's clock."""
     group = Group()
     group.cluster.run(5 * SECOND + phase_ms * MS)
-    assert all(machine.node.resting.ticks_to_deadline() > 1 for machine in group.cluster.machines.values())
+    assert all(machine.node.quiescence.ticks_to_deadline() > 1 for machine in group.cluster.machines.values())
     group.hold_up(group.leader, seconds=3)
     group.cluster.run(5 * SECOND + phase_ms * MS)
     group.hold_up(*group.followers, seconds=3)
@@ -260,7 +260,7 @@ def test_a_node_that_sleeps_after_a_tick_whose_end_took_time_is_not_held_up(monk
     group.cluster.run(5 * SECOND)
     machine = group.leader
     node, end_tick = machine.node, machine.node.end_tick
-    assert node.resting.ticks_to_deadline() > 1
+    assert node.quiescence.ticks_to_deadline() > 1
 
     def slow_end(*, idle: bool) -> None:
         end_tick(idle=idle)
@@ -306,6 +306,6 @@ def test_a_value_that_is_on_its_way_costs_no_other_group_the_lead() -> None:
     group.ask(leader, "SET", "large", "x" * 100_000)
     for _ in range(100):
         group.cluster.run(100 * MS)
-        assert not any(machine.node.resting._silent for machine in group.cluster.machines.values())
+        assert not any(machine.node.quiescence._silent for machine in group.cluster.machines.values())
     assert {*group.replies} == {b"OK"}
     assert [raft.term for _, raft in leader.rafts()] == terms

@@ -128,7 +128,7 @@ class WatchedClocks(ShardClock):
             shard_ctx.clocks.epoch
             for machine in self._cluster.up()
             for shard_ctx in machine.node.shards
-            if shard_ctx.place == self._group - FIRST_SHARD_GROUP
+            if shard_ctx.shard_index == self._group - FIRST_SHARD_GROUP
         }
         if self.state.is_set and leaps and leaps[-1].epoch not in known:
             self._cluster.leaps.append(Leap(self._cluster.events.now_ns, True, self.epoch, self._group))

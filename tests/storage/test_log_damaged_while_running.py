@@ -189,7 +189,7 @@ class Cuts:
         """Each copy, and how many replies the client had by then."""
         for owner, name in self.STEPS:
             patch.setattr(owner, name, self._with_cut(getattr(owner, name)))
-        node.node.memory.save_boot_history = node.directory.save_boot_history
+        node.node.state_loss.save_boot_history = node.directory.save_boot_history
 
     def _with_cut(self, step: Callable[..., None]) -> Callable[..., None]:
         def do(*arguments: object, **options: object) -> None:
@@ -333,7 +333,7 @@ def test_a_single_node_answers_its_persisted_writes_before_it_stops(node: Any) -
     node.store.rebuild("a block had a wrong checksum when it was read")
     node.execute([b"INCR", b"count"])
     replies = []
-    while not node.node.stopping.may_stop():
+    while not node.node.shutdown.may_stop():
         replies += node.tick()
     assert replies == [1]
 

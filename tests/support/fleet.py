@@ -67,7 +67,7 @@ class Fleet:
         for sender, to, data in frames:
             if to not in self.down and (sender, to) not in self.cuts:
                 self.worlds[to].node.raft_clock.wake()
-                self.worlds[to].node.incoming.receive_frame(sender, decode_frame(data))
+                self.worlds[to].node.peer_input.receive_frame(sender, decode_frame(data))
         for node, world in self.worlds.items():
             if node in self.down:
                 continue
@@ -86,7 +86,7 @@ class Fleet:
                     shard_ctx.on_snapshot_failed(to)
                     continue
                 meta = self.worlds[to].storages[group].prepare(world.storages[group])
-                self.worlds[to].node.shards[shard_ctx.place].prepared_snapshot = meta.index
+                self.worlds[to].node.shards[shard_ctx.shard_index].prepared_snapshot = meta.index
                 shard_ctx.on_snapshot_delivered(to, meta)
 
     def settle(self) -> None:
@@ -142,7 +142,7 @@ class Fleet:
     def _break(self, sender: NodeId, to: NodeId) -> None:
         self.cuts.add((sender, to))
         self.worlds[sender].node.on_link_lost(to)
-        self.worlds[to].node.incoming.on_peer_lost(sender)
+        self.worlds[to].node.peer_input.on_peer_lost(sender)
 
     def heal_between(self, one: int, other: int) -> None:
         """The links between two nodes that are up are back."""
@@ -165,7 +165,7 @@ class Fleet:
         for other, world in self.worlds.items():
             if other not in self.down:
                 world.node.on_link_lost(gone)
-                world.node.incoming.on_peer_lost(gone)
+                world.node.peer_input.on_peer_lost(gone)
 
     def start(self, node: int) -> None:
         """It is started again, with its disk."""

@@ -1,7 +1,8 @@
 """A node without sockets, disk or wall clock: a test sends bytes, moves time, holds back the disk, and reads replies.
 
-`World.tick` does what `server.loop.reactor` does at a wake-up, in the same order. What the reactor leaves to the machine is
-the test's here: when time passes (`advance`), when an fsync ends (`hold`, `release`) and when a job runs (`run_jobs`).
+`World.tick` does what `server.loop.reactor` does at a wake-up, in the same order. What the reactor leaves to the
+machine is the test's here: when time passes (`advance`), when an fsync ends (`hold`, `release`) and when a job runs
+(`run_jobs`).
 """
 
 from __future__ import annotations
@@ -60,7 +61,7 @@ class FakeClock:
 
 
 class DictStorage:
-    """An image in a dict; implements `node.replica.flusher.ShardStorage`."""
+    """An image in a dict; implements `node.ready_loop.flusher.ShardStorage`."""
 
     def __init__(self, log: MemoryStorage) -> None:
         self.records: dict[bytes, bytes] = {}
@@ -122,7 +123,7 @@ class DictStorage:
 
 
 class DictWriter(RecordWriter):
-    """A flush in the making; implements `node.replica.flusher.ImageWriter`."""
+    """A flush in the making; implements `node.ready_loop.flusher.ImageWriter`."""
 
     def __init__(self, storage: DictStorage, *, is_new: bool = False) -> None:
         self._storage = storage
@@ -252,11 +253,11 @@ class World:
         """As `server.app` does it: read the image, replay the log after it, serve."""
         self.storages = {FIRST_SHARD_GROUP: self.image}
         self._add_groups(self.storages)
-        self.node.memory.read(self.lives, self.promises)
-        self.node.memory.born_ns = self.born_ns
-        self.node.memory.save_boot_history = lambda data: setattr(self, "lives", data)
-        self.node.memory.peer_watermarks.save = lambda data: setattr(self, "promises", data)
-        self.node.memory.begin()
+        self.node.state_loss.read(self.lives, self.promises)
+        self.node.state_loss.born_ns = self.born_ns
+        self.node.state_loss.save_boot_history = lambda data: setattr(self, "lives", data)
+        self.node.state_loss.peer_watermarks.save = lambda data: setattr(self, "promises", data)
+        self.node.state_loss.begin()
         begin_to_serve(self.node, self._write)
 
     def _add_groups(self, images: dict[GroupId, DictStorage]) -> None:
@@ -294,7 +295,7 @@ class World:
     def restart(self) -> None:
         """Lose the process and all its memory, and start again from the log and the image."""
         if not self._is_put_back:
-            self.promises = self.node.memory.peer_watermarks.take_unsaved() or self.promises
+            self.promises = self.node.state_loss.peer_watermarks.take_unsaved() or self.promises
         self._is_put_back = False
         for client in list(self.clients.values()):
             client.closed = True

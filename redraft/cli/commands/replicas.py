@@ -148,8 +148,8 @@ def _retry_while_progressing(
 ) -> None:
     """Retry a REDRAFT command after a timeout, as long as the cluster metadata keeps changing (`STUCK_SECONDS`).
 
-    A retry is harmless unless a conflicting request was made in between. So `before_retry` is called with the metadata before
-    each retry, and may raise UserError. `on_wait` is called periodically while waiting for a reply.
+    A retry is harmless unless a conflicting request was made in between. So `before_retry` is called with the metadata
+    before each retry, and may raise UserError. `on_wait` is called periodically while waiting for a reply.
     """
     version, since, is_announced = -1, 0.0, False
     while True:

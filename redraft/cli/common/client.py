@@ -280,8 +280,8 @@ def _listed(addresses: str) -> list[str]:
 def connect_any(addresses: str, password: str, tls: TlsProvider | None, reported: set[str] | None = None) -> NodeClient:
     """Connect to the first reachable node in a comma-separated list of `HOST[:PORT]`.
 
-    Skipped nodes are reported on standard error, unless the message is already in `reported`. If `password` is empty, it is
-    read from the environment, or prompted for if the node requires one. Raises UserError.
+    Skipped nodes are reported on standard error, unless the message is already in `reported`. If `password` is empty,
+    it is read from the environment, or prompted for if the node requires one. Raises UserError.
     """
     each = _listed(addresses)
     password = password or os.environ.get(PASSWORD_VARIABLE, "")

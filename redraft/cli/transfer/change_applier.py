@@ -91,8 +91,8 @@ class ChangeApplier:
         """The errors of the first commands that failed."""
 
     def apply(self, change: Change, position: bytes = b"") -> None:
-        """Queue a change; it is applied before `finish` returns. `position` is the source position after it, encoded for
-        the markers. Raises UserError."""
+        """Queue a change; it is applied before `finish` returns. `position` is the source position after it, encoded
+        for the markers. Raises UserError."""
         found: dict[int, list[Command]] = {}
         concerns_all = is_partial = False
         for database, argv in translate_change(change):
@@ -196,8 +196,8 @@ class ChangeApplier:
         return False
 
     def _map_databases(self, argv: list[bytes], target_db: int | None) -> bool:
-        """Rewrite a command's database arguments for the target, and return whether it can be applied. `target_db` is the
-        target database in which it runs. Raises UserError."""
+        """Rewrite a command's database arguments for the target, and return whether it can be applied. `target_db` is
+        the target database in which it runs. Raises UserError."""
         for at in database_positions(argv):
             other = self._selection.database(int(argv[at]))
             if (other is None) != (target_db is None):
@@ -219,8 +219,8 @@ class ChangeApplier:
         found.clear()
 
     def save_marker(self, position: bytes, offset: int) -> None:
-        """Wait until all changes up to `offset` are applied, and set the markers to `position`, which encodes that offset.
-        A shard that got further in an earlier attempt keeps its marker. Raises UserError."""
+        """Wait until all changes up to `offset` are applied, and set the markers to `position`, which encodes that
+        offset. A shard that got further in an earlier attempt keeps its marker. Raises UserError."""
         self.finish()
         for pipeline, done in zip(self._pipelines, self._done, strict=True):
             if offset >= done:

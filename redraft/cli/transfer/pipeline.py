@@ -97,8 +97,8 @@ class Pipeline:
         keys: int = 1,
         creates_key: bool = False,
     ) -> None:
-        """Add commands for the key `name` to one batch. Order is preserved within a `kind`. Set `creates_key` if the commands
-        create the key."""
+        """Add commands for the key `name` to one batch. Order is preserved within a `kind`. Set `creates_key` if the
+        commands create the key."""
         batch_key = database, kind
         batch = self._open.get(batch_key)
         if batch is None:

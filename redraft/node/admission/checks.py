@@ -19,9 +19,9 @@ from redraft.node.replica.memory_quota import MemoryQuota
 class Admission:
     """Decides which commands a node rejects."""
 
-    def __init__(self, node: NodeState[ShardState], room: MemoryQuota) -> None:
+    def __init__(self, node: NodeState[ShardState], memory_quota: MemoryQuota) -> None:
         self._node = node
-        self._room = room
+        self._memory_quota = memory_quota
 
     def admit(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Raise CommandError if a command may not run now, checking in the order of Redis's processCommand."""
@@ -37,7 +37,7 @@ class Admission:
         if session.multi is not None and "no_multi" in flags:
             raise CommandError(errors.NOT_IN_MULTI)
         queued = [each for each, _ in session.multi or ()] if EXECUTES_QUEUE in command.traits else []
-        if session.multi is not None and NOT_QUEUED not in command.traits and self._room.is_memory_full():
+        if session.multi is not None and NOT_QUEUED not in command.traits and self._memory_quota.is_memory_full():
             raise CommandError(errors.OUT_OF_MEMORY)  # queuing any command takes memory
         if command.denies_oom or queued:
             self.admit_queue([command, *queued])
@@ -50,8 +50,8 @@ class Admission:
 
     def admit_queue(self, commands: Sequence[Command]) -> None:
         """Raise CommandError if any of these commands needs space and the quota is exhausted."""
-        if any(each.denies_oom for each in commands) and self._room.is_full():
-            raise CommandError(self._room.refusal)
+        if any(each.denies_oom for each in commands) and self._memory_quota.is_full():
+            raise CommandError(self._memory_quota.refusal)
 
     def _is_enabled(self, session: Session, option: str) -> bool:
         """Whether a session may call the commands that an option restricts."""

@@ -37,14 +37,14 @@ class SessionCommands:
     def __init__(
         self,
         node: NodeState[ShardState],
-        observer: StatsRecorder,
-        slices: IncrementalRunner,
+        recorder: StatsRecorder,
+        incremental: IncrementalRunner,
         statistics: NodeStatistics,
         context: CallContext,
     ) -> None:
         self._node = node
-        self._observer = observer
-        self._slices = slices
+        self._recorder = recorder
+        self._incremental = incremental
         self._statistics = statistics
         self._context = context
 
@@ -81,7 +81,7 @@ class SessionCommands:
         command.nanoseconds += took
         command.latency_buckets[took.bit_length()] += 1
         if reply is NO_REPLY and session.blocked is not None:
-            self._slices.measure(session, took, partial(self._observer.on_slow, session, command, argv))
-        elif took >= self._observer.slow_ns:
-            self._observer.on_slow(session, command, argv, took)
+            self._incremental.measure(session, took, partial(self._recorder.on_slow, session, command, argv))
+        elif took >= self._recorder.slow_ns:
+            self._recorder.on_slow(session, command, argv, took)
         return reply

@@ -4,14 +4,14 @@ A read is linearizable if it sees every write acknowledged before it was sent. A
 only at one instant, so it covers only the commands already received: a later command may have been sent after another
 leader was elected.
 
-The node orders these events by *sequence number* (`SessionRegistry.sequence`). Each received chunk, lease check and read index
-request takes the next number. Timestamps would not work, because two events can share one. Before commands are
-executed, their number (`Session.arrival`) is compared with that of the `ReadPermit`. Only two components issue permits
-(`tests/test_owners.py`):
+The node orders these events by *sequence number* (`SessionRegistry.sequence`). Each received chunk, lease check and
+read index request takes the next number. Timestamps would not work, because two events can share one. Before commands
+are executed, their number (`Session.arrival`) is compared with that of the `ReadPermit`. Only two components issue
+permits (`tests/test_owners.py`):
 
 * `Leadership`: the node was the leader at the lease check. A sole voter's permit is valid `ALWAYS`.
-* `ReadIndexReads`: the node has applied up to a read index, and the permit dates from the request for that index. A permit for
-  stale reads is valid `ALWAYS`.
+* `ReadIndexReads`: the node has applied up to a read index, and the permit dates from the request for that index. A
+  permit for stale reads is valid `ALWAYS`.
 
 For example, a GET arrives at 7 and a read index is requested at 8. A second GET arrives at 9 and waits in the backlog.
 The index covers only the first GET; the second needs a new permit.

@@ -58,7 +58,7 @@ class NodeState(Generic[S_co]):
 
         self.loading = True
         """Whether the node is still replaying its logs."""
-        self.plain = False
+        self.fast_path = False
         """Whether commands may take the fast path: the node is not loading, paused or monitored."""
         self.is_disk_full = False
         self.is_repairing_log = False
@@ -71,7 +71,7 @@ class NodeState(Generic[S_co]):
         """The shards with pending work. A tick visits only these."""
         self.awake: list[S_co] = []
         """The shards that get Raft ticks: those not quiesced, and the first, whose clock every frame carries."""
-        self.in_turn: Sequence[S_co] = self.awake
+        self.ticked: Sequence[S_co] = self.awake
         """The awake shards whose periodic work ran in the last Raft tick."""
 
         self.slots_changed: Event[[]] = Event()
@@ -92,7 +92,7 @@ class ShardState:
     def __init__(self, node: NodeState[ShardState], shard: Shard) -> None:
         self._node = node
         self.shard = shard
-        self.place = shard.group - FIRST_SHARD_GROUP
+        self.shard_index = shard.group - FIRST_SHARD_GROUP
         """The shard's index in `NodeState.shards`."""
         self.state_ms = node.now_ms
         """This node's estimate of the shard's replicated clock in this tick."""
@@ -139,7 +139,7 @@ class ShardState:
     def unquiesce(self, silent_ticks: int = 0) -> None:
         """Leave quiescence. The leader's node has been silent for `silent_ticks`."""
         self._node.group_waking.emit()
-        if self.place:
+        if self.shard_index:
             self._node.awake.append(self)
         self.woken.emit(silent_ticks)
         self.visit()
@@ -150,7 +150,7 @@ class ShardState:
         if not self.is_visited:
             self.is_visited = True
             self._node.visited.append(self)
-            if self.place:  # every tick refreshes the first shard's time
+            if self.shard_index:  # every tick refreshes the first shard's time
                 self.scheduled.emit()
 
     def leader_silent_ms(self) -> int:

@@ -6,8 +6,8 @@ immediately, because the dispatcher may be on the call stack.
 
 Only the registry modifies `Session.blocked` (`tests/test_owners.py`).
 
-Invariants (`check`): a session with ready replies is in `outgoing` or `fanout`; a blocked session's timer stays set while
-it is blocked.
+Invariants (`check`): a session with ready replies is in `outgoing` or `fanout`; a blocked session's timer stays set
+while it is blocked.
 """
 
 from __future__ import annotations

@@ -136,7 +136,7 @@ class Scheduler:
         `segment`, the commands that `take_out` removes from the batch return to its backlog."""
         session = segment.session
         is_last = bool(session.segments) and session.segments[-1] is segment and session.blocked is None
-        if is_last and session.plain and session.parent is None and (commands := take_out()):
+        if is_last and session.fast_path and session.parent is None and (commands := take_out()):
             session.backlog.extendleft(reversed(commands))
             self.preempt(session)
 

@@ -6,8 +6,8 @@ one batch to be applied, and is sent once all earlier segments are ready. Usuall
 directly to `out`.
 
 Most sessions are eligible for the *fast path*: none of their state must be checked before a command executes.
-`Session.plain` and its inputs are fields rather than properties, because every command reads them. Only the session's
-own methods modify those inputs (`tests/test_owners.py`), and each updates the flag.
+`Session.fast_path` and its inputs are fields rather than properties, because every command reads them. Only the
+session's own methods modify those inputs (`tests/test_owners.py`), and each updates the flag.
 
 Invariants (`check`): a fast-path session has no state that a command would have to check; the first segment is never
 ready.
@@ -104,6 +104,7 @@ class Session:
         "connected_ms",
         "database",
         "encrypted",
+        "fast_path",
         "flags",
         "forwarded_shards",
         "hello",
@@ -127,14 +128,13 @@ class Session:
         "out",
         "parent",
         "parser",
-        "plain",
         "protocol",
         "reads_stale",
         "redirect",
         "redirected_ms",
         "reply_mode",
         "segments",
-        "shard_ctx",
+        "shard_index",
         "subscriptions",
         "transport",
         "unix",
@@ -210,7 +210,7 @@ class Session:
         """The log index of the session's last acknowledged write in each shard, if recorded."""
         self.forwarded_shards: tuple[int, ...] = ()
         """The indexes of the shards to which it forwarded commands. Only their leaders can have a proxy session."""
-        self.shard_ctx = 0
+        self.shard_index = 0
         """The index of the shard whose keys the session watches or, for a proxy session, of its target shard."""
         self.map_version = 0
         """The slot map version with which a proxy session's commands were routed, or a client's WATCH began."""
@@ -245,7 +245,7 @@ class Session:
         self.close_after_reply = False
         self.killed = False
         self.closed = False
-        self.plain = True
+        self.fast_path = True
         """Whether the session's commands may take the fast path, which skips the resolver (see `dispatcher`)."""
 
     # State that determines fast-path eligibility.
@@ -265,48 +265,48 @@ class Session:
     def set_authenticated(self, authenticated: bool) -> None:
         """Set whether the client is authenticated, and update its parser's limits."""
         self.authenticated = self.parser.authenticated = authenticated
-        self.plain = self._is_plain()
+        self.fast_path = self._is_plain()
 
     def set_protocol(self, protocol: int) -> None:
         """Encode replies in this version of RESP from now on."""
         self.protocol = protocol
-        self.plain = self._is_plain()
+        self.fast_path = self._is_plain()
 
     def set_reply_mode(self, mode: ReplyMode) -> None:
         """Set the CLIENT REPLY mode."""
         self.reply_mode = mode
-        self.plain = self._is_plain()
+        self.fast_path = self._is_plain()
 
     def set_monitor(self, monitor: bool) -> None:
         """Set whether the client is in MONITOR mode (`StatsRecorder.add_monitor`)."""
         self.monitor = monitor
-        self.plain = self._is_plain()
+        self.fast_path = self._is_plain()
 
     def set_subscriptions(self, subscriptions: Subscriptions | None) -> None:
         """Set the client's subscriptions; None if it has none."""
         self.subscriptions = subscriptions
-        self.plain = self._is_plain()
+        self.fast_path = self._is_plain()
 
     def begin_multi(self, queued: list[tuple[Command, list[bytes]]]) -> None:
         """Open a transaction in which these commands are queued already."""
         self.multi = queued
-        self.plain = False
+        self.fast_path = False
 
     def end_multi(self) -> None:
         """Leave the transaction, if one is open."""
         self.multi = None
         self.multi_failed = False
-        self.plain = self._is_plain()
+        self.fast_path = self._is_plain()
 
     def mark_over_limit(self) -> None:
         """Record that the connection was accepted beyond `maxclients`."""
         self.is_over_limit = True
-        self.plain = False
+        self.fast_path = False
 
     def close_when_answered(self) -> None:
         """Stop executing commands, and close the connection after sending the pending replies."""
         self.close_after_reply = True
-        self.plain = False
+        self.fast_path = False
 
     def kill(self) -> None:
         """Stop executing commands, and close the connection without waiting for replies."""
@@ -316,13 +316,13 @@ class Session:
     def mark_closed(self) -> None:
         """Record that the connection has closed (`SessionRegistry.close`)."""
         self.closed = True
-        self.plain = False
+        self.fast_path = False
 
-    def inherit_from(self, session: Session, place: int, map_version: int) -> None:
+    def inherit_from(self, session: Session, shard_index: int, map_version: int) -> None:
         """Become a sub-session of `session` for one shard, inheriting its state (see `scatter_gather`)."""
-        self.is_internal, self.shard_ctx, self.map_version, self.parent = (
+        self.is_internal, self.shard_index, self.map_version, self.parent = (
             True,
-            place,
+            shard_index,
             map_version,
             session.parent or session,
         )
@@ -449,5 +449,5 @@ class Session:
 
     def check(self) -> None:
         """Assert the invariants."""
-        assert self.plain == self._is_plain()
+        assert self.fast_path == self._is_plain()
         assert not self.segments or self.segments[0].batch is not None

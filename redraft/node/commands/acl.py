@@ -113,7 +113,7 @@ def log(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) > 3:
         raise errors.wrong_subcommand(argv)
     node = context.node
-    entries = node.observer.acl_log.entries
+    entries = node.recorder.acl_log.entries
     count = DEFAULT_LOG_ENTRIES
     if len(argv) == 3:
         if argv[2].lower() == b"reset":

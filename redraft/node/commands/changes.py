@@ -141,7 +141,7 @@ def image(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
     _group(node, argv[2], 1)
     group = node.shards[int(argv[2]) - 1].shard.group
-    node.copier.keep(context.session, group)
+    node.rdb_sender.keep(context.session, group)
     node.registry.block(context.session, Blocked("copy"))
     return NO_REPLY
 
@@ -152,6 +152,6 @@ def image(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def image_read(context: SessionContext, argv: list[bytes]) -> Any:
     node, size = context.node, min(MAX_CHUNK_BYTES, parse.positive(argv[4]))
-    node.copier.read(context.session, argv[2].decode("latin-1"), parse.positive(argv[3]), size)
+    node.rdb_sender.read(context.session, argv[2].decode("latin-1"), parse.positive(argv[3]), size)
     node.registry.block(context.session, Blocked("copy"))
     return NO_REPLY

@@ -141,7 +141,9 @@ def links(context: SessionContext, argv: list[bytes]) -> Any:
 def info(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
     leaders = [shard_ctx.redirect.leader() for shard_ctx in node.shards]
-    served = sum(last + 1 - first for shard_ctx, (first, last) in _ranges(node) if leaders[shard_ctx.place] != NO_NODE)
+    served = sum(
+        last + 1 - first for shard_ctx, (first, last) in _ranges(node) if leaders[shard_ctx.shard_index] != NO_NODE
+    )
     wanted = SLOT_COUNT if node.settings.cluster_require_full_coverage else 1
     epoch = max(shard_ctx.shard.raft.term for shard_ctx in node.shards)
     lines = {

@@ -54,7 +54,7 @@ def set_(context: SessionContext, argv: list[bytes]) -> Any:
 
 @_sub("CONFIG RESETSTAT", 2, since="2.0.0", summary="Reset the INFO counters")
 def resetstat(context: SessionContext, argv: list[bytes]) -> Any:
-    context.node.observer.reset_statistics()
+    context.node.recorder.reset_statistics()
     return OK
 
 

@@ -90,7 +90,7 @@ def _authenticate(context: SessionContext, argv: list[bytes], user: bytes, passw
     except CommandError:
         where, name = "multi" if context.in_transaction else "toplevel", argv[0].decode("latin-1")
         client_info = describe(context.session, node.steady_ms).rstrip("\n")
-        node.observer.acl_log.add(Denial("auth", where, name, user, client_info, node.steady_ms))
+        node.recorder.acl_log.add(Denial("auth", where, name, user, client_info, node.steady_ms))
         raise
     context.session.set_authenticated(True)
 
@@ -141,7 +141,7 @@ def reset(context: SessionContext, argv: list[bytes]) -> Any:
     session.end_multi()
     if not node.loading:
         node.unwatch(session)
-    node.observer.remove_monitor(session)
+    node.recorder.remove_monitor(session)
     node.channels.forget(session)
     session.database = 0
     session.set_protocol(2)

@@ -109,19 +109,21 @@ def _start_sleep(node: Node, session: Session, took_ns: int, on_wake: Callable[[
 def _record_sleep(node: Node, session: Session, argv: list[bytes], took_ns: int) -> None:
     sleeping = node.table.find(b"debug|sleep")
     assert sleeping is not None
-    if took_ns >= node.observer.slow_ns:
-        node.observer.on_slow(session, sleeping, argv, took_ns)
+    if took_ns >= node.recorder.slow_ns:
+        node.recorder.on_slow(session, sleeping, argv, took_ns)
 
 
 def _locate(context: SessionContext, key: bytes) -> tuple[Database, int]:
     """The session's database in the local replica of a key's shard, and that shard's time in ms."""
     node = context.node
-    place = 0 if node.shard_router is None else node.slot_map.shard_indexes[key_slot(key)]
-    if place == FROZEN:
+    shard_index = 0 if node.shard_router is None else node.slot_map.shard_indexes[key_slot(key)]
+    if shard_index == FROZEN:
         raise CommandError("TRYAGAIN the key's slot is being migrated")
-    shard_ctx = node.shards[place]
+    shard_ctx = node.shards[shard_index]
     if not shard_ctx.shard.is_held:
-        raise CommandError(f"ERR this node has no replica of shard {place + 1}; send DEBUG to a node that has one")
+        raise CommandError(
+            f"ERR this node has no replica of shard {shard_index + 1}; send DEBUG to a node that has one"
+        )
     shard_ctx.visit()  # Updates an idle shard's time.
     database = shard_ctx.shard.keyspace.maybe_database(context.session.database)
     if database is None:
@@ -170,7 +172,7 @@ def _reload(context: SessionContext) -> Any:
         pending[-1].flusher.request(on_flushed)
 
     def on_flushed() -> None:
-        if not _has_replica(pending[-1]) or pending[-1].replica.reload_keyspace():
+        if not _has_replica(pending[-1]) or pending[-1].ready_loop.reload_keyspace():
             pending.pop()
         if pending:
             flush_next()
@@ -217,8 +219,8 @@ def _digest_value(context: SessionContext, key: bytes) -> Status:
 def _record(database: Database, key: bytes) -> bytes:
     value = database.peek(key)
     assert value is not None
-    plain = bytes(value) if isinstance(value, bytearray) else value
-    return codec.encode(plain, database.deadline(key))
+    fast_path = bytes(value) if isinstance(value, bytearray) else value
+    return codec.encode(fast_path, database.deadline(key))
 
 
 @_sub("DEBUG LISTPACK", 3, summary="Check whether Redis would encode a value as a listpack")

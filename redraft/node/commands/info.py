@@ -142,7 +142,7 @@ def _clients(node: Node) -> Lines:
             client.blocked is not None and client.blocked.deadline_ns is not None for client in clients
         ),
         "watching_clients": sum(bool(session.watched) for session in node.registry.clients.values()),
-        "monitors": len(node.observer.monitors),
+        "monitors": len(node.recorder.monitors),
     }
 
 
@@ -163,13 +163,13 @@ def memory(node: Node) -> Lines:
     buffers, the set of dirty keys and the per-slot key counts.
     """
     rss = node.process.rss_bytes()
-    key_bytes, _ = node.shards[0].room.used_bytes()
+    key_bytes, _ = node.shards[0].memory_quota.used_bytes()
     log_bytes, unwritten = (
         node.process.buffer_bytes(),
         sum(each.shard.keyspace.unwritten_bytes() for each in node.shards),
     )
     used = key_bytes + log_bytes + unwritten + sum(each.shard.keyspace.slot_counts_bytes() for each in node.shards)
-    peak = node.shards[0].room.peak_bytes(used)
+    peak = node.shards[0].memory_quota.peak_bytes(used)
     index_bytes = sum(shard_ctx.shard.keyspace.index_bytes() for shard_ctx in node.shards)
     client_bytes = sum(SESSION_BYTES + client.input_bytes() + _unsent_bytes(client) for client in _sessions(node))
     allocated = min(node.process.startup_rss_bytes + client_bytes + used, rss)
@@ -261,7 +261,7 @@ def _stats(node: Node) -> Lines:
     exceeded_ms, exceeded_now_ms = node.shards[0].evictor.exceeded_ms()
     return {
         "total_connections_received": counts.connections_received,
-        "total_commands_processed": node.observer.commands_processed(),
+        "total_commands_processed": node.recorder.commands_processed(),
         "instantaneous_ops_per_sec": counts.operations.per_second,
         "total_net_input_bytes": counts.input_bytes,
         "total_net_output_bytes": counts.output_bytes,
@@ -286,12 +286,12 @@ def _stats(node: Node) -> Lines:
         "pubsub_patterns": node.channels.count(PATTERN),
         "pubsubshard_channels": node.channels.count(SHARD),
         **_zeros("latest_fork_usec total_forks"),
-        "migrate_cached_sockets": node.carrier.cached_connections,
+        "migrate_cached_sockets": node.migrate_sender.cached_connections,
         "slave_expires_tracked_keys": 0,
         **_zeros("active_defrag_hits active_defrag_misses active_defrag_key_hits active_defrag_key_misses"),
         **_zeros("total_active_defrag_time current_active_defrag_time"),
         **_zeros("tracking_total_keys tracking_total_items tracking_total_prefixes unexpected_error_replies"),
-        "total_error_replies": sum(node.observer.errors().values()),
+        "total_error_replies": sum(node.recorder.errors().values()),
         "dump_payload_sanitizations": 0,
         "total_reads_processed": counts.reads,
         "total_writes_processed": counts.writes,
@@ -351,7 +351,7 @@ def _cpu(node: Node) -> Lines:
 
 
 def _errorstats(node: Node) -> Lines:
-    return {f"errorstat_{code}": f"count={count}" for code, count in sorted(node.observer.errors().items())}
+    return {f"errorstat_{code}": f"count={count}" for code, count in sorted(node.recorder.errors().items())}
 
 
 def _latencystats(node: Node) -> Lines:

@@ -279,7 +279,7 @@ def status(context: SessionContext, argv: list[bytes]) -> Any:
             (b"feature-level", node.config.table.level),
             (b"clock-offset-ms", node.clock_offsets.offset_ms),
             (b"eviction-hold", node.eviction_hold.warning.encode()),
-            (b"forgotten", node.memory.status().encode()),
+            (b"forgotten", node.state_loss.status().encode()),
             (b"disk-free-percent", int(node.process.disk_free_percent())),
             (b"archive-status", node.process.archive_status().encode()),
             (b"archive-trouble", node.process.archive_error().encode()),

@@ -37,7 +37,7 @@ def doctor(context: SessionContext, argv: list[bytes]) -> Any:
         findings.append("This node uses too little memory for a diagnosis.")
     if peak > rss * HIGH_PEAK_RATIO:
         findings.append(f"RSS peaked at {human(peak)} and is now {human(rss)}; MEMORY PURGE releases free memory.")
-    used, _ = context.shard_ctx.room.used_bytes()
+    used, _ = context.shard_ctx.memory_quota.used_bytes()
     if limit and used > limit * 9 // 10:
         findings.append(f"Keys use {human(used)} of the {human(limit)} that maxmemory allows.")
     if sessions and held / len(sessions) > HIGH_CLIENT_BYTES:

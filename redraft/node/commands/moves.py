@@ -96,7 +96,7 @@ def moves(context: SessionContext, argv: list[bytes]) -> Any:
     found = [_finished_row(each) for each in table.ended if each.move.source == here]
     for number, each in table.moves.items():
         if each.source == here:
-            found.append(_running_row(number, each, node.moving, node.clock.monotonic_ns()))
+            found.append(_running_row(number, each, node.migrations, node.clock.monotonic_ns()))
     return found
 
 
@@ -169,7 +169,7 @@ def _reply_by_slot(
         slots = [
             slot
             for slot in sorted(found)
-            if slot in requested and node.slot_map.owners[slot] == context.shard_ctx.place
+            if slot in requested and node.slot_map.owners[slot] == context.shard_ctx.shard_index
         ]
         return [number for slot in slots for number in (slot, found[slot])]
 
@@ -188,7 +188,7 @@ def _count_keys(node: Node, shard_ctx: ShardContext, _: range) -> Steps:
 def _count_bytes(node: Node, shard_ctx: ShardContext, slots: range) -> Steps:
     found = Counter[int]()
     for database in [each for each in shard_ctx.shard.keyspace.databases.values() if each.size]:
-        for slot in [each for each in slots if node.slot_map.owners[each] == shard_ctx.place]:
+        for slot in [each for each in slots if node.slot_map.owners[each] == shard_ctx.shard_index]:
             for key in database.keys_in_slot(slot):
                 if (value := database.peek(key)) is not None:
                     found[slot] += KEY_BYTES + len(key) + value_bytes(value)

@@ -43,12 +43,12 @@ def once(trial: Speculator, argv: list[bytes]) -> Any:
     name, call = argv[2], argv[PREFIX_ARGS:]
     called = _lookup_write(trial, call)
     positions = called.key_positions(call)
-    place = idempotency.record_key(key_slot(call[positions[0]] if positions else name), name)
+    shard_index = idempotency.record_key(key_slot(call[positions[0]] if positions else name), name)
     scripts = scripts_of(trial)
     if not positions and scripts.check_keys is not None:
         scripts.check_keys(called, call)  # rejects commands that span all shards
     known = trial.keyspace.idempotency_records
-    receipt = known.get(place, trial.time_ms)
+    receipt = known.get(shard_index, trial.time_ms)
     if receipt is not None:
         assert isinstance(receipt, bytes)
         return idempotency.unpack(receipt)
@@ -62,7 +62,7 @@ def once(trial: Speculator, argv: list[bytes]) -> Any:
         return reply
     until_ms = trial.time_ms + scripts.settings.once_window * 1000
     answer = idempotency.pack(encode(reply, 2), encode(reply, 3))
-    trial.record([b"REDRAFT", b"RECEIPT", place, b"%d" % until_ms, answer])
+    trial.record([b"REDRAFT", b"RECEIPT", shard_index, b"%d" % until_ms, answer])
     return reply
 
 

@@ -24,7 +24,7 @@ _BAD_ID = "ERR shard and node ids must be positive integers"
 )  # fmt: skip
 def found(context: SessionContext, argv: list[bytes]) -> Any:
     if read_invitation(argv).cluster_id != context.node.cluster.id:
-        if context.node.founding.in_progress:
+        if context.node.bootstrap.in_progress:
             raise CommandError(
                 "ERR this node is already bootstrapping with different members or shards: if that was a mistake, "
                 "restart it with an empty directory"
@@ -52,7 +52,7 @@ _admin = partial(
 @_admin("REDRAFT REPLICAS", -4, summary="Set the nodes that hold a shard's replicas")
 def replicas(context: SessionContext, argv: list[bytes]) -> Any:
     shard, *nodes = (parse.integer_in(word, 1, (1 << 63) - 1, _BAD_ID) for word in argv[2:])
-    return context.node.membership.place(context.session, GroupId(shard), tuple(sorted(map(NodeId, nodes))))
+    return context.node.membership.shard_index(context.session, GroupId(shard), tuple(sorted(map(NodeId, nodes))))
 
 
 @_admin("REDRAFT REBALANCE", -2, summary="Even out replicas across nodes; PLAN only lists the changes")
@@ -63,8 +63,8 @@ def rebalance(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError("ERR usage: REDRAFT REBALANCE [PLAN]")
     table = context.node.config.table
     return [
-        Map([(b"id", place.group), (b"from", list(before)), (b"to", list(place.replicas))])
-        for before, place in plan(table, context.node.reconciler.unreachable())
+        Map([(b"id", shard_index.group), (b"from", list(before)), (b"to", list(shard_index.replicas))])
+        for before, shard_index in plan(table, context.node.reconciler.unreachable())
     ]
 
 
@@ -73,5 +73,5 @@ def rebalance(context: SessionContext, argv: list[bytes]) -> Any:
     tips=("request_policy:all_shards", "response_policy:all_succeeded"), traits="for_leader",
 )  # fmt: skip
 def balance_leaders(context: SessionContext, argv: list[bytes]) -> Any:
-    context.node.balance.transfer_leadership(context.shard_ctx)
+    context.node.leader_balancer.transfer_leadership(context.shard_ctx)
     return OK

@@ -127,7 +127,7 @@ def monitor(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError("ERR MONITOR isn't allowed for DENY BLOCKING client")
     if session.monitor:
         return NO_REPLY
-    context.node.observer.add_monitor(session)
+    context.node.recorder.add_monitor(session)
     return OK
 
 

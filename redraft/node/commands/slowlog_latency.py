@@ -36,7 +36,7 @@ def slowlog_get(context: SessionContext, argv: list[bytes]) -> Any:
     count = SLOWLOG_DEFAULT_COUNT if len(argv) == 2 else parse.integer_in(argv[2], -1, (1 << 31) - 1, _BAD_COUNT)
     return [
         [entry.id, entry.time_s, entry.duration_us, entry.argv, entry.client_address, entry.client_name]
-        for entry in context.node.observer.slowlog.entries(None if count == -1 else count)
+        for entry in context.node.recorder.slowlog.entries(None if count == -1 else count)
     ]
 
 
@@ -45,7 +45,7 @@ def slowlog_get(context: SessionContext, argv: list[bytes]) -> Any:
     tips=("request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"),
 )  # fmt: skip
 def slowlog_len(context: SessionContext, argv: list[bytes]) -> Any:
-    return len(context.node.observer.slowlog)
+    return len(context.node.recorder.slowlog)
 
 
 @_slowlog(
@@ -53,7 +53,7 @@ def slowlog_len(context: SessionContext, argv: list[bytes]) -> Any:
     tips=("request_policy:all_nodes", "response_policy:all_succeeded"),
 )  # fmt: skip
 def slowlog_reset(context: SessionContext, argv: list[bytes]) -> Any:
-    context.node.observer.slowlog.clear()
+    context.node.recorder.slowlog.clear()
     return OK
 
 
@@ -64,20 +64,20 @@ container("LATENCY", -2, group="server", since="2.8.13", summary="Inspect latenc
 def latency_latest(context: SessionContext, argv: list[bytes]) -> Any:
     return [
         [name.encode(), event.samples[-1].time_s, event.samples[-1].latency_ms, event.worst_ms]
-        for name, event in sorted(context.node.observer.latency.events.items())
+        for name, event in sorted(context.node.recorder.latency.events.items())
     ]
 
 
 @_latency("LATENCY HISTORY", 3, since="2.8.13", summary="Show the samples of an event", syntax="event")
 def latency_history(context: SessionContext, argv: list[bytes]) -> Any:
-    event = context.node.observer.latency.events.get(argv[2].decode("latin-1"))
+    event = context.node.recorder.latency.events.get(argv[2].decode("latin-1"))
     return [] if event is None else [[sample.time_s, sample.latency_ms] for sample in event.samples]
 
 
 @_latency("LATENCY GRAPH", 3, since="2.8.13", summary="Draw the samples of an event", syntax="event")
 def latency_graph(context: SessionContext, argv: list[bytes]) -> Any:
     name = argv[2].decode("latin-1")
-    event = context.node.observer.latency.events.get(name)
+    event = context.node.recorder.latency.events.get(name)
     if event is None:
         raise CommandError(f"ERR No samples available for event '{name}'")
     return Verbatim("txt", graph(name, event, context.node.now_ms // 1000).encode("latin-1"))
@@ -105,13 +105,13 @@ def latency_histogram(context: SessionContext, argv: list[bytes]) -> Any:
     tips=("request_policy:all_nodes", "response_policy:all_succeeded"), syntax="[event...]", traits="in_place",
 )  # fmt: skip
 def latency_reset(context: SessionContext, argv: list[bytes]) -> Any:
-    return context.node.observer.latency.reset([name.decode("latin-1") for name in argv[2:]])
+    return context.node.recorder.latency.reset([name.decode("latin-1") for name in argv[2:]])
 
 
 @_latency("LATENCY DOCTOR", 2, since="2.8.13", summary="Diagnose latency spikes")
 def latency_doctor(context: SessionContext, argv: list[bytes]) -> Any:
     threshold = context.node.settings.latency_monitor_threshold
-    events = context.node.observer.latency.events
+    events = context.node.recorder.latency.events
     if not threshold:
         text = "Latency monitoring is off. To enable it: CONFIG SET latency-monitor-threshold 100 (milliseconds).\n"
     elif not events:

@@ -41,7 +41,7 @@ def sync(context: SessionContext, argv: list[bytes]) -> Any:
     if not all(shard_ctx.shard.raft.id in shard_ctx.shard.raft.conf.members() for shard_ctx in node.shards):
         raise CommandError(_MISSING_SHARDS)
     parts = RdbContents(keys=NO_KEYS not in session.flags, functions=NO_FUNCTIONS not in session.flags)
-    node.copier.begin(session, [shard_ctx.shard.group for shard_ctx in node.shards], parts, is_file=True)
+    node.rdb_sender.begin(session, [shard_ctx.shard.group for shard_ctx in node.shards], parts, is_file=True)
     node.registry.block(session, Blocked("copy"))
     return NO_REPLY
 
@@ -112,6 +112,6 @@ def _begin(node: Node, session: Session, shard_ctx: ShardContext, asked_at: int,
     try:
         if not may_read:
             raise CommandError(_NOT_LEADER.format(shard=shard_ctx.shard.group))
-        node.copier.begin(session, [shard_ctx.shard.group], is_file=False)
+        node.rdb_sender.begin(session, [shard_ctx.shard.group], is_file=False)
     except CommandError as error:
         node.registry.unblock(session, error)

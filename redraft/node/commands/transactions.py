@@ -1,7 +1,7 @@
 """Transactions: MULTI EXEC DISCARD WATCH UNWATCH (Redis: multi.c).
 
-A transaction's writes form one run in one log entry, so they apply atomically. See `node.replica.watches` for how WATCH
-detects conflicts.
+A transaction's writes form one run in one log entry, so they apply atomically. See `node.ready_loop.watches` for how
+WATCH detects conflicts.
 """
 
 from __future__ import annotations

@@ -81,18 +81,18 @@ class Dispatcher:
         state: ShardState,
         blocking: Blocking,
         busy: BusyScript,
-        crowd: ReadBatcher,
+        read_batcher: ReadBatcher,
         registry: SessionRegistry,
-        observer: StatsRecorder,
+        recorder: StatsRecorder,
         pause: Pause,
         quota: WriteQuota,
         active_expiry: ActiveExpiry,
         resolver: Resolver,
-        room: MemoryQuota,
+        memory_quota: MemoryQuota,
         scripts: Scripts,
         session_commands: SessionCommands,
         statistics: NodeStatistics,
-        turns: Scheduler,
+        scheduler: Scheduler,
         watches: Watches,
     ) -> None:
         self._node = node
@@ -100,18 +100,18 @@ class Dispatcher:
         self._shard = state.shard
         self._blocking = blocking
         self._busy = busy
-        self._crowd = crowd
+        self._read_batcher = read_batcher
         self._registry = registry
-        self._observer = observer
+        self._recorder = recorder
         self._pause = pause
         self._quota = quota
         self._reaper = active_expiry
         self._resolver = resolver
-        self._room = room
+        self._memory_quota = memory_quota
         self._scripts = scripts
         self._session_commands = session_commands
         self._statistics = statistics
-        self._turns = turns
+        self._scheduler = scheduler
         self._watches = watches
         self.permit_missing: Event[[Session, list[list[bytes]], bytes | None]] = Event()
         """Commands arrived that this node may not execute as the leader."""
@@ -135,18 +135,18 @@ class Dispatcher:
             return
         if permit.as_of < session.arrival:
             raise StalePermitError(permit, session.arrival)
-        if session.plain and node.plain and self._route_run(session, commands, packed, permit):
+        if session.fast_path and node.fast_path and self._route_run(session, commands, packed, permit):
             return
         self._state.activate()
         shard = self._shard
-        turns = self._turns
-        room = self._room
+        scheduler = self._scheduler
+        memory_quota = self._memory_quota
         by_name = node.table.by_name
         position = after_error = 0
         for argv in (rest := iter(commands)):
-            if position and turns.is_exhausted():
+            if position and scheduler.is_exhausted():
                 session.backlog.extend(commands[position:])
-                turns.preempt(session)
+                scheduler.preempt(session)
                 return
             position += 1
             if not position % REPLIES_PER_CHECK:
@@ -154,8 +154,8 @@ class Dispatcher:
             command = by_name.get(argv[0])
             if (
                 command is not None
-                and session.plain
-                and node.plain
+                and session.fast_path
+                and node.fast_path
                 and not (command.subcommands or command.is_unbatched)
             ):
                 arity = command.arity
@@ -170,7 +170,9 @@ class Dispatcher:
                             replies = shard.read(session, command, [argv], session.database)
                             session.out.append(encode(replies[0], session.protocol))
                         continue
-                    if kind is WRITE and not (command.denies_oom and shard.batch.logged_bytes >= room.remaining_bytes):
+                    if kind is WRITE and not (
+                        command.denies_oom and shard.batch.logged_bytes >= memory_quota.remaining_bytes
+                    ):
                         if command.growth is not None:
                             if self._write(session, command, argv):
                                 continue
@@ -178,11 +180,13 @@ class Dispatcher:
                             return
                         batch = shard.batch
                         shard.add_write(session.segment_for(batch), command, argv, session.database)
-                        turns.charge(command)
+                        scheduler.charge(command)
                         if self._watches.watchers:
                             self._watches.on_batched(command, argv, session.database, batch)
                         continue
-            is_isolated = position != after_error and session.plain and node.plain  # consecutive errors are batched
+            is_isolated = (
+                position != after_error and session.fast_path and node.fast_path
+            )  # consecutive errors are batched
             if is_isolated and (text := self._resolver.validation_error(session, command, argv)) is not None:
                 self._statistics.errors.count(text)
                 session.answer_encoded(encode_error(text))
@@ -223,15 +227,15 @@ class Dispatcher:
             if (
                 self._registry.should_batch_reads
                 and permit.right is LEADER
-                and (size == 1 or size <= self._turns.reads_until_check(command))
+                and (size == 1 or size <= self._scheduler.reads_until_check(command))
             ):
-                self._crowd.enqueue(session, commands, command)
+                self._read_batcher.enqueue(session, commands, command)
                 session.last_command = command
                 return True
             database = session.database
             if shard.read_clock.has_newly_expired(command, commands, database):
                 return False
-            if size == 1 or size <= self._turns.reads_until_check(command):
+            if size == 1 or size <= self._scheduler.reads_until_check(command):
                 session.out.append(encode_all(shard.read(session, command, commands, database), session.protocol))
             else:
                 self._read_run(session, command, commands)
@@ -242,15 +246,15 @@ class Dispatcher:
                 return False
             if not self._state.is_activated:
                 self._state.activate()
-            if command.denies_oom and shard.batch.logged_bytes + len(packed) >= self._room.remaining_bytes:
+            if command.denies_oom and shard.batch.logged_bytes + len(packed) >= self._memory_quota.remaining_bytes:
                 return False
             if command.growth is not None:
-                calls = [(command, argv, session.database) for argv in commands[: self._turns.max_calls(command)]]
+                calls = [(command, argv, session.database) for argv in commands[: self._scheduler.max_calls(command)]]
                 if self._quota.admit(calls, may_wait=True) is not Verdict.LOG:
                     return False
-            if size > 1 and size > (most := self._turns.max_calls(command)):
+            if size > 1 and size > (most := self._scheduler.max_calls(command)):
                 session.backlog.extend(commands[most:])
-                self._turns.preempt(session)
+                self._scheduler.preempt(session)
                 commands = commands[:most]
                 packed = pack_all(commands)
             shard.add_writes(session.segment_for(shard.batch), command, commands, session.database, packed)
@@ -264,9 +268,9 @@ class Dispatcher:
         if session.segments and self._shard.scripts_wait_ahead():
             session.backlog.extend(commands)  # batching these would prevent deferring earlier scripts (`scheduler`)
             return True
-        if len(commands) > 1 and len(commands) > (most := self._turns.max_calls(command)):
+        if len(commands) > 1 and len(commands) > (most := self._scheduler.max_calls(command)):
             session.backlog.extend(commands[most:])
-            self._turns.preempt(session)
+            self._scheduler.preempt(session)
             commands = commands[:most]
         if not self._state.is_activated:
             self._state.activate()
@@ -277,19 +281,19 @@ class Dispatcher:
     def _read_run(self, session: Session, command: Command, commands: list[list[bytes]]) -> None:
         """Execute a run of reads until the session's time slice ends."""
         database = session.database
-        position, look = 0, self._turns.reads_until_check(command)
+        position, look = 0, self._scheduler.reads_until_check(command)
         while position < len(commands):
             if position:
                 if self._enforce_output_limit(session):
                     return
-                if self._turns.is_exhausted():
+                if self._scheduler.is_exhausted():
                     session.backlog.extend(commands[position:])
-                    self._turns.preempt(session)
+                    self._scheduler.preempt(session)
                     return
             run, began_ns = commands[position : position + look], self._node.clock.monotonic_ns()
             session.out.append(encode_all(self._shard.read(session, command, run, database), session.protocol))
             position += look
-            look = self._turns.adapt_reads_until_check(look, began_ns)
+            look = self._scheduler.adapt_reads_until_check(look, began_ns)
 
     def _enforce_output_limit(self, session: Session) -> bool:
         """Close a session whose replies in this tick alone exceed client-output-buffer-limit. Returns whether it did.
@@ -319,7 +323,7 @@ class Dispatcher:
         node = self._node
         where, command, error = found
         if error is not None and session.reply_mode is ReplyMode.ON:
-            following = node.table.lookup_run([commands[start]]) if session.plain and node.plain else None
+            following = node.table.lookup_run([commands[start]]) if session.fast_path and node.fast_path else None
             if where is Destination.MOVED and following is not None and following is command:
                 texts = self._resolver.redirections(session, following, commands[start : start + REPLIES_PER_CHECK])
             elif following is not None and not following.denies_oom:
@@ -329,7 +333,7 @@ class Dispatcher:
             if count := len(texts):
                 self._statistics.errors.count_all(texts)
                 session.answer_encoded(encode_errors(texts))
-        elif command is not None and STATELESS in command.traits and session.plain and node.plain:
+        elif command is not None and STATELESS in command.traits and session.fast_path and node.fast_path:
             count = 0
             for position in range(start, min(start + REPLIES_PER_CHECK, len(commands))):
                 argv = commands[position]
@@ -375,7 +379,7 @@ class Dispatcher:
         elif permit is None:
             raise AssertionError(f"{command.name} needs data, which this node does not serve")
         elif command.group == "scripting":
-            self._crowd.execute()  # a script may take long
+            self._read_batcher.execute()  # a script may take long
             self._busy.caller = session.id  # other clients' commands may just have been dispatched
             self.feed_monitors(session, command, argv)  # before the commands that the script calls
             (self._write if command.kind is Kind.DATA_WRITE else self._read)(session, command, argv)
@@ -406,10 +410,10 @@ class Dispatcher:
     def feed_monitors(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Feed an executed or batched command to MONITOR clients. Scripts are included despite `skip_monitor`, which
         Redis sets only because it reports them earlier than other commands."""
-        if not self._observer.monitors or "admin" in command.flags:
+        if not self._recorder.monitors or "admin" in command.flags:
             return
         if "skip_monitor" not in command.flags or command.group == "scripting":
-            self._observer.feed_monitors(session, command.redacted(argv))
+            self._recorder.feed_monitors(session, command.redacted(argv))
 
     def refuse(self, session: Session, argv: list[bytes], error: CommandError) -> CommandError:
         """Reject a command and return the error reply. Inside MULTI this marks the transaction as failed. A rejected
@@ -439,7 +443,7 @@ class Dispatcher:
             self._shard.add_speculative(session.reply_segment(batch), command, [argv], session.database)
         else:
             self._shard.add_write(session.reply_segment(batch), command, argv, session.database)
-        self._turns.charge(command, walk_ns(self._shard.keyspace, session, command, argv))
+        self._scheduler.charge(command, walk_ns(self._shard.keyspace, session, command, argv))
         if self._watches.watchers:
             self._watches.on_batched(command, argv, session.database, batch)
         return True

@@ -1,8 +1,8 @@
 """Batches reads of the same command from many clients, which halves their cost.
 
 Consecutive writes already form runs in the shard's batch (`shard.batch`). Reads are collected separately: on a follower
-until the read index is known (`read_index`), on the leader until the tick has read all input (`enqueue`). The read permit
-is checked at execution time, never earlier.
+until the read index is known (`read_index`), on the leader until the tick has read all input (`enqueue`). The read
+permit is checked at execution time, never earlier.
 
 Invariant (`check`): a queued session is blocked and is queued only once.
 """
@@ -39,14 +39,14 @@ class ReadBatcher:
         state: ShardState,
         registry: SessionRegistry,
         leadership: Leadership,
-        turns: Scheduler,
+        scheduler: Scheduler,
     ) -> None:
         self._node = node
         self._state = state
         self._shard = state.shard
         self._registry = registry
         self._leadership = leadership
-        self._turns = turns
+        self._scheduler = scheduler
         self.queued: dict[BatchKey, list[PendingReads]] = {}
         """The reads that this node executes as the leader before the tick ends."""
         self.unbatched: Event[[list[PendingReads], ReadPermit | None]] = Event()
@@ -68,7 +68,9 @@ class ReadBatcher:
         self._registry.should_batch_reads = False
         permit = self._leadership.sole_voter_permit or self._leadership.permit()
         for batch_key, batch in queued.items():
-            left = self._execute_batch(batch_key, batch, permit) if permit is not None and self._node.plain else batch
+            left = (
+                self._execute_batch(batch_key, batch, permit) if permit is not None and self._node.fast_path else batch
+            )
             self.unbatched.emit(left, permit)
 
     def drain(self) -> list[PendingReads]:
@@ -82,7 +84,7 @@ class ReadBatcher:
         batches: dict[BatchKey, list[PendingReads]] = {}
         for reading in reads:
             session, commands, command = reading
-            if command is None or (len(commands) > 1 and len(commands) > self._turns.reads_until_check(command)):
+            if command is None or (len(commands) > 1 and len(commands) > self._scheduler.reads_until_check(command)):
                 left.append(reading)
             else:
                 batches.setdefault((command, session.database, session.protocol), []).append(reading)
@@ -95,9 +97,9 @@ class ReadBatcher:
         OutdatedPermissionError."""
         command, database, protocol = batch_key
         shard, answer = self._shard, self._registry.answer
-        left = [each for each in batch if not each[0].plain or each[0].segments]
+        left = [each for each in batch if not each[0].fast_path or each[0].segments]
         if left:
-            batch = [each for each in batch if each[0].plain and not each[0].segments]
+            batch = [each for each in batch if each[0].fast_path and not each[0].segments]
             if not batch:
                 return left
         sessions, runs, _ = zip(*batch, strict=True)

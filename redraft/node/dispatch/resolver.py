@@ -90,11 +90,11 @@ class Resolver:
         node: NodeState[ShardState],
         state: ShardState,
         admission: Admission,
-        founding: Bootstrap,
+        bootstrap: Bootstrap,
         pause: Pause,
         peers: Outbox,
         redirect: Redirect,
-        room: MemoryQuota,
+        memory_quota: MemoryQuota,
         scripts: Scripts,
         slot_map: SlotMap,
     ) -> None:
@@ -102,11 +102,11 @@ class Resolver:
         self._state = state
         self._shard = state.shard
         self._admission = admission
-        self._founding = founding
+        self._bootstrap = bootstrap
         self._pause = pause
         self._peers = peers
         self._redirect = redirect
-        self._room = room
+        self._memory_quota = memory_quota
         self._scripts = scripts
         self._slot_map = slot_map
 
@@ -115,7 +115,7 @@ class Resolver:
         node = self._node
         if session.close_after_reply or session.closed:
             return IGNORED
-        if session.segments and self._room.may_be_full():
+        if session.segments and self._memory_quota.may_be_full():
             return LATER
         try:
             # Renamed commands and feature levels are checked on the client's node, not again after forwarding.
@@ -258,7 +258,7 @@ class Resolver:
     def _may_read_stale(self, session: Session, command: Command, argv: list[bytes]) -> bool:
         """Whether a command may be served as a stale read. Never during bootstrap, since the node may have lost its
         data."""
-        if not self._accepts_stale(session) or self._founding.in_progress or not self._shard.is_held:
+        if not self._accepts_stale(session) or self._bootstrap.in_progress or not self._shard.is_held:
             return False
         return command.kind is Kind.DATA_READ and not command.blocks(argv) and self._has_slots(command, argv)
 

@@ -44,7 +44,7 @@ class Transactions:
         channels: Channels,
         registry: SessionRegistry,
         needs_leader: Event[[ForwardedRequest]],
-        observer: StatsRecorder,
+        recorder: StatsRecorder,
         quota: WriteQuota,
         resolver: Resolver,
         dispatcher: Dispatcher,
@@ -57,7 +57,7 @@ class Transactions:
         self._channels = channels
         self._registry = registry
         self._needs_leader = needs_leader
-        self._observer = observer
+        self._recorder = recorder
         self._quota = quota
         self._resolver = resolver
         self._dispatcher = dispatcher
@@ -117,7 +117,7 @@ class Transactions:
         replies: list[Any] = []
         for position, (command, argv) in enumerate(split.queued):
             if command.needs_leader:
-                self._observer.remote_slowlog.on_transaction_step(session, command, argv)
+                self._recorder.remote_slowlog.on_transaction_step(session, command, argv)
             elif position in split.forwarded_publishes:
                 replies.append(self._channels.count_receivers(kind_of(command), argv[1]))
             else:

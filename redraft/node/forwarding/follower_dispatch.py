@@ -50,7 +50,7 @@ class FollowerDispatch:
         resolver: Resolver,
         dispatcher: Dispatcher,
         script_cache: ReceivedScripts,
-        turns: Scheduler,
+        scheduler: Scheduler,
         watches: Watches,
     ) -> None:
         self._node = node
@@ -63,21 +63,21 @@ class FollowerDispatch:
         self._resolver = resolver
         self._dispatcher = dispatcher
         self._seen_scripts = script_cache
-        self._turns = turns
+        self._scheduler = scheduler
         self._watches = watches
 
     def route(self, session: Session, commands: list[list[bytes]], packed: bytes | None) -> None:
         """Dispatch a session's commands in order; those that must wait go to its backlog. See `Dispatcher.route` for
         `packed`."""
-        if session.plain and self._node.plain and self._route_run(session, commands, packed):
+        if session.fast_path and self._node.fast_path and self._route_run(session, commands, packed):
             return
-        turns = self._turns
+        scheduler = self._scheduler
         where, gathered = Destination.HERE, ForwardedRequest(session, [])
         for position, argv in (rest := enumerate(commands)):
-            if position and turns.is_exhausted():
+            if position and scheduler.is_exhausted():
                 self._send(where, gathered)
                 session.backlog.extend(commands[position:])
-                turns.preempt(session)
+                scheduler.preempt(session)
                 return
             found = self._resolver.resolve(session, argv, may_serve=False)
             command = found.command

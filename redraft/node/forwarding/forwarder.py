@@ -86,16 +86,16 @@ class Forwarder:
         exec: Transactions,
         leadership: Leadership,
         liveness: Liveness,
-        observer: StatsRecorder,
+        recorder: StatsRecorder,
         pause: Pause,
         peers: Outbox,
         reads: ReadIndexReads,
         redirect: Redirect,
         resolver: Resolver,
-        room: MemoryQuota,
+        memory_quota: MemoryQuota,
         dispatcher: Dispatcher,
         slot_map: SlotMap,
-        turns: Scheduler,
+        scheduler: Scheduler,
         watches: Watches,
     ) -> None:
         self._node = node
@@ -107,16 +107,16 @@ class Forwarder:
         self._exec = exec
         self._leadership = leadership
         self._liveness = liveness
-        self._observer = observer
+        self._recorder = recorder
         self._pause = pause
         self._peers = peers
         self._reads = reads
         self._redirect = redirect
         self._resolver = resolver
-        self._room = room
+        self._memory_quota = memory_quota
         self._dispatcher = dispatcher
         self._slot_map = slot_map
-        self._turns = turns
+        self._scheduler = scheduler
         self._watches = watches
         self._requests: dict[int, ForwardedRequest] = {}
         """Unanswered requests, by session id."""
@@ -277,7 +277,7 @@ class Forwarder:
         """Whether a request may be forwarded. A proxy session's may not, since the client's node retries it, unless
         slots moved partway through its commands."""
         session = request.session
-        return not session.is_internal or session.parent is not None or session.shard_ctx != self._state.place
+        return not session.is_internal or session.parent is not None or session.shard_index != self._state.shard_index
 
     def reroute(self) -> None:
         """Reroute all unsent requests after a slot map change."""
@@ -362,8 +362,8 @@ class Forwarder:
         self.held.pop(session.id, None)
         if self._proxy_nodes.get(session) != leader:
             self._proxy_nodes[session] = leader
-            if self._state.place not in session.forwarded_shards:
-                session.forwarded_shards += (self._state.place,)
+            if self._state.shard_index not in session.forwarded_shards:
+                session.forwarded_shards += (self._state.shard_index,)
         if request.begins_watch:
             session.watches_remotely = True
         packed = request.packed or pack_all(request.commands)
@@ -401,7 +401,7 @@ class Forwarder:
                 return
             commands = [REQUEUED_EXEC]  # the dispatcher applies CLIENT PAUSE as for any command
         later = self._registry.detach_backlog(session)
-        self._turns.begin()
+        self._scheduler.begin()
         self._dispatcher.route(session, commands, None, permit)
         self._registry.resume_with(session, later)
 
@@ -499,10 +499,10 @@ class Forwarder:
             self._finish_transaction(request, request.split, data)
             return
         if request.command is not None:
-            self._observer.record_forwarded_run(request.command, request.calls, data)
+            self._recorder.record_forwarded_run(request.command, request.calls, data)
         elif not request.is_internal:
             commands = [self._node.table.lookup_forwarded(argv) for argv in request.commands]
-            self._observer.record_forwarded(commands, data)
+            self._recorder.record_forwarded(commands, data)
         self._finish(request, data)
 
     def _finish_transaction(self, request: ForwardedRequest, split: TransactionPlan, data: bytes) -> None:
@@ -514,7 +514,7 @@ class Forwarder:
         replies = self._exec.run_local_commands(session, split) if split.local else []
         data = split.merge_replies(data, [encode(reply, session.protocol) for reply in replies])
         sent = [command if command.needs_leader else None for command, _ in split.queued]
-        self._observer.record_forwarded(sent, data, data.index(b"\r\n") + 2)
+        self._recorder.record_forwarded(sent, data, data.index(b"\r\n") + 2)
         self._finish(request, data)
 
     def _finish(self, request: ForwardedRequest, data: bytes) -> None:
@@ -589,7 +589,7 @@ class Forwarder:
         """Assert the invariants."""
         assert self.held.keys() <= self._requests.keys()
         assert all(
-            not session.closed and self._state.place in session.forwarded_shards for session in self._proxy_nodes
+            not session.closed and self._state.shard_index in session.forwarded_shards for session in self._proxy_nodes
         )
         for request in self._requests.values():
             assert request.session.blocked is not None
@@ -603,8 +603,8 @@ class Forwarder:
         the memory limit. `packed` is their RESP encoding, if available."""
         for argv in commands:
             command, shard = self._node.table.lookup_logged(argv), self._shard
-            if command.denies_oom and not self._room.has_reserve():
-                session.reply(CommandError(self._room.refusal))
+            if command.denies_oom and not self._memory_quota.has_reserve():
+                session.reply(CommandError(self._memory_quota.refusal))
                 continue
             if ALONE in command.traits:
                 shard.end_batch()

@@ -73,27 +73,27 @@ class ReadIndexReads:
         node: NodeState[ShardState],
         state: ShardState,
         clocks: ShardClock,
-        crowd: ReadBatcher,
+        read_batcher: ReadBatcher,
         registry: SessionRegistry,
         leadership: Leadership,
         needs_leader: Event[[ForwardedRequest]],
         peers: Outbox,
         dispatcher: Dispatcher,
         slot_map: SlotMap,
-        turns: Scheduler,
+        scheduler: Scheduler,
     ) -> None:
         self._node = node
         self._state = state
         self._shard = state.shard
         self._clocks = clocks
-        self._crowd = crowd
+        self._read_batcher = read_batcher
         self._registry = registry
         self._leadership = leadership
         self._needs_leader = needs_leader
         self._peers = peers
         self._dispatcher = dispatcher
         self._slot_map = slot_map
-        self._turns = turns
+        self._scheduler = scheduler
         self.queued: list[PendingReads] = []
         """Reads received since the last read index request."""
         self._rounds: dict[int, Round] = {}
@@ -193,8 +193,8 @@ class ReadIndexReads:
 
     def _execute(self, reads: list[PendingReads], time_ms: int, permit: ReadPermit) -> None:
         self._shard.read_clock.set_clock(self._state.state_ms if self._state.holds_lease else time_ms)
-        if self._node.plain:
-            reads = self._crowd.execute_batched(reads, permit)
+        if self._node.fast_path:
+            reads = self._read_batcher.execute_batched(reads, permit)
         if not self._state.holds_lease:
             present: list[PendingReads] = []
             for reading in reads:
@@ -214,7 +214,7 @@ class ReadIndexReads:
                 continue
             waited = session.blocked is not None
             later = self._registry.detach_backlog(session)
-            self._turns.begin()
+            self._scheduler.begin()
             if permit is _STALE:  # expire keys by the current time, not the last entry's
                 with self._shard.read_clock.as_of(self._state.state_ms):
                     self._dispatcher.route(session, commands, None, permit)
@@ -235,7 +235,7 @@ class ReadIndexReads:
     def reroute(self) -> None:
         """Reroute all waiting reads after a slot map change."""
         waiting = [each for found in self._rounds.values() for each in found.reads] + self.queued
-        waiting += self._crowd.drain()
+        waiting += self._read_batcher.drain()
         self._rounds.clear()
         self.queued, self._pending_request = [], 0
         for session, commands, _ in waiting:

@@ -75,7 +75,7 @@ class RequestHandler:
         proxies: ProxySessions,
         dispatcher: Dispatcher,
         slot_map: SlotMap,
-        turns: Scheduler,
+        scheduler: Scheduler,
         watches: Watches,
     ) -> None:
         self._node = node
@@ -91,7 +91,7 @@ class RequestHandler:
         self._proxies = proxies
         self._dispatcher = dispatcher
         self._slot_map = slot_map
-        self._turns = turns
+        self._scheduler = scheduler
         self._watches = watches
         self._unsent: dict[NodeId, list[Answer]] = {}
         """Refusals waiting for an outbound link. Without them the sender would wait forever."""
@@ -124,7 +124,7 @@ class RequestHandler:
             proxy.set_protocol(request.protocol)
         proxy.written[request.group] = max(proxy.written.get(request.group, 0), request.write_index)
         proxy.wait_token, proxy.wait_began_ms = request.token, request.began_ms
-        if not proxy.plain:
+        if not proxy.fast_path:
             proxy.set_reply_mode(ReplyMode.ON)
         self._proxies.unanswered[proxy] = (sender, request)
         self._registry.outgoing[proxy] = None
@@ -141,12 +141,12 @@ class RequestHandler:
             else:
                 proxy.begin_multi(queued)
                 if self._pause.is_active:  # the dispatcher applies CLIENT PAUSE as for any command
-                    self._turns.begin()
+                    self._scheduler.begin()
                     self._dispatcher.route(proxy, [REQUEUED_EXEC], None, self._leadership.permit())
                 else:
                     proxy.reply(self._exec.execute(proxy, self._leadership.permit()))
         else:
-            self._turns.begin()
+            self._scheduler.begin()
             self._dispatcher.route(proxy, commands, packed, self._leadership.permit())
 
     def _has_slots(self, request: Request) -> bool:
@@ -204,7 +204,7 @@ class RequestHandler:
     def on_link_lost(self, sender: NodeId) -> None:
         """Close all proxy sessions of a disconnected peer."""
         self._unsent.pop(sender, None)
-        for node, number in [place for place in self._proxies.sessions if place[0] == sender]:
+        for node, number in [shard_index for shard_index in self._proxies.sessions if shard_index[0] == sender]:
             self._proxies.close(node, number)
 
     def on_leadership_lost(self) -> None:

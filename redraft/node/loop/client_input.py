@@ -31,14 +31,14 @@ class ClientInput:
         registry: SessionRegistry,
         inbound: InboundLinks,
         limits: MemoryLimits,
-        turns: Scheduler,
+        scheduler: Scheduler,
         first: ShardContext,
     ) -> None:
         self._node = node
         self._registry = registry
         self._inbound = inbound
         self._limits = limits
-        self._turns = turns
+        self._scheduler = scheduler
         self._first = first
         self.route: Callable[[Session, list[list[bytes]], bytes | None, ReadPermit | None], None] = (
             first.dispatcher.route
@@ -61,19 +61,19 @@ class ClientInput:
         else:
             session.backlog_arrival = next(self._registry.sequence)
         if len(data) > scheduler.SMALL_CHUNK_BYTES or session.unread:
-            self._turns.feed(session, data)
+            self._scheduler.feed(session, data)
         else:  # `parse`, inlined because nearly all input takes this path
             permit = self._first.leadership.sole_voter_permit or self._first.leadership.permit()
             parser = session.parser
             commands = parser.feed(data)
             packed, parser.packed = parser.packed, None
             if len(commands) > 1:
-                self._turns.begin()
+                self._scheduler.begin()
             self.route(session, commands, packed, permit)
             if parser.waiting or parser.error is not None:
                 self._parse_remaining(session, permit)
         if session.backlog or session.unread or session.multi:
-            self._turns.check_input(session)
+            self._scheduler.check_input(session)
         if session.out or session.close_after_reply:
             self._registry.outgoing[session] = None
 
@@ -96,10 +96,10 @@ class ClientInput:
 
     def resume(self, session: Session) -> None:
         """Route the backlog of a session that is no longer waiting, to any shard."""
-        turns = self._turns
-        if session.blocked is not None or session.closed or turns.is_preempted(session):
+        scheduler = self._scheduler
+        if session.blocked is not None or session.closed or scheduler.is_preempted(session):
             return
-        turns.begin()
+        scheduler.begin()
         if session.is_internal and session.out:  # replies accumulate across ticks until the request completes
             self._limits.replies.unmetered_bytes = 0
         session.arrival = max(session.arrival, session.backlog_arrival)
@@ -108,6 +108,6 @@ class ClientInput:
             session.backlog.clear()
             self.route(session, commands, None, self._first.leadership.permit())
         if session.unread:
-            turns.process_input(session)
+            scheduler.process_input(session)
         if session.parser.error is not None:
             session.fail_protocol()

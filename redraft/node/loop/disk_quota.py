@@ -6,9 +6,9 @@ with free space; a full minority is tolerated. Reads, commands such as DEL, and 
 
 Additional space is reserved for the next flush, which writes the unflushed log data again, and for compaction, which
 temporarily doubles the log files. A node short of that space flushes immediately and retains no log for lagging
-followers (`node.replica.flusher`). If the flush itself might not fit, which would stop the node, it waits for space.
+followers (`node.ready_loop.flusher`). If the flush itself might not fit, which would stop the node, it waits for space.
 
-The rejection itself is in `node.replica.memory_quota`.
+The rejection itself is in `node.ready_loop.memory_quota`.
 
 Invariant: a shard's quota is recomputed whenever `MemoryQuota.lacks_disk` changes.
 """
@@ -38,10 +38,10 @@ HEADROOM_FACTOR = 4
 class DiskQuota:
     """Tracks nearly full disks in the cluster and updates the shards' write quotas."""
 
-    def __init__(self, node: NodeState[ShardContext], members: Members, memory: StateLossDetector) -> None:
+    def __init__(self, node: NodeState[ShardContext], members: Members, state_loss: StateLossDetector) -> None:
         self._node = node
         self._members = members
-        self._memory = memory
+        self._state_loss = state_loss
         self._needs_flush = False
         """Whether a flush is needed to free space."""
         self._was_any_full = False
@@ -95,14 +95,14 @@ class DiskQuota:
     def _full(self) -> frozenset[NodeId]:
         """Return the nodes that have reported a nearly full disk."""
         own = {self._node.id} if self._node.is_disk_full else set()
-        return frozenset(own.union(self._memory.peer_watermarks.with_full_disks()))
+        return frozenset(own.union(self._state_loss.peer_watermarks.with_full_disks()))
 
     def _update_quota(self, shard_ctx: ShardContext, full: frozenset[NodeId]) -> None:
-        raft, room = shard_ctx.shard.raft, shard_ctx.room
+        raft, memory_quota = shard_ctx.shard.raft, shard_ctx.memory_quota
         lacks_disk = raft.leader is not None and self._lacks_quorum_with_space(shard_ctx, full)
-        if lacks_disk != room.lacks_disk:
-            room.lacks_disk = lacks_disk
-            room.refresh()
+        if lacks_disk != memory_quota.lacks_disk:
+            memory_quota.lacks_disk = lacks_disk
+            memory_quota.refresh()
             log.warning(
                 "%s: writes that add data are %s", group_name(shard_ctx.shard.group),
                 f"rejected because the disks of nodes {sorted(full)} are nearly full; free disk space or delete keys" if lacks_disk else "accepted again",

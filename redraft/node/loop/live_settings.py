@@ -12,21 +12,21 @@ from redraft.node.shards.services import NodeServices
 log = logging.getLogger("redraft.node")
 
 
-def follow_settings(node: NodeServices[ShardContext], resting: Quiescence) -> None:
+def follow_settings(node: NodeServices[ShardContext], quiescence: Quiescence) -> None:
     """Subscribe the node's components to the options that concern them."""
-    settings, observer = node.settings, node.observer
-    settings.on_change("latency-monitor-threshold", observer.refresh_slow_threshold)
-    settings.on_change("slowlog-log-slower-than", observer.refresh_slow_threshold)
+    settings, recorder = node.settings, node.recorder
+    settings.on_change("latency-monitor-threshold", recorder.refresh_slow_threshold)
+    settings.on_change("slowlog-log-slower-than", recorder.refresh_slow_threshold)
     settings.on_change(
-        "slowlog-log-slower-than", lambda: observer.remote_slowlog.send_threshold(node.peers.linked_to())
+        "slowlog-log-slower-than", lambda: recorder.remote_slowlog.send_threshold(node.peers.linked_to())
     )
-    settings.on_change("slowlog-max-len", lambda: observer.slowlog.trim(settings.slowlog_max_len))
-    settings.on_change("cluster-slot-stats-enabled", observer.reset_slot_stats)
+    settings.on_change("slowlog-max-len", lambda: recorder.slowlog.trim(settings.slowlog_max_len))
+    settings.on_change("cluster-slot-stats-enabled", recorder.reset_slot_stats)
     settings.on_change("client-query-buffer-limit", node.registry.apply_query_buffer_limit)
-    settings.on_change("active-expire", resting.on_active_expire_changed)
+    settings.on_change("active-expire", quiescence.on_active_expire_changed)
     settings.on_change("requirepass", partial(_apply_password, node))
     settings.on_change("cluster-secret", partial(_apply_secret, node))
-    observer.refresh_slow_threshold()
+    recorder.refresh_slow_threshold()
 
 
 def _apply_password(node: NodeServices[ShardContext]) -> None:

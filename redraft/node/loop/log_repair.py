@@ -42,12 +42,16 @@ class LogRepair:
     """Coordinates the repair of a node's log store."""
 
     def __init__(
-        self, node: NodeState[ShardContext], registry: SessionRegistry, memory: StateLossDetector, integrity: Integrity
+        self,
+        node: NodeState[ShardContext],
+        registry: SessionRegistry,
+        state_loss: StateLossDetector,
+        integrity: Integrity,
     ) -> None:
         self._integrity = integrity
         self._node = node
         self._registry = registry
-        self._memory = memory
+        self._state_loss = state_loss
         self.began_ns = 0
         """When corruption was last detected."""
         self._is_replaced = True
@@ -116,7 +120,7 @@ class LogRepair:
             "shard %d: dropping log entries from index %d because some are unreadable; this node will not vote or "
             "count toward a quorum until it has heard from all members and caught up", group, first,
         )  # fmt: skip
-        self._memory.on_entries_dropped(group, had)
+        self._state_loss.on_entries_dropped(group, had)
         self._have_dropped.add(group)
         shard_ctx.flusher.drop_log(first)
         if unreadable <= applied:

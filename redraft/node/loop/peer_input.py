@@ -44,30 +44,30 @@ class PeerInput:
         self,
         node: NodeState[ShardContext],
         payload_elision: PayloadElision,
-        changes: MetadataProposals,
+        proposals: MetadataProposals,
         channels: Channels,
         fencing: Fencing,
-        founding: Bootstrap,
+        bootstrap: Bootstrap,
         inbound: InboundLinks,
         liveness: Liveness,
-        memory: StateLossDetector,
-        observer: StatsRecorder,
+        state_loss: StateLossDetector,
+        recorder: StatsRecorder,
         peers: Outbox,
-        resting: Quiescence,
+        quiescence: Quiescence,
         clock_offsets: ClockOffsets,
     ) -> None:
         self._node = node
         self._abridging = payload_elision
-        self._changes = changes
+        self._proposals = proposals
         self._channels = channels
         self._fencing = fencing
-        self._founding = founding
+        self._bootstrap = bootstrap
         self._inbound = inbound
         self._liveness = liveness
-        self._memory = memory
-        self._observer = observer
+        self._state_loss = state_loss
+        self._recorder = recorder
         self._peers = peers
-        self._resting = resting
+        self._quiescence = quiescence
         self._wall_clocks = clock_offsets
         self._early_watermarks: dict[NodeId, Watermark] = {}
         """Durability watermarks received before this node finished bootstrapping."""
@@ -84,11 +84,11 @@ class PeerInput:
     def on_peer_lost(self, peer: NodeId) -> None:
         """Handle the loss of a peer's inbound link: its messages and replies may never arrive."""
         self._peers.inbound_lost.add(peer)
-        self._resting.on_link_lost(peer)
+        self._quiescence.on_link_lost(peer)
         self._liveness.on_drained(peer)
-        self._observer.remote_slowlog.on_lost(peer)
+        self._recorder.remote_slowlog.on_lost(peer)
         for shard_ctx in self._node.shards:
-            shard_ctx.guests.on_link_lost(peer)
+            shard_ctx.request_handler.on_link_lost(peer)
             shard_ctx.forwarder.on_lost(peer)
             shard_ctx.reads.on_lost(peer)
 
@@ -112,21 +112,21 @@ class PeerInput:
                 shard_ctx.clocks.on_report(words[shard_ctx.shard.group], is_late=is_late)
         if not frame.busy:  # BUSY replies must not prevent replacing a blocked leader
             self._liveness.on_frame(sender)
-        self._resting.on_frame(sender)
-        if self._founding.in_progress and frame.watermarks:
-            self._founding.on_removed(frame.watermarks[-1].gone)
-        if self._founding.in_progress:
+        self._quiescence.on_frame(sender)
+        if self._bootstrap.in_progress and frame.watermarks:
+            self._bootstrap.on_removed(frame.watermarks[-1].gone)
+        if self._bootstrap.in_progress:
             self._early_watermarks.update((sender, standing) for standing in frame.watermarks)
         else:
             # Watermarks must be processed before Raft messages, which do not carry the sender's boot epoch.
             while self._early_watermarks:
-                self._memory.on_watermark(*self._early_watermarks.popitem())
+                self._state_loss.on_watermark(*self._early_watermarks.popitem())
             for standing in frame.watermarks:
-                self._memory.on_watermark(sender, standing)
+                self._state_loss.on_watermark(sender, standing)
         for group, message in frame.raft:
             if message.sender != sender or message.to != node.id:
                 raise FrameError("Raft message has the wrong sender or recipient")
-            if not self._founding.in_progress:
+            if not self._bootstrap.in_progress:
                 self._step_group(group, message, frame.table_version)
         if words is not None:
             for shard_ctx in node.awake:
@@ -136,7 +136,7 @@ class PeerInput:
             self._on_leader_announced(sender, group_led, term)
         self._fencing.on_frame(sender, frame)
         for proposal in frame.proposals:
-            self._changes.on_proposal(sender, proposal)
+            self._proposals.on_proposal(sender, proposal)
         if frame.raft or frame.leads:
             for shard_ctx in node.visited:
                 shard_ctx.leadership.refresh()
@@ -144,10 +144,10 @@ class PeerInput:
         for published in frame.published:
             self._channels.order.on_published(sender, published)
         for word in frame.slow:
-            self._observer.remote_slowlog.on_report(sender, word)
+            self._recorder.remote_slowlog.on_report(sender, word)
         self._dispatch_to_shards(sender, frame)
         if frame.slow:
-            self._observer.remote_slowlog.finish()
+            self._recorder.remote_slowlog.finish()
 
     def _on_leader_announced(self, leader: NodeId, group: int, term: Term) -> None:
         """Handle a leader announcement for a shard of which this node is not a member. A repeated one (older versions
@@ -170,20 +170,20 @@ class PeerInput:
         return shard_ctx
 
     def _find(self, group: int) -> ShardContext | None:
-        place, shards = group - FIRST_SHARD_GROUP, self._node.shards
-        return shards[place] if 0 <= place < len(shards) else None
+        shard_index, shards = group - FIRST_SHARD_GROUP, self._node.shards
+        return shards[shard_index] if 0 <= shard_index < len(shards) else None
 
     def _dispatch_to_shards(self, sender: NodeId, frame: Frame) -> None:
         """Pass a frame's requests and replies to their shards. Requests for unknown shards are refused."""
         peers, activate_shard = self._peers, self._activate_shard
         for request in frame.requests:
             if (shard_ctx := activate_shard(request.group)) is not None:
-                shard_ctx.guests.on_request(sender, request)
+                shard_ctx.request_handler.on_request(sender, request)
             elif request.commands:
                 peers.send_answer(sender, refusal(request))
         for interrupt in frame.interrupts:
             if (shard_ctx := activate_shard(interrupt.group)) is not None:
-                shard_ctx.guests.on_interrupt(sender, interrupt)
+                shard_ctx.request_handler.on_interrupt(sender, interrupt)
         for answer in frame.answers:
             if (shard_ctx := activate_shard(answer.group)) is not None:
                 shard_ctx.forwarder.on_answer(sender, answer)
@@ -211,7 +211,7 @@ class PeerInput:
                 shard_ctx.visit()
             else:
                 shard_ctx.activate()
-            if shard_ctx.replica.ignores_raft or (
+            if shard_ctx.ready_loop.ignores_raft or (
                 isinstance(message, InstallSnapshot) and not _can_install(shard_ctx, message)
             ):
                 return
@@ -227,7 +227,7 @@ class PeerInput:
             raise FrameError("unexpected snapshot for the metadata group")
         else:
             if node.config.raft.is_quiesced and not node.config.raft.is_late_heartbeat_reply(message):
-                self._resting.config.activate()
+                self._quiescence.config.activate()
             _step(node.config.raft, group, message)
 
 

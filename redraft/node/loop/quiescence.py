@@ -99,18 +99,18 @@ class Quiescence:
     def __init__(
         self,
         node: NodeState[ShardContext],
-        changes: MetadataProposals,
+        proposals: MetadataProposals,
         registry: SessionRegistry,
         fencing: Fencing,
-        founding: Bootstrap,
+        bootstrap: Bootstrap,
         liveness: Liveness,
         clock_offsets: ClockOffsets,
     ) -> None:
         self._node = node
-        self._changes = changes
+        self._proposals = proposals
         self._registry = registry
         self._fencing = fencing
-        self._founding = founding
+        self._bootstrap = bootstrap
         self._liveness = liveness
         self._wall_clocks = clock_offsets
         self.idle_threshold_ticks, self.first_idle_threshold_ticks = IDLE_TICKS, FIRST_IDLE_TICKS
@@ -149,14 +149,14 @@ class Quiescence:
         return [
             shard_ctx
             for shard_ctx in awake
-            if not shard_ctx.place or (shard_ctx.place + self._ticks) % MAINTENANCE_TICKS == 0
+            if not shard_ctx.shard_index or (shard_ctx.shard_index + self._ticks) % MAINTENANCE_TICKS == 0
         ]
 
     def _try_quiesce(self, shard_ctx: ShardContext, idle_threshold_ticks: int, is_full: bool) -> bool:
         """Take the next step toward quiescing an awake shard. Returns whether it is now quiesced."""
         raft = shard_ctx.shard.raft
         # A follower quiesces with its leader regardless of feature level, since its metadata may be stale.
-        may_begin = self._node.config.table.level >= (QUIESCENCE if shard_ctx.place else FULL_QUIESCENCE)
+        may_begin = self._node.config.table.level >= (QUIESCENCE if shard_ctx.shard_index else FULL_QUIESCENCE)
         if raft.is_quiesced and (shard_ctx.idle_ticks == 1 or _needs_ticks(shard_ctx)):
             # Work arrived after quiescence was announced, or a pending timeout needs ticks.
             raft.wake(self._node.monotonic_ms(), 0)
@@ -172,7 +172,9 @@ class Quiescence:
             and shard_ctx.idle_ticks > idle_threshold_ticks
             and raft.can_quiesce(self._absent_from(raft))
             and not shard_ctx.shard.keyspace.waiters.by_token
-            and not (self._has_work(shard_ctx, EXPIRY_HORIZON_MS) or (is_full and shard_ctx.room.evictable_bytes()))
+            and not (
+                self._has_work(shard_ctx, EXPIRY_HORIZON_MS) or (is_full and shard_ctx.memory_quota.evictable_bytes())
+            )
         ):
             raft.quiesce()
         return shard_ctx.is_quiesced
@@ -211,7 +213,11 @@ class Quiescence:
         """Wake the shards that must not stay quiesced. Call after `tick`, once `awake` has been pruned."""
         node = self._node
         for shard_ctx in node.shards if self._is_full() else ():
-            if shard_ctx.is_quiesced and shard_ctx.shard.raft.leader is not None and shard_ctx.room.evictable_bytes():
+            if (
+                shard_ctx.is_quiesced
+                and shard_ctx.shard.raft.leader is not None
+                and shard_ctx.memory_quota.evictable_bytes()
+            ):
                 shard_ctx.activate()
         for shard_ctx in node.shards[1:] if self._wall_clocks.is_skewed else ():
             if shard_ctx.shard.raft.leader is not None and not shard_ctx.shard.raft.is_alone:
@@ -222,7 +228,9 @@ class Quiescence:
         """Assert the invariants."""
         awake = [shard_ctx.shard.group for shard_ctx in self._node.awake]
         assert sorted(awake) == [
-            shard_ctx.shard.group for shard_ctx in self._node.shards if not (shard_ctx.is_quiesced and shard_ctx.place)
+            shard_ctx.shard.group
+            for shard_ctx in self._node.shards
+            if not (shard_ctx.is_quiesced and shard_ctx.shard_index)
         ]
         for raft, quiescible in self._quiescibles():
             assert not (quiescible.is_quiesced and _follows(raft, self._silent)), "quiesced with a silent leader"
@@ -257,7 +265,7 @@ class Quiescence:
             raft.is_quiesced and not shard_ctx.is_quiesced
         ):
             return 1
-        if self._founding.in_progress or node.shutdown_requested is not None or self._changes.pending():
+        if self._bootstrap.in_progress or node.shutdown_requested is not None or self._proposals.pending():
             return 1
         if table.moves or table.recovery:
             return 1
@@ -283,11 +291,11 @@ class Quiescence:
         """Whether eviction may be needed soon. All shards evict evenly, so those with evictable keys must stay
         awake."""
         limit = self._node.settings.maxmemory
-        return limit > 0 and self._node.shards[0].room.used_bytes()[0] > limit - limit // RESERVE_DIVISOR
+        return limit > 0 and self._node.shards[0].memory_quota.used_bytes()[0] > limit - limit // RESERVE_DIVISOR
 
     def _quiesce(self, shard_ctx: ShardContext) -> None:
         shard_ctx.is_quiesced = True
-        if shard_ctx.place:  # the first shard keeps receiving ticks
+        if shard_ctx.shard_index:  # the first shard keeps receiving ticks
             self._liveness.on_quiesce(shard_ctx.shard.group)
             self._quiesced_at[shard_ctx.shard.group] = self._ticks
         due_ms = [
@@ -415,8 +423,8 @@ class Quiescence:
         by_ms = shard_ctx.clocks.now_ms() + soon_ms
         return (
             shard_ctx.shard.has_writes()
-            or shard_ctx.replica.wants_tick()
-            or shard_ctx.room.excess_bytes > 0
+            or shard_ctx.ready_loop.wants_tick()
+            or shard_ctx.memory_quota.excess_bytes > 0
             or any(database.has_expired(by_ms) for database in self._actively_expired(shard_ctx))
         )
 

@@ -74,7 +74,7 @@ class GracefulShutdown:
         for session in pending:
             session.close_when_answered()  # its later commands are not started
         for shard_ctx in self._sides if pending else ():
-            for part in (shard_ctx.replica, shard_ctx.blocking, shard_ctx.forwarder):
+            for part in (shard_ctx.ready_loop, shard_ctx.blocking, shard_ctx.forwarder):
                 part.fail_all()
         return True
 

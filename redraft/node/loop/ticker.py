@@ -3,9 +3,9 @@
 Ticks start at least `heartbeat-interval` apart. A follower's lease promise is counted in ticks, so back-to-back ticks
 would shorten it. Ticks missed by a paused process are not made up.
 
-An idle node sleeps until the next tick with work (`Quiescence.ticks_to_deadline`); Raft only counts the skipped ones. They are
-counted on waking, before any input is read, so that they are not charged to a promise that starts with that input.
-Heartbeats are sent only on executed ticks, so an idle leader sends fewer.
+An idle node sleeps until the next tick with work (`Quiescence.ticks_to_deadline`); Raft only counts the skipped ones.
+They are counted on waking, before any input is read, so that they are not charged to a promise that starts with that
+input. Heartbeats are sent only on executed ticks, so an idle leader sends fewer.
 
 Invariant: the ticks counted since a message was read exceed the elapsed time by at most one tick.
 """
@@ -30,13 +30,13 @@ class RaftTicker:
         node: NodeState[ShardContext],
         liveness: Liveness,
         raft_tick: Callable[[], None],
-        resting: Quiescence,
+        quiescence: Quiescence,
         skip_raft_ticks: Callable[[int], None],
     ) -> None:
         self._node = node
         self._liveness = liveness
         self._raft_tick = raft_tick
-        self._resting = resting
+        self._quiescence = quiescence
         self._skip_raft_ticks = skip_raft_ticks
         self._ticked_ns = node.clock.monotonic_ns()
         """Time of the last tick."""
@@ -62,13 +62,13 @@ class RaftTicker:
         """Schedule the next required tick before the node goes idle."""
         node = self._node
         tick_ns = node.settings.heartbeat_interval * 1_000_000
-        self._ahead = ahead = self._resting.ticks_to_deadline()
+        self._ahead = ahead = self._quiescence.ticks_to_deadline()
         if ahead > 1:
             self._sleeps = True
             # Do not make up overdue ticks: input that was just read may be newer than they are.
             self._ticked_ns = max(self._ticked_ns, node.clock.monotonic_ns() - tick_ns)
             # The keepalive reports a stall if the node has not woken by then. Heartbeats, if any, wake it sooner.
-            asleep = min(ahead - 1, ASLEEP_INTERVALS) if self._resting.has_heartbeats() else ahead - 1
+            asleep = min(ahead - 1, ASLEEP_INTERVALS) if self._quiescence.has_heartbeats() else ahead - 1
             self._liveness.expect_progress(self._ticked_ns + asleep * tick_ns)
         self.next_ns = self._ticked_ns + ahead * tick_ns
 

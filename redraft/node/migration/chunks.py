@@ -1,8 +1,8 @@
 """Splits migrating keys into chunks that take each end a few milliseconds at most.
 
-All keys are first sent in scan order (`InitialCopy`), then those that changed behind the cursor (`record_chunks`). A large value is
-sent in portions of one record each; idempotency records are never split. If a value changes between portions, the rest
-is skipped and the migration task (`task`) resends it.
+All keys are first sent in scan order (`InitialCopy`), then those that changed behind the cursor (`record_chunks`). A
+large value is sent in portions of one record each; idempotency records are never split. If a value changes between
+portions, the rest is skipped and the migration task (`task`) resends it.
 """
 
 from __future__ import annotations
@@ -36,8 +36,8 @@ class InitialCopy:
         self, keyspace: Keyspace, slots: SlotRanges, changed: Collection[NamedKey], *, splits_values: bool,
         is_quiet: Callable[[], bool],
     ) -> None:  # fmt: skip
-        """`slots` must be ascending, since one cursor covers them all. `changed` holds the keys to be resent. `splits_values`
-        says whether the destination accepts values in portions."""
+        """`slots` must be ascending, since one cursor covers them all. `changed` holds the keys to be resent.
+        `splits_values` says whether the destination accepts values in portions."""
         self._ranges = [(first << CRC_BITS, last + 1 << CRC_BITS) for first, last in slots]
         self._changed, self._splits_values, self._is_quiet = changed, splits_values, is_quiet
         numbered = keyspace.by_label().items()
@@ -83,7 +83,8 @@ def record_chunks(
     keyspace: Keyspace, keys: Iterable[NamedKey], changed: Collection[NamedKey], now_ms: int, *, splits_values: bool,
     is_quiet: Callable[[], bool],
 ) -> Iterator[list[bytes]]:  # fmt: skip
-    """Yield chunks of flattened (database, key, record) triples, read on demand. See `InitialCopy` for the other arguments."""
+    """Yield chunks of flattened (database, key, record) triples, read on demand. See `InitialCopy` for the other
+    arguments."""
     chunk: list[bytes] = []
     size, factor = 0, 1
     for named in keys:

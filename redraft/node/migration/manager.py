@@ -50,14 +50,14 @@ class MigrationManager:
         self,
         node: NodeState[ShardContext],
         payload_elision: PayloadElision,
-        changes: MetadataProposals,
+        proposals: MetadataProposals,
         registry: SessionRegistry,
         peers: Outbox,
         slot_map: SlotMap,
     ) -> None:
         self._node = node
         self._abridging = payload_elision
-        self._changes = changes
+        self._proposals = proposals
         self._registry = registry
         self._peers = peers
         self._slot_map = slot_map
@@ -149,7 +149,7 @@ class MigrationManager:
                 progress = self.progress[number] = Progress(node.clock.monotonic_ns(), shard_ctx.clocks.now_ms())
             progress.pause_us = max(progress.pause_us, pause_us)
             task = MigrationTask(
-                self._node, self._abridging, self._changes, self._slot_map, number, move, progress, self._throttle
+                self._node, self._abridging, self._proposals, self._slot_map, number, move, progress, self._throttle
             )
             self._operations[number] = Operation(self._node, self._registry, task.steps(), task.term)
         self._clear()

@@ -40,9 +40,9 @@ Claim = tuple[()] | tuple[int, int]
 class SlotRecovery:
     """Drives slot ownership recovery on the surviving node."""
 
-    def __init__(self, node: NodeState[ShardContext], changes: MetadataProposals, registry: SessionRegistry) -> None:
+    def __init__(self, node: NodeState[ShardContext], proposals: MetadataProposals, registry: SessionRegistry) -> None:
         self._node = node
-        self._changes = changes
+        self._proposals = proposals
         self._registry = registry
         self._operation: Operation | None = None
 
@@ -50,7 +50,7 @@ class SlotRecovery:
         """Run the next step of a recovery in progress. Called on each Raft tick."""
         node = self._node
         table = node.config.table
-        if not table.recovery or self._changes.pending() or table.level < SLOT_RECOVERY:
+        if not table.recovery or self._proposals.pending() or table.level < SLOT_RECOVERY:
             return
         if len(node.shards) < len(table.shards) or not all(shard_ctx.is_ready_leader for shard_ctx in node.shards):
             return
@@ -114,7 +114,7 @@ class SlotRecovery:
         def on_decided(error: CommandError | None) -> None:
             """Ignore failure: the next tick retries."""
 
-        self._changes.propose(change, on_decided)
+        self._proposals.propose(change, on_decided)
 
 
 def owners(

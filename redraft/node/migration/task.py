@@ -130,7 +130,7 @@ class MigrationTask:
         self,
         node: NodeState[ShardContext],
         payload_elision: PayloadElision,
-        changes: MetadataProposals,
+        proposals: MetadataProposals,
         slot_map: SlotMap,
         number: int,
         move: SlotMove,
@@ -140,7 +140,7 @@ class MigrationTask:
         self._throttle = throttle
         self._node = node
         self._abridging = payload_elision
-        self._changes = changes
+        self._proposals = proposals
         self._slot_map = slot_map
         self._number, self._move, self.progress = number, move, progress
         self._side = node.shards[shard_index_of(move.source)]
@@ -404,7 +404,7 @@ class MigrationTask:
         self.progress.phase = "is over"
         progress = self.progress
         stats = progress.keys, progress.size_bytes, progress.pause_us, progress.attempts
-        self._changes.propose(
+        self._proposals.propose(
             EndMove(self._number, is_done, *stats, progress.began_ms, self._side.clocks.now_ms()), log_failure
         )
 

@@ -98,8 +98,8 @@ class BootHistory(msgspec.Struct):
 
 
 def without_former_groups(history: bytes) -> bytes:
-    """Remove the records of former groups from encoded `BootHistory`. They are irrelevant once the node belongs to a new
-    cluster. Raises DamagedDataError."""
+    """Remove the records of former groups from encoded `BootHistory`. They are irrelevant once the node belongs to a
+    new cluster. Raises DamagedDataError."""
     return msgspec.json.encode(structs.replace(_decode_history(history), left={}))
 
 
@@ -478,8 +478,8 @@ class StateLossDetector:
         return {peer: of_groups[peer][group] for peer in peers if group in of_groups[peer]}
 
     def _report_data_loss(self, group: GroupId, min_log: Position, *, has_intact_peer: bool) -> None:
-        """Log a possible data loss. `has_intact_peer` means that all voters have reported and one is intact. Loss is then
-        unlikely, and appears in the status only if acknowledged entries are known to be missing."""
+        """Log a possible data loss. `has_intact_peer` means that all voters have reported and one is intact. Loss is
+        then unlikely, and appears in the status only if acknowledged entries are known to be missing."""
         promised = self._history.forgotten[group].position
         text = (
             f"a majority of the voters of {group_name(group)} may have lost acknowledged state; the best remaining "

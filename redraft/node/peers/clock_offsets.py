@@ -1,8 +1,8 @@
 """Estimates the wall clocks of peers, and detects clock skew.
 
-A few times per second, each node reports its wall clock, monotonic clock and replicated clocks (`ClockReport`). A peer's
-monotonic clock is estimated from the least delayed recent report (`RemoteClock`). Adding the wall clock offset from
-the latest report gives its wall clock, so jumps are seen immediately. Peers without a recent report are ignored.
+A few times per second, each node reports its wall clock, monotonic clock and replicated clocks (`ClockReport`). A
+peer's monotonic clock is estimated from the least delayed recent report (`RemoteClock`). Adding the wall clock offset
+from the latest report gives its wall clock, so jumps are seen immediately. Peers without a recent report are ignored.
 
 The majority time is an interval: a majority of voters are at or after its start, and a majority at or before its end.
 With an odd number of voters, all known, both ends are the median. It is undefined if fewer than a majority are known.

@@ -74,10 +74,10 @@ class DialerIdentity(Protocol):
 class NodeDialer:
     """The `DialerIdentity` for the node's main process."""
 
-    def __init__(self, node: NodeState[ShardState], fencing: Fencing, founding: Bootstrap, members: Members) -> None:
+    def __init__(self, node: NodeState[ShardState], fencing: Fencing, bootstrap: Bootstrap, members: Members) -> None:
         self._node = node
         self._fencing = fencing
-        self._founding = founding
+        self._bootstrap = bootstrap
         self._members = members
 
     @property
@@ -108,7 +108,7 @@ class NodeDialer:
         return self._members.rejection_reason(peer, incarnation) or self._fencing.duplicate_reason(peer, run_id)
 
     def on_accepted(self, peer: NodeId) -> None:
-        self._founding.on_accepted(peer)
+        self._bootstrap.on_accepted(peer)
 
 
 class OutboundHandshake:

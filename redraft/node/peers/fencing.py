@@ -84,7 +84,7 @@ class Fencing:
         self,
         node: NodeState[ShardState],
         registry: SessionRegistry,
-        founding: Bootstrap,
+        bootstrap: Bootstrap,
         inbound: InboundLinks,
         liveness: Liveness,
         members: Members,
@@ -92,7 +92,7 @@ class Fencing:
     ) -> None:
         self._node = node
         self._registry = registry
-        self._founding = founding
+        self._bootstrap = bootstrap
         self._inbound = inbound
         self._liveness = liveness
         self._members = members
@@ -196,7 +196,7 @@ class Fencing:
 
     def _admit(self, contender: _Contender) -> None:
         self._members.announced_addresses[contender.link.peer] = contender.address
-        self._founding.on_accepted(contender.link.peer)
+        self._bootstrap.on_accepted(contender.link.peer)
         contender.link.silent_from = self.now
         self._inbound.accept(contender.session, contender.link)
         self._ping()

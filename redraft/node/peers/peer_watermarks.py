@@ -233,10 +233,10 @@ class PeerWatermarks:
 
     def _raft(self, group: int) -> RaftNode | None:
         """A group's local Raft member, if any."""
-        node, place = self._node, group - FIRST_SHARD_GROUP
+        node, shard_index = self._node, group - FIRST_SHARD_GROUP
         if group == METADATA_GROUP:
             return node.config.raft
-        return node.shards[place].shard.raft if 0 <= place < len(node.shards) else None
+        return node.shards[shard_index].shard.raft if 0 <= shard_index < len(node.shards) else None
 
     def _update_trust(self, sender: NodeId, watermark: Watermark, report: GroupWatermark, raft: RaftNode) -> None:
         """Distrust a peer that has lost state, or trust it again once it has recovered, and record its watermark."""
@@ -306,7 +306,7 @@ def active_groups(node: NodeState[ShardState]) -> list[Group]:
 
 def polled_groups(node: NodeState[ShardState]) -> list[Group]:
     """The groups polled in this Raft tick."""
-    return _groups_of(node, node.in_turn)
+    return _groups_of(node, node.ticked)
 
 
 def all_groups(node: NodeState[ShardState]) -> list[Group]:

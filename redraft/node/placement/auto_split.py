@@ -49,9 +49,9 @@ class Load:
 class AutoSplit:
     """Splits the shards that this node leads when they are too large or too busy."""
 
-    def __init__(self, node: NodeState[ShardContext], changes: MetadataProposals) -> None:
+    def __init__(self, node: NodeState[ShardContext], proposals: MetadataProposals) -> None:
         self._node = node
-        self._changes = changes
+        self._proposals = proposals
         self._ticks = 0
         self._checked_ms = 0
         self._loads: dict[GroupId, Load] = {}
@@ -66,7 +66,7 @@ class AutoSplit:
         passed_ms, self._checked_ms = now_ms - self._checked_ms, now_ms
         if not (node.settings.auto_split or node.settings.auto_split_load or self._loads):
             return
-        may_propose = not (table.level < MOVES or table.moves or table.recovery or self._changes.pending())
+        may_propose = not (table.level < MOVES or table.moves or table.recovery or self._proposals.pending())
         for shard_ctx in node.shards:
             record, group = table.shards.get(shard_ctx.shard.group), shard_ctx.shard.group
             if record is None:
@@ -75,7 +75,7 @@ class AutoSplit:
             parts = self._split_by_size(shard_ctx, slots) or self._split_by_load(shard_ctx, slots, passed_ms)
             if may_propose and parts is not None and parts[1]:
                 self._loads.pop(group, None)
-                self._changes.propose(SplitShard(group, (ranges_of(parts[1]),), table.last_move), self._on_decided)
+                self._proposals.propose(SplitShard(group, (ranges_of(parts[1]),), table.last_move), self._on_decided)
                 may_propose = False
 
     def _split_by_size(self, shard_ctx: ShardContext, slots: list[int]) -> Sequence[list[int]] | None:

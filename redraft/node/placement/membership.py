@@ -61,13 +61,13 @@ class Membership:
     def __init__(
         self,
         node: NodeState[ShardContext],
-        changes: MetadataProposals,
+        proposals: MetadataProposals,
         registry: SessionRegistry,
         members: Members,
         reconciler: Reconciler,
     ) -> None:
         self._node = node
-        self._changes = changes
+        self._proposals = proposals
         self._registry = registry
         self._members = members
         self._placing = reconciler
@@ -128,7 +128,7 @@ class Membership:
         ]
         return f", but nobody leads shard {', '.join(map(str, stuck))}: see redraft status" if stuck else ""
 
-    def place(self, session: Session, group: GroupId, nodes: tuple[NodeId, ...]) -> Reply:
+    def shard_index(self, session: Session, group: GroupId, nodes: tuple[NodeId, ...]) -> Reply:
         """Set a shard's replicas to exactly `nodes`."""
 
         def is_done() -> bool:
@@ -244,7 +244,7 @@ class Membership:
                 self._forget(session)
                 self._registry.unblock(session, error)
 
-        self._changes.propose(change, on_decided)
+        self._proposals.propose(change, on_decided)
         return answer
 
     def _block_until(

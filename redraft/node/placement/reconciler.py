@@ -14,8 +14,8 @@ member. Meanwhile it ignores the group's messages, since anything it acknowledge
 ignores them until the data is gone, even if it is assigned the shard while waiting for a flush.
 
 A departing node serves its clients until it learns of its removal and stops. While it is connected, for at most
-`REMOVAL_GRACE_MS`, the metadata group keeps it as a learner and shard leaders announce themselves to it: their groups no longer
-send it anything, not even the entry that removed it.
+`REMOVAL_GRACE_MS`, the metadata group keeps it as a learner and shard leaders announce themselves to it: their groups
+no longer send it anything, not even the entry that removed it.
 
 The commands that change the metadata are in `membership`.
 """
@@ -68,14 +68,14 @@ class Reconciler:
     def __init__(
         self,
         node: NodeState[ShardContext],
-        changes: MetadataProposals,
+        proposals: MetadataProposals,
         fencing: Fencing,
         inbound: InboundLinks,
         members: Members,
         peers: Outbox,
     ) -> None:
         self._node = node
-        self._changes = changes
+        self._proposals = proposals
         self._fencing = fencing
         self._inbound = inbound
         self._members = members
@@ -156,13 +156,13 @@ class Reconciler:
 
     def rebalance_step(self, gone: Collection[NodeId] = ()) -> bool:
         """Start the next replica move, subject to the concurrency limit. Returns whether placement is balanced."""
-        place = self._next_replica_move(gone)
+        shard_index = self._next_replica_move(gone)
         moving = self._moving()
         # A shard moving to a node that has since failed must be retargeted even at the limit.
-        if place is not None and len(moving - {place.group}) < MAX_MOVED and not self._changes.pending():
-            log.info("%s", describe_change(place))
-            self._changes.propose(place, self._log_refusal)
-        return place is None and not moving
+        if shard_index is not None and len(moving - {shard_index.group}) < MAX_MOVED and not self._proposals.pending():
+            log.info("%s", describe_change(shard_index))
+            self._proposals.propose(shard_index, self._log_refusal)
+        return shard_index is None and not moving
 
     def _next_replica_move(self, gone: Collection[NodeId]) -> Place | None:
         """Return the next replica move. It is cached, because computing it scans all shards."""
@@ -217,7 +217,7 @@ class Reconciler:
         known = (record.address, record.incarnation, record.level, record.zone)
         if known != (announcement.address, announcement.incarnation, announcement.level, announcement.zone):
             self._is_announcing = True
-            self._changes.propose(announcement, self._on_announced)
+            self._proposals.propose(announcement, self._on_announced)
 
     def _on_announced(self, error: CommandError | None) -> None:
         self._is_announcing = False
@@ -227,9 +227,9 @@ class Reconciler:
             )
 
     def _bootstrap(self) -> None:
-        if not self._changes.pending():
+        if not self._proposals.pending():
             records = {each: NodeRecord(self._members.address(each)) for each in sorted(self._members.group_members())}
-            self._changes.propose(
+            self._proposals.propose(
                 BootstrapCluster(records, len(self._node.shards), self._members.initial_replicas), self._log_refusal
             )
 
@@ -249,7 +249,7 @@ class Reconciler:
                 )
                 self.reconcile_soon()
             elif raft.leader is not None and raft.leader.may_change():
-                self._changes.propose(Drop(leaving), self._log_refusal)
+                self._proposals.propose(Drop(leaving), self._log_refusal)
 
     def _raise_feature_level(self) -> None:
         """On the metadata leader, raise the feature level to the highest that all nodes support. Waits while a removed
@@ -257,8 +257,8 @@ class Reconciler:
         table = self._node.config.table
         if self._has_gone_member():
             return
-        if table.common_level() > table.level and not self._changes.pending():
-            self._changes.propose(RaiseLevel(table.common_level()), self._log_refusal)
+        if table.common_level() > table.level and not self._proposals.pending():
+            self._proposals.propose(RaiseLevel(table.common_level()), self._log_refusal)
 
     @staticmethod
     def _log_refusal(error: CommandError | None) -> None:
@@ -272,10 +272,10 @@ class Reconciler:
         node, table = self._node, self._node.config.table
         if not table.copies:
             return
-        in_turn: Sequence[ShardContext] = ()
+        ticked: Sequence[ShardContext] = ()
         if self._fencing.now >= self._reannounce_at:
             self._reannounce_at = self._fencing.now + REANNOUNCE_TICKS
-            in_turn = self._announce_round_robin.take(node.shards)
+            ticked = self._announce_round_robin.take(node.shards)
         if self._leavers_version != table.version:
             self._leavers_version, self._leavers = table.version, {}
             for shard_ctx in node.shards:
@@ -283,7 +283,7 @@ class Reconciler:
                     for peer in (*record.leaving, *record.left):
                         self._leavers.setdefault(peer, []).append(shard_ctx)
         for peer in self._peers.linked_to():
-            again, announced = [*in_turn, *self._leavers.get(peer, ())], self._announced_terms.get(peer)
+            again, announced = [*ticked, *self._leavers.get(peer, ())], self._announced_terms.get(peer)
             shards = node.shards if announced is None else [*node.awake, *again] if again else node.awake
             announced = self._announced_terms.setdefault(peer, {})
             for shard_ctx in again:
@@ -317,13 +317,13 @@ class Reconciler:
             record = node.config.table.shards.get(group)
             if record is None or group in self._dropping:
                 continue
-            if shard_ctx.replica.drop_pending:
+            if shard_ctx.ready_loop.drop_pending:
                 shard_ctx.activate()  # the flush or snapshot that delayed the drop may be done
             elif self._has_unassigned_replica(shard_ctx, record):
                 self._refresh_metadata(shard_ctx)
             elif node.id in record.left:
                 self._dropping.add(group)
-                self._changes.propose(ReplicaDeleted(group, node.id, record.placed), partial(self._on_cleared, group))
+                self._proposals.propose(ReplicaDeleted(group, node.id, record.placed), partial(self._on_cleared, group))
 
     def _has_unassigned_replica(self, shard_ctx: ShardContext, record: ShardRecord) -> bool:
         """Whether this node has a replica that its metadata does not assign to it. Unless the metadata records the
@@ -341,7 +341,7 @@ class Reconciler:
     def _refresh_metadata(self, shard_ctx: ShardContext) -> None:
         """Propose a no-op. Once it is applied, the local metadata includes all earlier changes."""
         self._dropping.add(shard_ctx.shard.group)
-        self._changes.propose(RaiseLevel(FIRST), partial(self._on_metadata_refreshed, shard_ctx))
+        self._proposals.propose(RaiseLevel(FIRST), partial(self._on_metadata_refreshed, shard_ctx))
 
     def _on_metadata_refreshed(self, shard_ctx: ShardContext, error: CommandError | None) -> None:
         """Continue dropping a replica if the refreshed metadata still requires it."""
@@ -349,11 +349,11 @@ class Reconciler:
         self._dropping.discard(group)
         record = node.config.table.shards.get(group)
         if error is not None or record is None or not self._has_unassigned_replica(shard_ctx, record):
-            shard_ctx.replica.ignores_raft = False
-        elif node.id in record.left or shard_ctx.replica.ignores_raft:
-            shard_ctx.replica.let_go()
+            shard_ctx.ready_loop.ignores_raft = False
+        elif node.id in record.left or shard_ctx.ready_loop.ignores_raft:
+            shard_ctx.ready_loop.let_go()
         else:
-            shard_ctx.replica.ignores_raft = True
+            shard_ctx.ready_loop.ignores_raft = True
             self._refresh_metadata(shard_ctx)
 
     def _reconcile_groups(self) -> None:
@@ -418,7 +418,7 @@ class Reconciler:
             elif shard_ctx.shard.applied.table_version < removed_at:
                 self._record_table_version(shard_ctx)
             else:
-                self._changes.propose(Left(shard_ctx.shard.group, leaving, record.placed), self._log_refusal)
+                self._proposals.propose(Left(shard_ctx.shard.group, leaving, record.placed), self._log_refusal)
 
     def _record_table_version(self, shard_ctx: ShardContext) -> None:
         """Record the metadata version in a locally led shard's log, using a no-op membership change."""
@@ -484,8 +484,8 @@ class Reconciler:
         return raft.change_members(structs.replace(change, context=b"%d" % version))
 
     def _waits_for_witnesses(self) -> bool:
-        """Whether feature level `JOINT_PROMOTION` only awaits the initial members' version announcements. False while a node
-        is leaving, since the level may not rise until it is gone."""
+        """Whether feature level `JOINT_PROMOTION` only awaits the initial members' version announcements. False while a
+        node is leaving, since the level may not rise until it is gone."""
         table = self._node.config.table
         return table.can_raise_level_to(JOINT_PROMOTION) and not table.leaving() and not self._has_gone_member()
 

@@ -81,7 +81,7 @@ class Blocking:
         node: NodeState[ShardState],
         state: ShardState,
         registry: SessionRegistry,
-        observer: StatsRecorder,
+        recorder: StatsRecorder,
         proxies: ProxySessions,
         watches: Watches,
     ) -> None:
@@ -89,7 +89,7 @@ class Blocking:
         self._state = state
         self._shard = state.shard
         self._registry = registry
-        self._observer = observer
+        self._recorder = recorder
         self._proxies = proxies
         self._watches = watches
         self._sessions: dict[int, Session] = {}
@@ -295,8 +295,8 @@ class Blocking:
         call = self._calls.get(token)
         session = self._forget(token)
         if session is not None:
-            if call is not None and call.command is not None and reply is not NIL_ARRAY and not self._observer.slow_ns:
-                self._observer.on_slow(session, call.command, call.argv, 0)  # waiting does not count as execution time
+            if call is not None and call.command is not None and reply is not NIL_ARRAY and not self._recorder.slow_ns:
+                self._recorder.on_slow(session, call.command, call.argv, 0)  # waiting does not count as execution time
             self._registry.unblock(session, reply)
 
     def _forget(self, token: int) -> Session | None:
@@ -325,8 +325,8 @@ class Blocking:
         self._state.activate()
 
     def unblock_and_reply(self, session: Session, requester: Session, *, by_error: bool) -> bool:
-        """End a session's wait by a log entry, whose reply tells `requester` whether it ended the wait or an element came
-        first. Returns False if no entry from this node can end the wait."""
+        """End a session's wait by a log entry, whose reply tells `requester` whether it ended the wait or an element
+        came first. Returns False if no entry from this node can end the wait."""
         token = next((token for token, each in self._sessions.items() if each is session), 0)
         shard = self._shard
         waiter = shard.keyspace.waiters.by_token.get(token)
@@ -369,7 +369,7 @@ class Blocking:
                 and command is not None
                 and command.kind is Kind.DATA_WRITE
             ):
-                assert session.shard_ctx == self._state.place, "a forwarded pop is blocked in the wrong shard"
+                assert session.shard_index == self._state.shard_index, "a forwarded pop is blocked in the wrong shard"
 
 
 def end_early(registry: SessionRegistry, session: Session, *, by_error: bool) -> bool:

@@ -86,7 +86,7 @@ class Evictor:
         duplicates: DuplicateKeys,
         pause: Pause,
         peers: Outbox,
-        room: MemoryQuota,
+        memory_quota: MemoryQuota,
         watches: Watches,
     ) -> None:
         self._node = node
@@ -95,7 +95,7 @@ class Evictor:
         self._duplicates = duplicates
         self._pause = pause
         self._peers = peers
-        self._room = room
+        self._memory_quota = memory_quota
         self._watches = watches
         self._uses: KeyspaceUsage | None = None
         """Key access statistics; None under `noeviction`."""
@@ -133,9 +133,9 @@ class Evictor:
 
     def is_behind(self) -> bool:
         """Whether the excess is larger than the pending evictions, and the last search found candidates."""
-        if not self._room.excess_bytes or self._has_no_candidates or self._pause.is_active:
+        if not self._memory_quota.excess_bytes or self._has_no_candidates or self._pause.is_active:
             return False
-        return self._room.excess_bytes > self._pending_bytes() and self._room.evictable_bytes() > 0
+        return self._memory_quota.excess_bytes > self._pending_bytes() and self._memory_quota.evictable_bytes() > 0
 
     def _pending_bytes(self) -> int:
         return sum(each.size_bytes for each in self._pending)
@@ -149,9 +149,9 @@ class Evictor:
         if not node.settings.maxmemory and not self._pending:
             return
         self._collect_applied()
-        over = self._room.excess_bytes
+        over = self._memory_quota.excess_bytes
         self._measure(over > 0)
-        if over and self._state.is_ready_leader and self._room.evictable_bytes() and not self._pause.is_active:
+        if over and self._state.is_ready_leader and self._memory_quota.evictable_bytes() and not self._pause.is_active:
             written = sum(batch.logged_bytes for batch in self._shard.unapplied())
             written -= sum(each.logged_bytes for each in self._pending)
             if self._duplicate_slots():
@@ -186,7 +186,7 @@ class Evictor:
         max_ns = slice_ns(node.settings.maxmemory_eviction_tenacity)
         began_ns = now_ns = node.clock.monotonic_ns()
         gone = {db_key for each in self._pending for db_key in each.db_keys}
-        freed, mean_bytes = 0, self._room.mean_key_bytes()
+        freed, mean_bytes = 0, self._memory_quota.mean_key_bytes()
         self._has_no_candidates = False
         while freed < wanted_bytes:
             has_time = (

@@ -1,9 +1,9 @@
 """Suspends eviction in a cluster upgraded from a version that accepted `maxmemory-policy` but never evicted.
 
 Such a cluster may be at `maxmemory` with a policy that had no effect, so enforcing the policy would delete keys. The
-hold is part of the cluster metadata (`ClusterMetadata.eviction_hold`): it survives restarts and restores, and applies to nodes
-that join later. Setting an evicting policy with CONFIG SET lifts it on that node immediately, and for the whole cluster
-as soon as every node supports `ConfirmEviction`.
+hold is part of the cluster metadata (`ClusterMetadata.eviction_hold`): it survives restarts and restores, and applies
+to nodes that join later. Setting an evicting policy with CONFIG SET lifts it on that node immediately, and for the
+whole cluster as soon as every node supports `ConfirmEviction`.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ class EvictionHold:
     """One node's view of the hold."""
 
     def __init__(
-        self, settings: Settings, config: MetadataGroup, changes: MetadataProposals, on_change: Callable[[], None]
+        self, settings: Settings, config: MetadataGroup, proposals: MetadataProposals, on_change: Callable[[], None]
     ) -> None:
         """`on_change` is called when `is_active` changes while there is a memory limit."""
         self._settings = settings
         self._config = config
-        self._changes = changes
+        self._proposals = proposals
         self._on_change = on_change
         self._is_confirmed = False
         self._is_proposing = False
@@ -56,7 +56,7 @@ class EvictionHold:
             log.warning("eviction is enabled, with maxmemory-policy %s", settings.maxmemory_policy)
         if table.eviction_hold and self._is_confirmed and table.level >= EVICTION_HOLD and not self._is_proposing:
             self._is_proposing = True
-            self._changes.propose(ConfirmEviction(), self._on_proposal_ended)
+            self._proposals.propose(ConfirmEviction(), self._on_proposal_ended)
 
     def _warning(self) -> str:
         policy = self._settings.maxmemory_policy

@@ -1,8 +1,8 @@
 """The memory quota: how much clients may write before `maxmemory` is reached.
 
 The quota counts the size of keys (`keyspace.sizes`), not process memory, so writes and deletions affect it immediately.
-But writes are admitted before they execute. While all in-flight writes fit even in the worst case (`remaining_bytes`), new
-ones need no further check. Otherwise a client's next command waits for its earlier writes, and the actual usage
+But writes are admitted before they execute. While all in-flight writes fit even in the worst case (`remaining_bytes`),
+new ones need no further check. Otherwise a client's next command waits for its earlier writes, and the actual usage
 decides, as in Redis. Evictable keys count as free space, so no write is rejected while `eviction` can free memory. The
 quota is also exhausted if a majority of disks are nearly full (`node.loop.disk_quota`).
 
@@ -12,8 +12,8 @@ The limit is per node. Each shard evicts a share of the excess in proportion to 
 shards are written to. A share below half an average key is ignored; otherwise a shard with few keys would lose one on
 every write.
 
-Invariant: `remaining_bytes` is recomputed every tick, after each applied batch, after a change of the limit or policy, and
-when the node becomes the ready leader or gains a lease.
+Invariant: `remaining_bytes` is recomputed every tick, after each applied batch, after a change of the limit or policy,
+and when the node becomes the ready leader or gains a lease.
 """
 
 from __future__ import annotations
@@ -54,14 +54,14 @@ class MemoryQuota:
         state: ShardState,
         duplicates: DuplicateKeys,
         eviction_hold: EvictionHold,
-        rooms: Sequence[MemoryQuota],
+        memory_quotas: Sequence[MemoryQuota],
     ) -> None:
         self._node = node
         self._state = state
         self._shard = state.shard
         self._duplicates = duplicates
         self._eviction_hold = eviction_hold
-        self._rooms = rooms
+        self._memory_quotas = memory_quotas
         self.remaining_bytes = UNLIMITED_BYTES
         """Writes are admitted unchecked while the open batch is smaller than this."""
         self.excess_bytes = 0
@@ -85,12 +85,12 @@ class MemoryQuota:
         self._usage = None
         if limit:
             for group in self._duplicates.refresh():
-                self._rooms[shard_index_of(group)]._usage = None
+                self._memory_quotas[shard_index_of(group)]._usage = None
             evictable = self.usage().evictable_bytes
         if not limit or not self._state.is_ready_leader:
             self.remaining_bytes, self.excess_bytes, self.is_over = UNLIMITED_BYTES, 0, False
             return
-        used = sum([self._rooms[shard_ctx.place].usage().held_bytes for shard_ctx in node.shards])
+        used = sum([self._memory_quotas[shard_ctx.shard_index].usage().held_bytes for shard_ctx in node.shards])
         self._peak_bytes = max(self._peak_bytes, used)
         left = limit - used
         self.excess_bytes, self.is_over = max(0, -left), left < 0
@@ -103,13 +103,13 @@ class MemoryQuota:
     def _share(self, used: int) -> None:
         """Divide the excess among the shards, in proportion to their evictable bytes."""
         node, over = self._node, self.excess_bytes
-        usage = [self._rooms[shard_ctx.place].usage() for shard_ctx in node.shards]
+        usage = [self._memory_quotas[shard_ctx.shard_index].usage() for shard_ctx in node.shards]
         evictable, keys = sum([each.evictable_bytes for each in usage]), sum([each.keys for each in usage])
         for shard_ctx, each in zip(node.shards, usage, strict=True):
             share = over * each.evictable_bytes // max(1, evictable)
             if 2 * share * keys < used:
                 share = 0
-            if shard_ctx.place == self._state.place:
+            if shard_ctx.shard_index == self._state.shard_index:
                 self.excess_bytes = share if evictable else over
             elif share and shard_ctx.is_ready_leader:
                 shard_ctx.visit()
@@ -145,7 +145,7 @@ class MemoryQuota:
         if not limit or self.used_bytes()[0] < limit - limit // RESERVE_DIVISOR:
             return True
         return self.evictable_bytes() > 0 or any(
-            self._rooms[shard_ctx.place].usage().evictable_bytes for shard_ctx in self._node.shards
+            self._memory_quotas[shard_ctx.shard_index].usage().evictable_bytes for shard_ctx in self._node.shards
         )
 
     @property
@@ -167,7 +167,7 @@ class MemoryQuota:
             return False
         self.refresh()
         return self.is_over and not any(
-            self._rooms[shard_ctx.place].usage().evictable_bytes
+            self._memory_quotas[shard_ctx.shard_index].usage().evictable_bytes
             for shard_ctx in self._node.shards
             if shard_ctx.is_ready_leader
         )

@@ -48,7 +48,7 @@ class ProxySessions:
             # Negative ids cannot clash with clients. They are unique per node, since a proxy may change shards.
             own_id = -self._registry.new_id()
             proxy = Session(own_id, f"node-{sender}:{number}", "", RequestParser(NO_LIMITS), self._node.steady_ms)
-            proxy.is_internal, proxy.shard_ctx = True, self._state.place
+            proxy.is_internal, proxy.shard_index = True, self._state.shard_index
             proxy.asker = sender, number
             self.sessions[sender, number] = proxy
             self._registry.proxies[proxy] = self._send_answer

@@ -10,8 +10,8 @@ An expired key counts as absent. Deleting a key that had expired before WATCH is
 SWAPDB for an absent key, unless the key exists at EXEC. So a key that SWAPDB brought in and that has expired by then is
 no change either. A key that expires before the entry gets its timestamp does abort EXEC (`until_ms`).
 
-A script's writes are known exactly after speculative execution (`on_speculated`). An EXEC that arrives earlier and follows
-the script in the same batch is decided during that execution (`shard.batch.Transaction.watched`).
+A script's writes are known exactly after speculative execution (`on_speculated`). An EXEC that arrives earlier and
+follows the script in the same batch is decided during that execution (`shard.batch.Transaction.watched`).
 
 Invariants: `watchers` and each session's `watched` mirror each other; the keyspace is observed exactly while any key is
 watched.
@@ -226,9 +226,9 @@ class Watches:
 def _target_keys(command: Command, argv: list[bytes], database: int) -> list[DbKey] | None:
     """The keys that a write may change; None means any key.
 
-    Internal commands without keys never conflict with a watch. REAP deletes only expired keys, which `Watches.must_abort`
-    detects by the clock, and the others concern waits, scripts and slots of other shards. This matters because a REAP
-    is almost always in flight when many keys expire.
+    Internal commands without keys never conflict with a watch. REAP deletes only expired keys, which
+    `Watches.must_abort` detects by the clock, and the others concern waits, scripts and slots of other shards. This
+    matters because a REAP is almost always in flight when many keys expire.
     """
     try:
         positions = command.key_positions(argv)

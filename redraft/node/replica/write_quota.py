@@ -47,10 +47,10 @@ class Verdict(enum.Enum):
 class WriteQuota:
     """Admits the writes of one shard."""
 
-    def __init__(self, settings: Settings, limits: MemoryLimits, room: MemoryQuota, shard: Shard) -> None:
+    def __init__(self, settings: Settings, limits: MemoryLimits, memory_quota: MemoryQuota, shard: Shard) -> None:
         self._settings = settings
         self._limits = limits
-        self._room = room
+        self._memory_quota = memory_quota
         self._shard = shard
         self._empty: Context | None = None
 
@@ -85,7 +85,7 @@ class WriteQuota:
         batch.relocates = batch.relocates or is_relocating
         batch.inflow_bytes += added
         if self._settings.maxmemory:
-            self._room.remaining_bytes -= added // MAX_GROWTH
+            self._memory_quota.remaining_bytes -= added // MAX_GROWTH
         if fits and is_known:
             batch.reserved_bytes += size
             return Verdict.LOG
@@ -113,7 +113,7 @@ class WriteQuota:
     def _fits(self, size: int) -> bool:
         limits, maxmemory = self._limits, self._settings.maxmemory
         used, wanted = limits.used_bytes(), limits.pending_bytes() + size
-        if maxmemory and used + wanted > maxmemory + min(maxmemory, self._room.usage().evictable_bytes):
+        if maxmemory and used + wanted > maxmemory + min(maxmemory, self._memory_quota.usage().evictable_bytes):
             return False
         return wanted <= limits.write_limit_bytes(used)
 
@@ -130,5 +130,5 @@ class WriteQuota:
 
     def is_full(self) -> bool:
         """Whether the speculative writes so far have reached `maxmemory`, and nothing can be evicted."""
-        self._room.refresh()
-        return self._room.is_memory_full()
+        self._memory_quota.refresh()
+        return self._memory_quota.is_memory_full()

@@ -52,18 +52,20 @@ class LocalShards:
             if self._leads(source) or self._lost_ms(source) >= 0:
                 self._received_slots_ms[to] = now_ms
 
-    def places(self, command: Command, session: Session) -> list[int]:
+    def shard_indexes(self, command: Command, session: Session) -> list[int]:
         """Return the indexes of the shards to cover. Leaderless shards are included and waited for, so that none is
         missed during a leadership transfer."""
         shards = self._node.shards
         is_admin = "admin" in command.flags  # an operator asks one node about the cluster (REDRAFT MOVES)
         if self._node.shards[0].redirect.applies_to(session) and not is_admin:
-            led = [place for place in range(len(shards)) if self._leads(place)]
+            led = [shard_index for shard_index in range(len(shards)) if self._leads(shard_index)]
             if led and not (
                 _allows_duplicates(command) and self._node.steady_ms <= self._changed_ms() + STALE_TOPOLOGY_MS
             ):
                 leaderless = [
-                    place for place, shard_ctx in enumerate(shards) if shard_ctx.shard.raft.leader_id == NO_NODE
+                    shard_index
+                    for shard_index, shard_ctx in enumerate(shards)
+                    if shard_ctx.shard.raft.leader_id == NO_NODE
                 ]
                 return led + leaderless + (self._formerly_led(session) if _allows_duplicates(command) else [])
         return list(range(len(shards)))
@@ -72,22 +74,24 @@ class LocalShards:
         """Whether a client may have a stale topology and must be disconnected to force a refresh."""
         if command.has_keys or command.kind is Kind.SESSION or session.is_internal or _allows_duplicates(command):
             return False
-        return len(self.places(command, session)) < len(self._node.shards) and bool(self._formerly_led(session))
+        return len(self.shard_indexes(command, session)) < len(self._node.shards) and bool(self._formerly_led(session))
 
-    def _leads(self, place: int) -> bool:
-        return place < len(self._node.shards) and self._node.shards[place].shard.raft.leader is not None
+    def _leads(self, shard_index: int) -> bool:
+        return shard_index < len(self._node.shards) and self._node.shards[shard_index].shard.raft.leader is not None
 
-    def _lost_ms(self, place: int) -> int:
-        return self._node.shards[place].leadership.changes.lost_ms if place < len(self._node.shards) else -1
+    def _lost_ms(self, shard_index: int) -> int:
+        return self._node.shards[shard_index].leadership.changes.lost_ms if shard_index < len(self._node.shards) else -1
 
     def _formerly_led(self, session: Session) -> list[int]:
         """Return the indexes of remotely led shards with slots that the client may still attribute to this node."""
         return [
-            place
-            for place, shard_ctx in enumerate(self._node.shards)
+            shard_index
+            for shard_index, shard_ctx in enumerate(self._node.shards)
             if shard_ctx.shard.raft.leader_id != NO_NODE
-            and not self._leads(place)
-            and self._may_be_stale(session, max(self._lost_ms(place), self._received_slots_ms.get(place, -1)))
+            and not self._leads(shard_index)
+            and self._may_be_stale(
+                session, max(self._lost_ms(shard_index), self._received_slots_ms.get(shard_index, -1))
+            )
         ]
 
     def _may_be_stale(self, session: Session, until_ms: int) -> bool:

@@ -59,7 +59,7 @@ _OVER_BUDGET = b"-%b\r\n" % budget.TOO_LARGE.encode()
 
 
 class _SubRequest(NamedTuple):
-    place: int
+    shard_index: int
     sub_session: Session
     positions: list[int]
     """The positions of its calls in the batch."""
@@ -79,7 +79,7 @@ class _PipelineBatch:
         self.commands: list[list[bytes]] = []
         self.size = 0
         """Approximate size of the writes in bytes, for a shared batch."""
-        self.places: list[int] = []
+        self.shard_indexes: list[int] = []
         """The shard index of each call."""
         self.senders: list[Session] = []
         """The session that sent each call."""
@@ -114,16 +114,16 @@ class PipelineBatcher:
         node: NodeState[ShardContext],
         registry: SessionRegistry,
         limits: MemoryLimits,
-        observer: StatsRecorder,
+        recorder: StatsRecorder,
         slot_map: SlotMap,
-        turns: Scheduler,
+        scheduler: Scheduler,
     ) -> None:
         self._node = node
         self._registry = registry
         self._limits = limits
-        self._observer = observer
+        self._recorder = recorder
         self._slot_map = slot_map
-        self._turns = turns
+        self._scheduler = scheduler
         self.queued: list[_PipelineBatch] = []
         """Batches that have not been dispatched yet."""
         self.has_writes = False
@@ -137,7 +137,7 @@ class PipelineBatcher:
     def may_share(self, session: Session, command: Command | None, argv: list[bytes]) -> bool:
         """Whether a client's run, starting with `argv`, may share a batch with other clients."""
         node = self._node
-        if command is None or self._observer.slow_ns < RUN_NS or node.settings.output_limit_normal.hard_bytes:
+        if command is None or self._recorder.slow_ns < RUN_NS or node.settings.output_limit_normal.hard_bytes:
             return False
         if command.kind is not Kind.DATA_READ:
             return command.is_batchable(argv)
@@ -145,10 +145,15 @@ class PipelineBatcher:
         return "fast" in command.flags and not is_stale and node.steady_ms >= self._unshared_until_ms
 
     def enqueue(
-        self, session: Session, command: Command | None, commands: list[list[bytes]], places: list[int], size: int = 0
+        self,
+        session: Session,
+        command: Command | None,
+        commands: list[list[bytes]],
+        shard_indexes: list[int],
+        size: int = 0,
     ) -> None:
-        """Queue a fast-path client's calls for the shards in `places`, and block it until they are answered. `command`
-        is their common command or None; `size` is their size in bytes, if known."""
+        """Queue a fast-path client's calls for the shards in `shard_indexes`, and block it until they are answered.
+        `command` is their common command or None; `size` is their size in bytes, if known."""
         SessionRegistry.hold(session)
         if command is not None and self.may_share(session, command, commands[0]):
             kind = (command, session.database, session.protocol)
@@ -161,7 +166,7 @@ class PipelineBatcher:
             batch = self._new_batch(command, is_shared=False)
         start = len(batch.commands)
         batch.commands += commands
-        batch.places += places
+        batch.shard_indexes += shard_indexes
         batch.senders += [session] * len(commands)
         batch.clients.append((session, start, start + len(commands)))
         if command is not None:
@@ -178,7 +183,7 @@ class PipelineBatcher:
         self._open.clear()
         self._registry.should_batch_reads = False
         for batch in queued:
-            if self._node.plain and batch.map_version == self._slot_map.version:
+            if self._node.fast_path and batch.map_version == self._slot_map.version:
                 self._dispatch(batch)
             else:
                 self._requeue(batch)
@@ -193,39 +198,41 @@ class PipelineBatcher:
         batch.clients = []
 
     def _dispatch(self, batch: _PipelineBatch) -> None:
-        places = batch.places
-        order = sorted(range(len(places)), key=places.__getitem__)  # stable, so calls for one key keep their order
+        shard_indexes = batch.shard_indexes
+        order = sorted(
+            range(len(shard_indexes)), key=shard_indexes.__getitem__
+        )  # stable, so calls for one key keep their order
         batch.replies = [b""] * len(order)
         self.in_flight.append(batch)
-        self._turns.begin()
+        self._scheduler.begin()
         arrival, start, max_read = next(self._registry.sequence), 0, 0
         if batch.command is not None and batch.reads and batch.is_shared:
-            max_read = self._turns.reads_until_check(batch.command) * len(batch.clients)
+            max_read = self._scheduler.reads_until_check(batch.command) * len(batch.clients)
         while start < len(order):
-            place = places[order[start]]
-            end = bisect_right(order, place, start, key=places.__getitem__)
+            shard_index = shard_indexes[order[start]]
+            end = bisect_right(order, shard_index, start, key=shard_indexes.__getitem__)
             positions, start = order[start:end], end
-            shard_ctx, commands = self._node.shards[place], list(map(batch.commands.__getitem__, positions))
+            shard_ctx, commands = self._node.shards[shard_index], list(map(batch.commands.__getitem__, positions))
             if not shard_ctx.is_visited:
                 shard_ctx.refresh_clock()
             permit = shard_ctx.leadership.sole_voter_permit or shard_ctx.leadership.permit()
             if permit is None or len(commands) > max_read or not _read(batch, shard_ctx.shard, commands, positions):
-                sub_session = self._sub_session(batch, place)
+                sub_session = self._sub_session(batch, shard_index)
                 sub_session.arrival = arrival
                 if batch.is_shared:
                     self._registry.batched_calls[sub_session.id] = partial(batch.calls_at, positions)
-                batch.sub_requests.append(_SubRequest(place, sub_session, positions))
+                batch.sub_requests.append(_SubRequest(shard_index, sub_session, positions))
                 shard_ctx.dispatcher.route(sub_session, commands, None if batch.reads else pack_all(commands), permit)
         if not batch.sub_requests:
             self.in_flight.remove(batch)
         if max_read:
             self._answer(batch)
 
-    def _sub_session(self, batch: _PipelineBatch, place: int) -> Session:
+    def _sub_session(self, batch: _PipelineBatch, shard_index: int) -> Session:
         first = batch.clients[0][0]
-        free = self._free[place]
+        free = self._free[shard_index]
         sub_session = free.pop() if free else new_sub_session(self._registry, self._node.steady_ms)
-        sub_session.inherit_from(first, place, batch.map_version)
+        sub_session.inherit_from(first, shard_index, batch.map_version)
         if batch.is_shared:
             sub_session.written = {}
         self._registry.sub_sessions[sub_session.id] = sub_session
@@ -297,7 +304,7 @@ class PipelineBatcher:
                     batch.reply_bytes -= size
 
     def _release(self, sub_request: _SubRequest) -> None:
-        registry, sub_session, free = self._registry, sub_request.sub_session, self._free[sub_request.place]
+        registry, sub_session, free = self._registry, sub_request.sub_session, self._free[sub_request.shard_index]
         del registry.sub_sessions[sub_session.id]
         registry.batched_calls.pop(sub_session.id, None)
         if sub_session.killed or len(free) >= MAX_FREE:
@@ -311,12 +318,12 @@ class PipelineBatcher:
 
     def _answer(self, batch: _PipelineBatch) -> None:
         registry, waiting = self._registry, []
-        undone = {sub_request.place for sub_request in batch.sub_requests}
+        undone = {sub_request.shard_index for sub_request in batch.sub_requests}
         for client in batch.clients:
             session, start, end = client
             if session.closed:
                 continue
-            if undone and not undone.isdisjoint(batch.places[start:end]):
+            if undone and not undone.isdisjoint(batch.shard_indexes[start:end]):
                 waiting.append(client)
             elif batch.may_fail:
                 registry.finish(session, join_replies(registry, session, batch.replies[start:end]))

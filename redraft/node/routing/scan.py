@@ -58,8 +58,8 @@ def scan(
     begin = next((each for each in range(slot, SLOT_COUNT) if owners[each] in covered), SLOT_COUNT)
     if begin == SLOT_COUNT:
         return [SubRequest(0, [argv[0], b"0", *argv[2:]])], lambda _: elements.array([LAST, elements.array([])])
-    place = owners[begin]
-    end = next((each for each in range(begin, SLOT_COUNT) if owners[each] != place), SLOT_COUNT)
+    shard_index = owners[begin]
+    end = next((each for each in range(begin, SLOT_COUNT) if owners[each] != shard_index), SLOT_COUNT)
     following = next((each for each in range(end, SLOT_COUNT) if owners[each] in covered), 0) << CRC_BITS
 
     def next_page(replies: list[bytes]) -> bytes:
@@ -70,7 +70,9 @@ def scan(
             keys = elements.array([key for key in elements.elements(keys) if key_slot(_bytes_of(key)) < end])
         return elements.array([encode(b"%d" % (view * POSITIONS + number), 2) if number else LAST, keys])
 
-    return [SubRequest(place, [argv[0], b"%d" % max(cursor, begin << CRC_BITS, FIRST_POSITION), *argv[2:]])], next_page
+    return [
+        SubRequest(shard_index, [argv[0], b"%d" % max(cursor, begin << CRC_BITS, FIRST_POSITION), *argv[2:]])
+    ], next_page
 
 
 def _bytes_of(encoded: bytes) -> bytes:
@@ -81,5 +83,5 @@ def _bytes_of(encoded: bytes) -> bytes:
 def _view(slot_map: SlotMap, covered: AbstractSet[int]) -> int:
     """A fingerprint of the slots of some shards."""
     ranges = slot_map.ranges()
-    view = ALL + 1 + crc32(repr([ranges[place] for place in sorted(covered)]).encode()) % (VIEWS - ALL - 1)
+    view = ALL + 1 + crc32(repr([ranges[shard_index] for shard_index in sorted(covered)]).encode()) % (VIEWS - ALL - 1)
     return view + 1 if view == KEY_ORDER else view

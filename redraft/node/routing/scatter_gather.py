@@ -64,7 +64,7 @@ PARTLY_BUSY = b"-UNKNOWN a shard is busy running a script: the write may have be
 class SubRequest(NamedTuple):
     """The part of a command that one shard executes."""
 
-    place: int
+    shard_index: int
     """The shard index."""
     argv: list[bytes]
 
@@ -73,7 +73,7 @@ class Repeat(NamedTuple):
     """Describes how to repeat an all-shard command."""
 
     argv: list[bytes]
-    places: Callable[[Session], Sequence[int]] | None
+    shard_indexes: Callable[[Session], Sequence[int]] | None
     """Returns the shards to repeat it on, keeping the first reply. None to reroute the command from scratch."""
 
 
@@ -125,7 +125,9 @@ class ScatterGather:
                 return encode(CommandError(UNKNOWN_OUTCOME), 2)
             return error
 
-        self._begin(session, {sub_request.place: [sub_request.argv] for sub_request in sub_requests}, reply, again)
+        self._begin(
+            session, {sub_request.shard_index: [sub_request.argv] for sub_request in sub_requests}, reply, again
+        )
 
     def _begin(
         self,
@@ -134,21 +136,21 @@ class ScatterGather:
         merge_replies: ReplyMerger,
         again: Repeat | None = None,
     ) -> None:
-        parts = [self._sub_session(session, place) for place in commands]
+        parts = [self._sub_session(session, shard_index) for shard_index in commands]
         scattered = _ScatteredCommand(session, parts, merge_replies, again, self._slot_map.version)
         self._registry.block(session, Blocked("leader", on_cancel=lambda: self._end(scattered)))
         self.in_flight.append(scattered)
         for sub_session, sub_request in zip(scattered.parts, commands.values(), strict=True):
-            shard_ctx = self._node.shards[sub_session.shard_ctx]
+            shard_ctx = self._node.shards[sub_session.shard_index]
             shard_ctx.activate()
             permit = shard_ctx.leadership.sole_voter_permit or shard_ctx.leadership.permit()
             packed = pack_all(sub_request)  # lets writes be batched with other clients'
             shard_ctx.dispatcher.route(sub_session, sub_request, packed, permit)
 
-    def _sub_session(self, session: Session, place: int) -> Session:
+    def _sub_session(self, session: Session, shard_index: int) -> Session:
         registry = self._registry
         sub_session = new_sub_session(registry, self._node.steady_ms)
-        sub_session.inherit_from(session, place, self._slot_map.version)
+        sub_session.inherit_from(session, shard_index, self._slot_map.version)
         registry.sub_sessions[sub_session.id] = sub_session
         return sub_session
 
@@ -164,7 +166,7 @@ class ScatterGather:
             elif not all(map(is_done, scattered.parts)):
                 continue
             elif scattered.again is not None and scattered.map_version != self._slot_map.version:
-                if scattered.again.places is None or not self._slot_map.is_any_frozen():
+                if scattered.again.shard_indexes is None or not self._slot_map.is_any_frozen():
                     self._repeat(scattered, scattered.again)
             else:
                 replies = [b"".join(sub_session.out) for sub_session in scattered.parts]
@@ -179,7 +181,7 @@ class ScatterGather:
     def _repeat(self, scattered: _ScatteredCommand, again: Repeat) -> None:
         replies = [b"".join(sub_session.out) for sub_session in scattered.parts]
         self._end(scattered)
-        if again.places is None:
+        if again.shard_indexes is None:
             scattered.session.backlog.appendleft(again.argv)
             self._registry.unblock(scattered.session, NO_REPLY)
             return
@@ -188,7 +190,7 @@ class ScatterGather:
         answer = scattered.merge_replies(done or replies)
         self._begin(
             scattered.session,
-            {place: [again.argv] for place in again.places(scattered.session)},
+            {shard_index: [again.argv] for shard_index in again.shard_indexes(scattered.session)},
             lambda _: answer,
             again,
         )
@@ -295,15 +297,18 @@ def split_by_keys(
     sub_requests: dict[int, SubRequest] = {}
     order: list[int] = []
     for position in command.key_positions(argv):
-        place = shard_index_of(argv[position])
-        sub_request = sub_requests.setdefault(place, SubRequest(place, [argv[0]]))
+        shard_index = shard_index_of(argv[position])
+        sub_request = sub_requests.setdefault(shard_index, SubRequest(shard_index, [argv[0]]))
         sub_request.argv.extend(argv[position : position + command.key_step])
-        order.append(place)
+        order.append(shard_index)
     if policy:
         return list(sub_requests.values()), POLICIES[policy]
 
     def in_order(replies: list[bytes]) -> bytes:
-        found = {place: iter(elements.elements(reply)) for place, reply in zip(sub_requests, replies, strict=True)}
-        return elements.array([next(found[place]) for place in order])
+        found = {
+            shard_index: iter(elements.elements(reply))
+            for shard_index, reply in zip(sub_requests, replies, strict=True)
+        }
+        return elements.array([next(found[shard_index]) for shard_index in order])
 
     return list(sub_requests.values()), in_order

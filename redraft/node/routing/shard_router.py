@@ -85,19 +85,19 @@ class ShardRouter:
         self,
         node: NodeState[ShardContext],
         registry: SessionRegistry,
-        pools: PipelineBatcher,
+        pipeline_batcher: PipelineBatcher,
         script_cache: ReceivedScripts,
         slot_map: SlotMap,
-        spreads: ScatterGather,
-        turns: Scheduler,
+        scatter_gather: ScatterGather,
+        scheduler: Scheduler,
     ) -> None:
         self._node = node
         self._registry = registry
-        self._pools = pools
+        self._pipeline_batcher = pipeline_batcher
         self._seen_scripts = script_cache
         self._slot_map = slot_map
-        self._spreads = spreads
-        self._turns = turns
+        self._scatter_gather = scatter_gather
+        self._scheduler = scheduler
         self._local_shards = LocalShards(node, slot_map)
         self._held_until_ms: dict[Session, int] = {}
         """Sessions waiting for a frozen slot or for all shards to have leaders, with their monotonic deadlines."""
@@ -114,38 +114,38 @@ class ShardRouter:
         slot_map = self._slot_map
         if session.is_internal:
             if session.map_version == slot_map.version:
-                self._dispatch(session.shard_ctx, session, commands, packed, permit)
+                self._dispatch(session.shard_index, session, commands, packed, permit)
                 return
-            if session.wait_token and self._node.shards[session.shard_ctx].proxies.refuse(session):
+            if session.wait_token and self._node.shards[session.shard_index].proxies.refuse(session):
                 return
         if len(commands) == 1:
             alone = commands[0]
             key_at = self._key_positions.get(alone[0], len(alone))
-            if key_at < len(alone) and (place := slot_map.shard_indexes[key_slot(alone[key_at])]) != FROZEN:
-                if self._node.shards[place].holds_lease or not self._batch_reads(session, commands, place):
-                    self._dispatch(place, session, commands, packed, permit)
+            if key_at < len(alone) and (shard_index := slot_map.shard_indexes[key_slot(alone[key_at])]) != FROZEN:
+                if self._node.shards[shard_index].holds_lease or not self._batch_reads(session, commands, shard_index):
+                    self._dispatch(shard_index, session, commands, packed, permit)
                 return
         run, known = self._known_shard_indexes(commands[:MAX_AT_ONCE]) if len(commands) > 1 else (None, [])
-        if known and known.count(place := known[0]) == len(commands):
-            if self._node.shards[place].holds_lease or not self._batch_reads(session, commands, place):
-                self._dispatch(place, session, commands, packed, permit)
+        if known and known.count(shard_index := known[0]) == len(commands):
+            if self._node.shards[shard_index].holds_lease or not self._batch_reads(session, commands, shard_index):
+                self._dispatch(shard_index, session, commands, packed, permit)
             return
         if known and self._batch_pipeline(session, run, commands, known, len(packed or b"")):
             return
-        begin = place = 0
-        places, key_positions = slot_map.shard_indexes, self._key_positions
+        begin = shard_index = 0
+        shard_indexes, key_positions = slot_map.shard_indexes, self._key_positions
         for position, argv in enumerate(commands):
             at = key_positions.get(argv[0])
             if position < len(known):
                 found = known[position]
             elif at is not None and at < len(argv):
-                found = places[key_slot(argv[at])]
+                found = shard_indexes[key_slot(argv[at])]
             else:
                 command = self._node.table.maybe_called(argv)
                 if command is None and session.is_internal:  # renames and levels were checked by the sender
                     command = self._node.table.find(argv[0])
                 if command is not None and not STATE_DEPENDENT.isdisjoint(command.traits) and position > begin:
-                    self._dispatch(place, session, commands[begin:position], None, permit)
+                    self._dispatch(shard_index, session, commands[begin:position], None, permit)
                     begin = position
                     if session.is_blocked():
                         break
@@ -153,10 +153,10 @@ class ShardRouter:
                     self._seen_scripts.record_source(command, argv)
                 found = 0 if command is None else self._shard_index(session, command, argv)
             if position == begin:
-                place = found
-            elif found != place:
-                self._dispatch(place, session, commands[begin:position], None, permit)
-                begin, place = position, found
+                shard_index = found
+            elif found != shard_index:
+                self._dispatch(shard_index, session, commands[begin:position], None, permit)
+                begin, shard_index = position, found
                 if session.is_blocked():
                     break
             if found == FROZEN:
@@ -177,12 +177,12 @@ class ShardRouter:
         if session.is_blocked():
             session.backlog.extend(commands[begin:])
         elif begin < len(commands):
-            self._dispatch(place, session, commands[begin:], None if begin else packed, permit)
+            self._dispatch(shard_index, session, commands[begin:], None if begin else packed, permit)
 
     def _refuse_outdated(self, proxy: Session, argv: list[bytes]) -> bool:
         """Refuse a proxy session's whole request so that its sender retries, and return True. If part of it has already
         executed, fail only this command."""
-        shard_ctx = self._node.shards[proxy.shard_ctx]
+        shard_ctx = self._node.shards[proxy.shard_index]
         if not proxy.out and not proxy.segments:
             return shard_ctx.proxies.refuse(proxy)
         proxy.reply(shard_ctx.dispatcher.refuse(proxy, argv, CommandError(IS_MOVING)))
@@ -194,8 +194,8 @@ class ShardRouter:
         at = self._key_positions.get(commands[0][0])
         run = None if at is None else self._node.table.lookup_run(commands)
         keys = self._first_keys(commands) if at is None or run is None else [argv[at] for argv in commands]
-        places = list(map(self._slot_map.shard_indexes.__getitem__, slots_of(keys)))
-        return run, places[: places.index(FROZEN)] if FROZEN in places else places
+        shard_indexes = list(map(self._slot_map.shard_indexes.__getitem__, slots_of(keys)))
+        return run, shard_indexes[: shard_indexes.index(FROZEN)] if FROZEN in shard_indexes else shard_indexes
 
     def _first_keys(self, commands: list[list[bytes]]) -> list[bytes]:
         """Return the keys of the leading single-key commands."""
@@ -211,41 +211,46 @@ class ShardRouter:
         return keys
 
     def _batch_pipeline(
-        self, session: Session, run: Command | None, commands: list[list[bytes]], places: list[int], size: int
+        self, session: Session, run: Command | None, commands: list[list[bytes]], shard_indexes: list[int], size: int
     ) -> bool:
         """Pass the commands whose shards are known to the pipeline batcher, if they form a `run` or some shard is led
-        remotely. Returns whether it did; the remaining commands go to the backlog. See `PipelineBatcher.take` for `size`."""
-        node, wanted = self._node, {*places}
-        if len(wanted) < 2 or session.is_internal or not (session.plain and node.plain):
+        remotely. Returns whether it did; the remaining commands go to the backlog. See `PipelineBatcher.take` for
+        `size`."""
+        node, wanted = self._node, {*shard_indexes}
+        if len(wanted) < 2 or session.is_internal or not (session.fast_path and node.fast_path):
             return False
         if run is not None and run.is_unbatched:
             run = None
         is_here = all(map(_HOLDS_LEASE, map(node.shards.__getitem__, wanted)))
         if run is None if is_here else self._is_cluster_aware(session):
             return False
-        count = len(places) if run is None else min(len(places), self._turns.max_calls(run))
+        count = len(shard_indexes) if run is None else min(len(shard_indexes), self._scheduler.max_calls(run))
         if session.segments:
             count = 0  # the shards must see the session's pending writes first
         else:
-            self._pools.enqueue(session, run, commands[:count], places[:count], size)
+            self._pipeline_batcher.enqueue(session, run, commands[:count], shard_indexes[:count], size)
         if count < len(commands):
             session.backlog.extend(commands[count:])
         return True
 
-    def _batch_reads(self, session: Session, commands: list[list[bytes]], place: int) -> bool:
+    def _batch_reads(self, session: Session, commands: list[list[bytes]], shard_index: int) -> bool:
         """Batch a run of reads with other clients' if the shard has no local replica. Returns whether it did."""
         node = self._node
         if (
-            node.shards[place].shard.is_held
+            node.shards[shard_index].shard.is_held
             or session.is_internal
             or session.segments
             or self._is_cluster_aware(session)
         ):
             return False
-        run = node.table.lookup_run(commands) if session.plain and node.plain else None
-        if run is None or run.kind is not Kind.DATA_READ or not self._pools.may_share(session, run, commands[0]):
+        run = node.table.lookup_run(commands) if session.fast_path and node.fast_path else None
+        if (
+            run is None
+            or run.kind is not Kind.DATA_READ
+            or not self._pipeline_batcher.may_share(session, run, commands[0])
+        ):
             return False
-        self._pools.enqueue(session, run, commands, [place] * len(commands))
+        self._pipeline_batcher.enqueue(session, run, commands, [shard_index] * len(commands))
         return True
 
     def _await_owner(self, session: Session, argv: list[bytes]) -> None:
@@ -283,17 +288,17 @@ class ShardRouter:
         waiting, self._held_until_ms = self._held_until_ms, {}
         for session in waiting:
             self._registry.unblock(session, NO_REPLY)
-        for place, shard_ctx in enumerate(self._node.shards):
+        for shard_index, shard_ctx in enumerate(self._node.shards):
             if not shard_ctx.is_quiesced:  # avoid waking every shard; a rerouted command wakes its own
                 shard_ctx.activate()
             shard_ctx.reads.reroute()
             shard_ctx.forwarder.reroute()
-            shard_ctx.blocking.retry_reads(partial(self._is_elsewhere, place))
+            shard_ctx.blocking.retry_reads(partial(self._is_elsewhere, shard_index))
 
-    def _is_elsewhere(self, place: int, keys: Sequence[bytes]) -> bool:
+    def _is_elsewhere(self, shard_index: int, keys: Sequence[bytes]) -> bool:
         """Whether any of the keys does not belong to the given shard."""
-        places = self._slot_map.shard_indexes
-        return any(places[key_slot(key)] != place for key in keys)
+        shard_indexes = self._slot_map.shard_indexes
+        return any(shard_indexes[key_slot(key)] != shard_index for key in keys)
 
     def tick(self) -> None:
         """Answer waiting topology queries once all shards have leaders or on timeout, and fail commands that have
@@ -330,35 +335,39 @@ class ShardRouter:
 
     def _dispatch(
         self,
-        place: int,
+        shard_index: int,
         session: Session,
         commands: list[list[bytes]],
         packed: bytes | None,
         permit: ReadPermit | None,
     ) -> None:
         """Pass commands to a shard's dispatcher."""
-        shard_ctx = self._node.shards[place]
+        shard_ctx = self._node.shards[shard_index]
         if not shard_ctx.is_visited:
             shard_ctx.refresh_clock()
-        if place:
+        if shard_index:
             permit = shard_ctx.leadership.sole_voter_permit or shard_ctx.leadership.permit()
         shard_ctx.dispatcher.route(session, commands, packed, permit)
 
     def _shard_index(self, session: Session, command: Command, argv: list[bytes]) -> int:
         """Return a command's shard index, or `MULTI_SHARD`, `FROZEN` or `OUTDATED`."""
         if session.is_internal and not command.has_keys and EXECUTES_QUEUE not in command.traits:
-            is_outdated = spans_all_shards(command) and self._node.shards[session.shard_ctx].guests.is_outdated(session)
-            return OUTDATED if is_outdated else session.shard_ctx
+            is_outdated = spans_all_shards(command) and self._node.shards[
+                session.shard_index
+            ].request_handler.is_outdated(session)
+            return OUTDATED if is_outdated else session.shard_index
         if EXECUTES_QUEUE in command.traits:
-            places = set().union(*(self.places(each, words, session) for each, words in session.multi or ()))
+            shard_indexes = set().union(
+                *(self.shard_indexes(each, words, session) for each, words in session.multi or ())
+            )
             if any(self._is_multi_shard(each) for each, _ in session.multi or ()):  # queued while there was one shard
-                places |= {0, MULTI_SHARD}
+                shard_indexes |= {0, MULTI_SHARD}
         elif command.has_keys:
-            places = self.places(command, argv, session)
+            shard_indexes = self.shard_indexes(command, argv, session)
             if self._is_single_key(command) and argv[0] in self._node.table.by_name:
                 self._key_positions[argv[0]] = command.first_key
         elif UNWATCHES in command.traits:
-            return session.shard_ctx
+            return session.shard_index
         elif AWAITS_LEADER in command.traits:
             return 0 if session.multi is not None or self._all_have_leaders() else FROZEN
         else:
@@ -368,15 +377,17 @@ class ShardRouter:
             if is_bound or session.watched or session.watches_remotely or session.watch_dirty:
                 if session.map_version != self._slot_map.version:
                     session.watch_dirty = True  # its watched keys may have moved to another shard
-                    return session.shard_ctx
-                if not self._is_cluster_aware(session) or all(self._is_led_here(place) for place in places):
-                    places.add(session.shard_ctx)  # else the client is sent to the other shard's leader
-            elif WATCHES in command.traits and len(places) == 1 and FROZEN not in places:
-                (session.shard_ctx,) = places
+                    return session.shard_index
+                if not self._is_cluster_aware(session) or all(
+                    self._is_led_here(shard_index) for shard_index in shard_indexes
+                ):
+                    shard_indexes.add(session.shard_index)  # else the client is sent to the other shard's leader
+            elif WATCHES in command.traits and len(shard_indexes) == 1 and FROZEN not in shard_indexes:
+                (session.shard_index,) = shard_indexes
                 session.map_version = self._slot_map.version
-        if FROZEN in places:
+        if FROZEN in shard_indexes:
             return FROZEN
-        return places.pop() if len(places) == 1 else MULTI_SHARD if places else 0
+        return shard_indexes.pop() if len(shard_indexes) == 1 else MULTI_SHARD if shard_indexes else 0
 
     def _is_multi_shard(self, command: Command) -> bool:
         """Whether a command spans all shards and there is more than one. A recovery may have left only one."""
@@ -393,12 +404,12 @@ class ShardRouter:
         commands."""
         return self._node.shards[0].redirect.applies_to(session) and not session.is_internal
 
-    def _is_led_here(self, place: int) -> bool:
-        return place >= 0 and self._node.shards[place].shard.raft.leader is not None
+    def _is_led_here(self, shard_index: int) -> bool:
+        return shard_index >= 0 and self._node.shards[shard_index].shard.raft.leader is not None
 
-    def places(self, command: Command, argv: list[bytes], session: Session | None = None) -> set[int]:
-        """Return the shard indexes of a command's keys. Includes `FROZEN` for a frozen slot, and `MULTI_SHARD` if the keys
-        are unpredictable or the session may not span slots."""
+    def shard_indexes(self, command: Command, argv: list[bytes], session: Session | None = None) -> set[int]:
+        """Return the shard indexes of a command's keys. Includes `FROZEN` for a frozen slot, and `MULTI_SHARD` if the
+        keys are unpredictable or the session may not span slots."""
         try:
             positions = command.key_positions(argv) if command.accepts(len(argv)) else ()
             if positions and command.may_cross_slots is not None and command.may_cross_slots(argv):
@@ -412,20 +423,22 @@ class ShardRouter:
             and len({key_slot(argv[each]) for each in positions}) > 1
         ):
             return {0, MULTI_SHARD}
-        places = self._slot_map.shard_indexes
-        return {places[key_slot(argv[position])] for position in positions}
+        shard_indexes = self._slot_map.shard_indexes
+        return {shard_indexes[key_slot(argv[position])] for position in positions}
 
-    def check_keys(self, place: int, command: Command, argv: list[bytes]) -> None:
+    def check_keys(self, shard_index: int, command: Command, argv: list[bytes]) -> None:
         """Reject a script's call that accesses another shard or all shards, since a script executes and is logged in
         one shard. The shard's log overrides the slot map: the script may precede the seal of a frozen slot, and the
         leader's metadata may not yet show newly received slots."""
         if self._is_multi_shard(command) and PICKS not in command.traits:
             raise CommandError(NOT_ATOMIC.format(name=command.name))
-        places = self.places(command, argv)
-        if places <= {place}:
+        shard_indexes = self.shard_indexes(command, argv)
+        if shard_indexes <= {shard_index}:
             return
-        slots = self._slot_map.slots_by_log(self._node.shards[place].shard)
-        if MULTI_SHARD in places or not all(key_slot(argv[each]) in slots for each in command.key_positions(argv)):
+        slots = self._slot_map.slots_by_log(self._node.shards[shard_index].shard)
+        if MULTI_SHARD in shard_indexes or not all(
+            key_slot(argv[each]) in slots for each in command.key_positions(argv)
+        ):
             raise CommandError(NOT_LOCAL)
 
     def _scatter(self, session: Session, argv: list[bytes]) -> bool:
@@ -450,9 +463,9 @@ class ShardRouter:
                     self._registry.disconnect(session)
                     return True
                 is_once = NOT_TWICE in found.command.traits
-                places = partial(self._local_shards.places, found.command) if is_once else None
-                again = None if found.command.has_keys else Repeat(argv, places)
-                self._spreads.begin(session, found.command, *divided, again=again)
+                shard_indexes = partial(self._local_shards.shard_indexes, found.command) if is_once else None
+                again = None if found.command.has_keys else Repeat(argv, shard_indexes)
+                self._scatter_gather.begin(session, found.command, *divided, again=again)
                 return True
             text = errors.CROSS_SLOT if found.command.has_keys or EXECUTES_QUEUE in found.command.traits else NOT_ATOMIC
             found = Resolved(Destination.REFUSED, found.command, CommandError(text.format(name=found.command.name)))
@@ -465,14 +478,18 @@ class ShardRouter:
         if command.has_keys:
             if self._is_cluster_aware(session):
                 return None
-            places = self._slot_map.shard_indexes
-            return split_by_keys(command, argv, lambda key: places[key_slot(key)])
+            shard_indexes = self._slot_map.shard_indexes
+            return split_by_keys(command, argv, lambda key: shard_indexes[key_slot(key)])
         if SCANS in command.traits:
-            return scan(self._slot_map, len(self._node.shards), set(self._local_shards.places(command, session)), argv)
+            return scan(
+                self._slot_map, len(self._node.shards), set(self._local_shards.shard_indexes(command, session)), argv
+            )
         merge_replies = self._pick if PICKS in command.traits else all_shards_merger(command)
         if merge_replies is None:
             return None
-        return [SubRequest(place, argv) for place in self._local_shards.places(command, session)], merge_replies
+        return [
+            SubRequest(shard_index, argv) for shard_index in self._local_shards.shard_indexes(command, session)
+        ], merge_replies
 
     def _pick(self, replies: list[bytes]) -> bytes:
         """Pick a random reply, preferring non-null ones, for a command that any shard may answer."""

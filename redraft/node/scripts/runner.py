@@ -89,12 +89,12 @@ class Scripts:
         state: ShardState,
         channels: Channels,
         clocks: ShardClock,
-        observer: StatsRecorder,
+        recorder: StatsRecorder,
         redirect: Redirect,
-        room: MemoryQuota,
+        memory_quota: MemoryQuota,
         script_cache: ReceivedScripts,
         session_commands: SessionCommands,
-        turns: Scheduler,
+        scheduler: Scheduler,
         watches: Watches,
         busy: BusyScript,
     ) -> None:
@@ -102,12 +102,12 @@ class Scripts:
         self._shard = state.shard
         self._channels = channels
         self._clocks = clocks
-        self._observer = observer
+        self._recorder = recorder
         self._redirect = redirect
-        self._room = room
+        self._memory_quota = memory_quota
         self._seen_scripts = script_cache
         self._session_commands = session_commands
-        self._turns = turns
+        self._scheduler = scheduler
         self._watches = watches
         self.settings = node.settings
         self.busy = busy
@@ -254,7 +254,7 @@ class Scripts:
             raise CommandError(self.refusal)
 
     def _begin_writing(self, trial: Speculator, argv: list[bytes], flags: frozenset[str] | None) -> Call:
-        kind = MonitoredWritingCall if self._observer.monitors else WritingCall
+        kind = MonitoredWritingCall if self._recorder.monitors else WritingCall
         call = kind(self, trial, flags or NO_FLAGS, [argv])
         return call if self.check_keys is None else self._with_slot_check(call, flags, [argv])
 
@@ -278,7 +278,7 @@ class Scripts:
     def _series(
         self, trial: Speculator, argvs: list[list[bytes]], sha: str, function: str | None, flags: frozenset[str] | None
     ) -> list[Any] | None:
-        if self._observer.monitors or not self.can_skip_quota_check() or len(calls := _series_prefix(argvs)) < 2:
+        if self._recorder.monitors or not self.can_skip_quota_check() or len(calls := _series_prefix(argvs)) < 2:
             return None
         words, blind = list(chain.from_iterable(map(_ARGUMENTS, calls))), None
         if flags:
@@ -325,7 +325,7 @@ class Scripts:
         database = context.database
         self.busy.begin(argv)
         try:
-            call = (MonitoredReadingCall if self._observer.monitors else ReadingCall)(self, context)
+            call = (MonitoredReadingCall if self._recorder.monitors else ReadingCall)(self, context)
             reply = run(self._with_slot_check(call, flags, [argv]))
         finally:
             self.busy.end()
@@ -348,7 +348,7 @@ class Scripts:
         flags, run = self._look_up_locally(command, argv)
         self._admit(flags)
         self._seen_scripts.record_source(command, argv)
-        kind = MonitoredStaleCall if self._observer.monitors else StaleCall
+        kind = MonitoredStaleCall if self._recorder.monitors else StaleCall
         self.busy.begin(argv)
         try:
             return run(kind(self, context.session.database, self._shard.keyspace.limit))
@@ -406,20 +406,20 @@ class Scripts:
 
     def feed_monitors(self, database: int, argv: list[bytes]) -> None:
         """Feed a command called by a script to MONITOR clients."""
-        self._observer.feed_monitors_of_script(database, argv)
+        self._recorder.feed_monitors_of_script(database, argv)
 
     def can_skip_quota_check(self) -> bool:
         """Whether `is_full` checks can be skipped during this speculative execution."""
-        return not self._room.may_be_full()
+        return not self._memory_quota.may_be_full()
 
     def is_full(self) -> bool:
         """Whether the memory or disk quota is exceeded."""
-        return self._room.is_full()
+        return self._memory_quota.is_full()
 
     @property
     def refusal(self) -> str:
         """The error for a write rejected by the quota."""
-        return self._room.refusal
+        return self._memory_quota.refusal
 
     def answer(self, command: Command, argv: list[bytes]) -> Any:
         """Execute a command of the session or the node; it runs for a dummy client, as in Redis."""
@@ -435,8 +435,8 @@ class Scripts:
         unless MONITOR has already reported them."""
         if spent_ns < TIME_SLICE_NS:
             return False
-        if type(owner) is Segment and not self._observer.monitors:
-            self._turns.requeue(owner, take_out)
+        if type(owner) is Segment and not self._recorder.monitors:
+            self._scheduler.requeue(owner, take_out)
         return True
 
     def predict_receivers(self, command: Command, argv: list[bytes]) -> int:

@@ -72,7 +72,7 @@ class ShardContext(ShardState):
         self.leadership = Leadership(node, self, self.clocks, node.registry, node.peers, node.clock_offsets)
         self.watches = Watches(shard.keyspace, node.table)
         self.proxies = ProxySessions(node, self, node.registry, node.peers)
-        self.blocking = Blocking(node, self, node.registry, node.observer, self.proxies, self.watches)
+        self.blocking = Blocking(node, self, node.registry, node.recorder, self.proxies, self.watches)
         self.durability_waits = DurabilityWaits(node.registry, node.clock, shard.raft)
         self.flusher = Flusher(
             node,
@@ -86,26 +86,28 @@ class ShardContext(ShardState):
             node.integrity,
         )
         self.active_expiry = ActiveExpiry(node, self, node.pause)
-        self.room = MemoryQuota(node, self, node.duplicates, node.eviction_hold, node.rooms)
-        self.quota = WriteQuota(node.settings, node.limits, self.room, shard)
-        self.evictor = Evictor(node, self, node.duplicates, node.pause, node.peers, self.room, self.watches)
+        self.memory_quota = MemoryQuota(node, self, node.duplicates, node.eviction_hold, node.memory_quotas)
+        self.quota = WriteQuota(node.settings, node.limits, self.memory_quota, shard)
+        self.evictor = Evictor(node, self, node.duplicates, node.pause, node.peers, self.memory_quota, self.watches)
         self.notifications = Notifications(node, self, node.channels)
 
         # Local execution.
-        self.admission = Admission(node, self.room)
+        self.admission = Admission(node, self.memory_quota)
         self.redirect = Redirect(node, self, node.members, node.peers)
-        self.session_commands = SessionCommands(node, node.observer, node.slices, node.statistics, new_context(self))
+        self.session_commands = SessionCommands(
+            node, node.recorder, node.incremental, node.statistics, new_context(self)
+        )
         self.scripts = Scripts(
             node,
             self,
             node.channels,
             self.clocks,
-            node.observer,
+            node.recorder,
             self.redirect,
-            self.room,
+            self.memory_quota,
             node.script_cache,
             self.session_commands,
-            node.turns,
+            node.scheduler,
             self.watches,
             node.busy,
         )
@@ -113,32 +115,32 @@ class ShardContext(ShardState):
             node,
             self,
             self.admission,
-            node.founding,
+            node.bootstrap,
             node.pause,
             node.peers,
             self.redirect,
-            self.room,
+            self.memory_quota,
             self.scripts,
             node.slot_map,
         )
-        self.crowd = ReadBatcher(node, self, node.registry, self.leadership, node.turns)
+        self.read_batcher = ReadBatcher(node, self, node.registry, self.leadership, node.scheduler)
         self.dispatcher = Dispatcher(
             node,
             self,
             self.blocking,
             node.busy,
-            self.crowd,
+            self.read_batcher,
             node.registry,
-            node.observer,
+            node.recorder,
             node.pause,
             self.quota,
             self.active_expiry,
             self.resolver,
-            self.room,
+            self.memory_quota,
             self.scripts,
             self.session_commands,
             node.statistics,
-            node.turns,
+            node.scheduler,
             self.watches,
         )
         self.exec = Transactions(
@@ -147,7 +149,7 @@ class ShardContext(ShardState):
             node.channels,
             node.registry,
             self.needs_leader,
-            node.observer,
+            node.recorder,
             self.quota,
             self.resolver,
             self.dispatcher,
@@ -160,14 +162,14 @@ class ShardContext(ShardState):
             node,
             self,
             self.clocks,
-            self.crowd,
+            self.read_batcher,
             node.registry,
             self.leadership,
             self.needs_leader,
             node.peers,
             self.dispatcher,
             node.slot_map,
-            node.turns,
+            node.scheduler,
         )
         self.write_batcher = WriteBatcher(node, self, node.registry, self.needs_leader)
         self.forwarder = factories.forwarder(
@@ -179,19 +181,19 @@ class ShardContext(ShardState):
             self.exec,
             self.leadership,
             node.liveness,
-            node.observer,
+            node.recorder,
             node.pause,
             node.peers,
             self.reads,
             self.redirect,
             self.resolver,
-            self.room,
+            self.memory_quota,
             self.dispatcher,
             node.slot_map,
-            node.turns,
+            node.scheduler,
             self.watches,
         )
-        self.away = FollowerDispatch(
+        self.follower_dispatch = FollowerDispatch(
             node,
             self,
             self.write_batcher,
@@ -202,10 +204,10 @@ class ShardContext(ShardState):
             self.resolver,
             self.dispatcher,
             node.script_cache,
-            node.turns,
+            node.scheduler,
             self.watches,
         )
-        self.guests = RequestHandler(
+        self.request_handler = RequestHandler(
             node,
             self,
             self.admission,
@@ -219,11 +221,11 @@ class ShardContext(ShardState):
             self.proxies,
             self.dispatcher,
             node.slot_map,
-            node.turns,
+            node.scheduler,
             self.watches,
         )
 
-        self.replica = ReadyLoop(
+        self.ready_loop = ReadyLoop(
             node,
             self,
             self.blocking,
@@ -235,13 +237,13 @@ class ShardContext(ShardState):
             node.flushers,
             self.forwarder,
             self.leadership,
-            node.memory,
+            node.state_loss,
             node.peers,
             self.proxies,
             self.reads,
             self.active_expiry,
-            self.room,
-            node.turns,
+            self.memory_quota,
+            node.scheduler,
             self.watches,
             storage,
         )
@@ -252,37 +254,37 @@ class ShardContext(ShardState):
         """Connect the events of this shard's components."""
         self.scheduled.subscribe(self.refresh_clock)
         self.needs_leader.subscribe(self.forwarder.forward)
-        self.dispatcher.permit_missing.subscribe(self.away.route)
-        self.crowd.unbatched.subscribe(self.reads.execute_individually)
+        self.dispatcher.permit_missing.subscribe(self.follower_dispatch.route)
+        self.read_batcher.unbatched.subscribe(self.reads.execute_individually)
         leadership = self.leadership
         for part in (
-            self.replica, self.blocking, self.forwarder, self.watches, self.reads, self.durability_waits, self.guests,
+            self.ready_loop, self.blocking, self.forwarder, self.watches, self.reads, self.durability_waits, self.request_handler,
             self.evictor,
         ):  # fmt: skip
             leadership.lost.subscribe(part.on_leadership_lost)
         leadership.peer_deposed.subscribe(self.forwarder.on_leader_lost, self.reads.on_lost)
         leadership.won.subscribe(self.clocks.lead, self.blocking.clear)
-        leadership.became_ready.subscribe(self.room.refresh)
+        leadership.became_ready.subscribe(self.memory_quota.refresh)
         leadership.refreshed.subscribe(self.forwarder.step)
-        leadership.transferring.subscribe(partial(self.replica.propose, everything=True))
+        leadership.transferring.subscribe(partial(self.ready_loop.propose, everything=True))
         self.shard.raft.on_wake_needed = self.activate
         self.shard.speculator.quota = self.quota
         self.scripts.follow(self.shard)
 
     def _register(self, node: NodeServices[ShardContext]) -> None:
         """Connect this shard to the node's shared components and settings."""
-        node.rooms.append(self.room)
+        node.memory_quotas.append(self.memory_quota)
         node.flushers.append(self.flusher)
         node.limits.add_shard(self.shard)
         node.liveness.add(self.shard.group, self.shard.raft)
-        node.observer.configure_shard(self)
-        node.observer.was_reset.subscribe(self.evictor.reset_statistics)
+        node.recorder.configure_shard(self)
+        node.recorder.was_reset.subscribe(self.evictor.reset_statistics)
         node.unpaused.subscribe(self._expire_overdue_keys)
-        self.shard.executor.on_slow = node.observer.on_slow
+        self.shard.executor.on_slow = node.recorder.on_slow
         for name in Thresholds.__struct_fields__:
             node.settings.on_change(name.replace("_", "-"), self.leadership.replicate_thresholds)
         for name in ("maxmemory", "maxmemory-policy"):
-            node.settings.on_change(name, self.room.refresh)
+            node.settings.on_change(name, self.memory_quota.refresh)
         for name in ("maxmemory-policy", "lfu-log-factor", "lfu-decay-time"):
             node.settings.on_change(name, self.evictor.apply_policy)
         self.evictor.apply_policy()
@@ -321,7 +323,7 @@ class ShardContext(ShardState):
     def check_components(self) -> None:
         """Assert the invariants of this shard's components."""
         for part in (
-            self.shard, self.watches, self.blocking, self.write_batcher, self.crowd, self.forwarder, self.proxies, self.reads,
+            self.shard, self.watches, self.blocking, self.write_batcher, self.read_batcher, self.forwarder, self.proxies, self.reads,
             self.durability_waits, self.evictor,
         ):  # fmt: skip
             part.check()

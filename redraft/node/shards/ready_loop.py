@@ -83,13 +83,13 @@ class ReadyLoop:
         flushers: Sequence[Flusher],
         forwarder: Forwarder,
         leadership: Leadership,
-        memory: StateLossDetector,
+        state_loss: StateLossDetector,
         peers: Outbox,
         proxies: ProxySessions,
         reads: ReadIndexReads,
         active_expiry: ActiveExpiry,
-        room: MemoryQuota,
-        turns: Scheduler,
+        memory_quota: MemoryQuota,
+        scheduler: Scheduler,
         watches: Watches,
         storage: ShardStorage,
     ) -> None:
@@ -105,13 +105,13 @@ class ReadyLoop:
         self._flushers = flushers
         self._forwarding = forwarder
         self._leadership = leadership
-        self._memory = memory
+        self._state_loss = state_loss
         self._peers = peers
         self._proxies = proxies
         self._reads = reads
         self._reaper = active_expiry
-        self._room = room
-        self._turns = turns
+        self._memory_quota = memory_quota
+        self._scheduler = scheduler
         self._watches = watches
         shard = self._shard
         self._storage = storage
@@ -135,7 +135,7 @@ class ReadyLoop:
             self._shard.read_clock.set_clock(self._state.state_ms)
         self._reaper.step()
         if self._node.settings.maxmemory:
-            self._room.refresh()
+            self._memory_quota.refresh()
         self._evictor.step(begins_tick=True)
 
     def end_tick(self, *, idle: bool) -> None:
@@ -280,7 +280,7 @@ class ReadyLoop:
 
     def _drop_replica(self) -> None:
         log.info("shard %d: replica removed from this node; deleting local data", self._shard.group)
-        self._memory.on_replica_dropped(self._shard.group, self._shard.raft)
+        self._state_loss.on_replica_dropped(self._shard.group, self._shard.raft)
         self._replace(self._flusher.clear)
         self.drop_pending = self.ignores_raft = False
 
@@ -304,7 +304,7 @@ class ReadyLoop:
         if free := [outcome.batch for outcome in outcomes if outcome.is_retryable]:
             reroute(self._registry, self._proxies, free)
         if outcomes and self._node.settings.maxmemory:
-            self._room.refresh()
+            self._memory_quota.refresh()
             self._evictor.step()
         outgoing, group = self._registry.outgoing, self._shard.group
         resumed: list[Session] = []
@@ -338,7 +338,7 @@ class ReadyLoop:
                     continue
                 session.drain()
                 outgoing[session] = None
-                if session.backlog and not session.segments and not self._turns.is_preempted(session):
+                if session.backlog and not session.segments and not self._scheduler.is_preempted(session):
                     resumed.append(session)
         if resumed:  # reply to the clients that these batches unblocked before resuming others
             self._blocking.on_served(self._shard.executor.take_served())

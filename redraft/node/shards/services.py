@@ -81,46 +81,46 @@ class NodeServices(NodeState[S_co]):
 
         # Clients.
         self.registry = SessionRegistry(settings, clock)
-        self.turns = Scheduler(settings, clock, self.registry, self.log_throttle)
-        self.slices = IncrementalRunner(clock, self.registry)
+        self.scheduler = Scheduler(settings, clock, self.registry, self.log_throttle)
+        self.incremental = IncrementalRunner(clock, self.registry)
         self.pause = Pause(self.registry, clock, self._on_pause_changed)
         self.limits = MemoryLimits(settings, self.registry)
         self.channels = Channels(self, self.registry, self.peers, self.limits.replies)
         self.statistics = NodeStatistics()
-        self.observer = StatsRecorder(self, self.registry, self.peers, self.statistics, self.on_mode_changed)
+        self.recorder = StatsRecorder(self, self.registry, self.peers, self.statistics, self.on_mode_changed)
         self.busy = factories.busy(self, self.liveness)
         self.script_cache = ReceivedScripts(self)
         self.unpaused: Event[[]] = Event()
         """CLIENT PAUSE ended."""
 
         # Peers.
-        self.founding = Bootstrap()
+        self.bootstrap = Bootstrap()
         self.inbound = InboundLinks(self, self.registry)
         self.members = Members(self, self.inbound, self.peers)
         self.fencing = Fencing(
-            self, self.registry, self.founding, self.inbound, self.liveness, self.members, self.peers
+            self, self.registry, self.bootstrap, self.inbound, self.liveness, self.members, self.peers
         )
-        self.caller = NodeDialer(self, self.fencing, self.founding, self.members)
-        self.memory = StateLossDetector(self, self.members, self.peers)
+        self.caller = NodeDialer(self, self.fencing, self.bootstrap, self.members)
+        self.state_loss = StateLossDetector(self, self.members, self.peers)
         self.clock_offsets = factories.clock_offsets(self, self.members)
-        self.changes = MetadataProposals(config, self.peers, clock, random)
+        self.proposals = MetadataProposals(config, self.peers, clock, random)
 
         # Memory and disk, which the shards share.
-        self.rooms: list[MemoryQuota] = []
+        self.memory_quotas: list[MemoryQuota] = []
         self.flushers: list[Flusher] = []
         self.flush_queue = FlushQueue()
         self.log_retention = LogRetention(settings)
         self.integrity = Integrity()
         self.duplicates = DuplicateKeys(config.tables, self._find_shard)
-        self.eviction_hold = EvictionHold(settings, config, self.changes, self._recheck_memory)
+        self.eviction_hold = EvictionHold(settings, config, self.proposals, self._recheck_memory)
 
-    def is_plain(self) -> bool:
-        """Return whether the node's mode allows the fast path. The field `plain` caches the result."""
-        return not (self.loading or self.observer.monitors or self.pause.is_active)
+    def allows_fast_path(self) -> bool:
+        """Return whether the node's mode allows the fast path. The field `fast_path` caches the result."""
+        return not (self.loading or self.recorder.monitors or self.pause.is_active)
 
     def on_mode_changed(self) -> None:
-        """Update `plain` after loading has ended, or a pause or a monitor has started or ended."""
-        self.plain = self.is_plain()
+        """Update `fast_path` after loading has ended, or a pause or a monitor has started or ended."""
+        self.fast_path = self.allows_fast_path()
 
     def _on_pause_changed(self) -> None:
         self.on_mode_changed()
@@ -131,6 +131,6 @@ class NodeServices(NodeState[S_co]):
         return self.shards[shard_index_of(group)].shard if shard_index_of(group) < len(self.shards) else None
 
     def _recheck_memory(self) -> None:
-        for shard_ctx, room in zip(self.shards, self.rooms, strict=True):
-            room.refresh()
+        for shard_ctx, memory_quota in zip(self.shards, self.memory_quotas, strict=True):
+            memory_quota.refresh()
             shard_ctx.visit()

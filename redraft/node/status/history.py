@@ -31,7 +31,7 @@ class History:
         ]
 
     def _counts(self) -> tuple[int, list[int]]:
-        return self._node.observer.commands_processed(), list(self._node.statistics.tick_histogram)
+        return self._node.recorder.commands_processed(), list(self._node.statistics.tick_histogram)
 
     def sample(self) -> None:
         """Take a sample; called every `INTERVAL_SECONDS`."""

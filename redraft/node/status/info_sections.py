@@ -21,7 +21,7 @@ def raft(node: Node) -> dict[str, Any]:
         "raft_last_index": status.last_index,
         "raft_stable_index": status.stable_index,
         "raft_pulses": len(node.inbound.keepalive_peers()),
-        "raft_forgetful": int(node.memory.is_amnesiac(status.id)),
+        "raft_forgetful": int(node.state_loss.is_amnesiac(status.id)),
         "cluster_feature_level": node.config.table.level,
         "clock_offset_ms": node.clock_offsets.offset_ms,
         "clock_is_wrong": int(node.clock_offsets.is_skewed),

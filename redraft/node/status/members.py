@@ -44,7 +44,7 @@ def member_statuses(local: Node) -> list[MemberStatus]:
         elif progress is not None:
             match = progress.match
         else:
-            match = local.memory.peer_watermarks.known(node, group).position.index or None
+            match = local.state_loss.peer_watermarks.known(node, group).position.index or None
         found.append(
             MemberStatus(
                 node,
@@ -57,7 +57,7 @@ def member_statuses(local: Node) -> list[MemberStatus]:
                 ""
                 if (sending := local.shards[0].sending_snapshots.get(node)) is None
                 else f"{sending[0]}/{sending[1]}",
-                local.memory.is_amnesiac(node),
+                local.state_loss.is_amnesiac(node),
             )
         )
     return found

@@ -97,10 +97,10 @@ NODE_METRICS: tuple[tuple[Metric, Callable[[Node], Samples]], ...] = (
     (Metric("redraft_command_duration_seconds", HISTOGRAM, "Execution time of calls on this node.", ("command",)),
      _command_durations),
     (Metric("redraft_errors_total", COUNTER, "Error replies by error prefix.", ("error",)),
-     lambda node: [((code,), count) for code, count in sorted(node.observer.errors().items())]),
+     lambda node: [((code,), count) for code, count in sorted(node.recorder.errors().items())]),
     _scalar("redraft_hits_total", COUNTER, "Key lookups that found a key.", lambda node: _lookups(node)[0]),
     _scalar("redraft_misses_total", COUNTER, "Key lookups that found no key.", lambda node: _lookups(node)[1]),
-    _scalar("redraft_slow_commands", GAUGE, "Entries in the slow log.", lambda node: len(node.observer.slowlog)),
+    _scalar("redraft_slow_commands", GAUGE, "Entries in the slow log.", lambda node: len(node.recorder.slowlog)),
 
     (Metric("redraft_tick_duration_seconds", HISTOGRAM,
         "Duration of event loop iterations (ticks), which delay clients."),
@@ -161,7 +161,7 @@ def scrape(node: Node) -> Iterator[Family | None]:
     while piece := list(islice(shards, SHARDS_PER_CHUNK)):
         for shard_ctx in piece:
             names.append((str(shard_ctx.shard.group),))
-            rows.append(shard_values(shard_ctx, slots[shard_ctx.place]))
+            rows.append(shard_values(shard_ctx, slots[shard_ctx.shard_index]))
             lags += follower_lags(shard_ctx)
         yield None
     yield Family(FOLLOWER_LAG, lags)

@@ -23,9 +23,9 @@ def why_not_ready(node: Node) -> str:
         return "the node is shutting down"
     if node.loading:
         return "the node is loading its data"
-    if node.founding.in_progress:
+    if node.bootstrap.in_progress:
         return "the node is waiting for the other initial members"
-    if node.memory.is_amnesiac(node.id):
+    if node.state_loss.is_amnesiac(node.id):
         return "the node lost acknowledged Raft state and is catching up"
     return next(
         (

@@ -2,8 +2,8 @@
 
 A ten-second command, a 512 MB value or a slow fsync stalls the main thread, and with it Raft's heartbeats. Keepalives
 therefore come from a sidecar (`server.sidecars.keepalive_main`; an event in the simulator), which reads the main
-thread's status from shared memory (`SharedStatus`). None are needed unless the node is stalled or is receiving a large frame.
-See `liveness` for the receiving side.
+thread's status from shared memory (`SharedStatus`). None are needed unless the node is stalled or is receiving a large
+frame. See `liveness` for the receiving side.
 
 Invariants: each word of the shared status is written atomically, and is meaningful without the others.
 """

@@ -65,8 +65,8 @@ PostgreSQL's commit_delay)."""
 EPOLL_WAIT_SECONDS = 0.001
 """How long to block in epoll before yielding to trio. This is epoll's minimum timeout."""
 REPLICATION_WAIT_SECONDS = 0.003
-"""Replaces `EPOLL_WAIT_SECONDS` during steady replication. A node in a busy cluster idles about this long per round trip, and
-yielding to trio would delay all nodes."""
+"""Replaces `EPOLL_WAIT_SECONDS` during steady replication. A node in a busy cluster idles about this long per round
+trip, and yielding to trio would delay all nodes."""
 LARGE_CHUNK_BYTES = 2048
 """A read of this size triggers a deadline check, since it may hold many commands."""
 INPUT_NS = 20_000_000
@@ -117,7 +117,7 @@ class Reactor:
         self._input_deadline_ns = 0
         """The current tick's deadline for reading client input."""
         self.stopping = False
-        node.stopping.on_last_input = self._stop_client_input
+        node.shutdown.on_last_input = self._stop_client_input
         self.on_job: Callable[[Job], None] = lambda job: None
         """Starts a background job of the node."""
         self.on_snapshot_needed: Callable[[ShardContext, NodeId], None] = lambda shard_ctx, peer: None
@@ -220,7 +220,7 @@ class Reactor:
                 shard_ctx.shard.batch.is_urgent for shard_ctx in node.visited
             ]:
                 break
-            expects = not node.pools.has_writes and True in [
+            expects = not node.pipeline_batcher.has_writes and True in [
                 shard_ctx.shard.expects_more() for shard_ctx in node.visited
             ]
             if time.monotonic_ns() - started_ns >= (COMMIT_DELAY_NS if expects else GROUP_COMMIT_NS):
@@ -243,13 +243,13 @@ class Reactor:
         for shard_ctx in node.visited:
             while shard_ctx.snapshot_requests:
                 self.on_snapshot_needed(shard_ctx, shard_ctx.snapshot_requests.pop())
-        if node.shutdown_requested is not None and node.stopping.may_stop():
+        if node.shutdown_requested is not None and node.shutdown.may_stop():
             self.stopping = True
         node.raft_clock.sleep()
         took_ns = time.monotonic_ns() - started_ns
         node.statistics.record_tick(took_ns // 1000)
         if took_ns > LONG_TICK_NS:
-            node.observer.took("tick", took_ns)
+            node.recorder.took("tick", took_ns)
 
     def _end_pauses(self, now_ns: int) -> None:
         pauses, self._pauses = self._pauses, []

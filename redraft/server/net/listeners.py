@@ -160,7 +160,8 @@ def _bind_tcp(
 ) -> socket.socket:
     """Bind a TCP listener. Raises OSError.
 
-    `siblings` holds this process's listeners on the same port. With `shared`, other processes may bind the same address.
+    `siblings` holds this process's listeners on the same port. With `shared`, other processes may bind the same
+    address.
     """
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     sock = socket.socket(family, socket.SOCK_STREAM)

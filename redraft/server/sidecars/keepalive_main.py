@@ -1,8 +1,8 @@
 """The keepalive sidecar (see `node.transport.keepalive`): `python -IS keepalive_main.py FD PATHS`.
 
 It is a process rather than a thread because one C call in the node can hold the GIL for seconds. It reads the node's
-progress from shared memory (descriptor FD). Its configuration (`KeepaliveConfig`) and any updates arrive on standard input,
-which keeps secrets off the command line.
+progress from shared memory (descriptor FD). Its configuration (`KeepaliveConfig`) and any updates arrive on standard
+input, which keeps secrets off the command line.
 
 It dials each peer, over TLS if configured, and performs the normal handshake. It then sends keepalives while the node
 is stalled, and otherwise one per second to test the connection. Each peer has a blocking thread; the threads mostly

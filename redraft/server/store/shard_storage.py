@@ -47,7 +47,7 @@ _decode_point = msgspec.msgpack.Decoder(FlushPoint).decode
 
 
 class DiskShardStorage:
-    """One shard's image and log; implements `node.replica.flusher.ShardStorage`."""
+    """One shard's image and log; implements `node.ready_loop.flusher.ShardStorage`."""
 
     def __init__(self, image: Image, store: LogStore, group: GroupId) -> None:
         self.image = image

@@ -4,9 +4,9 @@ A transfer costs a thread, a checkpoint and a connection, and blocks log compact
 A node therefore sends at most `MAX_CONCURRENT` at a time, and one per peer: a slow peer holds only one permit, and no
 node receives more transfers than it has peers. Each peer's queue is FIFO, and peers are served round robin.
 
-A peer keeps its permit while it loads the snapshot, for up to `snapshots.REPLY_TIMEOUT_SECONDS`. If it hangs, only its own
-snapshots wait, which would go to the same process and disk anyway. Others wait only if `MAX_CONCURRENT` peers hang. A
-dead peer's permit is released when the connection fails (`net/stream.py`).
+A peer keeps its permit while it loads the snapshot, for up to `snapshots.REPLY_TIMEOUT_SECONDS`. If it hangs, only its
+own snapshots wait, which would go to the same process and disk anyway. Others wait only if `MAX_CONCURRENT` peers hang.
+A dead peer's permit is released when the connection fails (`net/stream.py`).
 
 A queued snapshot holds no resources, since the checkpoint is taken when it starts. Raft has no timeout for it: the
 leader sends only heartbeats and repeats the request after each response. A snapshot that is no longer needed when its

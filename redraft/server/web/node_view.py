@@ -1,7 +1,7 @@
 """Implements `redraft.http.view.NodeView`, the HTTP application's interface to the node.
 
-Commands take the normal client path, over a pool of in-process connections (`resp_client.connect_in_process`). A connection
-that failed, or was abandoned with replies pending, is not reused.
+Commands take the normal client path, over a pool of in-process connections (`resp_client.connect_in_process`). A
+connection that failed, or was abandoned with replies pending, is not reused.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class NodeView:
         except CommandError:
             if password:
                 refusal = Denial("auth", "toplevel", NAME, user, f"addr={client}", node.steady_ms)
-                node.observer.acl_log.add(refusal)
+                node.recorder.acl_log.add(refusal)
             return False
         return True
 

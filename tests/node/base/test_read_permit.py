@@ -33,7 +33,7 @@ def tick_others(fleet: Fleet) -> list[tuple[NodeId, bytes]]:
     """Tick nodes 2 and 3, which are connected; return their messages to node 1."""
     frames, fleet.frames = fleet.frames, []
     for sender, to, data in frames:
-        fleet[to].node.incoming.receive_frame(sender, decode_frame(data))
+        fleet[to].node.peer_input.receive_frame(sender, decode_frame(data))
     for node in OTHERS:
         fleet[node].tick()
         fleet.frames += [(node, to, data) for to, data in fleet[node].frames]
@@ -60,7 +60,7 @@ def lead_without_the_first(fleet: Fleet) -> None:
 
 def deliver(fleet: Fleet, frames: list[tuple[NodeId, bytes]]) -> None:
     for sender, data in frames:
-        fleet[1].node.incoming.receive_frame(sender, decode_frame(data))
+        fleet[1].node.peer_input.receive_frame(sender, decode_frame(data))
     fleet[1].tick()
 
 
@@ -128,7 +128,7 @@ def test_a_restarted_node_ignores_responses_to_requests_from_before_the_restart(
     leader.shards[0].reads.on_read_index_request(NodeId(2), 1)
     fleet[1].tick()
     round_ = leader.shards[0].shard.raft.leader._rounds.newest  # type: ignore[union-attr]
-    leader.incoming.on_peer_lost(NodeId(2))
+    leader.peer_input.on_peer_lost(NodeId(2))
     leader.shards[0].shard.raft.step(HeartbeatReply(NodeId(3), NodeId(1), leader.shards[0].shard.raft.term, round_))
     fleet[1].frames.clear()
     fleet[1].tick()
@@ -165,7 +165,7 @@ def test_a_lease_check_does_not_cover_later_client_input(
         node.receive(session, GET)
     monkeypatch.setattr(node.shards[0].leadership, "permit", lambda: earlier)
     with pytest.raises(StalePermitError):
-        node.shards[0].crowd.execute() if node.shards[0].crowd.queued else node.receive(sessions[0], GET)
+        node.shards[0].read_batcher.execute() if node.shards[0].read_batcher.queued else node.receive(sessions[0], GET)
     assert not any(session.out for session in sessions)
 
 

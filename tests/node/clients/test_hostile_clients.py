@@ -35,7 +35,7 @@ def asked(fleet: Fleet, *lines: str, transaction: bool = False, database: int = 
     node = fleet[1].node
     term = node.shards[0].shard.raft.term if token else 0
     request = Request(9, 1, database, 2, commands, transaction, 0, token, term)
-    node.incoming.receive_frame(NodeId(2), Frame(requests=[request]))
+    node.peer_input.receive_frame(NodeId(2), Frame(requests=[request]))
     answers = []
     for _ in range(20):
         fleet.tick_all()
@@ -114,7 +114,7 @@ def test_a_malformed_forwarded_request_closes_the_link() -> None:
         Request(8, 1, 0, 2, b"PING\r\n*"),
     ):
         with pytest.raises(FrameError):
-            fleet[1].node.shards[0].guests.on_request(NodeId(2), request)
+            fleet[1].node.shards[0].request_handler.on_request(NodeId(2), request)
     assert asked(fleet, "NOSUCH", "SET", "MULTI", database=0, transaction=True).startswith(b"-EXECABORT")
     everywhere_alike(fleet)
 

@@ -37,7 +37,7 @@ def test_sleep_zero_returns_immediately(world: World, client: Client, word: str)
     world.advance(1)
     world.settle()
     assert client.replies() == [b"OK"]
-    assert world.node.plain, "nothing is paused any more"
+    assert world.node.fast_path, "nothing is paused any more"
 
 
 def test_disconnecting_during_a_sleep_is_harmless(world: World, client: Client, other: Client) -> None:

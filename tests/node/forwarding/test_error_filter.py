@@ -45,7 +45,7 @@ def test_replies_and_statistics_match_unpipelined_execution(shards: int, node: i
             client.ask(*lines[start : start + size])
             fleet.settle()
         rejected = {each.name: each.rejected_calls for each in fleet[node].node.table}
-        outcomes.append((client.raw, rejected, fleet[node].node.observer.errors()))
+        outcomes.append((client.raw, rejected, fleet[node].node.recorder.errors()))
     assert outcomes[0] == outcomes[1]
 
 
@@ -114,7 +114,7 @@ def test_a_disconnected_client_leaks_no_state(fleet: Fleet) -> None:
     client.hang_up()
     fleet.settle()
     assert not fleet[2].node.registry.sub_sessions
-    assert not fleet[2].node.spreads.in_flight
+    assert not fleet[2].node.scatter_gather.in_flight
 
 
 def test_invalid_commands_do_not_bypass_the_reply_limit(fleet: Fleet) -> None:

@@ -268,7 +268,7 @@ def test_session_commands_forwarded_by_an_older_version_do_not_affect_the_leader
     node = fleet[1].node
 
     def ask(request: Request) -> None:
-        node.incoming.receive_frame(NodeId(2), Frame(requests=[request]))
+        node.peer_input.receive_frame(NodeId(2), Frame(requests=[request]))
 
     for number, line in enumerate(("CONFIG SET slowlog-max-len 7", "MONITOR", "CLIENT PAUSE 1000", "DEBUG SLEEP 1")):
         commands = b"".join(pack(tuple(each.encode().split())) for each in ("INCR n", line))
@@ -445,7 +445,7 @@ def test_a_leader_does_not_close_a_proxy_session_with_large_pending_replies(flee
 def test_a_request_is_retried_if_the_leader_had_no_return_link(fleet: Fleet) -> None:
     leader, follower = fleet[1].node, fleet[2].node
     leader.on_link_lost(NodeId(2))
-    follower.incoming.on_peer_lost(NodeId(1))
+    follower.peer_input.on_peer_lost(NodeId(1))
     client = fleet[2].connect()
     assert say(fleet, client, "INCR n") == []
     leader.on_link_opened(NodeId(2))
@@ -461,7 +461,7 @@ def test_a_watch_is_released_even_if_leadership_is_lost_in_the_tick_of_its_reply
     fleet.tick_all()
     for sender, to, data in fleet.frames:
         if to == leader.id:
-            leader.incoming.receive_frame(sender, decode_frame(data))
+            leader.peer_input.receive_frame(sender, decode_frame(data))
     fleet.frames.clear()
     for node in (1, 3):  # the client's node learns of the new leader before the response arrives
         raft = fleet[node].node.shards[0].shard.raft

@@ -20,8 +20,8 @@ def test_the_response_to_an_abandoned_request_is_dropped() -> None:
     fleet = Fleet()
     fleet.elect()
     leader = fleet[1]
-    leader.node.shards[0].guests.on_request(SECOND, Request(5, 1, 0, 2, pack((b"INCR", b"n"))))
-    leader.node.shards[0].guests.on_request(SECOND, Request(5, 2, 0, 2, pack((b"ECHO", b"next"))))
+    leader.node.shards[0].request_handler.on_request(SECOND, Request(5, 1, 0, 2, pack((b"INCR", b"n"))))
+    leader.node.shards[0].request_handler.on_request(SECOND, Request(5, 2, 0, 2, pack((b"ECHO", b"next"))))
     answers = []
     for _ in range(5):
         fleet.tick_all()
@@ -40,7 +40,7 @@ def test_a_leader_without_outbound_links_survives_replying_to_a_proxy_session() 
     fleet = Fleet()
     fleet.elect()
     leader = fleet[1]
-    leader.node.shards[0].guests.on_request(SECOND, Request(5, 1, 0, 2, pack((b"INCR", b"n"))))
+    leader.node.shards[0].request_handler.on_request(SECOND, Request(5, 1, 0, 2, pack((b"INCR", b"n"))))
     fleet.tick_all()
     fleet.tick_all()  # the others have acknowledged the entry
     for other in (SECOND, NodeId(3)):
@@ -84,7 +84,7 @@ def test_a_proxy_session_on_an_idle_later_shard_gets_its_reply(waits_for: str) -
         leader.connect()("CLIENT PAUSE 100000")
     shard_ctx = leader.node.shards[3]
     shard_ctx.activate()
-    shard_ctx.guests.on_request(
+    shard_ctx.request_handler.on_request(
         follower.id, Request(client.id, 1, 0, 2, pack((b"GET", b"a")) * 40, group=shard_ctx.shard.group)
     )
     for _ in range(15):

@@ -45,8 +45,8 @@ def founded(shards: int) -> Fleet:
     know_each_other(fleet)
     for world in fleet.worlds.values():
         world.node.process = SmallDisk()
-        world.node.balance.preferred_leaders()  # computed once per metadata version
-    for group, home in fleet[1].node.balance.preferred_leaders().items():
+        world.node.leader_balancer.preferred_leaders()  # computed once per metadata version
+    for group, home in fleet[1].node.leader_balancer.preferred_leaders().items():
         shard_ctx = fleet[home].node.shards[group - FIRST_SHARD_GROUP]
         shard_ctx.shard.raft.campaign()
         shard_ctx.activate()
@@ -154,9 +154,9 @@ def test_a_raft_tick_visits_a_subset_of_active_shards_and_all_with_pending_outpu
         node.drop_idle_shards()
         fleet[1].clock.ns += RAFT_TICK_MS * 1_000_000
         node.raft_tick()
-        assert len(node.in_turn) <= FEW // MAINTENANCE_TICKS + 1
-        assert {*node.visited} == led | {*node.in_turn}
-        had_turns.update(node.in_turn)
+        assert len(node.ticked) <= FEW // MAINTENANCE_TICKS + 1
+        assert {*node.visited} == led | {*node.ticked}
+        had_turns.update(node.ticked)
     assert had_turns == {*node.shards}
 
 
@@ -171,7 +171,7 @@ def resting_soon() -> Fleet:
     """Three nodes, of which the first leads the shard of the key `a`."""
     fleet = fleet_of_two_shards()
     for world in fleet.worlds.values():  # as with a thousand active shards
-        world.node.resting.idle_threshold_ticks, world.node.resting.many_awake = MIN_IDLE_TICKS, 1
+        world.node.quiescence.idle_threshold_ticks, world.node.quiescence.many_awake = MIN_IDLE_TICKS, 1
     return fleet
 
 
@@ -234,7 +234,7 @@ def test_the_clocks_in_a_frame_have_a_constant_cost_per_shard() -> None:
         node = Fleet(world=type("World", (SplitWorld,), {"shards": shards}))[1].node
         states = [ShardClockReport(shard_ctx.shard.group, node.now_ms, 1) for shard_ctx in node.shards[1:]]
         frame = Frame(clocks=ClockReport(node.now_ms, 0, states=states))
-        return lines_of(lambda: node.incoming.receive_frame(NodeId(2), frame)) / shards
+        return lines_of(lambda: node.peer_input.receive_frame(NodeId(2), frame)) / shards
 
     assert cost(FEW) <= cost(16)
 
@@ -242,12 +242,12 @@ def test_the_clocks_in_a_frame_have_a_constant_cost_per_shard() -> None:
 def test_a_peer_restart_is_persisted_once_for_all_shards() -> None:
     fleet = founded(8)
     kept: list[bytes] = []
-    fleet[1].node.memory.peer_watermarks.save = kept.append
+    fleet[1].node.state_loss.peer_watermarks.save = kept.append
     fleet.kill(3)
     fleet.start(3)
     fleet.settle()
     assert len(kept) == 1
-    assert kept[0].count(fleet[3].node.memory.token.encode()) == 1 + 8
+    assert kept[0].count(fleet[3].node.state_loss.token.encode()) == 1 + 8
 
 
 def test_the_metadata_cost_of_a_split_is_linear_in_its_parts() -> None:

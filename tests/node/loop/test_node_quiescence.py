@@ -30,7 +30,7 @@ def fleet() -> Fleet:
 
 def all_rest(fleet: Fleet) -> bool:
     return not any(
-        world.node.resting.has_heartbeats() for node, world in fleet.worlds.items() if node not in fleet.down
+        world.node.quiescence.has_heartbeats() for node, world in fleet.worlds.items() if node not in fleet.down
     )
 
 
@@ -126,7 +126,7 @@ def test_a_follower_kept_awake_by_its_disk_detects_a_silent_leader(
     followers = [fleet[node].node for node in (2, 3)]
     with monkeypatch.context() as slow:
         for node in followers:
-            slow.setattr(node.resting, "_quiesce", lambda _: None)
+            slow.setattr(node.quiescence, "_quiesce", lambda _: None)
         fleet.pass_time(ALL_REST)
         assert all(node.shards[0].shard.raft.is_quiesced and not node.shards[0].is_quiesced for node in followers)
         fleet.down.add(NodeId(1))

@@ -24,7 +24,7 @@ KEYS = [f"key:{place}" for place in range(4)]
 def impatient(fleet: Fleet) -> Fleet:
     """Make a cluster's first node lead every shard, with a short quiescence delay."""
     for world in fleet.worlds.values():
-        world.node.resting.idle_threshold_ticks = PATIENCE_TICKS
+        world.node.quiescence.idle_threshold_ticks = PATIENCE_TICKS
     fleet.elect()
     return fleet
 
@@ -53,7 +53,7 @@ def fleet() -> Fleet:
 def resting(fleet: Fleet) -> dict[int, list[int]]:
     """Return the indexes of the quiesced shards on each running node."""
     return {
-        node: [shard_ctx.place for shard_ctx in world.node.shards if shard_ctx.is_quiesced]
+        node: [shard_ctx.shard_index for shard_ctx in world.node.shards if shard_ctx.is_quiesced]
         for node, world in fleet.worlds.items()
         if node not in fleet.down
     }
@@ -83,7 +83,7 @@ def test_a_new_leader_that_quiesces_at_once_still_removes_a_departing_member(
 ) -> None:
     """The transferee has already reconciled all shards with this metadata version when it becomes leader."""
     for world in fleet.worlds.values():
-        world.node.resting.idle_threshold_ticks = 0
+        world.node.quiescence.idle_threshold_ticks = 0
     client = fleet[1].connect()
     client.ask("REDRAFT REMOVE 2")
     with monkeypatch.context() as late:
@@ -154,7 +154,7 @@ def test_quiesced_shards_fail_over_when_their_leader_falls_silent(fleet: Fleet) 
 def test_a_request_does_not_delay_the_election(fleet: Fleet) -> None:
     """A woken follower measures its timeout from when the leader's node fell silent."""
     for node in (1, 3):
-        fleet[node].node.resting.on_frame(NodeId(2))
+        fleet[node].node.quiescence.on_frame(NodeId(2))
     fleet.frames.clear()
     fleet.down.add(fleet[2].id)
     fleet.pass_time(900)
@@ -170,7 +170,7 @@ def test_the_first_candidate_to_time_out_need_not_campaign_twice(fleet: Fleet) -
     fleet.down.add(fleet[2].id)
     first = fleet[1].node.shards[1].shard.raft.successor
     fleet.pass_time(300)
-    fleet[4 - first].node.resting.on_frame(NodeId(2))
+    fleet[4 - first].node.quiescence.on_frame(NodeId(2))
     fleet.pass_time(1100)
     assert leaders(fleet)[1] == first
 
@@ -207,7 +207,7 @@ def test_slots_can_migrate_from_a_quiesced_shard(fleet: Fleet) -> None:
     leader.leadership.refresh()  # as when it is visited once more
     assert leader.is_quiesced
     assert not leader.holds_lease
-    fleet[3].node.changes.propose(MoveSlots(((4096, 8191),), GroupId(3)), lambda _: None)
+    fleet[3].node.proposals.propose(MoveSlots(((4096, 8191),), GroupId(3)), lambda _: None)
     fleet.pass_time(ALL_REST)
     assert not fleet[3].node.config.table.moves
     assert say(fleet, client, *[f"GET {key}" for key in KEYS]) == [b"v"] * 4
@@ -284,7 +284,7 @@ def test_a_leader_deposed_while_quiesced_grants_no_read_index(fleet: Fleet) -> N
     fleet.pass_time(2000)
     assert say(fleet, fleet[1].connect(), f"SET {KEYS[1]} new") == [b"OK"]
     node = fleet[2].node
-    node.incoming.receive_frame(
+    node.peer_input.receive_frame(
         NodeId(3), Frame(read_index_requests=[99], read_index_groups=[group], read_index_epochs=[0])
     )
     fleet[2].tick()
@@ -390,7 +390,7 @@ def test_a_follower_that_wakes_as_its_leader_quiesces_wakes_the_leader(fleet: Fl
     for node, shard_ctx in zip((1, 3), followers, strict=True):
         shard_ctx.activate()
         fleet[node].node.raft_tick()
-        fleet[node].node.resting.idle_threshold_ticks = 1000
+        fleet[node].node.quiescence.idle_threshold_ticks = 1000
     fleet.settle()
     fleet.pass_time(2000)
     assert [shard_ctx.shard.raft.term for shard_ctx in (leader, *followers)] == [term] * 3
@@ -449,7 +449,7 @@ def test_a_node_that_returns_as_a_shard_quiesces_catches_up(fleet: Fleet) -> Non
             fleet.pass_time(RAFT_TICK_MS)
     assert (leader.shard.raft.is_quiesced, leader.is_quiesced) == (True, False)
     fleet.down.clear()
-    fleet[2].node.incoming.receive_frame(NodeId(3), Frame())
+    fleet[2].node.peer_input.receive_frame(NodeId(3), Frame())
     fleet.pass_time(3 * RAFT_TICK_MS)
     assert len(fleet[3].node.shards[1].shard.keyspace.databases[0]) == 1
 
@@ -458,7 +458,7 @@ def test_a_node_that_returns_as_a_shard_quiesces_catches_up(fleet: Fleet) -> Non
 def test_shards_quiesce_even_if_frames_take_several_ticks(fleet: Fleet, delay_ticks: int, patience_ticks: int) -> None:
     """Such delays occur between regions, and on nodes with too many active shards."""
     for world in fleet.worlds.values():
-        world.node.resting.idle_threshold_ticks = patience_ticks
+        world.node.quiescence.idle_threshold_ticks = patience_ticks
     for place, node in enumerate(leaders(fleet)):
         fleet[node].node.shards[place].activate()
     under_way = deque([[] for _ in range(delay_ticks)])
@@ -516,7 +516,7 @@ def test_a_node_that_ignores_a_waking_follower_is_suspected_after_an_election_ti
 
 
 def test_a_migration_wakes_only_its_own_shards(fleet: Fleet) -> None:
-    fleet[1].node.changes.propose(MoveSlots(((0, 9),), GroupId(2)), lambda _: None)
+    fleet[1].node.proposals.propose(MoveSlots(((0, 9),), GroupId(2)), lambda _: None)
     for _ in range(20):
         fleet.pass_time(RAFT_TICK_MS)
         assert all({2, 3} <= {*places} for places in resting(fleet).values())
@@ -534,9 +534,9 @@ def test_a_read_pending_on_a_quiesced_follower_follows_its_slot(fleet: Fleet, mo
     while leader.idle_ticks < PATIENCE_TICKS:
         fleet.pass_time(RAFT_TICK_MS)
     late: list[Frame] = []
-    receive = fleet[3].node.incoming.receive_frame
+    receive = fleet[3].node.peer_input.receive_frame
     monkeypatch.setattr(
-        fleet[3].node.incoming,
+        fleet[3].node.peer_input,
         "receive_frame",
         lambda sender, frame: late.append(frame) if sender == 2 else receive(sender, frame),
     )
@@ -555,7 +555,7 @@ def test_a_read_pending_on_a_quiesced_follower_follows_its_slot(fleet: Fleet, mo
     deliver(until_the_rest)
     fleet.pass_time(RAFT_TICK_MS)
     assert follower.is_quiesced
-    fleet[1].node.changes.propose(MoveSlots(((slot, slot),), GroupId(1)), lambda _: None)
+    fleet[1].node.proposals.propose(MoveSlots(((slot, slot),), GroupId(1)), lambda _: None)
     while leader.shard.keyspace.databases[0].size:
         fleet.pass_time(RAFT_TICK_MS)
     assert say(fleet, writer, f"SET {staying} v") == [b"OK"]  # its entry tells that the deletion is committed

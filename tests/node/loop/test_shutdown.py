@@ -16,7 +16,7 @@ from support.world import World
 
 
 def test_a_single_node_stops_immediately() -> None:
-    assert World().node.stopping.may_stop()
+    assert World().node.shutdown.may_stop()
 
 
 def test_a_leader_transfers_both_groups_and_lingers() -> None:
@@ -24,7 +24,7 @@ def test_a_leader_transfers_both_groups_and_lingers() -> None:
     fleet.elect()
     fleet.pass_time(1000)
     client = fleet[2].connect()
-    stopping = fleet[1].node.stopping
+    stopping = fleet[1].node.shutdown
     assert not stopping.may_stop()
     client.ask("INCR n")
     fleet.settle()
@@ -39,7 +39,7 @@ def test_a_leader_transfers_both_groups_and_lingers() -> None:
 
 def stop(fleet: Fleet, node: int) -> GracefulShutdown:
     """Run a node's shutdown until it stops reading from clients."""
-    stopping = fleet[node].node.stopping
+    stopping = fleet[node].node.shutdown
     assert not stopping.may_stop()
     fleet.pass_time(LINGER_MS)
     return stopping
@@ -127,7 +127,7 @@ def test_a_client_blocked_on_an_isolated_leader_gets_an_unknown_outcome_at_shutd
 def test_shutdown_waits_until_writes_forwarded_by_peers_are_answered(fleet: Fleet) -> None:
     """The node learns late that the write is committed."""
     fleet.pass_time(1000)
-    client, stopping, raft = fleet[2].connect(), fleet[1].node.stopping, fleet[1].node.shards[0].shard.raft
+    client, stopping, raft = fleet[2].connect(), fleet[1].node.shutdown, fleet[1].node.shards[0].shard.raft
     fleet[2].hold = fleet[3].hold = True
     assert say(fleet, client, "INCR n") == []
     with deaf(raft):
@@ -147,7 +147,7 @@ def test_a_leader_without_a_transfer_candidate_still_stops() -> None:
     fleet = Fleet()
     fleet.elect()
     fleet.cut(1)
-    stopping = fleet[1].node.stopping
+    stopping = fleet[1].node.shutdown
     assert not stopping.may_stop()
     fleet.pass_time(LINGER_MS)
     assert stopping.may_stop()
@@ -160,7 +160,7 @@ def test_two_stopping_nodes_do_not_pass_leadership_back_and_forth() -> None:
     first_term = fleet[1].node.shards[0].shard.raft.term
     stopped: set[int] = set()
     for _ in range(40):
-        stopped |= {node for node in (1, 2) if fleet[node].node.stopping.may_stop()}
+        stopped |= {node for node in (1, 2) if fleet[node].node.shutdown.may_stop()}
         fleet.pass_time(50)
     assert stopped == {1, 2}
     assert fleet[1].node.shards[0].shard.raft.term <= first_term + 2

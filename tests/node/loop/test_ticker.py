@@ -25,7 +25,7 @@ def fleet() -> Fleet:
 def idle_fleet() -> Fleet:
     fleet = Fleet()
     for world in fleet.worlds.values():
-        world.node.resting.first_idle_threshold_ticks = 1 << 30  # `test_node_quiescence` covers what follows
+        world.node.quiescence.first_idle_threshold_ticks = 1 << 30  # `test_node_quiescence` covers what follows
     fleet.elect()
     fleet.pass_time((IDLE_TICKS + 2) * RAFT_TICK_MS)
     return fleet
@@ -87,7 +87,7 @@ def leaderless_ms(fleet: Fleet) -> int:
 def test_an_idle_leader_that_dies_is_replaced_as_soon_as_a_busy_one(phase_ms: int) -> None:
     idle, busy = idle_fleet(), idle_fleet()
     for world in busy.worlds.values():
-        world.node.resting.idle_threshold_ticks = 1 << 30
+        world.node.quiescence.idle_threshold_ticks = 1 << 30
     for fleet in (idle, busy):
         live(fleet, 3 * SECOND + phase_ms)
     assert leaderless_ms(idle) <= leaderless_ms(busy)
@@ -156,9 +156,9 @@ def test_an_idle_leader_adapts_to_the_shorter_timeout_of_its_followers(fleet: Fl
 
 def test_a_node_with_a_stalled_leader_skips_no_ticks(fleet: Fleet) -> None:
     follower = fleet[2].node
-    assert follower.resting.ticks_to_deadline() > 1
+    assert follower.quiescence.ticks_to_deadline() > 1
     follower.liveness.on_keepalive(NodeId(1), Keepalive(1, 120, receiving=False, leader_views=[]))
-    assert follower.resting.ticks_to_deadline() == 1
+    assert follower.quiescence.ticks_to_deadline() == 1
 
 
 @pytest.mark.parametrize(("takes_ms", "next_ms"), [(0, 50), (20, 50), (25, 50), (80, 105)])

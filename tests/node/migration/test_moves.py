@@ -34,7 +34,7 @@ def ask_to_move(fleet: Fleet, keys: list[str], to: int) -> None:
     """Migrate the slots of the given keys to a shard."""
     errors: list[CommandError | None] = []
     slots = ranges_of({key_slot(key.encode()) for key in keys})
-    fleet[3].node.changes.propose(MoveSlots(slots, GroupId(to + 1)), errors.append)
+    fleet[3].node.proposals.propose(MoveSlots(slots, GroupId(to + 1)), errors.append)
     fleet.settle()
     assert errors == [None]
 
@@ -43,7 +43,9 @@ def holders(fleet: Fleet, node: int, key: str) -> list[int]:
     """Return the indexes of a node's shards that contain a key."""
     shards = fleet[node].node.shards
     return [
-        shard_ctx.place for shard_ctx in shards if shard_ctx.shard.keyspace.databases[0].peek(key.encode()) is not None
+        shard_ctx.shard_index
+        for shard_ctx in shards
+        if shard_ctx.shard.keyspace.databases[0].peek(key.encode()) is not None
     ]
 
 
@@ -144,7 +146,7 @@ def test_a_migration_survives_leader_failures(fleet: Fleet, killed: tuple[int, .
     moved = keys_at(fleet, 1)
     client = fleet[3].connect()
     assert say(fleet, client, *[f"SET {key} v" for key in KEYS]) == [b"OK"] * len(KEYS)
-    fleet[3].node.changes.propose(
+    fleet[3].node.proposals.propose(
         MoveSlots(ranges_of({key_slot(key.encode()) for key in moved}), GroupId(1)), lambda _: None
     )
     for world in fleet.worlds.values():
@@ -171,8 +173,8 @@ def test_a_cancelled_migration_changes_nothing(fleet: Fleet) -> None:
     client = fleet[3].connect()
     assert say(fleet, client, *[f"SET {key} v" for key in KEYS]) == [b"OK"] * len(KEYS)
     slots = ranges_of({key_slot(key.encode()) for key in moved})
-    fleet[3].node.changes.propose(MoveSlots(slots, GroupId(1)), lambda _: None)
-    fleet[3].node.changes.propose(CancelMove(1), lambda _: None)
+    fleet[3].node.proposals.propose(MoveSlots(slots, GroupId(1)), lambda _: None)
+    fleet[3].node.proposals.propose(CancelMove(1), lambda _: None)
     finish_moves(fleet)
     (ended,) = fleet[1].node.config.table.ended
     assert not ended.end.is_done
@@ -198,7 +200,7 @@ def test_a_scan_returns_every_key_that_exists_throughout(fleet: Fleet) -> None:
 
 def test_internal_replies_from_two_shards_are_not_sent_to_a_socket(fleet: Fleet) -> None:
     slots = ranges_of({key_slot(key.encode()) for key in keys_at(fleet, 1)})
-    fleet[2].node.changes.propose(MoveSlots(slots, GroupId(1)), lambda _: None)
+    fleet[2].node.proposals.propose(MoveSlots(slots, GroupId(1)), lambda _: None)
     registry, most = fleet[2].node.registry, 0
     for _ in range(100):
         for world in fleet.worlds.values():
@@ -221,7 +223,7 @@ def test_a_migration_spans_several_ticks_when_one_node_leads_both_shards() -> No
     know_each_other(fleet)
     node, client, name = fleet[1].node, fleet[1].connect(), KEYS[0]
     say(fleet, client, *[f"SET {{{name}}}{number} {'v' * 1_000_000}" for number in range(20)])
-    node.changes.propose(MoveSlots(ranges_of({key_slot(name.encode())}), GroupId(4)), lambda _: None)
+    node.proposals.propose(MoveSlots(ranges_of({key_slot(name.encode())}), GroupId(4)), lambda _: None)
     fleet[1].clock.look_ns = 1_000_000
     brought = [0]
     while node.config.table.last_move == 0 or node.config.table.moves:
@@ -263,7 +265,7 @@ def test_migrated_keys_are_evicted_like_any_others(fleet: Fleet) -> None:
     finish_moves(fleet)
     fleet.pass_time(1000)
     say(fleet, client, *(f"SET {later}{number} {'x' * 100}" for number in range(200)))
-    say(fleet, client, f"CONFIG SET maxmemory {fleet[1].node.shards[0].room.used_bytes()[0] * 3 // 4}")
+    say(fleet, client, f"CONFIG SET maxmemory {fleet[1].node.shards[0].memory_quota.used_bytes()[0] * 3 // 4}")
     left = [len(keys) for keys in say(fleet, client, f"KEYS {moved}*", f"KEYS {later}*")]  # type: ignore[arg-type]
     assert left[0] < 120
     assert left[1] > 180
@@ -315,7 +317,7 @@ def test_a_read_retried_after_failover_is_routed_to_the_new_slot_owner(
     assert say(fleet, client, f"SET {key} v") == [b"OK"]
     silent = fleet[2].node.shards[1]
     monkeypatch.setattr(silent.reads, "on_read_index_request", lambda *_: None)
-    monkeypatch.setattr(silent.guests, "on_request", lambda *_: None)
+    monkeypatch.setattr(silent.request_handler, "on_request", lambda *_: None)
     client.ask(f"GET {key}")
     fleet.pass_time(TIMEOUT_TICKS * RAFT_TICK_MS)
     ask_to_move(fleet, keys_at(fleet, 1), 2)
@@ -400,7 +402,7 @@ def test_waiting_for_destination_cleanup_does_not_count_as_an_attempt(
 ) -> None:
     moved = keys_at(fleet, 0)
     with monkeypatch.context() as slow:
-        slow.setattr(fleet[1].node.moving, "_clear", lambda: None)
+        slow.setattr(fleet[1].node.migrations, "_clear", lambda: None)
         ask_to_move(fleet, moved, 2)
         fleet.pass_time(20 * RAFT_TICK_MS)
         ask_to_move(fleet, moved, 0)
@@ -417,12 +419,14 @@ def test_leader_balancing_does_not_interrupt_a_migration(
     """The copy would restart, and would never finish if a leader's clock is intermittently skewed."""
     node = fleet[2].node
     shard_ctx = next(
-        shard_ctx for shard_ctx in node.shards[1:] if node.balance.preferred_leaders()[shard_ctx.shard.group] != node.id
+        shard_ctx
+        for shard_ctx in node.shards[1:]
+        if node.leader_balancer.preferred_leaders()[shard_ctx.shard.group] != node.id
     )
     with monkeypatch.context() as slow:
         for world in fleet.worlds.values():
-            slow.setattr(world.node.moving, "step", lambda: None)
-        source, to = (shard_ctx.place, 0) if is_source else (0, shard_ctx.place)
+            slow.setattr(world.node.migrations, "step", lambda: None)
+        source, to = (shard_ctx.shard_index, 0) if is_source else (0, shard_ctx.shard_index)
         ask_to_move(fleet, keys_at(fleet, source), to)
         fleet.pass_time(15_000)
         assert shard_ctx.shard.raft.leader is not None

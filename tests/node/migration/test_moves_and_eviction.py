@@ -46,7 +46,7 @@ def fill(fleet: Fleet, policy: str = "allkeys-lru") -> int:
     ask(fleet, *[f"RPUSH {key} {'v' * 9000}" if key in MOVED[::2] else f"SET {key} {'v' * 900}" for key in KEYS])
     ask(fleet, *[f"EXPIRE {key} 9999" for key in KEYS])
     fleet.pass_time(2 * RAFT_TICK_MS)
-    limit = fleet[1].node.shards[0].room.used_bytes()[0] * 100 // 96
+    limit = fleet[1].node.shards[0].memory_quota.used_bytes()[0] * 100 // 96
     configure(fleet, f"maxmemory {limit}")
     return limit
 
@@ -71,7 +71,7 @@ def move_with(fleet: Fleet, monkeypatch: pytest.MonkeyPatch, meanwhile: Callable
             yield from transfer_leadership(carrier)
 
         paused.setattr(MigrationTask, "_cut_over", pause)
-        fleet[3].node.changes.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
+        fleet[3].node.proposals.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
         fleet.pass_time(5 * RAFT_TICK_MS)
         assert fleet[1].node.duplicates.total_bytes() > 200_000
         meanwhile()
@@ -109,7 +109,7 @@ def test_the_limit_holds_for_writes_during_a_move(fleet: Fleet, monkeypatch: pyt
     def write() -> None:
         ask(fleet, *[f"SET {{b}}{number} {'v' * 2000} EX 99999" for number in range(50)])
         fleet.pass_time(5 * RAFT_TICK_MS)
-        assert 0.85 * limit < node.shards[0].room.used_bytes()[0] - node.duplicates.total_bytes() < 1.02 * limit
+        assert 0.85 * limit < node.shards[0].memory_quota.used_bytes()[0] - node.duplicates.total_bytes() < 1.02 * limit
         assert all(node.shards[0].shard.keyspace.databases[0].peek(key.encode()) is not None for key in MOVED)
 
     move_with(fleet, monkeypatch, write)
@@ -117,7 +117,7 @@ def test_the_limit_holds_for_writes_during_a_move(fleet: Fleet, monkeypatch: pyt
 
 def test_a_cancelled_move_evicts_nothing(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
     def cancel() -> None:
-        fleet[3].node.changes.propose(CancelMove(1), lambda _: None)
+        fleet[3].node.proposals.propose(CancelMove(1), lambda _: None)
         fleet.pass_time(2 * RAFT_TICK_MS)
 
     fill(fleet)

@@ -24,7 +24,7 @@ def key_of_second_shard() -> str:
 
 
 def ask_to_move(fleet: Fleet, key: str, to: int) -> None:
-    fleet[3].node.changes.propose(MoveSlots(ranges_of({key_slot(key.encode())}), GroupId(to)), lambda _: None)
+    fleet[3].node.proposals.propose(MoveSlots(ranges_of({key_slot(key.encode())}), GroupId(to)), lambda _: None)
     fleet.settle()
 
 
@@ -34,7 +34,7 @@ def test_a_leadership_transfer_during_a_migration_loses_no_write(fleet: Fleet) -
     ask_to_move(fleet, key, 1)
     source, transferee = fleet[2].node, fleet[3].node
     source.raft_tick()
-    while not source.moving.progress[1].keys:
+    while not source.migrations.progress[1].keys:
         fleet.tick_all()
     source.shards[1].leadership.transfer_leadership(source.shards[1].shard.raft, transferee.id)
     source.shards[1].activate()
@@ -109,7 +109,7 @@ def test_a_source_that_lost_its_seal_gives_up_slots_that_the_destination_owns(fl
     fleet.settle()
     ask_to_move(fleet, key, 1)
     if is_cancelled:
-        leader.changes.propose(CancelMove(1), lambda _: None)
+        leader.proposals.propose(CancelMove(1), lambda _: None)
     finish_moves(fleet)
     (ended,) = leader.config.table.ended
     assert ended.end.is_done

@@ -52,7 +52,7 @@ def filled(fleet: Fleet) -> Fleet:
 
 
 def move(fleet: Fleet, to: int = 1) -> None:
-    fleet[3].node.changes.propose(MoveSlots(SLOTS, GroupId(to)), lambda _: None)
+    fleet[3].node.proposals.propose(MoveSlots(SLOTS, GroupId(to)), lambda _: None)
 
 
 def log_of(fleet: Fleet, node: int, group: int = 1) -> list[Entry]:
@@ -186,7 +186,7 @@ def test_only_a_node_that_does_not_hold_the_source_is_sent_the_keys(monkeypatch:
 
 def test_client_writes_to_the_destination_do_not_prevent_elision(monkeypatch: pytest.MonkeyPatch) -> None:
     fleet = filled(fleet_of_four())
-    client, carrying, congested = fleet[1].connect(), fleet[2].node.moving.progress, []
+    client, carrying, congested = fleet[1].connect(), fleet[2].node.migrations.progress, []
 
     def write() -> None:
         if any(each.phase == task.COPIES for each in carrying.values()):
@@ -210,7 +210,7 @@ def test_client_writes_to_the_destination_do_not_prevent_elision(monkeypatch: py
 def test_a_key_changed_before_the_copy_reaches_it_is_sent_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chunks, "QUIET_FACTOR", 1)
     fleet = filled(fleet_of_four())
-    client, carrying = fleet[2].connect(), fleet[2].node.moving.progress
+    client, carrying = fleet[2].connect(), fleet[2].node.migrations.progress
     unchanged = [max(KEYS, key=lambda key: key_slot(key.encode()))]
 
     def write() -> None:
@@ -256,7 +256,7 @@ def test_a_malformed_origin_closes_the_link() -> None:
     command = b"*8\r\n$7\r\nREDRAFT\r\n$4\r\nBULK\r\n" + b"$1\r\n1\r\n" * 4 + b"$4\r\nnone\r\n"
     request = Request(9, 1, 0, 2, command, group=FIRST_SHARD_GROUP, is_internal=True)
     with pytest.raises(FrameError, match="origin"):
-        fleet[1].node.incoming.receive_frame(NodeId(2), Frame(requests=[request], is_elided=True))
+        fleet[1].node.peer_input.receive_frame(NodeId(2), Frame(requests=[request], is_elided=True))
 
 
 def test_underestimated_values_do_not_produce_an_oversized_entry(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -61,12 +61,12 @@ def answer_of_a_late_heir(*commands: tuple[bytes, ...]) -> Answer:
     fleet = fleet_of_four()
     transferee = fleet[3].node
     with applying_nothing(transferee):
-        fleet[1].node.changes.propose(MOVE, lambda _: None)
+        fleet[1].node.proposals.propose(MOVE, lambda _: None)
         fleet.pass_time(10 * RAFT_TICK_MS)
         fleet[1].node.shards[0].leadership.transfer_leadership(fleet[1].node.shards[0].shard.raft, transferee.id)
         fleet.settle()
         by_old_map = Request(99, 1, 0, 2, b"".join(map(pack, commands)), epoch=1)
-        transferee.incoming.receive_frame(NodeId(2), Frame(requests=[by_old_map]))
+        transferee.peer_input.receive_frame(NodeId(2), Frame(requests=[by_old_map]))
         assert transferee.shards[0].forwarder.held or transferee.shards[0].reads.queued
     with mock.patch.object(transferee.peers, "send_answer") as send_answer:
         fleet.pass_time(2 * RAFT_TICK_MS)
@@ -118,7 +118,7 @@ def test_a_source_that_repeats_a_lost_seal_logs_no_write_after_it(apart: Fleet) 
     source, destination = apart[1].node, apart[3].node.shards[1]
     put(destination, b"RECEIVE", b"1", b"1", SLOTS, b"4096-8191")
     put(destination, b"OWN", b"1", b"1", b"0", b"0", library.encode(library.EMPTY))
-    source.changes.propose(MOVE, lambda _: None)
+    source.proposals.propose(MOVE, lambda _: None)
     apart.settle()
     client = apart[1].connect()
     with applying_nothing(source):
@@ -134,9 +134,9 @@ def test_slots_stay_frozen_until_the_seal_of_an_ended_migration_is_reverted() ->
     """The old leader cancelled the migration while the new one sealed. The write after the seal is kept."""
     fleet = fleet_of_four()
     source, client = fleet[1].node, fleet[1].connect()
-    source.changes.propose(MOVE, lambda _: None)
+    source.proposals.propose(MOVE, lambda _: None)
     fleet.settle()
-    source.changes.propose(EndMove(1, is_done=False), lambda _: None)
+    source.proposals.propose(EndMove(1, is_done=False), lambda _: None)
     fleet.settle()
     put(source, b"SEAL", b"1", SLOTS, b"0-4095")
     assert say(fleet, client, f"SET {KEY} v") == [b"OK"]
@@ -153,7 +153,7 @@ def move_during_a_pause(fleet: Fleet, *asked: tuple[Client, str], moves: Sequenc
     for client, pipeline in asked:
         assert say(fleet, client, *pipeline.split(",")) == []
     for move in moves:
-        fleet[1].node.changes.propose(move, lambda _: None)
+        fleet[1].node.proposals.propose(move, lambda _: None)
         finish_moves(fleet)
     fleet[1].node.pause.end()
     fleet.pass_time(2 * RAFT_TICK_MS)
@@ -217,7 +217,7 @@ def test_a_blocking_move_ends_when_its_destination_slot_is_sealed(node: int) -> 
     fleet = fleet_of_four()
     waiting, client = fleet[node].connect(), fleet[1].connect()
     assert say(fleet, waiting, f"BLMOVE {OTHER} {KEY} LEFT LEFT 0") == []
-    fleet[1].node.changes.propose(MOVE, lambda _: None)
+    fleet[1].node.proposals.propose(MOVE, lambda _: None)
     finish_moves(fleet)
     assert say(fleet, client, f"RPUSH {OTHER} element", f"LLEN {OTHER}", f"LLEN {KEY}") == [1, 1, 0]
     assert str(*waiting.replies()).startswith("CROSSSLOT")
@@ -228,8 +228,8 @@ def test_a_client_can_watch_a_migrated_key_before_source_cleanup() -> None:
     fleet = fleet_of_four()
     client = fleet[3].connect()
     assert say(fleet, client, f"WATCH {OTHER}") == [b"OK"]
-    with mock.patch.object(fleet[1].node.moving, "_clear"):
-        fleet[1].node.changes.propose(MOVE, lambda _: None)
+    with mock.patch.object(fleet[1].node.migrations, "_clear"):
+        fleet[1].node.proposals.propose(MOVE, lambda _: None)
         finish_moves(fleet)
         assert say(fleet, client, f"WATCH {KEY}", "MULTI", f"SET {KEY} v", "EXEC") == [b"OK", b"OK", b"QUEUED", None]
 
@@ -273,7 +273,7 @@ def test_a_blocked_read_misses_no_entry_when_its_stream_migrates(apart: Fleet, n
     say(apart, adding, f"XADD {KEY} 1-1 old v")
     assert say(apart, waiting, f"XREAD BLOCK 0 STREAMS {KEY} $") == []
     apart[1].node.pause.begin(60_000, writes_only=False)
-    apart[1].node.changes.propose(MOVE, lambda _: None)
+    apart[1].node.proposals.propose(MOVE, lambda _: None)
     finish_moves(apart)
     assert say(apart, adding, f"XADD {KEY} 2-1 new v") == [b"2-1"]
     apart[1].node.pause.end()
@@ -296,7 +296,7 @@ def test_a_readonly_client_sees_its_write_that_has_followed_its_key(pipeline: st
             lag.enter_context(applying_nothing(node))
             lag.enter_context(applying_nothing(node.shards[1]))
             lag.enter_context(deaf(node.config.raft))
-        fleet[1].node.changes.propose(MOVE, lambda _: None)
+        fleet[1].node.proposals.propose(MOVE, lambda _: None)
         finish_moves(fleet)
         if knows_of_move:
             lag.enter_context(applying_nothing(node.shards[1]))

@@ -132,7 +132,7 @@ def test_a_retried_split_is_logged_once(fleet: Fleet) -> None:
     """A node retries its proposal, even across leaders, until it sees the entry."""
     fleet[3].connect().ask("REDRAFT SPLIT 1")
     fleet.tick_all()
-    (asked,) = fleet[3].node.changes._undecided.values()
+    (asked,) = fleet[3].node.proposals._undecided.values()
     for _ in range(2):
         fleet[1].node.config.propose(asked.proposal)
     finish(fleet)

@@ -30,7 +30,7 @@ class Founders:
         node.members.incarnation = incarnation
         node.fencing.introduction = Introduction(f"life of {number} {incarnation}")
         others = [each for each in self.fleet.worlds if each != number]
-        node.founding.begin(others, lambda: self.founded.append(number))
+        node.bootstrap.begin(others, lambda: self.founded.append(number))
 
     def wipe(self, number: int) -> None:
         """Wipe a node's directory and restart it with its original command line."""
@@ -158,12 +158,12 @@ def test_a_member_that_starts_late_has_the_current_watermarks_of_its_peers(caplo
     """Otherwise it would know only their votes, and treat the state from their first boot as lost."""
     fleet = Fleet()
     third = fleet[3].node
-    third.founding.begin([NodeId(1)], lambda: None)
+    third.bootstrap.begin([NodeId(1)], lambda: None)
     fleet.pass_time(200)
-    third.founding.on_accepted(NodeId(1))
+    third.bootstrap.on_accepted(NodeId(1))
     fleet.elect(3)
     fleet.pass_time(200)
-    assert not any(fleet[node].node.memory.is_amnesiac(NodeId(other)) for node in (1, 2, 3) for other in (1, 2, 3))
+    assert not any(fleet[node].node.state_loss.is_amnesiac(NodeId(other)) for node in (1, 2, 3) for other in (1, 2, 3))
     assert "has lost acknowledged state" not in caplog.text
 
 
@@ -173,7 +173,7 @@ def test_unreachable_initial_members_are_reported_with_advice() -> None:
     command = "REDRAFT FOUND 1 1=a:1,2=b:1 1 1"
     [error] = client.pipeline(command)
     assert "this node belongs to another cluster" in str(error)
-    world.node.founding.begin([NodeId(2)], lambda: None)
+    world.node.bootstrap.begin([NodeId(2)], lambda: None)
     [error] = client.pipeline(command)
     assert "already bootstrapping with different members or shards" in str(error)
 
@@ -196,7 +196,7 @@ def test_a_member_with_no_bootstrap_record_does_not_wait_for_a_removed_node() ->
     fleet.kill(3)
     fleet.start(3)
     founded = []
-    fleet[3].node.founding.begin([NodeId(2)], lambda: founded.append(True))
+    fleet[3].node.bootstrap.begin([NodeId(2)], lambda: founded.append(True))
     fleet.pass_time(3000)
     assert founded == [True]
     assert say(fleet, fleet[3].connect(), "SET k v") == [b"OK"]

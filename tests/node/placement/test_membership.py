@@ -132,7 +132,7 @@ def test_a_new_node_can_be_removed_through_a_node_that_does_not_know_it_yet(flee
     client = fleet[3].connect()
     fleet.cut(3)
     node = fleet[1].node
-    node.changes.propose(Admit("10.0.0.4:7000", "fourth", node.config.table.level), lambda error: None)
+    node.proposals.propose(Admit("10.0.0.4:7000", "fourth", node.config.table.level), lambda error: None)
     fleet.settle()
     assert (nodes_known_to(fleet, 1), nodes_known_to(fleet, 3)) == ([1, 2, 3, 4], [1, 2, 3])
     client.ask("REDRAFT REMOVE 4")
@@ -319,12 +319,12 @@ def test_a_leader_with_stale_metadata_does_not_promote_a_removed_node(fleet: Fle
     leader knows only that it has joined."""
     first, behind, fourth = fleet[1].node, fleet[2].node, NodeId(4)
     with mock.patch.object(first.reconciler, "_reconcile_groups"):
-        first.changes.propose(Admit("10.0.0.4:7000", "fourth", first.config.table.level), lambda _: None)
+        first.proposals.propose(Admit("10.0.0.4:7000", "fourth", first.config.table.level), lambda _: None)
         fleet.settle()
         fleet.add(fourth)
         fleet.pass_time(100)
     with deaf(behind.config.raft):
-        first.changes.propose(Retire(fourth), lambda _: None)
+        first.proposals.propose(Retire(fourth), lambda _: None)
         fleet.settle()
         fleet.pass_time(2000)
         assert nodes_known_to(fleet, 1) == [1, 2, 3]

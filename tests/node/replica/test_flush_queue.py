@@ -15,7 +15,7 @@ class WorldOfTen(SplitWorld):
 
 
 def flushing(world: SplitWorld) -> list[int]:
-    return [shard_ctx.place for shard_ctx in world.node.shards if shard_ctx.flusher.phase is not Phase.IDLE]
+    return [shard_ctx.shard_index for shard_ctx in world.node.shards if shard_ctx.flusher.phase is not Phase.IDLE]
 
 
 def written(**settings: object) -> SplitWorld:
@@ -48,8 +48,8 @@ def test_the_repair_of_a_log_does_not_wait_for_other_shards() -> None:
     world = written()
     world.connect()("BGSAVE")
     world.settle()
-    shard_ctx = next(each for each in world.node.shards if each.place not in flushing(world))
+    shard_ctx = next(each for each in world.node.shards if each.shard_index not in flushing(world))
     shard_ctx.flusher.cover_gap(shard_ctx.shard.applied.index)
     shard_ctx.visit()
     world.settle()
-    assert shard_ctx.place in flushing(world)
+    assert shard_ctx.shard_index in flushing(world)

@@ -82,11 +82,11 @@ def test_no_snapshot_is_installed_while_a_thread_works_on_the_image(fleet: Fleet
         world.run_jobs()  # the flush; the digest itself is in a thread now
     assert world.jobs
     frame = brought(fleet, 2)
-    world.node.incoming.receive_frame(NodeId(1), frame)
+    world.node.peer_input.receive_frame(NodeId(1), frame)
     assert not world.node.shards[0].shard.raft.has_pending_snapshot
     while world.jobs:
         world.run_jobs()
-    world.node.incoming.receive_frame(NodeId(1), frame)
+    world.node.peer_input.receive_frame(NodeId(1), frame)
     assert world.node.shards[0].shard.raft.has_pending_snapshot
 
 
@@ -94,7 +94,7 @@ def test_no_image_job_starts_while_a_snapshot_install_is_pending(fleet: Fleet) -
     fleet[1].connect().ask("SET k v")
     fleet.pass_time(1000)
     world = fleet[2]
-    world.node.incoming.receive_frame(NodeId(1), brought(fleet, 2))
+    world.node.peer_input.receive_frame(NodeId(1), brought(fleet, 2))
     world.node.shards[0].flusher.request()
     world.node.end_tick(idle=True)
     assert world.node.shards[0].flusher.writer is None
@@ -109,7 +109,7 @@ def test_an_installed_snapshot_is_acknowledged_again(fleet: Fleet) -> None:
     raft = world.node.shards[0].shard.raft
     meta = SnapshotMeta(raft.commit_index, raft.term, ConfState(voters=VOTERS))
     message = InstallSnapshot(NodeId(1), NodeId(2), raft.term, meta, 0)
-    world.node.incoming.receive_frame(NodeId(1), Frame(raft=[(world.node.shards[0].shard.group, message)]))
+    world.node.peer_input.receive_frame(NodeId(1), Frame(raft=[(world.node.shards[0].shard.group, message)]))
     world.settle()
     told = [message for _, data in world.frames for _, message in decode_frame(data).raft]
     assert [(type(each), each.index, each.rejected) for each in told if isinstance(each, AppendReply)] == [

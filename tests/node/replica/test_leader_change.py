@@ -356,7 +356,9 @@ def test_a_leader_takes_a_wait_only_in_the_term_that_the_clients_node_knows(flee
     node = fleet[1].node
     for term, refused in ((node.shards[0].shard.raft.term + 1, True), (node.shards[0].shard.raft.term, False)):
         commands = pack((b"BLPOP", b"l", b"0"))
-        node.shards[0].guests.on_request(fleet[3].node.id, Request(7, term, 0, 2, commands, token=9, term=term))
+        node.shards[0].request_handler.on_request(
+            fleet[3].node.id, Request(7, term, 0, 2, commands, token=9, term=term)
+        )
         fleet[1].tick()
         answers = [answer for _, data in fleet[1].frames for answer in decode_frame(data).answers]
         assert [answer.refused for answer in answers] == [True] * refused
@@ -568,7 +570,7 @@ def test_a_response_lost_to_a_link_failure_does_not_hang_the_client(fleet: Fleet
     fleet.tick_all()
     fleet.frames = [frame for frame in fleet.frames if frame[:2] != (1, 2)]
     fleet[1].node.on_link_lost(fleet[2].node.id)
-    fleet[2].node.incoming.on_peer_lost(fleet[1].node.id)
+    fleet[2].node.peer_input.on_peer_lost(fleet[1].node.id)
     fleet[1].node.on_link_opened(fleet[2].node.id)
     fleet.settle()
     fleet.pass_time(200)
@@ -581,7 +583,7 @@ def test_no_request_is_sent_while_its_answer_could_be_lost_unnoticed(fleet: Flee
     """The client's node has seen the leader's link close, but the leader still writes to it."""
     client = fleet[2].connect()
     fleet.cuts.add((fleet[1].id, fleet[2].id))
-    fleet[2].node.incoming.on_peer_lost(fleet[1].id)
+    fleet[2].node.peer_input.on_peer_lost(fleet[1].id)
     assert say(fleet, client, "INCR n") == []
     fleet[1].node.on_link_lost(fleet[2].id)
     fleet.heal()

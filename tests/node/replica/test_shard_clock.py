@@ -327,10 +327,10 @@ def test_a_possibly_stale_message_does_not_initialize_the_clock(settled: Fleet) 
     node.shards[0].clocks.state.is_set = False
     link = IncomingLink(node, NodeId(1), "a process", 0, node.clock.monotonic_ns() - 7000 * MS)
     node.inbound.accept(node.open_session("", ""), link)
-    node.incoming.receive_frame(NodeId(1), frame)
+    node.peer_input.receive_frame(NodeId(1), frame)
     assert not node.shards[0].clocks.state.is_set
     link.alive_ns = node.clock.monotonic_ns() - 700 * MS
-    node.incoming.receive_frame(NodeId(1), frame)
+    node.peer_input.receive_frame(NodeId(1), frame)
     assert node.shards[0].clocks.now_ms() == true_ms(settled) + HOUR_MS
 
 

@@ -103,7 +103,7 @@ def test_large_writes_are_not_batched_with_others(world: WorldOfFour, monkeypatc
     for size in (10, 10, 1000, 10, 10, 10):
         sent = [[b"SET", key_of(0).encode(), b"v" * size], [b"SET", key_of(1).encode(), b"v"]]
         world.node.receive(world.connect().session, pack_all(sent))
-    assert [len(pool.clients) for pool in world.node.pools.queued] == [2, 1, 3]
+    assert [len(pool.clients) for pool in world.node.pipeline_batcher.queued] == [2, 1, 3]
 
 
 def test_a_client_does_not_wait_for_a_shard_that_only_others_have_asked_for() -> None:
@@ -185,7 +185,7 @@ def few() -> tuple[Fleet, str]:
     """Three nodes whose shards have two replicas each, and a key that the first node does not hold."""
     fleet = Fleet(world=WorldOfFew)
     fleet.pass_time(3000)
-    place = next(shard_ctx.place for shard_ctx in fleet[1].node.shards if not shard_ctx.shard.is_held)
+    place = next(shard_ctx.shard_index for shard_ctx in fleet[1].node.shards if not shard_ctx.shard.is_held)
     introduce(fleet[1], fleet.settle, "GET {}")
     assert say(fleet, fleet[1].connect(), f"SET {key_of(place)} {'v' * 100}") == OK
     return fleet, key_of(place)
@@ -267,7 +267,7 @@ def test_commands_waiting_for_a_leader_are_dropped_on_disconnect() -> None:
     fleet.pass_time(3000)
     assert other.replies() == [-1, -1]
     assert say(fleet, operator, f"GET {key_of(0)}", f"GET {key_of(1)}") == [None, b"1"]
-    assert not fleet[2].node.pools.in_flight
+    assert not fleet[2].node.pipeline_batcher.in_flight
     assert not fleet[2].node.registry.sub_sessions
 
 
@@ -288,7 +288,7 @@ def test_a_stopping_node_reports_completed_writes_even_if_a_shard_has_no_leader(
     client = fleet[3].connect()
     fleet.kill(1)
     assert say(fleet, client, *[each.format(key_of(0), key_of(1)) for each in commands]) == []
-    while not fleet[3].node.stopping.may_stop():
+    while not fleet[3].node.shutdown.may_stop():
         fleet.pass_time(100, paused=(2, 3))  # so nobody is elected
     fleet[3].tick()
     assert [str(reply)[:7] for reply in client.replies()] == expected

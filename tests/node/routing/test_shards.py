@@ -134,10 +134,10 @@ def test_sort_with_an_invalid_argument_is_not_logged_on_another_shard(fleet: Fle
     shards = fleet[1].node.shards
     for key in KEYS:
         place = fleet[1].node.slot_map.shard_indexes[key_slot(key.encode())]
-        logged = [shard_ctx.shard.applied.index for shard_ctx in shards if shard_ctx.place != place]
+        logged = [shard_ctx.shard.applied.index for shard_ctx in shards if shard_ctx.shard_index != place]
         (refused,) = say(fleet, fleet[1].connect(), f"SORT {key} LIMIT x 100")
         assert str(refused) == "ERR value is not an integer or out of range"
-        assert [shard_ctx.shard.applied.index for shard_ctx in shards if shard_ctx.place != place] == logged
+        assert [shard_ctx.shard.applied.index for shard_ctx in shards if shard_ctx.shard_index != place] == logged
 
 
 @pytest.mark.parametrize("words", ["SORT {key} STORE store ALPHA", "GEORADIUS {key} 1 1 9 m STORE store ASC"])

@@ -71,7 +71,7 @@ class Blocked:
                 if to == self._world.id:
                     self._responder.receive(self._links[sender], framed(data))
                 else:
-                    self._fleet[to].node.incoming.receive_frame(sender, decode_frame(data))
+                    self._fleet[to].node.peer_input.receive_frame(sender, decode_frame(data))
 
 
 @pytest.mark.parametrize("line", ["GET k", "INCR k", "BLPOP k 0", "XREAD BLOCK 0 STREAMS k $", "WATCH k", "DBSIZE"])

@@ -140,7 +140,7 @@ def test_scripts_do_not_abort_transactions_that_watch_other_keys(fleet: Fleet, n
     for other in others:
         ask(other, ("INCR", "scripts"))
         if falls_behind:
-            fleet[1].node.shards[0].replica.propose(everything=True)
+            fleet[1].node.shards[0].ready_loop.propose(everything=True)
         fleet.tick_all()
     for _ in range(10):
         go_on()

@@ -139,7 +139,7 @@ def test_a_message_for_a_shard_in_newer_metadata_logs_no_warning(
 ) -> None:
     node, heartbeat = fleet[1].node, Heartbeat(NodeId(2), NodeId(1), Term(9), Index(0), 1)
     frame = Frame(raft=[(7, heartbeat)], table_version=node.config.table.version + is_later)
-    node.incoming.receive_frame(NodeId(2), frame)
+    node.peer_input.receive_frame(NodeId(2), frame)
     assert ("unknown shard 7" in caplog.text) != is_later
 
 
@@ -179,7 +179,7 @@ def test_a_message_with_a_different_sender_id_is_rejected(fleet: Fleet) -> None:
     """A peer authenticated as node 3 may send only as node 3."""
     data = next(data for data in real_frames(fleet) if decode_frame(data).raft)
     with pytest.raises(FrameError, match="wrong sender or recipient"):
-        fleet[2].node.incoming.receive_frame(NodeId(3), decode_frame(data))
+        fleet[2].node.peer_input.receive_frame(NodeId(3), decode_frame(data))
 
 
 def test_a_frame_exceeds_its_size_limit_only_for_a_single_large_item(

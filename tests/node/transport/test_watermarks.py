@@ -70,5 +70,5 @@ def test_a_single_node_is_never_amnesiac() -> None:
     assert world.lives is not None
     world.lives = world.lives.replace(b'"forgotten":{}', b'"forgotten":{"1":["t",1,[4,300]]}')
     world.restart()
-    assert not world.node.memory.forgotten()
+    assert not world.node.state_loss.forgotten()
     assert world.connect()("SET key value") == b"OK"

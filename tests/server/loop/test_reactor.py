@@ -231,7 +231,7 @@ async def test_a_node_that_stops_reads_nothing_new_and_answers_what_it_has_read(
         house.disk.held = True
         await client.send_all(b"INCR key\r\n")
         await house.until(house.disk.waiting)
-        house.world.node.stopping.on_last_input()
+        house.world.node.shutdown.on_last_input()
         assert await read(idle, 1) == b""
         await client.send_all(b"INCR key\r\n")
         house.disk.release()
@@ -253,7 +253,7 @@ async def test_a_client_that_half_closed_before_shutdown_gets_its_replies(house:
         await client.send_eof()
         await house.until(house.disk.waiting)
         await house.until(lambda: all(each.transport.ended for each in house.world.node.registry.clients.values()))
-        house.world.node.stopping.on_last_input()
+        house.world.node.shutdown.on_last_input()
         house.disk.release()
         assert await read(client, 100) == b":1\r\n"
         house.reactor.stopping = True
@@ -761,7 +761,7 @@ async def test_peer_links_do_not_count_as_clients(
     house: House, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     house.world.settings.maxclients = 2
-    monkeypatch.setattr(house.world.node.incoming, "linked_from", lambda: [NodeId(2)])
+    monkeypatch.setattr(house.world.node.peer_input, "linked_from", lambda: [NodeId(2)])
     nursery.start_soon(house.reactor.run)
     clients = [await house.connect() for _ in range(3)]
     for client in clients:
