@@ -1,6 +1,6 @@
-"""Have a command of this directory run by the Python of the clone's own .venv, which is made where it is missing.
+"""Re-execute a tool in the clone's .venv, creating it if necessary.
 
-What a command needs may not be installed for the Python that it was called with, so it imports this before all else.
+The invoking interpreter may lack the tool's dependencies, so tools call `enter` before importing them.
 """
 
 import os
@@ -11,11 +11,11 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[1]
 PYTHON = ROOT / ".venv" / "bin" / "python"
 MARK = "REDRAFT_TOOL"
-"""Set for a command that runs where it should, and for what it starts: a copy of the sources has no .venv."""
+"""Environment variable that stops a tool and its children from re-executing; temporary source copies have no .venv."""
 
 
 def enter() -> None:
-    """Go on in .venv, with redraft and what its tests need installed; it returns there."""
+    """Re-execute in .venv with the test dependencies installed, or return if already there."""
     if os.environ.get(MARK) or Path(sys.executable) == PYTHON:
         return
     if subprocess.run([ROOT / "tools" / "venv", "test"], check=False).returncode:

@@ -1,4 +1,4 @@
-"""Smoke tests of tools/bench against a real server."""
+"""Subcommand dispatch of tools/bench, and short benchmark runs against real servers."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ RUN_SECONDS = 120
 
 
 @pytest.mark.skipif(shutil.which("redis-benchmark") is None, reason="redis-benchmark is not installed")
-def test_the_bench_tool_writes_its_results_as_json(tmp_path: Path) -> None:
+def test_node_benchmark_writes_json_results(tmp_path: Path) -> None:
     written, data = tmp_path / "bench.json", tmp_path / "data"
     data.mkdir()
     options = ["--requests", "500", "--rounds", "1", "--pipelines", "1", "--tests", "ping"]
@@ -31,11 +31,11 @@ def test_the_bench_tool_writes_its_results_as_json(tmp_path: Path) -> None:
         assert 0 < run["p50_ms"] <= run["p99_ms"]
     medians = [run["requests_per_s"] for run in found["medians"] if run["server"] == "redraft"]
     assert medians == [run["requests_per_s"] for run in runs], "the median of one round is that round"
-    assert list(data.iterdir()) == [], "the servers' directories are gone"
+    assert list(data.iterdir()) == [], "the servers' directories are removed"
 
 
 @pytest.mark.skipif(shutil.which("redis-server") is None, reason="redis-server is not installed")
-def test_the_bench_tool_compares_heavy_commands(tmp_path: Path) -> None:
+def test_heavy_benchmark_compares_with_redis(tmp_path: Path) -> None:
     written = tmp_path / "heavy.json"
     command = [
         sys.executable,
@@ -56,7 +56,7 @@ def test_the_bench_tool_compares_heavy_commands(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(shutil.which("redis-benchmark") is None, reason="redis-benchmark is not installed")
-def test_the_bench_tool_compares_process_counts(tmp_path: Path) -> None:
+def test_cluster_benchmark_compares_process_counts(tmp_path: Path) -> None:
     written = tmp_path / "processes.json"
     options = ["--tests", "set", "--pipelines", "1", "--requests", "2000", "--rounds", "1", "--json", written]
     command = [sys.executable, BENCH, "--processes", "1,2", *options]
@@ -67,10 +67,10 @@ def test_the_bench_tool_compares_process_counts(tmp_path: Path) -> None:
     assert all(each["requests"] > 0 and each["cpu_us"][0] > 0 for each in found)
 
 
-def test_the_bench_tool_measures_quiesced_shards(tmp_path: Path) -> None:
+def test_idle_benchmark_measures_quiesced_shards(tmp_path: Path) -> None:
     written = tmp_path / "idle.json"
     options = ["--only", "shards", "--shards", "6", "--seconds", "0.5", "--calm", "1", "--json", written]
-    command = [sys.executable, BENCH.with_name("bench-idle"), *options]
+    command = [sys.executable, BENCH, "idle", *options]
     done = subprocess.run(command, capture_output=True, text=True, timeout=RUN_SECONDS, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     found = json.loads(written.read_text())
@@ -78,8 +78,8 @@ def test_the_bench_tool_measures_quiesced_shards(tmp_path: Path) -> None:
     assert all(found[name] > 0 for name in ("many_shards_cpu_percent", "many_shards_pulse_mb", "all_serve_again_s"))
 
 
-def test_bytecode_counts_are_reproducible() -> None:
-    """The tolerance is 1%, because some code paths depend on elapsed time."""
+def test_bytecode_counts_are_repeatable() -> None:
+    """The 1% tolerance covers code paths that depend on elapsed time."""
     command = [sys.executable, BENCH.with_name("bench-bytecodes"), "--tests", "GET", "--clients", "1"]
     first, second = (subprocess.run(command, capture_output=True, text=True, timeout=RUN_SECONDS) for _ in range(2))
     assert first.returncode == 0, first.stderr
@@ -87,3 +87,19 @@ def test_bytecode_counts_are_reproducible() -> None:
     counts = [[int(count.replace(",", "")) for count in row] for row in rows]
     assert counts[0] == pytest.approx(counts[1], rel=0.01)
     assert len(counts[0]) == 2, "one for each pipeline"
+
+
+@pytest.mark.parametrize(
+    ("command", "subcommand"),
+    [
+        *[(alias.name, alias.name.removeprefix("bench-")) for alias in sorted(BENCH.parent.glob("bench-*"))],
+        ("bench --memory", "node"),
+        ("bench --nodes=3", "cluster"),
+        ("bench --seconds 1 --latency", "latency"),
+        ("bench against --nodes 3", "against"),
+    ],
+)
+def test_aliases_and_flags_select_the_subcommand(command: str, subcommand: str) -> None:
+    script, *arguments = command.split()
+    argv = [sys.executable, BENCH.with_name(script), *arguments, "--help"]
+    assert subprocess.check_output(argv, text=True, timeout=RUN_SECONDS).startswith(f"usage: tools/bench {subcommand} ")

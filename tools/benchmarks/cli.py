@@ -1,0 +1,56 @@
+"""Subcommand dispatch for tools/bench. Runs before .venv is entered, so it must not import third-party packages."""
+
+from __future__ import annotations
+
+import argparse
+from importlib import import_module
+
+from in_venv import enter
+
+SUBCOMMANDS = {
+    "node": "single-node throughput compared with Redis; memory and restart time (default)",
+    "cluster": "cluster throughput; cost of more processes or shards",
+    "latency": "latency of one unpipelined client",
+    "heavy": "expensive commands on large collections",
+    "channels": "Pub/Sub fan-out",
+    "moves": "slot migration, shard split and merge",
+    "idle": "idle CPU and memory; wake-up and failover of quiesced shards",
+    "errors": "CPU cost of invalid and inline commands",
+    "bytecodes": "Python bytecodes per request",
+    "against": "throughput compared with another commit",
+}
+IMPLIED_SUBCOMMANDS = {
+    "--nodes": "cluster",
+    "--processes": "cluster",
+    "--heavy": "heavy",
+    "--latency": "latency",
+    "--channels": "channels",
+}
+"""Flags that select a subcommand when none is named, in order of precedence."""
+
+
+def select_subcommand(argv: list[str]) -> tuple[str, list[str]]:
+    """Return the subcommand and its arguments. Exits on top-level --help or an unknown subcommand."""
+    if argv and (argv[0] in ("-h", "--help") or not argv[0].startswith("-")):
+        parser = argparse.ArgumentParser(
+            prog="tools/bench",
+            description="Benchmark redraft on this machine.",
+            epilog="Run `tools/bench SUBCOMMAND --help` for its method and options.",
+        )
+        subparsers = parser.add_subparsers(dest="subcommand", metavar="SUBCOMMAND")
+        for name, summary in SUBCOMMANDS.items():
+            subparsers.add_parser(name, help=summary)
+        name, argv = parser.parse_args(argv[:1]).subcommand, argv[1:]
+    else:
+        flags = {argument.partition("=")[0] for argument in argv}
+        name = next((implied for flag, implied in IMPLIED_SUBCOMMANDS.items() if flag in flags), "node")
+    if f"--{name}" in IMPLIED_SUBCOMMANDS:  # only selects the subcommand, which has no such option
+        argv = [argument for argument in argv if argument != f"--{name}"]
+    return name, argv
+
+
+def main(argv: list[str]) -> None:
+    """Run the selected benchmark in .venv."""
+    name, arguments = select_subcommand(argv)
+    enter()
+    import_module(f"benchmarks.{name}").main(arguments)

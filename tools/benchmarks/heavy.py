@@ -1,0 +1,269 @@
+"""Compare expensive commands on large collections with Redis.
+
+Both servers hold the same collections of 200,000 members. One client repeats each command for --seconds. Reports server
+CPU time per command, which barely depends on machine load, and the maximum PING latency of another client, which does.
+To isolate the command's cost, redraft runs with `appendfsync no` and Redis without persistence.
+
+    tools/bench heavy
+    tools/bench heavy --only sort,geo --seconds 2 --json heavy.json
+"""
+
+from __future__ import annotations
+
+import multiprocessing
+import random
+import shutil
+import signal
+import sys
+import time
+from multiprocessing.connection import Connection as Pipe
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from benchmarks.common import (
+    add_json_option,
+    cpu_seconds,
+    exit_on_signals,
+    make_parser,
+    temporary_directory,
+    write_json,
+)
+from support.processes import Connection, RedisServer, ReplyError, Server
+
+PROBE_PAUSE_SECONDS = 0.0005
+MIN_RUNS = 3
+REDRAFT, REDIS = "redraft", "redis"
+
+
+class Case(NamedTuple):
+    """A named command to benchmark."""
+
+    name: str
+    words: list[bytes]
+
+
+def data(members: int) -> list[list[bytes]]:
+    """Return the commands that create the data set."""
+    chance = random.Random(1)
+    numbers = [b"member:%d" % number for number in range(members)]
+    made: list[list[bytes]] = []
+
+    def add(*head: bytes, items: list[bytes], step: int = 1) -> None:
+        for first in range(0, len(items), 1000 * step):
+            made.append([*head, *items[first : first + 1000 * step]])
+
+    add(b"SADD", b"s1", items=numbers)
+    add(b"SADD", b"s2", items=numbers[::2] + [b"other:%d" % number for number in range(members // 2)])
+    add(b"SADD", b"ints", items=[b"%d" % number for number in range(members)])
+    add(b"RPUSH", b"l", items=[b"%d" % chance.randrange(members) for _ in range(members)])
+    add(b"HSET", b"h", items=[word for each in numbers for word in (each, b"value")], step=2)
+    scores = [b"%.3f" % (chance.random() * members) for _ in numbers]
+    add(b"ZADD", b"z1", items=[word for pair in zip(scores, numbers, strict=True) for word in pair], step=2)
+    scores = [b"%d" % chance.randrange(members) for _ in numbers]
+    add(b"ZADD", b"z2", items=[word for pair in zip(scores, numbers, strict=True) for word in pair], step=2)
+    add(b"ZADD", b"lex", items=[word for each in numbers for word in (b"0", each)], step=2)
+    places = [(b"%.5f" % chance.uniform(-10, 30), b"%.5f" % chance.uniform(35, 60)) for _ in numbers]
+    add(b"GEOADD", b"geo", items=[w for p, n in zip(places, numbers, strict=True) for w in (*p, n)], step=3)
+    for first in range(0, members, 1000):
+        made.append([b"MSET", *(w for n in range(first, first + 1000) for w in (b"key:%d" % n, b"%d" % (n % 977)))])
+    for each in range(members):
+        made.append([b"XADD", b"x", b"%d-1" % (each + 1), b"field", b"value"])
+    for name in (b"bits1", b"bits2"):
+        made.append([b"SET", name, chance.randbytes(4 << 20)])
+    for name in (b"hll1", b"hll2", b"hll3"):
+        add(b"PFADD", name, items=numbers[: members // 2])
+    for name in (b"text1", b"text2"):
+        made.append([b"SET", name, bytes(chance.choices(b"abcdefgh", k=3000))])
+    return made
+
+
+def cases(members: int) -> list[Case]:
+    """Return the commands to benchmark."""
+    half = b"%d" % (members // 2)
+    listed = """
+        geo-count GEORADIUS geo 10 45 200 km COUNT 10
+        geo-any GEOSEARCH geo FROMLONLAT 10 45 BYRADIUS 200 km COUNT 10 ANY
+        geo-all GEOSEARCH geo FROMLONLAT 10 45 BYRADIUS 500 km ASC WITHDIST
+        geo-box GEOSEARCH geo FROMLONLAT 10 45 BYBOX 800 800 km
+        geo-store GEOSEARCHSTORE d geo FROMLONLAT 10 45 BYRADIUS 500 km
+        zunionstore ZUNIONSTORE d 2 z1 z2
+        zinterstore ZINTERSTORE d 2 z1 z2
+        zdiff ZDIFF 2 z1 s2
+        zintercard ZINTERCARD 2 z1 z2
+        zrange-all ZRANGE z1 0 -1
+        zrange-scores ZRANGE z1 0 -1 WITHSCORES
+        zrangebyscore ZRANGEBYSCORE z1 (1000 +inf LIMIT HALF 100
+        zrangebylex ZRANGEBYLEX lex [member:1 [member:2
+        zcount ZCOUNT z1 1000 HALF
+        zrank ZRANK z1 member:777
+        zrangestore ZRANGESTORE d z1 0 -1
+        zrandmember ZRANDMEMBER z1 1000
+        sinter SINTER s1 s2
+        sintercard SINTERCARD 2 s1 s2
+        sinterstore SINTERSTORE d s1 s2
+        sunion SUNION s1 s2
+        sunionstore SUNIONSTORE d s1 s2
+        sdiff SDIFF s1 s2
+        smembers SMEMBERS s1
+        smembers-ints SMEMBERS ints
+        srandmember SRANDMEMBER s1 1000
+        smismember SMISMEMBER s1 member:1 nobody member:3
+        sort SORT l
+        sort-limit SORT l LIMIT 0 10
+        sort-alpha SORT l ALPHA
+        sort-by SORT l BY key:* GET # GET key:* LIMIT 0 1000
+        sort-store SORT l STORE d
+        lrange-all LRANGE l 0 -1
+        lindex LINDEX l HALF
+        lpos LPOS l nobody
+        linsert LINSERT l BEFORE nobody x
+        hgetall HGETALL h
+        hkeys HKEYS h
+        hrandfield HRANDFIELD h 1000 WITHVALUES
+        xrange-all XRANGE x - +
+        xrange-part XRANGE x HALF + COUNT 100
+        keys-all KEYS *
+        keys-prefix KEYS key:1*
+        keys-infix KEYS *777*
+        scan-1000 SCAN 0 COUNT 1000
+        lcs LCS text1 text2
+        lcs-len LCS text1 text2 LEN
+        bitop-and BITOP AND d bits1 bits2
+        bitop-not BITOP NOT d bits1
+        bitcount BITCOUNT bits1
+        bitcount-bits BITCOUNT bits1 3 30000000 BIT
+        bitpos BITPOS bits1 0 3 -1
+        pfcount PFCOUNT hll1 hll2 hll3
+        pfmerge PFMERGE d hll1 hll2 hll3
+        dump-zset DUMP z1
+        copy COPY z1 d REPLACE
+        getrange GETRANGE bits1 0 -1
+    """
+    numbers = [b"%d" % number for number in range(members)]
+    found = []
+    for line in listed.strip().splitlines():
+        name, *words = line.split()
+        special = {"HALF": half, "d": b"made:" + name.encode()}
+        argv = [special.get(word, word.encode()) for word in words]
+        found.append(Case(name, argv))
+    found += [
+        Case("sadd-many", [b"SADD", b"made", *numbers]),
+        Case("zadd-many", [b"ZADD", b"zmade", *(word for each in numbers for word in (each, each))]),
+        Case("hset-many", [b"HSET", b"hmade", *(word for each in numbers for word in (each, b"v"))]),
+        Case("mset-many", [b"MSET", *(word for each in numbers for word in (b"key:" + each, b"7"))]),
+        Case("mget-many", [b"MGET", *(b"key:" + each for each in numbers)]),
+    ]
+    return found
+
+
+def probe(port: int, pipe: Pipe) -> None:
+    """PING periodically until signalled on `pipe`, then send back the maximum latency in nanoseconds."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    client, longest = Connection(port), 0
+    client(b"PING")
+    pipe.send(0)
+    while not pipe.poll(PROBE_PAUSE_SECONDS):
+        began = time.perf_counter_ns()
+        client(b"PING")
+        longest = max(longest, time.perf_counter_ns() - began)
+    pipe.send(longest)
+
+
+class Figure(NamedTuple):
+    """The result of one case on one server."""
+
+    cpu_us: float
+    """Server CPU time per command."""
+    others_ms: float
+    """Maximum PING latency of another client."""
+
+
+def measure(case: Case, port: int, pid: int, seconds: float) -> Figure:
+    """Repeat a command for `seconds` and return its cost."""
+    client = Connection(port)
+    reply = client(*case.words)
+    if isinstance(reply, ReplyError):
+        sys.exit(f"tools/bench heavy: {case.name} failed: {reply}")
+    here, there = multiprocessing.Pipe()
+    other = multiprocessing.Process(target=probe, args=(port, there), daemon=True)
+    other.start()
+    here.recv()
+    began, used, runs = time.monotonic(), cpu_seconds(pid), 0
+    while runs < MIN_RUNS or time.monotonic() - began < seconds:
+        client(*case.words)
+        runs += 1
+    used = cpu_seconds(pid) - used
+    here.send(None)
+    longest_ns = here.recv()
+    other.join()
+    client.close()
+    return Figure(used / runs * 1e6, longest_ns / 1e6)
+
+
+def load(port: int, members: int) -> None:
+    """Load the data set into a server."""
+    client = Connection(port)
+    waiting = 0
+    for words in data(members):
+        client.send(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words))
+        waiting += 1
+        if waiting == 100:
+            for _ in range(waiting):
+                client.read()
+            waiting = 0
+    for _ in range(waiting):
+        client.read()
+    client.close()
+
+
+def main(argv: list[str]) -> None:
+    """Run the benchmark and print a table."""
+    parser = make_parser("heavy", __doc__)
+    add = parser.add_argument
+    add("--members", type=int, default=200_000, help="members per collection (default %(default)s)")
+    add("--seconds", type=float, default=0.5, help="how long each command is repeated (default %(default)s)")
+    add("--only", default="", help="comma-separated name prefixes (default: all)")
+    add("--most", type=float, default=0, help="fail if any CPU ratio to Redis exceeds this value")
+    add_json_option(parser)
+    options = parser.parse_args(argv)
+    if shutil.which("redis-server") is None:
+        sys.exit("redis-server is required for the comparison; install it (Debian: redis-server)")
+    exit_on_signals()
+    wanted = tuple(options.only.split(","))
+    found: dict[str, dict[str, Any]] = {}
+    above = []
+    with temporary_directory() as directory:
+        base = Path(directory)
+        servers = {
+            REDRAFT: Server(base / REDRAFT, "--appendfsync", "no").wait_ready(),
+            REDIS: RedisServer(base / REDIS),
+        }
+        try:
+            for server in servers.values():
+                load(server.port, options.members)
+            print(f"{'':16}{'Redis':>12}{'redraft':>12}{'':>9}   max PING ms (Redis, redraft)")
+            for case in cases(options.members):
+                if not case.name.startswith(wanted):
+                    continue
+                figures = {
+                    name: measure(case, server.port, server.process.pid, options.seconds)
+                    for name, server in servers.items()
+                }
+                ours, theirs = figures[REDRAFT], figures[REDIS]
+                ratio = ours.cpu_us / theirs.cpu_us
+                print(
+                    f"{case.name:16}{theirs.cpu_us:10.0f} µs{ours.cpu_us:10.0f} µs{ratio:7.1f} ×"
+                    f"{theirs.others_ms:10.1f} {ours.others_ms:10.1f}",
+                    flush=True,
+                )
+                found[case.name] = {
+                    "ratio": ratio, **{name: figure._asdict() for name, figure in figures.items()}
+                }  # fmt: skip
+                if options.most and ratio > options.most:
+                    above.append(case.name)
+        finally:
+            for server in servers.values():
+                server.stop()
+    write_json(options.json, found)
+    if above:
+        sys.exit(f"above {options.most:g} ×: {', '.join(above)}")
