@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from redraft.config.archive_location import ArchiveLocation
 from redraft.config.file import quote, split_line
 from redraft.config.list_types import EventClasses, Ints, OutputLimitsType, Percentiles, Save, Words
 from redraft.config.options import OPTIONS
@@ -130,6 +131,7 @@ def test_rewrite_of_a_file_that_can_no_longer_be_read_changes_nothing(tmp_path: 
 
 
 SAMPLES: dict[type, list[str]] = {
+    ArchiveLocation: ["", "/backups", "s3://bucket/prefix"],
     Bool: ["yes", "no"],
     BoolFlag: ["yes", "no"],
     Memory: ["1mb", "5000000"],

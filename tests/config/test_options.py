@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from redraft.config.archive_location import ArchiveLocation
 from redraft.config.list_types import EventClasses, Ints, OutputLimitsType, Percentiles, Renames, Save, Words
 from redraft.config.options import BY_NAME, OPTIONS, SECTIONS
 from redraft.config.scalar_types import (
@@ -43,6 +44,7 @@ def test_settings_annotates_what_the_options_declare() -> None:
         Enum: "str",
         OptionalEnum: "str",
         Text: "str",
+        ArchiveLocation: "str",
         Directory: "str",
         EventClasses: "str",
         Secret: "bytes",

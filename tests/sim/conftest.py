@@ -10,7 +10,7 @@ import redraft.node.commands.all  # noqa: F401 - declares all commands in their 
 from sim import cluster
 
 CHANGED = (
-    cluster.flusher, cluster.move_pace, cluster.move_parts, cluster.move_carrier, cluster.slot_moves, cluster.turns,
+    cluster.flusher, cluster.throttle, cluster.chunks, cluster.task, cluster.slot_moves, cluster.scheduler,
 )  # fmt: skip
 """The modules whose constants `sim.cluster` sets: how much is done at once."""
 
