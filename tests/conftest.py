@@ -22,8 +22,8 @@ ROOT = Path(__file__).resolve().parents[1]
 MEMORY = Path("/dev/shm")
 MEMORY_BYTES = 4 << 30
 
-# What tests write is on no disk where there is memory for it: thousands of fsyncs are then free. A power cut is made by
-# the tests themselves (tests/storage), and tools/crash and tools/chaos have real disks.
+# Keep test files in memory where possible, which makes fsync free. tests/storage simulates power loss itself, and
+# tools/crash and tools/chaos use real disks.
 if (
     MEMORY.is_dir()
     and os.access(MEMORY, os.W_OK)
@@ -69,7 +69,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def pytest_collection_finish() -> None:
-    """Leave ten thousand tests out of each search for garbage, and search seldom."""
+    """Exclude the collected tests from garbage collection, and collect less often."""
     gc.freeze()
     gc.set_threshold(50_000)
     gc.enable()
@@ -77,7 +77,7 @@ def pytest_collection_finish() -> None:
 
 @pytest.fixture(scope="session", autouse=True)
 def preloaded() -> Iterator[None]:
-    """Servers need not load redraft, each anew."""
+    """Start servers through the fork server."""
     processes.preloaded = Preloaded()
     yield
     processes.preloaded.close()

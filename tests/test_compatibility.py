@@ -33,14 +33,14 @@ def built() -> set[str]:
     return {c.name for c in commands} | {sub.name for c in commands for sub in (c.subcommands or {}).values()}
 
 
-def test_the_document_says_what_there_is() -> None:
+def test_the_document_matches_the_command_table() -> None:
     names = built()
     for name, support in stated().items():
         assert support in {*THERE, "not yet", "not offered"}, f"{name}: {support}"
         assert (name in names) == (support in THERE), f"{name} is stated as {support}"
 
 
-def test_a_client_is_told_what_the_document_says() -> None:
+def test_client_errors_match_the_document() -> None:
     for kind, reasons in (("not yet", absent.NOT_YET), ("not offered", absent.NOT_OFFERED)):
         told = {
             name.lower().replace(" ", "|"): note.strip()

@@ -1,4 +1,4 @@
-"""What the documentation names is there."""
+"""Code and tests that the documentation refers to exist."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def test_every_test_that_is_named_exists() -> None:
         assert not name or re.search(rf"^(async )?def {name}\(", file.read_text(), re.MULTILINE), f"{path}::{name}"
 
 
-def test_every_kind_of_fault_has_a_row_in_the_report_s_words() -> None:
+def test_every_fault_kind_has_a_row_that_matches_the_report() -> None:
     """docs/testing.md shows the table that tools/chaos prints."""
     from chaos.faults import DESCRIPTIONS
 

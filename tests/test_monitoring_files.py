@@ -1,4 +1,4 @@
-"""The alerts and the dashboard of conf/ ask for metrics that there are, and each alert is explained."""
+"""The alerts and dashboard in conf/ use existing metrics, and every alert is documented."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ RULES, DASHBOARD = ROOT / "conf/prometheus/redraft.rules.yml", ROOT / "conf/graf
 
 
 @pytest.mark.parametrize("path", [RULES, DASHBOARD], ids=lambda path: path.name)
-def test_they_name_metrics_that_there_are(path: Path) -> None:
+def test_all_referenced_metrics_exist(path: Path) -> None:
     there = {each.name + ("_bucket" if each.kind == HISTOGRAM else "") for each in METRICS}
     expressions = re.findall(r'(?:expr: |"expr": ")(.*)', path.read_text())
     named = {name for each in expressions for name in re.findall(r"\b(?:redraft|process)_\w+", each)}

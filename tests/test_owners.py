@@ -1,4 +1,4 @@
-"""What others rely on in a session or a node is changed by its owner only, so that no caller has a rule to remember."""
+"""Session and node fields that carry invariants are modified only by their owner."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def facts_of_plain() -> list[str]:
     )
 
 
-def test_only_a_session_changes_what_makes_it_plain() -> None:
+def test_only_a_session_changes_its_fast_path_fields() -> None:
     facts = facts_of_plain()
     assert {"multi", "protocol", "closed"} <= set(facts)
     others = {fact: setters(fact) - {"node/clients/session.py"} for fact in facts}
@@ -72,11 +72,11 @@ def test_a_field_is_set_by_its_owner_only(field: str, owners: set[str]) -> None:
     assert setters(field) == owners
 
 
-def test_a_node_hears_from_the_owners_of_what_makes_it_plain() -> None:
+def test_a_node_is_notified_when_its_fast_path_conditions_change() -> None:
     """`composition` hands `on_mode_changed` to the pause and the observer."""
     assert files_with("on_mode_changed") == {"node/shards/context.py", "node/lifecycle.py"}
     assert files_with(r"monitors(\[|\.(pop|clear|update|setdefault))") == {"node/stats/recorder.py"}
 
 
-def test_only_who_looks_at_the_lease_or_asks_for_a_read_index_makes_a_permission() -> None:
+def test_only_lease_and_read_index_code_creates_a_read_permit() -> None:
     assert files_with(r"(?<!class )\bPermission\(") == {"node/replica/leadership.py", "node/forwarding/read_index.py"}

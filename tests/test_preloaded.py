@@ -1,4 +1,4 @@
-"""A server that a test has forked is as one that was started by its command line, but for the time that it takes."""
+"""A forked test server behaves like one started from the command line."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_a_fork_has_the_descriptors_and_signals_of_a_real_start(tmp_path: Path) 
 
 
 @pytest.mark.parametrize("environment", [None, {}], ids=["forked", "real"])
-def test_how_it_ends_is_told(tmp_path: Path, environment: dict[str, str] | None) -> None:
+def test_the_exit_status_is_reported(tmp_path: Path, environment: dict[str, str] | None) -> None:
     process = run_redraft(*CANNOT, env=environment)
     assert process.stdout is not None
     assert process.stdout.read().count("\n") == 1

@@ -3,7 +3,7 @@
 A database's usage is that of its keys and values (`values.sizes`) plus its indexes. String lengths are tracked on every
 change, which is nearly free, and allocator overhead is sampled once per second. Dicts can have twice the capacity they
 need, so their actual size is queried. `tests/commands/test_memory_usage.py` checks the estimates against Python's
-allocations, and `tests/support/truth.py` against the growth of the process.
+allocations, and `tests/support/measure_memory.py` against the growth of the process.
 
 Transient data, kept for the next flush or waiting to be freed, does not count against `maxmemory`. Redis likewise
 excludes its persistence buffers.

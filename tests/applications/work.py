@@ -1,4 +1,4 @@
-"""What the programs in Python share: the server, workers as processes, and jobs that note that they were done."""
+"""Shared helpers for the Python applications: server access, worker processes and job tracking."""
 
 import os
 import subprocess
@@ -19,7 +19,7 @@ def start(*command: str) -> subprocess.Popen[bytes]:
 
 
 def note(number: int) -> None:
-    """A job was done: a line in a file, so that nothing which is to be tried has a part in it."""
+    """Record a completed job in a file, independently of the server under test."""
     with NOTES.open("a") as file:
         file.write(f"{number}\n")
 

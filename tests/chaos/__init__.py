@@ -1,1 +1,1 @@
-"""Real nodes under real faults, and clients that write down what they were answered (`tools/chaos`)."""
+"""Fault injection on real nodes, with clients that record their histories (`tools/chaos`)."""

@@ -1,7 +1,6 @@
-"""A connection of redis-py that sends what it is told, once, and gives every reply as it came.
+"""A redis-py connection with no retries and unmodified replies.
 
-redis-py takes the first word away from errors that it knows, and retries by itself where it is let; neither would do
-for clients that must know exactly what became of a command.
+redis-py normally strips known error prefixes and retries commands, which hides a command's exact outcome.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ FIRST_WORDS: dict[type[Exception], str] = {
     exceptions.ReadOnlyError: "READONLY",
 }
 BROKEN = (exceptions.ConnectionError, exceptions.TimeoutError, OSError)
-"""Nothing more comes over the connection."""
+"""The exceptions that indicate a broken connection."""
 
 
 class Client:
@@ -57,7 +56,7 @@ class Client:
         return reply
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connection."""
         self._connection.disconnect()
 
 

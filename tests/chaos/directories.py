@@ -1,6 +1,6 @@
-"""Directories that are lost, go back to an older copy, are copied and started, or are damaged under their node.
+"""Faults that wipe, roll back, clone or corrupt a data directory.
 
-It is one at a time, so a majority has all that was ever acknowledged. What should not be is kept in `findings`.
+One node is affected at a time, so a majority keeps all acknowledged writes. Violations are collected in `findings`.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ END_SECONDS = 25.0
 CATCH_UP_SECONDS = 60.0
 REMOVALS = 20
 MEANWHILE_ENTRIES = 100
-"""So many entries a directory that goes back does not know, at least."""
+"""Minimum number of entries that a rollback loses."""
 FLIPS = 4
-"""How many bits of each file of a running node's log are turned over."""
+"""Bits flipped in each log file of a running node."""
 FOUND, REPAIRED = "the Raft log is corrupt", "Raft log rebuilt"
 
 
 class Directories:
-    """What is done to the directories of a cluster's nodes."""
+    """Injects directory faults."""
 
     def __init__(self, nodes: Nodes, members: Members, random_: random.Random) -> None:
         self._nodes = nodes
@@ -131,6 +131,6 @@ class Directories:
 
 
 def _flip(places: list[tuple[int, int]]) -> None:
-    """Turn over one bit at each place, which is a descriptor and an offset."""
+    """Flip one bit at each (descriptor, offset)."""
     for file, at in places:
         os.pwrite(file, bytes([os.pread(file, 1, at)[0] ^ 4]), at)

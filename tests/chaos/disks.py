@@ -1,4 +1,4 @@
-"""What is done to the disk of a node that does not run: it is made small, or its files are damaged."""
+"""Disk faults applied to a stopped node: limited space and file corruption."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def can_mount(directory: Path) -> bool:
 
 
 def damage(directory: Path, random_: random.Random) -> str:
-    """Turn over a few bits of one of a stopped node's files; which."""
+    """Flip a few bits in one of a stopped node's files, and report which."""
     path = random_.choice(sorted(_files(directory)))
     data = bytearray(path.read_bytes())
     places = sorted(random_.randrange(len(data)) for _ in range(random_.choice([1, 1, 8])))

@@ -1,8 +1,6 @@
-"""Whether keys lived as long as they were to, whatever the nodes' wall clocks said: in true time, which is that of the
-machine the load runs on.
+"""Checks that keys expire on time by the load generator's clock, regardless of the nodes' wall clocks.
 
-While all nodes are down, nobody keeps the state's time, and the next leader begins with what it knows of clocks then;
-lives that this fell into say nothing.
+Keys that live through a full outage are skipped, because the next leader resets the replicated clock from wall clocks.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""What is done to a cluster. Each fault begins, lasts, and is undone; at any time a majority could go on.
+"""The faults, listed in `DESCRIPTIONS`. Each is injected, held and undone, and leaves a majority able to continue.
 
-`DESCRIPTIONS` is the list. What a machine does not allow is left out (`missing` says what, and why): cuts and
-small disks take root, slow and broken disks and clocks that jump a C compiler,
-loss and delay a TUN device.
+Faults that the machine cannot support are skipped (see `missing`). Partitions and small disks need root, fsync and
+clock faults need a C compiler, and packet loss and delay need a TUN device.
 """
 
 from __future__ import annotations
@@ -196,7 +195,7 @@ class Faults:
         return event
 
     def undo(self) -> None:
-        """Everything is well again. Raises TimeoutError."""
+        """Restore the cluster to health. Raises TimeoutError."""
         self._nodes.network.heal()
         for node, disk in sorted(self._small.items()):
             if self._nodes.runs(node):
@@ -216,7 +215,7 @@ class Faults:
             disk.unmount()
         self._small.clear()
 
-    # Whom.
+    # Target selection.
 
     def _leader(self) -> int:
         return self._nodes.leader() or self._random.choice(self._nodes.ids)
@@ -426,7 +425,7 @@ class Faults:
     # Members.
 
     def _island(self) -> str:
-        """Jepsen's: who is alone must not be able to make itself a cluster of one."""
+        """From Jepsen: an isolated node must not be able to shrink the cluster to itself."""
         leader = self._leader()
         others = [node for node in self._nodes.ids if node != leader]
         self._part({leader})

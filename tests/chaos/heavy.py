@@ -1,6 +1,6 @@
-"""What is heavy and no fault: large values, commands that take long, floods.
+"""Heavy load: large values, slow commands and floods.
 
-No node may lose anything by it, and none may end; what it costs the other clients is seen in the report.
+No node may lose data or exit. The report shows the impact on other clients.
 """
 
 from __future__ import annotations

@@ -1,16 +1,13 @@
-"""Clients that work on few keys at once, all the time, and write down what they asked and what they were answered.
+"""Concurrent clients that work on a few keys and record their histories.
 
-Most of what they do is an operation on one key, for the search for a linear order; the rest are transactions that
-append to several lists and read them, for the search for cycles; or keys that expire, which must live as long as they
-were to (`linearizability.lifetimes`), by a clock that is right.
+Single-key operations are checked for linearizability, list-append transactions for dependency cycles, and expiring keys
+for their lifetimes (`linearizability.lifetimes`). Errors are classified as follows:
 
-What an error tells:
+* `CLUSTERDOWN`, `LOADING`, `MOVED` and similar: not executed, so omitted from the history.
+* `UNKNOWN`, a timeout or a broken connection: may have been executed, or may be later. Such reads are omitted.
+* Any other error is a finding.
 
-* `CLUSTERDOWN`, `LOADING`, `MOVED` and the like: it was not executed. It is no part of the history.
-* `UNKNOWN`, a time-out, a broken connection: it may have been executed, now or later. Of a read, nothing is to be told.
-* any other error is none that a client should ever see here, and is a finding.
-
-Keys are changed every few seconds, so that each has a history short enough to be searched.
+Keys are rotated every few seconds to keep each history short enough to check.
 """
 
 from __future__ import annotations
@@ -128,7 +125,7 @@ class Load:
         self.acknowledged.append((return_ns / 1e9, (return_ns - call_ns) / 1e9))
 
     def failed(self, text: str, *, unexpected: bool = False) -> None:
-        """An operation has none."""
+        """Record an operation that got no result."""
         with self._lock:
             self.errors[text.split(" ", 1)[0]] += 1
             if unexpected:

@@ -1,7 +1,7 @@
-"""Changing a cluster's members while it works: nodes are removed, join, and take each other's place.
+"""Removes, adds and replaces members of a running cluster.
 
-Whatever a fault has done, `reconcile` brings the cluster back to its size: who is not in the table any more must have
-ended by itself, since it is told; others join in its stead. What should not be is kept in `findings`.
+After a fault, `reconcile` restores the cluster's size: removed nodes must have exited on their own, and new ones join.
+Violations are collected in `findings`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from chaos.nodes import Nodes
 from support.processes import ReplyError
 
 CHANGE_SECONDS = 12.0
-"""A node waits ten for a change to be carried out."""
+"""A node waits ten seconds for a membership change."""
 SETTLE_SECONDS = 40.0
 NOT_DONE = ("ERR ", "CLUSTERDOWN ", "LOADING ")
 """How the answers begin that say for certain that nothing has changed."""

@@ -1,9 +1,8 @@
-"""A network for nodes: each in a namespace of its own on one bridge, so that any of them can be cut off from any other.
+"""Puts each node in its own network namespace on one bridge, so that any pair can be partitioned.
 
-A cut is a blackhole route in the sender's namespace: what goes one way is dropped, and nobody is told. Trouble (packets
-lost and late) is a road through this process (`relay`) for all that nodes send each other. Clients are in
-the namespace that this process is in, and reach every node whatever is cut. Where namespaces cannot be made (it takes
-root and iproute2) all nodes are on 127.0.0.1, and nothing can be cut.
+A partition is a blackhole route in the sender's namespace, which silently drops one direction. For packet loss and
+delay, peer traffic is routed through this process (`relay`). Clients always reach every node. Without root and
+iproute2, all nodes use 127.0.0.1 and partitions are unavailable.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from support.processes import free_port
 
 
 class NoCutsError(Exception):
-    """Nothing can be cut here."""
+    """This machine does not support partitions."""
 
 
 def _ip(*words: str) -> None:
@@ -26,7 +25,7 @@ def _ip(*words: str) -> None:
 
 
 class Network:
-    """Places for nodes, by their ids."""
+    """Network locations of the nodes, by id."""
 
     can_cut = False
     can_trouble = False

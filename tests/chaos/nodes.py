@@ -1,8 +1,7 @@
-"""The nodes of a cluster as processes: started, killed, stopped for a while, started again; each with its own disk.
+"""Starts, kills, pauses and restarts the node processes of a cluster.
 
-Nodes are numbered as they are made. The first ones begin the cluster together; later ones join it, and the cluster
-gives them an id of its own, which their directory tells (`id_of`). A node that ends although nobody has ended it, and
-nothing was done to it that would end it, is a finding (`surprises`).
+Nodes are numbered in creation order. The first ones bootstrap the cluster; later ones join and are assigned an id
+(`id_of`). An unexpected exit is a finding (`surprises`).
 """
 
 from __future__ import annotations
@@ -159,7 +158,7 @@ class Nodes:
                 self.start(node)
 
     def pid(self, node: int) -> int:
-        """Of its process."""
+        """The node's process id."""
         return self._processes[node].pid
 
     def runs(self, node: int) -> bool:

@@ -1,4 +1,4 @@
-"""A run as a picture: acknowledged writes and what they took, over time, with the faults as shaded spans."""
+"""Plots write throughput and latency over time, with faults shaded."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Replicas of shards that are given to other nodes while nodes are killed: what is on its way when that happens."""
+"""Moves replicas between nodes and kills nodes during the moves."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A run: a cluster, a load, faults one after the other, and what is to be said of it."""
+"""One chaos run: a cluster under load, a sequence of faults, and a verdict."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ REST_SECONDS = 1.0
 
 
 class Outcome(NamedTuple):
-    """What became of a run."""
+    """The result of a run."""
 
     page: str
     figures: dict[str, Any]

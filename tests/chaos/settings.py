@@ -1,4 +1,4 @@
-"""Settings that differ between nodes, and change: at a start, and by CONFIG SET. No promise rests on them."""
+"""Varies settings between nodes, on restart and by CONFIG SET. No guarantee depends on them."""
 
 from __future__ import annotations
 

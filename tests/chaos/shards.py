@@ -19,7 +19,7 @@ SETTLE_SECONDS = 60.0
 
 
 class Shards:
-    """Of one cluster, which is founded with so many."""
+    """The shards of one cluster."""
 
     def __init__(self, nodes: Nodes, count: int) -> None:
         self._nodes = nodes

@@ -1,6 +1,6 @@
-"""What is to be said of a run: violations, outages, errors; as a page for people and as JSON.
+"""Reports a run's violations, outages and errors, as text and JSON.
 
-The page's first lines and its table are those of docs/testing.md.
+docs/testing.md reproduces the first lines and the table.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ LOG_WORDS = ("Traceback", "internal error", "Error:")
 EXPECTED_LINES = ("Input/output error", "the disk", "fsync", "No space left")
 """But not in a line that tells of a disk that was made to fail."""
 AFTER_SECONDS = 3.0
-"""How long after its end a fault is still answered for."""
+"""How long after a fault ends an outage is still attributed to it."""
 LULL_SECONDS = 0.25
 """As long as this there may be no write by chance: what has lasted no longer when a fault begins is that fault's."""
 

@@ -8,14 +8,14 @@ import pytest
 
 from redraft.values import codec
 from support.processes import RedisServer
-from support.shell import AnyShell, Crowd, RealShell, Shell
+from support.shell import AnyShell, FakeCollection, RealShell, Shell
 
 
 @pytest.fixture(autouse=True)
-def crowd(monkeypatch: pytest.MonkeyPatch) -> type[Crowd]:
+def crowd(monkeypatch: pytest.MonkeyPatch) -> type[FakeCollection]:
     """A collection type, known to the codec while the test runs."""
-    monkeypatch.setitem(codec.COLLECTIONS, Crowd.tag, Crowd)
-    return Crowd
+    monkeypatch.setitem(codec.COLLECTIONS, FakeCollection.tag, FakeCollection)
+    return FakeCollection
 
 
 @pytest.fixture

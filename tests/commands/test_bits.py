@@ -62,7 +62,7 @@ def test_only_zero_and_one_are_bits(either: AnyShell, bit: str) -> None:
     assert either.error("SETBIT", "k", 0, bit) == "ERR bit is not an integer or out of range"
 
 
-def test_what_is_no_string_has_no_bits(either: AnyShell) -> None:
+def test_bit_commands_reject_other_types(either: AnyShell) -> None:
     either.put_collection(b"c")
     for line in (
         "SETBIT c 0 1", "GETBIT c 0", "BITCOUNT c", "BITPOS c 1", "BITOP AND k c", "BITOP NOT k c", "BITFIELD c",
@@ -171,7 +171,7 @@ def test_a_string_goes_on_with_zeros_unless_its_range_has_an_end(either: AnyShel
         ("BITFIELD_RO k SET u8 0 1", "ERR BITFIELD_RO only supports the GET subcommand"),
     ],
 )
-def test_what_is_refused(either: AnyShell, line: str, text: str) -> None:
+def test_invalid_arguments_are_rejected(either: AnyShell, line: str, text: str) -> None:
     either.run("SET k abc")
     assert either.error(*line.split()) == text
     assert either.run("GET k") == b"abc"

@@ -1,4 +1,4 @@
-"""What is left of a blocking command's time when it is asked again."""
+"""The remaining timeout of a retried blocking command."""
 
 from __future__ import annotations
 
@@ -21,5 +21,5 @@ from redraft.commands.blocking_pops import with_remaining_timeout
         ("XREAD COUNT 2 block 300 STREAMS s 1-1", 100, "XREAD COUNT 2 block 200 STREAMS s 1-1"),
     ],
 )
-def test_a_command_that_is_asked_again_has_what_is_left_of_its_time(line: str, passed_ms: int, again: str) -> None:
+def test_a_retried_command_keeps_its_remaining_timeout(line: str, passed_ms: int, again: str) -> None:
     assert with_remaining_timeout(line.encode().split(), passed_ms) == again.encode().split()

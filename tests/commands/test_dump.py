@@ -1,4 +1,4 @@
-"""DUMP and RESTORE: a value goes into a payload and comes back, in Redis's words where it does not."""
+"""DUMP and RESTORE round trips, and their errors."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_a_string_that_was_changed_in_place_is_dumped(shell: Shell) -> None:
     assert shell("DUMP", "k") == payload.seal(b"\x00\xc0\x0c")
 
 
-def test_what_was_restored_is_independent(shell: Shell) -> None:
+def test_a_restored_value_is_independent_of_the_original(shell: Shell) -> None:
     shell("RPUSH", "k", "a")
     shell("RESTORE", "twin", 0, shell("DUMP", "k"))
     shell("RPUSH", "twin", "b")
@@ -70,7 +70,7 @@ def test_what_was_restored_is_independent(shell: Shell) -> None:
     assert shell("LRANGE", "twin", 0, -1) == [b"a", b"b"]
 
 
-def test_a_zero_below_zero_is_restored_as_zero(shell: Shell) -> None:
+def test_negative_zero_is_restored_as_zero(shell: Shell) -> None:
     body = b"\x05\x01\x01m" + bytes(7) + b"\x80"
     assert shell("RESTORE", "k", 0, payload.seal(body)) == OK
     assert repr(shell("ZSCORE", "k", "m")) == "0.0"
@@ -80,7 +80,7 @@ def test_a_key_that_is_not_there_has_no_payload(either: AnyShell) -> None:
     assert either("DUMP", "none") is None
 
 
-def test_a_due_key_has_no_payload_and_is_in_nobodys_way(shell: Shell) -> None:
+def test_an_expired_key_has_no_payload_and_does_not_block_restore(shell: Shell) -> None:
     shell("SET", "k", "old", "PX", 10)
     shell.now_ms += 10
     assert shell("DUMP", "k") is None
@@ -126,7 +126,7 @@ def test_a_due_key_has_no_payload_and_is_in_nobodys_way(shell: Shell) -> None:
         ("ERR wrong number of arguments for 'restore' command", ["k", 0]),
     ],
 )
-def test_a_refusal_is_worded_as_redis_words_it(either: AnyShell, error: str, arguments: list[Any]) -> None:
+def test_errors_match_redis(either: AnyShell, error: str, arguments: list[Any]) -> None:
     either("SET", "taken", "old")
     assert either.error("RESTORE", *arguments) == error
     assert either("GET", "taken") == b"old"
@@ -138,7 +138,7 @@ def test_a_refusal_is_worded_as_redis_words_it(either: AnyShell, error: str, arg
     [["REPLACE"], ["replace", "ABSTTL"], ["IDLETIME", 0], ["idletime", 1 << 40, "IDLETIME", 2], ["FREQ", 255],
      ["FREQ", 0, "REPLACE", "FREQ", 1, "REPLACE"], ["ABSTTL"]],
 )  # fmt: skip
-def test_options_that_ask_for_nothing_are_taken(either: AnyShell, options: list[Any]) -> None:
+def test_options_without_effect_are_accepted(either: AnyShell, options: list[Any]) -> None:
     assert either("RESTORE", "k", 0, TEXT, *options) == OK
     assert either("GET", "k") == b"hello"
     assert either("TTL", "k") == -1
@@ -163,7 +163,7 @@ def test_a_time_to_live_counts_from_now_in_milliseconds(shell: Shell) -> None:
     assert shell("DUMP", "k") == TEXT
 
 
-def test_what_would_be_due_at_once_is_not_made_and_what_it_replaces_goes(either: AnyShell) -> None:
+def test_restoring_an_expired_value_only_deletes_the_replaced_key(either: AnyShell) -> None:
     assert either("RESTORE", "k", 1, TEXT, "ABSTTL") == OK
     assert either("EXISTS", "k") == 0
     either("SET", "k", "old")
@@ -171,14 +171,14 @@ def test_what_would_be_due_at_once_is_not_made_and_what_it_replaces_goes(either:
     assert either("EXISTS", "k") == 0
 
 
-def test_a_time_to_live_past_all_time_is_over(either: AnyShell) -> None:
+def test_an_overflowing_ttl_counts_as_expired(either: AnyShell) -> None:
     assert either("RESTORE", "k", (1 << 63) - 1, TEXT) == OK
     assert either("EXISTS", "k") == 0
     assert either("RESTORE", "k", (1 << 63) - 1, TEXT, "ABSTTL") == OK
     assert either("PEXPIRETIME", "k") == (1 << 63) - 1
 
 
-def test_a_value_that_is_not_well_keeps_the_old_one(shell: Shell) -> None:
+def test_a_corrupt_payload_leaves_the_old_value(shell: Shell) -> None:
     shell("SET", "k", "old", "PX", 100)
     assert shell.error("RESTORE", "k", 0, payload.seal(b"\x01"), "REPLACE") == BAD_DATA
     assert shell("GET", "k") == b"old"
@@ -190,7 +190,7 @@ def test_a_value_that_is_not_well_keeps_the_old_one(shell: Shell) -> None:
 
 @given(damaged_bodies() | contents.map(encode))
 @settings(max_examples=tries(150), deadline=None, suppress_health_check=[HealthCheck.too_slow])
-def test_what_is_restored_keeps_its_invariants_and_is_the_same_from_disk(body: bytes) -> None:
+def test_a_restored_value_keeps_its_invariants_and_survives_a_reload(body: bytes) -> None:
     try:
         value: Any = value_of(decode(body), DEFAULT)
     except PayloadError:

@@ -53,7 +53,7 @@ def test_a_deadline_that_is_past_deletes_the_key(either: AnyShell, setter: str, 
     assert either(setter, "k", number) == 0
 
 
-def test_the_present_is_past(shell: Shell) -> None:
+def test_a_deadline_equal_to_now_has_expired(shell: Shell) -> None:
     shell("SET", "k", "v")
     assert shell("PEXPIREAT", "k", shell.now_ms) == 1
     assert shell.in_memory() == []
@@ -122,7 +122,7 @@ def test_a_deadline_that_is_past_deletes_only_where_the_condition_holds(either: 
 
 
 @pytest.mark.parametrize("setter", SETTERS)
-def test_a_key_that_is_due_gets_no_new_life(shell: Shell, setter: str) -> None:
+def test_an_expired_key_cannot_be_given_a_new_ttl(shell: Shell, setter: str) -> None:
     shell("SET", "k", "v", "PX", 10)
     shell.now_ms += 10
     assert shell(setter, "k", FAR_MS) == 0
@@ -166,7 +166,7 @@ def test_expiretime_is_the_deadline_rounded_to_the_nearest_second(
 
 
 @pytest.mark.parametrize("question", ["TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME"])
-def test_what_has_no_deadline_and_what_is_no_key_have_answers_of_their_own(either: AnyShell, question: str) -> None:
+def test_persistent_and_missing_keys_have_distinct_replies(either: AnyShell, question: str) -> None:
     either("SET", "k", "v")
     either("SET", "due", "v", "PXAT", 1)
     assert [either(question, key) for key in ("k", "none", "due")] == [-1, -2, -2]
@@ -208,7 +208,7 @@ def test_times_to_live_count_down(either: AnyShell) -> None:
         *((f"{question} k k", arity(question.lower())) for question in ("TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME")),
     ],
 )
-def test_what_is_refused_is_refused_in_the_words_of_redis(either: AnyShell, line: str, text: str) -> None:
+def test_errors_match_redis(either: AnyShell, line: str, text: str) -> None:
     either("SET", "k", "v")
     assert either.error(*words(line)) == text
     assert either("PTTL", "k") == -1
@@ -217,7 +217,7 @@ def test_what_is_refused_is_refused_in_the_words_of_redis(either: AnyShell, line
 # What a deadline hides, until somebody removes it.
 
 
-def test_reads_hide_what_is_due_and_leave_it_and_writes_remove_it(shell: Shell) -> None:
+def test_reads_hide_expired_keys_and_writes_remove_them(shell: Shell) -> None:
     shell("SET", "due", "v", "PX", 1)
     shell("SET", "k", "v")
     shell.now_ms += 1
@@ -239,7 +239,7 @@ def test_reads_hide_what_is_due_and_leave_it_and_writes_remove_it(shell: Shell) 
     assert shell("DBSIZE") == 1
 
 
-def test_reaping_removes_what_is_due_the_earliest_first(shell: Shell) -> None:
+def test_active_expiry_removes_the_earliest_keys_first(shell: Shell) -> None:
     for number in (3, 1, 2, 50):
         shell("SET", f"k{number}", "v", "PX", number)
     shell("SET", "k", "v")
@@ -253,7 +253,7 @@ def test_reaping_removes_what_is_due_the_earliest_first(shell: Shell) -> None:
     assert shell.context.db.expired == 3
 
 
-def test_reaping_is_of_the_selected_database(shell: Shell) -> None:
+def test_active_expiry_affects_only_the_selected_database(shell: Shell) -> None:
     for database in (0, 1):
         shell.select(database)
         shell("SET", "k", "v", "PX", 1)
@@ -263,13 +263,13 @@ def test_reaping_is_of_the_selected_database(shell: Shell) -> None:
     assert shell.in_memory() == [b"k"]
 
 
-def test_reaping_takes_a_number_of_keys(shell: Shell) -> None:
+def test_active_expiry_takes_a_key_count(shell: Shell) -> None:
     assert shell.error("REDRAFT", "REAP", "x") == NOT_AN_INTEGER
     assert shell.error("REDRAFT", "REAP", -1) == "ERR value is out of range, must be positive"
     assert shell.error("REDRAFT", "REAP") == arity("redraft|reap")
 
 
-def test_time_that_goes_back_shows_a_key_again_that_nobody_removed(shell: Shell) -> None:
+def test_an_unremoved_expired_key_reappears_if_time_goes_back(shell: Shell) -> None:
     """Entries never do that; a read on a leader whose clock was put back must still not fail."""
     assert shell("SET", "k", "v", "PX", 10) == OK
     shell.now_ms += 10

@@ -120,7 +120,7 @@ def test_areas_are_searched(sicily: AnyShell, options: str, found: list[Any]) ->
         assert plain(sicily.run(f"GEORADIUS_RO sicily 15 37 {older}")) == found
 
 
-def test_any_takes_what_comes_first(sicily: AnyShell) -> None:
+def test_the_any_option_returns_the_first_matches(sicily: AnyShell) -> None:
     found = sicily.run("GEOSEARCH sicily FROMLONLAT 15 37 BYRADIUS 200 km COUNT 1 ANY")
     assert len(found) == 1
     assert found[0] in (b"Palermo", b"Agrigento", b"Catania")
@@ -135,7 +135,7 @@ def test_the_centre_may_be_a_member(sicily: AnyShell) -> None:
         assert sicily.error(*line.split()) == "ERR could not decode requested zset member"
 
 
-def test_what_was_found_is_stored_with_its_scores_or_distances(sicily: AnyShell) -> None:
+def test_search_results_are_stored_with_scores_or_distances(sicily: AnyShell) -> None:
     sicily.run("SET to text EX 100")
     assert sicily.run("GEOSEARCHSTORE to sicily FROMLONLAT 15 37 BYRADIUS 100 km") == 1
     assert sicily.run("GEOHASH to Catania") == [b"sqdtr74hyu0"]
@@ -201,7 +201,7 @@ def test_members_are_added_by_the_rules_of_zadd(sicily: AnyShell) -> None:
         ),
     ],
 )  # fmt: skip
-def test_what_is_refused(either: AnyShell, line: str, text: str) -> None:
+def test_invalid_arguments_are_rejected(either: AnyShell, line: str, text: str) -> None:
     either("GEOADD", "k", *POSITIONS["Palermo"], "Palermo")
     assert either.error(*line.split()) == text
     assert either.run("ZCARD k") == 1

@@ -112,7 +112,7 @@ def test_what_pfdebug_shows(either: AnyShell) -> None:
         b"HYLL\x00" + EMPTY[5:16] + bytes(12287),
     ],
 )  # fmt: skip
-def test_a_string_that_is_none_is_refused(either: AnyShell, value: bytes) -> None:
+def test_a_string_that_is_not_a_hyperloglog_is_rejected(either: AnyShell, value: bytes) -> None:
     either("SET", "k", value)
     for line in ("PFADD k a", "PFADD k", "PFCOUNT k", "PFCOUNT none k", "PFMERGE k", "PFMERGE to k"):
         assert either.error(*line.split()) == NOT_ONE, line

@@ -86,7 +86,7 @@ def arity(name: str) -> str:
         ("SCAN 0 COUNT x MATCH", NOT_AN_INTEGER),
     ],
 )
-def test_what_is_refused_is_refused_in_the_words_of_redis(either: AnyShell, line: str, text: str) -> None:
+def test_errors_match_redis(either: AnyShell, line: str, text: str) -> None:
     either("SET", "k", "v")
     either("SET", "due", "v", "PXAT", 1)
     assert either.error(*words(line)) == text
@@ -158,7 +158,7 @@ LOSSES = [
 
 
 @pytest.mark.parametrize("line", LOSSES)
-def test_a_large_collection_that_its_key_loses_is_freed_in_slices(shell: Shell, line: str) -> None:
+def test_a_discarded_large_collection_is_freed_incrementally(shell: Shell, line: str) -> None:
     large = crowded(shell)
     shell("SADD", "small", "1")
     assert not isinstance(shell.run(line), CommandError)
@@ -167,7 +167,7 @@ def test_a_large_collection_that_its_key_loses_is_freed_in_slices(shell: Shell, 
     assert len(large) == 0
 
 
-def test_a_large_collection_that_is_due_is_freed_in_slices(shell: Shell) -> None:
+def test_an_expired_large_collection_is_freed_incrementally(shell: Shell) -> None:
     large = crowded(shell)
     shell("PEXPIRE", "large", 100)
     shell.now_ms += 100
@@ -177,7 +177,7 @@ def test_a_large_collection_that_is_due_is_freed_in_slices(shell: Shell) -> None
 
 
 @pytest.mark.parametrize("line", ["RENAME large other", "MOVE large 1", "SORT large BY nosort", "COPY large other"])
-def test_a_large_collection_that_a_key_keeps_is_whole(shell: Shell, line: str) -> None:
+def test_a_large_collection_still_in_use_stays_intact(shell: Shell, line: str) -> None:
     large = crowded(shell)
     shell.run(line)
     free_some(shell)
@@ -224,7 +224,7 @@ def test_renaming_a_key_to_itself_does_nothing(either: AnyShell) -> None:
     assert either("PEXPIRETIME", "a") == FAR_MS
 
 
-def test_renamenx_leaves_a_key_that_is_there_and_takes_the_place_of_one_that_is_due(either: AnyShell) -> None:
+def test_renamenx_keeps_a_live_key_and_replaces_an_expired_one(either: AnyShell) -> None:
     either("MSET", "a", 1, "b", 2)
     either("SET", "due", "v", "PXAT", 1)
     assert either("RENAMENX", "a", "b") == 0
@@ -268,7 +268,7 @@ def test_a_copy_replaces_only_when_it_is_told_to(either: AnyShell) -> None:
     assert either("GET", "b") == b"1"
 
 
-def test_a_copy_of_a_key_that_is_due_is_none(either: AnyShell) -> None:
+def test_an_expired_key_is_not_copied(either: AnyShell) -> None:
     either("SET", "due", "v", "PXAT", 1)
     assert either("COPY", "due", "b") == 0
     assert either("EXISTS", "b") == 0
@@ -369,7 +369,7 @@ def test_swapped_databases_have_each_other_s_keys(either: AnyShell) -> None:
 # Looking through keys.
 
 
-def test_keys_are_answered_in_order_without_the_due_ones(shell: Shell) -> None:
+def test_keys_are_returned_in_order_without_expired_ones(shell: Shell) -> None:
     for key in (b"b", b"a", b"\xff", b"", b"B"):
         shell("SET", key, "v")
     shell("SET", "due", "v", "PX", 1)
@@ -408,7 +408,7 @@ def test_randomkey_answers_some_key_that_is_there(either: AnyShell) -> None:
     assert either("RANDOMKEY") is None, "what is due is not there"
 
 
-def test_randomkey_finds_the_one_key_among_many_that_are_due(shell: Shell) -> None:
+def test_randomkey_finds_the_only_live_key_among_expired_ones(shell: Shell) -> None:
     for number in range(2000):
         shell.context.db.put(b"%d" % number, b"")
         shell.context.db.set_deadline(b"%d" % number, shell.now_ms)

@@ -1,6 +1,7 @@
-"""What is said that keys take is what Python's allocators give out for them, within a tenth.
+"""Reported memory usage is within 10% of what Python allocates.
 
-`PYTHONPATH=tests python -m support.truth 1000000` compares it with what a process grows by."""
+`PYTHONPATH=tests python -m support.measure_memory 1000000` compares it with process growth.
+"""
 
 from __future__ import annotations
 
@@ -85,14 +86,14 @@ def figures(name: str, keys: int, number: int, size: int, key_bytes: int) -> tup
 
 
 @pytest.mark.parametrize(("name", "shape"), CASES)
-def test_what_is_said_is_a_tenth_off_at_most(name: str, shape: tuple[int, int, int, int]) -> None:
+def test_reported_usage_is_within_ten_percent(name: str, shape: tuple[int, int, int, int]) -> None:
     said, usages, taken = figures(name, *shape)
     assert abs(said / taken - 1) < TENTH
     assert abs(usages / taken - 1) < TENTH
 
 
 @pytest.mark.parametrize("name", ["list", "hash", "set", "zset", "stream"])
-def test_one_large_member_is_not_taken_for_many(name: str) -> None:
+def test_one_large_member_does_not_inflate_the_estimate(name: str) -> None:
     """Else all other keys would be evicted."""
     member = Member().lead()
     for first, number, size in ((0, 1, 1_000_000), (1, 5000, 8)):

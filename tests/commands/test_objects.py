@@ -75,7 +75,7 @@ def test_small_integers_are_shared(either: AnyShell, value: str, count: int) -> 
 
 
 @pytest.mark.parametrize("question", ["ENCODING", "REFCOUNT", "IDLETIME", "FREQ", "encoding"])
-def test_there_is_nothing_to_tell_about_no_key(either: AnyShell, question: str) -> None:
+def test_a_missing_key_returns_nil(either: AnyShell, question: str) -> None:
     either("SET", "due", "v", "PXAT", 1)
     assert either("OBJECT", question, "none") is None
     assert either("OBJECT", question, "due") is None
@@ -106,7 +106,7 @@ def test_idle_time_is_not_kept(either: AnyShell) -> None:
         ("MEMORY USAGE k SAMPLES 1 what", SYNTAX),
     ],
 )
-def test_what_is_refused_is_refused_in_the_words_of_redis(either: AnyShell, line: str, text: str) -> None:
+def test_errors_match_redis(either: AnyShell, line: str, text: str) -> None:
     either("SET", "k", "v")
     assert either.error(*words(line)) == text
 
@@ -125,7 +125,7 @@ def test_the_memory_of_a_collection_is_what_it_says(shell: Shell) -> None:
     assert shell("MEMORY", "USAGE", "d") == shell("MEMORY", "USAGE", "c") + 1000
 
 
-def test_what_is_due_takes_no_memory(shell: Shell) -> None:
+def test_an_expired_key_reports_no_memory_usage(shell: Shell) -> None:
     """Redis still answers its size."""
     shell("SET", "due", "v", "PXAT", 1)
     assert shell("MEMORY", "USAGE", "due") is None

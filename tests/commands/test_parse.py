@@ -52,7 +52,7 @@ def test_a_double_is_what_strtod_reads(text: bytes, number: float) -> None:
 
 
 @pytest.mark.parametrize("text", NO_DOUBLES)
-def test_what_strtod_does_not_read_whole_or_without_loss_is_no_double(text: bytes) -> None:
+def test_a_double_that_strtod_parses_partly_or_with_loss_is_rejected(text: bytes) -> None:
     with pytest.raises(CommandError) as caught:
         parse.floating(text)
     assert caught.value.text == errors.NOT_A_FLOAT
@@ -64,7 +64,7 @@ def test_a_cursor_is_what_strtoul_reads(text: bytes, number: int) -> None:
 
 
 @pytest.mark.parametrize("text", NO_CURSORS)
-def test_what_strtoul_does_not_read_whole_is_no_cursor(text: bytes) -> None:
+def test_a_cursor_that_strtoul_parses_only_partly_is_rejected(text: bytes) -> None:
     with pytest.raises(CommandError) as caught:
         parse.cursor(text)
     assert caught.value.text == "ERR invalid cursor"

@@ -1,4 +1,4 @@
-"""SCAN, and the scans of collections: whoever is there from the first call to the last is answered."""
+"""SCAN and the collection scans return every element that exists for the whole iteration."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def fill(shell: AnyShell, count: int) -> list[bytes]:
 
 
 @pytest.mark.parametrize("count", [1, 3, 10, 99, 100, 101, 10_000])
-def test_a_walk_answers_every_key_once(either: AnyShell, count: int) -> None:
+def test_a_full_scan_returns_every_key_once(either: AnyShell, count: int) -> None:
     expected = fill(either, 100)
     found = [key for keys in scan(either, "COUNT", count) for key in keys]
     assert sorted(found) == sorted(expected)
@@ -63,7 +63,7 @@ def test_a_pattern_with_which_few_keys_begin_is_answered_at_once(shell: Shell) -
     assert shell("SCAN", 0, "MATCH", "zebra*", "COUNT", 1) == [b"0", []]
 
 
-def test_a_walk_may_be_of_one_type(either: AnyShell) -> None:
+def test_a_scan_can_filter_by_type(either: AnyShell) -> None:
     either("MSET", "a", 1, "b", 2)
     either.put_collection(b"c")
     either("SET", "due", "v", "PXAT", 1)
@@ -73,13 +73,13 @@ def test_a_walk_may_be_of_one_type(either: AnyShell) -> None:
 
 
 @pytest.mark.parametrize("cursor", ["18446744073709551615", "-1", "", str(scan_index.POSITIONS)])
-def test_a_cursor_that_no_scan_answers_starts_over(shell: Shell, cursor: str) -> None:
+def test_an_unknown_cursor_restarts_the_scan(shell: Shell, cursor: str) -> None:
     shell("MSET", "a", 1, "b", 2)
     assert shell("SCAN", cursor)[1] == [b"a", b"b"]
 
 
 @pytest.mark.parametrize("cursor", ["x", "1x", "18446744073709551616", "1.5"])
-def test_what_is_no_cursor_is_refused(either: AnyShell, cursor: str) -> None:
+def test_an_invalid_cursor_is_rejected(either: AnyShell, cursor: str) -> None:
     assert either.error("SCAN", cursor) == "ERR invalid cursor"
 
 
@@ -96,14 +96,14 @@ def test_the_keys_around_a_cursor_may_be_deleted(shell: Shell) -> None:
     assert shell("SCAN", cursor)[1] == sorted(names[11:20])
 
 
-def test_a_walk_goes_on_in_a_database_that_was_emptied(shell: Shell) -> None:
+def test_a_scan_continues_after_the_database_is_flushed(shell: Shell) -> None:
     fill(shell, 30)
     cursor, _ = shell("SCAN", 0)
     shell("FLUSHDB")
     assert shell("SCAN", cursor) == [b"0", []]
 
 
-class Crowd:
+class FakeCollection:
     """A database that changes while it is scanned, and what stays in it."""
 
     def __init__(self, shell: Shell, rng: random.Random) -> None:
@@ -147,7 +147,7 @@ class Crowd:
 
 
 @pytest.mark.parametrize("seed", range(tries(4)))
-def test_a_walk_answers_every_key_that_is_there_throughout(
+def test_a_scan_returns_every_key_that_exists_throughout(
     shell: Shell, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     """Whatever happens meanwhile, and with another COUNT at each call; and it answers no key that is not there."""
@@ -158,7 +158,7 @@ def test_a_walk_answers_every_key_that_is_there_throughout(
     monkeypatch.setattr(scan_index, "DELETIONS_PER_SWEEP", 5)
     monkeypatch.setattr(scan_index, "SWEPT_KEYS", 20)
     monkeypatch.setattr(keys, "SCAN_BUDGET_KEYS", rng.choice([1, 60]))
-    crowd = Crowd(shell, rng)
+    crowd = FakeCollection(shell, rng)
     for _ in range(60):
         crowd.change()
     pattern, first = rng.choice([(b"*", b""), (b"a:*", b"a:"), (b"{a}*", b"{a}")])

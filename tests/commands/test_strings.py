@@ -133,7 +133,7 @@ ON_NO_KEY = [
 
 @pytest.mark.parametrize("before", ["none", "due"])
 @pytest.mark.parametrize(("line", "reply", "value"), ON_NO_KEY)
-def test_a_command_on_a_key_that_is_due_is_one_on_no_key(
+def test_an_expired_key_is_treated_as_missing(
     either: AnyShell, before: str, line: str, reply: object, value: bytes | None
 ) -> None:
     if before == "due":
@@ -144,7 +144,7 @@ def test_a_command_on_a_key_that_is_due_is_one_on_no_key(
 
 
 @pytest.mark.parametrize(("line", "reply", "value"), ON_NO_KEY)
-def test_a_write_of_a_due_key_leaves_nothing_of_it_in_memory(
+def test_writing_an_expired_key_frees_its_old_value(
     shell: Shell, line: str, reply: object, value: bytes | None
 ) -> None:
     shell("SET", "k", "77", "PX", 10)
@@ -281,7 +281,7 @@ def test_the_farthest_deadline_is_the_end_of_64_bits(shell: Shell, unit: str) ->
         ("INCRBYFLOAT k -INFINITY", NAN),
     ],
 )
-def test_what_is_refused_is_refused_in_the_words_of_redis(either: AnyShell, line: str, text: str) -> None:
+def test_errors_match_redis(either: AnyShell, line: str, text: str) -> None:
     either("MSET", "s", "text", "most", INT64_MAX, "least", -(2**63))
     assert either.error(*words(line)) == text
     assert either("MGET", "k", "s") == [None, b"text"]
@@ -314,9 +314,7 @@ def test_a_collection_is_the_wrong_type(either: AnyShell, line: str) -> None:
         ("MSETNX c v", 0, None),
     ],
 )
-def test_what_only_asks_whether_a_key_is_there_takes_a_collection_for_one(
-    either: AnyShell, line: str, reply: object, value: bytes | None
-) -> None:
+def test_existence_checks_accept_collections(either: AnyShell, line: str, reply: object, value: bytes | None) -> None:
     either.put_collection(b"c")
     assert either.run(line) == reply
     if value is None:
@@ -325,7 +323,7 @@ def test_what_only_asks_whether_a_key_is_there_takes_a_collection_for_one(
         assert either("GET", "c") == value
 
 
-def test_a_due_collection_is_no_wrong_type(either: AnyShell) -> None:
+def test_an_expired_collection_causes_no_wrongtype_error(either: AnyShell) -> None:
     for line, reply in [("GET c", None), ("APPEND c v", 1), ("INCR c", 1), ("SETRANGE c 0 v", 1), ("GETDEL c", None)]:
         either.put_collection(b"c")
         if isinstance(either, Shell):

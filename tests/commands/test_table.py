@@ -73,7 +73,7 @@ def test_a_declaration_tells_all_that_command_docs_shows(declared: Command) -> N
 
 
 @pytest.mark.parametrize("declared", EVERY, ids=names(EVERY))
-def test_flags_and_categories_are_redis_s(declared: Command) -> None:
+def test_flags_and_categories_match_redis(declared: Command) -> None:
     assert declared.flags <= set(FLAGS)
     assert declared.categories <= set(REDIS_CATEGORIES)
     found = declared.acl_categories()
@@ -101,7 +101,7 @@ WITH_KEYS = [each for each in EVERY if each.has_keys and "no_mandatory_keys" not
 
 
 @pytest.mark.parametrize("declared", WITH_KEYS, ids=names(WITH_KEYS))
-def test_every_key_lies_within_the_fewest_arguments_and_is_told_with_its_use(declared: Command) -> None:
+def test_key_positions_fit_the_minimum_arity_and_have_access_flags(declared: Command) -> None:
     argc = abs(declared.arity)
     argv = [b"name", *(b"1" for _ in range(argc - 1))]
     if isinstance(declared.find_keys, StreamsFinder):
@@ -124,7 +124,7 @@ INTERNAL = (
 )  # fmt: skip
 
 
-def test_a_write_to_keys_is_known_by_them_and_others_are_listed_here() -> None:
+def test_writes_declare_their_keys_unless_listed_as_exceptions() -> None:
     """Routing and WATCH look at key positions; a write without any concerns whole databases, or is a script."""
     writes = [each for each in EVERY if each.kind is Kind.DATA_WRITE and SPECULATIVE not in each.traits]
     internal = {f"redraft|{name}" for name in INTERNAL if name != "evict"}
@@ -194,14 +194,14 @@ def test_a_command_is_found_by_its_name_in_any_case(declared: Command) -> None:
         ([b"n\xff"], "ERR unknown command 'n\xff', with args beginning with: "),
     ],
 )
-def test_what_is_not_there_is_refused_in_the_words_of_redis(argv: list[bytes], text: str) -> None:
+def test_unknown_commands_get_the_redis_error(argv: list[bytes], text: str) -> None:
     with pytest.raises(CommandError) as caught:
         TABLE.lookup(argv)
     assert caught.value.text == text
 
 
 @pytest.mark.redis_server
-def test_redis_refuses_in_these_words(redis_server: RedisServer) -> None:
+def test_real_redis_returns_the_expected_errors(redis_server: RedisServer) -> None:
     real = RealShell(redis_server.port)
     marks = test_what_is_not_there_is_refused_in_the_words_of_redis.pytestmark  # type: ignore[attr-defined]
     for argv, text in marks[0].args[1]:
@@ -219,7 +219,7 @@ def test_a_wrong_number_of_arguments_in_the_log_is_counted_as_a_rejected_call() 
     assert (get.rejected_calls, get.calls) == (2, 0)
 
 
-def test_a_copied_table_counts_by_itself() -> None:
+def test_a_copied_table_has_its_own_counters() -> None:
     table = CommandTable(TABLE)
     assert names(table) == names(TABLE)
     for ours, original in zip(table, TABLE, strict=True):
@@ -255,7 +255,7 @@ def declare(name: str = "X", arity: int = 1, flags: str = "", **more: Any) -> No
         ({"name": "NOSUCH SUB"}, "nosuch is not declared"),
     ],
 )
-def test_a_declaration_that_cannot_be_meant_is_refused(arguments: dict[str, Any], complaint: str) -> None:
+def test_an_invalid_declaration_is_rejected(arguments: dict[str, Any], complaint: str) -> None:
     with pytest.raises(ValueError, match=complaint):
         declare(**arguments)
 
@@ -353,7 +353,7 @@ def differs_on_purpose(name: str) -> bool:
 
 
 @pytest.mark.redis_server
-def test_redis_has_every_command_and_tells_the_same_about_it(redis_server: RedisServer) -> None:
+def test_command_info_matches_redis(redis_server: RedisServer) -> None:
     real = RealShell(redis_server.port)
     compared = []
     for declared in TABLE:
@@ -414,7 +414,7 @@ def test_error_texts_are_those_of_redis() -> None:
         assert "\n" not in text
 
 
-def test_a_run_is_of_one_command_in_one_spelling_that_takes_the_arguments_of_each() -> None:
+def test_a_run_has_one_command_spelling_and_valid_arity_throughout() -> None:
     get, mset = TABLE.find(b"get"), TABLE.find(b"mset")
     assert TABLE.lookup_run([[b"GET", b"k"]]) is get
     assert TABLE.lookup_run([[b"get", b"k"], [b"get", b"l"]]) is get
@@ -432,7 +432,7 @@ def test_a_run_is_of_one_command_in_one_spelling_that_takes_the_arguments_of_eac
         assert TABLE.lookup_run(run) is None, run
 
 
-def test_commands_above_the_level_are_not_called_and_are_executed_where_the_log_has_them() -> None:
+def test_commands_above_the_feature_level_run_only_from_the_log() -> None:
     table = CommandTable(TABLE)
     table.add(Command("later", len, 1, frozenset({"write"}), "string", "99", "Newer", level=NEWEST + 1))
     sub = Command("object|later", len, 2, frozenset({"readonly"}), "generic", "99", "Newer", level=NEWEST + 1)
@@ -454,7 +454,7 @@ def test_commands_above_the_level_are_not_called_and_are_executed_where_the_log_
     assert table.lookup([b"GET", b"k"]) is table.find(b"get")
 
 
-def test_the_words_of_the_log_are_unknown_to_clients_and_known_to_the_log() -> None:
+def test_internal_log_commands_are_hidden_from_clients() -> None:
     words = [each for each in EVERY if each.internal]
     assert {each.name for each in words} == {f"redraft|{name}" for name in INTERNAL}
     words = [each for each in words if each.name not in ("redraft|reap", "redraft|thresholds")]  # released to clients

@@ -1,4 +1,4 @@
-"""What others can bring about a thousand times a second is written once a minute."""
+"""Log lines that remote parties can trigger repeatedly are limited to one per minute."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def log_throttle(time: Time) -> LogThrottle:
     return LogThrottle(lambda: time.ns)
 
 
-def test_a_line_is_written_once_a_minute_and_then_says_how_often_it_was_not(
+def test_a_line_is_logged_once_a_minute_with_its_suppressed_count(
     log_throttle: LogThrottle, time: Time, caplog: pytest.LogCaptureFixture
 ) -> None:
     for _ in range(1000):
@@ -39,7 +39,9 @@ def test_a_line_is_written_once_a_minute_and_then_says_how_often_it_was_not(
     assert caplog.messages[2:] == ["10.0.0.1 is refused"]
 
 
-def test_lines_about_others_are_others(log_throttle: LogThrottle, caplog: pytest.LogCaptureFixture) -> None:
+def test_different_subjects_are_throttled_separately(
+    log_throttle: LogThrottle, caplog: pytest.LogCaptureFixture
+) -> None:
     for _ in range(3):
         log_throttle.warning(log, 1, "node %d is refused", 1)
         log_throttle.warning(log, 2, "node %d is refused", 2)
@@ -47,7 +49,7 @@ def test_lines_about_others_are_others(log_throttle: LogThrottle, caplog: pytest
     assert caplog.messages == ["node 1 is refused", "node 2 is refused", "node 1 is cut"]
 
 
-def test_it_remembers_the_newest_only(log_throttle: LogThrottle) -> None:
+def test_only_the_newest_lines_are_tracked(log_throttle: LogThrottle) -> None:
     for number in range(3 * MAX_TRACKED):
         log_throttle.warning(log, number, "%d", number)
     assert len(log_throttle._written) == MAX_TRACKED

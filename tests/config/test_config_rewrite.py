@@ -1,4 +1,4 @@
-"""CONFIG REWRITE: a file that says the present values, changed as little as it can be."""
+"""CONFIG REWRITE saves the current values with minimal changes to the file."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def rewritten(tmp_path: Path, text: str, **values: str) -> str:
     return new
 
 
-def test_rewrite_leaves_a_file_that_says_the_values_as_it_is(tmp_path: Path) -> None:
+def test_rewrite_leaves_an_up_to_date_file_unchanged(tmp_path: Path) -> None:
     text = "# mine\n\nport   7001\n\thz  20 \n\n# end"
     assert rewritten(tmp_path, text) == text
     assert rewritten(tmp_path, text, hz="20") == text
@@ -61,7 +61,7 @@ def test_rewrite_puts_what_is_new_at_the_end_under_its_signature(tmp_path: Path)
     )
 
 
-def test_rewrite_makes_one_line_of_an_option_that_is_said_twice(tmp_path: Path) -> None:
+def test_rewrite_merges_duplicate_options(tmp_path: Path) -> None:
     assert rewritten(tmp_path, "hz 20\nport 1\nhz 21\n", hz="30") == "hz 30\nport 1\n"
 
 
@@ -158,7 +158,7 @@ def samples(kind: Any) -> list[str]:
 @pytest.mark.parametrize(
     "option", [option for option in OPTIONS if option.mutable and not option.is_fixed], ids=lambda option: option.name
 )
-def test_every_option_can_be_set_told_and_written_back(option: Any) -> None:
+def test_every_option_can_be_set_read_and_rewritten(option: Any) -> None:
     for sample in samples(option.kind):
         target = Settings()
         target.set_many([(option.name.encode(), sample.encode())])

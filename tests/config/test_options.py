@@ -112,7 +112,7 @@ def test_memory_has_units(word: str, value: int) -> None:
 
 
 @pytest.mark.parametrize("word", ["-1", "1tb", "1.5gb", "gb", "1 gb", "x", "1e3", "١", "9" * 5000])
-def test_what_is_no_memory_value_is_refused(word: str) -> None:
+def test_an_invalid_memory_value_is_rejected(word: str) -> None:
     with pytest.raises(OptionError, match="argument must be a memory value"):
         Memory().parse([word])
 
@@ -162,7 +162,7 @@ WRONG = [
 
 
 @pytest.mark.parametrize(("kind", "words", "text"), WRONG)
-def test_a_wrong_value_is_refused_in_words_of_redis(kind: Any, words: list[str], text: str) -> None:
+def test_an_invalid_value_gets_the_redis_error(kind: Any, words: list[str], text: str) -> None:
     with pytest.raises(OptionError, match=re.escape(text)):
         kind.parse(words)
 

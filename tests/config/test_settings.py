@@ -104,7 +104,7 @@ def test_include_reads_other_files_in_its_place(tmp_path: Path) -> None:
     assert (target.port, target.hz) == (2, 13)
 
 
-def test_an_included_file_that_is_missing_is_a_mistake(tmp_path: Path) -> None:
+def test_a_missing_include_is_an_error(tmp_path: Path) -> None:
     path = tmp_path / "c"
     path.write_text(f"include {tmp_path}/absent.conf\n")
     assert mistake(str(path)) == (
@@ -132,13 +132,13 @@ def test_a_file_that_includes_itself_is_found_out(tmp_path: Path) -> None:
         ('""', "Bad directive or wrong number of arguments"),
     ],
 )
-def test_a_wrong_line_is_told_with_its_place(tmp_path: Path, line: str, told: str) -> None:
+def test_an_invalid_line_is_reported_with_its_location(tmp_path: Path, line: str, told: str) -> None:
     path = tmp_path / "c"
     path.write_text(f"hz 10\n  {line}\n")
     assert mistake(str(path)) == f"redraft: {path}, line 2: '{line}': {told}"
 
 
-def test_what_would_weaken_security_if_it_were_ignored_is_refused() -> None:
+def test_unsupported_security_options_are_rejected() -> None:
     for name in ("tls-replication", "tls-ciphersuites"):
         assert f"'--{name} x'" in mistake(f"--{name}", "x")
 
@@ -156,11 +156,11 @@ def test_what_would_weaken_security_if_it_were_ignored_is_refused() -> None:
          "redraft: can't open config file '/absent/redraft.conf': No such file or directory"),
     ],
 )  # fmt: skip
-def test_a_wrong_command_line_is_told(words: list[str], told: str) -> None:
+def test_an_invalid_command_line_is_reported(words: list[str], told: str) -> None:
     assert mistake(*words) == told
 
 
-def test_options_without_effect_are_told_when_they_are_set() -> None:
+def test_ignored_options_are_reported_when_set() -> None:
     assert Settings().ignored() == []
     [(name, reason)] = Settings(appendonly="no", port=7).ignored()
     assert name == "appendonly"
@@ -185,7 +185,7 @@ def test_get_answers_names_that_match_a_pattern_once_and_in_order() -> None:
     assert names[3:] == ["maxmemory-eviction-tenacity", "hz", "maxmemory-clients"]
 
 
-def test_get_tells_a_whole_name_as_it_was_asked_for() -> None:
+def test_get_echoes_an_exact_name_as_given() -> None:
     target = Settings()
     assert target.get([b"HZ"]) == target.get([b"HZ", b"h[z]", b"hz"]) == [("HZ", "10")]
     assert target.get([b"H[Z]", b"HZ"]) == [("hz", "10")]
@@ -216,7 +216,7 @@ def test_get_reads_globs(pattern: bytes, names: list[str]) -> None:
     assert [name for name, _ in Settings().get([pattern])] == names
 
 
-def test_get_tells_a_hidden_option_only_by_its_whole_name() -> None:
+def test_get_returns_a_hidden_option_only_by_exact_name() -> None:
     target = Settings()
     assert target.get([b"key-load-delay"]) == [("key-load-delay", "0")]
     assert target.get([b"key-load-dela*"]) == []
@@ -256,7 +256,7 @@ def test_set_changes_nothing_when_one_of_the_options_is_refused(name: str, value
     assert called == []
 
 
-def test_set_tells_an_unknown_name_byte_for_byte() -> None:
+def test_set_quotes_an_unknown_name_verbatim() -> None:
     with pytest.raises(CommandError) as caught:
         Settings().set_many([("é".encode(), b"1")])
     assert caught.value.text.encode("latin-1").endswith("'é'".encode())
@@ -292,7 +292,7 @@ def test_a_callback_that_refuses_undoes_the_whole_set() -> None:
     assert seen == [("maxclients", 10, 50), ("hz", 20, 1000), ("maxclients", 20, 1000), ("hz", 10, 50)]
 
 
-def test_a_set_is_refused_in_words_also_when_the_old_values_have_become_useless() -> None:
+def test_set_returns_an_error_even_if_the_old_values_no_longer_work() -> None:
     target = Settings()
 
     def refuse() -> None:
@@ -307,7 +307,7 @@ def test_a_set_is_refused_in_words_also_when_the_old_values_have_become_useless(
     assert heard == ["timeout", "hz 20", "hz 10"]
 
 
-def test_a_callback_for_no_option_is_a_mistake() -> None:
+def test_a_callback_for_an_unknown_option_is_an_error() -> None:
     with pytest.raises(KeyError):
         Settings().on_change("absent", lambda: None)
 

@@ -14,7 +14,7 @@ import pytest
 
 from support import browser
 from support.certificates import Authority
-from support.http_house import Answer, fetch
+from support.http_harness import Answer, fetch
 from support.processes import START_SECONDS, Server, free_port
 from support.real_cluster import RealCluster, eventually
 

@@ -53,7 +53,7 @@ class Bag:
         return sum(map(len, self.members))
 
     def check(self) -> None:
-        """Nothing can be wrong."""
+        """This type has no invariants."""
 
     def release(self, members: int) -> int:
         """Let go of up to `members` members; how many it let go of."""

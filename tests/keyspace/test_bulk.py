@@ -70,7 +70,7 @@ def test_spans_have_each_key_once_and_are_the_same_on_all_replicas(seed: int) ->
         assert sum(len(key) + len(held[key][0]) for key in each.bulk.all_keys()) <= max_bytes + 100
 
 
-def test_keys_of_one_place_are_in_one_span() -> None:
+def test_keys_at_one_scan_position_share_a_span() -> None:
     assert scan_position(TWINS[0]) == scan_position(TWINS[1])
     database = Database(0)
     database.replace_all([*TWINS, b"{t}other"], [b"v"] * 3)
@@ -97,7 +97,7 @@ def test_all_replicas_delete_the_same_keys_of_slots_and_their_next_flush_knows(s
     keyspace.check()
 
 
-def test_a_list_of_places_is_put_in_order_once_however_few_keys_go_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_bucket_is_sorted_once_however_small_the_deletion_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scan_index, "SINGLE_BUCKET_KEYS", 1000)
     database = Database(1)
     keys = [b"%d" % number for number in range(500)]

@@ -1,4 +1,4 @@
-"""A database: keys in order, deadlines that hide and remove, and who is told before a change."""
+"""A database's key order, expiry and change notifications."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def keys(database: Database) -> list[bytes]:
     return list(database.keys_from(b""))
 
 
-def test_what_was_put_is_found_and_what_was_not_is_not(database: Database) -> None:
+def test_only_stored_keys_are_found(database: Database) -> None:
     database.put(b"a", b"1")
     assert database.get(b"a", NOW_MS) == b"1"
     assert database.exists(b"a", NOW_MS)
@@ -58,7 +58,7 @@ def test_a_key_does_not_exist_from_the_instant_of_its_deadline_on(database: Data
         assert not database.exists(b"a", now_ms)
 
 
-def test_reading_a_due_key_does_not_remove_it(database: Database) -> None:
+def test_reading_an_expired_key_does_not_remove_it(database: Database) -> None:
     database.put(b"a", b"1")
     database.set_deadline(b"a", NOW_MS)
     assert database.get(b"a", NOW_MS) is None
@@ -66,7 +66,7 @@ def test_reading_a_due_key_does_not_remove_it(database: Database) -> None:
     assert database.get(b"a", NOW_MS - 1) == b"1"
 
 
-def test_a_deadline_that_is_taken_back_does_nothing(database: Database) -> None:
+def test_a_removed_deadline_has_no_effect(database: Database) -> None:
     database.put(b"a", b"1")
     database.set_deadline(b"a", NOW_MS)
     database.set_deadline(b"a", None)
@@ -85,7 +85,7 @@ def test_a_new_deadline_takes_the_place_of_the_old(database: Database) -> None:
     database.check()
 
 
-def test_a_key_that_comes_back_has_no_deadline_of_its_earlier_life(database: Database) -> None:
+def test_a_recreated_key_does_not_inherit_its_old_deadline(database: Database) -> None:
     database.put(b"a", b"1")
     database.set_deadline(b"a", NOW_MS)
     database.delete(b"a")
@@ -95,7 +95,7 @@ def test_a_key_that_comes_back_has_no_deadline_of_its_earlier_life(database: Dat
     database.check()
 
 
-def test_reap_removes_due_keys_earliest_first_and_no_more_than_asked(database: Database) -> None:
+def test_active_expiry_removes_the_earliest_keys_up_to_the_limit(database: Database) -> None:
     for deadline_ms in (30, 10, 40, 20):
         key = b"%d" % deadline_ms
         database.put(key, b"")
@@ -109,7 +109,7 @@ def test_reap_removes_due_keys_earliest_first_and_no_more_than_asked(database: D
     database.check()
 
 
-def test_drop_if_due_removes_only_what_is_due(database: Database) -> None:
+def test_conditional_removal_drops_only_expired_keys(database: Database) -> None:
     for key in (b"due", b"later", b"forever"):
         database.put(key, b"")
     database.set_deadline(b"due", NOW_MS)
@@ -128,7 +128,7 @@ def test_a_value_may_be_changed_in_place_through_mutable(database: Database) -> 
     assert database.get(b"a", NOW_MS) == b"12"
 
 
-def test_mutable_removes_a_due_key(database: Database) -> None:
+def test_mutable_removes_an_expired_key(database: Database) -> None:
     database.put(b"a", bytearray(b"1"))
     database.set_deadline(b"a", NOW_MS)
     assert database.mutable(b"a", NOW_MS) is None

@@ -85,7 +85,7 @@ def test_observers_and_waiters_hear_of_a_database_that_is_made_after_they_came()
     assert (observer.heard, keyspace.waiters.take_touched()) == ([b"k"], [(9, b"k")])
 
 
-def test_a_trial_sees_what_is_done_in_a_database_that_it_makes_and_leaves_nothing_of_it() -> None:
+def test_speculation_sees_and_then_discards_a_database_that_it_creates() -> None:
     keyspace, observer = Keyspace(), Observer()
     keyspace.observe(observer)
     trial = KeyspaceUndoLog(keyspace)
@@ -99,7 +99,7 @@ def test_a_trial_sees_what_is_done_in_a_database_that_it_makes_and_leaves_nothin
     assert not trial.has_touched((4, b"real"))
 
 
-def test_a_trial_puts_back_a_database_that_it_exchanged_with_one_that_it_made() -> None:
+def test_speculation_undoes_a_swap_with_a_database_that_it_created() -> None:
     keyspace = Keyspace()
     keyspace.database(0).put(b"k", b"v")
     meta, walk, first = keyspace.meta(), iter(keyspace.databases.values()), keyspace.database(0)

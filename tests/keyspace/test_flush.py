@@ -39,7 +39,7 @@ def flush_all(keyspace: Keyspace, image: Any) -> None:
     image.finish()
 
 
-def test_what_is_flushed_is_what_is_loaded(image: Any, bag_type: Any, contents: Contents) -> None:
+def test_flushed_data_loads_back_unchanged(image: Any, bag_type: Any, contents: Contents) -> None:
     keyspace = Keyspace(2)
     first, second = keyspace.database(0), keyspace.database(1)
     first.put(b"bytes", b"1")
@@ -265,7 +265,7 @@ def test_a_flush_of_nothing_is_done_at_once(image: Any) -> None:
     assert image.file == []
 
 
-def test_beginning_a_flush_starts_the_count_of_changes_anew(image: Any) -> None:
+def test_starting_a_flush_resets_the_change_count(image: Any) -> None:
     keyspace = Keyspace(1)
     keyspace.databases[0].changes = 7
     keyspace.databases[0].put(b"a", b"")
@@ -426,7 +426,7 @@ def test_slots_that_are_dirty_as_a_whole_are_written_as_they_were_whatever_chang
         keyspace.check()
 
 
-def test_keys_that_a_move_brings_are_neither_listed_for_the_flush_nor_looked_at_in_one_step(image: Any) -> None:
+def test_migrated_keys_are_neither_listed_for_the_flush_nor_scanned_in_one_step(image: Any) -> None:
     keyspace = Keyspace(1)
     keys = [b"%d" % number for number in range(8 * RUN_KEYS)]
     keyspace.databases[0].import_strings(keys, keys)

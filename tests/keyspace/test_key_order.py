@@ -45,7 +45,7 @@ def with_keys_everywhere() -> tuple[KeyOrder, set[bytes]]:
 
 @pytest.mark.parametrize("seed", range(25))
 @pytest.mark.usefixtures("limits")
-def test_it_is_a_sorted_set_whatever_is_done_to_it(seed: int) -> None:
+def test_key_order_behaves_like_a_sorted_set(seed: int) -> None:
     rng = random.Random(seed)
     universe = [bytes(rng.choices(b"ab\x00\xff", k=rng.randrange(5))) for _ in range(300)]
     first = set(rng.sample(universe, 20))
@@ -156,7 +156,7 @@ def released(order: KeyOrder, keys: int) -> Iterator[int]:
 
 @pytest.mark.parametrize("step", [1, 7, 10_000])
 @pytest.mark.usefixtures("limits")
-def test_a_set_that_nobody_needs_is_let_go_in_slices_until_nothing_is_left(step: int) -> None:
+def test_a_discarded_set_is_freed_incrementally(step: int) -> None:
     order, _ = with_keys_everywhere()
     merged, in_runs, fresh, _ = spread(order)
     notify = list(released(order, step))
@@ -165,7 +165,7 @@ def test_a_set_that_nobody_needs_is_let_go_in_slices_until_nothing_is_left(step:
     assert spread(order) == (0, 0, 0, 0)
 
 
-def test_a_set_most_of_whose_keys_were_deleted_is_let_go_like_any_other() -> None:
+def test_a_mostly_deleted_set_is_freed_like_any_other() -> None:
     order = KeyOrder()
     for number in range(key_order.RUN_KEYS):
         order.add(b"%d" % number)

@@ -153,13 +153,13 @@ def test_nothing_that_was_loaded_is_dirty() -> None:
     assert keyspace.dirty_keys() == 1
 
 
-def test_loaded_deadlines_come_due() -> None:
+def test_loaded_keys_expire() -> None:
     keyspace = Keyspace.load(KeyspaceMeta([0], 1, 1), [record(0, b"a", b"1", 5), record(0, b"b", b"2", 3)])
     assert keyspace.databases[0].delete_expired(now_ms=4, limit=10) == 1
     assert keys(keyspace) == [[b"a"]]
 
 
-def test_records_of_a_generation_that_no_database_has_are_passed_by() -> None:
+def test_records_of_unused_generations_are_skipped() -> None:
     records = [record(0, b"old", b""), record(1, b"a", b""), record(2, b"b", b"")]
     garbage: list[int] = []
     keyspace = Keyspace.load(KeyspaceMeta([1], 3, 1), records, on_garbage=garbage.append)
@@ -167,22 +167,22 @@ def test_records_of_a_generation_that_no_database_has_are_passed_by() -> None:
     assert garbage == [0, 2]
 
 
-def test_two_databases_of_one_generation_are_damage() -> None:
+def test_a_duplicate_generation_is_corruption() -> None:
     with pytest.raises(CorruptDataError, match="same generation"):
         Keyspace.load(KeyspaceMeta([0, 1, 0], 2, 3), [])
 
 
-def test_a_record_that_cannot_be_decoded_is_damage() -> None:
+def test_an_undecodable_record_is_corruption() -> None:
     with pytest.raises(CorruptDataError, match="unknown type 126"):
         Keyspace.load(KeyspaceMeta([0], 1, 1), [(b"\0\0\0\0key", b"\x7epayload")])
 
 
-def test_an_empty_record_is_damage() -> None:
+def test_an_empty_record_is_corruption() -> None:
     with pytest.raises(CorruptDataError, match="empty"):
         Keyspace.load(KeyspaceMeta([0], 1, 1), [(b"\0\0\0\0key", b"")])
 
 
-def test_progress_is_told_every_so_many_keys() -> None:
+def test_loading_reports_progress_periodically() -> None:
     notify: list[int] = []
     records = [record(0, b"%03d" % number, b"") for number in range(25)]
     Keyspace.load(KeyspaceMeta([0], 1, 1), records, notify.append, progress_keys=10)
@@ -255,7 +255,7 @@ def test_a_database_that_is_emptied_during_a_flush_is_freed_once_it_was_written(
     assert len(image.file) == 1000
 
 
-def test_burying_nothing_does_nothing() -> None:
+def test_lazy_free_with_an_empty_queue_does_nothing() -> None:
     keyspace = keyspace_of({b"a": b"1"})
     keyspace.free_some(1000)
     assert keys(keyspace) == [[b"a"]]

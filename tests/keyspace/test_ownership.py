@@ -1,4 +1,4 @@
-"""Which slots a shard owns, and whom it believes when slots move."""
+"""Slot ownership of a shard during migrations."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from redraft.keyspace.ownership import Ownership
 LOWER, UPPER = ((0, 99),), ((100, 199),)
 
 
-def test_what_is_said_late_of_a_move_that_is_over_is_refused() -> None:
+def test_late_commands_of_a_finished_migration_are_rejected() -> None:
     taker = Ownership(LOWER).receive(3, 1, UPPER).forget(3)
     giver = Ownership(UPPER).seal(3, UPPER).give(3).forget(3)
     for move in (2, 3):
@@ -23,7 +23,7 @@ def test_what_is_said_late_of_a_move_that_is_over_is_refused() -> None:
     assert taker.receive(4, 1, UPPER).coming.keys() == {4}
 
 
-def test_keys_of_a_slot_are_brought_by_one_move_at_a_time() -> None:
+def test_a_slot_is_imported_by_one_migration_at_a_time() -> None:
     cancelled = Ownership(LOWER).receive(1, 1, UPPER).decline(1, 2, UPPER)
     with pytest.raises(CommandError):
         cancelled.receive(2, 1, UPPER)
@@ -37,7 +37,7 @@ def test_what_came_by_one_move_and_leaves_by_the_next_is_not_left_by_the_first()
     assert passing.leftover_slots(2) == ((100, 199),)
 
 
-def test_a_shard_takes_back_what_it_had_sealed_when_the_move_ended_without_it() -> None:
+def test_a_shard_reclaims_sealed_slots_after_an_aborted_migration() -> None:
     sealed = Ownership(LOWER).seal(1, LOWER)
     assert not sealed.owns(5)
     assert sealed.end(1).slots == LOWER

@@ -1,4 +1,4 @@
-"""Keys by place, compared with a plain set that is sorted by place."""
+"""The scan index, compared with a set sorted by scan position."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def walk(places: ScanIndex, count: int) -> list[bytes]:
 
 @pytest.mark.parametrize("seed", range(tries(4)))
 @pytest.mark.usefixtures("small_limits")
-def test_a_scan_sees_what_is_there_in_the_order_of_places(seed: int) -> None:
+def test_a_scan_returns_existing_keys_in_position_order(seed: int) -> None:
     rng = random.Random(seed)
     tags = [b"", b"{a}", b"{b}"][: 1 + seed % 3]
     universe = [rng.choice(tags) + b"%d" % number for number in range(400)]
@@ -74,7 +74,7 @@ def test_a_scan_sees_what_is_there_in_the_order_of_places(seed: int) -> None:
     assert [key for key in walk(places, 7) if key in live] == sorted(sorted(live), key=scan_position)
 
 
-def test_keys_of_one_place_are_seen_together(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_keys_at_one_position_are_returned_together(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scan_index, "_positions_of", lambda keys: [1 + key[0] % 4 for key in keys])
     places = ScanIndex(list)
     places.add_all([b"%c" % byte for byte in range(100)])
@@ -82,7 +82,7 @@ def test_keys_of_one_place_are_seen_together(monkeypatch: pytest.MonkeyPatch) ->
     assert [len(places.keys_from(place, count)[0]) for place, count in ((0, 26), (2, 25), (4, 1))] == [50, 25, 25]
 
 
-def test_a_scan_ends_though_more_keys_come_than_a_call_deals_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_scan_ends_even_if_keys_arrive_faster_than_they_are_indexed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scan_index, "INDEXED_PER_CALL", 100)
     database = Database(0)
     throughout = {b"first:%d" % number for number in range(3000)}
@@ -112,7 +112,7 @@ def test_deleted_keys_are_forgotten_though_nobody_scans() -> None:
 
 
 @pytest.mark.usefixtures("small_limits")
-def test_the_places_of_a_database_that_nobody_needs_are_freed_in_slices() -> None:
+def test_the_index_of_a_discarded_database_is_freed_incrementally() -> None:
     lazy_free = LazyFreeQueue()
     places = ScanIndex(list)
     places.add_all([b"{a}%d" % number for number in range(1000)])
@@ -158,7 +158,7 @@ def test_a_list_that_is_in_order_is_looked_through_again_only_after_a_deletion()
     assert found() == keys
 
 
-def test_lists_that_are_crowded_at_the_same_moment_are_divided_one_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_overfull_buckets_are_split_one_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("redraft.keyspace.scan_index.MAX_BUCKET_KEYS", 100)
     places = ScanIndex(list)
     places.prepare(0)

@@ -1,4 +1,4 @@
-"""What is counted is of the keys that are there."""
+"""Memory accounting tracks the existing keys."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def _sum_of_usages(database: Database) -> int:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_whatever_changes_the_count_is_that_of_all_keys(seed: int) -> None:
+def test_the_total_covers_all_keys_after_any_change(seed: int) -> None:
     random = Random(seed)
     database = Database(0)
     keys = [b"%d" % number for number in range(30)]
@@ -64,7 +64,7 @@ def test_whatever_changes_the_count_is_that_of_all_keys(seed: int) -> None:
     assert database.memory_bytes() == 0
 
 
-def test_collections_that_nobody_has_counted_yet_are_taken_to_be_as_the_others() -> None:
+def test_unmeasured_collections_are_estimated_from_measured_ones() -> None:
     database = Database(0)
     for number in range(5000):
         database.put(b"%04d" % number, Bag([b"x" * 500]))
@@ -72,7 +72,7 @@ def test_collections_that_nobody_has_counted_yet_are_taken_to_be_as_the_others()
     assert len(database.footprint.uncounted) > 4000
 
 
-def test_a_few_large_values_are_not_taken_for_many() -> None:
+def test_a_few_large_values_do_not_inflate_the_estimate() -> None:
     """Else keys would be evicted that have room."""
     database = Database(0)
     keys = [b"%04d" % number for number in range(5000)]
@@ -89,7 +89,7 @@ def test_a_few_large_values_are_not_taken_for_many() -> None:
     assert true <= database.memory_bytes() <= true + len(keys)
 
 
-def test_room_for_keys_that_are_gone_is_given_back() -> None:
+def test_memory_of_deleted_keys_is_released() -> None:
     database = Database(0)
     keys = [b"%d" % number for number in range(50_000)]
     database.replace_all(keys, keys)

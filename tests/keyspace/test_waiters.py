@@ -107,7 +107,7 @@ def test_an_image_keeps_the_waiters_that_belong_to_the_state() -> None:
     loaded.check()
 
 
-def test_who_has_waited_longer_stands_before_the_others_whenever_it_comes() -> None:
+def test_an_older_waiter_goes_first_whenever_it_is_added() -> None:
     waiters = Waiters()
     for token, began_ms in ((1, 10), (2, 20), (3, 20), (4, 15), (5, 5), (6, 20)):
         waiters.add(Waiter(token, 0, [b"k"], [b"BLPOP", b"k", b"0"], b"list", 0, began_ms=began_ms))

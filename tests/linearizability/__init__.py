@@ -1,7 +1,5 @@
-"""Whether what clients saw can be explained: operations, or transactions, that each happen at one instant.
+"""Consistency checkers for client histories.
 
-`checker` searches the operations of each key for an order; `list_append` searches all transactions for cycles.
-
-PyPI has no kept library for it (what there is, is a model checker for one language's traces, or abandoned), so these
-are the algorithm of Wing and Gong in Lowe's form, as porcupine has it, and the inference of Elle.
+`checker` tests each key for linearizability with the Wing and Gong algorithm in Lowe's form, as porcupine does.
+`list_append` searches transactions for dependency cycles, as Elle does. PyPI has no maintained library for either.
 """

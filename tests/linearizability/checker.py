@@ -1,27 +1,24 @@
-"""Wing and Gong's search, as Lowe and porcupine do it.
+"""The Wing and Gong linearizability search, as refined by Lowe and porcupine.
 
-Theory. A history is linearizable when each operation can be given one instant between its call and its return so that
-the results are those of a sequential run. The search takes any operation whose call comes before the first return that
-is left, applies it to the model, and goes on; where no such operation fits, it takes the last one back. Two ways that
-have the same operations behind them in the same state go on alike, so each such pair (a set of operations and a state)
-is tried once (Lowe, "Testing for linearizability", section 4). Keys are independent of each other, so each has a search
-of its own (Herlihy and Wing, theorem 1: linearizability is local).
+A history is linearizable if each operation can be placed at one instant between its call and return so that the results
+match a sequential run. The search applies to the model any operation called before the earliest remaining return, and
+backtracks if none fits. Each (operation set, state) pair is visited once (Lowe, "Testing for linearizability", section
+4). Keys are checked separately, since linearizability is local (Herlihy and Wing, theorem 1).
 
-An operation whose outcome is not known returns at the end of time, with any result: to take it last of all is as good
-as it never having happened. So the search is over when all others are taken, and it takes one of these only where
-nothing else fits. An operation that is known not to have happened is no part of the history.
+An operation with unknown outcome returns at infinity with any result, so placing it last equals omitting it. The search
+uses one only if nothing else fits, and ends once all others are placed. Operations known to have failed are not in the
+history.
 
-What keeps long histories short to search:
+Optimizations:
 
-* An operation that changes nothing (a read, an SET NX that was refused) is taken as soon as it fits and never taken
-  back: whatever order explains the rest explains it with this one first too.
-* The set of operations behind is kept as the number of those that are all there and the bits of the few beyond them, as
-  porcupine's bit sets do it, but no longer than there are clients: a place costs the same after an hour.
-* Of operations of unknown outcome that ask for the same, the one that was called first is taken first; and a place that
-  was reached with some of them is not tried again with these and more, which leaves less to choose from. One that does
-  not matter to the operation behind it is not taken yet: it will be there later, too.
+* An operation that changes nothing (a read, a failed SET NX) is placed as soon as it fits and is not a backtracking
+  point: any valid order stays valid with it first.
+* The set of placed operations is a prefix length plus a bit set bounded by the number of clients, so its size does not
+  grow with the history.
+* Identical operations with unknown outcome are placed in call order. A state reached with some of them is not revisited
+  with a superset, which would leave fewer choices. One that does not affect the next operation is postponed.
 
-The entries of calls and returns stand in a doubly linked list, so that one is lifted out and put back in O(1).
+Calls and returns form a doubly linked list, so removal and reinsertion are O(1).
 """
 
 from __future__ import annotations
@@ -39,10 +36,10 @@ SHOWN = 20
 
 
 class Model(Protocol):
-    """What the operations of one key do, one after the other."""
+    """The sequential specification of one key."""
 
     def initial(self) -> Hashable:
-        """The state before all."""
+        """The initial state."""
 
     def step(self, state: Hashable, operation: Operation) -> tuple[bool, Hashable]:
         """Whether the operation can have its result in that state, and the state after it."""
@@ -52,16 +49,16 @@ class Model(Protocol):
 
 
 class Violation(NamedTuple):
-    """A key whose operations cannot be explained."""
+    """A key whose history is not linearizable."""
 
     key: str
     longest: list[Operation]
-    """The last of the longest run of operations that can be."""
+    """The tail of the longest linearizable prefix."""
     stuck: list[Operation]
     """None of these can come next, and one of them must."""
 
     def show(self, context: int = 12) -> str:
-        """For people."""
+        """Return a human-readable description."""
         lines = [f"{self.key}: no order of the operations explains their results; the last that go together:"]
         lines += [f"  {operation.show()}" for operation in self.longest[-context:]]
         lines += ["then none of these can be next, and the first to return must:"]
@@ -272,7 +269,7 @@ class _Search:
         return True
 
     def _take_back(self) -> _Taken | None:
-        """Take back the last operation that was a choice."""
+        """Backtrack to the last choice."""
         while self._taken:
             last = self._taken.pop()
             self._state, self._base, self._beyond, self._chosen = last.state, last.base, last.beyond, last.chosen

@@ -22,7 +22,7 @@ class Operation(NamedTuple):
     result: Any
 
     def show(self) -> str:
-        """For people."""
+        """Return a human-readable description."""
         until = "?" if self.return_ns == NEVER_NS else f"{self.return_ns / 1e6:.3f}"
         result = "unknown" if self.result is UNKNOWN else repr(self.result)
         words = " ".join(map(str, self.action))

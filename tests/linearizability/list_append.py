@@ -1,28 +1,25 @@
-"""Strict serializability of transactions that append to lists and read them, in the manner of Elle.
+"""Checks list-append transactions for strict serializability, in the style of Elle.
 
-Theory (Kingsbury and Alvaro, "Elle: inferring isolation anomalies from experimental observations"; the names are those
-of Adya's thesis). Each element is appended to a list once only, so a read of a list tells its whole past: which
-transactions have written it, and in which order. From the reads follow the dependencies between transactions:
+See Kingsbury and Alvaro, "Elle: inferring isolation anomalies from experimental observations"; anomaly names follow
+Adya's thesis. Elements are unique, so a read reveals which transactions wrote a list and in what order. That yields
+these dependencies:
 
-* ww: one appended the element just before another's
+* ww: one appended the element just before the other's
 * wr: one read a list whose last element the other appended
 * rw: one read a list that lacks the next element, which the other appended
-* rt: one had returned before the other was called
+* rt: one returned before the other was called
 
-An execution is strictly serializable if and only if there is an order in which all of these go forward; a cycle of them
-is an anomaly, named by what it consists of:
+An execution is strictly serializable if and only if this graph is acyclic. A cycle is G0 (ww only), G1c (ww and wr),
+G-single (one rw) or G2 (several rw), with the suffix "-realtime" if it needs an rt edge.
 
-* G0: ww only · G1c: ww and wr · G-single: one rw besides · G2: several rw · and "-realtime" behind it when rt is needed
+Other anomalies need no graph: G1a (aborted read), G1b (intermediate read), `internal` (a transaction misses its own
+writes), `duplicate` (a repeated element), `incompatible-order` (neither of two reads is a prefix of the other) and
+`garbage` (an element never appended).
 
-Others are seen without a graph: G1a, a read of what was appended by a transaction that failed; G1b, a read of what a
-transaction has appended half; `internal`, a transaction that does not see what it has done itself; `duplicate`,
-an element that is there twice; `incompatible-order`, two reads neither of which is the beginning of the other; and
-`garbage`, an element that nobody appended.
+A transaction with unknown outcome committed if any of its elements was read. Unread elements follow all read ones, in
+unknown order.
 
-A transaction of unknown outcome has happened, whole, if an element of it was ever read. The elements that nobody has
-read come behind all that were, in an order that is not known.
-
-Left out: predicates, deletes, and sessions of their own (a client's transactions follow each other in real time).
+Not covered: predicates, deletes and session order, which real-time order implies.
 """
 
 from __future__ import annotations
@@ -36,7 +33,7 @@ from linearizability.history import NEVER_NS
 
 
 class Outcome(Enum):
-    """What became of a transaction."""
+    """The outcome of a transaction."""
 
     DONE = "done"
     FAILED = "failed"
@@ -51,7 +48,7 @@ class Append(NamedTuple):
     element: int
 
     def show(self) -> str:
-        """For people."""
+        """Return a human-readable description."""
         return f"append {self.key} {self.element}"
 
 
@@ -62,7 +59,7 @@ class Read(NamedTuple):
     elements: tuple[int, ...] | None
 
     def show(self) -> str:
-        """For people."""
+        """Return a human-readable description."""
         return f"read {self.key} {_shown(self.elements)}"
 
 
@@ -77,7 +74,7 @@ class Transaction(NamedTuple):
     steps: tuple[Append | Read, ...]
 
     def show(self) -> str:
-        """For people."""
+        """Return a human-readable description."""
         until = "?" if self.return_ns == NEVER_NS else f"{self.return_ns / 1e6:.3f}"
         words = [step.show() for step in self.steps]
         when = f"{self.call_ns / 1e6:12.3f} to {until:>12} ms"
@@ -85,13 +82,13 @@ class Transaction(NamedTuple):
 
 
 class Anomaly(NamedTuple):
-    """What is wrong, and how one sees it."""
+    """An anomaly and its evidence."""
 
     name: str
     witness: str
 
     def show(self) -> str:
-        """For people."""
+        """Return a human-readable description."""
         return f"{self.name}\n{self.witness}"
 
 
@@ -116,7 +113,7 @@ CYCLES: tuple[tuple[str, frozenset[str], int], ...] = tuple(
 
 
 def check(transactions: Iterable[Transaction]) -> list[Anomaly]:
-    """All that contradicts strict serializability; of cycles, one for each knot of transactions, by its worst name."""
+    """Return all anomalies, with the most severe cycle of each strongly connected component."""
     return _History(list(transactions)).anomalies()
 
 

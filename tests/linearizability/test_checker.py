@@ -161,12 +161,12 @@ BAD: list[tuple[str, Model, list[Row]]] = [
 
 
 @pytest.mark.parametrize(("model", "rows"), [row[1:] for row in GOOD], ids=[row[0] for row in GOOD])
-def test_what_can_be_explained(model: Model, rows: list[Row]) -> None:
+def test_linearizable_histories_are_accepted(model: Model, rows: list[Row]) -> None:
     assert check(lambda key: model, history(*rows)) == []
 
 
 @pytest.mark.parametrize(("model", "rows"), [row[1:] for row in BAD], ids=[row[0] for row in BAD])
-def test_what_cannot_be_explained_is_shown(model: Model, rows: list[Row]) -> None:
+def test_non_linearizable_histories_are_reported(model: Model, rows: list[Row]) -> None:
     [violation] = check(lambda key: model, history(*rows))
     assert "no order of the operations explains their results" in violation.show()
     assert violation.stuck
@@ -281,7 +281,7 @@ def random_action(random_: random.Random, model: Model) -> tuple[tuple[Any, ...]
 @pytest.mark.parametrize(
     "model", [Counter(), Register(), Hash(), Queue(), Set()], ids=lambda model: type(model).__name__
 )
-def test_it_says_the_same_as_trying_all_orders(model: Model) -> None:
+def test_the_checker_agrees_with_brute_force(model: Model) -> None:
     random_ = random.Random(20)
     verdicts = []
     for _ in range(1500):

@@ -61,7 +61,7 @@ BAD = {
 
 
 @pytest.mark.parametrize("history", GOOD.values(), ids=list(GOOD))
-def test_what_is_strictly_serializable(history: list[Transaction]) -> None:
+def test_strictly_serializable_histories_are_accepted(history: list[Transaction]) -> None:
     assert check(history) == []
 
 
@@ -71,7 +71,7 @@ def test_each_anomaly_has_its_name(name: str, history: list[Transaction]) -> Non
 
 
 @pytest.mark.parametrize("name", [name for name in BAD if name.startswith("G") and name not in ("G1a", "G1b")])
-def test_a_cycle_is_told_once_by_its_worst_name(name: str) -> None:
+def test_a_cycle_is_reported_once_as_its_most_severe_anomaly(name: str) -> None:
     assert names(*BAD[name]) == [name]
 
 
@@ -80,7 +80,7 @@ def test_a_lost_update_is_seen_though_nobody_reads_it_later() -> None:
     assert names(txn(1, 2, "x+1"), txn(3, 4, "x+2"), txn(5, 6, "x=1")) == ["G-single-realtime"]
 
 
-def test_an_anomaly_that_every_later_read_shows_is_told_once() -> None:
+def test_a_repeatedly_visible_anomaly_is_reported_once() -> None:
     failed = txn(1, 2, "x+1", outcome=Outcome.FAILED)
     assert names(failed, txn(3, 4, "x=1"), txn(5, 6, "x=1"), txn(7, 8, "x=1")) == ["G1a"]
 
@@ -145,7 +145,7 @@ def test_random_runs_have_no_anomaly(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(tries(3)))
-def test_a_read_that_is_made_older_is_found(seed: int) -> None:
+def test_a_stale_read_is_detected(seed: int) -> None:
     """One read of a random run lacks its last elements; the transaction has no other step that would tell."""
     random_ = random.Random(seed)
     history = run(seed, 400)
@@ -219,7 +219,7 @@ def random_history(random_: random.Random) -> list[Transaction]:
     return history
 
 
-def test_it_says_the_same_as_trying_all_orders() -> None:
+def test_the_checker_agrees_with_brute_force() -> None:
     random_ = random.Random(30)
     verdicts = []
     for _ in range(3000):

@@ -57,7 +57,7 @@ class TypedConnection:
         return read_typed(self._replies)
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connection."""
         self._replies.close()
         self._socket.close()
 

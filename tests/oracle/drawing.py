@@ -1,10 +1,10 @@
-"""Draws from hypothesis' strategies by a source of chance of its own, so what is drawn is a function of a seed.
+"""Draws from Hypothesis strategies with a seeded random generator.
 
-Hypothesis looks at each word that it draws, which costs it half a millisecond a command: more than both servers need to
-execute it. Here a strategy is only a description, which is walked: some microseconds a command, the same wherever it
-runs. The kinds that the generators of commands use are known, and no others.
+Hypothesis takes about half a millisecond to draw a command, longer than both servers need to run it. Interpreting the
+strategy directly takes microseconds and is reproducible. Only the strategy types that the command generators use are
+supported.
 
-`long_lists` brings both together: hypothesis has the seed, and which elements are left out.
+In `long_lists`, Hypothesis chooses the seed and which elements to omit, so shrinking still works.
 """
 
 from __future__ import annotations

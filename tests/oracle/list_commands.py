@@ -50,5 +50,5 @@ command: st.SearchStrategy[Command] = st.one_of(
 
 
 def sequence(most: int) -> st.SearchStrategy[list[Command]]:
-    """Sequences of them."""
+    """A strategy for sequences of these commands."""
     return sequences(command, most)

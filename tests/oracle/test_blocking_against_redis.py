@@ -21,7 +21,7 @@ DATABASES = 2
 
 @given(protocol=st.sampled_from([2, 3]), steps=sequence(40))
 @same_examples
-def test_clients_that_wait_are_served_as_by_redis(
+def test_blocking_commands_match_redis(
     server: Server, redis_server: RedisServer, protocol: int, steps: list[Command]
 ) -> None:
     agree(server.port, redis_server.port, protocol, steps, ALLOWANCES, DATABASES)

@@ -65,5 +65,5 @@ SCRIPTS = {
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
-def test_channels_go_as_with_redis(server: Server, redis_server: RedisServer, name: str) -> None:
+def test_pubsub_matches_redis(server: Server, redis_server: RedisServer, name: str) -> None:
     go_alike(Stage(server.port), Stage(redis_server.port), SCRIPTS[name])

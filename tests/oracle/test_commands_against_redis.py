@@ -15,7 +15,7 @@ TEXTS = {b"summary", b"complexity", b"notes", b"history"}
 
 
 def connections(server: Server, redis_server: RedisServer) -> list[TypedConnection]:
-    """One to each, in RESP3."""
+    """A RESP3 connection to each server."""
     found = [TypedConnection(server.port), TypedConnection(redis_server.port)]
     for connection in found:
         connection("HELLO", 3)

@@ -146,7 +146,7 @@ def test_any_value_moves_both_ways(server: Server, redis_server: RedisServer, co
 
 @given(content=small_contents, packed=st.booleans())
 @same_examples
-def test_payloads_in_elder_encodings_are_read_alike(
+def test_legacy_encodings_are_read_as_redis_reads_them(
     server: Server, redis_server: RedisServer, content: Content, packed: bool
 ) -> None:
     bodies = [encode(content), *(elder_bodies(content, packed_string) if packed else elder_bodies(content))]
@@ -233,7 +233,7 @@ def test_a_stream_made_here_comes_to_redis(server: Server, redis_server: RedisSe
 
 @given(bodies=st.lists(damaged_bodies(), min_size=5, max_size=10))
 @settings(same_examples, max_examples=tries(20))
-def test_what_is_taken_in_spite_of_damage_is_taken_by_redis_as_well(
+def test_redis_accepts_every_corrupted_payload_that_redraft_accepts(
     server: Server, careful_redis: RedisServer, bodies: list[bytes]
 ) -> None:
     with both(server, careful_redis) as (ours, theirs):

@@ -30,7 +30,7 @@ def telling(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 
 
 def events(port: int, commands: Sequence[Command]) -> list[Heard]:
-    """Those of each command."""
+    """The events of each command."""
     asker, listener = connect(port, 2), TypedConnection(port)
     asker("CONFIG", "SET", "notify-keyspace-events", "KEAmn")
     listener("PSUBSCRIBE", "*")

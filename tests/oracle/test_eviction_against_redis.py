@@ -1,4 +1,4 @@
-"""Who is evicted: a cache has what it is asked for as often as a real redis-server."""
+"""Eviction achieves the same hit ratio as a real redis-server."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ TWO_POINTS = 0.02
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-def test_a_cache_is_as_good_as_redis(server: Server, tmp_path: Path, policy: str) -> None:
+def test_the_hit_ratio_matches_redis(server: Server, tmp_path: Path, policy: str) -> None:
     """`python -m support.zipf 1000000` does it for longer."""
     redis = RedisServer(tmp_path)
     try:

@@ -1,4 +1,4 @@
-"""What redraft has comes to a real redis-server whole, as a file, while clients write."""
+"""An export taken under write load loads completely into a real redis-server."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def loaded(path: Path) -> RedisServer:
 
 
 @pytest.mark.parametrize("by", ["redraft export", "redis-cli --rdb"])
-def test_all_types_come_to_redis(server: Server, redis_server: RedisServer, tmp_path: Path, by: str) -> None:
+def test_all_types_export_to_redis(server: Server, redis_server: RedisServer, tmp_path: Path, by: str) -> None:
     fill(server.port)
     path = tmp_path / "dump.rdb"
     if by == "redraft export":
@@ -70,7 +70,7 @@ def test_any_values_come_from_redis_and_go_back(
     theirs.close()
 
 
-def test_a_copy_is_of_one_moment(server: Server, redis_server: RedisServer, tmp_path: Path) -> None:
+def test_an_export_is_a_point_in_time_snapshot(server: Server, redis_server: RedisServer, tmp_path: Path) -> None:
     ours = TypedConnection(server.port)
     ours("FLUSHALL")
     ours.pipeline([(b"SET", b"key:%d" % number, b"x" * 100) for number in range(20_000)])
@@ -106,7 +106,7 @@ def test_nothing_is_left_of_an_export_that_has_failed(server: Server, tmp_path: 
     assert list(tmp_path.iterdir()) == []
 
 
-def test_slots_that_move_meanwhile_spoil_it(
+def test_a_concurrent_slot_migration_fails_the_export(
     start: Callable[..., Server], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server = start()  # the one that other tests share must keep its single shard

@@ -24,7 +24,7 @@ ALLOWANCES: Allowances = {
 
 @given(protocol=st.sampled_from([2, 3]), commands=sequence(100))
 @same_examples
-def test_hashes_answer_as_those_of_redis(
+def test_hash_commands_match_redis(
     server: Server, redis_server: RedisServer, protocol: int, commands: list[Command]
 ) -> None:
     agree(server.port, redis_server.port, protocol, commands, ALLOWANCES)

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.redis_server
 
 @given(protocol=st.sampled_from([2, 3]), commands=sequence(30))
 @same_examples
-def test_hyperloglogs_answer_as_those_of_redis(
+def test_hyperloglog_commands_match_redis(
     server: Server, redis_server: RedisServer, protocol: int, commands: list[Command]
 ) -> None:
     agree(server.port, redis_server.port, protocol, commands, {})
@@ -39,7 +39,7 @@ def test_a_value_that_ends_within_an_opcode_is_changed_as_in_redis(
 
 
 @pytest.mark.parametrize("elements", [3, 300, 5000])
-def test_what_is_corrupted_anywhere_is_answered_as_by_redis(
+def test_corrupt_values_get_the_same_replies_as_in_redis(
     server: Server, redis_server: RedisServer, elements: int
 ) -> None:
     """Sparse values, short and long, and a dense one, with a few bytes changed, cut out or put in."""

@@ -1,4 +1,4 @@
-"""What a real redis-server has saved comes to redraft whole: the same keys, values and times to live."""
+"""Importing the files of a real redis-server preserves keys, values and TTLs."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ def dump_of(redis_server: RedisServer) -> Path:
 
 
 @pytest.mark.usefixtures("large")
-def test_a_file_of_redis_comes_whole(server: Server, redis_server: RedisServer) -> None:
+def test_an_rdb_file_is_imported_completely(server: Server, redis_server: RedisServer) -> None:
     fill(redis_server.port)
     TypedConnection(server.port)("FLUSHALL")
     report = told("import", dump_of(redis_server), "-a", f"127.0.0.1:{server.port}")
@@ -112,7 +112,7 @@ def test_a_file_of_redis_comes_whole(server: Server, redis_server: RedisServer) 
         assert ours == theirs, (str(ours)[:300], str(theirs)[:300])
 
 
-def test_nothing_is_written_where_keys_are_unless_it_is_said(server: Server, redis_server: RedisServer) -> None:
+def test_a_non_empty_target_is_written_only_on_request(server: Server, redis_server: RedisServer) -> None:
     fill(redis_server.port)
     ours = TypedConnection(server.port)
     ours("FLUSHALL")
@@ -132,7 +132,7 @@ def test_nothing_is_written_where_keys_are_unless_it_is_said(server: Server, red
     assert everything(server.port) == everything(redis_server.port)
 
 
-def test_some_databases_and_keys_come_to_where_they_shall(server: Server, redis_server: RedisServer) -> None:
+def test_databases_and_keys_can_be_filtered_and_remapped(server: Server, redis_server: RedisServer) -> None:
     fill(redis_server.port)
     ours = TypedConnection(server.port)
     ours("FLUSHALL")
@@ -190,7 +190,7 @@ def change(port: int) -> None:
     connection.close()
 
 
-def test_append_only_files_come_whole(server: Server, writing_redis: RedisServer, tmp_path: Path) -> None:
+def test_append_only_files_are_imported_completely(server: Server, writing_redis: RedisServer, tmp_path: Path) -> None:
     change(writing_redis.port)
     TypedConnection(server.port)("FLUSHALL")
     report = told("import", tmp_path / "real" / "appendonlydir", "-a", f"127.0.0.1:{server.port}")
@@ -207,7 +207,7 @@ def test_append_only_files_come_whole(server: Server, writing_redis: RedisServer
     ],
     ids=["inside a command", "inside a transaction"],
 )
-def test_what_a_redis_that_died_has_begun_is_left_out(
+def test_the_incomplete_tail_of_a_crashed_redis_is_skipped(
     server: Server, redis_server: RedisServer, tmp_path: Path, cut: Callable[[bytes], bytes], last: bytes
 ) -> None:
     real = RedisServer(tmp_path / "real", "--appendonly", "yes", "--appendfsync", "always")

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.redis_server
 
 @given(protocol=st.sampled_from([2, 3]), commands=sequence(40))
 @same_examples
-def test_lists_answer_as_those_of_redis(
+def test_list_commands_match_redis(
     server: Server, redis_server: RedisServer, protocol: int, commands: list[Command]
 ) -> None:
     agree(server.port, redis_server.port, protocol, commands, {})

@@ -1,5 +1,4 @@
-"""A real redis-server is brought here while its clients write: whatever breaks meanwhile, both have the same at the
-end."""
+"""Live import from a real redis-server under write load ends with identical data, despite failures."""
 
 from __future__ import annotations
 
@@ -87,7 +86,7 @@ def after(done: int, act: Callable[[], None], monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(ChangeApplier, "apply", do_and_act)
 
 
-def test_key_after_key_where_there_may_be_no_replicas(
+def test_keys_are_scanned_if_replication_is_not_allowed(
     server: Server, redis_server: RedisServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(redis_server.port)
@@ -120,7 +119,7 @@ def test_the_source_is_cut_over_while_clients_write(server: Server, source: Redi
     assert clients.rounds > 0
 
 
-def test_a_broken_link_goes_on_where_it_was(
+def test_a_broken_link_resumes_at_its_offset(
     server: Server, source: RedisServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     TypedConnection(server.port)("FLUSHALL")
@@ -145,7 +144,7 @@ def test_a_broken_link_goes_on_where_it_was(
     assert everything(server.port) == everything(source.port)
 
 
-def test_a_source_that_wants_a_password_or_is_none_says_so(server: Server, source: RedisServer) -> None:
+def test_a_missing_password_or_invalid_source_is_reported(server: Server, source: RedisServer) -> None:
     target = ("-a", f"127.0.0.1:{server.port}", "--existing", "replace", "--cut-over", 1)
     url = f"redis://127.0.0.1:{source.port}"
     TypedConnection(source.port)("CONFIG", "SET", "requirepass", "word")
@@ -161,7 +160,7 @@ def test_a_source_that_wants_a_password_or_is_none_says_so(server: Server, sourc
     assert "; see --scan" in said
 
 
-def test_who_has_keys_is_not_told_to_keep_them_where_that_cannot_be(server: Server, source: RedisServer) -> None:
+def test_keeping_existing_keys_is_not_suggested_where_unsupported(server: Server, source: RedisServer) -> None:
     TypedConnection(server.port)("SET", "here", "1")
     words = ("import", f"redis://127.0.0.1:{source.port}", "-a", f"127.0.0.1:{server.port}", "--cut-over", 1)
     status, said = redraft(*words)
@@ -202,7 +201,7 @@ def ended(source: RedisServer, tmp_path: Path) -> Iterator[Callable[..., list[st
 
 
 @pytest.mark.parametrize("shards", [1, 3])
-def test_an_import_that_was_killed_goes_on_where_it_was(
+def test_a_killed_import_resumes(
     source: RedisServer,
     tmp_path: Path,
     ended: Callable[..., list[str]],
@@ -243,7 +242,7 @@ def test_an_import_cannot_go_on_without_the_changes_that_it_has_missed(
     target.stop()
 
 
-def test_changes_that_the_source_has_let_go_of_are_missed_and_that_is_said(
+def test_changes_dropped_from_the_source_backlog_are_reported(
     server: Server, source: RedisServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     TypedConnection(server.port)("FLUSHALL")
@@ -264,7 +263,7 @@ def test_changes_that_the_source_has_let_go_of_are_missed_and_that_is_said(
     assert "backlog no longer has the writes made while the link was down" in said
 
 
-def test_a_source_that_dies_has_left_all_that_came(
+def test_received_data_is_kept_when_the_source_dies(
     server: Server, source: RedisServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     TypedConnection(server.port)("FLUSHALL")

@@ -31,9 +31,7 @@ def lua() -> Interpreter:
 
 @pytest.mark.parametrize("protocol", [2, 3])
 @pytest.mark.parametrize("about", SCRIPTS)
-def test_scripts_answer_what_they_do_in_redis(
-    lua: Interpreter, redis_server: RedisServer, about: str, protocol: int
-) -> None:
+def test_script_replies_match_redis(lua: Interpreter, redis_server: RedisServer, about: str, protocol: int) -> None:
     theirs, host = connect(redis_server.port, protocol), RedisHost(redis_server.port)
     for script in SCRIPTS[about].splitlines():
         if not script:

@@ -107,7 +107,7 @@ def test_a_library_is_loaded_or_refused_as_in_redis(lua: Interpreter, redis_serv
             assert ours.flags == {flag[1].decode() for flag in theirs_[b"flags"][1]}
 
 
-def test_functions_answer_what_they_do_in_redis(lua: Interpreter, redis_server: RedisServer) -> None:
+def test_function_replies_match_redis(lua: Interpreter, redis_server: RedisServer) -> None:
     theirs, host = connect(redis_server.port, 2), RedisHost(redis_server.port)
     theirs("FUNCTION", "FLUSH")
     theirs("FUNCTION", "LOAD", LIBRARY)

@@ -103,7 +103,7 @@ fragments = st.lists(
 
 @given(text=fragments)
 @settings(same_examples, max_examples=tries(100))
-def test_what_is_no_json_is_refused_alike(alike: Compare, text: str) -> None:
+def test_invalid_json_is_rejected_as_in_redis(alike: Compare, text: str) -> None:
     alike("return cmsgpack.pack(cjson.decode(ARGV[1]))", text.encode())
 
 

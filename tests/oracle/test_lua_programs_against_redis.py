@@ -91,7 +91,7 @@ programs = st.recursive(simple, _statements, max_leaves=8)
     deadline=None,
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow, HealthCheck.data_too_large],
 )
-def test_programs_do_the_same(
+def test_random_programs_match_redis(
     lua: Interpreter, redis_server: RedisServer, program: str, result: str, protocol: int
 ) -> None:
     script = f"local a, b, c = 1, {{2, 3}}, 'text'\n{program}\nreturn {result}"

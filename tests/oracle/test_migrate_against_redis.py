@@ -73,7 +73,7 @@ XADD stream 1-1 a b
 """
 
 
-def test_keys_go_as_from_redis(server: Server, redis_server: RedisServer, target: RedisServer) -> None:
+def test_migrate_matches_redis(server: Server, redis_server: RedisServer, target: RedisServer) -> None:
     there = TypedConnection(target.port)
     told = []
     with socket.create_server(("127.0.0.1", 0)) as silent:
@@ -114,7 +114,7 @@ def test_a_password_is_given_and_not_shown(server: Server, redis_server: RedisSe
         guarded.stop()
 
 
-def test_slowlog_has_what_was_sent_and_not_how_it_is_done(
+def test_slowlog_shows_migrate_and_not_its_internal_commands(
     server: Server, redis_server: RedisServer, target: RedisServer
 ) -> None:
     told = []
@@ -131,7 +131,7 @@ def test_slowlog_has_what_was_sent_and_not_how_it_is_done(
     assert told[0] == told[1]
 
 
-def test_a_key_goes_that_was_set_just_before(server: Server, target: RedisServer) -> None:
+def test_a_key_set_just_before_is_migrated(server: Server, target: RedisServer) -> None:
     move = (b"MIGRATE", b"127.0.0.1", b"%d" % target.port, b"key", b"0", b"5000", b"REPLACE")
     commands = [(b"SET", b"key", b"new"), move, (b"EXISTS", b"key"), (b"SET", b"key", b"newer")]
     assert TypedConnection(server.port).pipeline(commands) == [("+", b"OK"), ("+", b"OK"), 0, ("+", b"OK")]
@@ -160,7 +160,7 @@ class SlowTarget:
                 connection.sendall(b"+OK\r\n")
 
 
-def test_a_key_that_changes_on_its_way_is_brought_again(server: Server) -> None:
+def test_a_key_modified_in_transit_is_resent(server: Server) -> None:
     mover, other = TypedConnection(server.port), TypedConnection(server.port)
     slow = SlowTarget()
     mover("SET", "key", "old-value")

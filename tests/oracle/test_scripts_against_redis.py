@@ -42,7 +42,7 @@ def as_script(commands: list[Command], ends_at_error: bool) -> Command:
     scripts=st.lists(st.builds(as_script, st.lists(COMMANDS, min_size=1, max_size=5), st.booleans()), max_size=12),
 )
 @same_examples
-def test_scripts_call_what_redis_calls(
+def test_commands_called_by_scripts_match_redis(
     server: Server, redis_server: RedisServer, protocol: int, scripts: list[Command]
 ) -> None:
     agree(server.port, redis_server.port, protocol, scripts, {})
@@ -84,9 +84,7 @@ WORDS = [
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_what_is_refused_is_refused_in_the_words_of_redis(
-    server: Server, redis_server: RedisServer, protocol: int
-) -> None:
+def test_errors_match_redis(server: Server, redis_server: RedisServer, protocol: int) -> None:
     connections = [TypedConnection(port) for port in (server.port, redis_server.port)]
     for connection in connections:
         connection("HELLO", protocol)

@@ -165,5 +165,5 @@ def go_alike(ours: Stage, theirs: Stage, script: str) -> None:
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
-def test_a_session_goes_as_with_redis(server: Server, redis_server: RedisServer, name: str) -> None:
+def test_session_commands_match_redis(server: Server, redis_server: RedisServer, name: str) -> None:
     go_alike(Stage(server.port), Stage(redis_server.port), SCRIPTS[name])

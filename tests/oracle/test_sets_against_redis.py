@@ -22,7 +22,7 @@ ALLOWANCES: Allowances = {
 
 @given(protocol=st.sampled_from([2, 3]), commands=sequence(100))
 @same_examples
-def test_sets_answer_as_those_of_redis(
+def test_set_commands_match_redis(
     server: Server, redis_server: RedisServer, protocol: int, commands: list[Command]
 ) -> None:
     agree(server.port, redis_server.port, protocol, commands, ALLOWANCES)

@@ -19,7 +19,7 @@ ALLOWANCES: Allowances = {b"sort": unordered, b"sort_ro": unordered}
 
 @given(protocol=st.sampled_from([2, 3]), commands=sequence(40))
 @same_examples
-def test_sort_and_lcs_answer_as_those_of_redis(
+def test_sort_and_lcs_match_redis(
     server: Server, redis_server: RedisServer, protocol: int, commands: list[Command]
 ) -> None:
     agree(server.port, redis_server.port, protocol, commands, ALLOWANCES)

@@ -38,7 +38,7 @@ ALLOWANCES: Allowances = {b"xinfo": without_times, b"xpending": without_times}
 
 @given(protocol=st.sampled_from([2, 3]), commands=sequence(40))
 @same_examples
-def test_streams_answer_as_those_of_redis(
+def test_stream_commands_match_redis(
     server: Server, redis_server: RedisServer, protocol: int, commands: list[Command]
 ) -> None:
     agree(server.port, redis_server.port, protocol, commands, ALLOWANCES)

@@ -36,7 +36,7 @@ ALLOWANCES: Allowances = {
 
 @given(protocol=st.sampled_from([2, 3]), commands=sequence(40))
 @same_examples
-def test_strings_and_keys_answer_as_those_of_redis(
+def test_string_and_key_commands_match_redis(
     server: Server, redis_server: RedisServer, protocol: int, commands: list[Command]
 ) -> None:
     agree(server.port, redis_server.port, protocol, commands, ALLOWANCES, DATABASES)

@@ -36,7 +36,7 @@ def only_error(reply: Typed) -> Typed:
     return reply if isinstance(reply, ReplyError) else "no error"
 
 
-def test_words_that_mean_nothing_are_refused_in_the_same_words(server: Server, redis_server: RedisServer) -> None:
+def test_invalid_arguments_get_the_same_errors_as_in_redis(server: Server, redis_server: RedisServer) -> None:
     """In transactions, so that nothing blocks: what is not queued is refused at once."""
     ours, theirs = connect(server.port, 2), connect(redis_server.port, 2)
     both = names(ours) & names(theirs)

@@ -1,9 +1,9 @@
-"""Some members in one process: their disks, a network that does what it is told, and what must always hold.
+"""An in-process Raft group with fake disks, a scripted network and invariant checks.
 
-The driver keeps Ready's contract and no more: `urgent` messages leave at once, the others when what was written before
-them is synced; a crash loses what was not. Applied entries are each member's state machine. After every step `check`
-asserts what Raft promises (paper, figure 3): one leader a term, logs that match, nothing committed that is lost or
-replaced, the same entries applied everywhere, and a lease that no other leader overlaps.
+The driver does only what the Ready contract requires: `urgent` messages are sent at once, others after earlier writes
+are synced, and a crash loses unsynced writes. A member's state machine is its list of applied entries. After every step
+`check` asserts election safety, log matching, durability of committed entries, state machine safety (paper, figure 3)
+and that leases do not overlap.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class Member:
         self.up = True
 
     def configure(self, **options: int) -> None:
-        """It goes by other settings from now on, running or not."""
+        """Change the member's settings, whether or not it is running."""
         self.config = structs.replace(self.config, **options)
         if self.up:
             self.raft.reconfigure(self.config)
@@ -73,7 +73,7 @@ class Member:
         self.image = (list(self.applied), self.conf)
 
     def compact(self) -> None:
-        """Let go of the log that the image has, but for what the state machine has not applied."""
+        """Compact the entries that are both applied and covered by the image."""
         entries, conf = self.image
         if len(entries) > self.disk.start.index:
             index = Index(len(entries))
@@ -182,7 +182,7 @@ class Cluster:
     # Many steps.
 
     def settle(self) -> None:
-        """Until nobody has anything to do."""
+        """Run until all members are idle."""
         for _ in range(10_000):
             busy = False
             for member in self.running():
@@ -218,7 +218,7 @@ class Cluster:
     # What must hold.
 
     def check(self) -> None:
-        """Assert the promises."""
+        """Assert the invariants."""
         holders = []
         for member in self.running():
             raft = member.raft

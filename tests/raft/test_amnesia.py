@@ -1,4 +1,4 @@
-"""What a member that has forgotten something counts for, and when it is whole again."""
+"""How an amnesiac member counts toward quorums, and when it has recovered."""
 
 from __future__ import annotations
 
@@ -42,8 +42,8 @@ def recollecting() -> tuple[RaftNode, MemoryStorage]:
     return raft, storage
 
 
-def test_a_member_is_whole_when_what_it_had_forgotten_is_durable() -> None:
-    """Were it whole before, and its power failed, it would have forgotten again what nobody would hold it to."""
+def test_a_member_recovers_once_its_lost_entries_are_durable() -> None:
+    """If it recovered earlier, a power failure could lose the entries again undetected."""
     raft, storage = recollecting()
     entries = [Entry(Index(index), TERM, EntryKind.NORMAL, b"") for index in (1, 2)]
     raft.step(Append(LEADER, FORGETFUL, TERM, Index(0), Term(0), entries, Index(0), 0))
@@ -54,7 +54,7 @@ def test_a_member_is_whole_when_what_it_had_forgotten_is_durable() -> None:
     assert not raft.amnesiac
 
 
-def test_a_member_is_whole_when_the_snapshot_is_installed_that_has_what_it_had_forgotten() -> None:
+def test_a_member_recovers_once_a_snapshot_covers_its_lost_entries() -> None:
     raft, storage = recollecting()
     meta = SnapshotMeta(Index(2), TERM, ConfState(voters=(LEADER, FORGETFUL, OTHER)))
     raft.step(InstallSnapshot(LEADER, FORGETFUL, TERM, meta, 0))
@@ -65,7 +65,7 @@ def test_a_member_is_whole_when_the_snapshot_is_installed_that_has_what_it_had_f
     assert not raft.amnesiac
 
 
-def test_what_a_member_must_have_does_not_rise_while_it_catches_up() -> None:
+def test_the_recovery_target_does_not_rise_during_catch_up() -> None:
     """Its leader's log grows all the time; and each floor was enough by itself."""
     raft, storage = recollecting()
     raft.on_recovery_quorum(Position(TERM, 100), TERM, can_campaign=False)
@@ -78,7 +78,7 @@ def test_what_a_member_must_have_does_not_rise_while_it_catches_up() -> None:
 
 
 def test_a_leader_that_hears_another_of_its_term_stops() -> None:
-    """It was put back to a disk of when it was alone, for one. It says why, as of all that is past mending."""
+    """This can follow a rollback to a single-node disk. As for any fatal error, the reason is reported."""
     storage = MemoryStorage()
     storage.start = SnapshotMeta(conf=ConfState(voters=(LEADER,)))
     raft = RaftNode(RaftConfig(LEADER), storage, Index(0))
@@ -92,7 +92,7 @@ def test_a_leader_that_hears_another_of_its_term_stops() -> None:
 
 
 @pytest.mark.parametrize("forgets", [False, True])
-def test_a_member_that_has_forgotten_something_gives_no_lease(*, forgets: bool) -> None:
+def test_an_amnesiac_member_grants_no_lease(*, forgets: bool) -> None:
     """It may have voted for another leader, and forgotten that: its answer does not tell that there is none."""
     cluster = Cluster(3, tick_ms=100)
     leader = cluster.members[LEADER].raft
@@ -108,7 +108,7 @@ def test_a_member_that_has_forgotten_something_gives_no_lease(*, forgets: bool) 
 
 
 @pytest.mark.parametrize("has_all", [False, True])
-def test_a_leader_stays_while_a_forgetful_member_that_it_needs_catches_up(*, has_all: bool) -> None:
+def test_a_leader_stays_while_a_required_amnesiac_member_catches_up(*, has_all: bool) -> None:
     """One that has caught up and is forgetful still waits for somebody else, and keeps no leader."""
     cluster = Cluster(2, tick_ms=100)
     raft = cluster.members[LEADER].raft
@@ -124,7 +124,7 @@ def test_a_leader_stays_while_a_forgetful_member_that_it_needs_catches_up(*, has
     assert (raft.leader is None) == has_all
 
 
-def test_who_grants_a_pre_vote_enters_the_term_of_the_candidate() -> None:
+def test_granting_a_pre_vote_adopts_the_term_of_the_candidate() -> None:
     """So a forgetful member that hears it knows that the election is of the next term at the latest."""
     storage = MemoryStorage()
     storage.start = SnapshotMeta(conf=ConfState(voters=(LEADER, FORGETFUL, OTHER)))

@@ -71,7 +71,7 @@ def max_at_once(cluster: Cluster, lost: int = 0) -> int:
 
 
 @pytest.mark.parametrize(("on_disk", "expected"), [(False, 19), (True, 1)])
-def test_what_must_be_read_from_disk_is_sent_a_message_at_a_time(on_disk: bool, expected: int) -> None:
+def test_entries_read_from_disk_are_sent_one_message_at_a_time(on_disk: bool, expected: int) -> None:
     cluster = behind(on_disk=on_disk)
     assert max_at_once(cluster) == expected
     assert cluster.members[NodeId(3)].raft.last_index == 21
@@ -107,7 +107,7 @@ def test_a_message_that_was_lost_is_sent_again_after_the_next_heartbeat() -> Non
     assert cluster.members[NodeId(3)].raft.last_index == 21
 
 
-def test_a_snapshot_that_was_asked_for_in_vain_is_asked_for_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unfulfilled_snapshot_request_is_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
     """The driver may have been about to end another, which an earlier leadership had wanted."""
     cluster = behind(on_disk=False)
     leader = cluster.members[NodeId(1)]
@@ -122,7 +122,7 @@ def test_a_snapshot_that_was_asked_for_in_vain_is_asked_for_again(monkeypatch: p
     assert cluster.members[NodeId(3)].raft.last_index == leader.raft.last_index
 
 
-def test_who_is_past_the_snapshot_that_it_is_brought_gets_a_newer_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_follower_ahead_of_the_snapshot_in_transit_gets_a_newer_one(monkeypatch: pytest.MonkeyPatch) -> None:
     """The driver was bringing it while entries arrived whose answers are lost; and the leader has let go of those."""
     cluster = Cluster(3)
     leader = cluster.members[NodeId(1)]
@@ -153,7 +153,7 @@ def test_who_is_past_the_snapshot_that_it_is_brought_gets_a_newer_one(monkeypatc
     assert cluster.members[NodeId(3)].raft.commit_index == leader.raft.last_index
 
 
-def test_a_heartbeat_tells_who_is_behind_how_much_is_committed() -> None:
+def test_a_heartbeat_carries_the_commit_index_to_a_lagging_follower() -> None:
     cluster = behind(on_disk=False)
     told: list[Heartbeat] = []
 

@@ -47,7 +47,7 @@ class History:
         self.changes = random.choice([0.0, 0.01, 0.1])
 
     def run(self, steps: int) -> None:
-        """Random steps, then peace."""
+        """Run random steps, then heal all faults."""
         for _ in range(steps):
             self.step()
             self.cluster.check()

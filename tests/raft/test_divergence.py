@@ -1,5 +1,5 @@
-"""What a member is told is believed only as far as its terms were compared; where two have committed different entries,
-or a leader lacks what was committed, it is found at once, and nothing that is committed gives way."""
+"""A member trusts a log only as far as terms were compared. Divergent or missing committed entries are detected at
+once, and committed entries are never overwritten."""
 
 from __future__ import annotations
 
@@ -51,13 +51,13 @@ def test_a_leader_that_has_not_committed_is_told_what_it_lacks(prev: int, count:
     assert storage.last_index() == LAST
 
 
-def test_a_heartbeat_that_tells_of_another_entry_committed_stops_this_member() -> None:
+def test_a_heartbeat_with_a_conflicting_commit_stops_the_member() -> None:
     raft, _ = follower(0)
     with pytest.raises(DivergedError):
         raft.step(Heartbeat(LEADER, FOLLOWER, LATER, Index(6), 0, Index(6), commit_term=LATER))
 
 
-def test_a_snapshot_of_another_past_stops_this_member() -> None:
+def test_a_snapshot_from_a_divergent_history_stops_the_member() -> None:
     raft, _ = follower(0)
     with pytest.raises(DivergedError):
         raft.step(InstallSnapshot(LEADER, FOLLOWER, LATER, SnapshotMeta(Index(6), LATER, CONF), 0))
@@ -71,7 +71,7 @@ def test_an_acknowledgement_covers_what_was_compared_only() -> None:
     assert (reply.index, reply.index_term) == (4, TERM)
 
 
-def test_entries_behind_those_that_were_let_go_are_taken() -> None:
+def test_entries_after_the_compacted_prefix_are_accepted() -> None:
     raft, storage = follower(LAST)
     raft.step(append(LAST - 2, 4, LAST + 1))
     [reply] = answers(raft, storage)
@@ -79,7 +79,7 @@ def test_entries_behind_those_that_were_let_go_are_taken() -> None:
     assert raft.commit_index == LAST + 1
 
 
-def test_a_heartbeat_commits_nothing_that_is_not_here_or_is_another() -> None:
+def test_a_heartbeat_commits_no_missing_or_conflicting_entry() -> None:
     """This member acknowledged entry 9 before it forgot that."""
     storage = MemoryStorage()
     storage.start = SnapshotMeta(conf=CONF)
@@ -121,7 +121,7 @@ def test_a_leader_that_is_told_that_it_lacks_a_committed_entry_stops() -> None:
         raft.step(reply)
 
 
-def test_a_follower_with_another_past_than_the_committed_one_does_not_count() -> None:
+def test_a_divergent_follower_does_not_count_toward_the_quorum() -> None:
     """It finds that out itself, and stops."""
     raft, storage = leader()
     raft.step(AppendReply(NodeId(3), LEADER, LATER, Index(LAST + 1), 0, index_term=LATER))
@@ -132,7 +132,7 @@ def test_a_follower_with_another_past_than_the_committed_one_does_not_count() ->
     assert raft.leader.followers[FOLLOWER].match == 0
 
 
-def test_an_older_version_that_tells_no_term_is_believed_as_before() -> None:
+def test_an_older_version_that_sends_no_term_is_still_trusted() -> None:
     raft, _ = leader()
     raft.step(AppendReply(FOLLOWER, LEADER, LATER, Index(LAST), 0))
     assert raft.leader is not None

@@ -115,7 +115,7 @@ def test_appends_in_any_order_and_any_number_of_times_end_with_the_same_log(seed
         assert storage.entries(first, Index(LAST + 1), 1 << 20) == [entry(index) for index in range(first, LAST + 1)]
 
 
-def test_what_the_next_leader_cuts_off_before_it_is_durable_is_not_acknowledged() -> None:
+def test_entries_truncated_before_they_are_durable_are_not_acknowledged() -> None:
     """Both leaders' entries were read in one go, by a process that had slept."""
     raft, storage = follower(0)
     raft.step(append(LAST, 2, LAST))

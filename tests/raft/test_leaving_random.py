@@ -1,7 +1,7 @@
-"""Members that are taken out let go of what they had, and are let in again, while all else happens that can go wrong.
+"""Members are removed, drop their data and rejoin, under random faults.
 
-In a cluster the config table sees to the order (`cluster.table`), here this test does: who has left the group, as its
-leader says, is let in again once it has let go.
+The test enforces the order that `cluster.table` does in production: once the leader reports a member as removed, it
+rejoins only after dropping its data.
 """
 
 from __future__ import annotations

@@ -91,7 +91,7 @@ def test_entries_cannot_be_written_behind_a_gap_nor_before_the_start() -> None:
             storage.write(None, [entry(index)])
 
 
-def test_compaction_lets_go_of_entries_and_keeps_the_last_ones_term() -> None:
+def test_compaction_drops_entries_and_keeps_the_last_term() -> None:
     storage = storage_of(1, 2, 3, 3)
     storage.compact(Index(2))
     assert (storage.first_index(), storage.last_index()) == (3, 4)
@@ -226,26 +226,26 @@ def test_committed_entries_are_handed_out_in_pieces() -> None:
 # A leader's entries.
 
 
-def test_entries_of_another_past_give_way() -> None:
+def test_conflicting_entries_are_overwritten() -> None:
     log = log_of(storage_of(1, 1, 1))
     assert log.try_append(Index(1), Term(1), [entry(2), entry(3, term=2)]) == 3
     assert (log.last_index, log.last_term, log.stable) == (3, 2, 2)
     assert indexes(log.take_unstable()) == [3]
 
 
-def test_entries_that_are_there_are_not_new() -> None:
+def test_duplicate_entries_are_not_appended_again() -> None:
     log = log_of(storage_of(1, 1, 1))
     assert log.try_append(Index(0), Term(0), [entry(1), entry(2)]) == 3
     assert (log.last_index, log.epoch) == (3, 0)
 
 
-def test_entries_behind_one_that_is_not_there_are_refused() -> None:
+def test_entries_after_a_missing_one_are_rejected() -> None:
     log = log_of(storage_of(1, 1))
     assert log.try_append(Index(3), Term(1), [entry(4)]) is None
     assert log.try_append(Index(2), Term(2), [entry(3, term=2)]) is None
 
 
-def test_a_committed_entry_never_gives_way() -> None:
+def test_a_committed_entry_is_never_overwritten() -> None:
     log = log_of(storage_of(1, 1), committed=2)
     with pytest.raises(DivergedError):
         log.try_append(Index(1), Term(1), [entry(2, term=2)])
@@ -279,7 +279,7 @@ def test_where_two_logs_may_match(index: int, term: int, expected: tuple[int, in
     assert log_of(storage_of(1, 2, 3, 4, 4)).possible_match(Index(index), Term(term)) == expected
 
 
-def test_a_snapshot_takes_the_place_of_everything() -> None:
+def test_a_snapshot_replaces_the_whole_log() -> None:
     storage = storage_of(1, 1)
     log = log_of(storage)
     meta = SnapshotMeta(Index(9), Term(3))

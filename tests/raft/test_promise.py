@@ -1,11 +1,11 @@
-"""A member that has answered a leader votes for nobody else for an election's time (thesis, sections 4.2.3 and 6.4.1).
+"""After responding to a leader, a member promises not to vote for others for an election timeout (thesis 4.2.3 and
+6.4.1).
 
-The leader's lease rests on that. So the promise outlives all that the member hears meanwhile: that there is a later
-term, from whomever (here from one that had been cut off, and answered an old message), makes it forget its leader, and
-not what it has promised to it. Only a hand-over ends it, until the leader is answered that it was given up.
+The leader's lease depends on this. Learning of a later term clears the member's leader but not its promise. Only a
+leadership transfer lifts the promise, until the member acknowledges that the transfer was aborted.
 
-How long that is, is the member's own setting. So each answer tells it, and a longer promise than the present setting
-makes is kept, over a restart too.
+The duration is the member's own setting, so every response carries it. A promise longer than the current setting is
+still honored, even across a restart.
 """
 
 from __future__ import annotations
@@ -108,13 +108,13 @@ def test_a_promise_outlives_the_news_of_a_later_term(news: AnyMessage, term: int
     assert votes(raft, vote(term, pre=pre))
 
 
-def test_a_leader_that_hands_over_has_ended_its_leases_and_with_them_the_promise() -> None:
+def test_a_leadership_transfer_ends_the_lease_and_the_promise() -> None:
     raft = follower()
     assert not votes(raft, vote(LATER))
     assert votes(raft, vote(LATER, transfer_id=0))
 
 
-def test_who_has_heard_that_a_hand_over_was_given_up_takes_no_part_in_it() -> None:
+def test_a_member_ignores_a_transfer_that_it_knows_was_aborted() -> None:
     raft = follower(aborted_transfers=1)
     assert not votes(raft, vote(LATER, transfer_id=0))
     raft.step(TimeoutNow(LEADER, FOLLOWER, TERM, 0))
@@ -124,14 +124,14 @@ def test_who_has_heard_that_a_hand_over_was_given_up_takes_no_part_in_it() -> No
     assert votes(raft, vote(LATER, transfer_id=1))
 
 
-def test_the_successor_whom_the_leader_still_wants_campaigns() -> None:
+def test_the_current_transferee_campaigns() -> None:
     raft = follower(aborted_transfers=1)
     raft.step(TimeoutNow(LEADER, FOLLOWER, TERM, 1))
     assert {message.transfer_id for message in said(raft) if isinstance(message, Vote)} == {1}
     assert (raft.role, raft.term) == (Role.CANDIDATE, LATER)
 
 
-def test_who_has_slept_reads_first_what_came_behind_the_hand_over() -> None:
+def test_a_resumed_member_reads_later_messages_before_acting_on_a_transfer() -> None:
     raft = follower()
     raft.step(TimeoutNow(LEADER, FOLLOWER, TERM, 0))
     raft.step(Heartbeat(LEADER, FOLLOWER, TERM, Index(0), 0, aborted_transfers=0))
@@ -140,14 +140,14 @@ def test_who_has_slept_reads_first_what_came_behind_the_hand_over() -> None:
     assert (raft.role, raft.term) == (Role.FOLLOWER, TERM)
 
 
-def test_hand_overs_are_given_up_in_one_term_only() -> None:
+def test_aborted_transfers_are_counted_per_term() -> None:
     raft = follower(aborted_transfers=1)
     raft.step(Heartbeat(OTHER, FOLLOWER, LATER, Index(0), 0))
     said(raft)
     assert votes(raft, vote(LATER + 1, transfer_id=0))
 
 
-def test_a_hand_over_may_have_been_given_up_before_a_restart() -> None:
+def test_a_transfer_may_have_been_aborted_before_a_restart() -> None:
     for ask in (vote(LATER, transfer_id=0), TimeoutNow(LEADER, FOLLOWER, TERM, 0)):
         raft = started()
         for tick in range(TICKS):
@@ -187,7 +187,7 @@ def ticks_until_it_votes(raft: RaftNode) -> int:
     return ticks
 
 
-def test_each_answer_tells_how_long_it_promises() -> None:
+def test_each_response_carries_the_promise_duration() -> None:
     raft = started()
     missing = Append(LEADER, FOLLOWER, TERM, Index(7), TERM, [], Index(0), 3)
     there = Append(LEADER, FOLLOWER, TERM, Index(0), Term(0), [Entry(Index(1), TERM)], Index(0), 3)
@@ -200,7 +200,7 @@ def test_each_answer_tells_how_long_it_promises() -> None:
         assert (answer.round, answer.promise_ms, answer.drift_ms) == (3, (TICKS - 1) * TICK_MS, 30), message
 
 
-def test_a_promise_that_is_longer_than_earlier_ones_is_durable_before_it_is_told() -> None:
+def test_a_longer_promise_is_durable_before_it_is_sent() -> None:
     raft = started()
     assert heard(raft) == HardState(TERM, promise_ms=900)
     assert heard(raft) is None
@@ -228,7 +228,7 @@ def test_a_promise_outlives_an_election_timeout_that_is_lowered(again: bool) -> 
     assert 25 <= ticks_until_it_votes(raft) <= 26
 
 
-def test_who_has_promised_does_not_stand_for_election_itself_before_that_has_run_out() -> None:
+def test_a_member_does_not_campaign_until_its_promise_expires() -> None:
     raft = started(structs.replace(CONFIG, election_ticks=30))
     heard(raft)
     raft.reconfigure(structs.replace(CONFIG, election_ticks=3))

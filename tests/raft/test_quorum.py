@@ -27,7 +27,9 @@ def conf(voters: str, outgoing: str = "") -> ConfState:
         ("", "", {}, 0),
     ],
 )
-def test_what_a_majority_has_reached(voters: str, outgoing: str, values: dict[int, int], expected: int) -> None:
+def test_the_quorum_value_is_the_highest_that_a_majority_has_reached(
+    voters: str, outgoing: str, values: dict[int, int], expected: int
+) -> None:
     assert reached(conf(voters, outgoing), lambda node: values[node]) == expected
 
 

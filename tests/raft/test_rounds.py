@@ -66,7 +66,7 @@ def test_revoked_leases_come_back_with_a_round_that_begins_later() -> None:
 
 
 @given(st.lists(st.sampled_from(["begin", "read", "answer", "older answer", "revoke"]), max_size=60))
-def test_any_course(steps: list[str]) -> None:
+def test_random_sequences_match_the_specification(steps: list[str]) -> None:
     """Against the definitions: every read once, with a round that began after it; each round's beginning, as long as it
     gives a lease."""
     rounds = Rounds()

@@ -180,5 +180,5 @@ def shown_entry(entry: Entry) -> str:
 
 
 @pytest.mark.parametrize("path", scripts("scripts"), ids=lambda path: path.stem)
-def test_a_script_prints_what_it_says(path: Path) -> None:
+def test_a_script_produces_its_expected_output(path: Path) -> None:
     play(path, Interpreter().run)

@@ -1,4 +1,4 @@
-"""Whole files: what was written is read back, in chunks of any size and in parts; damage is told with its place."""
+"""RDB files round-trip in chunks of any size, and corruption is reported with its offset."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ def content_of(key: Key | LargeKey) -> Content:
     large=st.sampled_from([0, 20, 256 * 1024]),
 )
 @examples
-def test_what_is_written_reads_back(
+def test_a_file_round_trips(
     monkeypatch: pytest.MonkeyPatch,
     kept: list[tuple[bytes, int | None, Content]],
     packed: bool,
@@ -128,7 +128,9 @@ def read_all(data: bytes, step: int = 1 << 20) -> int:
 
 @given(bodies=st.lists(damaged_bodies(), min_size=1, max_size=4), large=st.sampled_from([0, 20, 256 * 1024]))
 @settings(examples, max_examples=tries(150))
-def test_damage_is_read_as_a_value_or_refused(monkeypatch: pytest.MonkeyPatch, bodies: list[bytes], large: int) -> None:
+def test_corrupt_data_is_parsed_or_cleanly_rejected(
+    monkeypatch: pytest.MonkeyPatch, bodies: list[bytes], large: int
+) -> None:
     monkeypatch.setattr("redraft.rdb.file.LARGE_BYTES", large)
     data = file_of([(b"k", None, body) for body in bodies if body])
     with suppress(FileError):
@@ -169,7 +171,7 @@ def test_every_bit_is_under_the_checksum() -> None:
         (b"REDIS0011\x00\x01k\x81" + b"\x7f" * 8 + bytes(300_000), "bytes exceeds the maximum length"),
     ],
 )
-def test_what_is_not_read_is_said_so(data: bytes, sentence: str) -> None:
+def test_unsupported_content_is_reported(data: bytes, sentence: str) -> None:
     with pytest.raises(FileError) as refusal:
         read_all(data)
     assert sentence in str(refusal.value)
@@ -179,7 +181,7 @@ def test_files_of_old_versions_have_no_checksum() -> None:
     assert read_all(b"REDIS0003\xfe\x00\xfd\x01\x00\x00\x00\x00\x01k\x01v\xff") == 1
 
 
-def test_how_a_key_was_used_is_passed_over() -> None:
+def test_lru_and_lfu_metadata_is_skipped() -> None:
     records = slowly(b"REDIS0009\xf8\x05\xf9\x07\xfc" + bytes(8) + b"\x00\x01k\x01v\xff" + bytes(8), 1 << 20).records()
     assert list(records) == [Key(b"k", 0, b"\x00\x01v")]
 

@@ -1,4 +1,4 @@
-"""Payloads: what Redis wrote is read, what is written reads back, and what is damaged is refused and does no harm."""
+"""DUMP payloads: those of Redis are readable, ours round-trip, and corrupt ones are rejected safely."""
 
 from __future__ import annotations
 
@@ -84,19 +84,19 @@ def signature(content: Content) -> Content:
 
 
 @pytest.mark.parametrize(("dumped", "content"), FROM_REDIS)
-def test_what_redis_dumped_is_read(dumped: str, content: Content) -> None:
+def test_redis_payloads_are_readable(dumped: str, content: Content) -> None:
     assert payload.load(bytes.fromhex(dumped)) == content
 
 
 @given(contents)
 @examples
-def test_what_is_written_reads_back(content: Content) -> None:
+def test_a_payload_round_trips(content: Content) -> None:
     assert payload.load(payload.dump(content)) == signature(content)
 
 
 @given(small_contents, st.booleans())
 @examples
-def test_every_encoding_that_has_been_is_read(content: Content, packed: bool) -> None:
+def test_every_historical_encoding_is_readable(content: Content, packed: bool) -> None:
     bodies = elder_bodies(content, packed_string) if packed else elder_bodies(content)
     for body in bodies:
         read = decode(body)
@@ -106,7 +106,7 @@ def test_every_encoding_that_has_been_is_read(content: Content, packed: bool) ->
             assert read == signature(content), body
 
 
-def test_a_stream_of_redis_6_is_read_and_what_it_does_not_tell_is_worked_out() -> None:
+def test_missing_fields_of_a_redis_6_stream_are_derived() -> None:
     groups = [StreamGroup(b"%d" % last, last, None, {}, []) for last in (1, 3, 5, 7, 9)]
     node = StreamNode(3, 7, 0, (b"f",), [(3, (b"f", b"x")), (5, (b"f", b"y")), (7, (b"f", b"z"))])
     body = encode(StreamContent([node], 7, 6, 100, groups))
@@ -162,11 +162,11 @@ def test_an_element_too_long_for_a_listpack_has_a_node_of_its_own(monkeypatch: p
     assert decode(body) == ListContent(elements)
 
 
-# Seals.
+# Footers: version and checksum.
 
 
 @pytest.mark.parametrize("version", [0, 1, 6, 9, 10])
-def test_elder_versions_are_read(monkeypatch: pytest.MonkeyPatch, version: int) -> None:
+def test_older_versions_are_accepted(monkeypatch: pytest.MonkeyPatch, version: int) -> None:
     monkeypatch.setattr("redraft.rdb.payload.VERSION", version)
     sealed = payload.seal(b"\x00\x01a")
     monkeypatch.undo()
@@ -174,7 +174,7 @@ def test_elder_versions_are_read(monkeypatch: pytest.MonkeyPatch, version: int) 
 
 
 @pytest.mark.parametrize("version", [11, 256, 65535])
-def test_versions_to_come_are_refused(monkeypatch: pytest.MonkeyPatch, version: int) -> None:
+def test_future_versions_are_rejected(monkeypatch: pytest.MonkeyPatch, version: int) -> None:
     monkeypatch.setattr("redraft.rdb.payload.VERSION", version)
     sealed = payload.seal(b"\x00\x01a")
     monkeypatch.undo()
@@ -182,7 +182,7 @@ def test_versions_to_come_are_refused(monkeypatch: pytest.MonkeyPatch, version: 
         payload.load(sealed)
 
 
-def test_every_bit_is_under_the_seal() -> None:
+def test_the_checksum_covers_every_bit() -> None:
     sealed = payload.seal(b"\x00\x03abc")
     for position in range(8 * len(sealed)):
         damaged = bytearray(sealed)
@@ -192,22 +192,22 @@ def test_every_bit_is_under_the_seal() -> None:
 
 
 @pytest.mark.parametrize("size", range(10))
-def test_what_is_shorter_than_a_seal_is_refused(size: int) -> None:
+def test_a_payload_shorter_than_the_footer_is_rejected(size: int) -> None:
     with pytest.raises(FooterError):
         payload.load(bytes(size))
 
 
-def test_nothing_under_a_good_seal_is_refused() -> None:
+def test_an_empty_body_with_a_valid_footer_is_rejected() -> None:
     with pytest.raises(PayloadError) as refusal:
         payload.load(payload.seal(b""))
     assert not isinstance(refusal.value, FooterError)
 
 
-def test_what_follows_a_whole_value_is_let_pass() -> None:
+def test_trailing_bytes_after_a_value_are_ignored() -> None:
     assert payload.load(payload.seal(b"\x00\x01a" + b"more")) == StringContent(b"a")
 
 
-# Damage under a good seal.
+# Corruption with a valid checksum.
 
 
 def read_or_refuse(body: bytes) -> None:
@@ -233,7 +233,7 @@ def test_noise_is_refused_or_reads_as_a_value(noise: bytes, kind: int) -> None:
 
 @given(contents)
 @settings(examples, max_examples=tries(30))
-def test_what_ends_early_is_refused(content: Content) -> None:
+def test_a_truncated_payload_is_rejected(content: Content) -> None:
     for body in [encode(content), *elder_bodies(content)]:
         for end in range(min(len(body), 300)):
             with pytest.raises(PayloadError):
@@ -256,7 +256,7 @@ CLAIMS = [
 
 
 @pytest.mark.parametrize("body", CLAIMS)
-def test_a_count_that_is_not_true_reserves_no_memory(body: bytes) -> None:
+def test_a_false_count_allocates_no_memory(body: bytes) -> None:
     tracemalloc.start()
     try:
         with pytest.raises(PayloadError):
@@ -305,6 +305,6 @@ def test_a_count_that_is_not_true_reserves_no_memory(body: bytes) -> None:
         bytes((types.LIST_QUICKLIST_2, 1, types.NODE_PLAIN, 0)),
     ],
 )
-def test_what_no_server_writes_is_refused(body: bytes) -> None:
+def test_invalid_or_unsupported_values_are_rejected(body: bytes) -> None:
     with pytest.raises(PayloadError):
         decode(body)

@@ -1,4 +1,4 @@
-"""What payloads are made of: checksums, packed strings, listpacks and their elder kin."""
+"""Payload building blocks: checksums, compressed strings, listpacks and their predecessors."""
 
 from __future__ import annotations
 
@@ -93,11 +93,11 @@ def test_a_string_is_written_as_redis_writes_it(data: bytes, written: bytes) -> 
 
 @given(st.binary(min_size=1, max_size=50).flatmap(lambda data: st.just(data * 40) | st.just(data)))
 @settings(deadline=None)
-def test_what_was_packed_unpacks(data: bytes) -> None:
+def test_lzf_round_trips(data: bytes) -> None:
     assert lzf.decompress(payloads.lzf(data), len(data)) == data
 
 
-def test_what_repeats_itself_unpacks() -> None:
+def test_repetitive_data_decompresses() -> None:
     assert lzf.decompress(b"\x00a\xe0\xff\x00", 265) == b"a" * 265
     assert lzf.decompress(b"\x01ab\x20\x01\x20\x00", 8) == b"ababaaaa"
 
@@ -119,13 +119,13 @@ def test_what_repeats_itself_unpacks() -> None:
         (b"\x00a", 1 << 60),
     ],
 )
-def test_what_was_never_packed_is_refused(packed: bytes, size: int) -> None:
+def test_invalid_lzf_is_rejected(packed: bytes, size: int) -> None:
     with pytest.raises(PayloadError):
         lzf.decompress(packed, size)
 
 
 @given(st.binary(max_size=40), st.integers(0, 3000))
-def test_noise_unpacks_to_the_size_told_or_not_at_all(packed: bytes, size: int) -> None:
+def test_random_bytes_decompress_to_the_declared_size_or_fail(packed: bytes, size: int) -> None:
     with contextlib.suppress(PayloadError):
         assert len(lzf.decompress(packed, size)) == size
 

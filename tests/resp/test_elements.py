@@ -43,20 +43,20 @@ look_alike = st.lists(st.sampled_from([b"\r\n", b"\r", b"\n", b"$1", b"$-1", b"_
 @given(replies=st.lists(st.one_of(look_alike, st.none(), reply), max_size=5), protocol=st.sampled_from([2, 3]))
 @example(replies=[b"a\r\n$1", None], protocol=2)
 @example(replies=[b"a\r\n$1", 1], protocol=2)
-def test_replies_are_parted_where_they_were_joined(replies: list[object], protocol: int) -> None:
+def test_joined_replies_are_split_at_their_boundaries(replies: list[object], protocol: int) -> None:
     parts = [encode(each, protocol) for each in replies]
     assert split_replies(b"".join(parts), len(parts)) == parts
     assert split_string_replies(b"".join(parts), len(parts)) == parts
 
 
 @pytest.mark.parametrize("data", [b"", b"*-1\r\n", b"_\r\n", b"-ERR x\r\n", b"+OK\r\n"])
-def test_what_is_no_array_is_told_from_one(data: bytes) -> None:
+def test_non_arrays_are_recognized(data: bytes) -> None:
     assert not is_array(data)
     with pytest.raises(ValueError, match="not an array"):
         elements(data)
 
 
 @pytest.mark.parametrize("data", [b"*1\r\n", b"*1\r\n$5\r\nab\r\n", b"*1\r\n:1\r\n:2\r\n", b"*1\r\nx\r\n", b"*x\r\n"])
-def test_what_is_no_whole_array_is_refused(data: bytes) -> None:
+def test_an_incomplete_array_is_rejected(data: bytes) -> None:
     with pytest.raises(ValueError):
         elements(data)

@@ -138,7 +138,7 @@ def test_a_double_is_shown_as_printf_does_with_17_digits(number: float, text: by
 
 
 @pytest.mark.parametrize("value", ["text", object(), {b"a": 1}, {b"a"}])
-def test_what_is_no_reply_value_is_refused(value: object) -> None:
+def test_an_invalid_reply_value_is_rejected(value: object) -> None:
     for reply in (value, [value]):
         with pytest.raises(TypeError, match="cannot encode"):
             encode(reply, 2)
@@ -152,7 +152,7 @@ def test_statuses_are_equal_by_their_text() -> None:
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_several_replies_are_what_each_is_alone(protocol: int) -> None:
+def test_batch_encoding_matches_individual_encoding(protocol: int) -> None:
     runs: list[list[Any]] = [
         [OK, OK], [b"", b"a\r\nb", b"x" * 2000], [b"a", None], [None, b"a"], [b"a", bytearray(b"b")], [1, 2],
         [b"a", [b"b"]], [0, -1, 1024, 2**63], [1, True], [1, None, b"a"], [1, 1.0],

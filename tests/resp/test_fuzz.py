@@ -135,7 +135,7 @@ def test_a_lone_command_with_any_one_byte_changed() -> None:
 
 @FUZZ
 @given(st.lists(st.sampled_from([[b"GET", b"a"], [b"auth", b"p"], [b"HELLO"], [b"a"] * 11]), max_size=8), cuts)
-def test_the_limits_before_auth_hold_up_to_the_command_that_lets_in(sent: list[list[bytes]], cuts: list[int]) -> None:
+def test_unauthenticated_limits_apply_until_the_auth_command(sent: list[list[bytes]], cuts: list[int]) -> None:
     data = b"".join(map(packed, sent))
     parser = RequestParser(Limits(MAX_BULK_BYTES, authenticated=False))
     found: list[list[bytes]] = []

@@ -363,7 +363,7 @@ def test_a_long_pipeline_in_chunks_is_canonical_wherever_it_is_cut() -> None:
         assert parser.idle()
 
 
-def test_what_is_behind_a_command_that_was_under_way_is_looked_at_as_strictly() -> None:
+def test_input_after_a_partial_command_is_validated_as_strictly() -> None:
     parser = RequestParser(Limits())
     data = packed(b"PING")
     assert parser.feed(data[:5]) == []
@@ -374,11 +374,11 @@ def test_what_is_behind_a_command_that_was_under_way_is_looked_at_as_strictly() 
 
 
 @pytest.mark.parametrize("line", [b'"', b"'", b'a "b', b"'a'b", b"\"a\"'b'", b'"\\'])
-def test_words_with_unbalanced_quotes_are_none(line: bytes) -> None:
+def test_unbalanced_quotes_are_rejected(line: bytes) -> None:
     assert split_words(line) is None
 
 
-def test_limits_behind_an_auth_are_those_of_a_client_that_is_in() -> None:
+def test_authenticated_limits_apply_after_auth() -> None:
     parser = RequestParser(Limits(MAX_BULK_BYTES, authenticated=False))
     many = [b"MGET", *[b"key"] * 40]
     assert parser.feed(packed(b"AUTH", b"secret") + packed(*many) + packed(b"PING")) == [[b"AUTH", b"secret"]]

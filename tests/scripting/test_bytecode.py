@@ -1,4 +1,4 @@
-"""What is mended in compiled chunks."""
+"""Patches applied to compiled Lua chunks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Scripts that would harm the node only err, and the next one runs as if they had not been."""
+"""Hostile scripts fail with an error and affect neither the node nor the next script."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_a_script_that_needs_too_much_memory_is_told_so(answers: dict[str, str])
     assert {answers[name][:21] for name in hostile.GREEDY} == {"ERR not enough memory"}
 
 
-def test_a_script_can_be_ended_whatever_it_does(answers: dict[str, str]) -> None:
+def test_any_script_can_be_killed(answers: dict[str, str]) -> None:
     assert {name: answers[name] for name in hostile.ENDLESS if not answers[name].startswith("ERR ended")} == {}
 
 
@@ -49,7 +49,7 @@ def test_attacks_fail(answers: dict[str, str]) -> None:
     assert {name: answers[name] for name in hostile.FAILING if not answers[name].startswith("ERR")} == {}
 
 
-def test_what_once_harmed_others_is_harmless(answers: dict[str, str]) -> None:
+def test_known_exploits_are_harmless(answers: dict[str, str]) -> None:
     assert {answers[name] for name in hostile.HARMLESS} == {"answered"}
 
 

@@ -1,4 +1,4 @@
-"""Scripts: what goes in, what comes out, and what a host hears of it."""
+"""Script arguments, replies and host callbacks."""
 
 from __future__ import annotations
 
@@ -115,7 +115,7 @@ def test_a_commands_error_ends_the_script_where_it_is_called(lua: Interpreter) -
     assert evaluate(lua, "return redis.pcall('NOSUCH').err") == words.encode()
 
 
-def test_what_a_host_raises_leaves_the_run_and_cannot_be_caught(lua: Interpreter) -> None:
+def test_a_host_exception_propagates_and_lua_cannot_catch_it(lua: Interpreter) -> None:
     class DiskBroke(Exception):
         pass
 
@@ -210,7 +210,7 @@ def test_scripts_see_the_version_that_clients_do(lua: Interpreter) -> None:
     assert numbers == [REDIS_VERSION.encode(), major << 16 | minor << 8 | patch]
 
 
-def test_no_lua_state_draws_what_an_earlier_one_did() -> None:
+def test_a_new_lua_state_does_not_repeat_earlier_random_numbers() -> None:
     lua = Interpreter(memory_limit=1 << 24, seed=2**40)
     draws = set()
     for _ in range(5):

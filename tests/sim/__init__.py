@@ -1,10 +1,9 @@
-"""Whole clusters in one process, in virtual time, from one seed (design section 10).
+"""Deterministic simulation of whole clusters in one process, in virtual time.
 
-Everything above the sockets is the real node: sessions, routing, ticks, Raft, keyspace, commands, the config group.
-What stands below is made up here, and does what it likes, as far as a real machine may: `clocks`, `disk`, `wires`. A
-`machine` is one process with its disk; a `cluster` has all of them, with `clients` whose histories are checked, `chaos`
-that disturbs them, and `invariants` that must hold after every event. The list of what is checked and of what is
-injected stands at the top of those two.
+Everything above the sockets is production code: sessions, routing, ticks, Raft, keyspace, commands and the metadata
+group. The layers below are simulated and may misbehave as real hardware can: `clocks`, `disk`, `wires`. A `machine` is
+one process with its disk. A `cluster` holds the machines, the `clients` whose histories are checked, the fault injector
+(`chaos`) and the `invariants` checked after every event. The last two modules list the faults and the checks.
 
-What runs is a queue of events (`events`): the same seed gives the same events, to the last byte of every frame.
+An event queue (`events`) drives the run: the same seed produces the same events, byte for byte.
 """

@@ -1,9 +1,9 @@
-"""Any command of the table, as tests/oracle draws them, and those that it does not draw.
+"""Generates every command in the table, mostly with the strategies of tests/oracle.
 
-Keys, values and options are those of the comparison with Redis, so that commands meet, and meet what does not fit. Left
-out is what ends or mutes a connection, what another client would have to undo (SHUTDOWN, CLIENT PAUSE, MONITOR), what
-takes hundreds of megabytes, and what would touch the keys whose histories are checked: these are in the databases 0
-and 1, and the databases from `FIRST_FREE` on may be emptied and swapped. `sim.operators` sends much of the rest.
+Sharing their keys, values and options makes commands collide and hit wrong types. Excluded are commands that close or
+mute a connection, must be undone by another client (SHUTDOWN, CLIENT PAUSE, MONITOR), use hundreds of megabytes, or
+touch the checked keys in databases 0 and 1. Databases from `FIRST_FREE` on may be flushed and swapped. `sim.operators`
+sends many of the excluded commands.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ from redraft.rdb.contents import ListContent, SortedSetContent, StringContent
 
 FIRST_FREE = 2
 DATABASES = 4
-"""As many as every node has at least."""
+"""The minimum number of databases on any node."""
 LONGEST_BYTES = 600
-"""Of all words of a command."""
+"""Limit on the total size of a command's arguments."""
 MAX_WORDS = 40
 GREATEST_OFFSET = 100_000
 """In bits or bytes: what is larger would be a large value."""
@@ -60,7 +60,7 @@ others: st.SearchStrategy[Command] = st.one_of(
     words("PUBLISH", key, key), words("SPUBLISH", key, key), words("PUBSUB", "CHANNELS"), words("PUBSUB", "NUMPAT"),
     words("UNSUBSCRIBE", key), words("PUNSUBSCRIBE", key), words("SUNSUBSCRIBE", key),
 )  # fmt: skip
-"""Among them the log's own words, which are no client's to send."""
+"""Includes internal log commands, which clients may not send."""
 _FAMILIES = (
     commands.command, commands.command, list_commands.command, hash_commands.command, set_commands.command,
     sorted_set_commands.command, stream_commands.command, geo_commands.command, bit_commands.command,
@@ -98,7 +98,7 @@ def any_wait(random: Random) -> Command:
 
 
 def as_bytes(word: bytes | str) -> bytes:
-    """A word as it is sent."""
+    """Encode an argument."""
     return word if isinstance(word, bytes) else word.encode()
 
 
@@ -116,7 +116,7 @@ def _is_allowed(argv: Command) -> bool:
 
 
 def _in_free_databases(argv: Command, random: Random) -> Command:
-    """The command, or one like it that spares the databases whose keys have checked histories."""
+    """Adjust the command so that it avoids the databases with checked histories."""
     name = argv[0].upper()
     if name == b"SWAPDB":
         return (argv[0], *[b"%d" % random.randrange(FIRST_FREE, DATABASES) for _ in range(2)])

@@ -1,38 +1,32 @@
-"""What is injected. A run draws which of these it has, and how often (a swarm: no run has them all).
+"""Fault injection. Each run draws a subset of these faults and their rates (swarm testing).
 
-* network: delays of every message, some of them long; ways cut in one direction or in both, in halves, one node alone,
-  bridges; ways that stall; connections that break, with what is under way lost from any point on; Raft's messages
-  once more and later (duplicated and reordered), which its protocol allows;
-* disks: fsyncs that last from nothing to seconds; one that fails, and stops the node; a torn tail: of what was not
-  synced any number of batches from the front is left;
-  whole directories lost, whose nodes are started by their old command;
-* values that are large, in the time that they take on wires and disks, and commands that take up to ten seconds;
-* processes: killed (with what they have written kept), without power (with what was not synced lost), several at once,
-  stopped in order, paused, held up (which their pulse tells), slow to wake; ticks that take long, or are stopped,
-  anywhere between two of their steps; started again after any time;
-* clocks: rates that differ as much as is stated (in a mode of its own: more, and clocks that stand still); wall clocks
-  that are wrong and jump by seconds to an hour in both directions, of a few or of all machines; nodes of a version
-  whose leaders go by them;
-* the cluster: hand-overs, nodes that join, are removed and are replaced, elections out of turn; nodes that come back as
-  a newer version, which knows a command that the others do not;
-* what chance alone would seldom put together: each new leader is cut off as it begins to lead, before its first word
-  arrives (logs with different ends); a follower is killed right after it has promised the leader not to vote, or right
-  after it has voted, and is back at once where another candidate asks it; a leader sleeps with the answers to its last
-  heartbeat in its sockets, until another leads; answers to a leader that nobody hears any more are still on their way;
-  a leader reads requests when another one leads already, late in a long tick, or behind one that waits for an index;
-  what a leader says of a hand-over arrives when it has given it up and nobody hears it any more; a key falls due by the
-  clock of a leader that is cut off, and the next one's clock is behind; the wall clock of a node jumps just before it
-  is to lead;
-* snapshots and flushes: logs of ten entries and images of a dozen keys make them common; besides flushes at any moment;
-  and machines that flush only then;
-* trouble between two words of a move of slots (`sim.move_chaos`); a destination's leader that lags behind in the source
-  (`sim.keepsakes`);
-* disks that are put back to an older copy (`sim.forgetting_chaos`), or damaged for good (`sim.directory_chaos`);
-* replicas that have been through other things than their leader (`sim.history_chaos`);
-* settings that differ between machines, and change at starts and by CONFIG SET (`sim.settings_chaos`); `appendfsync`
-  among them, where a power cut loses what was acknowledged on one machine.
-
-Longer than most, since it is one list.
+* Network: delays; one-way and two-way partitions (halves, isolated nodes, bridges); stalls; broken connections that
+  lose in-flight data; duplicated and reordered Raft messages.
+* Disks: fsyncs that take up to seconds; a failed fsync, which stops the node; torn tails, where only a prefix of the
+  unsynced batches survives; wiped directories whose nodes restart with their old command line.
+* Load: values that are slow to transmit and write; commands that take up to ten seconds.
+* Processes: kills (written data survives), power loss (unsynced data is lost), several at once, graceful shutdown,
+  pauses, stalls (keepalives continue), slow wake-ups, delays between the steps of a tick, restarts after any delay.
+* Clocks: drift within the configured bound (in a separate mode: beyond it, and frozen clocks); wall clocks that jump by
+  up to an hour either way; old versions whose leaders use their wall clocks.
+* Cluster: leadership transfers, joins, removals, replacements, forced elections, and upgrades to a version with a new
+  command.
+* Targeted election scenarios: each new leader is isolated before its first message arrives, so logs diverge; a follower
+  restarts right after granting a lease or vote and meets another candidate; a leadership transfer message arrives after
+  the transfer was aborted and the leader isolated.
+* Targeted lease scenarios: a leader pauses with unread heartbeat responses until it is replaced; an isolated leader
+  receives delayed responses; a deposed leader reads requests late in a long tick, or behind one that waits for a read
+  index.
+* Targeted clock scenarios: a key expires on an isolated leader whose successor's clock is behind; a wall clock jumps
+  just before its node becomes leader.
+* Snapshots and flushes: tiny logs and images make them frequent. Flushes are also forced at random, and some machines
+  flush only then.
+* Faults between the steps of a slot migration (`sim.move_chaos`); a destination leader whose source replica lags
+  (`sim.canary_keys`).
+* Disks that are rolled back (`sim.rollback_chaos`) or permanently corrupted (`sim.directory_chaos`).
+* Replicas whose local history differs from the leader's (`sim.history_chaos`).
+* Settings that differ between machines and change on restart or by CONFIG SET (`sim.settings_chaos`). They include
+  `appendfsync`, so power loss can drop acknowledged entries on one machine.
 """
 
 from __future__ import annotations
@@ -47,17 +41,17 @@ from redraft.node.transport.outbox import Frame, decode_frame
 from redraft.raft.errors import RaftError
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import InstallSnapshot
-from sim.asking import Asking
 from sim.directory_chaos import MAX_NODES, DirectoryChaos
 from sim.events import MS, SECOND
-from sim.forgetting_chaos import ForgettingChaos
 from sim.history_chaos import HistoryChaos
 from sim.invariants import require
-from sim.late_chaos import LateChaos
 from sim.machine import WAKE_NS, Machine, Speeds
 from sim.move_chaos import MoveChaos
-from sim.rest_chaos import RestChaos
+from sim.quiescence_chaos import QuiescenceChaos
+from sim.rollback_chaos import RollbackChaos
 from sim.settings_chaos import SettingsChaos
+from sim.single_request import SingleRequest
+from sim.stale_read_chaos import StaleReadChaos
 from sim.switches import chosen
 from sim.wires import CLIENTS
 from support.newer import NEWER
@@ -67,19 +61,19 @@ if TYPE_CHECKING:
     from sim.cluster import Cluster
 
 LOADS = frozenset({"flush", "hold_up", "long_tick", "rush", "slow", "slow_command", "slow_disk"})
-"""What costs nobody the lead. Some runs have nothing else, and there it must stay where it is."""
+"""Disturbances that must not cause a leader change. Some runs inject only these and check that."""
 PUT_BACK = frozenset({"betray", "damage", "put_back", "wipe"})
 FIRST_LEADER_NS = 15 * SECOND
-"""When somebody leads at the latest, in a cluster that nobody disturbs."""
+"""Deadline for electing a leader in a fault-free cluster."""
 REAL_PPM = 300
 """By how much a machine's monotonic clock is fast or slow where time is looked at."""
 LAG_STEP_NS = 100 * MS
 COPY_AGAIN_NS = 60 * SECOND
 LULL_NS = 5 * SECOND
-"""From time to time everything is taken back for so long, or many runs would spend their time without a quorum."""
+"""Length of the periodic fault-free intervals. Without them many runs would rarely have a quorum."""
 
 
-class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryChaos, MoveChaos, RestChaos):
+class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, HistoryChaos, MoveChaos, QuiescenceChaos):
     """The faults of one run."""
 
     def __init__(
@@ -99,12 +93,12 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         """Whether the power of any machine may fail, although what was acknowledged is not synced."""
         self.stopped = False
         self._may_hand_over = True
-        """Whether a moment without a leader may be that of a hand-over, to the node that should lead."""
+        """Whether automatic leader balancing can explain a brief leaderless period."""
         self.injected: dict[str, int] = {}
         self._undo: dict[int, Callable[[], None]] = {}
         self._next_undo = 0
         self._speeds: dict[int, Speeds] = {}
-        """What the machines' disks are like."""
+        """The baseline disk speeds of the machines."""
         kinds = sorted(name.removeprefix("_do_") for name in dir(self) if name.startswith("_do_"))
         kinds.remove("move")
         if not beyond_drift:
@@ -123,9 +117,9 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         self._draw_clocks()
         self.mean_ns = random.choice((SECOND // 2, 2 * SECOND, 6 * SECOND))
         self._storm_ns = random.choice((20, 60, 180)) * SECOND
-        """From one lull to the next."""
+        """Time between fault-free intervals."""
         self._lull_ns = 0
-        """When the next one is."""
+        """Start of the next fault-free interval."""
         self.has_begun = False
         """Whether faults are injected: where there is only load, not before the leaders are where they should be."""
         self._changing = False
@@ -137,7 +131,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         self._set_up()
 
     def _set_up(self) -> None:
-        """What holds for the whole run."""
+        """Draw the parameters that are fixed for the whole run."""
         random, cluster = self._random, self._cluster
         cluster.settings["node_stall_timeout"] = random.choice((1000, 5000, 30_000))
         self.draw_settings()
@@ -163,7 +157,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
             self._duplicate()
 
     def _draw_clocks(self) -> None:
-        """What the clocks of this run are like."""
+        """Draw the clock behavior for this run."""
         random, machines = self._random, self._cluster.machines
         mode = random.choice(("right", "wall time", "wall time", "few wrong", "few wrong", "wrong", "wrong"))
         if self.only_loads:
@@ -188,7 +182,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         if not self.wrong_clocks:
             gone.add("wall_jump")
         if mode == "few wrong":
-            # They are to stay few of those who vote.
+            # These machines must remain a minority of the voters.
             gone.add("change_members")
         self.kinds = [kind for kind in self.kinds if kind not in gone]
         if self.checks_time and self.wrong_clocks and len(machines) > 1:
@@ -225,7 +219,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
             machine.clock.wall_offset_ms = self._random.choice((0, self._random.randint(-5000, 5000)))
 
     def start(self) -> None:
-        """Begin."""
+        """Start injecting faults."""
         self._lull_ns = self._cluster.events.now_ns + self._storm_ns
         if self.only_loads:
             self._cluster.events.after(FIRST_LEADER_NS, self._begin_loads)
@@ -257,12 +251,12 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         )
 
     def stop(self) -> None:
-        """End, and take back what is in force."""
+        """Stop injecting faults and undo the active ones."""
         self.stopped = True
         self._take_back()
 
     def _take_back(self) -> None:
-        """End what is in force, and what waits for its moment."""
+        """Undo the active faults and cancel the pending ones."""
         self._cluster.on_move, self._cluster.on_leader, self._cluster.on_vote = [], None, None
         while self._undo:
             self._undo.pop(next(iter(self._undo)))()
@@ -292,13 +286,13 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         self._next()
 
     def _end_lull(self, _: object) -> None:
-        """Go on; maybe first with what may only be done while nothing else is wrong."""
+        """Resume, possibly starting with a fault that requires a healthy cluster."""
         wants_copy, self._wants_copy = self._wants_copy, False
         if self.stopped or not (wants_copy and self._start_copy(self._inject)):
             self._inject(None)
 
     def _do_copy(self) -> bool:
-        """Have a lull, and a copy of a directory started beside its node at its end."""
+        """Start a fault-free interval that ends by launching a clone of a running node."""
         now_ns = self._cluster.events.now_ns
         if now_ns < self._copy_ns or len(self._cluster.members()) < 2:
             return False
@@ -307,7 +301,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         return True
 
     def _for(self, longest_ns: int, undo: Callable[[], None], min_ns: int = MS) -> None:
-        """Take something back after a time."""
+        """Undo a fault after a delay."""
         number = self._next_undo = self._next_undo + 1
         self._undo[number] = undo
         duration_ns = int(self._random.random() ** 2 * longest_ns) + min_ns
@@ -404,7 +398,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         return True
 
     def _do_hold_up(self) -> bool:
-        """Its main thread is busy, which its pulse tells the others; maybe all of them at once."""
+        """Stall the main thread of one machine or of all. Keepalives continue."""
         machine = self._some()
         if machine is None:
             return False
@@ -480,7 +474,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         return True
 
     def _do_wipe(self) -> bool:
-        """Founders lose their data and are started by their old command, in nobody else's reach; then it is found."""
+        """Wipe initial members and restart them in isolation with their old command line, then restore their data."""
         cluster, random = self._cluster, self._random
         machines = cluster.machines.values()
         founders = [machine for machine in machines if self._is_known_founder(machine)]
@@ -509,7 +503,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         return True
 
     def _is_known_founder(self, machine: Machine) -> bool:
-        """Whether a machine runs a founder that all others would know again."""
+        """Whether the machine runs an initial member that all peers would recognize."""
         identity, leader = machine.disk.identity, self._cluster.leader()
         if identity is None or machine.number not in identity.first_voters or not machine.running or leader is None:
             return False
@@ -564,7 +558,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
     # The network.
 
     def cut_for(self, pairs: list[tuple[int, int]], lasts_ns: int) -> None:
-        """Cut the ways between some machines for so long, or until the next lull."""
+        """Partition some machines for the given time, or until the next fault-free interval."""
         self._cut_all(pairs, 0, lasts_ns)
 
     def _cut_all(self, pairs: list[tuple[int, int]], longest_ns: int, min_ns: int = MS) -> None:
@@ -659,7 +653,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
                 return
             other = cluster.machine_of(sender)
             if other is None or other.life != sender_life:
-                # No connection brings what a process has said before the one that another was made for.
+                # A message from an earlier process never arrives on a later process's connection.
                 return
             if machine.paused or sender not in machine.node.inbound.linked_from():
                 return
@@ -684,7 +678,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
 
         cluster.on_frame = watch
 
-    # What chance alone would seldom put together.
+    # Targeted scenarios that random faults rarely produce.
 
     def _cut_off(self, machine: Machine, longest_ns: int) -> None:
         """Cut a machine off all others."""
@@ -694,7 +688,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         )
 
     def _do_cascade(self) -> bool:
-        """Cut off whoever leads, and some of those who follow, as they begin to."""
+        """Isolate the leader, then several of its successors as soon as they are elected."""
         leader = self._cluster.leader()
         if leader is None or len(self._numbers()) < 3:
             return False
@@ -713,7 +707,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
 
     def _do_promise(self) -> bool:
         """A follower that has just answered the leader dies and is back at once, and hears only another candidate."""
-        # Of the config group: in the shard's, whoever hears nothing for a moment lacks something, and is not elected.
+        # Use the metadata group: in a shard, a briefly isolated node falls behind and cannot win.
         leader, numbers = self._cluster.leader(METADATA_GROUP), self._numbers()
         if leader is None or len(numbers) < 3 or leader.number not in numbers:
             return False
@@ -748,7 +742,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         return self._tell(f"m{leader.number} has only {kept}, of which one will forget")
 
     def _do_revote(self) -> bool:
-        """The leader is cut off; who votes for its successor dies and is back at once, and hears the old one."""
+        """Isolate the leader. A node that votes for its successor restarts at once and reconnects to the old leader."""
         leader = self._cluster.leader()
         if leader is None or len(self._numbers()) < 3:
             return False
@@ -825,7 +819,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         return self._tell(f"what is sent to m{leader.number} comes later and later")
 
     def _do_late_hand_over(self) -> bool:
-        """What a leader says of a hand-over arrives about when it gives that up, and nobody hears it any more."""
+        """Deliver a leadership transfer message about when the now isolated leader aborts the transfer."""
         cluster, random = self._cluster, self._random
         # Of the config group, too: in the shard's there is always something more to send before.
         leader = cluster.leader(METADATA_GROUP)
@@ -934,7 +928,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
     def _have_lead(self, leader: Machine, to: NodeId) -> None:
         """Have a node lead the shard in focus."""
         if self._cluster.stays_whole:
-            Asking(self._cluster, leader, ("REDRAFT", "TRANSFER", to))
+            SingleRequest(self._cluster, leader, ("REDRAFT", "TRANSFER", to))
             return
         shard_ctx = next(
             (shard_ctx for shard_ctx in leader.node.shards if shard_ctx.shard.group == self._cluster.focus), None
@@ -954,7 +948,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         return self._campaign(machine, raft)
 
     def _campaign(self, machine: Machine, raft: RaftNode) -> bool:
-        # Who has promised a leader to wait does wait; its lease counts on that. And a founder stands still.
+        # A node that granted a lease must not campaign, nor may one that is still bootstrapping.
         if raft._is_refusing_votes() or machine.node.bootstrap.in_progress:
             return False
         self._tell(f"node {machine.id} campaigns")
@@ -997,12 +991,12 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
                 return
             old = random.choice([node for node in cluster.members() if node != new.id])
             self._tell(f"replace node {old} by node {new.id}")
-            Asking(cluster, asked, ("REDRAFT", "REPLACE", old, new.id), done)
+            SingleRequest(cluster, asked, ("REDRAFT", "REPLACE", old, new.id), done)
 
         if what == "remove" and len(members) > 2:
             node = random.choice(members)
             self._tell(f"remove node {node}")
-            Asking(cluster, machine, ("REDRAFT", "REMOVE", node), done)
+            SingleRequest(cluster, machine, ("REDRAFT", "REMOVE", node), done)
         elif what == "replace" or len(members) < MAX_NODES:
             self._tell(f"{what}: a machine joins")
             cluster.join(joined)

@@ -1,22 +1,19 @@
-"""Simulated clients on all nodes: what they ask, when, and what they are answered; and whether that can be explained.
+"""Simulated clients that record their operations for the linearizability check.
 
-Each works on a few keys that all share: registers (also by WATCH, GET, MULTI, SET, EXEC, and by several SETs in one
-pipeline), counters (also several INCRs in one), queues (BLPOP among the ways to take), hashes, sets (members taken at
-random), transfers between counters in a transaction, registers that expire. Many a command is called by a script, which
-may not name its key. Some pipelines have mistakes between their commands. Keys are changed every few seconds, and
-deleted a while later. Some writes have names (REDRAFT ONCE): they are sent again, to whatever node, until there is an
-answer, and some once more, to be answered the same. What an error tells is as in `chaos.load`:
+All clients share a few keys: registers (also with WATCH and pipelined SETs), counters, queues (also with BLPOP),
+hashes, sets, transactional transfers between counters, and expiring registers. Many commands run inside a script, which
+may not declare its key. Some pipelines contain invalid commands. Keys are rotated every few seconds and deleted later.
+Idempotent writes (REDRAFT ONCE) are retried on any node until answered, and some are then repeated to check for the
+same reply. Errors are classified as in `chaos.load`:
 
-* CLUSTERDOWN, LOADING and the like: it was not executed (nor was a command of a newer version, see `support.newer`,
-  which is refused until all nodes know it);
-* OOM, MISCONF: nor was it, where memory or most disks are full;
-* BUSY: nor was it, while a script took long; and a script that was killed has done nothing;
-* UNBLOCKED: a wait was ended, and has taken nothing;
-* UNKNOWN, a broken connection, no answer in time: it may have been executed, now or later;
-* any other is a violation.
+* CLUSTERDOWN, LOADING, OOM, MISCONF, BUSY and similar: not executed. The same holds for a killed script, and for a
+  newer version's command (`support.newer`) that not all nodes support yet.
+* UNBLOCKED: the blocked command consumed nothing.
+* UNKNOWN, a broken connection or a timeout: may have been executed, or may be later.
+* Any other error is a violation.
 
-At the end each key's history must be linearizable (`linearizability`). Where clocks drift by more than is stated, reads
-may be old and are left out; the writes, and what they were answered, may not.
+Each key's history must be linearizable (`linearizability`). If clock drift exceeds the configured bound, reads may be
+stale and only writes are checked.
 """
 
 from __future__ import annotations
@@ -32,9 +29,9 @@ from linearizability.checker import Model, UndecidedError, Violation, check_key
 from linearizability.history import NEVER_NS, UNKNOWN, Operation
 
 from redraft.shard.entry import pack
-from sim.asking import Asking
 from sim.clocks import START_MS
 from sim.events import MS, SECOND
+from sim.single_request import SingleRequest
 from sim.wires import CLIENTS, Connection
 from support.processes import NOTHING, ReplyError
 
@@ -44,11 +41,11 @@ if TYPE_CHECKING:
 
 KEYS_OF_A_KIND = 2
 KEY_NS = 5 * SECOND
-"""For so long clients work on the same keys."""
+"""Interval at which clients rotate to new keys."""
 DELETED_AFTER = 4
-"""After so many times as long those are deleted."""
+"""Number of rotations after which old keys are deleted."""
 PATIENCE_NS = 8 * SECOND
-"""A client waits for so long: longer than a node holds a command back, in most cases."""
+"""Client timeout. Usually longer than a node defers a command."""
 NOT_LOCAL = "ERR Script attempted to access a non local key"
 NOT_EXECUTED = (
     "CLUSTERDOWN", "LOADING", "MOVED", "EXECABORT", "TRYAGAIN", "UNBLOCKED", "ERR unknown command 'SETNEWER'",
@@ -57,7 +54,7 @@ NOT_EXECUTED = (
 )  # fmt: skip
 RUSH_NS = 10 * MS
 THINKS_NS = 2 * SECOND
-"""So long a client may think about what it has read of a key that it watches, before it writes that."""
+"""Maximum delay between reading a watched key and writing it."""
 CALL = "return redis.call(unpack(ARGV))"
 LOOP = "--[[ takes long ]] for _ = 1, 100000 do end"
 LONG_CALLS = (f"{LOOP} {CALL}", f"local reply = redis.call(unpack(ARGV)) {LOOP} return reply")
@@ -70,10 +67,10 @@ SCRIPTED = frozenset(
 )  # fmt: skip
 """Commands that clients also have a script call."""
 MISTAKES: tuple[tuple[Any, ...], ...] = (("NOSUCH", "key"), ("GET",), ("SET", "key"))
-"""Clients put these before, between and behind their commands now and then."""
+"""Invalid commands that clients occasionally mix into pipelines."""
 REFUSALS = ("ERR unknown command 'NOSUCH'", "ERR wrong number of arguments", "BUSY Redis is busy")
 REPEATS_NS = 12 * SECOND
-"""So long a write with a name is sent again: its key is deleted some time later."""
+"""How long an idempotent write is retried. Its key is deleted some time later."""
 ACCOUNTS = ("a", "b", "c")
 
 Step = tuple[tuple[Any, ...] | None, list[tuple[Any, ...]]]
@@ -96,11 +93,11 @@ class Waits(Protocol):
 
     @property
     def waits(self) -> bool:
-        """Whether it does."""
+        """Whether the client is waiting for a reply."""
 
 
 class Clients:
-    """All of a cluster's."""
+    """All clients of a cluster."""
 
     def __init__(self, cluster: Cluster, count: int, pause_ns: int) -> None:
         self.cluster = cluster
@@ -108,16 +105,16 @@ class Clients:
         self.is_rushed = False
         """Whether clients pause for `RUSH_NS` only."""
         self.silent_until_ns = 0
-        """Nobody asks anything before (`sim.silences`)."""
+        """No client sends a request before this time (`sim.idle_periods`)."""
         self.beat_ns = 0
-        """All ask at multiples of this time, if it is not 0, and for the `common_kind` (`sim.choirs`)."""
+        """All ask at multiples of this time, if it is not 0, and for the `common_kind` (`sim.lockstep`)."""
         self.common_kind = ""
         self.common_machine = 0
-        """Where all go, if it is up."""
+        """The machine that all clients use while it is up."""
         self.history: list[Operation] = []
         self.doubted: set[str] = set()
-        """Keys whose history does not tell all: one with a write that was repeated by its name while the state's time
-        leapt, which may have been done twice; or one that was used when it was deleted already."""
+        """Keys whose history cannot be checked: an idempotent write was retried across a jump of the replicated clock
+        and may have run twice, or the key was used after its deletion."""
         self.errors: Counter[str] = Counter()
         self.undecided = 0
         self.answers = 0
@@ -137,7 +134,7 @@ class Clients:
         """Clients of other kinds, which are waited for at the end too."""
 
     def start(self) -> None:
-        """Let them begin."""
+        """Start the clients."""
         for client in self.clients:
             client.rest()
         self.cluster.events.after(KEY_NS, self._delete_old)
@@ -210,7 +207,7 @@ class Clients:
             elif not str(reply).startswith(NOT_EXECUTED) and action[0] not in models.READS:
                 self.record(Operation(number, call_ns, NEVER_NS, key, action, UNKNOWN))
 
-        Asking(self.cluster, machine, command, done)
+        SingleRequest(self.cluster, machine, command, done)
 
     def record(self, operation: Operation) -> None:
         """An operation has its result. Its key may be deleted by then: what a transaction queues waits for EXEC."""
@@ -221,7 +218,7 @@ class Clients:
             self.doubted.add(operation.key)
 
     def violations(self, *, reads_count: bool = True) -> list[Violation]:
-        """The keys whose operations cannot be explained. Searches that take too long are counted as `undecided`."""
+        """Return the keys with non-linearizable histories. Searches that time out count as `undecided`."""
         by_key: dict[str, list[Operation]] = {}
         for operation in self.history:
             if operation.key not in self.doubted and (reads_count or operation.action[0] not in models.READS):
@@ -254,12 +251,12 @@ class Client:
         self._hides_key = False
         """Whether a script that was sent last uses a key that its call does not name."""
         self._mistakes: deque[bool] = deque()
-        """Whether each reply that is still to come is that to a mistake; empty for a pipeline without any."""
+        """For each pending reply, whether its command is invalid. Empty if none is."""
         self._named: tuple[Any, ...] | None = None
-        """The write with a name that is not answered yet."""
+        """The unanswered idempotent write."""
         self._is_repeated = False
         self._answered_names: list[tuple[tuple[Any, ...], Any, int, str]] = []
-        """The last writes with names, what each was answered, when it was asked for, and for which key."""
+        """Recent idempotent writes, each with its reply, call time and key."""
         self._machine = 0
         self._connection: Connection | None = None
         self._reader = self._new_reader()
@@ -366,10 +363,10 @@ class Client:
             return ("EVAL", script, 1, command[1], *command) if names_key else ("EVAL", script, 0, *command)
         return command
 
-    # What comes back.
+    # Reply handling.
 
     def arrived(self, data: bytes) -> None:
-        """Bytes have come."""
+        """Handle received bytes."""
         if self._connection is None:
             return
         self._reader.feed(data)
@@ -384,7 +381,7 @@ class Client:
                 self._answered()
 
     def ended(self) -> None:
-        """The node is gone."""
+        """Handle the loss of the connection."""
         if self._connection is not None:
             self._connection.wires[1].end = None
             self._hang_up("connection")
@@ -487,15 +484,15 @@ class Client:
             self.rest()
 
     def _is_same(self, command: tuple[Any, ...], key: str, asked_ns: int, first: Any, again: Any) -> None:
-        """A write with a name was sent once more."""
+        """Check the reply to a repeated idempotent write."""
         if self._has_leapt(asked_ns):
             self._clients.doubted.add(key)
             return
         assert again == first, f"client {self._number} is answered {again!r} to {command}, and before {first!r}"
 
     def _has_leapt(self, since_ns: int) -> bool:
-        """Whether the state's time may have leapt since: then the window may be over in which a name is known. Where
-        somebody is of the version that stamped wall time, nobody can tell."""
+        """Whether the replicated clock may have jumped since then, expiring idempotency records. This cannot be ruled
+        out if a node runs the version that stamps wall time."""
         cluster = self._cluster
         stamps = any(machine.stamps_wall_time for machine in cluster.machines.values())
         return stamps or any(leap.at_ns >= since_ns for leap in cluster.leaps)
@@ -612,7 +609,7 @@ def _text(reply: Any) -> Any:
 
 
 def result_of(action: tuple[Any, ...], reply: Any) -> Any:
-    """A reply as the models have it."""
+    """Convert a reply to the models' format."""
     name = action[0]
     if name in ("set", "setpx"):
         return reply == b"OK"

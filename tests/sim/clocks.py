@@ -1,9 +1,8 @@
-"""A machine's clocks: the monotonic one has a rate of its own, the wall clock may be off, and jump.
+"""Simulated clocks: the monotonic clock drifts, and the wall clock may be offset or jump.
 
-The monotonic clock of a process has no relation to true time but its rate. Each look at it within one instant of true
-time gives a little more than the one before, as if the work between two looks took time. Work that
-takes longer is *spent* at the clock: within the event the clock is ahead by so much, and the machine does the next
-thing when true time has caught up.
+Only its rate ties the monotonic clock to true time. Successive readings within one instant increase slightly. Longer
+work is charged to the clock explicitly: the clock runs ahead during the event, and the machine continues once true time
+has caught up.
 """
 
 from __future__ import annotations
@@ -26,12 +25,12 @@ class SimClock:
         self._from_ns = events.now_ns
         """Since when it has run at this rate, in true time."""
         self._base_ns = 0
-        """What it showed then."""
+        """The reading at the last rate change."""
         self._last_ns = 0
         self._spent_ns = 0
         """How long the work of this event has taken so far."""
         self.stands = False
-        """Whether it does not run at all."""
+        """Whether the clock is frozen."""
 
     def _local_ns(self) -> int:
         if self.stands:
@@ -47,7 +46,7 @@ class SimClock:
         return local
 
     def shown_ns(self) -> int:
-        """What the next look would show, for who watches: no time passes by it."""
+        """Read the clock without advancing it."""
         return max(self._local_ns(), self._last_ns)
 
     def outside_ns(self) -> int:
@@ -64,7 +63,7 @@ class SimClock:
         return (START_MS + self.wall_offset_ms) * 1000 + (self._events.now_ns + self._spent_ns) // 1000
 
     def spend(self, work_ns: int) -> None:
-        """Work takes so long."""
+        """Charge the duration of some work to the clock."""
         self._spent_ns += work_ns
 
     @property
@@ -84,7 +83,7 @@ class SimClock:
         self.rate_ppm = rate_ppm
 
     def stand(self, *, still: bool) -> None:
-        """Stand still, or run again."""
+        """Freeze or unfreeze the clock."""
         self._base_ns = self._local_ns()
         self._from_ns = self._events.now_ns
         self.stands = still

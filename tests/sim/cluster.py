@@ -1,4 +1,4 @@
-"""A whole simulated cluster: its machines, the network between them, its clients, what disturbs it, what must hold."""
+"""A simulated cluster: machines, network, clients, fault injection and invariants."""
 
 from __future__ import annotations
 
@@ -78,12 +78,12 @@ class Cluster:
         self.seed = seed
         self.groups = (METADATA_GROUP, *(GroupId(FIRST_SHARD_GROUP + place) for place in range(shards)))
         self.first_groups = self.groups
-        """Those that it is founded with."""
+        """The initial shards."""
         self.copies = copies
         self.moves_slots = False
         """Whether slots are moved from one shard to another."""
         self.focus = FIRST_SHARD_GROUP
-        """The shard whose leader is meant where one is disturbed: another one each time, where there are several."""
+        """The shard whose leader the next fault targets. It varies if there are several."""
         self.events = Events()
         self.network = Network(self.events, self.random("network"))
         self.settings = {**SETTINGS, **(settings or {})}
@@ -97,14 +97,14 @@ class Cluster:
         self.on_frame: Callable[[NodeId, NodeId, bytes], None] | None = None
         """Sees each frame as it leaves: its sender, its receiver, its bytes."""
         self.on_leader: Callable[[Machine], None] | None = None
-        """Hears of each machine whose node begins to lead the shard; its first messages are on their way."""
+        """Called when a node becomes the shard's leader, while its first messages are in flight."""
         self.on_vote: Callable[[Machine, NodeId], None] | None = None
-        """Hears of each vote in the shard's group, from whom and for whom, as it leaves."""
+        """Called with the voter and candidate when a vote is sent in the shard's group."""
         self.on_move: list[Callable[[bytes, int, bool], None]] = []
-        """They hear of each word of a move of slots: which it is, of which move, and whether it is about to be logged,
-        or only said to whoever leads the shard."""
+        """Callbacks for migration commands. They receive the command, the migration, and whether it is about to be
+        logged or only sent to the shard's leader."""
         self.on_each_move: list[Callable[[bytes, int, bool], None]] = []
-        """They hear the same, all the time."""
+        """Permanent callbacks for migration commands."""
         self.lagging: tuple[GroupId, NodeId] | None = None
         """The replica to which all entries are lost for now (`sim.lagging`)."""
         self.leaps: list[Leap] = []
@@ -116,7 +116,7 @@ class Cluster:
             machine.disk.identity = Identity(node, "simulated", f"first-{node}", voters, addresses, size > 1, copies)
 
     def random(self, purpose: str) -> Random:
-        """A source of chance of its own for a purpose."""
+        """Return an independent random generator for the given purpose."""
         return Random(f"{self.seed}/{purpose}")
 
     def _machine(self) -> Machine:
@@ -132,7 +132,7 @@ class Cluster:
         for machine in self.machines.values():
             machine.start()
 
-    # Looking.
+    # Inspection.
 
     def machine_of(self, node: NodeId) -> Machine | None:
         """The machine that a node is on; of two copies the first that does not stand by."""
@@ -195,7 +195,7 @@ class Cluster:
         names = (key, *(f"{key}:{number}" for number in range(1, FOCUS_TRIES)))
         return next((name for name in names if self.group_of(name) == self.focus), key)
 
-    # What machines tell.
+    # Callbacks from machines.
 
     def opened(self, machine: Machine) -> None:
         """A process has read its disk."""
@@ -229,12 +229,12 @@ class Cluster:
             self.trace.message(machine, group, message)
 
     def watch_move(self, word: bytes, number: int, *, is_logged: bool) -> None:
-        """A move of slots says a word."""
+        """Report a slot migration command to the listeners."""
         for hear in [*self.on_move, *self.on_each_move]:
             hear(word, number, is_logged)
 
     def tell(self, machine: Machine | None, text: str) -> None:
-        """Something that people want to know."""
+        """Add a note to the trace."""
         self.events.note(text.encode())
         if self.trace is not None:
             self.trace.tell(machine, text)
@@ -250,7 +250,7 @@ class Cluster:
         self.events.run(self.events.now_ns + virtual_ns)
 
     def run_until(self, done: Callable[[], bool], within_ns: int, what: str) -> None:
-        """Let time pass until something holds. Raises InvariantError when it does not in time."""
+        """Run until the condition holds. Raises InvariantError on timeout."""
         end_ns = self.events.now_ns + within_ns
         while not done():
             next_ns = self.events.next_ns()
@@ -273,7 +273,7 @@ class Cluster:
             self.network.open(second, first)
 
     def join(self, done: Callable[[Machine], None] | None = None) -> Machine:
-        """A new machine asks the cluster to take it in, until it does; then it starts."""
+        """Add a machine that retries joining until it is accepted, then starts."""
         machine = self._machine()
         random = self.random(f"join {machine.number}")
         incarnation = f"joined-{machine.number}-{random.getrandbits(32)}"
@@ -312,7 +312,7 @@ class Cluster:
     # The end.
 
     def calm(self) -> None:
-        """Take back every fault, and start whoever is down."""
+        """Undo all faults and restart the stopped machines."""
         network = self.network
         self.lagging = None
         network.slow.clear()
@@ -371,7 +371,7 @@ class Cluster:
         )
 
     def settle(self, within_ns: int = 60 * SECOND) -> None:
-        """With no fault left: wait until the nodes are of one mind, and compare their bytes."""
+        """After all faults are healed, wait for the nodes to converge and compare their state."""
         # What a move leaves behind is deleted a few keys at a time.
         self.run_until(self._moves_are_over, MOVES_NS, "a move does not end, or leaves keys behind")
 
@@ -399,11 +399,11 @@ class Cluster:
             served = all(sum(shard_ctx.is_effective_leader() for shard_ctx in each) == 1 for each in shards)
             # Also who has nothing of a shard must know where to send its clients' commands.
             known = all(len({shard_ctx.shard.raft.leader_id for shard_ctx in each}) == 1 for each in shards)
-            # Nobody may have asked the config group anything, and it rests.
+            # The metadata group may be idle and quiesced.
             config_leaders = {machine.node.config.raft.leader_id for machine in there}
             known = known and config_leaders == {machine.id for machine in there if machine.node.config.raft.leader}
             leaving = any(machine.node.config.table.leaving() for machine in there)
-            # Who has left the group is of no account: it may have forgotten something when it let go.
+            # Ignore former members: they may have lost state when they dropped the replica.
             amnesiac = any(
                 (raft.amnesiac and not raft.conf.is_unknown)
                 or any(each in raft.amnesiac_peers for each in raft.conf.members())

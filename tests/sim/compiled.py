@@ -1,12 +1,12 @@
-"""The simulator and what it simulates, compiled to C by mypyc: the same runs, to the last byte, twice as fast or more.
+"""Compiles the simulator and redraft with mypyc. Runs are identical and at least twice as fast.
 
-A copy of the sources is compiled once and kept below `build/`, under a digest of them; what changes them makes a new
-one. mypyc cannot make a msgspec.Struct: modules with such classes stay as they are, but in the copy those of `SPLIT`
-give theirs to a module beside them first. So do the few that do what mypyc has no words for (`UNCOMPILED`). A run has
-the same digest as an uncompiled one; that is tried before a copy is used at all. (mypyc makes a list of a generator
-expression. Where it matters when the items are made, the sources must have a generator function.)
+The compiled copy is cached under `build/`, keyed by a digest of the sources. mypyc cannot compile a msgspec.Struct, so
+modules that define one stay interpreted, except those in `SPLIT`, whose Structs move to a sibling module. `UNCOMPILED`
+lists modules with other unsupported features. Before a copy is used, its run digests are compared with those of
+interpreted runs. mypyc evaluates generator expressions eagerly, so code that needs laziness must use a generator
+function.
 
-It takes some minutes, a C compiler and setuptools: it is for many hours of virtual time.
+The build takes minutes and needs a C compiler and setuptools. It pays off for many hours of virtual time.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from pathlib import Path
 from sim.mutations import copy_sources, simulate
 
 FOLDERS = ("raft", "resp", "keyspace", "shard", "cluster", "node")
-"""Of redraft: what runs at each event."""
+"""The redraft code that runs on every event."""
 SPLIT = frozenset(
     {
         "redraft/cluster/metadata_group.py",
@@ -56,12 +56,12 @@ UNCOMPILED = frozenset(
         "tests/sim/compiled.py",
         "tests/sim/full_disks.py",  # inherits from a class that is not compiled
         "tests/sim/shell.py",
-        "tests/sim/page.py",
+        "tests/sim/trace_html.py",
         "tests/sim/chaos.py",  # inherits from several classes
         "tests/sim/settings_chaos.py",
-        "tests/sim/forgetting_chaos.py",
-        "tests/sim/late_chaos.py",
-        "tests/sim/rest_chaos.py",
+        "tests/sim/rollback_chaos.py",
+        "tests/sim/stale_read_chaos.py",
+        "tests/sim/quiescence_chaos.py",
         "tests/sim/directory_chaos.py",
         "tests/sim/history_chaos.py",
         "tests/sim/move_chaos.py",

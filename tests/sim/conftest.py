@@ -1,4 +1,4 @@
-"""What simulated clusters change for their whole process, tests of other files find as it was."""
+"""Restores the process-wide constants that simulated clusters override."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Connections that a machine makes to another, and how it greets it: as `server.loop.peer_dialer`, in the node's
-words."""
+"""Outbound connections and their handshake; the simulated `server.loop.peer_dialer`."""
 
 from __future__ import annotations
 
@@ -24,7 +23,7 @@ SYN_AGAIN_NS = (SECOND, 3 * SECOND)
 
 
 class Dial:
-    """A connection that a machine makes: an attempt that ends in a greeting, or fails."""
+    """An outbound connection attempt that completes a handshake or fails."""
 
     def __init__(self, machine: Machine, to: int) -> None:
         self.machine = machine
@@ -58,13 +57,13 @@ class Dial:
         if not self.is_done():
             self.fail("it does not answer in time")
 
-    # What it is good for.
+    # Hooks for subclasses.
 
     def greet(self) -> None:
-        """The connection is there: say the first word."""
+        """Send the first message once connected."""
 
     def is_done(self) -> bool:
-        """Whether the time for it counts no more."""
+        """Whether the timeout no longer applies."""
         return self.over
 
     def answered(self, reply: Any) -> None:
@@ -75,7 +74,7 @@ class Dial:
         self.fail(f"it says: {text}")
 
     def failed(self, reason: str) -> None:
-        """It has come to nothing, or has ended."""
+        """Called when the connection fails or closes."""
 
     # The connection.
 
@@ -89,19 +88,19 @@ class Dial:
             self.connection.send(near=True, data=data)
 
     def arrived(self, data: bytes) -> None:
-        """Bytes have come."""
+        """Handle received bytes."""
         if self.machine.life == self._life:
             self.machine.inbox.append((self, data))
             self.machine.wake()
 
     def ended(self) -> None:
-        """The other end is gone."""
+        """Handle the loss of the connection."""
         if self.machine.life == self._life:
             self.machine.inbox.append((self, None))
             self.machine.wake()
 
     def take(self, data: bytes | None) -> None:
-        """The process has read it."""
+        """Handle input once the process reads it."""
         if self.over:
             return
         if data is None:
@@ -117,14 +116,14 @@ class Dial:
                 self.answered(reply)
 
     def fail(self, reason: str) -> None:
-        """Give it up."""
+        """Abort the connection attempt."""
         if self.over:
             return
         self.close()
         self.failed(reason)
 
     def close(self) -> None:
-        """End it."""
+        """Close the connection."""
         self.over = True
         if self.connection is not None:
             self.connection.close(near=True)
@@ -164,7 +163,7 @@ class PeerDial(Dial):
         self.ask(*words)
 
     def open(self) -> None:
-        """The other node listens from now on."""
+        """Called when the handshake completes."""
 
     def refused(self, text: str) -> None:
         try:

@@ -1,14 +1,14 @@
-"""Directories that are lost for good, or run twice.
+"""Faults that destroy or clone a data directory.
 
-The disk is damaged, the node never comes back, and people have it removed, and start a new one. It is one node at a
-time, and one without which a majority still has everything.
+Permanent corruption: the node never returns and is removed and replaced. This affects one node at a time, and only if a
+majority has all data without it.
 
-Or a copy of a directory is started beside the node that has it. That is done in a lull, when all others hear that node:
-before somebody has heard both, a copy cannot be told from the node (`node.peers.fencing`). It is the copy that must
-stop, soon.
+Concurrent clone: a copy of the directory starts while the original runs, and must stop soon. This happens in a
+fault-free interval, because peers can only detect a clone once they have heard from both (`node.peers.fencing`).
 
-Or the copy *stands in* while the machine is suspended, and the two take turns. Then neither can be refused, and each
-has forgotten what the other acknowledged meanwhile. At each turn a third node lacks that too, and the leader is away.
+Alternating clone: the copy and the original take turns, each while the other is suspended. Neither can be rejected, and
+each lacks what the other acknowledged. At each switch a third node also lacks those entries and the leader is
+unreachable.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from redraft.ids import NodeId
-from sim.asking import Asking
 from sim.events import MS, SECOND
 from sim.invariants import require
+from sim.single_request import SingleRequest
 
 if TYPE_CHECKING:
     from sim.cluster import Cluster
@@ -39,7 +39,7 @@ LOOK_NS = SECOND // 4
 
 
 class DirectoryChaos:
-    """The part of chaos that is about directories."""
+    """The directory faults of `Chaos`."""
 
     _cluster: Cluster
     _random: Random
@@ -187,8 +187,8 @@ class DirectoryChaos:
         cluster.events.after(LOOK_NS, look)
 
     def _has_the_place(self, machine: Machine) -> bool:
-        """Whether a machine has caught up, and all other members have let it in. (One that still waits at a door would
-        be told to stop when its copy is back.)"""
+        """Whether a machine has caught up and all members have accepted it. One that still awaits acceptance would be
+        fenced when its clone returns."""
         if not machine.up or machine.catches_up():
             return False
         others = [self._cluster.machine_of(node) for node in self._cluster.members() if node != machine.id]
@@ -220,7 +220,7 @@ class DirectoryChaos:
         cluster.events.after(self._random.randint(SECOND // 2, 2 * SECOND), leader_goes)
 
     def _have_removed(self, node: NodeId) -> None:
-        """Ask for it until it is done, also when the chaos is over."""
+        """Retry the request until it succeeds, even after fault injection has ended."""
 
         def again(_: object) -> None:
             members = self._cluster.members()
@@ -231,7 +231,7 @@ class DirectoryChaos:
                 # If it was to take another's place, that one leaves first.
                 places = asked[0].node.config.table.leaving().items()
                 first = next((leaving for leaving, successor in places if successor == node), node)
-                Asking(self._cluster, self._random.choice(asked), ("REDRAFT", "REMOVE", first))
+                SingleRequest(self._cluster, self._random.choice(asked), ("REDRAFT", "REMOVE", first))
             self._cluster.events.after(ASK_AGAIN_NS, again)
 
         again(None)

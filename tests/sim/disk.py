@@ -1,10 +1,9 @@
-"""A machine's disk: what was written, what of it is durable, and what is left when the power fails.
+"""A simulated disk that distinguishes written from durable data.
 
-It stands for `storage.log_store` and `server.store.shard_storage`, with their durability. The log of all groups is one
-file to which whole batches are appended: a power cut leaves those that were synced, and of the others any number from
-the front; the one that was torn is dropped by its checksum. The image changes as a whole or not at all, at the end of a
-flush, after the log up to there was synced; so does everything when a snapshot is installed. A process that dies leaves
-what it has written, and a start makes that durable (RocksDB writes it to a sorted file).
+It models the durability of `storage.log_store` and `server.store.shard_storage`. All groups append whole batches to one
+log. Power loss keeps the synced batches and a prefix of the rest; a torn batch fails its checksum and is dropped. The
+image changes atomically at the end of a flush, after the log is synced. Snapshot installation is atomic too. Written
+data survives a process crash and becomes durable on restart, when RocksDB writes it to an SST file.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ class Identity(NamedTuple):
     first_voters: tuple[NodeId, ...]
     addresses: dict[NodeId, str]
     founding: bool = False
-    """It waits for the others of the list by which it founds the cluster."""
+    """Whether the node is still waiting for the other initial members."""
     copies: int = 0
     """How many nodes hold each shard; 0: all."""
 
@@ -57,30 +56,29 @@ class Image(msgspec.Struct, array_like=True):
         return Keyspace.load(self.point.keyspace, sorted(self.records.items())), self.point.applied
 
     def meta(self) -> SnapshotMeta:
-        """What a snapshot of it is of."""
+        """The snapshot metadata of this image."""
         assert self.point is not None
         applied = self.point.applied
         return SnapshotMeta(applied.index, applied.term, applied.conf)
 
 
 class Disk:
-    """One machine's. It survives its processes."""
+    """A machine's disk, which outlives its processes."""
 
     def __init__(self, random: Random, groups: Sequence[GroupId]) -> None:
         self._random = random
         self.groups = groups
-        """Those that its node is of."""
+        """The groups that the node belongs to."""
         self.born_ns = 1 + random.getrandbits(40)
-        """When its file system made the directory: a copy of the directory elsewhere is younger, and knows itself by
-        it."""
+        """Creation time of the directory. A copy has a later one, which identifies it as a copy."""
         self.identity: Identity | None = None
         self.met: dict[NodeId, str] = {}
         self.lives: bytes | None = None
-        """What the node knows of its own starts; each change is durable at once."""
+        """The node's boot epochs. Each change is durable immediately."""
         self.promises: bytes | None = None
-        """What it knows of others' promises."""
+        """The durability watermarks of peers."""
         self.logs = {group: MemoryStorage() for group in groups}
-        """As the process sees them."""
+        """The logs as the process sees them."""
         self.durable = {group: MemoryStorage() for group in groups}
         self.images = {group: Image(group=group) for group in groups if group != METADATA_GROUP}
         self._unsynced: list[Operation] = []
@@ -159,10 +157,10 @@ class Disk:
 
     @property
     def kept(self) -> dict[GroupId, MemoryStorage]:
-        """What has what was acknowledged: of a lazy disk only while the power is on."""
+        """The logs that hold all acknowledged entries. With deferred fsync they do not survive power loss."""
         return self.logs if self.is_lazy else self.durable
 
-    # The ends of a process.
+    # Crashes.
 
     def killed(self) -> None:
         """The process is gone; a start finds all that it wrote."""
@@ -172,7 +170,7 @@ class Disk:
         self.sync()
 
     def power_lost(self, *, all_is_lost: bool = False) -> None:
-        """What was not synced is lost, maybe but for some of it from the front."""
+        """Discard the unsynced batches, except for a random prefix."""
         self.fails = False
         some = not all_is_lost and self._random.random() < 0.5
         kept = self._random.randint(0, len(self._unsynced)) if some else 0
@@ -191,7 +189,7 @@ class Disk:
         self.promises = data
 
     def copy(self) -> Callable[[Disk], None]:
-        """A copy of what is durable now; what is returned puts it on a disk, while no process runs there."""
+        """Copy the durable state. Returns a function that restores it onto the disk of a stopped machine."""
         met, lives, promises, images = dict(self.met), self.lives, self.promises, dict(self.images)
         identity, groups = self.identity, self.groups
         logs = {group: copy_of(self.durable[group]) for group in self.groups}
@@ -207,7 +205,7 @@ class Disk:
         return put
 
     def founded(self) -> None:
-        """All others of the list have let the node in."""
+        """Record that all other initial members have accepted the node."""
         assert self.identity is not None
         self.identity = self.identity._replace(founding=False)
 
@@ -218,7 +216,7 @@ class Disk:
 
 
 def has_entry(log: MemoryStorage, entry: Entry) -> bool:
-    """Whether an entry is in a log, or was let go of."""
+    """Whether an entry is in the log or was compacted."""
     if entry.index <= log.start.index:
         return True
     return entry.index <= log.last_index() and log.term(entry.index) == entry.term
@@ -242,7 +240,7 @@ class SimShardStorage:
         self.prepared: Image | None = None
         self._prepared_keyspace: tuple[Keyspace, AppliedPoint] | None = None
         self.is_damaged = False
-        """Whether the image is, as this process reads it (`sim.image_chaos`)."""
+        """Whether this process sees the image as corrupt (`sim.image_chaos`)."""
         self._damage_stops_flushes = False
         self._damage_is_found = False
 
@@ -297,7 +295,7 @@ class SimShardStorage:
         return self._disk.logs[self._group].size_bytes(after, last)
 
     def compact_log(self, index: Index) -> None:
-        """Let go of the log up to and including `index`, unless that would leave a gap behind."""
+        """Compact the log through `index`, unless that would leave a gap."""
         group = self._group
         assert index <= self._disk.images[group].meta().index, "the log lets go of entries that the image lacks"
         if self._log.has_gap() and index < self._log.first_index() - 1:
@@ -311,7 +309,7 @@ class SimShardStorage:
         self._log.store.on_cut()
 
     def drop_log(self, first: Index) -> None:
-        """Let go of the log from `first` on."""
+        """Truncate the log from `first` on."""
         group = self._group
         self._disk.before_drop(group)
         self._disk.apply(lambda logs: logs[group].drop_entries(first))
@@ -329,7 +327,7 @@ class SimShardStorage:
         self.prepared = self._prepared_keyspace = None
 
     def install(self, meta: SnapshotMeta) -> tuple[Keyspace, AppliedPoint]:
-        """Make the prepared snapshot the image, and begin the log anew after it: durable, whole or not at all."""
+        """Install the prepared snapshot and reset the log, atomically and durably."""
         assert self.prepared is not None
         assert self._prepared_keyspace is not None
         assert self.prepared.meta().index == meta.index
@@ -345,7 +343,7 @@ class SimShardStorage:
         return loaded
 
     def clear(self) -> None:
-        """Let go of the image and of the log: durable, whole or not at all."""
+        """Delete the image and the log, atomically and durably."""
         disk, group = self._disk, self._group
         disk.apply(lambda logs: logs[group].restore(SnapshotMeta(conf=NON_MEMBER)))
         disk.replace_damaged()  # as above

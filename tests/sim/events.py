@@ -1,8 +1,7 @@
-"""The queue of events: what happens next, and when.
+"""The event queue.
 
-Time is virtual nanoseconds, the true time that no node knows. Of two events at one instant the one that was asked for
-first comes first, so a run is a function of its seed. What happens is noted in a digest: two runs with the same digest
-did the same.
+Time is in virtual nanoseconds. It is the true time, which no node can read. Simultaneous events run in scheduling
+order, so the seed determines the run. Events are hashed into a digest: runs with equal digests are identical.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ NOTES = 4096
 
 
 class Events:
-    """What is still to happen."""
+    """The pending events, ordered by time."""
 
     def __init__(self) -> None:
         self.now_ns = 0
@@ -57,7 +56,7 @@ class Events:
         do(what)
 
     def run(self, end_ns: int) -> None:
-        """Let all events happen that come by `end_ns`, and be then."""
+        """Run all events up to `end_ns` and advance the time to it."""
         heap, pop, times = self._heap, heapq.heappop, self._times
         while heap and heap[0][0] <= end_ns:
             self.now_ns, sequence, do, what = pop(heap)

@@ -1,12 +1,12 @@
-"""Whether keys lived as long as they were to, in true time, whatever the machines' wall clocks said.
+"""Checks that keys expire on time, in true time, regardless of wall clocks.
 
-A key that was set with a time to live, and that nobody else has touched, is there until a second before its deadline,
-and gone a second after it: for a time to live that counts from when the key was set, and for a deadline as a point in
-time, where most machines' clocks are right. What may make it later is known: a word of the leader's that took long is
-all that its successor may know, so what a way between two machines took, for a while before, is allowed for. A key
-whose life has a *leap* in it (`redraft.node.ready_loop.shard_clock`) says nothing; nor does a point in time after a
-leap that was made while the clocks that were known did not agree. If there was none of those, the time of the state
-must be right in the end.
+An untouched key must exist until one second before its deadline and be gone one second after it. This holds for
+relative TTLs, and for absolute deadlines if most wall clocks are correct. Recent network delay is added to the
+tolerance, since a new leader may only know a delayed clock message from its predecessor.
+
+Keys that live through a jump of the replicated clock (`redraft.node.replica.shard_clock`) are skipped, as are absolute
+deadlines after a jump made while the known clocks disagreed. Without such a jump, the replicated clock must be correct
+at the end.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class Expiry:
         return f"the state's time is {off_ms} ms off" if abs(off_ms) > allowed_ms else ""
 
     def violations(self, history: list[Operation]) -> list[str]:
-        """What was seen too long or too short."""
+        """Return the keys that expired too early or too late."""
         by_key: dict[str, list[Operation]] = {}
         for operation in history:
             if operation.key.startswith("expiring:"):

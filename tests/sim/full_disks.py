@@ -1,8 +1,8 @@
-"""Disks that something else fills, by turns: nodes refuse writes that need room while most are nearly full, flush at
-once, and keep no log for late followers (`redraft.node.loop.disk_quota`). When there is room again, they refuse
-nothing.
+"""Fills and frees disks at random. While most are nearly full, nodes reject writes that need space, flush immediately
+and retain no log for lagging followers (`redraft.node.loop.disk_quota`). They must accept writes again once space is
+freed.
 
-A disk that takes nothing at all is a fault of `sim.chaos`.
+`sim.chaos` covers disks on which every write fails.
 """
 
 from __future__ import annotations
@@ -41,11 +41,11 @@ class FullDisks:
         self._stopped = False
 
     def start(self) -> None:
-        """Have the next change some time from now."""
+        """Schedule the next change."""
         self._cluster.events.after(int(self._random.expovariate(1.0) * MEAN_NS), self._change)
 
     def stop(self) -> None:
-        """Make room everywhere, for good."""
+        """Free all disks permanently."""
         self._stopped = True
         self._fill(0.0)
 

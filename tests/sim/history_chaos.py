@@ -1,7 +1,7 @@
-"""What a replica has been through decides nothing: neither who is served when a database is swapped, nor FLUSHDB.
+"""Checks that replica-local history affects neither FLUSHDB nor which blocked client SWAPDB serves.
 
-Somebody has waited for a key that another still waits for; one replica has forgotten that, since it was started again
-from an image. Or a database is empty, and one replica has still to write that a key of it is gone.
+In one scenario, a replica restarted from an image does not know of an earlier waiter on a key that another client still
+waits for. In the other, a database is empty but one replica has an unflushed deletion in it.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ class Sender:
         cluster.events.after(PATIENCE_NS, self._close)
 
     def arrived(self, data: bytes) -> None:
-        """Bytes have come."""
+        """Handle received bytes."""
 
     def ended(self) -> None:
-        """The node is gone."""
+        """Handle the loss of the connection."""
         self._connection.wires[1].end = None
         self._over = True
 

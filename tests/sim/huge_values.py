@@ -1,19 +1,18 @@
-"""Values that stand for 512 MB: each takes seconds on every link and disk, longer than an election timeout.
+"""Values that simulate 512 MB: each occupies every link and disk for longer than an election timeout.
 
-All that is sent behind one waits for it, heartbeats too, and that must cost nobody the lead. A value is huge for as
-long as its way takes, and is deleted then: else a node that joins would spend minutes on those of an old log.
+Heartbeats queue behind such a value, which must not cause a leader change. The value counts as huge only while it
+replicates and is then deleted; otherwise a joining node would spend minutes on an old log.
 
-Left out: runs in which keys must live for as long as they were to. `sim.expiry` allows for words of clocks that are
-late only where it knows by how much.
+Disabled in runs that check expiry times, because `sim.expiry` tolerates only clock message delays of known length.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sim.asking import Asking
 from sim.events import MS, SECOND
-from sim.occasions import Occasions
+from sim.recurring_events import RecurringEvents
+from sim.single_request import SingleRequest
 from sim.wires import HUGE_WORD
 
 if TYPE_CHECKING:
@@ -26,8 +25,8 @@ STAGES = 4
 """The link to the leader, its disk, the links to its followers, their disks."""
 
 
-class HugeValues(Occasions):
-    """Those of one run, one at a time."""
+class HugeValues(RecurringEvents):
+    """Writes huge values, one at a time."""
 
     def __init__(self, clients: Clients, chaos: Chaos) -> None:
         super().__init__(clients, chaos, "huge_value", 1.0 if chaos.only_loads else 0.4, 45 * SECOND)
@@ -41,10 +40,10 @@ class HugeValues(Occasions):
         network.huge_until_ns = cluster.events.now_ns + STAGES * takes_ns
         key = f"huge:{self._random.randrange(4)}"
         cluster.tell(machine, f"CHAOS is sent a value that takes {takes_ns // MS} ms on each link and disk")
-        Asking(cluster, machine, ("SET", key, HUGE_WORD.decode() * WORDS))
+        SingleRequest(cluster, machine, ("SET", key, HUGE_WORD.decode() * WORDS))
         cluster.events.at(network.huge_until_ns, lambda _: self._delete(machine, key))
         return True
 
     def _delete(self, machine: Machine, key: str) -> None:
         if machine.up and not self._chaos.stopped:
-            Asking(self._cluster, machine, ("DEL", key))
+            SingleRequest(self._cluster, machine, ("DEL", key))

@@ -1,11 +1,10 @@
-"""Images that are damaged while their node runs: it makes them anew of what is in memory (`node.ready_loop.flusher`).
+"""Corrupts the image of a running node, which must rebuild it from memory (`node.replica.flusher`).
 
-The next flush finds the damage, or flushes pass it by and it is found when the image is copied for a snapshot. Once it
-is found, no flush may enter that image again. That the new one is right shows when it is loaded, here or elsewhere.
+A flush or a snapshot copy detects the corruption. After that, no flush may write to the image. The rebuilt image is
+verified when any node loads it.
 
-The damage ends with the process, as that of a page in the system's cache does: a start finds the image as the last
-flush that was finished left it, and the log must still go with that. Damage that a start finds is the end of the node,
-which only a node that can be spared may come to: `sim.directory_chaos` has that.
+Like a bad page in the OS cache, the corruption ends with the process: a restart finds the last completed flush, and the
+log must still match it. Corruption found at startup is fatal and is covered by `sim.directory_chaos`.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sim.events import SECOND
-from sim.occasions import Occasions
+from sim.recurring_events import RecurringEvents
 
 if TYPE_CHECKING:
     from sim.chaos import Chaos
@@ -21,15 +20,15 @@ if TYPE_CHECKING:
     from sim.machine import Machine
 
 
-class ImageChaos(Occasions):
-    """The damage of one run."""
+class ImageChaos(RecurringEvents):
+    """Schedules the image corruption of a run."""
 
     def __init__(self, clients: Clients, chaos: Chaos) -> None:
         super().__init__(clients, chaos, "damage_image", 0.3, 10 * SECOND)
 
     def happen(self, machine: Machine) -> bool:
         if self._chaos.only_loads:
-            return False  # who finds damage gives up the lead
+            return False  # a leader that detects corruption steps down
         shard_ctx = self._random.choice(machine.node.shards)
         group = shard_ctx.shard.group
         if machine.disk.images[group].point is None or shard_ctx.flusher.needs_rebuild:

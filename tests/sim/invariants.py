@@ -1,37 +1,35 @@
-"""What must hold, whatever happens.
+"""The invariants that every simulation checks.
 
-After every event, for the node that it was about:
+After every event, for each group of the affected node:
 
-* one leader a term, in each group (paper, figure 3, election safety);
-* one vote a term: a voter never grants two candidates its vote in one term, through all its restarts;
-* what a message tells is durable: a vote and an acknowledgement leave after their fsync, never before;
-* log matching: entries with one index and term are equal on all nodes, and so are the entries before them;
-* leader completeness: whoever begins to lead has every entry that was ever committed;
-* a leader commits by counting only up to an entry of its own term (section 5.4.2);
-* committed never lost: at each index one entry is committed, for ever; when it is, it is durable on a majority of the
-  voters, which is looked at again whenever a machine has crashed;
-* commit and applied index, and the state's time, never go back while a process lives; but a node that drops entries of
-  a damaged log takes its commit index back, and its disk says before that it has forgotten;
-* no lease overlaps another leader's lease, and whoever has a lease has all that was ever committed (not in runs whose
-  clocks drift by more than is stated);
-* a leader that reads on the strength of its lease has applied all that any node has (the same);
-* who rests with its leader has all that the leader has, unless the leader knows that it is absent;
-* where there is load and nothing else, the lead stays where it is;
-* nobody is out of the config table, and so stops, who votes in a group still;
-* the Raft core's `check()`.
+* Election safety: at most one leader per term (Raft paper, figure 3).
+* A voter grants at most one vote per term, across restarts.
+* Votes and acknowledgements are sent only after their fsync.
+* Log matching: entries with the same index and term are equal on all nodes, as are all earlier entries.
+* Leader completeness: a new leader has every committed entry.
+* A leader commits by counting replicas only for entries of its own term (section 5.4.2).
+* A committed entry never changes and is durable on a majority of voters. This is rechecked after each crash.
+* The commit index, applied index and replicated clock never decrease within a process. The exception is a node that
+  truncates a corrupt log, which first records the state loss on disk.
+* Leases never overlap, a lease holder has every committed entry, and a lease read sees everything that any node has
+  applied. These are skipped if clock drift exceeds the configured bound.
+* A quiesced follower has the leader's whole log, unless the leader knows that it is absent.
+* Load alone causes no leader change.
+* No node is removed from the cluster metadata while it is still a voter.
+* The Raft core's `check()` passes.
 
-All that is of each group. Where there are several shards, no slot is in the state of two, and no log has a client's
-write of a slot that is not its shard's (`owners`); none has a key of another's slots (at the end).
+Across shards: no slot has two owners, no log has a client write to a slot that its shard does not own (`owners`), and
+at the end no shard has keys in another's slots.
 
-At every applied index: what its entry has left of the keys that it names is the same on all nodes, and so are the
-databases' generations and those who wait, in order.
+At every applied index, all nodes agree on the keys that the entry names, the database generations and the order of
+waiters.
 
-At every 32nd applied index, and at the end: state machine safety: nodes that have applied the same index have the
-same bytes (keys, deadlines, waiters, generations). At every 256th event, and at the end: `Node.check()`,
-which calls that of every class above it, down to each value's. In a `thorough` run both at every one.
+At every 32nd applied index and at the end, nodes at the same index have identical state (state machine safety). At
+every 256th event and at the end, `Node.check()` runs recursively, down to each value. A `thorough` run does both every
+time.
 
-At the end of a run, when all faults are healed: a leader is found, every node serves a client, all nodes have the same
-bytes, nobody waits for a key of whom no client is left, and each key's history is linearizable (`clients`).
+At the end, with all faults healed: a leader is elected, every node serves a client, all replicas are identical, no
+waiter outlives its client, and each key's history is linearizable (`clients`).
 """
 
 from __future__ import annotations
@@ -56,13 +54,13 @@ if TYPE_CHECKING:
     from sim.machine import Machine
 
 DIGEST_EVERY = 32
-"""Applied indexes; 1 in a thorough run."""
+"""Applied indexes between state comparisons; 1 in a thorough run."""
 CHECK_EVERY = 256
-"""Events; 1 in a thorough run."""
+"""Events between full node checks; 1 in a thorough run."""
 
 
 class InvariantError(Exception):
-    """Something that must hold does not."""
+    """An invariant was violated."""
 
 
 def require(holds: object, text: str) -> None:
@@ -72,7 +70,7 @@ def require(holds: object, text: str) -> None:
 
 
 class GroupFacts:
-    """What is known of a group, for ever."""
+    """Everything observed about a group during the run."""
 
     def __init__(self) -> None:
         self.leaders: dict[Term, NodeId] = {}
@@ -82,7 +80,7 @@ class GroupFacts:
         self.committed: list[Entry] = []
         """The entries that were ever committed, the first one at 0."""
         self.conf = ConfState()
-        """Of the node that committed last, as its log ends."""
+        """The configuration at the end of the log of the node that committed last."""
         self.conf_of_commit = ConfState()
         """The same as of what it committed: its log may have got a change since, in the same event."""
         self.leading: dict[int, Machine] = {}
@@ -90,7 +88,7 @@ class GroupFacts:
 
 
 class Seen:
-    """What was seen of one process's member of a group last."""
+    """The last observed state of one Raft member in one process."""
 
     __slots__ = ("applied", "commit", "fingerprint", "leads", "time_ms", "written")
 
@@ -100,13 +98,13 @@ class Seen:
         self.written = written
         self.leads = Term(0)
         self.time_ms = 0
-        """The state's."""
+        """The replicated clock."""
         self.fingerprint: tuple[Any, ...] = ()
         """Nothing but leases can be wrong while it is the same."""
 
 
 class Invariants:
-    """Of one cluster."""
+    """Checks the invariants of one cluster."""
 
     def __init__(self, cluster: Cluster, *, thorough: bool = False) -> None:
         self._cluster = cluster
@@ -117,7 +115,7 @@ class Invariants:
         self.groups = {group: GroupFacts() for group in cluster.groups}
         self.digests: dict[tuple[GroupId, Index], tuple[str, NodeId]] = {}
         self.traces: dict[tuple[GroupId, Index], tuple[int, NodeId]] = {}
-        """What each entry left, and who said so first."""
+        """The result of each entry, and the node that reported it first."""
         self._owners = Owners()
         self._seen: dict[tuple[int, GroupId], Seen] = {}
         self._count = 0
@@ -128,7 +126,7 @@ class Invariants:
         """Whether every node has `appendfsync always`. If not, a power cut loses what was acknowledged, and then only
         what is said of votes, terms and leaders must hold, and that entries with one index and term are equal."""
         self.lead_stays = False
-        """Whether nothing happens that may cost a leader the lead."""
+        """Whether the run has no faults that justify a leader change."""
 
     def add_group(self, group: GroupId) -> None:
         """The cluster has a new group."""
@@ -237,7 +235,7 @@ class Invariants:
 
     def _vote(self, machine: Machine, group: GroupId, term: Term, candidate: NodeId) -> None:
         if candidate == machine.id and machine.forgets():
-            # Who has not heard yet that it has forgotten something may ask for votes. Who knows of it gives it none.
+            # A node unaware of its state loss may request votes. Peers that know of the loss refuse them.
             return
         hard = machine.disk.durable[group].hard_state
         # Who has gone to a later term meanwhile, durably, cannot vote in this one again.
@@ -328,8 +326,8 @@ class Invariants:
             self._require_all_there(machine, group, raft)
 
     def _require_all_there(self, machine: Machine, group: GroupId, raft: RaftNode) -> None:
-        """Who rests with its leader has what that has: nobody would bring it the rest. (A leader wakes when a member
-        is back that was absent.)"""
+        """Check that a quiesced follower has the leader's whole log, since nothing more would be sent. The leader wakes
+        when an absent member returns."""
         leading = self._cluster.machine_of(raft.leader_id)
         leader = dict(leading.rafts()).get(group) if leading is not None and leading.up else None
         if leading is None or leader is None or not _rests(leading, group):
@@ -477,7 +475,7 @@ class Invariants:
                 return f"durable only on {having} of {list(voters)}"
         return ""
 
-    # Bytes.
+    # State comparison.
 
     def applied(self, machine: Machine, group: GroupId, entry: Entry) -> None:
         """A node has executed an entry."""
@@ -512,7 +510,7 @@ class Invariants:
                 require(other == digest, f"nodes {node} and {machine.id} have other bytes, and neither says so")
 
     def everything(self, machine: Machine) -> None:
-        """All that can be looked at of one node."""
+        """Run every check on one node."""
         machine.node.check()
         for shard_ctx in machine.node.shards:
             self.digest(machine, shard_ctx.shard.group)
@@ -540,8 +538,8 @@ class Invariants:
 
 
 def _has(machine: Machine, group: GroupId, entry: Entry) -> bool:
-    """Whether a machine has an entry durably. One whose disk was put back had it, and does not vote before it has it
-    again: then others have it who are asked. Nor does one vote that was wiped, or damaged for good."""
+    """Whether a machine counts as storing an entry durably. A rolled-back machine counts, because it does not vote
+    until it has the entry again. Wiped and permanently corrupt machines do not vote either."""
     if (machine.lost or machine.disk).has_durable(group, entry):
         return True
     had = machine.buried or (machine.forgotten if machine.forgets() else {})
@@ -549,7 +547,7 @@ def _has(machine: Machine, group: GroupId, entry: Entry) -> bool:
 
 
 def _rests(machine: Machine, group: GroupId) -> bool:
-    """Whether a group rests at a machine, and has not only announced that. The config group has no side."""
+    """Whether a group has quiesced on a machine, not just announced it. The metadata group has no shard context."""
     if group == METADATA_GROUP:
         return machine.node.config.raft.is_quiesced
     return machine.shard_ctx(group).is_quiesced and machine.shard_ctx(group).shard.raft.is_quiesced

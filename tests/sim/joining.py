@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from sim.machine import Machine
 
 PASSING = ("CLUSTERDOWN", "founded", "UNKNOWN", "LOADING", "closes", "nobody")
-"""Words of refusals that may not be the last word."""
+"""Error fragments after which joining is retried."""
 
 
 class JoinDial(Dial):

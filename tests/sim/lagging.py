@@ -1,8 +1,8 @@
-"""One replica of a node gets no entries for a while, and its other replicas go on.
+"""Withholds entries from one replica while the node's other replicas continue.
 
-Cuts and pauses hold back all groups of a node alike, so its config table and its shards are nearly always of the same
-age. In earnest a snapshot of one group may take minutes. Most often it is the config group here: the node then routes
-by an old table, while it takes shards, leads them, and sees slots come and go.
+Partitions and pauses delay all of a node's groups equally, but in production one group's snapshot can take minutes. The
+usual target is the metadata group: the node then routes with stale metadata while it gains shards, leads them and
+migrates slots.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from redraft.ids import METADATA_GROUP
 from sim.events import SECOND
-from sim.occasions import Occasions
+from sim.recurring_events import RecurringEvents
 
 if TYPE_CHECKING:
     from sim.chaos import Chaos
@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 LONGEST_NS = 20 * SECOND
 
 
-class LaggingReplicas(Occasions):
-    """Those of one run, one at a time."""
+class LaggingReplicas(RecurringEvents):
+    """Makes one replica lag at a time."""
 
     def __init__(self, clients: Clients, chaos: Chaos) -> None:
         super().__init__(clients, chaos, "lagging_replica", 0.4, 3 * SECOND)

@@ -1,7 +1,6 @@
-"""One process's links to all others, dialled again when they break (`server.loop.peer_dialer`), and the snapshots that
-it sends.
+"""A process's outbound peer links and snapshot transfers; the simulated `server.loop.peer_dialer`.
 
-The greeting, the frames and the answers are the node's own, byte for byte.
+Handshakes, frames and replies use the production encoding.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ class LinkKeeper:
         self.machine = machine
         self.links: dict[NodeId, Link] = {}
         self.addresses: dict[NodeId, str] = {}
-        """Where the others are."""
+        """Peer addresses."""
         self._pauses: dict[NodeId, int] = {}
         self._seen: tuple[Any, ...] = (None,)
 

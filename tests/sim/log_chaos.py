@@ -1,15 +1,14 @@
-"""Log stores that are damaged while their node runs: it goes on without what cannot be read (`node.loop.log_repair`).
+"""Corrupts the log store of a running node, which must continue without the unreadable entries
+(`node.loop.log_repair`).
 
-Somebody reads the damaged entries, or RocksDB meets them and refuses the next write. From then on Raft must do without
-them, wherever it was just then. The log is cut behind them once the image has them, not before, and before the node
-stops in order.
+A read detects the corruption, or RocksDB does and rejects the next write. The log is compacted past the entries only
+once the image covers them, and before a graceful shutdown.
 
-Entries that are not applied are damaged by a kind of its own, `lose_entries`: the node drops them, and has forgotten.
-As with disks that are put back (`sim.forgetting_chaos`), that happens to one machine at a time, where others vote
-too, and none of them is lost for good.
+The `lose_entries` fault corrupts unapplied entries: the node drops them and becomes amnesiac. As with disk rollback,
+this affects one machine at a time, and only if there are other voters and none is permanently lost.
 
-The damage ends with the process, as that of an image does (`sim.image_chaos`). So a crash within the repair leaves the
-old store, which a start can read, and nothing of what was written to its copy: all that was promised must be there.
+The corruption ends with the process (see `sim.image_chaos`). A crash during repair therefore leaves the old, readable
+store and discards the copy. No acknowledged state may be lost.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from redraft.ids import Index
 from sim.events import MS, SECOND
-from sim.occasions import Occasions
+from sim.recurring_events import RecurringEvents
 
 if TYPE_CHECKING:
     from redraft.shard.shard import Shard
@@ -27,15 +26,15 @@ if TYPE_CHECKING:
     from sim.machine import Machine
 
 
-class LogChaos(Occasions):
-    """The damage of one run."""
+class LogChaos(RecurringEvents):
+    """Schedules the log corruption of a run."""
 
     def __init__(self, clients: Clients, chaos: Chaos) -> None:
         super().__init__(clients, chaos, "damage_log", 0.3, 4 * SECOND)
 
     def happen(self, machine: Machine) -> bool:
         if self._chaos.only_loads:
-            return False  # who finds damage gives up the lead
+            return False  # a leader that detects corruption steps down
         random, store = self._random, machine.log_store
         damaged = []
         for shard_ctx in machine.node.shards:
@@ -53,7 +52,7 @@ class LogChaos(Occasions):
         return True
 
 
-class LostEntriesChaos(Occasions):
+class LostEntriesChaos(RecurringEvents):
     """The damage of one run to entries that are not applied. Few machines have any at a time, so it looks often."""
 
     def __init__(self, clients: Clients, chaos: Chaos) -> None:

@@ -51,7 +51,7 @@ class SimLogStore:
         return any(log._last_damaged for log in self.logs.values())
 
     def renew(self) -> None:
-        """The damage is found, and the store made anew."""
+        """Handle detected corruption by rebuilding the store."""
         self.refuses_writes = False
         gaps = {group: gap for group, log in self.logs.items() if (gap := log.take_gap()) is not None}
         self._disk.go_aside()
@@ -125,13 +125,13 @@ class SimGroupLog:
         return self._before_first > self._kept.start.index or self._first_unreadable > 0
 
     def on_restored(self) -> None:
-        """The log has begun anew."""
+        """Reset the corruption state after the log was reset."""
         self.damage(Index(0), Index(0))
         self._before_first = self._first_unreadable = self._last_unreadable = Index(0)
         self.store.on_cut()
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """What was persisted last."""
+        """The last persisted hard state."""
         return self._kept.initial_state()
 
     def first_index(self) -> Index:

@@ -1,7 +1,7 @@
-"""What a node does in threads takes many seconds, as it does to finish the image of a large shard.
+"""Makes background jobs take many seconds, as finishing a large image does.
 
-Other jobs are over within a second, mostly within 20 ms. But whatever waits for a job, as installing a snapshot or
-letting go of a shard does, may find that the cluster has changed meanwhile.
+Jobs normally take under a second, mostly under 20 ms. Operations that wait for a long job, such as installing a
+snapshot or dropping a replica, may find that the cluster has changed meanwhile.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from sim.events import SECOND
 from sim.machine import Speeds
-from sim.occasions import Occasions
+from sim.recurring_events import RecurringEvents
 
 if TYPE_CHECKING:
     from sim.chaos import Chaos
@@ -19,14 +19,14 @@ if TYPE_CHECKING:
 
 SHARE = 0.4
 FIRST_SEED = 466_800
-"""Earlier seeds have found faults, and tests repeat their runs as they were."""
+"""Earlier seeds are excluded so that the runs used by regression tests do not change."""
 JOB_NS = (2 * SECOND, 15 * SECOND)
 LASTS_NS = 5 * SECOND
 """The jobs are long that begin within this time."""
 
 
-class LongJobs(Occasions):
-    """Those of one run."""
+class LongJobs(RecurringEvents):
+    """Schedules the slow jobs of a run."""
 
     def __init__(self, clients: Clients, chaos: Chaos) -> None:
         super().__init__(clients, chaos, "long_jobs", SHARE if clients.cluster.seed >= FIRST_SEED else 0.0, 15 * SECOND)

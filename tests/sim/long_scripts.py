@@ -12,10 +12,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from sim.asking import Asking
 from sim.clients import KEYS_OF_A_KIND, LONG_CALLS, Client
 from sim.events import MS, SECOND
-from sim.occasions import Occasions
+from sim.recurring_events import RecurringEvents
+from sim.single_request import SingleRequest
 from support.processes import ReplyError
 
 if TYPE_CHECKING:
@@ -28,12 +28,12 @@ KILLING = 0.7
 """How many of the long scripts somebody tries to kill."""
 
 
-class Killer(Asking):
-    """Somebody who says SCRIPT KILL."""
+class Killer(SingleRequest):
+    """A client that sends SCRIPT KILL."""
 
 
-class LongScripts(Occasions):
-    """Those of one run: the ones that clients send anyway, and in some runs many more."""
+class LongScripts(RecurringEvents):
+    """Manages the long scripts of a run, and adds extra ones in some runs."""
 
     def __init__(self, clients: Clients, chaos: Chaos) -> None:
         super().__init__(clients, chaos, "long_script", 0.4, 6 * SECOND)

@@ -1,15 +1,12 @@
-"""One machine: a process with the real node in it, and what that needs: ticks, fsyncs, jobs, Raft's clock, links.
+"""A simulated machine that drives a real node: ticks, fsyncs, jobs, the Raft clock and links.
 
-It does what `server.loop.reactor`, `server.app` and `server.store.log_writer` do, in the same order; what they leave to
-the operating system is an event here: when a tick comes after what wakes it, when an fsync ends, when a job has run. An
-fsync is awaited inside the tick (`inline`), as on a fast disk, or ticks go on meanwhile. A paused process does nothing;
-what comes for it waits in its sockets.
+It mirrors `server.loop.reactor`, `server.app` and `server.store.log_writer` in the same order. Wake-ups, fsync
+completions and job completions are events. An fsync either blocks the tick (`inline`), as on a fast disk, or overlaps
+later ticks. Input for a paused process waits in its sockets.
 
-Time passes within a tick. Its steps (what a socket brought, what is applied, what is written, the end) are events of
-their own when the work between them took time, or the process was stopped there: so other machines go on meanwhile, a
-lease may run out in the middle, and what arrives meanwhile may be read by the same tick, as the reactor reads it.
-
-Longer than most, since all of it is one state: which of a process's events waits for which other.
+Time passes within a tick. Its steps (read, apply, write, finish) become separate events if work takes time or the
+process is suspended between them. Other machines run meanwhile, so a lease can expire mid-tick and the same tick may
+read newly arrived input.
 """
 
 from __future__ import annotations
@@ -49,15 +46,15 @@ from sim.dials import SECRET
 from sim.disk import Disk, SimShardStorage, copy_of
 from sim.events import MS, Events
 from sim.full_disks import DiskSpace
+from sim.keepalive import KeepaliveSupervisor
 from sim.links import LinkKeeper
 from sim.log_store import SimGroupLog, SimLogStore
-from sim.pulses import KeepaliveSupervisor
 from sim.snapshots import SnapshotReceiver
 from sim.watched import (
-    OwnClocks,
+    LegacyClockOffsets,
+    LegacyShardClock,
     SlowBusy,
-    SlowMoving,
-    UnheardClocks,
+    SlowMigrationManager,
     WatchedClocks,
     WatchedForwarding,
     WatchedPeers,
@@ -74,12 +71,12 @@ if TYPE_CHECKING:
 MOVE_REST_MS = 200
 """A move of a few dozen keys shall take many ticks."""
 WAKE_NS = 30_000
-"""From what wakes the reactor to its tick."""
+"""Delay between a wake-up and its tick."""
 KEEP_PART = 0.05
-"""At how many of Raft's ticks what others have promised is kept."""
+"""Interval in Raft ticks at which peer watermarks are saved."""
 MAX_SLICE_PAUSE_NS = 15 * MS
 REST_TICKS = (1, 8, 40)
-"""After so many Raft ticks without work shards rest, by machine: most of them soon, so that they often do."""
+"""Idle Raft ticks before a shard quiesces, by machine. Most are small so that it happens often."""
 FIRST_REST_TICKS = (5, 40, 10, 200)
 """The same for the first shard."""
 MANY_AWAKE = (64, 1, 64, 64, 2)
@@ -93,7 +90,7 @@ class Speeds(NamedTuple):
     job_ns: tuple[int, int] = (MS, 20 * MS)
     start_ns: tuple[int, int] = (20 * MS, 400 * MS)
     byte_ns: int = 0
-    """And each byte of an entry, beside the fsync itself."""
+    """Additional time per entry byte, on top of the fsync."""
 
 
 class ServerEnd:
@@ -106,12 +103,12 @@ class ServerEnd:
         self.closed = False
 
     def arrived(self, data: bytes) -> None:
-        """Bytes have come."""
+        """Handle received bytes."""
         self.machine.inbox.append((self, data))
         self.machine.wake()
 
     def ended(self) -> None:
-        """The other end is gone."""
+        """Handle the loss of the connection."""
         self.machine.inbox.append((self, None))
         self.machine.wake()
 
@@ -137,14 +134,14 @@ class Machine:
         self.random = random
         self.disk = Disk(Random(random.getrandbits(64)), cluster.first_groups)
         self.lost: Disk | None = None
-        """What it had before it was wiped: what was promised is there."""
+        """The disk from before the wipe, which holds the acknowledged state."""
         self.clock = SimClock(self.events, 0, 0)
         self.speeds = Speeds()
         self.space = DiskSpace()
         self.settings: dict[str, Any] = {}
-        """Its own, which differ from the cluster's."""
+        """This machine's overrides of the cluster settings."""
         self.reads_anything = False
-        """Whether it was ever told that reads by way of it need not be new."""
+        """Whether it was ever configured to allow stale reads."""
         self.level = NEWEST
         """The newest feature level that its version knows."""
         self.stamps_wall_time = False
@@ -155,15 +152,15 @@ class Machine:
         self.starting = False
         self.paused = False
         self.held_up = False
-        """Whether it is paused, but for its pulse."""
+        """Whether the main thread is stalled while keepalives continue."""
         self.life = 0
-        """Counts its processes, and how often it was down; what an earlier one has begun is nothing to a later one."""
+        """Counts process starts and exits, so that events of an earlier process are ignored."""
         self.inbox: deque[tuple[Any, bytes | None]] = deque()
         self.why_down = ""
         self.forgotten: dict[GroupId, MemoryStorage] = {}
         """Its disk was put back: of each group the log that it had, until it is an ordinary member again."""
         self.outcast = False
-        """It was told that it is of the cluster no more: nobody starts it again."""
+        """Whether it was removed from the cluster and is never restarted."""
         self.stands_by = False
         """It is suspended, and a copy of its directory has its place: nobody but that chaos resumes it."""
         self.buried: dict[GroupId, MemoryStorage] = {}
@@ -191,11 +188,11 @@ class Machine:
         self.stall_part = 0.0
         """How many of the steps of its ticks take long."""
         self.stall_ns = 0
-        """How long at most."""
+        """Maximum duration of a slow step."""
         self.next_stall_ns = 0
-        """One of the next steps will take so long."""
+        """Extra duration of an upcoming tick step."""
         self.slow_ns = 0
-        """The next command takes so long."""
+        """Duration of the next command."""
         self._step_ends_ns = 0
         """When the last step that took time is over."""
         self.command_ns = 0
@@ -213,11 +210,11 @@ class Machine:
         """What was due while a tick ran or the process was paused."""
         self._jobs: dict[int, tuple[Job, bool]] = {}
         self.receivers: dict[GroupId, SnapshotReceiver] = {}
-        """Those under way, and whether each has run."""
+        """Jobs in progress, and whether each has run."""
 
     @property
     def id(self) -> NodeId:
-        """The node's, as its directory says."""
+        """The node id stored in the data directory."""
         assert self.disk.identity is not None
         return self.disk.identity.node
 
@@ -238,7 +235,7 @@ class Machine:
         elif self.command_ns:
             self.clock.spend(self.random.randint(0, self.command_ns))
 
-    # Its life.
+    # Process lifecycle.
 
     def start(self, *, at_once: bool = False) -> None:
         """Start a process, which loads for a while first."""
@@ -303,7 +300,7 @@ class Machine:
                 node.bootstrap.begin((each for each in identity.first_voters if each != identity.node), disk.founded)
             node.state_loss.peer_watermarks.save = disk.save_watermarks
             node.state_loss.begin()
-            node.migrations = SlowMoving(
+            node.migrations = SlowMigrationManager(
                 self, node, node.payload_elision, node.proposals, node.registry, node.peers, node.slot_map
             )
             node.quiescence.idle_threshold_ticks = REST_TICKS[self.number % len(REST_TICKS)]
@@ -367,14 +364,18 @@ class Machine:
             reads=WatchedReads,
             forwarder=partial(WatchedForwarding, self),
         )
-        return watched._replace(clocks=OwnClocks, clock_offsets=UnheardClocks) if self.stamps_wall_time else watched
+        return (
+            watched._replace(clocks=LegacyShardClock, clock_offsets=LegacyClockOffsets)
+            if self.stamps_wall_time
+            else watched
+        )
 
     def shard_ctx(self, group: GroupId) -> ShardContext:
-        """The node's side of a shard."""
+        """The node's context for a shard."""
         return self.node.shards[group - FIRST_SHARD_GROUP]
 
     def wipe(self) -> None:
-        """All is lost; its old command makes the node a founder again, if it was one."""
+        """Erase the disk. An initial member will try to bootstrap again on restart."""
         identity = self.disk.identity
         assert identity is not None
         assert not self.up
@@ -386,7 +387,7 @@ class Machine:
         )
 
     def unwipe(self) -> None:
-        """What was lost is found again, and the machine started on it."""
+        """Restore the wiped disk and restart from it."""
         if self.lost is not None:
             self.kill()
             self.disk, self.lost, self.outcast = self.lost, None, False
@@ -455,13 +456,13 @@ class Machine:
             self.disk.killed()
 
     def stop(self) -> None:
-        """Ask it to stop (SIGTERM)."""
+        """Request a graceful shutdown (SIGTERM)."""
         if self.up:
             self.node.shutdown_requested = ShutdownRequest(flush=self.random.random() < 0.5)
             self.wake()
 
     def _stop_now(self) -> None:
-        """Stop in order: what was asked is durable and answered."""
+        """Shut down gracefully, after pending requests are durable and answered."""
         node = self.node
         # What was committed just now may be gone from the log when it has stopped.
         self.cluster.changed(self)
@@ -480,15 +481,15 @@ class Machine:
         self.disk.killed()
 
     def pause(self) -> None:
-        """The machine does nothing, its pulse least of all."""
+        """Suspend the whole machine, including keepalives."""
         self.paused = True
 
     def hold_up(self) -> None:
-        """The main thread is busy with something long; the pulse goes on."""
+        """Stall the main thread. Keepalives continue."""
         self.paused = self.held_up = True
 
     def resume(self) -> None:
-        """It goes on: what has come meanwhile is there at once, and is read before Raft's clock ticks."""
+        """Resume. Buffered input is read before the next Raft tick."""
         if not self.paused or self.stands_by:
             return
         self.paused = self.held_up = False
@@ -583,7 +584,7 @@ class Machine:
         self._take_up()
 
     def _take_up(self) -> None:
-        """Do what was put off."""
+        """Run the deferred work."""
         put_off, self._put_off = self._put_off, []
         for what in put_off:
             self.events.after(WAKE_NS, self._do_later, what)
@@ -871,7 +872,7 @@ class Machine:
         return self.clock.true_ns(self._next_raft_ns)
 
     def _ask_raft_tick(self) -> None:
-        """The next tick may be another than it was."""
+        """Reschedule the next Raft tick."""
         next_ns = self.node.raft_clock.next_ns
         if next_ns != self._next_raft_ns:
             self._next_raft_ns = next_ns

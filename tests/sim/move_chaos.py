@@ -1,4 +1,4 @@
-"""Trouble at a step of a move, between two of its words: what chance alone would seldom put together."""
+"""Faults targeted at specific steps of a slot migration."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from redraft.ids import METADATA_GROUP, GroupId
-from sim.asking import Asking
 from sim.events import MS, SECOND
 from sim.machine import WAKE_NS, Machine
+from sim.single_request import SingleRequest
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -18,18 +18,18 @@ if TYPE_CHECKING:
     from sim.cluster import Cluster
 
 WORDS = (b"RECEIVE", b"BULK", b"BRING", b"DECLINE", b"CLEAR", b"GIVE", b"UNSEAL", *[b"SEAL"] * 2, *[b"OWN"] * 3)
-"""What a move says to the logs of its shards; most often disturbed is what decides."""
+"""The commands that a migration logs. The deciding one is targeted most often."""
 HERE = (b"SEAL", b"GIVE", b"UNSEAL")
 """Those that the source's leader puts into its own log."""
 LATE = "_at_move_come_late"
 """Has an effect on the word itself, and so must come before it has left; it matters for the one that decides."""
 LONGEST_NS = 4 * SECOND
 MAX_PLANNED = 3
-"""So many troubles wait for their words at a time; the oldest is given up for a new one."""
+"""Maximum number of pending faults. A new one replaces the oldest."""
 
 
 class MoveChaos:
-    """The part of chaos that is about slots which move."""
+    """The slot migration faults of `Chaos`."""
 
     _cluster: Cluster
     _random: Random
@@ -54,7 +54,7 @@ class MoveChaos:
         raise NotImplementedError
 
     def _do_move(self) -> bool:
-        """Wait for some word of a move, and do something bad when it is said or logged, or a moment later."""
+        """Inject a fault when a chosen migration command is sent or logged, or shortly after."""
         cluster, random = self._cluster, self._random
         wanted, is_to_be_logged = random.choice(WORDS), random.random() < 0.5
         delay_ns = random.choice((0, 300_000, MS, 3 * MS, 20 * MS, 200 * MS))
@@ -90,23 +90,23 @@ class MoveChaos:
         return leader if leader is not None and leader.running else None
 
     def _at_move_cancel(self, number: int, move: SlotMove) -> None:
-        """It is not wanted any more."""
+        """Cancel the migration."""
         machine = self._leader_to_disturb(METADATA_GROUP)
         if machine is not None:
-            Asking(self._cluster, machine, ("REDRAFT", "CANCEL", number))
+            SingleRequest(self._cluster, machine, ("REDRAFT", "CANCEL", number))
 
     def _at_move_cut_source(self, number: int, move: SlotMove) -> None:
-        """Nobody hears who carries it out."""
+        """Isolate the node that drives the migration."""
         machine = self._leader_to_disturb(move.source)
         if machine is not None:
             self._cut_off(machine, LONGEST_NS)
 
     def _at_move_kill_source(self, number: int, move: SlotMove) -> None:
-        """Who carries it out is gone."""
+        """Crash the node that drives the migration."""
         self._kill_for_a_while(move.source)
 
     def _at_move_kill_destination(self, number: int, move: SlotMove) -> None:
-        """Who takes the keys is gone."""
+        """Crash the destination's leader."""
         self._kill_for_a_while(move.to)
 
     def _kill_for_a_while(self, group: GroupId) -> None:
@@ -116,18 +116,18 @@ class MoveChaos:
             self.restart_later(machine, LONGEST_NS)
 
     def _at_move_pause_source(self, number: int, move: SlotMove) -> None:
-        """Who carries it out sleeps, and goes on when others have."""
+        """Pause the node that drives the migration until the others have moved on."""
         machine = self._leader_to_disturb(move.source)
         if machine is not None:
             machine.pause()
             self._for(LONGEST_NS, machine.resume)
 
     def _at_move_hand_over_source(self, number: int, move: SlotMove) -> None:
-        """Another node is to lead the shard that gives."""
+        """Transfer leadership of the source shard."""
         self._hand_over(move.source)
 
     def _at_move_hand_over_destination(self, number: int, move: SlotMove) -> None:
-        """Another node is to lead the shard that takes."""
+        """Transfer leadership of the destination shard."""
         self._hand_over(move.to)
 
     def _hand_over(self, group: GroupId) -> None:

@@ -1,4 +1,4 @@
-"""Seeded bugs of slots that move, and of shards that are divided."""
+"""Seeded bugs in slot migration and shard splitting."""
 
 from __future__ import annotations
 

@@ -17,15 +17,15 @@ class Mutation(NamedTuple):
     by_hash: bool = False
     """It shows only when runs under two hash seeds are compared."""
     only: str = ""
-    """The kinds of chaos that it is looked for with, between spaces: among all of them these come too seldom."""
+    """Space-separated fault kinds to enable. In the full mix they are too rare to expose the bug."""
     shards: int = 1
-    """Of the clusters that it is looked for in."""
+    """Number of shards in the test clusters."""
     copies: int = 0
-    """How many nodes hold each of them; 0: all."""
+    """Replicas per shard; 0 means every node."""
 
     @property
     def run_of(self) -> tuple[str, ...]:
-        """How a run is that may show it."""
+        """Simulator arguments for a run that can expose the bug."""
         only = [word for kind in self.only.split() for word in ("--only", kind)]
         size = ("--shards", str(self.shards), "--copies", str(self.copies))
         return ("--minutes-virtual", str(MINUTES), *size, *only)

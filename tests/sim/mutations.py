@@ -1,10 +1,9 @@
-"""Seeded bugs: what a slip of the hand could break, and within how many seeds a simulation finds each.
+"""Mutation testing: seeded bugs, and how many seeds the simulator needs to find each.
 
-A mutation is a few replacements in a copy of the sources. It fails loudly when the text that it replaces is not there
-exactly once: then the source has changed, and the mutation must be written anew. Each is tried on one seed after the
-other until one ends in a violation, which without the bug it must not. An order that comes from a Python set shows in
-no run, since all simulated nodes share one process: there a few seeds are run under two hash seeds, which must make no
-difference.
+A mutation is a few text replacements in a copy of the sources. It fails if the text does not occur exactly once, and
+must then be updated. Seeds are tried in turn until one finds a violation that the unmodified code does not have.
+Dependence on set order is invisible within one process, so such mutations are detected by comparing runs under two hash
+seeds.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from pathlib import Path
 
 from sim.move_mutations import OF_MOVES
 from sim.mutation import Mutation
-from sim.rest_mutations import OF_REST
+from sim.quiescence_mutations import OF_REST
 from sim.shard_mutations import OF_SHARDS
 
 MAX_SEEDS = 150

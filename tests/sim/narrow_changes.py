@@ -1,7 +1,7 @@
-"""A change of members is made by as few as can make it, and then the leader forgets it.
+"""Commits a membership change with a minimal quorum, then makes the leader lose it.
 
-Only the members that took part know of the new voter then, and they are cut off while the leader asks the others what
-it has forgotten. Chance seldom puts that together, since a node is a learner for moments only.
+The only members that know the new voter are partitioned while the leader recovers from the others. Random faults rarely
+produce this, because a node is a learner only briefly.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from redraft.ids import NodeId
 from sim.events import MS, SECOND
-from sim.occasions import Occasions
+from sim.recurring_events import RecurringEvents
 
 if TYPE_CHECKING:
     from redraft.raft.member import RaftNode
@@ -22,14 +22,14 @@ if TYPE_CHECKING:
 
 SHARE = 0.3
 FIRST_SEED = 462_900
-"""Earlier seeds have found faults, and tests repeat their runs as they were."""
+"""Earlier seeds are excluded so that the runs used by regression tests do not change."""
 LOOK_NS = 20 * MS
 WATCH_NS = 15 * SECOND
 """How long a machine is watched for a group that it leads and that has a learner."""
 
 
-class NarrowChanges(Occasions):
-    """Those of one run, one at a time for each machine."""
+class NarrowChanges(RecurringEvents):
+    """Schedules these scenarios, one at a time per machine."""
 
     def __init__(self, clients: Clients, chaos: Chaos, *, has_them: bool) -> None:
         share = SHARE if has_them and clients.cluster.seed >= FIRST_SEED else 0.0

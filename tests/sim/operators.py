@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from sim.clients import NOT_EXECUTED
 from sim.events import SECOND
 from sim.invariants import require
-from sim.occasions import Occasions
-from sim.visit import PATIENCE_NS, Visit
+from sim.recurring_events import RecurringEvents
+from sim.short_connection import PATIENCE_NS, ShortConnection
 from support.processes import ReplyError
 
 if TYPE_CHECKING:
@@ -36,15 +36,15 @@ class Step(NamedTuple):
     reply: str = "OK"
 
 
-class Operators(Occasions):
-    """Those of one run."""
+class Operators(RecurringEvents):
+    """Schedules the operator clients of a run."""
 
     def __init__(self, clients: Clients, chaos: Chaos) -> None:
         super().__init__(clients, chaos, "operator", 0.4, 4 * SECOND)
 
     def happen(self, machine: Machine) -> bool:
         if self._random.random() < 0.1:
-            Visit(machine, _on_monitored, SECOND).send(["MONITOR"])
+            ShortConnection(machine, _on_monitored, SECOND).send(["MONITOR"])
             return True
         write = Step(f"INCR operator:{self._random.randrange(4)}", r"\d+")
         is_queued = self._random.random() < 0.5
@@ -56,13 +56,15 @@ class Operators(Occasions):
         if drawn[0].command.startswith("CONFIG SET"):
             steps.append(Step(f"CONFIG GET {SETTING}", f"{SETTING},{machine.number}"))
         self._cluster.tell(machine, f"an operator sends {'; '.join(step.command for step in steps)}")
-        Visit(machine, partial(_on_reply, steps)).send(*[step.command.split() for step in steps], ["ECHO", LAST_WORD])
+        ShortConnection(machine, partial(_on_reply, steps)).send(
+            *[step.command.split() for step in steps], ["ECHO", LAST_WORD]
+        )
         return True
 
     def _draw(self, machine: Machine, write: Step, *, is_queued: bool) -> list[Step]:
         random = self._random
         if random.random() < 0.1:
-            victim = Visit(machine, Visit.leave, 2 * PATIENCE_NS)
+            victim = ShortConnection(machine, ShortConnection.leave, 2 * PATIENCE_NS)
             # Chaos may break the victim's connection first.
             count = "[01]" if "break_clients" in self._chaos.kinds else "1"
             return [Step(f"CLIENT KILL ID {victim.session.id}", count)]
@@ -87,7 +89,7 @@ class Operators(Occasions):
         return random.choice(choices)
 
 
-def _on_reply(steps: list[Step], visit: Visit) -> None:
+def _on_reply(steps: list[Step], visit: ShortConnection) -> None:
     if _is_not_served(visit.replies[-1]):
         visit.leave()
         return
@@ -100,7 +102,7 @@ def _on_reply(steps: list[Step], visit: Visit) -> None:
         visit.leave()
 
 
-def _on_monitored(visit: Visit) -> None:
+def _on_monitored(visit: ShortConnection) -> None:
     reply = visit.replies[-1]
     if len(visit.replies) == 1:
         require(reply == b"OK" or _is_not_served(reply), f"MONITOR is answered {reply!r}")

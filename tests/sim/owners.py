@@ -1,9 +1,9 @@
-"""Whose each slot is, as the shards' logs say, and that no log has a write behind the loss of its slot.
+"""Checks slot ownership against the shards' logs.
 
-Of each shard the state as of its last entry that anybody has applied counts. No slot is in two of these states: a shard
-owns slots only once the other one has lost them, and takes them back only once the other has declined. And what clients
-write stands in a log only where the slot is that shard's: before its seal, or behind the word that makes it the owner.
-No command waits there that names a key of slots that are gone: a later entry would have it change that key.
+Each shard is judged at the latest entry that any node has applied. No slot has two owners: a shard gains slots only
+after the other has lost them, and reclaims them only after the other has declined. Client writes are logged only while
+the shard owns the slot. No command stays blocked on a key in a migrated slot, since a later entry would make it modify
+that key.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ if TYPE_CHECKING:
     from sim.machine import Machine
 
 CHANGES = (b"SEAL", b"UNSEAL", b"OWN", b"CLEAR", b"SETTLE")
-"""The words that change which slots a shard has."""
+"""The internal commands that change slot ownership."""
 
 
 class Owners:
-    """Of one cluster."""
+    """Tracks slot ownership in one cluster."""
 
     def __init__(self) -> None:
         self._owned: dict[GroupId, tuple[Index, frozenset[int]]] = {}

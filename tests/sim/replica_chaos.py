@@ -1,12 +1,12 @@
-"""Shards that are not on every node are given others at any moment, besides what the cluster moves itself."""
+"""Reassigns replicas of partially replicated shards at random, in addition to automatic placement."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
 from redraft.ids import FIRST_SHARD_GROUP
-from sim.asking import Asking
 from sim.events import SECOND
+from sim.single_request import SingleRequest
 
 if TYPE_CHECKING:
     from sim.cluster import Cluster
@@ -24,11 +24,11 @@ class ReplicaChaos:
         self.moved = 0
 
     def start(self) -> None:
-        """Begin."""
+        """Start the workload."""
         self._cluster.events.after(int(self._random.expovariate(1.0) * MEAN_NS), self._move)
 
     def stop(self) -> None:
-        """End."""
+        """Stop the workload."""
         self._stopped = True
 
     def _move(self, _: object) -> None:
@@ -42,6 +42,6 @@ class ReplicaChaos:
             nodes = sorted(random.sample(members, cluster.copies))
             cluster.tell(None, f"shard {shard} is to be held by nodes {nodes}")
             command = ("REDRAFT", "REPLICAS", shard, *nodes) if random.random() < 0.8 else ("REDRAFT", "REBALANCE")
-            Asking(cluster, random.choice(up), command, lambda reply: cluster.tell(None, f"the move: {reply!r}"))
+            SingleRequest(cluster, random.choice(up), command, lambda reply: cluster.tell(None, f"the move: {reply!r}"))
             self.moved += 1
         self.start()

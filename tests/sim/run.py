@@ -1,4 +1,4 @@
-"""One run: a cluster, its clients and its chaos, from a seed; and what came of it."""
+"""One seeded simulation run and its outcome."""
 
 from __future__ import annotations
 
@@ -11,69 +11,69 @@ from contextlib import contextmanager
 from random import Random
 from typing import Any, NamedTuple
 
-from sim.asking import Asking
+from sim.canary_keys import CanaryKeys
 from sim.chaos import LULL_NS, Chaos
-from sim.choirs import Choirs
 from sim.clients import Clients
 from sim.cluster import Cluster
-from sim.crowds import Crowds
+from sim.cross_slot import CrossSlotWorkload
 from sim.events import MS, SECOND
+from sim.evicted_hashes import EvictedHashes
 from sim.expiry import Expiry
-from sim.former_holders import FormerHolders
+from sim.former_replicas import FormerReplicas
 from sim.full_disks import FullDisks
-from sim.hoards import Hoards
 from sim.huge_values import HugeValues
+from sim.idle_periods import IdlePeriods
 from sim.image_chaos import ImageChaos
-from sim.keepsakes import Keepsakes
 from sim.lagging import LaggingReplicas
+from sim.lockstep import LockstepPeriods
 from sim.log_chaos import LogChaos, LostEntriesChaos
 from sim.long_jobs import LongJobs
 from sim.long_scripts import LongScripts
 from sim.narrow_changes import NarrowChanges
-from sim.occasions import Occasions
 from sim.operators import Operators
-from sim.relays import Relays
+from sim.pipeline_bursts import PipelineBursts
+from sim.pubsub import PubSubWorkload
+from sim.recurring_events import RecurringEvents
 from sim.replica_chaos import ReplicaChaos
 from sim.scrub_chaos import Scrubs
-from sim.silences import Silences
+from sim.single_request import SingleRequest
 from sim.slot_chaos import SlotChaos
-from sim.strangers import Strangers
 from sim.streams import Stream
-from sim.talking import Talk
 from sim.trace import Trace
+from sim.unauthorized_peers import UnauthorizedPeers
 
 SETTLE_NS = 90 * SECOND
 MAX_COPY_NS = 300 * SECOND
 TALKING = 0.2
-"""In how many runs clients publish and subscribe."""
+"""Fraction of runs with pub/sub clients."""
 SILENT = 0.4
-"""In how many runs no client asks anything for a while, now and then."""
+"""Fraction of runs with idle periods."""
 SINGING = 0.6
-"""In how many runs clients ask in step, now and then."""
+"""Fraction of runs with lockstep periods."""
 FILLING = 0.2
-"""In how many runs disks are nearly full, now and then."""
+"""Fraction of runs with nearly full disks."""
 MOVING = 0.85
-"""In how many runs of several shards slots are moved."""
+"""Fraction of multi-shard runs with slot migrations."""
 RELAYING = 0.8
-"""In how many runs whose slots move clients hand elements from slot to slot."""
+"""Fraction of migration runs with the cross-slot workload."""
 DIVIDING = 0.1
-"""In how many runs of one shard it is divided."""
+"""Fraction of single-shard runs with shard splits."""
 LEASELESS = 0.08
-"""In how many runs `max-clock-drift` leaves no lease."""
+"""Fraction of runs in which `max-clock-drift` disables leases."""
 FIRST_LEASELESS_SEED = 460_500
-"""Earlier seeds have found faults, and tests repeat their runs as they were."""
+"""Earlier seeds are excluded so that the runs used by regression tests do not change."""
 FIRST_FEW_COPIES_SEED = 466_500
 """From this seed on, a quarter of the runs with several shards keep each on one node or on two."""
 
 
 class Outcome(NamedTuple):
-    """What came of a run."""
+    """The result of a run."""
 
     seed: int
     violation: str
-    """Empty: none."""
+    """The violation, or empty if there was none."""
     digest: str
-    """Of all that happened."""
+    """Digest of all events."""
     virtual_seconds: float
     cpu_seconds: float
     events: int
@@ -151,11 +151,11 @@ class Run:
             rare_flushes=random.choice((0.0, 0.0, 0.5)), small_pieces=random.random() < 0.4,
             shards=shards, copies=copies,
         )  # fmt: skip
-        self.moves: list[ReplicaChaos | SlotChaos | Hoards | Keepsakes | Relays | FullDisks] = []
+        self.moves: list[ReplicaChaos | SlotChaos | EvictedHashes | CanaryKeys | CrossSlotWorkload | FullDisks] = []
         if copies:
             self.moves.append(ReplicaChaos(self.cluster))
         if Random(f"{seed}/slots").random() < (MOVING if shards > 1 else DIVIDING):
-            self.moves += [SlotChaos(self.cluster), Hoards(self.cluster)]
+            self.moves += [SlotChaos(self.cluster), EvictedHashes(self.cluster)]
         if Random(f"{seed}/filling").random() < FILLING:
             self.moves.append(FullDisks(self.cluster))
         self.cluster.invariants.leases_hold = not beyond_drift
@@ -174,28 +174,28 @@ class Run:
             self.streams.clear()
             self.clients.others.clear()
         elif self.cluster.moves_slots and not beyond_disks and Random(f"{seed}/relaying").random() < RELAYING:
-            relays = Relays(self.clients)
+            relays = CrossSlotWorkload(self.clients)
             self.moves.append(relays)
             self.clients.others.append(relays)
         if self.cluster.moves_slots and not (self.chaos.evicts or beyond_disks):
-            self.moves.append(Keepsakes(self.clients, self.chaos))
+            self.moves.append(CanaryKeys(self.clients, self.chaos))
         self.expiry = Expiry(self.cluster)
-        self.silences = Silences(self.clients) if Random(f"{seed}/silences").random() < SILENT else None
-        self.choirs = Choirs(self.clients) if Random(f"{seed}/choirs").random() < SINGING else None
-        self.talk = Talk(self.clients) if talks or Random(f"{seed}/talk").random() < TALKING else None
-        self.occasions: list[Occasions] = [
+        self.silences = IdlePeriods(self.clients) if Random(f"{seed}/silences").random() < SILENT else None
+        self.choirs = LockstepPeriods(self.clients) if Random(f"{seed}/choirs").random() < SINGING else None
+        self.talk = PubSubWorkload(self.clients) if talks or Random(f"{seed}/talk").random() < TALKING else None
+        self.occasions: list[RecurringEvents] = [
             ImageChaos(self.clients, self.chaos),
             LogChaos(self.clients, self.chaos),
             Scrubs(self.clients, self.chaos),
             LostEntriesChaos(self.clients, self.chaos),
-            Strangers(self.clients, self.chaos),
+            UnauthorizedPeers(self.clients, self.chaos),
             HugeValues(self.clients, self.chaos),
             Operators(self.clients, self.chaos),
             LongScripts(self.clients, self.chaos),
             LaggingReplicas(self.clients, self.chaos),
-            Crowds(self.clients, self.chaos, has_them=not (self.chaos.evicts or beyond_disks)),
+            PipelineBursts(self.clients, self.chaos, has_them=not (self.chaos.evicts or beyond_disks)),
             NarrowChanges(self.clients, self.chaos, has_them=not beyond_disks),
-            FormerHolders(self.clients, self.chaos, has_them=not beyond_disks),
+            FormerReplicas(self.clients, self.chaos, has_them=not beyond_disks),
             LongJobs(self.clients, self.chaos),
         ]
 
@@ -247,7 +247,7 @@ class Run:
         if chaos.evicts:
             cluster.run_until(cluster.has_evicted, SETTLE_NS, "a leader keeps more keys than maxmemory allows")
             for machine in cluster.up():  # where memory is full, and nothing may go, slots wait to be moved
-                Asking(cluster, machine, ("CONFIG", "SET", "maxmemory", 0))
+                SingleRequest(cluster, machine, ("CONFIG", "SET", "maxmemory", 0))
         cluster.settle(SETTLE_NS)
         cluster.run_until(cluster.has_reaped, SETTLE_NS, "a leader keeps keys whose time is over")
         cluster.run_until(cluster.takes_writes, SETTLE_NS, "writes are refused though all disks have room")

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from redraft.errors import CorruptDataError
 from sim.events import SECOND
-from sim.occasions import Occasions
+from sim.recurring_events import RecurringEvents
 
 if TYPE_CHECKING:
     from sim.chaos import Chaos
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from sim.machine import Machine
 
 
-class Scrubs(Occasions):
+class Scrubs(RecurringEvents):
     """The scrub passes of one run. Only those that find corruption are counted."""
 
     def __init__(self, clients: Clients, chaos: Chaos) -> None:

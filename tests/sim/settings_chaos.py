@@ -10,7 +10,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 from sim.any_commands import DATABASES
-from sim.asking import Asking
+from sim.single_request import SingleRequest
 from sim.switches import is_had
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ TIMES_MS: dict[str, tuple[int, ...]] = {
     "election_timeout": (500, 1000, 1500, 3000),
     "max_clock_drift": (50, 100),
 }
-"""What leases rest on."""
+"""The settings that leases depend on."""
 EVICTING_RUNS = 0.15
 DATABASE_COUNTS = (DATABASES, DATABASES + 2, 16, 20)
 
@@ -137,5 +137,5 @@ class SettingsChaos:
             pairs[name.replace("_", "-")] = random.choice(self._times_ms[name])
         if pairs.get("read-consistency") == "stale":
             machine.reads_anything = True
-        Asking(self._cluster, machine, ("CONFIG", "SET", *[word for pair in pairs.items() for word in pair]))
+        SingleRequest(self._cluster, machine, ("CONFIG", "SET", *[word for pair in pairs.items() for word in pair]))
         return self._tell(f"m{machine.number}: {' '.join(f'{name} {value}' for name, value in pairs.items())}")

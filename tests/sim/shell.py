@@ -32,12 +32,12 @@ from typing import Any
 
 from redraft.ids import FIRST_SHARD_GROUP
 from redraft.raft.status import Role
-from sim.asking import Asking
 from sim.cluster import Cluster
 from sim.events import MS
 from sim.invariants import InvariantError
 from sim.machine import Machine
-from sim.plain import plain
+from sim.object_dump import plain
+from sim.single_request import SingleRequest
 from sim.state import state
 from sim.trace import Trace
 from support.processes import ReplyError
@@ -50,7 +50,7 @@ class ScriptError(Exception):
 
 
 class Shell:
-    """One cluster, and what was said about it."""
+    """Interprets shell commands against one cluster."""
 
     def __init__(self, *, seed: int = 1, options: dict[str, Any] | None = None) -> None:
         self._seed = seed
@@ -247,7 +247,7 @@ class Shell:
     # Commands.
 
     def _send_action(self, words: list[str]) -> str:
-        Asking(self.cluster, self._up_machine(words[0]), tuple(words[1:]))
+        SingleRequest(self.cluster, self._up_machine(words[0]), tuple(words[1:]))
         return ""
 
     def _propose_action(self, words: list[str]) -> str:
@@ -256,14 +256,14 @@ class Shell:
             at = words.index("->")
             words, wanted = words[:at], " ".join(words[at + 1 :])
         replies: list[Any] = []
-        Asking(self.cluster, self._up_machine(words[0]), tuple(words[1:]), replies.append)
+        SingleRequest(self.cluster, self._up_machine(words[0]), tuple(words[1:]), replies.append)
         self.cluster.run_until(lambda: bool(replies), PATIENCE_MS * MS, f"no reply to {' '.join(words)}")
         self.reply = show_reply(replies[0])
         if wanted and not self.reply.startswith(wanted):
             raise ScriptError(f"{' '.join(words)}: answered {self.reply}, expected {wanted}")
         return self.reply
 
-    # Looking.
+    # Inspection.
 
     def _bind_action(self, words: list[str]) -> str:
         serving = self._serving()

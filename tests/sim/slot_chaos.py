@@ -11,9 +11,9 @@ from redraft.cluster.descriptions import format_slots
 from redraft.cluster.even_slots import plan
 from redraft.ids import FIRST_SHARD_GROUP, SLOT_COUNT
 from redraft.slots import key_slot
-from sim.asking import Asking
 from sim.events import SECOND
-from sim.rest_chaos import MAX_GROUPS
+from sim.quiescence_chaos import MAX_GROUPS
+from sim.single_request import SingleRequest
 
 if TYPE_CHECKING:
     from sim.cluster import Cluster
@@ -37,11 +37,11 @@ class SlotChaos:
         cluster.moves_slots = True
 
     def start(self) -> None:
-        """Begin."""
+        """Start the workload."""
         self._cluster.events.after(int(self._random.expovariate(1.0) * MEAN_NS), self._move)
 
     def stop(self) -> None:
-        """End."""
+        """Stop the workload."""
         self._stopped = True
 
     def _move(self, _: object) -> None:
@@ -67,7 +67,7 @@ class SlotChaos:
                 kind, commands = self._maybe_of_whole_shards(machine) or (kind, commands)
             for each in commands:
                 cluster.tell(None, " ".join(map(str, each)))
-                Asking(cluster, machine, each, lambda reply: cluster.tell(None, f"the move: {reply!r}"))
+                SingleRequest(cluster, machine, each, lambda reply: cluster.tell(None, f"the move: {reply!r}"))
             self.asked[kind] += 1
         self.start()
 

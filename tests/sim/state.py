@@ -1,4 +1,4 @@
-"""A node from outside: a digest of its bytes, a line, and all of it."""
+"""Views of a node's state: a digest, a one-line summary and a detailed dump."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from redraft.raft.status import Role
 from redraft.shard.entry import runs as runs_of
 from redraft.values import codec
 from sim.events import MS
-from sim.plain import plain
+from sim.object_dump import plain
 
 if TYPE_CHECKING:
     from redraft.node.node import Node
@@ -87,7 +87,7 @@ def summary(machine: Machine, group: GroupId = FIRST_SHARD_GROUP) -> str:
 
 def state(machine: Machine) -> dict[str, Any]:
     """What matters of a node's state, for people: its disk, groups, log, keys, links and clients. The whole of it:
-    `sim.plain`."""
+    `sim.object_dump`."""
     facts: dict[str, Any] = {
         "machine": machine.number,
         "up": machine.up,

@@ -68,7 +68,7 @@ class SessionFacts:
         until RESET."""
 
     def tell(self) -> str:
-        """Them in words."""
+        """Describe the session state."""
         queued = "no transaction" if self.queued is None else f"{len(self.queued)} queued"
         consistency = "anything" if self.reads_anything else "the newest"
         doubt = "" if self.sure else ", or not"
@@ -79,7 +79,7 @@ class SessionFacts:
 
 
 class Stream:
-    """One of them; it goes to another node when its connection ends."""
+    """A pipelining client. It switches nodes when its connection closes."""
 
     def __init__(self, clients: Clients, number: int) -> None:
         self._clients = clients
@@ -105,7 +105,7 @@ class Stream:
         return bool(self._sent)
 
     def start(self) -> None:
-        """Begin."""
+        """Start the workload."""
         self._cluster.events.after(0, self._work)
 
     def _work(self, _: object) -> None:
@@ -228,10 +228,10 @@ class Stream:
         action, argv = random.choice(actions[kind])
         return Sent(tuple(map(as_word, argv)), self._cluster.events.now_ns, key, action)
 
-    # What comes back.
+    # Reply handling.
 
     def arrived(self, data: bytes) -> None:
-        """Bytes have come."""
+        """Handle received bytes."""
         if self._connection is None:
             return
         self._reader.feed(data)
@@ -241,7 +241,7 @@ class Stream:
             self._answered(self._sent.popleft(), reply)
 
     def ended(self) -> None:
-        """The node is gone."""
+        """Handle the loss of the connection."""
         if self._connection is not None:
             self._connection.wires[1].end = None
             self._hang_up()

@@ -1,6 +1,6 @@
-"""Kinds of load and chaos that the code is known not to survive yet: off, unless they are asked for by name.
+"""Workloads and faults that trigger known bugs and are off by default.
 
-`tools/simulate --also KIND` turns one on. A kind is taken out of this list when what it shows is mended.
+Enable one with `tools/simulate --also KIND`. Remove it from this list once the bug is fixed.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 OFF: dict[str, str] = {}
-"""What each is, by its name."""
+"""Descriptions by name."""
 _on: set[str] = set()
 _only: set[str] = set()
 

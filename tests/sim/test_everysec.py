@@ -38,7 +38,7 @@ def test_a_term_and_a_vote_survive_every_power_cut(seed: int, appendfsync: str) 
     assert all(len(facts.leaders) >= CUTS // 4 for facts in cluster.invariants.groups.values())
 
 
-def test_who_was_taken_in_belongs_to_the_cluster_after_a_power_cut() -> None:
+def test_a_joined_node_is_still_a_member_after_power_loss() -> None:
     """Else a node alone would take it for a stranger, and itself for an old copy."""
     cluster = Cluster(1, settings={"appendfsync": "no", "flush_dirty_keys": 1 << 30, "flush_log_bytes": 1 << 30})
     cluster.start()
@@ -52,7 +52,7 @@ def test_who_was_taken_in_belongs_to_the_cluster_after_a_power_cut() -> None:
     assert first.node.shards[0].shard.raft.conf.voters == (1, 2)
 
 
-def test_it_is_seen_when_they_do_not(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_lost_term_or_vote_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Persist, "needs_fsync", lambda persist, appendfsync: appendfsync == "always")
     with pytest.raises(InvariantError, match="tells of its vote"):
         live_through_power_cuts(0, "everysec")

@@ -5,9 +5,9 @@ from __future__ import annotations
 from unittest import mock
 
 from redraft.levels import FIRST, NEWEST
-from sim.asking import Asking
 from sim.events import SECOND
 from sim.shell import Shell
+from sim.single_request import SingleRequest
 
 
 def test_a_confirmation_without_a_quorum_is_replicated_later() -> None:
@@ -26,7 +26,7 @@ def test_a_confirmation_without_a_quorum_is_replicated_later() -> None:
     for machine in others:
         machine.kill()
     cluster.run(3 * SECOND)
-    Asking(cluster, first, ("CONFIG", "SET", "maxmemory-policy", "allkeys-lru"))
+    SingleRequest(cluster, first, ("CONFIG", "SET", "maxmemory-policy", "allkeys-lru"))
     cluster.run(7 * SECOND)
     for machine in others:
         machine.start()

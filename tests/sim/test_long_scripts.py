@@ -6,7 +6,7 @@ from sim.events import SECOND
 from sim.run import Run
 
 
-def test_what_is_refused_or_killed_while_a_script_takes_long_is_not_executed() -> None:
+def test_busy_commands_and_killed_scripts_have_no_effect() -> None:
     run = Run(1)
     cluster, clients = run.cluster, run.clients
     cluster.start()

@@ -31,13 +31,13 @@ def test_an_expectation_that_is_not_met_fails_with_its_line() -> None:
         ("fly 1", "there is no action 'fly'"),
     ],
 )
-def test_what_goes_wrong_in_a_script_is_told_with_its_line(lines: str, said: str) -> None:
+def test_a_script_error_reports_its_line(lines: str, said: str) -> None:
     with pytest.raises(ScriptError) as raised:
         run_script(lines)
     assert said in str(raised.value)
 
 
-def test_a_session_by_hand_goes_on_after_a_mistake(capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_interactive_session_continues_after_an_error(capsys: pytest.CaptureFixture[str]) -> None:
     lines = iter(["help", "power all", "until leader 100ms", "expect role 1", "start all", "until leader", "status"])
 
     def read(prompt: str) -> str:

@@ -20,10 +20,10 @@ from sim.cluster import Cluster
 from sim.events import SECOND
 from sim.invariants import InvariantError
 from sim.mutations import MUTATIONS, Mutation, find, mutate, simulate
-from sim.page import page
 from sim.run import run
 from sim.shell import ScriptError, Shell
 from sim.trace import Trace
+from sim.trace_html import page
 
 ROOT = Path(__file__).resolve().parents[2]
 VIRTUAL_SECONDS = 7.0
@@ -51,7 +51,7 @@ def test_nothing_is_violated_while_shards_move_from_node_to_node() -> None:
 
 
 @pytest.mark.parametrize("seed", [1, 2])
-def test_with_clocks_that_drift_more_than_is_stated_only_reads_may_be_old(seed: int) -> None:
+def test_excess_clock_drift_only_makes_reads_stale(seed: int) -> None:
     outcome = run(seed, VIRTUAL_SECONDS, beyond_drift=True)
     assert not outcome.violation, outcome.violation
 
@@ -111,10 +111,10 @@ def test_a_violation_makes_the_tool_fail_and_says_how_to_see_it_again(tmp_path: 
     done = simulate(tmp_path, "--seeds", "1", "--minutes-virtual", "0.1")
     assert done.returncode == 1
     assert "tells of its vote for" in done.stdout
-    assert "again, with a trace: tools/simulate --seeds 1 --minutes-virtual 0.1 --trace" in done.stdout
+    assert "to reproduce: tools/simulate --seeds 1 --minutes-virtual 0.1 --trace" in done.stdout
 
 
-def test_what_is_committed_and_not_on_a_majority_is_a_violation() -> None:
+def test_a_commit_without_a_majority_is_a_violation() -> None:
     cluster = Cluster(3)
     cluster.start()
     cluster.run(5 * SECOND)
@@ -125,7 +125,7 @@ def test_what_is_committed_and_not_on_a_majority_is_a_violation() -> None:
         cluster.invariants.crashed()
 
 
-def test_other_bytes_at_one_index_are_a_violation() -> None:
+def test_different_state_at_the_same_index_is_a_violation() -> None:
     cluster = Cluster(3)
     cluster.start()
     cluster.run(5 * SECOND)
@@ -135,7 +135,7 @@ def test_other_bytes_at_one_index_are_a_violation() -> None:
         cluster.invariants.digest(cluster.machines[2])
 
 
-def test_by_hand() -> None:
+def test_a_cluster_can_be_driven_manually() -> None:
     shell = Shell()
     shell.line("cluster 3 pre-vote=off election-timeout=500 heartbeat-interval=50")
     shell.line("until leader")
@@ -166,7 +166,7 @@ def test_by_hand() -> None:
         shell.line("explode 1")
 
 
-def test_a_trace_as_a_page() -> None:
+def test_a_trace_renders_as_html() -> None:
     trace = Trace()
     outcome = run(5, 3.0, trace=trace)
     text = page(trace.cut(0, 2), {}, outcome.line())

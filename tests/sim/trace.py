@@ -1,6 +1,6 @@
-"""What happened, for people: who said what to whom, and each node's state before and after.
+"""A readable trace of messages and node state changes.
 
-A trace costs time, so most runs have none, and a run that fails is run again with one.
+Tracing is slow, so it is usually off and a failing run is repeated with it on.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from sim.machine import Machine
 
 
-class Moment(NamedTuple):
-    """Something that has happened."""
+class TraceEvent(NamedTuple):
+    """One traced event."""
 
     ns: int
     machine: int
@@ -27,14 +27,14 @@ class Moment(NamedTuple):
     """state, send, tell."""
     text: str
     to: int = 0
-    """Of a message."""
+    """The receiver, for a message."""
 
 
 class Trace:
-    """Keeps all, of some time on, or the last so many."""
+    """Records all events, those after a given time, or only the most recent."""
 
     def __init__(self, *, heartbeats: bool = False, most: int = 1_000_000) -> None:
-        self.moments: list[Moment] = []
+        self.moments: list[TraceEvent] = []
         self._heartbeats = heartbeats
         self._most = most
         self._states: dict[int, str] = {}
@@ -52,7 +52,7 @@ class Trace:
         old = self._states.get(machine.number, "down")
         if found != old:
             self._states[machine.number] = found
-            self._add(Moment(machine.events.now_ns, machine.number, "state", f"{old}  →  {found}"))
+            self._add(TraceEvent(machine.events.now_ns, machine.number, "state", f"{old}  →  {found}"))
 
     def message(self, machine: Machine, group: GroupId, message: AnyMessage) -> None:
         """A message leaves."""
@@ -61,25 +61,25 @@ class Trace:
         other = machine.cluster.machine_of(message.to)
         to = other.number if other is not None else 0
         where = {FIRST_SHARD_GROUP: "", METADATA_GROUP: "config "}.get(group, f"shard {group} ")
-        self._add(Moment(machine.events.now_ns, machine.number, "send", where + show(message), to))
+        self._add(TraceEvent(machine.events.now_ns, machine.number, "send", where + show(message), to))
 
     def tell(self, machine: Machine | None, text: str) -> None:
-        """Something else."""
+        """Record a free-form note."""
         if machine is not None:
             self._now_ns = machine.events.now_ns
         number = 0 if machine is None else machine.number
-        self._add(Moment(self._now_ns, number, "tell", text))
+        self._add(TraceEvent(self._now_ns, number, "tell", text))
         if machine is not None and not machine.up and self._states.get(number, "down") != "down":
-            self._add(Moment(self._now_ns, number, "state", f"{self._states[number]}  →  down"))
+            self._add(TraceEvent(self._now_ns, number, "state", f"{self._states[number]}  →  down"))
             self._states[number] = "down"
 
-    def _add(self, moment: Moment) -> None:
+    def _add(self, moment: TraceEvent) -> None:
         self.moments.append(moment)
         if len(self.moments) > 2 * self._most:
             self.dropped_until_ns = self.moments[self._most].ns
             del self.moments[: self._most]
 
-    def cut(self, from_s: float = 0.0, to_s: float | None = None) -> list[Moment]:
+    def cut(self, from_s: float = 0.0, to_s: float | None = None) -> list[TraceEvent]:
         """What happened between two times, in seconds."""
         from_ns, to_ns = from_s * 1e9, float("inf") if to_s is None else to_s * 1e9
         return [moment for moment in self.moments if from_ns <= moment.ns <= to_ns]

@@ -1,4 +1,4 @@
-"""Parts of the node, watched: what it says to other nodes, and on what grounds it reads."""
+"""Instrumented node components that report outgoing messages and how each read was authorized."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class WatchedPeers(Outbox):
 
 
 class WatchedForwarding(Forwarder):
-    """What is held back; it is known when a majority's word is what lets it go."""
+    """A forwarder that tracks when a quorum's confirmation releases deferred commands."""
 
     def __init__(self, machine: Machine, *parts: Any) -> None:
         super().__init__(*parts)
@@ -93,14 +93,14 @@ class WatchedReads(ReadIndexReads):
         self.by_index = False
 
     def read_now(self, session: Session, commands: list[list[bytes]]) -> None:
-        """Execute reads of which nothing is demanded: here too where this node leads and has no lease."""
+        """Execute stale reads, also on a leader without a lease."""
         before, self.by_index = self.by_index, True
         super().read_now(session, commands)
         self.by_index = before
 
 
 class Leap(NamedTuple):
-    """The state's time was set."""
+    """A jump of the replicated clock."""
 
     at_ns: int
     agreed: bool
@@ -110,7 +110,7 @@ class Leap(NamedTuple):
 
 
 class WatchedClocks(ShardClock):
-    """The clocks; leaps of the state's time are told."""
+    """A shard clock that reports its jumps."""
 
     def __init__(self, machine: Machine, *parts: Any) -> None:
         super().__init__(*parts)
@@ -135,7 +135,7 @@ class WatchedClocks(ShardClock):
         super().lead()
 
 
-class SlowMoving(MigrationManager):
+class SlowMigrationManager(MigrationManager):
     """Moves take time, as if there were many keys: clients change some of them meanwhile."""
 
     def __init__(self, machine: Machine, *parts: Any) -> None:
@@ -166,15 +166,15 @@ class SlowBusy(BusyScript):
         super().step()
 
 
-class UnheardClocks(ClockOffsets):
-    """Those of an older version, which compares no clocks."""
+class LegacyClockOffsets(ClockOffsets):
+    """Clock offsets of an older version that does not compare clocks."""
 
     def tick(self) -> None:
         pass
 
 
-class OwnClocks(ShardClock):
-    """Those of an older version, whose leaders go by their own wall clocks, and which tells of none."""
+class LegacyShardClock(ShardClock):
+    """The shard clock of an older version, whose leaders use their wall clocks and send no clock messages."""
 
     def now_ns(self, now_ns: int) -> int:
         return max(self._shard.applied.time_ms, self._node.clock.now_ms()) * MS
@@ -216,7 +216,7 @@ class WatchedShard(Shard):
         return super().add_writes(owner, command, argvs, database, packed)
 
     def clear(self) -> None:
-        """Let go of everything."""
+        """Drop all state."""
         super().clear()
         self._machine.cluster.invariants.let_go(self._machine, self.group)
 

@@ -1,8 +1,8 @@
-"""Connections, as TCP has them: bytes arrive in order and once, late or never; then both ends hear of it in the end.
+"""Simulated TCP: bytes arrive in order and at most once, and both ends eventually learn of a failure.
 
-A way from one host to another that is *blocked* holds what is sent: TCP sends it again and again, and it arrives after
-the way is open. So a cut of the network loses nothing by itself; what is under way is lost when a connection *breaks*,
-from some point on in each direction. New connections are not answered over a way that is blocked.
+A blocked route buffers data and delivers it when unblocked, as retransmission would, so a partition alone loses
+nothing. A broken connection loses a suffix of the in-flight data in each direction. Connection attempts over a blocked
+route get no response.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ HUGE_WORD = b"<4MB"
 
 
 class End(Protocol):
-    """What a connection ends in."""
+    """A connection endpoint."""
 
     def arrived(self, data: bytes) -> None:
-        """Bytes have come."""
+        """Handle received bytes."""
 
     def ended(self) -> None:
         """No more comes, and nothing that is sent will arrive."""
@@ -44,7 +44,7 @@ class Delays:
 
 
 class Network:
-    """All ways between hosts."""
+    """All routes between hosts."""
 
     def __init__(self, events: Events, random: Random) -> None:
         self.events = events
@@ -243,5 +243,5 @@ class Connection:
             wire.tell_end(random.randint(0, 100 * MS))
 
     def is_over(self) -> bool:
-        """Whether both ends know that it is."""
+        """Whether both ends know that the connection is closed."""
         return self.wires[0].end is None and self.wires[1].end is None

@@ -1,1 +1,1 @@
-"""What tests of several folders share. It is on the tests' path (pyproject.toml): `from support.x import y`."""
+"""Shared test helpers. pyproject.toml puts them on the path: `from support.x import y`."""

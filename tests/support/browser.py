@@ -1,4 +1,4 @@
-"""A real browser without a window: Chromium, by the WebDriver protocol of its chromedriver."""
+"""Headless Chromium, driven through chromedriver."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ class Browser:
         self._ask("POST", f"{self._path}/url", {"url": url})
 
     def resize(self, width: int, height: int) -> None:
-        """Have pages be as large as this, in CSS pixels."""
+        """Set the viewport size in CSS pixels."""
         size = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}
         command = {"cmd": "Emulation.setDeviceMetricsOverride", "params": size}
         self._ask("POST", f"{self._path}/goog/cdp/execute", command)
@@ -64,7 +64,7 @@ class Browser:
         return self._ask("POST", f"{self._path}/execute/sync", {"script": script, "args": []})
 
     def complaints(self) -> list[str]:
-        """What the browser has found wrong since it was last asked."""
+        """Return the browser errors since the last call."""
         return [each["message"] for each in self._ask("POST", f"{self._path}/se/log", {"type": "browser"})]
 
     def __enter__(self) -> Browser:

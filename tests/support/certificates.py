@@ -1,4 +1,4 @@
-"""Certificates for tests, made anew in each run: a CA, what it signs, and what it should not have."""
+"""Test CAs and valid or invalid certificates, generated for each run."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ class Authority:
         return certificate, key
 
     def options(self, name: str = "node", *more: str) -> list[str]:
-        """What `redraft server` needs to show a new certificate and to believe this CA."""
+        """Server arguments that present a new certificate and trust this CA."""
         certificate, key = self.issue(name)
         files = ["--tls-cert-file", str(certificate), "--tls-key-file", str(key)]
         return [*files, "--tls-ca-cert-file", str(self.path), *more]
 
     def client_options(self) -> dict[str, object]:
-        """What redis-py needs to believe this CA and to show a certificate of it."""
+        """redis-py arguments that trust this CA and present a certificate signed by it."""
         certificate, key = self.issue("client")
         return {
             "ssl": True, "ssl_ca_certs": str(self.path), "ssl_certfile": str(certificate), "ssl_keyfile": str(key),

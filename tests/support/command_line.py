@@ -1,4 +1,4 @@
-"""The command `redraft`, run in this process: a start of its own would take longer than what it does."""
+"""Runs the `redraft` CLI in-process to avoid its startup time."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from redraft.cli.main import main
 
 
 def redraft(*words: object) -> tuple[int, str]:
-    """Run it; its exit status, and what it printed."""
+    """Run a command and return its exit status and output."""
     status, out, err = _run(words)
     return status, out + err
 
 
 def told(*words: object) -> Any:
-    """What it tells with `--json`. (That nobody leads just now, it says beside that.)"""
+    """Return a command's `--json` output. A warning about a missing leader is tolerated."""
     status, out, err = _run((*words, "--json"))
     assert status == 0, out + err
     return json.loads(out)

@@ -9,6 +9,5 @@ _EMPTY = Database(0)
 
 
 def by_number(keyspace: Keyspace) -> list[Database]:
-    """Every database, to be looked at only: an empty one stands for each that is not made, so that looking makes
-    none."""
+    """Return all databases for inspection. Empty placeholders avoid creating the unused ones."""
     return [keyspace.databases.get(number, _EMPTY) for number in range(len(keyspace.generations))]

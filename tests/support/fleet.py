@@ -1,7 +1,7 @@
-"""Several worlds that are one cluster: the nodes above their sockets, with links that the test cuts.
+"""An in-process cluster of `World` nodes, with links that tests can cut.
 
-Each node has a clock of its own, its log in memory (which it keeps when it is killed: what was written is synced), and
-clients. Frames arrive at the next tick of their receiver, in order. `tick_all` is a round of all nodes.
+Each node has its own clock, clients and an in-memory log that survives a kill. Frames arrive in order on the receiver's
+next tick. `tick_all` ticks every node once.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class Fleet:
         return self.worlds[NodeId(node)]
 
     def _introduce(self, node: NodeId) -> None:
-        """Tell a node where all are."""
+        """Give a node the addresses of all nodes."""
         members = self.worlds[node].node.members
         members.configured = {each: f"10.0.0.{each}:7000" for each in self.worlds}
         members.own_address = members.configured[node]
@@ -54,7 +54,7 @@ class Fleet:
                 self.worlds[sender].node.on_link_opened(to)
 
     def add(self, node: NodeId) -> None:
-        """A node that is no founder is started, with one shard, and has links to all."""
+        """Start a joining node with one shard and links to all nodes."""
         self.worlds[node] = World(seed=node, node_id=node, start=self._start)
         self.down.add(node)
         self.start(node)
@@ -78,7 +78,7 @@ class Fleet:
             self._carry_snapshots(world)
 
     def _carry_snapshots(self, world: World) -> None:
-        """Bring copies of a node's images to those who want them."""
+        """Deliver the snapshots that a node has to send."""
         for shard_ctx in world.node.shards:
             while shard_ctx.snapshot_requests:
                 to, group = shard_ctx.snapshot_requests.pop(), shard_ctx.shard.group
@@ -90,7 +90,7 @@ class Fleet:
                 shard_ctx.on_snapshot_delivered(to, meta)
 
     def settle(self) -> None:
-        """Until nobody says anything more, and those who follow have heard of all that is committed."""
+        """Tick until no messages remain and all followers know the commit index."""
         self._come_to_rest()
         rafts = [world.node.shards[0].shard.raft for node, world in self.worlds.items() if node not in self.down]
         for raft in rafts:
@@ -117,7 +117,7 @@ class Fleet:
             self.settle()
 
     def elect(self, node: int = 1) -> None:
-        """Have a node lead, both groups."""
+        """Make a node the leader of both groups."""
         self[node].node.config.raft.campaign()
         self[node].node.shards[0].shard.raft.campaign()
         self.settle()
@@ -127,7 +127,7 @@ class Fleet:
     # Faults.
 
     def cut(self, *nodes: int) -> None:
-        """Nobody of `nodes` and nobody else hear each other any more."""
+        """Partition `nodes` from the rest."""
         group = {NodeId(node) for node in nodes}
         for sender in self.worlds:
             for to in self.worlds:
@@ -135,7 +135,7 @@ class Fleet:
                     self._break(sender, to)
 
     def cut_between(self, one: int, other: int) -> None:
-        """Two nodes do not hear each other any more; the others hear both."""
+        """Cut the link between two nodes only."""
         self._break(NodeId(one), NodeId(other))
         self._break(NodeId(other), NodeId(one))
 
@@ -151,14 +151,14 @@ class Fleet:
             self.worlds[sender].node.on_link_opened(to)
 
     def heal(self) -> None:
-        """All links are back."""
+        """Restore all links."""
         cuts, self.cuts = self.cuts, set()
         for sender, to in sorted(cuts):
             if sender not in self.down and to not in self.down:
                 self.worlds[sender].node.on_link_opened(to)
 
     def kill(self, node: int) -> None:
-        """A process is gone."""
+        """Kill a node."""
         gone = NodeId(node)
         self.down.add(gone)
         self.frames = [frame for frame in self.frames if gone not in frame[:2]]
@@ -168,7 +168,7 @@ class Fleet:
                 world.node.peer_input.on_peer_lost(gone)
 
     def start(self, node: int) -> None:
-        """It is started again, with its disk."""
+        """Restart a node from its disk."""
         back = NodeId(node)
         self.down.discard(back)
         self.worlds[back].restart()
@@ -179,7 +179,7 @@ class Fleet:
                 world.node.on_link_opened(back)
 
     def leader(self) -> int:
-        """Who serves, or will when it is asked."""
+        """The leader that holds a lease, or will acquire one on demand."""
         running = [world for node, world in self.worlds.items() if node not in self.down]
         serving = [world.id for world in running if world.node.shards[0].is_effective_leader()]
         assert len(serving) == 1, f"serving: {serving}"
@@ -187,7 +187,7 @@ class Fleet:
 
 
 def say(fleet: Fleet, client: Client, *lines: str) -> list[object]:
-    """Send commands, each a line of words, let the nodes come to rest, and read what was answered."""
+    """Send command lines, run until idle, and return the replies."""
     client.ask(*lines)
     fleet.settle()
     return client.replies()

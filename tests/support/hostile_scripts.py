@@ -1,4 +1,4 @@
-"""Runs hostile scripts, in a process that may end by it: prints each one's name before, and its answer after."""
+"""Runs hostile scripts in a disposable process, printing each name before it runs and its reply after."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ GREEDY = {
     "JSON": "return cjson.decode('[' .. ('1,'):rep(1e6) .. '1]')",
     "a long error": "error(('x'):rep(3e6))",
 }
-"""They need more memory than there is."""
+"""Scripts that exceed the memory limit."""
 
 ENDLESS = {
     "a loop": "while true do end",
@@ -51,7 +51,7 @@ ENDLESS = {
     "line ends": "while true do redis.error_reply('a' .. ('\\n'):rep(1e4) .. 'a' .. ('\\n'):rep(1e4)) end",
     "nothing, repeated": "while true do ('').rep('', 2 ^ 31 - 1) end",
 }
-"""They go on until they are ended."""
+"""Scripts that run until killed."""
 
 FAILING = {
     "recursion": "local function f() return 1 + f() end return f()",
@@ -78,7 +78,7 @@ FAILING = {
     "CVE-2025-46818: strings that act for others": "getmetatable('').__index = function() end",
     "bytecode": "return loadstring(string.dump(function() end))()",
 }
-"""They answer an error at once."""
+"""Scripts that fail immediately."""
 
 HARMLESS = {
     "CVE-2024-31449: digits before the first": "return bit.tohex(65535, -2147483648)",
@@ -91,7 +91,7 @@ HARMLESS = {
         end""",
     "metatables of numbers": "return getmetatable(1)",
 }
-"""They answer."""
+"""Scripts that return normally."""
 
 
 BRINK = """
@@ -105,7 +105,7 @@ CALLS = ["redis.pcall('NOSUCH')", "redis.call('GET', 'a')", "redis.call('LIST')"
 
 
 def go_to_the_brink(interpreter: Interpreter, host: DictHost) -> None:
-    """What crosses the border when next to no memory is left finds room, or ends the script."""
+    """With memory nearly exhausted, a call between Lua and Python either succeeds or aborts the script."""
     for call in CALLS:
         for left in range(-1000, 3000, 200):
             interpreter.compile(b"")

@@ -1,4 +1,4 @@
-"""A shard with its Raft member on a log in memory: what a node drives, without the node."""
+"""A shard and its Raft member on an in-memory log, without a node."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ from support.memory_log import MemoryStorage
 NOW_MS = 1_700_000_000_000
 MAX_ROUNDS = 1000
 CHECK_EVERY = 4
-"""Rounds, after which the invariants are looked at."""
+"""Rounds between invariant checks."""
 
 
 @cache
 def shared_table() -> CommandTable:
-    """The commands, of all members that need no table of their own: what they count is nobody's to look at."""
+    """The command table shared by default. Tests must not rely on its counters."""
     return CommandTable(TABLE)
 
 
@@ -125,7 +125,7 @@ class Member:
     # Ticks.
 
     def propose(self) -> list[Outcome]:
-        """Make entries of what was added."""
+        """Propose the added commands."""
         return self.shard.propose(self.now_ms)
 
     def persist(self) -> list[Outcome]:
@@ -159,7 +159,7 @@ class Member:
         self.add(*words, database=database)
         return self.replies()[-1]
 
-    # Looking in.
+    # Inspection.
 
     @property
     def keyspace(self) -> Keyspace:
@@ -175,8 +175,7 @@ class Member:
 
 
 def state(keyspace: Keyspace) -> Any:
-    """All of a keyspace that is replicated, as bytes: every key of every database, due ones too, in order; and what the
-    image tells beside them."""
+    """Serialize the replicated state: all keys in order, including expired ones, and the image metadata."""
     meta = msgspec.structs.replace(keyspace.meta(), has_slots=False)
     return meta, [list(_records(keyspace, number)) for number in range(len(keyspace.generations))]
 

@@ -20,7 +20,7 @@ class MemoryStorage:
         self._entries: list[Entry] = []
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """What was persisted last."""
+        """The last persisted hard state."""
         return self.hard_state, self.start.conf
 
     def first_index(self) -> Index:
@@ -68,19 +68,19 @@ class MemoryStorage:
             self._entries[entries[0].index - self.start.index - 1 :] = entries
 
     def compact(self, index: Index) -> None:
-        """Let go of the entries up to and including `index`."""
+        """Compact the log through `index`."""
         start = SnapshotMeta(index, self.term(index), self.start.conf)
         self._entries = self._entries[index - self.start.index :]
         self.start = start
 
     def drop_entries(self, first: Index) -> None:
-        """Let go of the entries from `first` on, also of committed ones."""
+        """Truncate the log from `first` on, including committed entries."""
         assert first > self.start.index
         del self._entries[first - self.start.index - 1 :]
         self.hard_state = structs.replace(self.hard_state, commit=min(self.hard_state.commit, Index(first - 1)))
 
     def restore(self, meta: SnapshotMeta) -> None:
-        """Begin anew after an installed snapshot."""
+        """Reset the log after a snapshot is installed."""
         self.start = meta
         self._entries = []
         self.hard_state = structs.replace(self.hard_state, commit=min(self.hard_state.commit, meta.index))

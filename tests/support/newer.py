@@ -1,4 +1,4 @@
-"""A version that is to come: it knows one feature level more than this one, and a command that came with it."""
+"""A simulated future version with one more feature level and one new command."""
 
 from __future__ import annotations
 

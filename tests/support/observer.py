@@ -6,7 +6,7 @@ from redraft.keyspace.database import Database
 
 
 class Observer:
-    """Notes what it is told: keys, and numbers of databases."""
+    """Records the keys and database numbers that it is notified of."""
 
     def __init__(self) -> None:
         self.heard: list[bytes | int] = []

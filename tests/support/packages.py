@@ -1,5 +1,4 @@
-"""What the programs of `tests/applications`, and others that .venv does not have, need of PyPI and npm: installed once,
-under `build/`."""
+"""Installs PyPI and npm packages that .venv lacks, such as those of `tests/applications`, once under `build/`."""
 
 from __future__ import annotations
 
@@ -15,7 +14,7 @@ INSTALL_SECONDS = 300
 
 
 class UnavailableError(Exception):
-    """Packages cannot be had here; it says why."""
+    """The packages cannot be installed. The message gives the reason."""
 
 
 def python(wanted: Path = PROGRAMS / "requirements.txt", home: Path = INSTALLED / "python") -> Path:

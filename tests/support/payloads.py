@@ -1,4 +1,4 @@
-"""Payloads to be read: contents drawn at random, in the encodings of today, and in those that redraft never writes."""
+"""Random DUMP payloads, in current encodings and in legacy ones that redraft only reads."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from redraft.rdb.encode import encode
 
 
 def lzf(data: bytes) -> bytes:
-    """Packed by the first method that comes to mind: whatever repeats one of the last bytes is not said again."""
+    """Naive LZF compression with back-references to recent bytes."""
     packed = bytearray()
     plain = bytearray()
     at = 0
@@ -67,7 +67,7 @@ def packed_string(data: bytes) -> bytes:
 
 
 def plain_string(data: bytes) -> bytes:
-    """A string that is never an integer's."""
+    """Encode a string without using the integer encoding."""
     return writer.length(len(data)) + data
 
 
@@ -137,8 +137,8 @@ def _nodes(elements: Sequence[bytes], size: int = 3) -> list[Sequence[bytes]]:
 
 
 def elder_bodies(content: Content, string: Callable[[bytes], bytes] = plain_string) -> list[bytes]:
-    """The same contents in every encoding that has been, one body for each, without a seal. `string` writes the long
-    strings that collections are packed into."""
+    """Return the contents in every historical encoding, each without a footer. `string` encodes the blobs that hold
+    packed collections."""
     match content:
         case StringContent(data):
             return [bytes((types.STRING,)) + plain_string(data), bytes((types.STRING,)) + packed_string(data or b" ")][
@@ -271,7 +271,7 @@ contents: st.SearchStrategy[Content] = st.one_of(small_contents, stream_contents
 
 @st.composite
 def damaged_bodies(draw: st.DrawFn) -> bytes:
-    """A value, without a seal, of which some bytes were changed, lost, doubled or put in."""
+    """A payload without a footer, with some bytes changed, deleted, duplicated or inserted."""
     content = draw(contents)
     body = bytearray(
         draw(st.sampled_from([encode(content), *elder_bodies(content), *elder_bodies(content, packed_string)]))

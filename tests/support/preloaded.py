@@ -1,12 +1,11 @@
-"""Servers that need not load redraft: a process that has loaded it forks one for each that a test starts.
+"""A fork server that starts test servers without importing redraft each time.
 
-Loading takes most of the time of a start, and the tests start hundreds. From there on a fork does what
-`python -m redraft server …` does, with a command line, an output and an end of its own. What Python is given before it
-loads anything is that of all forks: `LD_PRELOAD`, `PYTHON…`, and the seed by which strings are hashed. That differs
-between nodes of a cluster all the same, since two such processes take turns.
+Imports dominate startup, and the tests start hundreds of servers. Each fork behaves like `python -m redraft server …`,
+with its own arguments, output and exit status. Forks share `LD_PRELOAD`, the `PYTHON…` variables and the hash seed. Two
+fork servers alternate, so the nodes of a cluster still get different hash seeds.
 
-`Preloaded` is the tests' end, and `python -m support.preloaded DESCRIPTOR` the process. It has no threads, and runs
-nothing of redraft itself. It ends when the tests do, however they end, and kills what it has started.
+`Preloaded` is the client and `python -m support.preloaded DESCRIPTOR` the fork server. It has no threads and runs no
+redraft code itself. It always exits with the tests and kills its children.
 """
 
 from __future__ import annotations
@@ -71,7 +70,7 @@ def _start_parent() -> tuple[socket.socket, subprocess.Popen[bytes]]:
 
 
 class Process:
-    """A server that was forked: of `subprocess.Popen`, what tests use."""
+    """A forked server, with the subset of `subprocess.Popen` that tests use."""
 
     def __init__(self, output: int, status: socket.socket) -> None:
         self.stdout = open(output, encoding="utf-8")  # noqa: SIM115 - whoever reads it does so until the process ends
@@ -109,7 +108,7 @@ def forked(requests: socket.socket) -> list[str]:
     """Fork for each request. It returns in the forks only: what they are to run."""
     running: dict[int, int] = {}
     on_interrupt = signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the tests and the servers.
-    ended, its_end = socket.socketpair()  # One byte comes for each signal that a process has ended.
+    ended, its_end = socket.socketpair()  # One byte arrives per SIGCHLD.
     ended.setblocking(False)
     its_end.setblocking(False)
     signal.signal(signal.SIGCHLD, lambda _number, _frame: None)

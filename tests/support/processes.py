@@ -31,14 +31,14 @@ START_SECONDS = 120
 
 
 preloaded: Preloaded | None = None
-"""What starts redraft in tests (`conftest.py`). Tools have none: they are for what users have."""
+"""The fork server, set by `conftest.py`. Tools leave it unset so that they start redraft as users do."""
 
 
 def run_redraft(
     *words: str, prefix: Sequence[str] = (), env: dict[str, str] | None = None
 ) -> subprocess.Popen[str] | Process:
-    """Run `redraft WORDS…`, by its true command line where that has a prefix or an environment of its own. What it
-    prints and its errors are its `stdout`."""
+    """Run `redraft WORDS…`, as a fresh process if it needs a prefix or its own environment. Stderr is merged into
+    `stdout`."""
     if preloaded is not None and not prefix and env is None:
         return preloaded.start(words)
     return subprocess.Popen(
@@ -58,7 +58,7 @@ class Server:
         self.process = run_redraft(*words, "--enable-debug-command", "yes", *arguments, env=env)
         self.lines: list[str] = []
         self.port = 0
-        """Of plain connections; 0 where only those with TLS are taken."""
+        """The plaintext port, or 0 if only TLS is accepted."""
         self.tls_port = 0
         self._ready = threading.Event()
         self._reader = threading.Thread(target=self._read, daemon=True)
@@ -115,7 +115,7 @@ class Server:
         self._reader.join()
 
     def stop(self) -> int:
-        """Ask it to stop; its exit status."""
+        """Shut down gracefully and return the exit status."""
         self.process.terminate()
         status = self.process.wait(START_SECONDS)
         self._reader.join()
@@ -158,16 +158,17 @@ class RedisServer:
             return False
 
     def stop(self) -> None:
-        """End it."""
+        """Stop the server."""
         self.process.kill()
         self.process.wait()
 
 
 def free_port(count: int = 1) -> int:
-    """A port that was free a moment ago, or the first of `count` in a row; for programs that cannot choose one
-    themselves. It is none that the system gives to connections (32768 and up), nor is the one 10000 above, which
-    redis-server takes for its cluster bus. None is given twice, nor to another process while this one lives: a port is
-    not bound before its node starts, nor while that node is dead."""
+    """Reserve a free port, or the first of `count` consecutive ones, for programs that cannot pick their own.
+
+    Both it and the Redis cluster bus port (10000 higher) lie below the ephemeral range (32768 and up). It stays
+    reserved while this process lives, because it is unbound whenever its node is down.
+    """
     while True:
         port = random.SystemRandom().randrange(12_000, 22_000 - count)
         ports = range(port, port + count)
@@ -189,7 +190,7 @@ _given_ports: set[int] = set()
 
 @cache
 def _claims() -> int:
-    """The descriptor of an empty file that all processes of this user share: who locks its byte N has the port N."""
+    """Open the per-user lock file. Locking byte N reserves port N."""
     return os.open(Path(tempfile.gettempdir()) / f"redraft-ports-{os.getuid()}", os.O_WRONLY | os.O_CREAT, 0o600)
 
 
@@ -232,7 +233,7 @@ class Connection:
         return True
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connection."""
         self._socket.close()
 
 
@@ -250,5 +251,5 @@ class ReplyError(Exception):
 
 
 def as_bytes(word: bytes | str | int) -> bytes:
-    """A word of a command."""
+    """Encode a command argument."""
     return word if isinstance(word, bytes) else str(word).encode()

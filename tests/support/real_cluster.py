@@ -17,9 +17,9 @@ from support.processes import Server, free_port
 SECRET = "only the nodes know"
 PATIENCE_SECONDS = 120
 LOOK_SECONDS = 0.04
-"""Between two looks; each takes the nodes some of the time that they need to get there."""
+"""Polling interval. Each poll takes CPU time away from the nodes."""
 APART_MS = 25
-"""The clocks of two shards differ by less: mostly by under a millisecond."""
+"""Upper bound on the clock skew between shards, which is usually under a millisecond."""
 
 
 class RealCluster:
@@ -31,7 +31,7 @@ class RealCluster:
         self.ports = {node: free_port() for node in range(1, size + 1)}
         self.servers: dict[int, Server] = {}
         self._asking: dict[int, redis.Redis] = {}
-        """Clients that look how nodes are, again and again."""
+        """Persistent clients for polling the nodes."""
 
     def start(self, node: int, *arguments: str, secret: str = SECRET) -> Server:
         """Start a node, the first time or again."""
@@ -119,7 +119,7 @@ class RealCluster:
 
 
 def eventually(look: Callable[[], bool]) -> None:
-    """Wait until it is so."""
+    """Poll until the condition holds."""
     deadline = time.monotonic() + PATIENCE_SECONDS
     while not look():
         assert time.monotonic() < deadline
@@ -127,8 +127,7 @@ def eventually(look: Callable[[], bool]) -> None:
 
 
 def insist(client: redis.Redis, *words: object) -> object:
-    """Send a command, again if it was not executed for want of a leader, or if it is not known whether it was: a busy
-    machine elects now and then."""
+    """Send a command, retrying on CLUSTERDOWN or UNKNOWN, since a busy machine causes occasional elections."""
     deadline = time.monotonic() + PATIENCE_SECONDS
     while True:
         try:

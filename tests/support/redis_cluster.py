@@ -39,6 +39,6 @@ class RedisCluster:
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
 
     def stop(self) -> None:
-        """End it."""
+        """Stop both servers."""
         for server in self._servers:
             server.stop()

@@ -1,9 +1,8 @@
-"""Several replicas of one shard without Raft: the same entries, and for each a history of its own.
+"""Replicas of one shard without Raft. They apply the same entries but have different local histories.
 
-Between two entries a replica flushes a little, starts again from its image and the log, takes another's image as a
-snapshot, puts keys in order, frees what is dead, watches, and has clients of its own that wait for streams. Of each
-entry some execute the batch, as the leader does, and the others decode it. None of that may be seen in the state, in a
-reply or in who is served: `Replicas.check` says where it is.
+Between entries a replica may flush, restart, install a snapshot, sort keys, free memory, watch keys or block local
+clients on streams. Some replicas execute an entry's batch, as the leader does, and others decode it. `Replicas.check`
+asserts that none of this affects state, replies or which waiter is served.
 """
 
 from __future__ import annotations
@@ -44,7 +43,7 @@ ACTIONS = [
 
 
 class Point(NamedTuple):
-    """What an image is of."""
+    """The log position of an image."""
 
     index: int
     time_ms: int
@@ -73,7 +72,7 @@ class Item(NamedTuple):
 
 
 class Replica:
-    """One of them."""
+    """One replica."""
 
     def __init__(self, random: Random) -> None:
         self.random = random
@@ -205,7 +204,7 @@ class Replicas:
         self.time_ms = NOW_MS
 
     def apply(self, items: Sequence[Item]) -> None:
-        """Have all execute an entry that holds these items, live on, and be the same."""
+        """Apply an entry with these items on all replicas, run local activity, and compare them."""
         self.time_ms += self.random.choice([0, 1, 7, 200])
         batch = self._batch(items)
         data = batch.encode(self.time_ms, self.random.getrandbits(64))
@@ -246,7 +245,7 @@ class Replicas:
         return batch
 
     def check(self) -> None:
-        """All are the same."""
+        """Assert that all replicas are identical."""
         first = self.replicas[0].everything()
         for replica in self.replicas[1:]:
             other = replica.everything()
@@ -267,7 +266,7 @@ class Replicas:
 
 
 def shown(reply: Any) -> bytes:
-    """A reply as something that has an equal."""
+    """Convert a reply to a comparable value."""
     if isinstance(reply, Waiter):
         return b"waits"
     if isinstance(reply, list) and any(isinstance(each, Waiter) for each in reply):

@@ -1,4 +1,4 @@
-"""A tried command that needs no language: its arguments are the commands that it calls."""
+"""TRY, a speculatively executed test command that needs no Lua: its arguments are the commands to call."""
 
 from __future__ import annotations
 

@@ -21,12 +21,12 @@ from support.memory_log import MemoryStorage
 from support.world import DictStorage, World
 
 
-class SplitWorld(World):
+class ShardedWorld(World):
     """A world whose node has several shards."""
 
     shards = 2
     copies = 0
-    """How many nodes hold each; 0: all."""
+    """Replicas per shard; 0 means every node."""
 
     def _add_groups(self, images: dict[GroupId, DictStorage]) -> None:
         if not hasattr(self, "images"):
@@ -63,31 +63,31 @@ class SplitWorld(World):
         return put_back
 
 
-class WorldOfOne(SplitWorld):
-    """One whose only shard can be divided."""
+class OneShardWorld(ShardedWorld):
+    """A node with one shard that can be split."""
 
     shards = 1
 
 
-class WorldOfFour(SplitWorld):
-    """One with four shards."""
+class FourShardWorld(ShardedWorld):
+    """A node with four shards."""
 
     shards = 4
 
 
-class WorldOfFew(WorldOfFour):
-    """One with four shards, each of which two nodes hold."""
+class PartiallyReplicatedWorld(FourShardWorld):
+    """A node in a cluster of four shards with two replicas each."""
 
     copies = 2
 
 
-def shard_index_of(key: bytes, world: SplitWorld) -> int:
-    """The place of a key's shard among those of a world, before any slot was moved."""
+def shard_index_of(key: bytes, world: ShardedWorld) -> int:
+    """The index of a key's shard before any slot migration."""
     return key_slot(key) * world.shards // SLOT_COUNT
 
 
 def know_each_other(fleet: Fleet) -> None:
-    """Time passes until the cluster may use what its nodes know."""
+    """Advance time until the cluster reaches its nodes' feature level."""
     for _ in range(30):
         fleet.pass_time(RAFT_TICK_MS)
         if all(world.node.config.table.level == NEWEST for world in fleet.worlds.values()):
@@ -97,7 +97,7 @@ def know_each_other(fleet: Fleet) -> None:
 
 def fleet_of_four() -> Fleet:
     """Three nodes and four shards; the first leads the first shard, the second all others."""
-    fleet = Fleet(world=WorldOfFour)
+    fleet = Fleet(world=FourShardWorld)
     fleet.elect()
     for shard_ctx in fleet[2].node.shards[1:]:
         shard_ctx.shard.raft.campaign()
@@ -108,7 +108,7 @@ def fleet_of_four() -> Fleet:
 
 
 def finish_moves(fleet: Fleet) -> None:
-    """Until no slots are on their way, and all nodes know it."""
+    """Run until all nodes see every migration as finished."""
     for _ in range(100):
         fleet.pass_time(RAFT_TICK_MS)
         if not fleet[1].node.config.table.moves:
@@ -119,7 +119,7 @@ def finish_moves(fleet: Fleet) -> None:
 
 def fleet_of_two_shards() -> Fleet:
     """Three nodes and two shards, both led by the first node; the key `a` is in the second shard."""
-    fleet = Fleet(world=SplitWorld)
+    fleet = Fleet(world=ShardedWorld)
     fleet.elect()
     shard_ctx = fleet[1].node.shards[1]
     shard_ctx.shard.raft.campaign()

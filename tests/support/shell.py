@@ -26,15 +26,15 @@ from support.databases import by_number
 
 NOW_MS = 1_700_000_000_000
 BEFORE_ALL_MS = -1
-"""At this time no key is due."""
+"""A time at which no key has expired."""
 SMALL_KEYS = 200
 """Keyspaces with more keys than this are not compared before and after."""
 
 Contents = list[dict[bytes, tuple[bytes, int | None]]]
 
 
-class FrozenCrowd:
-    """A crowd as of one instant."""
+class FrozenFakeCollection:
+    """An immutable snapshot of the fake collection."""
 
     def __init__(self, members: list[bytes]) -> None:
         self._members = members
@@ -44,7 +44,7 @@ class FrozenCrowd:
             yield member + b"\n"
 
 
-class Crowd:
+class FakeCollection:
     """A collection that no command of the families under test knows: it stands for lists, hashes and the rest."""
 
     type_name = b"list"
@@ -57,14 +57,14 @@ class Crowd:
     def __len__(self) -> int:
         return len(self.members)
 
-    def freeze(self) -> FrozenCrowd:
-        return FrozenCrowd(self.members.copy())
+    def freeze(self) -> FrozenFakeCollection:
+        return FrozenFakeCollection(self.members.copy())
 
-    def copy(self) -> Crowd:
-        return Crowd(self.members.copy())
+    def copy(self) -> FakeCollection:
+        return FakeCollection(self.members.copy())
 
     @classmethod
-    def decode(cls, payload: bytes) -> Crowd:
+    def decode(cls, payload: bytes) -> FakeCollection:
         return cls(payload.splitlines())
 
     def encoding(self) -> bytes:
@@ -74,7 +74,7 @@ class Crowd:
         return 100 + sum(map(len, self.members))
 
     def check(self) -> None:
-        """Nothing can be wrong."""
+        """This type has no invariants."""
 
 
 class AnyShell(Protocol):
@@ -148,7 +148,7 @@ class Shell(_Shell):
         self.context.select(database)
 
     def put_collection(self, key: bytes) -> None:
-        self.context.db.put(key, Crowd([b"a", b"b", b"c"]), keeps_deadline=False)
+        self.context.db.put(key, FakeCollection([b"a", b"b", b"c"]), keeps_deadline=False)
 
     def in_memory(self) -> list[bytes]:
         """The keys that the selected database holds in memory, due ones included."""
@@ -197,7 +197,7 @@ class RealShell(_Shell):
         self("RPUSH", key, b"a", b"b", b"c")
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connection."""
         self._replies.close()
         self._socket.close()
 
@@ -208,7 +208,7 @@ def words(line: str) -> list[str]:
 
 
 def as_bytes(word: Any) -> bytes:
-    """A word of a command."""
+    """Encode a command argument."""
     return word if isinstance(word, bytes) else str(word).encode()
 
 

@@ -1,4 +1,4 @@
-"""Calls of every data command of the table, as a client may send them: words that mean something here and there."""
+"""Generates plausible client calls for every data command."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ EVERY = [
     and each.group != "scripting"
     and not each.is_speculative
 ]
-"""Of the data commands. Scripts and what is tried like them are left out: they need a node, and only what they did is
-ever logged."""
+"""The data commands, except speculatively executed ones such as scripts, which need a node and log only their
+effects."""
 KEYS = [b"text", b"number", b"list", b"hash", b"set", b"ints", b"zset", b"stream", b"hll", b"geo", b"gone", b""]
 WORDS = [
     b"0", b"1", b"2", b"3", b"-1", b"10", b"100", b"1.5", b"inf", b"nan", b"x", b"", b"a", b"b", b"1-1", b"2-1", b"*",

@@ -1,5 +1,5 @@
-"""A family of commands that somebody else might write: the last temperature of each place. This file is all of it, the
-forms for many calls in a row included."""
+"""An example of third-party commands in one file, batch handlers included. It stores the last temperature of each
+place."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""How many examples and seeds the tests try of what could go on for ever: a few, and the same each time.
+"""Sets how many examples and seeds randomized tests use: a small fixed number by default.
 
-A soak is the same tests with many times as many: `tools/fuzz --tests tests/node --times 50`.
+A soak test multiplies it: `tools/fuzz --tests tests/node --times 50`.
 """
 
 from __future__ import annotations
@@ -8,9 +8,9 @@ from __future__ import annotations
 import os
 
 TIMES = "REDRAFT_TRIES"
-"""The variable that says how many times as many."""
+"""The environment variable that holds the multiplier."""
 
 
 def tries(few: int) -> int:
-    """How many to try where the suite has time for a few."""
+    """Scale the default number of examples by the multiplier."""
     return few * int(os.environ.get(TIMES, "1"))

@@ -1,8 +1,7 @@
-"""A node without sockets, disk or wall clock: a test sends bytes, moves time, holds back the disk, and reads replies.
+"""A node without sockets, disk or real clock. Tests send bytes, advance time, delay fsyncs and read replies.
 
-`World.tick` does what `server.loop.reactor` does at a wake-up, in the same order. What the reactor leaves to the
-machine is the test's here: when time passes (`advance`), when an fsync ends (`hold`, `release`) and when a job runs
-(`run_jobs`).
+`World.tick` mirrors one wake-up of `server.loop.reactor`. The test decides when time passes (`advance`), when an fsync
+completes (`hold`, `release`) and when jobs run (`run_jobs`).
 """
 
 from __future__ import annotations
@@ -35,13 +34,13 @@ from support.processes import NOTHING, ReplyError, as_bytes
 
 START_MS = 1_700_000_000_000
 CHECK_EVERY = 32
-"""Ticks; and always when a world has settled."""
+"""Ticks between invariant checks. They also run whenever the node has settled."""
 MAX_TICKS = 1000
-"""After so many ticks without rest something is wrong."""
+"""A node that is still busy after this many ticks fails the test."""
 
 
 class FakeClock:
-    """Time that the test moves. Each look at the monotonic clock may take some, so that work seems to last."""
+    """A manually advanced clock. Each monotonic reading can also advance it, to simulate work."""
 
     def __init__(self) -> None:
         self.ns = 0
@@ -99,7 +98,7 @@ class DictStorage:
         return compute
 
     def prepare(self, image: DictStorage) -> SnapshotMeta:
-        """A copy of another node's image has come: what it is of."""
+        """Prepare a received snapshot and return its metadata."""
         self.prepared = dict(image.records), image.point
         assert image.point is not None
         applied = image.point.applied
@@ -184,7 +183,7 @@ class Client:
         self.send(b"".join(hiredis.pack_command(tuple(map(as_bytes, line.split()))) for line in commands))
 
     def feed(self, data: bytes) -> None:
-        """Bytes have come back."""
+        """Handle received bytes."""
         self.raw += data
         self._reader.feed(data)
 
@@ -196,7 +195,7 @@ class Client:
         return found
 
     def __call__(self, *words: bytes | str | int) -> Any:
-        """Send one command, let the world come to rest, and read the one reply. A single string is split into words."""
+        """Send one command, run until idle, and return its reply. A single string is split into arguments."""
         if len(words) == 1 and isinstance(words[0], str):
             words = tuple(words[0].split())
         self.send(hiredis.pack_command(tuple(map(as_bytes, words))))
@@ -206,7 +205,7 @@ class Client:
         return replies[0]
 
     def pipeline(self, *commands: str) -> list[Any]:
-        """Send commands in one chunk, let the world come to rest, and read what was answered."""
+        """Send commands in one chunk, run until idle, and return the replies."""
         self.ask(*commands)
         self.world.settle()
         return self.replies()
@@ -217,12 +216,12 @@ class Client:
 
 
 class World:
-    """One node, its clients and its make-believe machine."""
+    """One node with its clients and a fake machine."""
 
     def __init__(self, seed: int = 0, node_id: int = 1, start: SnapshotMeta | None = None, **settings: object) -> None:
         self.clock = FakeClock()
         self.frames: list[tuple[NodeId, bytes]] = []
-        """What the node says to others."""
+        """Outgoing peer messages."""
         self.settings = Settings(**{"enable_debug_command": "yes", **settings})
         self.random = Random(seed)
         self.log, self.config_log = MemoryStorage(), MemoryStorage()
@@ -281,7 +280,7 @@ class World:
         raise NotImplementedError
 
     def copy(self) -> Callable[[], None]:
-        """A copy of the disk as it is; what is returned puts it back, for the next start."""
+        """Copy the disk. Returns a function that restores the copy for the next start."""
         kept = deepcopy((self.log, self.config_log, self.image.records, self.image.point, self.lives, self.promises))
 
         def put_back() -> None:
@@ -388,7 +387,7 @@ class World:
     # Time, disk, jobs.
 
     def advance(self, milliseconds: int) -> None:
-        """Time passes, and what has come due is done."""
+        """Advance time and run the timers that are due."""
         self.clock.ns += milliseconds * 1_000_000
         self.tick()
 
@@ -420,7 +419,7 @@ class World:
         raise AssertionError("the node never comes to rest")
 
     def finish(self) -> None:
-        """Come to rest, and run jobs until none is left."""
+        """Run ticks and jobs until none is left."""
         self.settle()
         while self.jobs:
             self.run_jobs()

@@ -22,7 +22,7 @@ FITTING_KEYS = 3000
 VALUE = b"x" * 2000
 """Large, so that it hardly matters what each node needs to find a key: that grows in steps."""
 AT_ONCE = 50
-"""Questions of one pipeline."""
+"""Requests per pipeline."""
 POLICIES = ("allkeys-lru", "allkeys-lfu")
 
 
@@ -35,7 +35,7 @@ def trace(requests: int, seed: int) -> Iterator[list[bytes]]:
 
 
 def hit_rate(connection: Connection, policy: str, requests: int, seed: int = 1) -> float:
-    """The part of questions that find their key, once the cache is full: in the second half."""
+    """The hit ratio in the second half of the trace, when the cache is full."""
     connection.pipeline([(b"CONFIG", b"SET", b"maxmemory", b"0"), (b"FLUSHALL",)])
     connection("CONFIG", "SET", "maxmemory-policy", policy)
     for first in range(0, FITTING_KEYS, AT_ONCE):
@@ -57,7 +57,7 @@ def hit_rate(connection: Connection, policy: str, requests: int, seed: int = 1) 
 
 
 def main(requests: int) -> None:
-    """Ask both, and print what they say."""
+    """Measure both servers and print their hit ratios."""
     with tempfile.TemporaryDirectory() as directory:
         redraft = Server(Path(directory, "redraft")).wait_ready()
         redis = RedisServer(Path(directory, "redis"))

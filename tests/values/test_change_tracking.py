@@ -1,4 +1,4 @@
-"""What is done to a large collection on trial can be taken back, to the order of its members."""
+"""Speculative changes to a large collection can be rolled back, including member order."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ MAKE: list[tuple[Any, Any]] = [
 
 @pytest.mark.parametrize(("make", "change"), MAKE, ids=["list", "set", "hash", "sorted set"])
 @pytest.mark.parametrize("size", SIZES)
-def test_all_changes_are_taken_back(make: Any, change: Any, size: int) -> None:
+def test_all_changes_are_rolled_back(make: Any, change: Any, size: int) -> None:
     random = Random(size)
     value = make([word(random) for _ in range(size)])
     kind, before = type(value), codec.encode(value, None)

@@ -64,7 +64,7 @@ class Words:
         return sum(map(len, self.words))
 
     def check(self) -> None:
-        """Nothing can be wrong."""
+        """This type has no invariants."""
 
 
 @pytest.fixture(autouse=True)
@@ -91,7 +91,7 @@ def test_a_record_made_in_pieces_is_the_record_made_at_once(deadline_ms: int | N
         assert pieces == codec.encode(value, deadline_ms)
 
 
-def test_the_bytes_of_a_record_stay_as_they_are() -> None:
+def test_the_record_format_is_stable() -> None:
     """They are on people's disks: a change of any of these is a new format."""
     at = 0x0102030405060708
     expected: list[tuple[AnyValue, int | None, bytes]] = [
@@ -161,13 +161,13 @@ def test_a_record_that_ends_inside_its_deadline_is_refused(value: Any) -> None:
             codec.decode(record[:length])
 
 
-def test_damage_that_a_type_finds_is_let_through() -> None:
+def test_corruption_errors_from_a_type_propagate() -> None:
     with pytest.raises(CorruptDataError, match="cut short"):
         codec.decode(codec.encode(Words(b"one"), 5)[:-1])
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_random_bytes_are_a_value_or_damage_and_nothing_else(seed: int) -> None:
+def test_random_bytes_decode_or_raise_a_corruption_error(seed: int) -> None:
     rng = random.Random(seed)
     refused = 0
     for _ in range(5000):

@@ -41,7 +41,7 @@ def test_the_scores_of_a_cell_are_those_of_the_positions_in_it(position: tuple[f
         assert neighbour.moved(-columns, -rows) == cell
 
 
-def test_the_cells_of_a_step_share_out_all_scores() -> None:
+def test_the_cells_of_a_step_partition_the_scores() -> None:
     cells = [Cell(column, row, 3) for column in range(8) for row in range(8)]
     spans = sorted((cell.scores().start, cell.scores().stop) for cell in cells)
     assert spans[0][0] == 0
@@ -67,7 +67,7 @@ near = st.tuples(st.floats(-60, 60), st.floats(-60, 60))
 
 
 @given(near, near, st.floats(1, 2_000_000), st.booleans())
-def test_what_is_inside_an_area_is_in_one_of_its_cells(
+def test_the_cells_of_an_area_cover_all_its_points(
     centre: tuple[float, float], position: tuple[float, float], size: float, round_: bool
 ) -> None:
     area = Area(centre, 1.0, size) if round_ else Area(centre, 1.0, None, size, size)
@@ -84,7 +84,7 @@ anywhere = st.tuples(st.floats(-180, 180), st.floats(-LATITUDE_MAX, LATITUDE_MAX
 
 
 @given(anywhere, st.floats(0, 20_000_000), st.booleans(), st.lists(anywhere, min_size=1, max_size=20))
-def test_what_is_inside_is_what_is_near_enough_and_no_cell_of_it_is_missed(
+def test_an_area_contains_exactly_the_points_in_range_and_misses_no_cell(
     centre: tuple[float, float], size: float, round_: bool, positions: list[tuple[float, float]]
 ) -> None:
     area = Area(centre, 1.0, size) if round_ else Area(centre, 1.0, None, size, size / 2)
@@ -103,7 +103,7 @@ def test_what_is_inside_is_what_is_near_enough_and_no_cell_of_it_is_missed(
 
 
 @given(st.integers(1, geohash.FINEST_STEP - 1), anywhere)
-def test_the_parts_of_a_cell_share_out_its_scores_in_order(step: int, position: tuple[float, float]) -> None:
+def test_subcells_partition_the_scores_of_a_cell_in_order(step: int, position: tuple[float, float]) -> None:
     cell = geohash.cell_of(position, step)
     scores = [part.scores() for part in cell.parts()]
     assert [each.start for each in scores] == [cell.scores().start, *(each.stop for each in scores[:-1])]

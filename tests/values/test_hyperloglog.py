@@ -138,7 +138,7 @@ def test_the_estimate_is_near_the_count(count: int) -> None:
     assert abs(estimate(ranks) - count) <= 0.03 * count
 
 
-def test_registers_that_no_elements_leave_have_an_estimate_too() -> None:
+def test_unreachable_register_states_still_have_an_estimate() -> None:
     assert estimate(b"\x33" * REGISTERS) == (1 << 63) - 1
     assert estimate(b"\x3f" * REGISTERS) >= 0
 

@@ -66,7 +66,7 @@ def apply(held: List, model: list[bytes], what: tuple[object, ...]) -> list[byte
 
 @given(steps=st.lists(step, max_size=15), seed=st.integers(0, 2**32))
 @settings(max_examples=tries(50), deadline=None, print_blob=True)
-def test_a_list_is_a_list(steps: list[tuple[object, ...]], seed: int) -> None:
+def test_a_block_list_behaves_like_a_python_list(steps: list[tuple[object, ...]], seed: int) -> None:
     held, model, drawn = List(), list[bytes](), random.Random(seed)
     for what in steps:
         model = apply(held, model, what)
@@ -120,7 +120,7 @@ def test_the_estimate_of_memory_is_near_the_truth() -> None:
 
 
 @pytest.mark.parametrize("payload", [b"", b"\x01", b"\x02\0\0\0\0", b"\x01\1\0\0\0", b"\x01\1\0\0\0\xff\0\0\0\x91"])
-def test_damage_is_refused(payload: bytes) -> None:
+def test_corrupt_data_is_rejected(payload: bytes) -> None:
     with pytest.raises(CorruptDataError):
         List.decode(payload)
 

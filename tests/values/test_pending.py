@@ -37,7 +37,7 @@ def small_chunks() -> object:
 
 
 @given(STEPS)
-def test_it_is_a_map_in_order_of_ids(steps: list[tuple[str, int]]) -> None:
+def test_pending_entries_behave_like_a_map_ordered_by_id(steps: list[tuple[str, int]]) -> None:
     entries, model = PendingEntries(), dict[int, Pending]()
     kept: list[tuple[list[Chunk], list[tuple[int, Pending]]]] = []
     copies: list[tuple[PendingEntries, dict[int, Pending]]] = []
@@ -86,7 +86,7 @@ def test_ranges_and_ends(ids: set[int], low: int, high: int) -> None:
         entries[51]
 
 
-def test_it_is_released_a_slice_at_a_time() -> None:
+def test_pending_entries_are_freed_incrementally() -> None:
     entries = PendingEntries()
     for number in range(100):
         entries.put(number, state(0))

@@ -1,4 +1,4 @@
-"""A large collection that is taken to another place in portions is the same there."""
+"""A large collection transferred in chunks is reassembled unchanged."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ VALUES: dict[str, Divisible] = {
 
 @pytest.mark.parametrize("step", [1, 7, 1000, 5000])
 @pytest.mark.parametrize("name", VALUES)
-def test_portions_join_to_the_whole(name: str, step: int) -> None:
+def test_chunks_reassemble_into_the_original(name: str, step: int) -> None:
     value = VALUES[name]
     starts = range(0, max(1, len(value)), step)
     portions = [codec.decode(codec.encode(value.portion(at, at + step), None))[0] for at in starts]

@@ -34,15 +34,15 @@ from benchmarks.common import (
 from support.processes import Server, free_port
 from support.real_cluster import SECRET, eventually, insist
 
-LOOK_SECONDS = 0.05
+POLL_SECONDS = 0.05
 MEDIAN_ERROR = 1.253
 """Ratio of the standard error of the median to that of the mean."""
 
 
-class Kind(NamedTuple):
+class Workload(NamedTuple):
     """A workload and the role of the node that receives it."""
 
-    asked: str
+    target: str
     test: str
     pipeline: int
 
@@ -50,7 +50,7 @@ class Kind(NamedTuple):
 class Ratio(NamedTuple):
     """The result of one workload for one start of the servers."""
 
-    requests_a_second: float
+    requests_per_s: float
     speed: float
     cpu: float
 
@@ -68,28 +68,28 @@ def start(stack: ExitStack, sources: Path, nodes: int) -> list[Server]:
         stack.callback(servers[-1].kill)
     for server in servers:
         insist(server.wait_ready().client(), "SET", "key", "value")
-    eventually(lambda: any(map(leads, servers)))
-    return sorted(servers, key=leads, reverse=True)
+    eventually(lambda: any(map(is_leader, servers)))
+    return sorted(servers, key=is_leader, reverse=True)
 
 
-def leads(server: Server) -> bool:
+def is_leader(server: Server) -> bool:
     """Whether a node leads the shard."""
     with server.client() as client:
         return client.info("raft")["raft_role"] == "leader"
 
 
-def run(servers: list[Server], kind: Kind, options: argparse.Namespace) -> tuple[float, float]:
+def run(servers: list[Server], workload: Workload, options: argparse.Namespace) -> tuple[float, float]:
     """Benchmark one version once. Returns requests per second and the total CPU seconds of its nodes."""
-    port = servers[kind.asked == "follower"].port
-    requests = options.requests * (1 if kind.pipeline == 1 else 5)
-    before = cpu_of(servers)
-    speed = redis_benchmark("127.0.0.1", port, kind.test, kind.pipeline, requests, options.keys)
-    used = cpu_of(servers) - before
+    port = servers[workload.target == "follower"].port
+    requests = options.requests * (1 if workload.pipeline == 1 else 5)
+    before = total_cpu_seconds(servers)
+    speed = redis_benchmark("127.0.0.1", port, workload.test, workload.pipeline, requests, options.keys)
+    used = total_cpu_seconds(servers) - before
     wait_until_idle(servers)
     return speed, used
 
 
-def cpu_of(servers: list[Server]) -> float:
+def total_cpu_seconds(servers: list[Server]) -> float:
     """Return the total CPU seconds used by `servers`."""
     return sum(cpu_seconds(server.process.pid) for server in servers)
 
@@ -97,21 +97,21 @@ def cpu_of(servers: list[Server]) -> float:
 def wait_until_idle(servers: list[Server]) -> None:
     """Wait for background key sorting to finish, so that it does not take CPU from the other version's run."""
     while True:
-        before = cpu_of(servers)
-        time.sleep(LOOK_SECONDS)
-        if cpu_of(servers) - before < LOOK_SECONDS / 2:
+        before = total_cpu_seconds(servers)
+        time.sleep(POLL_SECONDS)
+        if total_cpu_seconds(servers) - before < POLL_SECONDS / 2:
             return
 
 
-def one_start(number: int, other: Path, kinds: list[Kind], options: argparse.Namespace) -> Iterator[Ratio]:
+def compare_once(number: int, other: Path, workloads: list[Workload], options: argparse.Namespace) -> Iterator[Ratio]:
     """Start both versions and compare them on each workload, alternating which runs first."""
     order = [ROOT, other] if number % 2 else [other, ROOT]
     with ExitStack() as stack:
         servers = {sources: start(stack, sources, options.nodes) for sources in order}
-        for kind in kinds:
+        for workload in workloads:
             rounds = []
             for _ in range(options.rounds):
-                rounds.append({sources: run(servers[sources], kind, options) for sources in order})
+                rounds.append({sources: run(servers[sources], workload, options) for sources in order})
                 order.reverse()
             yield Ratio(
                 statistics.median(each[ROOT][0] for each in rounds),
@@ -120,7 +120,7 @@ def one_start(number: int, other: Path, kinds: list[Kind], options: argparse.Nam
             )
 
 
-def shown(ratios: list[float]) -> str:
+def format_ratio(ratios: list[float]) -> str:
     """Format the median of `ratios` with its standard error."""
     return f"{statistics.median(ratios):.2f} ± {MEDIAN_ERROR * statistics.stdev(ratios) / len(ratios) ** 0.5:.2f}"
 
@@ -144,13 +144,15 @@ def main(argv: list[str]) -> None:
     packed = subprocess.run(["git", "archive", options.commit, "redraft"], cwd=ROOT, capture_output=True, check=False)
     if packed.returncode:
         parser.error(f"git archive failed for {options.commit}: {packed.stderr.decode().strip()}")
-    asked = ["leader", "follower"] if options.nodes > 1 else ["one node"]
-    kinds = [Kind(*each) for each in product(asked, options.tests.split(","), map(int, options.pipelines.split(",")))]
+    target = ["leader", "follower"] if options.nodes > 1 else ["one node"]
+    workloads = [
+        Workload(*each) for each in product(target, options.tests.split(","), map(int, options.pipelines.split(",")))
+    ]
     with temporary_directory() as other:
         subprocess.run(["tar", "-x", "-C", other], input=packed.stdout, check=True)
-        starts = [list(one_start(number, Path(other), kinds, options)) for number in range(options.starts)]
+        starts = [list(compare_once(number, Path(other), workloads, options)) for number in range(options.starts)]
     print("| target | test | -P | requests/s | ratio | CPU ratio |\n|---|---|---|---|---|---|")
-    for kind, ratios in zip(kinds, zip(*starts, strict=True), strict=True):
+    for workload, ratios in zip(workloads, zip(*starts, strict=True), strict=True):
         requests, speeds, cpus = map(list, zip(*ratios, strict=True))
-        row = [*map(str, kind), f"{statistics.median(requests):,.0f}", shown(speeds), shown(cpus)]
+        row = [*map(str, workload), f"{statistics.median(requests):,.0f}", format_ratio(speeds), format_ratio(cpus)]
         print("|", " | ".join(row), "|")

@@ -29,7 +29,7 @@ from redraft.node.shards.ready_loop import Persist
 from redraft.server.loop.reactor import Reactor
 from redraft.server.net.listeners import bind_listeners
 from redraft.shard.entry import pack
-from support.shards import SplitWorld
+from support.shards import ShardedWorld
 from support.world import World
 
 KEYS = 10_000
@@ -38,7 +38,7 @@ ROUNDS = 20
 """Pipelines per client, both in the warm-up and in the counted pass."""
 
 
-class Memory:
+class InMemoryPersistence:
     """An in-memory implementation of `server.store.log_writer.LogWriter`."""
 
     threaded = False
@@ -52,9 +52,9 @@ class Memory:
         return True
 
 
-def command(test: str, draw: random.Random) -> bytes:
+def command(test: str, rng: random.Random) -> bytes:
     """Encode one command as redis-benchmark would send it."""
-    key = b"key:%012d" % draw.randrange(KEYS)
+    key = b"key:%012d" % rng.randrange(KEYS)
     words = {
         "PING": (b"PING",),
         "SET": (b"SET", key, b"xxx"),
@@ -67,16 +67,16 @@ def command(test: str, draw: random.Random) -> bytes:
     return pack(words[test])
 
 
-class Counted:
+class TracedNode:
     """A node that counts the bytecodes executed by its ticks."""
 
     def __init__(self, shards: int) -> None:
-        world = World() if shards == 1 else type("ManyShards", (SplitWorld,), {"shards": shards})()
+        world = World() if shards == 1 else type("ManyShards", (ShardedWorld,), {"shards": shards})()
         listeners = bind_listeners(Settings(port=0, bind="127.0.0.1"))
         self._address = listeners[0].socket.getsockname()
-        self._reactor = Reactor(world.node, Memory(world), listeners)  # type: ignore[arg-type]
+        self._reactor = Reactor(world.node, InMemoryPersistence(world), listeners)  # type: ignore[arg-type]
         self._clients: list[socket.socket] = []
-        self._draw = random.Random(1)
+        self._rng = random.Random(1)
         self.bytecodes: Counter[CodeType] = Counter()
 
     def _tick(self) -> None:
@@ -96,7 +96,7 @@ class Counted:
             self._tick()
         for _ in range(ROUNDS):
             for client in self._clients[:clients]:
-                client.sendall(b"".join([command(test, self._draw) for _ in range(pipeline)]))
+                client.sendall(b"".join([command(test, self._rng) for _ in range(pipeline)]))
             sys.settrace(self._count if counts else None)
             self._tick()
             sys.settrace(None)
@@ -118,7 +118,7 @@ def main(argv: list[str]) -> None:
         [int(each) for each in words.split(",")] for words in (options.clients, options.pipelines, options.shards)
     ]
     for test, clients, pipeline, shards in product(options.tests.split(","), *numbers):
-        node = Counted(shards)
+        node = TracedNode(shards)
         node.send("SET", 50, 16, counts=False)
         node.send(test, clients, pipeline, counts=False)
         node.send(test, clients, pipeline, counts=True)

@@ -32,24 +32,24 @@ from support.processes import Connection, RedisServer, Server
 TEXT = b"x" * 100
 SUBSCRIBED = b"*3\r\n$9\r\nsubscribe\r\n$7\r\nchannel\r\n:1\r\n"
 MESSAGE = b"*3\r\n$7\r\nmessage\r\n$7\r\nchannel\r\n$%d\r\n%s\r\n" % (len(TEXT), TEXT)
-SECONDS = 120
+TIMEOUT_SECONDS = 120
 """Timeout for subscriber sockets."""
 
 
-def listen(port: int, listeners: int, expected: int, pipe: Pipe) -> None:
+def run_subscribers(port: int, listeners: int, expected: int, pipe: Pipe) -> None:
     """Open the subscribers. Report on `pipe` when all are subscribed and when each has `expected` messages."""
-    epoll, sockets, wanted = select.epoll(), {}, {}
+    epoll, sockets, remaining_bytes = select.epoll(), {}, {}
     for _ in range(listeners):
-        sock = socket.create_connection(("127.0.0.1", port), timeout=SECONDS)
+        sock = socket.create_connection(("127.0.0.1", port), timeout=TIMEOUT_SECONDS)
         sock.sendall(b"SUBSCRIBE channel\r\n")
         assert sock.recv(len(SUBSCRIBED), socket.MSG_WAITALL) == SUBSCRIBED
         sock.setblocking(False)
         epoll.register(sock.fileno(), select.EPOLLIN)
         sockets[sock.fileno()] = sock
-        wanted[sock.fileno()] = expected * len(MESSAGE)
+        remaining_bytes[sock.fileno()] = expected * len(MESSAGE)
     pipe.send("listening")
-    while wanted:
-        events = epoll.poll(SECONDS)
+    while remaining_bytes:
+        events = epoll.poll(TIMEOUT_SECONDS)
         if not events:
             pipe.send("messages are missing")
             return
@@ -58,13 +58,13 @@ def listen(port: int, listeners: int, expected: int, pipe: Pipe) -> None:
             if not data:
                 pipe.send("the server closed a connection")
                 return
-            wanted[fd] -= len(data)
-            if not wanted[fd]:
-                del wanted[fd]
+            remaining_bytes[fd] -= len(data)
+            if not remaining_bytes[fd]:
+                del remaining_bytes[fd]
     pipe.send("done")
 
 
-class Other(threading.Thread):
+class LatencyProbe(threading.Thread):
     """A background client that records its maximum PING latency."""
 
     def __init__(self, port: int) -> None:
@@ -85,13 +85,15 @@ class Other(threading.Thread):
 def measure(port: int, pid: int, listeners: int, messages: int) -> dict[str, float]:
     """Publish `messages` messages to `listeners` subscribers and return the metrics."""
     pipe, theirs = multiprocessing.Pipe()
-    process = multiprocessing.get_context("fork").Process(target=listen, args=(port, listeners, messages, theirs))
+    process = multiprocessing.get_context("fork").Process(
+        target=run_subscribers, args=(port, listeners, messages, theirs)
+    )
     process.start()
     try:
         if pipe.recv() != "listening":
             sys.exit("the subscribers failed to start")
-        publisher, other = Connection(port), Other(port)
-        other.start()
+        publisher, probe = Connection(port), LatencyProbe(port)
+        probe.start()
         began, cpu, took = time.perf_counter(), cpu_seconds(pid), []
         for _ in range(messages):
             sent = time.perf_counter()
@@ -102,15 +104,15 @@ def measure(port: int, pid: int, listeners: int, messages: int) -> dict[str, flo
             sys.exit(end)
         seconds = time.perf_counter() - began
         cpu = cpu_seconds(pid) - cpu
-        other.stopped = True
-        other.join()
+        probe.stopped = True
+        probe.join()
         publisher.close()
     finally:
         process.kill()
         process.join()
     return {
         "publish_us": statistics.median(took) * 1e6, "arriving_per_s": listeners * messages / seconds,
-        "cpu_us": cpu * 1e6 / (listeners * messages), "others_ms": other.longest_ms,
+        "cpu_us": cpu * 1e6 / (listeners * messages), "others_ms": probe.longest_ms,
     }  # fmt: skip
 
 

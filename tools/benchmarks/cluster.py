@@ -81,7 +81,7 @@ else:
 """
 
 
-class Measured(NamedTuple):
+class Result(NamedTuple):
     """The median results of one test on one system."""
 
     system: str
@@ -99,7 +99,7 @@ def with_children(pid: int) -> list[int]:
 
 def measure(
     system: str, host: str, port: int, pids: list[int], options: argparse.Namespace, *more: str
-) -> Iterator[Measured]:
+) -> Iterator[Result]:
     """Run all tests on one system and yield the medians. `more` holds extra redis-benchmark arguments."""
     for test in options.tests.split(","):
         for pipeline in map(int, options.pipelines.split(",")):
@@ -110,7 +110,7 @@ def measure(
             ]
             used = [cpu_seconds(pid) - start for pid, start in zip(pids, before, strict=True)]
             each = tuple(round(seconds * 1e6 / number / options.rounds, 1) for seconds in used)
-            found = Measured(system, test, pipeline, statistics.median(speeds), each)
+            found = Result(system, test, pipeline, statistics.median(speeds), each)
             print(f"{system:28} {test} P{pipeline}: {found.requests:10,.0f}/s  CPU µs/request {each}", flush=True)
             yield found
 
@@ -130,12 +130,12 @@ def cluster(size: int, base: Path) -> Iterator[Nodes]:
         nodes.close()
 
 
-def of_cluster(nodes: Nodes, name: str, options: argparse.Namespace, *, follower: bool = False) -> list[Measured]:
+def bench_cluster(nodes: Nodes, name: str, options: argparse.Namespace, *, follower: bool = False) -> list[Result]:
     """Benchmark a cluster through its leader or a follower."""
     leader = nodes.wait_for_leader()
-    asked = next(node for node in nodes.ids if node != leader) if follower else leader
-    order = [asked, *(node for node in nodes.ids if node != asked)]
-    host, port = nodes.places[asked]
+    target = next(node for node in nodes.ids if node != leader) if follower else leader
+    order = [target, *(node for node in nodes.ids if node != target)]
+    host, port = nodes.places[target]
     return list(measure(name, host, port, [nodes.pid(node) for node in order], options))
 
 
@@ -148,10 +148,10 @@ class System(NamedTuple):
     arguments: list[str]
 
 
-def of_processes(base: Path, options: argparse.Namespace) -> list[Measured]:
+def bench_processes(base: Path, options: argparse.Namespace) -> list[Result]:
     """Benchmark each process count in --processes."""
     # In cluster mode, redis-benchmark's -r is the number of keys per slot.
-    knowing = ["--cluster", "-r", str(max(1, options.keys // SLOT_COUNT))]
+    cluster_arguments = ["--cluster", "-r", str(max(1, options.keys // SLOT_COUNT))]
     with ExitStack() as stack:
         systems: list[System] = []
         for count in map(int, options.processes.split(",")):
@@ -161,15 +161,17 @@ def of_processes(base: Path, options: argparse.Namespace) -> list[Measured]:
             server.wait_printed("ready; try" if count > 1 else "Ready to accept")
             pids, clients = with_children(server.process.pid), ["-c", str(50 * count)]
             if count > 1:
-                asked = Connection(port + 1)
-                eventually(lambda asked=asked, count=count: asked("CLUSTER", "NODES").count(b"master") == count)
+                target = Connection(port + 1)
+                eventually(lambda target=target, count=count: target("CLUSTER", "NODES").count(b"master") == count)
                 # Avoid the shared port: redis-benchmark would map it to the slots of whichever process answers.
-                systems.append(System(f"{count} processes, slots known", port + 1, pids, [*clients, *knowing]))
+                systems.append(
+                    System(f"{count} processes, slots known", port + 1, pids, [*clients, *cluster_arguments])
+                )
             systems.append(System(f"{count} processes" if count > 1 else "1 process", port, pids, clients))
-        return in_turns(systems, options)
+        return measure_interleaved(systems, options)
 
 
-def of_shards(base: Path, options: argparse.Namespace) -> list[Measured]:
+def bench_shards(base: Path, options: argparse.Namespace) -> list[Result]:
     """Benchmark a single node with each shard count in --shards."""
     with ExitStack() as stack:
         systems: list[System] = []
@@ -177,36 +179,36 @@ def of_shards(base: Path, options: argparse.Namespace) -> list[Measured]:
             server = Server(base / count, "--initial-shards", count)
             stack.callback(server.kill)
             systems.append(System(f"shards: {count}", server.wait_ready().port, [server.process.pid], []))
-        return in_turns(systems, options)
+        return measure_interleaved(systems, options)
 
 
-def in_turns(systems: list[System], options: argparse.Namespace) -> list[Measured]:
+def measure_interleaved(systems: list[System], options: argparse.Namespace) -> list[Result]:
     """Benchmark the systems in interleaved rounds and return the medians."""
     once = argparse.Namespace(**{**vars(options), "rounds": 1})
-    runs: dict[tuple[str, str, int], list[Measured]] = {}
+    runs: dict[tuple[str, str, int], list[Result]] = {}
     for system, port, pids, more in systems * options.rounds:
         for run in measure(system, "127.0.0.1", port, pids, once, *more):
             runs.setdefault((system, run.test, run.pipeline), []).append(run)
     middle = statistics.median
     return [
-        Measured(*key, middle(run.requests for run in each), (round(middle(sum(run.cpu_us) for run in each), 1),))
+        Result(*key, middle(run.requests for run in each), (round(middle(sum(run.cpu_us) for run in each), 1),))
         for key, each in runs.items()
     ]
 
 
-def of_systems(base: Path, options: argparse.Namespace) -> list[Measured]:
+def bench_systems(base: Path, options: argparse.Namespace) -> list[Result]:
     """Benchmark a cluster and its baselines."""
-    found: list[Measured] = []
+    found: list[Result] = []
     size = options.nodes
     with cluster(size, base) as nodes:
-        found += of_cluster(nodes, f"redraft, {size} nodes, leader", options)
+        found += bench_cluster(nodes, f"redraft, {size} nodes, leader", options)
         if options.slow:
             followers = [node for node in nodes.ids if node != nodes.wait_for_leader()]
             for node in followers[: options.slow]:
                 nodes.set_fsync(node, str(SLOW_FSYNC_US))
-            found += of_cluster(nodes, f"redraft, {size} nodes, {options.slow} slow", options)
+            found += bench_cluster(nodes, f"redraft, {size} nodes, {options.slow} slow", options)
         else:
-            found += of_cluster(nodes, f"redraft, {size} nodes, follower", options, follower=True)
+            found += bench_cluster(nodes, f"redraft, {size} nodes, follower", options, follower=True)
     if not options.slow:
         server = Server(base / "alone").wait_ready()
         try:
@@ -219,22 +221,22 @@ def of_systems(base: Path, options: argparse.Namespace) -> list[Measured]:
         finally:
             redis.stop()
     if options.others:
-        found += of_etcd(base)
-        found += of_pysyncobj(base, options.pysyncobj)
+        found += bench_etcd(base)
+        found += bench_pysyncobj(base, options.pysyncobj)
     return found
 
 
-def of_etcd(base: Path) -> list[Measured]:
+def bench_etcd(base: Path) -> list[Result]:
     """Benchmark a three-node etcd cluster with `etcdctl check perf`."""
     if not (shutil.which("etcd") and shutil.which("etcdctl")):
         print("etcd and etcdctl are not installed")
         return []
     peers, clients = [free_port() for _ in range(3)], [free_port() for _ in range(3)]
-    together = ",".join(f"e{n}=http://127.0.0.1:{port}" for n, port in enumerate(peers))
+    initial_cluster = ",".join(f"e{n}=http://127.0.0.1:{port}" for n, port in enumerate(peers))
     with ExitStack() as stack:
         for n in range(3):
             process = subprocess.Popen(
-                ["etcd", "--name", f"e{n}", "--data-dir", str(base / f"etcd{n}"), "--initial-cluster", together,
+                ["etcd", "--name", f"e{n}", "--data-dir", str(base / f"etcd{n}"), "--initial-cluster", initial_cluster,
                  "--initial-advertise-peer-urls", f"http://127.0.0.1:{peers[n]}",
                  "--listen-peer-urls", f"http://127.0.0.1:{peers[n]}",
                  "--listen-client-urls", f"http://127.0.0.1:{clients[n]}",
@@ -244,21 +246,21 @@ def of_etcd(base: Path) -> list[Measured]:
             stack.callback(process.wait)
             stack.callback(process.kill)
         time.sleep(3)
-        ends = ",".join(f"127.0.0.1:{port}" for port in clients)
+        endpoints = ",".join(f"127.0.0.1:{port}" for port in clients)
         done = subprocess.run(
-            ["etcdctl", "--endpoints", ends, "check", "perf", "--load", "xl"], capture_output=True, text=True,
+            ["etcdctl", "--endpoints", endpoints, "check", "perf", "--load", "xl"], capture_output=True, text=True,
             check=False, env={**os.environ, "ETCDCTL_API": "3"},
         )  # fmt: skip
     match = re.search(r"[Tt]hroughput[^0-9]*(\d+) writes/s", done.stdout)
     if match is None:
         print(f"etcdctl reported no throughput: {done.stdout}{done.stderr}")
         return []
-    found = Measured("etcd, 3 nodes, put", "set", 1, float(match[1]))
+    found = Result("etcd, 3 nodes, put", "set", 1, float(match[1]))
     print(f"{found.system:28} {found.requests:10,.0f}/s")
     return [found]
 
 
-def of_pysyncobj(base: Path, python: str) -> list[Measured]:
+def bench_pysyncobj(base: Path, python: str) -> list[Result]:
     """Benchmark a three-node PySyncObj cluster, whose journal is not fsynced."""
     if not python or subprocess.run([python, "-c", "import pysyncobj"], capture_output=True, check=False).returncode:
         print("PySyncObj is not installed")
@@ -272,15 +274,15 @@ def of_pysyncobj(base: Path, python: str) -> list[Measured]:
         for n, own in enumerate(places)
     ]  # fmt: skip
     time.sleep(14)
-    said = []
+    outputs = []
     for process in nodes:
         process.kill()
-        said.append(process.communicate()[0])
-    speeds = [float(text) for text in said if text.strip()]
+        outputs.append(process.communicate()[0])
+    speeds = [float(text) for text in outputs if text.strip()]
     if not speeds:
         print("PySyncObj did not elect a leader")
         return []
-    found = Measured("PySyncObj, 3 nodes, no fsync", "set", 1, speeds[0])
+    found = Result("PySyncObj, 3 nodes, no fsync", "set", 1, speeds[0])
     print(f"{found.system:28} set: {found.requests:10,.0f}/s")
     return [found]
 
@@ -308,7 +310,7 @@ def main(argv: list[str]) -> None:
     add_json_option(parser)
     options = parser.parse_args(argv)
     with temporary_directory() as name:
-        compare = of_processes if options.processes else of_shards if options.shards else of_systems
+        compare = bench_processes if options.processes else bench_shards if options.shards else bench_systems
         found = compare(Path(name), options)
     write_json(options.json, [each._asdict() for each in found])
     first = {(each.test, each.pipeline): each for each in reversed(found)}

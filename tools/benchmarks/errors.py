@@ -21,7 +21,7 @@ from benchmarks.common import (
 from redraft.shard.entry import pack
 from support.fleet import Fleet
 
-PLACES = {"one node": (1, 1), "a follower": (3, 2)}
+TARGETS = {"one node": (1, 1), "a follower": (3, 2)}
 """Cluster size and the id of the node that receives the commands."""
 
 
@@ -35,7 +35,7 @@ def inline(line: str) -> Callable[[int], bytes]:
     return lambda place: line.format(f"{place:06}").encode()
 
 
-FAST_PATHS = {
+BASELINES = {
     "GET": arrays("GET key:{}"),
     "SET": arrays("SET key:{} xxx"),
     "GET and STRLEN": arrays("GET key:{}", "STRLEN key:{}"),
@@ -68,10 +68,10 @@ SLOW_PATHS = {
     "NOAUTH, lines of `x`": ("GET", inline("x\n")),
 }
 """Baseline and generator for each test. NOAUTH clients are unauthenticated; MOVED clients request redirects."""
-TESTS = {**{name: (name, test) for name, test in FAST_PATHS.items()}, **SLOW_PATHS}
+TESTS = {**{name: (name, test) for name, test in BASELINES.items()}, **SLOW_PATHS}
 
 
-class Measured:
+class Target:
     """A cluster with a password, and clients of one of its nodes."""
 
     def __init__(self, size: int, node: int, clients: int, pipeline: int) -> None:
@@ -79,23 +79,25 @@ class Measured:
         fleet.elect()
         self._world = fleet[node]
         self._pipeline = pipeline
-        self._strangers = [self._world.connect() for _ in range(clients)]
-        self._known = [self._world.connect() for _ in range(clients)]
+        self._unauthenticated = [self._world.connect() for _ in range(clients)]
+        self._authenticated = [self._world.connect() for _ in range(clients)]
         self._redirected = [self._world.connect() for _ in range(clients)]
-        for client in self._known:
+        for client in self._authenticated:
             client.ask("AUTH secret")
         for client in self._redirected:
             client.ask("AUTH secret", "CLIENT REDIRECT moved")
-        self._known[0].ask(*(f"SET key:{place:06} xxx" for place in range(pipeline)))
+        self._authenticated[0].ask(*(f"SET key:{place:06} xxx" for place in range(pipeline)))
         fleet.settle()
-        for client in (*self._known, *self._redirected):
+        for client in (*self._authenticated, *self._redirected):
             assert set(client.replies()) == {b"OK"}
         for world in fleet.worlds.values():
             world._check = lambda: None  # type: ignore[method-assign]
 
     def command_ns(self, test: str) -> float:
         """Send one pipeline per client and return the CPU nanoseconds per command."""
-        clients = {"NOAUTH": self._strangers, "MOVED": self._redirected}.get(test.partition(",")[0], self._known)
+        clients = {"NOAUTH": self._unauthenticated, "MOVED": self._redirected}.get(
+            test.partition(",")[0], self._authenticated
+        )
         data = b"".join(map(TESTS[test][1], range(self._pipeline)))
         for client in clients:
             client.raw = b""
@@ -115,15 +117,15 @@ def main(argv: list[str]) -> None:
     parser.add_argument("--pipeline", type=int, default=300)
     parser.add_argument("--rounds", type=int, default=30)
     options = parser.parse_args(argv)
-    tests = [test for test in TESTS if test in FAST_PATHS or test.startswith(tuple(options.tests.split(",")))]
-    places = [Measured(size, node, options.clients, options.pipeline) for size, node in PLACES.values()]
+    tests = [test for test in TESTS if test in BASELINES or test.startswith(tuple(options.tests.split(",")))]
+    targets = [Target(size, node, options.clients, options.pipeline) for size, node in TARGETS.values()]
     times: dict[str, list[list[float]]] = {test: [] for test in tests}
     for _, test in product(range(options.rounds), tests):
-        times[test].append([place.command_ns(test) for place in places])
-    least = {test: [min(column) for column in zip(*rounds, strict=True)] for test, rounds in times.items()}
-    print("| pipeline | baseline |", *(f"{place}, µs | ratio |" for place in PLACES))
-    print("|---" * (2 + 2 * len(PLACES)) + "|")
-    for test, row in least.items():
+        times[test].append([place.command_ns(test) for place in targets])
+    best_ns = {test: [min(column) for column in zip(*rounds, strict=True)] for test, rounds in times.items()}
+    print("| pipeline | baseline |", *(f"{place}, µs | ratio |" for place in TARGETS))
+    print("|---" * (2 + 2 * len(TARGETS)) + "|")
+    for test, row in best_ns.items():
         fast = TESTS[test][0]
-        cells = [f"{ns / 1000:.1f} | {ns / fast_ns:.1f} |" for ns, fast_ns in zip(row, least[fast], strict=True)]
+        cells = [f"{ns / 1000:.1f} | {ns / fast_ns:.1f} |" for ns, fast_ns in zip(row, best_ns[fast], strict=True)]
         print(f"| {test} | {'' if fast == test else fast} |", *cells)

@@ -44,37 +44,37 @@ class Case(NamedTuple):
 
 def data(members: int) -> list[list[bytes]]:
     """Return the commands that create the data set."""
-    chance = random.Random(1)
+    rng = random.Random(1)
     numbers = [b"member:%d" % number for number in range(members)]
-    made: list[list[bytes]] = []
+    commands: list[list[bytes]] = []
 
     def add(*head: bytes, items: list[bytes], step: int = 1) -> None:
         for first in range(0, len(items), 1000 * step):
-            made.append([*head, *items[first : first + 1000 * step]])
+            commands.append([*head, *items[first : first + 1000 * step]])
 
     add(b"SADD", b"s1", items=numbers)
     add(b"SADD", b"s2", items=numbers[::2] + [b"other:%d" % number for number in range(members // 2)])
     add(b"SADD", b"ints", items=[b"%d" % number for number in range(members)])
-    add(b"RPUSH", b"l", items=[b"%d" % chance.randrange(members) for _ in range(members)])
+    add(b"RPUSH", b"l", items=[b"%d" % rng.randrange(members) for _ in range(members)])
     add(b"HSET", b"h", items=[word for each in numbers for word in (each, b"value")], step=2)
-    scores = [b"%.3f" % (chance.random() * members) for _ in numbers]
+    scores = [b"%.3f" % (rng.random() * members) for _ in numbers]
     add(b"ZADD", b"z1", items=[word for pair in zip(scores, numbers, strict=True) for word in pair], step=2)
-    scores = [b"%d" % chance.randrange(members) for _ in numbers]
+    scores = [b"%d" % rng.randrange(members) for _ in numbers]
     add(b"ZADD", b"z2", items=[word for pair in zip(scores, numbers, strict=True) for word in pair], step=2)
     add(b"ZADD", b"lex", items=[word for each in numbers for word in (b"0", each)], step=2)
-    places = [(b"%.5f" % chance.uniform(-10, 30), b"%.5f" % chance.uniform(35, 60)) for _ in numbers]
-    add(b"GEOADD", b"geo", items=[w for p, n in zip(places, numbers, strict=True) for w in (*p, n)], step=3)
+    coordinates = [(b"%.5f" % rng.uniform(-10, 30), b"%.5f" % rng.uniform(35, 60)) for _ in numbers]
+    add(b"GEOADD", b"geo", items=[w for p, n in zip(coordinates, numbers, strict=True) for w in (*p, n)], step=3)
     for first in range(0, members, 1000):
-        made.append([b"MSET", *(w for n in range(first, first + 1000) for w in (b"key:%d" % n, b"%d" % (n % 977)))])
+        commands.append([b"MSET", *(w for n in range(first, first + 1000) for w in (b"key:%d" % n, b"%d" % (n % 977)))])
     for each in range(members):
-        made.append([b"XADD", b"x", b"%d-1" % (each + 1), b"field", b"value"])
+        commands.append([b"XADD", b"x", b"%d-1" % (each + 1), b"field", b"value"])
     for name in (b"bits1", b"bits2"):
-        made.append([b"SET", name, chance.randbytes(4 << 20)])
+        commands.append([b"SET", name, rng.randbytes(4 << 20)])
     for name in (b"hll1", b"hll2", b"hll3"):
         add(b"PFADD", name, items=numbers[: members // 2])
     for name in (b"text1", b"text2"):
-        made.append([b"SET", name, bytes(chance.choices(b"abcdefgh", k=3000))])
-    return made
+        commands.append([b"SET", name, bytes(rng.choices(b"abcdefgh", k=3000))])
+    return commands
 
 
 def cases(members: int) -> list[Case]:
@@ -169,7 +169,7 @@ def probe(port: int, pipe: Pipe) -> None:
     pipe.send(longest)
 
 
-class Figure(NamedTuple):
+class Result(NamedTuple):
     """The result of one case on one server."""
 
     cpu_us: float
@@ -178,7 +178,7 @@ class Figure(NamedTuple):
     """Maximum PING latency of another client."""
 
 
-def measure(case: Case, port: int, pid: int, seconds: float) -> Figure:
+def measure(case: Case, port: int, pid: int, seconds: float) -> Result:
     """Repeat a command for `seconds` and return its cost."""
     client = Connection(port)
     reply = client(*case.words)
@@ -197,7 +197,7 @@ def measure(case: Case, port: int, pid: int, seconds: float) -> Figure:
     longest_ns = here.recv()
     other.join()
     client.close()
-    return Figure(used / runs * 1e6, longest_ns / 1e6)
+    return Result(used / runs * 1e6, longest_ns / 1e6)
 
 
 def load(port: int, members: int) -> None:
@@ -245,11 +245,11 @@ def main(argv: list[str]) -> None:
             for case in cases(options.members):
                 if not case.name.startswith(wanted):
                     continue
-                figures = {
+                results = {
                     name: measure(case, server.port, server.process.pid, options.seconds)
                     for name, server in servers.items()
                 }
-                ours, theirs = figures[REDRAFT], figures[REDIS]
+                ours, theirs = results[REDRAFT], results[REDIS]
                 ratio = ours.cpu_us / theirs.cpu_us
                 print(
                     f"{case.name:16}{theirs.cpu_us:10.0f} µs{ours.cpu_us:10.0f} µs{ratio:7.1f} ×"
@@ -257,7 +257,7 @@ def main(argv: list[str]) -> None:
                     flush=True,
                 )
                 found[case.name] = {
-                    "ratio": ratio, **{name: figure._asdict() for name, figure in figures.items()}
+                    "ratio": ratio, **{name: result._asdict() for name, result in results.items()}
                 }  # fmt: skip
                 if options.most and ratio > options.most:
                     above.append(case.name)

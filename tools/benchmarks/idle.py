@@ -42,15 +42,15 @@ from support.processes import Connection, Server
 from support.real_cluster import PATIENCE_SECONDS, RealCluster
 
 PARTS = ("one", "three", "shards")
-CALM_SECONDS = 13.0
+SETTLE_SECONDS = 13.0
 """The first shard and the metadata group quiesce ten seconds after a node's last command."""
-LOOK_SECONDS = 1.0
+POLL_SECONDS = 1.0
 """Interval between shard status polls; one poll costs about 50 ms with 1,000 shards."""
 WAKES = 100
 """Maximum number of quiesced shards to wake."""
 WAKE_PAUSE_SECONDS = 0.05
 
-Figures = dict[str, float]
+Results = dict[str, float]
 
 
 def resident_mb(pid: int) -> float:
@@ -58,27 +58,27 @@ def resident_mb(pid: int) -> float:
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE") / 1e6
 
 
-def idle_cost(name: str, servers: list[Server], options: argparse.Namespace) -> Figures:
+def idle_cost(name: str, servers: list[Server], options: argparse.Namespace) -> Results:
     """Leave the nodes idle and return their CPU and memory use."""
     time.sleep(options.calm)
-    pulses = {server.process.pid: children(server.process.pid) for server in servers}
-    before = {pid: cpu_seconds(pid) for node, own in pulses.items() for pid in (node, *own)}
+    keepalives = {server.process.pid: children(server.process.pid) for server in servers}
+    before = {pid: cpu_seconds(pid) for node, own in keepalives.items() for pid in (node, *own)}
     began = time.monotonic()
     time.sleep(options.seconds)
     percent = {pid: 100 * (cpu_seconds(pid) - used) / (time.monotonic() - began) for pid, used in before.items()}
     return {
-        f"{name}_cpu_percent": max(percent[node] for node in pulses),
-        f"{name}_least_cpu_percent": min(percent[node] for node in pulses),
-        f"{name}_pulse_cpu_percent": max(sum(percent[pid] for pid in own) for own in pulses.values()),
-        f"{name}_mb": max(map(resident_mb, pulses)),
-        f"{name}_pulse_mb": max(sum(map(resident_mb, own)) for own in pulses.values()),
+        f"{name}_cpu_percent": max(percent[node] for node in keepalives),
+        f"{name}_least_cpu_percent": min(percent[node] for node in keepalives),
+        f"{name}_pulse_cpu_percent": max(sum(percent[pid] for pid in own) for own in keepalives.values()),
+        f"{name}_mb": max(map(resident_mb, keepalives)),
+        f"{name}_pulse_mb": max(sum(map(resident_mb, own)) for own in keepalives.values()),
     }
 
 
 def keys_of(shards: int) -> list[bytes]:
     """Return one key per shard, from the middle of its slot range."""
     by_slot = slot_tags()
-    return [by_slot[(2 * place + 1) * SLOT_COUNT // (2 * shards)].encode() for place in range(shards)]
+    return [by_slot[(2 * index + 1) * SLOT_COUNT // (2 * shards)].encode() for index in range(shards)]
 
 
 def write(connection: Connection, key: bytes) -> None:
@@ -89,28 +89,28 @@ def write(connection: Connection, key: bytes) -> None:
             sys.exit(f"SET failed: {reply}")
 
 
-def wait_for(look: Callable[[], bool], what: str) -> None:
+def wait_for(condition: Callable[[], bool], what: str) -> None:
     """Poll until the condition holds; exit on timeout."""
     deadline = time.monotonic() + PATIENCE_SECONDS
-    while not look():
+    while not condition():
         if time.monotonic() > deadline:
             sys.exit(f"timed out after {PATIENCE_SECONDS} s waiting until {what}")
-        time.sleep(LOOK_SECONDS)
+        time.sleep(POLL_SECONDS)
 
 
-def is_spread(cluster: RealCluster) -> bool:
+def leaders_balanced(cluster: RealCluster) -> bool:
     """Return whether leaders are evenly distributed over the nodes."""
     led = Counter(cluster.leaders(1))
     return not led[0] and max(led.values()) - min(led[node] for node in cluster.ports) <= 1
 
 
-def all_rest(cluster: RealCluster) -> bool:
+def all_quiesced(cluster: RealCluster) -> bool:
     """Return whether all shards are quiesced except the first, which INFO wakes."""
-    told = (cluster.info(node, "shards") for node in cluster.ports)
-    return all(each["shards_at_rest"] >= each["shards"] - 1 for each in told)
+    infos = (cluster.info(node, "shards") for node in cluster.ports)
+    return all(each["shards_at_rest"] >= each["shards"] - 1 for each in infos)
 
 
-def wakes(cluster: RealCluster, keys: list[bytes]) -> Figures:
+def measure_wakeup(cluster: RealCluster, keys: list[bytes]) -> Results:
     """Measure write latency to quiesced shards through one node, which leads a third of them."""
     took_ms = []
     with closing(Connection(cluster.ports[1])) as connection:
@@ -122,7 +122,7 @@ def wakes(cluster: RealCluster, keys: list[bytes]) -> Figures:
     return {"wake_median_ms": statistics.median(took_ms), "wake_max_ms": max(took_ms)}
 
 
-def death(cluster: RealCluster, keys: list[bytes], *, is_silent: bool) -> Figures:
+def measure_failover(cluster: RealCluster, keys: list[bytes], *, is_silent: bool) -> Results:
     """Fail the node that leads the most shards and time their recovery, with one writing client per shard."""
     leaders = cluster.leaders(1)
     victim = max(cluster.ports, key=leaders.count)
@@ -150,19 +150,21 @@ def death(cluster: RealCluster, keys: list[bytes], *, is_silent: bool) -> Figure
     moved = sum(victim != leader != now for leader, now in zip(leaders, after, strict=True))
     return {
         "shards_of_the_dead": len(led),
-        "all_led_again_s": (max(last_led(cluster.servers[node], node) for node in others) - died).total_seconds(),
+        "all_led_again_s": (
+            max(last_elected_at(cluster.servers[node], node) for node in others) - died
+        ).total_seconds(),
         "all_serve_again_s": took,
         "other_shards_with_a_new_leader": moved,
     }
 
 
-def last_led(server: Server, node: int) -> datetime:
+def last_elected_at(server: Server, node: int) -> datetime:
     """Return when a node last became a shard leader. Reads its log, because polling would slow it down."""
     times = re.findall(rf":M (.+) \* shard \d+: node {node} leads \(", server.output)
     return datetime.strptime(times[-1], "%d %b %Y %H:%M:%S.%f") if times else datetime.min
 
 
-def one(directory: Path, options: argparse.Namespace) -> Figures:
+def bench_single_node(directory: Path, options: argparse.Namespace) -> Results:
     """Measure a single node."""
     server = Server(directory)
     try:
@@ -173,7 +175,7 @@ def one(directory: Path, options: argparse.Namespace) -> Figures:
         server.kill()
 
 
-def three(directory: Path, options: argparse.Namespace) -> Figures:
+def bench_three_nodes(directory: Path, options: argparse.Namespace) -> Results:
     """Measure three nodes with one shard."""
     cluster = RealCluster(directory)
     try:
@@ -183,7 +185,7 @@ def three(directory: Path, options: argparse.Namespace) -> Figures:
         cluster.stop()
 
 
-def shards(directory: Path, options: argparse.Namespace) -> Figures:
+def shards(directory: Path, options: argparse.Namespace) -> Results:
     """Measure three nodes with many shards."""
     cluster, keys, began = RealCluster(directory), keys_of(options.shards), time.monotonic()
     try:
@@ -191,18 +193,20 @@ def shards(directory: Path, options: argparse.Namespace) -> Figures:
         with ThreadPoolExecutor() as threads:
             list(threads.map(lambda node: cluster.start(node, *words), cluster.ports))
         wait_for(cluster.is_settled, "all shards have a leader")
-        figures = {"shards": options.shards, "founded_s": time.monotonic() - began}
+        results = {"shards": options.shards, "founded_s": time.monotonic() - began}
         with closing(Connection(cluster.ports[1])) as connection:
             replies = connection.pipeline([(b"SET", key, b"value") for key in keys])
             for key, reply in zip(keys, replies, strict=True):
                 if reply != b"OK":
                     write(connection, key)
         cluster.ask(1, "REDRAFT", "BALANCE-LEADERS")
-        wait_for(lambda: is_spread(cluster) and all_rest(cluster), "leaders are balanced and shards are quiesced")
-        figures |= idle_cost("many_shards", [*cluster.servers.values()], options)
-        figures |= wakes(cluster, keys)
-        wait_for(lambda: all_rest(cluster), "shards are quiesced again")
-        return figures | death(cluster, keys, is_silent=options.silent)
+        wait_for(
+            lambda: leaders_balanced(cluster) and all_quiesced(cluster), "leaders are balanced and shards are quiesced"
+        )
+        results |= idle_cost("many_shards", [*cluster.servers.values()], options)
+        results |= measure_wakeup(cluster, keys)
+        wait_for(lambda: all_quiesced(cluster), "shards are quiesced again")
+        return results | measure_failover(cluster, keys, is_silent=options.silent)
     finally:
         cluster.stop()
 
@@ -218,7 +222,7 @@ def main(argv: list[str]) -> None:
         "--seconds", type=float, default=20, help=("duration of the CPU measurement (default %(default)s)")
     )
     parser.add_argument(
-        "--calm", type=float, default=CALM_SECONDS, help=("seconds to wait before measuring (default %(default)s)")
+        "--calm", type=float, default=SETTLE_SECONDS, help=("seconds to wait before measuring (default %(default)s)")
     )
     parser.add_argument("--silent", action="store_true", help="fail the node with SIGSTOP instead of SIGKILL")
     add_directory_option(parser)
@@ -226,12 +230,12 @@ def main(argv: list[str]) -> None:
     options = parser.parse_args(argv)
     if options.shards < 2:
         parser.error("--shards must be at least 2")
-    figures: Figures = {}
-    for part, measure in zip(PARTS, (one, three, shards), strict=True):
+    results: Results = {}
+    for part, measure in zip(PARTS, (bench_single_node, bench_three_nodes, shards), strict=True):
         if part in (options.only or PARTS):
             with temporary_directory(options.directory) as name:
                 found = measure(Path(name), options)
-            for title, figure in found.items():
-                print(f"{title.replace('_', ' '):<34}{figure:>10.2f}", flush=True)
-            figures |= found
-    write_json(options.json, figures)
+            for title, value in found.items():
+                print(f"{title.replace('_', ' '):<34}{value:>10.2f}", flush=True)
+            results |= found
+    write_json(options.json, results)

@@ -31,7 +31,7 @@ from benchmarks.common import (
 from redraft.storage.log_store import measure_fsync_us
 from support.processes import Connection, RedisServer, Server
 
-TURN = 100
+BURST_SIZE = 100
 """Consecutive calls of one command on one system."""
 COMMANDS = {"PING": (b"PING",), "SET": (b"SET", b"key", b"value"), "GET": (b"GET", b"key")}
 REDIS = "Redis, AOF always"
@@ -46,12 +46,12 @@ def systems(base: Path, size: int, stack: ExitStack) -> dict[str, Connection]:
     leader = nodes.wait_for_leader()
     nodes.wait_for_agreement()
     follower = next(node for node in nodes.ids if node != leader)
-    alone = Server(base / "alone").wait_ready()
-    stack.callback(alone.kill)
+    single_node = Server(base / "alone").wait_ready()
+    stack.callback(single_node.kill)
     found = {
         f"redraft, {size} nodes, leader": Connection(nodes.places[leader][1], nodes.places[leader][0]),
         f"redraft, {size} nodes, follower": Connection(nodes.places[follower][1], nodes.places[follower][0]),
-        "redraft, 1 node": Connection(alone.port),
+        "redraft, 1 node": Connection(single_node.port),
     }
     if shutil.which("redis-server"):
         redis = RedisServer(base / "redis", "--appendonly", "yes", "--appendfsync", "always")
@@ -68,7 +68,7 @@ def measure(connections: dict[str, Connection], seconds: float) -> dict[tuple[st
         for system, connection in connections.items():
             for name, command in COMMANDS.items():
                 times = took[system, name]
-                for _ in range(TURN):
+                for _ in range(BURST_SIZE):
                     began = time.perf_counter_ns()
                     reply = connection(*command)
                     times.append((time.perf_counter_ns() - began) / 1000)

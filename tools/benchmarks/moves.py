@@ -61,11 +61,11 @@ PIPELINE = 500
 WARM_SECONDS = 3.0
 IDLE_CORES = 0.4
 """Total CPU use below which the cluster counts as idle; background key sorting continues for minutes."""
-CALM_ROUNDS = 2
+BASELINE_ROUNDS = 2
 """Baseline rounds before the large migration, and again after it."""
 
 
-class Done(NamedTuple):
+class Sample(NamedTuple):
     """A completed request."""
 
     is_moved: bool
@@ -81,27 +81,27 @@ class Request(NamedTuple):
     began: float
 
 
-class Clients(threading.Thread):
+class LoadGenerator(threading.Thread):
     """A load generator with `count` unpipelined clients and a fixed total request rate (0 for unlimited)."""
 
     def __init__(
-        self, ports: list[int], count: int, a_second: float, value: bytes, names: dict[int, str],
+        self, ports: list[int], count: int, rate: float, value: bytes, names: dict[int, str],
         owners: dict[int, int] | None = None,
     ) -> None:  # fmt: skip
         """If `owners` (slot to port) is given, clients route by slot and follow redirects."""
         super().__init__(daemon=True)
         self._ports = ports
         self._count = count
-        self._a_second = a_second
+        self._rate = rate
         self._value = value
         self._names = names
         self._owners = owners
         each = count if owners else -(-count // len(ports))
         self._free = {port: [Connection(port) for _ in range(each)] for port in ports}
-        self._asked: dict[int, tuple[Connection, int, Request, bool]] = {}
+        self._in_flight: dict[int, tuple[Connection, int, Request, bool]] = {}
         self._poll = select.poll()
         self._is_stopped = False
-        self.done: list[Done] = []
+        self.done: list[Sample] = []
         self.errors: Counter[str] = Counter()
         """Number of retried requests, by error prefix."""
         self.start()
@@ -110,30 +110,30 @@ class Clients(threading.Thread):
         random, due = Random(1), time.perf_counter()
         while not self._is_stopped:
             now = time.perf_counter()
-            while len(self._asked) < self._count and due <= now:
+            while len(self._in_flight) < self._count and due <= now:
                 slot = random.randrange(SLOT_COUNT)
                 key = f"{{{self._names[slot]}}}:{random.randrange(8)}".encode()
                 words = (b"SET", key, self._value) if random.random() < 0.5 else (b"GET", key)
                 port = self._owners[slot] if self._owners else max(self._ports, key=lambda port: len(self._free[port]))
-                self._ask(port, Request(words, slot, due if self._a_second else now))
-                due = due + 1 / self._a_second if self._a_second else now
-            for descriptor, _ in self._poll.poll(1 if len(self._asked) < self._count else 100):
-                self._answered(descriptor)
+                self._send(port, Request(words, slot, due if self._rate else now))
+                due = due + 1 / self._rate if self._rate else now
+            for descriptor, _ in self._poll.poll(1 if len(self._in_flight) < self._count else 100):
+                self._on_reply(descriptor)
 
-    def _ask(self, port: int, request: Request, *, is_asking: bool = False) -> None:
+    def _send(self, port: int, request: Request, *, is_asking: bool = False) -> None:
         connection = self._free[port].pop()
         asking = hiredis.pack_command((b"ASKING",)) if is_asking else b""
         connection.send(asking + hiredis.pack_command(request.words))
-        self._asked[connection._socket.fileno()] = connection, port, request, is_asking
+        self._in_flight[connection._socket.fileno()] = connection, port, request, is_asking
         self._poll.register(connection._socket.fileno(), select.POLLIN)
 
-    def _answered(self, descriptor: int) -> None:
-        connection, port, request, was_asking = self._asked.pop(descriptor)
+    def _on_reply(self, descriptor: int) -> None:
+        connection, port, request, was_asking = self._in_flight.pop(descriptor)
         self._poll.unregister(descriptor)
         reply = [connection.read() for _ in range(1 + was_asking)][-1]
         self._free[port].append(connection)
         if not isinstance(reply, Exception):
-            self.done.append(Done(request.slot in MOVED, (time.perf_counter() - request.began) * 1000))
+            self.done.append(Sample(request.slot in MOVED, (time.perf_counter() - request.began) * 1000))
             return
         kind, *where = str(reply).split()
         if self._owners is None or kind not in ("MOVED", "ASK", "TRYAGAIN"):
@@ -143,23 +143,23 @@ class Clients(threading.Thread):
             port = int(where[1].rpartition(":")[2])
         if kind == "MOVED":
             self._owners[request.slot] = port
-        self._ask(port, request, is_asking=kind == "ASK")
+        self._send(port, request, is_asking=kind == "ASK")
 
-    def stop(self) -> list[Done]:
+    def stop(self) -> list[Sample]:
         """Stop the load and return the completed requests."""
         self._is_stopped = True
         self.join()
         free = (each for connections in self._free.values() for each in connections)
-        for each in [*free, *(connection for connection, *_ in self._asked.values())]:
+        for each in [*free, *(connection for connection, *_ in self._in_flight.values())]:
             each.close()
         return self.done
 
 
-Load = Callable[[float], Clients]
+Load = Callable[[float], LoadGenerator]
 """Starts a load generator at the given requests per second."""
 
 
-def for_a_while(clients: Clients) -> list[Done]:
+def sample_load(clients: LoadGenerator) -> list[Sample]:
     """Run the load for `WARM_SECONDS` and return the completed requests."""
     time.sleep(WARM_SECONDS)
     return clients.stop()
@@ -174,7 +174,7 @@ def fill(port: int, names: dict[int, str], slots: range, value: bytes, count: in
         connection.pipeline([(b"SET", key.encode(), value) for key in keys])
 
 
-def to_and_fro(port: int, times: int) -> list[dict[str, int]]:
+def migrate_repeatedly(port: int, times: int) -> list[dict[str, int]]:
     """Migrate the slots back and forth and return the cluster's report for each migration."""
     found = []
     with NodeClient(f"127.0.0.1:{port}") as node:
@@ -183,7 +183,9 @@ def to_and_fro(port: int, times: int) -> list[dict[str, int]]:
     return found
 
 
-def beside_redis(directory: Path, moves: int, a_second: float, value: bytes, names: dict[int, str]) -> dict[str, float]:
+def bench_redis_cluster(
+    directory: Path, moves: int, rate: float, value: bytes, names: dict[int, str]
+) -> dict[str, float]:
     """Run the same migrations on Redis Cluster with redis-cli, at the same request rate."""
     cluster = RedisCluster(directory)
     try:
@@ -191,7 +193,7 @@ def beside_redis(directory: Path, moves: int, a_second: float, value: bytes, nam
         for port in cluster.ports:
             slots = [slot for slot, owner in owners.items() if owner == port]
             fill(port, names, range(slots[0], slots[-1] + 1), value, 8 * len(slots))
-        clients, took = Clients(cluster.ports, CLIENTS, a_second, value, names, owners), []
+        clients, took = LoadGenerator(cluster.ports, CLIENTS, rate, value, names, owners), []
         for number in range(moves):
             began = time.monotonic()
             cluster.reshard(number % 2, 1 - number % 2, len(MOVED))
@@ -210,7 +212,7 @@ def beside_redis(directory: Path, moves: int, a_second: float, value: bytes, nam
     }
 
 
-def may_move(port: int) -> bool:
+def can_migrate(port: int) -> bool:
     """Return whether the cluster's feature level allows slot migration yet."""
     with NodeClient(f"127.0.0.1:{port}") as node:
         try:
@@ -220,11 +222,11 @@ def may_move(port: int) -> bool:
     return True
 
 
-def small_moves(ports: list[int], loaded: Load, half: float, times: int) -> dict[str, float]:
-    """Measure `times` migrations under a load of `half` requests per second."""
-    before = [each.took_ms for each in for_a_while(loaded(half))]
-    busy, began = loaded(half), time.monotonic()
-    moves = to_and_fro(ports[0], times)
+def small_moves(ports: list[int], start_load: Load, half_rate: float, times: int) -> dict[str, float]:
+    """Measure `times` migrations under a load of `half_rate` requests per second."""
+    before = [each.took_ms for each in sample_load(start_load(half_rate))]
+    busy, began = start_load(half_rate), time.monotonic()
+    moves = migrate_repeatedly(ports[0], times)
     seconds = time.monotonic() - began
     during = busy.stop()
     pauses = [each["pause-us"] / 1000 for each in moves]
@@ -245,7 +247,7 @@ def small_moves(ports: list[int], loaded: Load, half: float, times: int) -> dict
     }
 
 
-def move_away(port: int) -> dict[str, int]:
+def migrate_once(port: int) -> dict[str, int]:
     """Migrate the slots to the other shard."""
     with NodeClient(f"127.0.0.1:{port}") as node:
         for shard in (1, 2):
@@ -277,42 +279,42 @@ def received(cluster: RealCluster) -> int:
     return sum(cluster.info(node, "stats")["total_net_input_bytes"] for node in cluster.ports)
 
 
-def large_moves(cluster: RealCluster, loaded: Load, half: float, megabytes: int) -> dict[str, float]:
+def large_moves(cluster: RealCluster, start_load: Load, half_rate: float, megabytes: int) -> dict[str, float]:
     """Migrate `megabytes` of data without load, then back under load."""
     port = cluster.ports[1]
     fill_large(port, megabytes)
 
-    def others(a_second: float) -> list[float]:
-        return [each.took_ms for each in for_a_while(loaded(a_second)) if not each.is_moved]
+    def others(rate: float) -> list[float]:
+        return [each.took_ms for each in sample_load(start_load(rate)) if not each.is_moved]
 
     wait_until_idle(cluster)
-    before, copied = received(cluster), move_away(port)
+    before, copied = received(cluster), migrate_once(port)
     sent = received(cluster) - before
     wait_until_idle(cluster)
-    calm = [(others(half), others(0)) for _ in range(CALM_ROUNDS)]
+    baseline = [(others(half_rate), others(0)) for _ in range(BASELINE_ROUNDS)]
     with ThreadPoolExecutor(1) as thread:
-        moving, during = thread.submit(move_away, port), []
+        moving, during = thread.submit(migrate_once, port), []
         while not moving.done():
-            during.append((others(half), others(0)))
+            during.append((others(half_rate), others(0)))
     during = during[:-1] or during  # the migration finished during the last round
     wait_until_idle(cluster)
-    calm += [(others(half), others(0)) for _ in range(CALM_ROUNDS)]
-    figures = {
+    baseline += [(others(half_rate), others(0)) for _ in range(BASELINE_ROUNDS)]
+    results = {
         "copy_mb_a_second": copied["bytes"] / 1000 / copied["milliseconds"],
         "copy_mb_between_nodes": sent / 1e6,
         "loaded_copy_mb_a_second": moving.result()["bytes"] / 1000 / moving.result()["milliseconds"],
         "loaded_copy_pause_ms": moving.result()["pause-us"] / 1000,
     }
-    for name, rounds in (("calm", calm), ("copying", during)):
-        figures[f"others_{name}_p50_ms"] = statistics.median(percentile(each, 0.5) for each, _ in rounds)
-        figures[f"others_{name}_p99_ms"] = statistics.median(percentile(each, 0.99) for each, _ in rounds)
-        figures[f"others_{name}_most_a_second"] = statistics.median(len(each) for _, each in rounds) / WARM_SECONDS
-    return figures
+    for name, rounds in (("calm", baseline), ("copying", during)):
+        results[f"others_{name}_p50_ms"] = statistics.median(percentile(each, 0.5) for each, _ in rounds)
+        results[f"others_{name}_p99_ms"] = statistics.median(percentile(each, 0.99) for each, _ in rounds)
+        results[f"others_{name}_most_a_second"] = statistics.median(len(each) for _, each in rounds) / WARM_SECONDS
+    return results
 
 
 @contextmanager
-def pinging(cluster: RealCluster, figures: dict[str, float], name: str) -> Iterator[None]:
-    """PING all nodes while the block runs and record the maximum latency in `figures`."""
+def pinging(cluster: RealCluster, results: dict[str, float], name: str) -> Iterator[None]:
+    """PING all nodes while the block runs and record the maximum latency in `results`."""
     is_over = threading.Event()
 
     def longest_wait_ms(port: int) -> float:
@@ -323,7 +325,7 @@ def pinging(cluster: RealCluster, figures: dict[str, float], name: str) -> Itera
             longest = max(longest, time.perf_counter() - began)
         return longest * 1000
 
-    def longest_nap_ms() -> float:
+    def max_stall_ms() -> float:
         """Measure the longest 2 ms sleep, which reveals stalls of the whole (virtual) machine."""
         longest, woke = 0.0, time.perf_counter()
         while not is_over.wait(0.002):
@@ -332,13 +334,13 @@ def pinging(cluster: RealCluster, figures: dict[str, float], name: str) -> Itera
         return longest * 1000
 
     with ThreadPoolExecutor(len(cluster.ports) + 1) as threads:
-        waits, nap = threads.map(longest_wait_ms, cluster.ports.values()), threads.submit(longest_nap_ms)
+        waits, stall = threads.map(longest_wait_ms, cluster.ports.values()), threads.submit(max_stall_ms)
         try:
             yield
         finally:
             is_over.set()
-        figures[f"{name}_longest_ping_ms"] = max(waits)
-        figures[f"{name}_longest_nap_of_2_ms"] = nap.result()
+        results[f"{name}_longest_ping_ms"] = max(waits)
+        results[f"{name}_longest_nap_of_2_ms"] = stall.result()
 
 
 def large_key(cluster: RealCluster, tag: str, fields: int) -> dict[str, float]:
@@ -348,25 +350,25 @@ def large_key(cluster: RealCluster, tag: str, fields: int) -> dict[str, float]:
         pairs = [word for n in range(first, min(fields, first + 10_000)) for word in (b"field:%d" % n, b"%d" % n)]
         connection.pipeline([(b"HSET", key, *pairs)])
     wait_until_idle(cluster)
-    figures: dict[str, float] = {}
-    with pinging(cluster, figures, "hash"):
-        figures["hash_move_s"] = move_away(cluster.ports[1])["milliseconds"] / 1000
+    results: dict[str, float] = {}
+    with pinging(cluster, results, "hash"):
+        results["hash_move_s"] = migrate_once(cluster.ports[1])["milliseconds"] / 1000
         time.sleep(WARM_SECONDS)
-    return figures
+    return results
 
 
 def split_and_merge(cluster: RealCluster, megabytes: int) -> dict[str, float]:
     """Split a shard holding `megabytes` of data in half, then merge the halves."""
-    figures: dict[str, float] = {}
+    results: dict[str, float] = {}
 
     def measure(name: str, change: Callable[[], list[dict[str, int]]]) -> dict[str, int]:
         wait_until_idle(cluster)
-        with pinging(cluster, figures, name):
+        with pinging(cluster, results, name):
             before, (done,) = received(cluster), change()
-            figures[f"{name}_mb"] = done["bytes"] / 1e6
-            figures[f"{name}_s"] = done["milliseconds"] / 1000
-            figures[f"{name}_pause_ms"] = done["pause-us"] / 1000
-            figures[f"{name}_mb_between_nodes"] = (received(cluster) - before) / 1e6
+            results[f"{name}_mb"] = done["bytes"] / 1e6
+            results[f"{name}_s"] = done["milliseconds"] / 1000
+            results[f"{name}_pause_ms"] = done["pause-us"] / 1000
+            results[f"{name}_mb_between_nodes"] = (received(cluster) - before) / 1e6
             eventually(lambda: not any(map(is_flushing, cluster.ports)))
             wait_until_idle(cluster)
         return done
@@ -379,7 +381,7 @@ def split_and_merge(cluster: RealCluster, megabytes: int) -> dict[str, float]:
         fill_large(cluster.ports[1], megabytes)
         new = measure("split", lambda: split(node, 1, "AT", str(MOVED[len(MOVED) // 2])))["to"]
         measure("merge", lambda: require_completed(wait(node, node("REDRAFT", "MERGE", "1", str(new)))))
-    return figures
+    return results
 
 
 def main(argv: list[str]) -> None:
@@ -400,26 +402,26 @@ def main(argv: list[str]) -> None:
         for node in cluster.ports:
             cluster.start(node, "--initial-shards", "2", "--flush-dirty-keys", "500000")
         ports = [*cluster.ports.values()]
-        eventually(lambda: may_move(ports[0]))
+        eventually(lambda: can_migrate(ports[0]))
         fill(ports[0], names, range(SLOT_COUNT), value, 8 * SLOT_COUNT)
 
-        def loaded(a_second: float) -> Clients:
-            return Clients(ports, CLIENTS, a_second, value, names)
+        def start_load(rate: float) -> LoadGenerator:
+            return LoadGenerator(ports, CLIENTS, rate, value, names)
 
-        half = len(for_a_while(loaded(0))) / WARM_SECONDS / 2
-        figures = {"commands_a_second": half}
+        half_rate = len(sample_load(start_load(0))) / WARM_SECONDS / 2
+        results = {"commands_a_second": half_rate}
         if options.moves:
-            figures |= small_moves(ports, loaded, half, options.moves)
+            results |= small_moves(ports, start_load, half_rate, options.moves)
         if options.fields:
-            figures |= large_key(cluster, names[0], options.fields)
+            results |= large_key(cluster, names[0], options.fields)
             cluster.ask(1, "UNLINK", f"{{{names[0]}}}:hash")
         if options.copy_mb:
-            figures |= large_moves(cluster, loaded, half, options.copy_mb)
+            results |= large_moves(cluster, start_load, half_rate, options.copy_mb)
         if options.split_mb:
-            figures |= split_and_merge(cluster, options.split_mb)
+            results |= split_and_merge(cluster, options.split_mb)
         cluster.stop()
         if options.redis:
-            figures |= beside_redis(Path(name), options.redis, half, value, names)
-    for title, figure in figures.items():
-        print(f"{title.replace('_', ' '):<34}{figure:>10.1f}")
-    write_json(options.json, figures)
+            results |= bench_redis_cluster(Path(name), options.redis, half_rate, value, names)
+    for title, measurement in results.items():
+        print(f"{title.replace('_', ' '):<34}{measurement:>10.1f}")
+    write_json(options.json, results)

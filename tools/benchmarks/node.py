@@ -68,7 +68,7 @@ REDIS_ARGUMENTS = {
     AOF: ["--appendonly", "yes", "--appendfsync", "always", "--save", ""],
     MEMORY: ["--appendonly", "no", "--save", ""],
 }
-REMINDER = "ratios compare medians from the same run"
+RATIO_NOTE = "ratios compare medians from the same run"
 
 
 class BenchError(Exception):
@@ -136,15 +136,15 @@ class Server:
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=ROOT, start_new_session=True
             )
         while True:
-            answers, took = self._answers(), time.perf_counter() - began
+            answers, took = self._responds_to_ping(), time.perf_counter() - began
             # Check after PING: if the port was already taken, the reply came from another process.
-            if self.ended() or took > START_SECONDS:
+            if self.has_exited() or took > START_SECONDS:
                 raise BenchError(f"{self.name} did not start")
             if answers:
                 return took
             time.sleep(0.002)
 
-    def _answers(self) -> bool:
+    def _responds_to_ping(self) -> bool:
         if not self.port:
             match = READY.search(self.log.read_bytes())
             if match is None:
@@ -162,7 +162,7 @@ class Server:
         assert self.process is not None
         return self.process.pid
 
-    def ended(self) -> bool:
+    def has_exited(self) -> bool:
         """Return whether the process has exited or was never started."""
         return self.process is None or self.process.poll() is not None
 
@@ -199,14 +199,14 @@ class Server:
 
 
 @contextlib.contextmanager
-def servers_in(parent: str | None, names: list[str], arguments: list[str]) -> Iterator[list[Server]]:
+def temporary_servers(parent: str | None, names: list[str], arguments: list[str]) -> Iterator[list[Server]]:
     """Yield servers that are ready to start; kill them and remove their directories on exit."""
     with tempfile.TemporaryDirectory(prefix="redraft-bench-", dir=parent, ignore_cleanup_errors=True) as base:
         servers = [Server(name, Path(base), REDIS_ARGUMENTS.get(name, arguments)) for name in names]
         try:
             yield servers
         except (BenchError, OSError) as error:
-            tails = [f"{s.name} exited; end of its log:\n{s.tail()}" for s in servers if s.process and s.ended()]
+            tails = [f"{s.name} exited; end of its log:\n{s.tail()}" for s in servers if s.process and s.has_exited()]
             raise BenchError("\n".join([str(error), *tails])) from error
         finally:
             # A second Ctrl-C must not leave a server behind.
@@ -246,7 +246,7 @@ def benchmark(server: Server, test: str, pipeline: int, number: int, options: ar
                 with contextlib.suppress(subprocess.TimeoutExpired):
                     process.wait(0.25)
                 # redis-benchmark retries forever if the server has exited.
-                if server.ended() or time.monotonic() - began > RUN_SECONDS:
+                if server.has_exited() or time.monotonic() - began > RUN_SECONDS:
                     raise BenchError(f"{server.name} exited or hung during {test} at pipeline depth {pipeline}")
         finally:
             process.kill()
@@ -257,8 +257,8 @@ def benchmark(server: Server, test: str, pipeline: int, number: int, options: ar
     errors = [line for line in lines if not line.startswith(('"', "WARNING: Could not fetch server CONFIG"))]
     rows = list(csv.DictReader(line for line in lines if line.startswith('"')))
     if process.returncode or errors or not rows or "p99_latency_ms" not in rows[-1]:
-        said = "; ".join(errors) or "no results (redis-benchmark 6.2 or later is required)"
-        raise BenchError(f"redis-benchmark -t {test} against {server.name} failed: {said}")
+        details = "; ".join(errors) or "no results (redis-benchmark 6.2 or later is required)"
+        raise BenchError(f"redis-benchmark -t {test} against {server.name} failed: {details}")
     row = rows[-1]
     # The LRANGE tests first fill the list with LPUSH, whose CPU time cannot be separated.
     cpu_us = cpu * 1e6 / requests if len(rows) == 1 else None
@@ -298,7 +298,7 @@ class Cell:
 def compare(options: argparse.Namespace, names: list[str]) -> dict[str, object]:
     """Run every test, print the table and return the results."""
     cells = [Cell(test, pipeline) for test in options.tests for pipeline in options.pipelines]
-    with servers_in(options.directory, names, options.server_arg) as servers:
+    with temporary_servers(options.directory, names, options.server_arg) as servers:
         for server in servers:
             server.start()
         loaded = False
@@ -349,18 +349,18 @@ def plot(cells: list[Cell], names: list[str], path: Path) -> None:
     width = 0.8 / len(names)
     for panel, depth in zip(panels[0], depths, strict=True):
         shown = [cell for cell in cells if cell.pipeline == depth]
-        for place, name in enumerate(names):
+        for index, name in enumerate(names):
             medians = [cell.median(name).requests_per_s for cell in shown]
             rounds = [[run.requests_per_s for run in cell.of(name)] for cell in shown]
             errors = [[m - min(r) for m, r in zip(medians, rounds, strict=True)],
                       [max(r) - m for m, r in zip(medians, rounds, strict=True)]]  # fmt: skip
-            at = [number + (place - (len(names) - 1) / 2) * width for number in range(len(shown))]
+            at = [number + (index - (len(names) - 1) / 2) * width for number in range(len(shown))]
             panel.bar(at, medians, width, yerr=errors, capsize=2, label=name)
         panel.set_xticks(range(len(shown)), [cell.test.upper() for cell in shown])
         panel.set_title(f"pipeline {depth}")
         panel.yaxis.set_major_formatter("{x:,.0f}")
     panels[0][0].set_ylabel("requests/s")
-    figure.suptitle(f"redis-benchmark: median and range of the rounds; {REMINDER}", fontsize=10)
+    figure.suptitle(f"redis-benchmark: median and range of the rounds; {RATIO_NOTE}", fontsize=10)
     figure.tight_layout(rect=(0, 0.06, 1, 1))
     figure.legend(*panels[0][0].get_legend_handles_labels(), loc="lower center", ncols=len(names))
     figure.savefig(path, dpi=120)
@@ -390,12 +390,12 @@ def memory(options: argparse.Namespace) -> dict[str, object]:
     """Load keys and report memory, latency, tick durations and restart time after a shutdown and a crash."""
     found: dict[str, object] = {}
 
-    def tell(name: str, value: object, shown: str) -> None:
+    def report(name: str, value: object, shown: str) -> None:
         found[name] = value
         print(f"{name:<34}{shown}")
 
-    with servers_in(options.directory, [REDRAFT], options.server_arg) as (server,):
-        tell("start_empty_s", seconds := server.start(), f"{seconds:.2f}")
+    with temporary_servers(options.directory, [REDRAFT], options.server_arg) as (server,):
+        report("start_empty_s", seconds := server.start(), f"{seconds:.2f}")
         before = server.memory_bytes()
         context = multiprocessing.get_context("fork")
         pipe, other = context.Pipe()
@@ -414,24 +414,24 @@ def memory(options: argparse.Namespace) -> dict[str, object]:
         if not took:
             raise BenchError("the latency probe measured nothing: load more keys")
         after, peak = server.memory_bytes(), server.memory_bytes("VmHWM")
-        tell("load_keys_per_s", options.keys / seconds, f"{options.keys / seconds:,.0f} ({seconds:.1f} s total)")
-        tell("rss_before_bytes", before, f"{before:,}")
-        tell("rss_after_bytes", after, f"{after:,}")
-        tell("rss_peak_bytes", peak, f"{peak:,}")
+        report("load_keys_per_s", options.keys / seconds, f"{options.keys / seconds:,.0f} ({seconds:.1f} s total)")
+        report("rss_before_bytes", before, f"{before:,}")
+        report("rss_after_bytes", after, f"{after:,}")
+        report("rss_peak_bytes", peak, f"{peak:,}")
         per_key = (after - before) / options.keys
-        tell("bytes_per_key", per_key, f"{per_key:.1f} total, including {16 + options.value_bytes} for key and value")
-        tell("probe_requests", len(took), f"{len(took):,} one at a time during the load")
+        report("bytes_per_key", per_key, f"{per_key:.1f} total, including {16 + options.value_bytes} for key and value")
+        report("probe_requests", len(took), f"{len(took):,} one at a time during the load")
         for name, share in (("p50", 0.5), ("p99", 0.99), ("p999", 0.999), ("max", 1.0)):
             ms = percentile(took, share) / 1e6
-            tell(f"probe_{name}_ms", ms, f"{ms:.3f}")
+            report(f"probe_{name}_ms", ms, f"{ms:.3f}")
         info = Client(server.port).ask(b"INFO", b"everything")
         text = info.decode(errors="replace") if isinstance(info, bytes) else ""
         ticks = dict(line.split(":", 1) for line in text.splitlines() if line.startswith("tick_") and ":" in line)
-        tell("info_ticks", ticks, "" if ticks else "INFO has no tick_ lines")
+        report("info_ticks", ticks, "" if ticks else "INFO has no tick_ lines")
         for name, value in ticks.items():
             print(f"  {name:<32}{value}")
         how, seconds, status = server.shut_down()
-        tell("stop", {"how": how, "seconds": seconds, "status": status}, f"{how}, {seconds:.2f} s, status {status}")
+        report("stop", {"how": how, "seconds": seconds, "status": status}, f"{how}, {seconds:.2f} s, status {status}")
         # The probe adds one key.
         expected, lost = options.keys + 1, False
         for name in ("restart_after_stop", "restart_after_kill_9"):
@@ -439,7 +439,7 @@ def memory(options: argparse.Namespace) -> dict[str, object]:
             size = Client(server.port).ask(b"DBSIZE")
             lost = lost or size != expected
             verdict = "all" if size == expected else f"EXPECTED {expected:,}"
-            tell(f"{name}_s", seconds, f"{seconds:.2f} until PING is answered; {size} keys ({verdict})")
+            report(f"{name}_s", seconds, f"{seconds:.2f} until PING is answered; {size} keys ({verdict})")
             found[f"{name}_keys"] = size if isinstance(size, int) else str(size)
             server.kill()
         found["keys_as_expected"] = not lost
@@ -519,7 +519,7 @@ def main(argv: list[str]) -> None:
     exit_on_signals()
     about = machine(options.directory)
     print("; ".join(f"{name} {value}" for name, value in about.items()))
-    print(REMINDER)
+    print(RATIO_NOTE)
     names = [REDRAFT, AOF, MEMORY]
     if not options.memory and shutil.which("redis-server") is None:
         print("redis-server is not installed: only redraft is measured")

@@ -14,7 +14,7 @@ from redraft.shard.entry import pack
 from redraft.shard.executor import INTERNAL_ERROR
 from support.fleet import Fleet, say
 from support.member import state
-from support.shards import WorldOfFour
+from support.shards import FourShardWorld
 from support.world import World
 
 OUT_OF_RANGE = "ERR DB index is out of range"
@@ -141,7 +141,7 @@ def test_a_session_command_that_fails_unexpectedly_is_logged_and_answered(
 
 def test_a_huge_number_in_any_argument_is_a_client_error() -> None:
     """Python's `int` raises ValueError for it, even during key extraction, before any handler runs."""
-    world = WorldOfFour()
+    world = FourShardWorld()
     for declared in world.node.table:
         for command in (declared, *declared.public_subcommands()):
             name = command.name.upper().encode().split(b"|")

@@ -9,7 +9,7 @@ import pytest
 from redraft.shard.entry import pack
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, say
-from support.shards import WorldOfFour
+from support.shards import FourShardWorld
 
 KEYS = [f"key-{number}" for number in range(64)]
 RANGES = [[0, 4095], [4096, 8191], [8192, 12287], [12288, 16383]]
@@ -17,7 +17,7 @@ RANGES = [[0, 4095], [4096, 8191], [8192, 12287], [12288, 16383]]
 
 def fleet_of(size: int, leaders: tuple[int, ...]) -> Fleet:
     """Start redirecting nodes with the given leaders for the four shards."""
-    fleet = Fleet(size, world=WorldOfFour, redirect="moved")
+    fleet = Fleet(size, world=FourShardWorld, redirect="moved")
     fleet[1].node.config.raft.campaign()
     for place, leader in enumerate(leaders):
         fleet[leader].node.shards[place].shard.raft.campaign()

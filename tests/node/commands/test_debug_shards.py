@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from support.fleet import RAFT_TICK_MS, Fleet, say
-from support.shards import WorldOfFew, shard_index_of
+from support.shards import PartiallyReplicatedWorld, shard_index_of
 
 KEYS = [f"key-{number}" for number in range(16)]
 
@@ -13,7 +13,7 @@ KEYS = [f"key-{number}" for number in range(16)]
 @pytest.fixture
 def fleet() -> Fleet:
     """Nodes that each lack some shards."""
-    fleet = Fleet(world=WorldOfFew)
+    fleet = Fleet(world=PartiallyReplicatedWorld)
     fleet.pass_time(100 * RAFT_TICK_MS)
     assert say(fleet, fleet[1].connect(), *[f"HSET {key} f v" for key in KEYS]) == [1] * len(KEYS)
     fleet.pass_time(5 * RAFT_TICK_MS)

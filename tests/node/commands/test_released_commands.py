@@ -8,7 +8,7 @@ import pytest
 
 from redraft.config.settings import Settings
 from support.fleet import Fleet, say
-from support.shards import WorldOfFour
+from support.shards import FourShardWorld
 from support.world import World
 
 
@@ -39,7 +39,7 @@ def test_clients_may_call_reap_and_thresholds(node: int) -> None:
 
 
 def test_with_several_shards_reap_covers_all_and_thresholds_is_refused() -> None:
-    world = WorldOfFour(active_expire=False)
+    world = FourShardWorld(active_expire=False)
     client = world.connect()
     for key in "abcdefgh":
         client(f"SET {key} v PX 10")

@@ -8,7 +8,7 @@ from redraft.config.settings import Settings
 from redraft.errors import UserError
 from support.fleet import Fleet, say
 from support.processes import ReplyError
-from support.shards import WorldOfFour, fleet_of_four
+from support.shards import FourShardWorld, fleet_of_four
 from support.world import World
 
 RENAMED = (("flushall", ""), ("set", "put"), ("config", "c0nfig"))
@@ -58,7 +58,7 @@ def test_rename_directives_accumulate() -> None:
 
 
 def test_a_renamed_command_goes_to_the_shard_of_its_keys() -> None:
-    world = WorldOfFour()
+    world = FourShardWorld()
     world.node.table.rename((("set", "put"), ("dbsize", "size"), ("exec", "commit")))
     client = world.connect()
     for key in "abcd":

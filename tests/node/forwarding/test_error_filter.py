@@ -10,7 +10,7 @@ import pytest
 from redraft.slots import key_slot
 from support.fleet import Fleet, say
 from support.processes import ReplyError
-from support.shards import WorldOfFour, fleet_of_four
+from support.shards import FourShardWorld, fleet_of_four
 from support.world import World
 
 GOOD = ("SET {} 5", "SET {} text", "GET {}", "INCR {}", "DEL {}", "RPUSH {} a", "LRANGE {} 0 -1", "HGETALL {}")
@@ -68,7 +68,7 @@ def test_reads_between_invalid_commands_see_earlier_writes(fleet: Fleet) -> None
     assert say(fleet, client, "SET k v", "PING", *between(["GET k"] * 3))[::2] == [b"OK", *[b"v"] * 3]
 
 
-@pytest.mark.parametrize("kind", [World, WorldOfFour])
+@pytest.mark.parametrize("kind", [World, FourShardWorld])
 def test_a_leader_batches_short_runs_of_writes_between_invalid_commands(kind: type[World]) -> None:
     world = kind()
     client = world.connect()

@@ -25,7 +25,7 @@ from redraft.shard.shard import UNKNOWN_OUTCOME
 from redraft.slots import in_ranges
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.links import keepalive_link
-from support.shards import SplitWorld, fleet_of_two_shards, know_each_other
+from support.shards import ShardedWorld, fleet_of_two_shards, know_each_other
 
 FEW, MANY = 2 * SHARDS_PER_POLL, 6 * SHARDS_PER_POLL
 SOURCES = str(Path(redraft.__file__).parent)
@@ -40,7 +40,7 @@ class SmallDisk(NoProcess):
 
 def founded(shards: int) -> Fleet:
     """Three nodes whose shards have just got their preferred leaders."""
-    fleet = Fleet(world=type("World", (SplitWorld,), {"shards": shards, "copies": 3}))
+    fleet = Fleet(world=type("World", (ShardedWorld,), {"shards": shards, "copies": 3}))
     fleet.elect()
     know_each_other(fleet)
     for world in fleet.worlds.values():
@@ -76,7 +76,7 @@ def lines_of(work: Callable[[], object]) -> int:
         return trace if frame.f_code.co_filename.startswith(SOURCES) else None
 
     before = sys.gettrace()
-    with mock.patch.object(SplitWorld, "_check"):
+    with mock.patch.object(ShardedWorld, "_check"):
         sys.settrace(trace)
         try:
             work()
@@ -231,7 +231,7 @@ def test_a_read_behind_the_request_of_a_closed_client_completes_despite_quiescen
 
 def test_the_clocks_in_a_frame_have_a_constant_cost_per_shard() -> None:
     def cost(shards: int) -> float:
-        node = Fleet(world=type("World", (SplitWorld,), {"shards": shards}))[1].node
+        node = Fleet(world=type("World", (ShardedWorld,), {"shards": shards}))[1].node
         states = [ShardClockReport(shard_ctx.shard.group, node.now_ms, 1) for shard_ctx in node.shards[1:]]
         frame = Frame(clocks=ClockReport(node.now_ms, 0, states=states))
         return lines_of(lambda: node.peer_input.receive_frame(NodeId(2), frame)) / shards

@@ -12,7 +12,7 @@ from redraft.levels import FULL_QUIESCENCE
 from redraft.node.loop.quiescence import FIRST_IDLE_TICKS, IDLE_TICKS
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
 from support.fleet import RAFT_TICK_MS, Fleet, say
-from support.shards import WorldOfFour, know_each_other, shard_index_of
+from support.shards import FourShardWorld, know_each_other, shard_index_of
 
 ALL_REST = (FIRST_IDLE_TICKS + IDLE_TICKS) * RAFT_TICK_MS
 
@@ -168,13 +168,13 @@ def test_a_single_node_ticks_once_a_second_and_expires_keys_on_time() -> None:
 
 
 def test_the_first_write_after_waking_is_rejected_if_another_shard_filled_memory() -> None:
-    fleet = Fleet(world=WorldOfFour, maxmemory=20_000)
+    fleet = Fleet(world=FourShardWorld, maxmemory=20_000)
     fleet.elect()
     know_each_other(fleet)
     live(fleet, 2 * ALL_REST)
     world = fleet[1]
     assert all(shard_ctx.is_quiesced for shard_ctx in world.node.shards)
-    assert isinstance(world, WorldOfFour)
+    assert isinstance(world, FourShardWorld)
     keys = {shard_index_of(key.encode(), world): key for key in "abcdefgh"}
     client = world.connect()
     assert say(fleet, client, f"SET {keys[1]} {'v' * 60_000}") == [b"OK"]

@@ -13,7 +13,7 @@ from redraft.node.loop.quiescence import MIN_IDLE_TICKS
 from redraft.node.transport.outbox import Frame, decode_frame
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, say
-from support.shards import WorldOfFour, know_each_other
+from support.shards import FourShardWorld, know_each_other
 
 PATIENCE_TICKS = 10
 """The number of idle Raft ticks before a shard quiesces in these tests."""
@@ -42,7 +42,7 @@ def lead(fleet: Fleet, *nodes: int) -> None:
 @pytest.fixture
 def fleet() -> Fleet:
     """Three nodes that share the leadership of four shards; all but the first shard are quiesced."""
-    fleet = impatient(Fleet(world=WorldOfFour))
+    fleet = impatient(Fleet(world=FourShardWorld))
     lead(fleet, 1, 2, 3, 2)
     know_each_other(fleet)
     fleet.pass_time(ALL_REST)
@@ -117,7 +117,7 @@ def test_quiesced_shards_send_no_messages(fleet: Fleet) -> None:
 
 
 def test_one_frame_each_way_renews_the_leases_of_all_shards_that_are_awake() -> None:
-    fleet = Fleet(world=WorldOfFour)
+    fleet = Fleet(world=FourShardWorld)
     fleet.elect()
     lead(fleet, 1, 1, 1, 1)
     know_each_other(fleet)
@@ -243,7 +243,7 @@ def test_a_shard_with_expired_keys_stays_quiesced_until_they_are_to_be_removed(f
 
 @pytest.mark.parametrize("size", [1, 3])
 def test_a_key_that_expires_during_quiescence_is_hidden_without_being_removed(size: int) -> None:
-    fleet = impatient(Fleet(size, world=WorldOfFour, active_expire=False))
+    fleet = impatient(Fleet(size, world=FourShardWorld, active_expire=False))
     lead(fleet, 1, 1, 1, 1)
     know_each_other(fleet)
     client = fleet[1].connect()
@@ -305,7 +305,7 @@ def test_time_spent_quiesced_does_not_count_as_leader_silence(fleet: Fleet) -> N
 
 
 def test_a_quiesced_shard_evicts_keys_for_other_shards() -> None:
-    fleet = impatient(Fleet(world=WorldOfFour, maxmemory=100_000, maxmemory_policy="allkeys-lru"))
+    fleet = impatient(Fleet(world=FourShardWorld, maxmemory=100_000, maxmemory_policy="allkeys-lru"))
     lead(fleet, 1, 2, 3, 1)
     client, value = fleet[1].connect(), "x" * 1000
     assert say(fleet, client, *[f"SET {{{KEYS[1]}}}{number} {value}" for number in range(70)]) == [b"OK"] * 70

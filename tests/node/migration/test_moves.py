@@ -15,7 +15,7 @@ from redraft.node.base.slot_map import FROZEN, SlotMap
 from redraft.node.forwarding.read_index import TIMEOUT_TICKS
 from redraft.slots import key_slot, ranges_of
 from support.fleet import RAFT_TICK_MS, Fleet, say
-from support.shards import SplitWorld, WorldOfFour, finish_moves, fleet_of_four, know_each_other, shard_index_of
+from support.shards import FourShardWorld, ShardedWorld, finish_moves, fleet_of_four, know_each_other, shard_index_of
 
 KEYS = [f"key-{number}" for number in range(40)]
 
@@ -27,7 +27,7 @@ def fleet() -> Fleet:
 
 
 def keys_at(fleet: Fleet, place: int) -> list[str]:
-    return [key for key in KEYS if shard_index_of(key.encode(), cast(SplitWorld, fleet[1])) == place]
+    return [key for key in KEYS if shard_index_of(key.encode(), cast(ShardedWorld, fleet[1])) == place]
 
 
 def ask_to_move(fleet: Fleet, keys: list[str], to: int) -> None:
@@ -216,7 +216,7 @@ def test_internal_replies_from_two_shards_are_not_sent_to_a_socket(fleet: Fleet)
 
 def test_a_migration_spans_several_ticks_when_one_node_leads_both_shards() -> None:
     """On such a node every internal command completes immediately."""
-    fleet = Fleet(1, world=WorldOfFour)
+    fleet = Fleet(1, world=FourShardWorld)
     fleet.elect()
     for shard_ctx in fleet[1].node.shards[1:]:
         shard_ctx.shard.raft.campaign()
@@ -236,7 +236,7 @@ def test_a_migration_spans_several_ticks_when_one_node_leads_both_shards() -> No
 
 def test_a_single_node_does_not_send_internal_replies_to_a_socket() -> None:
     """Ready replies are also sent mid-tick, as soon as entries wait for the disk."""
-    fleet = Fleet(size=1, world=WorldOfFour)
+    fleet = Fleet(size=1, world=FourShardWorld)
     fleet.elect()
     fleet.pass_time(RAFT_TICK_MS)
     world, (one, other) = fleet[1], (fleet[1].connect(), fleet[1].connect())

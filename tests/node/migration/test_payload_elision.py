@@ -15,7 +15,7 @@ from redraft.node.transport.outbox import Frame, Request
 from redraft.raft.messages import Entry
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, say
-from support.shards import WorldOfFew, WorldOfOne, finish_moves, fleet_of_four, know_each_other
+from support.shards import OneShardWorld, PartiallyReplicatedWorld, finish_moves, fleet_of_four, know_each_other
 
 KEYS = [key for key in (f"key-{number}" for number in range(200)) if key_slot(key.encode()) // 4096 == 1]
 """Keys of the second of four shards."""
@@ -71,7 +71,7 @@ def expect_moved_at_once(fleet: Fleet) -> None:
 
 
 def test_neither_a_split_nor_a_merge_sends_a_value_of_any_kind(monkeypatch: pytest.MonkeyPatch) -> None:
-    fleet = Fleet(world=WorldOfOne)
+    fleet = Fleet(world=OneShardWorld)
     fleet.elect()
     know_each_other(fleet)
     client, many = fleet[2].connect(), " ".join(f"{number} {TEXT}{number}" for number in range(80))
@@ -170,7 +170,7 @@ def test_a_large_value_with_one_missed_chunk_arrives_intact() -> None:
 
 
 def test_only_a_node_that_does_not_hold_the_source_is_sent_the_keys(monkeypatch: pytest.MonkeyPatch) -> None:
-    fleet = Fleet(world=WorldOfFew)
+    fleet = Fleet(world=PartiallyReplicatedWorld)
     fleet.pass_time(40 * RAFT_TICK_MS)
     know_each_other(fleet)
     filled(fleet)
@@ -226,7 +226,7 @@ def test_a_key_changed_before_the_copy_reaches_it_is_sent_once(monkeypatch: pyte
 
 
 def test_a_cluster_with_an_older_node_uses_the_old_migration_format() -> None:
-    class Older(WorldOfOne):
+    class Older(OneShardWorld):
         def _open(self) -> None:
             self.level = BULK_MIGRATION - 1
             super()._open()

@@ -17,7 +17,7 @@ from redraft.shard.entry import pack
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
 from support.processes import ReplyError
-from support.shards import WorldOfFew, WorldOfOne, finish_moves, fleet_of_four, know_each_other
+from support.shards import OneShardWorld, PartiallyReplicatedWorld, finish_moves, fleet_of_four, know_each_other
 from support.world import Client
 
 KEY, OTHER = [key for key in (f"key-{number}" for number in range(24)) if key_slot(key.encode()) < 4096][:2]
@@ -30,7 +30,7 @@ MOVE = MoveSlots(((SLOT, SLOT),), GroupId(2))
 @pytest.fixture
 def apart() -> Fleet:
     """Four nodes; the first shard is on the first two, the second on the others. Nodes 1 and 3 lead them."""
-    fleet = Fleet(4, world=WorldOfFew, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet = Fleet(4, world=PartiallyReplicatedWorld, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet[1].node.config.raft.campaign()
     for place, node in enumerate((1, 3, 2, 4)):
         fleet[node].node.shards[place].shard.raft.campaign()
@@ -90,7 +90,7 @@ def test_an_all_slots_command_fails_if_earlier_commands_of_its_request_have_run(
 
 
 def test_a_transaction_does_not_flush_one_half_of_a_shard_that_was_split_before_its_exec() -> None:
-    fleet = Fleet(world=WorldOfOne)
+    fleet = Fleet(world=OneShardWorld)
     fleet.elect()
     know_each_other(fleet)
     client = fleet[1].connect()
@@ -310,7 +310,7 @@ def test_a_readonly_client_sees_its_write_that_has_followed_its_key(pipeline: st
 
 
 def test_sort_through_a_node_unaware_of_a_split_does_not_miss_migrated_keys() -> None:
-    fleet = Fleet(world=WorldOfOne)
+    fleet = Fleet(world=OneShardWorld)
     fleet.elect()
     know_each_other(fleet)
     client, sorting = fleet[1].connect(), fleet[3].connect()

@@ -18,7 +18,7 @@ from redraft.server.recovery.force_new_cluster import Survivor, takeover_update
 from redraft.slots import in_ranges, key_slot, ranges_of
 from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
 from support.memory_log import MemoryStorage
-from support.shards import WorldOfFour, WorldOfOne, finish_moves, fleet_of_two_shards, know_each_other
+from support.shards import FourShardWorld, OneShardWorld, finish_moves, fleet_of_two_shards, know_each_other
 from support.tries import tries
 
 ONE, TWO, THREE = (GroupId(FIRST_SHARD_GROUP + place) for place in range(3))
@@ -102,7 +102,7 @@ def take_over(node: NodeId, group: GroupId, log: MemoryStorage) -> None:
 
 
 def test_a_survivor_unaware_of_the_destination_shard_serves_the_transferred_slots() -> None:
-    fleet = Fleet(world=WorldOfOne)
+    fleet = Fleet(world=OneShardWorld)
     fleet.elect()
     know_each_other(fleet)
     world = fleet[3]
@@ -153,7 +153,7 @@ def test_writes_before_the_earliest_log_end_survive(seed: int, monkeypatch: pyte
     """Slots migrate under load, then one node survives. Cleanup is off, because a source cannot recover keys that it
     has deleted."""
     monkeypatch.setattr(MigrationManager, "_clear", lambda self: None)
-    random, fleet = Random(seed), Fleet(world=WorldOfFour)
+    random, fleet = Random(seed), Fleet(world=FourShardWorld)
     fleet.elect()
     for shard_ctx in fleet[1].node.shards[1:]:
         shard_ctx.shard.raft.campaign()

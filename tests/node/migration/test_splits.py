@@ -19,7 +19,7 @@ from redraft.node.placement import auto_split
 from redraft.node.placement.auto_split import OVERLOADED_CHECKS
 from redraft.slots import SlotRanges, key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, say
-from support.shards import WorldOfOne, know_each_other
+from support.shards import OneShardWorld, know_each_other
 
 KEYS = [f"key-{number}" for number in range(40)]
 
@@ -31,7 +31,7 @@ CHECK_INTERVAL_TICKS = 20
 def fleet(monkeypatch: pytest.MonkeyPatch) -> Fleet:
     """Three nodes that sample load every two seconds."""
     monkeypatch.setattr(auto_split, "CHECK_INTERVAL_TICKS", CHECK_INTERVAL_TICKS)
-    fleet = Fleet(world=WorldOfOne)
+    fleet = Fleet(world=OneShardWorld)
     fleet.elect()
     know_each_other(fleet)
     return fleet

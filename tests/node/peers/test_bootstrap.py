@@ -10,7 +10,7 @@ from redraft.node.peers.dialer import FencedError, OutboundHandshake
 from redraft.node.transport.handshake import NONCE_BYTES, Introduction
 from redraft.raft.status import Role
 from support.fleet import Fleet, say
-from support.greeting import ask
+from support.handshake import ask
 from support.processes import ReplyError
 from support.world import World
 

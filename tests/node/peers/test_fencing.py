@@ -16,7 +16,7 @@ from redraft.node.transport.handshake import FENCED, NONCE_BYTES, REFUSED, Hands
 from redraft.node.transport.outbox import Frame, decode_frame, encode_frame
 from redraft.raft.messages import ConfState, Heartbeat, SnapshotMeta
 from support.fleet import Fleet, deaf
-from support.greeting import ask, beat_of, greet, speak
+from support.handshake import ask, beat_of, greet, speak
 from support.processes import ReplyError
 from support.world import Client, World
 

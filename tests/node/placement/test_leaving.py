@@ -9,9 +9,9 @@ import pytest
 from redraft.ids import NodeId
 from redraft.node.status.members import member_statuses
 from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
-from support.greeting import greet
+from support.handshake import greet
 from support.newer import NEWER
-from support.shards import WorldOfFew, WorldOfFour, know_each_other
+from support.shards import FourShardWorld, PartiallyReplicatedWorld, know_each_other
 from support.world import Client, World
 
 THREE = NodeId(3)
@@ -41,7 +41,7 @@ def wait_removed(fleet: Fleet) -> None:
     raise AssertionError("the node does not leave")
 
 
-@pytest.mark.parametrize("world", [World, WorldOfFour, WorldOfFew])
+@pytest.mark.parametrize("world", [World, FourShardWorld, PartiallyReplicatedWorld])
 def test_a_departing_node_knows_the_leader_throughout_its_grace_period(world: type[World]) -> None:
     """Its Raft groups do not notify it of the removal, and it gets no more heartbeats."""
     fleet, _ = leave(world)
@@ -81,7 +81,7 @@ def test_a_lagging_node_learns_of_its_removal() -> None:
 
 
 def test_a_removed_node_that_keeps_running_is_eventually_dropped() -> None:
-    fleet, _ = leave(WorldOfFew)
+    fleet, _ = leave(PartiallyReplicatedWorld)
     wait_removed(fleet)
     assert [member.id for member in member_statuses(fleet[1].node)] == [1, 2]
     fleet.pass_time(5000)

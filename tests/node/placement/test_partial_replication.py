@@ -29,7 +29,14 @@ from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
 from support.memory_log import MemoryStorage
 from support.processes import ReplyError
-from support.shards import SplitWorld, WorldOfFew, WorldOfOne, fleet_of_four, know_each_other, shard_index_of
+from support.shards import (
+    OneShardWorld,
+    PartiallyReplicatedWorld,
+    ShardedWorld,
+    fleet_of_four,
+    know_each_other,
+    shard_index_of,
+)
 from support.world import Client
 
 KEYS = [f"key-{number}" for number in range(24)]
@@ -38,7 +45,7 @@ KEYS = [f"key-{number}" for number in range(24)]
 @pytest.fixture
 def fleet() -> Fleet:
     """Four nodes; shards 1 and 3 are on the first two, 2 and 4 on the others."""
-    fleet = Fleet(4, world=WorldOfFew, heartbeat_interval=RAFT_TICK_MS, databases=32)
+    fleet = Fleet(4, world=PartiallyReplicatedWorld, heartbeat_interval=RAFT_TICK_MS, databases=32)
     fleet[1].node.config.raft.campaign()
     for place in range(4):
         leader = fleet[(1, 3, 2, 4)[place]].node.shards[place]
@@ -72,7 +79,7 @@ def test_the_slot_map_is_returned_even_if_a_shard_stays_leaderless(fleet: Fleet)
     assert [(*each[:2], each[2][0]) for each in ranges] == [
         (*each, b"10.0.0.%d" % node) for each, node in zip(slots, (1, 4, 2, 4), strict=True)
     ]
-    key = next(key for key in KEYS if shard_index_of(key.encode(), cast(SplitWorld, fleet[1])) == 0)
+    key = next(key for key in KEYS if shard_index_of(key.encode(), cast(ShardedWorld, fleet[1])) == 0)
     assert say(fleet, client, f"SET {key} v") == [b"OK"]
 
 
@@ -105,7 +112,7 @@ def holders(fleet: Fleet, place: int) -> list[int]:
 
 
 def place(fleet: Fleet, key: str) -> int:
-    return shard_index_of(key.encode(), cast(SplitWorld, fleet[1]))
+    return shard_index_of(key.encode(), cast(ShardedWorld, fleet[1]))
 
 
 @pytest.mark.parametrize("asked", [1, 2, 3, 4])
@@ -220,7 +227,7 @@ def test_the_last_log_position_of_a_dropped_replica_survives_a_restart(fleet: Fl
     assert fleet[3].node.shards[1].shard.raft.position_at_removal == raft.position_at_removal
 
 
-class WorldOfThree(SplitWorld):
+class WorldOfThree(ShardedWorld):
     """A cluster with two shards of three replicas each."""
 
     copies = 3
@@ -234,7 +241,7 @@ def test_an_amnesiac_learns_of_a_new_member_from_the_departed_one() -> None:
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
     run(fleet, 3000)
-    key = next(key for key in KEYS if shard_index_of(key.encode(), cast(SplitWorld, fleet[1])) == 0)
+    key = next(key for key in KEYS if shard_index_of(key.encode(), cast(ShardedWorld, fleet[1])) == 0)
     put_back = fleet[1].copy()
     fleet.cut(3)
     assert move(fleet, 1, 1, 3, 4) == b"OK"
@@ -318,7 +325,7 @@ def test_a_node_that_dropped_a_replica_while_amnesiac_waits_when_it_is_added_bac
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
     run(fleet, 3000)
-    key = next(key for key in KEYS if shard_index_of(key.encode(), cast(SplitWorld, fleet[1])) == 0)
+    key = next(key for key in KEYS if shard_index_of(key.encode(), cast(ShardedWorld, fleet[1])) == 0)
     put_back = fleet[3].copy()
     assert say(fleet, fleet[1].connect(), f"SET {key} v") == [b"OK"]
     run(fleet, 1000)
@@ -888,7 +895,7 @@ def test_a_new_leader_rechecks_a_write_accepted_before_it_applied_a_seal() -> No
 
 
 def test_a_leader_with_single_shard_metadata_rejects_writes_to_migrated_slots() -> None:
-    fleet = Fleet(world=WorldOfOne)
+    fleet = Fleet(world=OneShardWorld)
     fleet.elect()
     know_each_other(fleet)
     key, behind = next(key for key in KEYS if key_slot(key.encode()) >= 8192), fleet[3].node
@@ -908,7 +915,7 @@ def test_a_leader_with_single_shard_metadata_rejects_writes_to_migrated_slots() 
 
 def test_a_first_leader_that_crashed_early_elects_no_candidate_without_its_entries() -> None:
     """After the restart its log is still marked as new, and the only other node with the write is down."""
-    fleet = Fleet(3, world=WorldOfOne, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet = Fleet(3, world=OneShardWorld, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet.elect()
     know_each_other(fleet)
     with mock.patch.object(fleet[2].node.state_loss, "_finish_recovery"):
@@ -974,7 +981,7 @@ def test_an_amnesiac_consults_the_replacement_of_a_removed_node() -> None:
 def fleet_that_knows_copies(*, node_gone_after: int) -> Fleet:
     """Three nodes with one shard. Node 2 has recorded its directory's creation time, so it can detect a copy."""
     fleet = Fleet(
-        3, world=WorldOfOne, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False, node_gone_after=node_gone_after
+        3, world=OneShardWorld, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False, node_gone_after=node_gone_after
     )
     fleet[2].born_ns = 1
     fleet.kill(2)
@@ -1040,7 +1047,7 @@ def test_an_amnesiac_does_not_recover_with_a_peer_whose_log_is_merely_new() -> N
 
 def test_a_first_leader_deposed_at_once_elects_no_candidate_without_its_entries() -> None:
     """No tick or watermark exchange occurs between its first commit and the end of its term."""
-    fleet = Fleet(3, world=WorldOfOne, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet = Fleet(3, world=OneShardWorld, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet.elect()
     know_each_other(fleet)
     begin_second_shard(fleet)
@@ -1060,7 +1067,7 @@ def test_a_first_leader_deposed_at_once_elects_no_candidate_without_its_entries(
 
 
 def test_two_nodes_with_new_logs_start_a_shard_without_the_third() -> None:
-    fleet = Fleet(3, world=WorldOfOne, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet = Fleet(3, world=OneShardWorld, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet.elect()
     know_each_other(fleet)
     assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
@@ -1069,7 +1076,7 @@ def test_two_nodes_with_new_logs_start_a_shard_without_the_third() -> None:
     assert any(fleet[node].node.shards[1].is_effective_leader() for node in (1, 2))
 
 
-class WorldOfSingles(SplitWorld):
+class WorldOfSingles(ShardedWorld):
     """A cluster with two shards of one replica each."""
 
     copies = 1
@@ -1107,7 +1114,7 @@ def test_a_non_member_is_served_after_the_sole_replica_rolls_back_its_term() -> 
 
 
 def test_a_non_member_learns_the_leader_after_the_replicas_roll_back_their_term() -> None:
-    fleet = Fleet(5, world=WorldOfFew, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet = Fleet(5, world=PartiallyReplicatedWorld, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet[1].node.config.raft.campaign()
     run(fleet, 3000)
     holding = fleet[1].node.config.table.shards[GroupId(2)].replicas

@@ -11,7 +11,7 @@ from redraft.ids import NodeId
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.processes import ReplyError
-from support.shards import SplitWorld, shard_index_of
+from support.shards import ShardedWorld, shard_index_of
 from support.world import Client, World
 
 LIMIT = 100_000
@@ -77,7 +77,7 @@ def test_a_key_whose_ttl_is_being_removed_is_not_evicted(policy: str) -> None:
 
 @pytest.mark.parametrize("policy", ["allkeys-lru", "volatile-lru"])
 def test_an_idle_shard_evicts_for_another_shard(policy: str) -> None:
-    client = SplitWorld(maxmemory=3 * LIMIT, maxmemory_policy=policy).connect()
+    client = ShardedWorld(maxmemory=3 * LIMIT, maxmemory_policy=policy).connect()
     first, second = ([f"key:{n}" for n in range(900) if key_slot(b"key:%d" % n) // 8192 == part] for part in (0, 1))
     client.pipeline(*(f"SET {key} {'x' * 1000} EX 1000" for key in first[:300]))
     for part in range(0, 200, 10):
@@ -87,7 +87,7 @@ def test_an_idle_shard_evicts_for_another_shard(policy: str) -> None:
 
 
 def test_a_policy_change_applies_immediately_to_quiesced_shards() -> None:
-    world = SplitWorld(maxmemory=LIMIT, maxmemory_policy="allkeys-lru")
+    world = ShardedWorld(maxmemory=LIMIT, maxmemory_policy="allkeys-lru")
     client = world.connect()
     first, second = ({shard_index_of(b"%d" % n, world): str(n) for n in range(20)}[place] for place in (0, 1))
     client(f"SET {second} {'x' * 50_000}")

@@ -5,20 +5,20 @@ from __future__ import annotations
 import pytest
 
 from redraft.node.replica.flusher import MAX_FLUSHES, Phase
-from support.shards import SplitWorld
+from support.shards import ShardedWorld
 
 
-class WorldOfTen(SplitWorld):
+class WorldOfTen(ShardedWorld):
     """A cluster with more shards than may flush at a time."""
 
     shards = 10
 
 
-def flushing(world: SplitWorld) -> list[int]:
+def flushing(world: ShardedWorld) -> list[int]:
     return [shard_ctx.shard_index for shard_ctx in world.node.shards if shard_ctx.flusher.phase is not Phase.IDLE]
 
 
-def written(**settings: object) -> SplitWorld:
+def written(**settings: object) -> ShardedWorld:
     """A node with new keys in each shard."""
     world = WorldOfTen(**settings)  # type: ignore[arg-type]
     world.finish()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from redraft.node.replica.log_retention import fair_share
-from support.shards import SplitWorld
+from support.shards import ShardedWorld
 from support.world import World
 
 VALUE = bytes(10_000)
@@ -43,7 +43,7 @@ def test_flushed_entries_are_limited_in_bytes(limit: int, kept: int) -> None:
 
 
 def test_a_quiet_shard_gives_up_only_what_exceeds_its_share() -> None:
-    world = SplitWorld(log_retain_bytes=100_000)
+    world = ShardedWorld(log_retain_bytes=100_000)
     overwrite(world, "b", 9)
     assert stored_values(world) == [9, 0]
     overwrite(world, "a", 30)
@@ -73,7 +73,7 @@ def test_the_snapshot_of_a_large_shard_may_pin_as_much_as_the_shard_holds() -> N
 
 
 def test_many_shards_flush_before_each_reaches_its_own_threshold() -> None:
-    class ManyShards(SplitWorld):
+    class ManyShards(ShardedWorld):
         shards = 32
 
     world = ManyShards(log_retain_bytes=0, flush_log_bytes=100_000)

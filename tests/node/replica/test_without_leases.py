@@ -7,13 +7,13 @@ import pytest
 from redraft.node.placement import auto_split, leader_balancer
 from redraft.node.placement.auto_split import OVERLOADED_CHECKS
 from support.fleet import RAFT_TICK_MS, Fleet, say
-from support.shards import SplitWorld, WorldOfOne, finish_moves, fleet_of_two_shards, know_each_other
+from support.shards import OneShardWorld, ShardedWorld, finish_moves, fleet_of_two_shards, know_each_other
 
 KEYS = [f"key-{number}" for number in range(40)]
 CHECK_INTERVAL_TICKS = 10
 
 
-def without_leases(world: type[SplitWorld] = WorldOfOne) -> Fleet:
+def without_leases(world: type[ShardedWorld] = OneShardWorld) -> Fleet:
     """Three nodes, of which the first leads everything."""
     fleet = Fleet(world=world)
     fleet.elect()
@@ -81,7 +81,7 @@ def test_a_leader_without_a_lease_expires_keys_even_after_quiescence(life_ms: in
 
 
 def test_a_leader_without_a_lease_migrates_slots_and_cleans_up() -> None:
-    fleet = without_leases(SplitWorld)
+    fleet = without_leases(ShardedWorld)
     fill(fleet)
     client = fleet[2].connect()
     assert say(fleet, client, "REDRAFT MOVE 0-16383 2") == [[1]]
@@ -108,7 +108,7 @@ def test_a_leader_without_a_lease_splits_its_shard(limit: str, monkeypatch: pyte
 
 
 def test_leaders_without_leases_are_balanced(monkeypatch: pytest.MonkeyPatch) -> None:
-    fleet = without_leases(SplitWorld)
+    fleet = without_leases(ShardedWorld)
     monkeypatch.setattr(leader_balancer, "MIN_TENURE_NS", 2_000_000_000)
     client = fleet[1].connect()
     for _ in range(40):  # no shard quiesces

@@ -15,7 +15,7 @@ from redraft.shard.entry import pack_all
 from redraft.shard.executor import Executor
 from redraft.slots import key_slot
 from support.fleet import Fleet, say
-from support.shards import WorldOfFew, WorldOfFour, fleet_of_four
+from support.shards import FourShardWorld, PartiallyReplicatedWorld, fleet_of_four
 from support.world import World
 
 KEYS = [f"key-{number}" for number in range(12)]
@@ -27,9 +27,9 @@ OK = [b"OK"]
 
 
 @pytest.fixture
-def world() -> WorldOfFour:
+def world() -> FourShardWorld:
     """A single node with four shards."""
-    return WorldOfFour()
+    return FourShardWorld()
 
 
 @pytest.fixture
@@ -63,7 +63,7 @@ def key_of(place: int, number: int = 0) -> str:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_replies_match_those_of_a_single_shard(world: WorldOfFour, seed: int) -> None:
+def test_replies_match_those_of_a_single_shard(world: FourShardWorld, seed: int) -> None:
     random = Random(seed)
     worlds = (World(), world)
     pairs = [[each.connect() for each in worlds] for _ in range(4)]
@@ -86,7 +86,7 @@ def test_replies_match_those_of_a_single_shard(world: WorldOfFour, seed: int) ->
 
 
 @pytest.mark.parametrize("command", ["SET {} v", "GET {}", "HGET {} f", "INCR {}"])
-def test_a_shard_executes_one_run_for_all_clients(world: WorldOfFour, runs: list[int], command: str) -> None:
+def test_a_shard_executes_one_run_for_all_clients(world: FourShardWorld, runs: list[int], command: str) -> None:
     introduce(world, world.settle, command)
     clients = [world.connect() for _ in range(5)]
     runs.clear()
@@ -97,7 +97,7 @@ def test_a_shard_executes_one_run_for_all_clients(world: WorldOfFour, runs: list
     assert runs == [5] * 4
 
 
-def test_large_writes_are_not_batched_with_others(world: WorldOfFour, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_writes_are_not_batched_with_others(world: FourShardWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pipeline_batcher, "MAX_BYTES", 1000)
     introduce(world, world.settle, "SET {} v")
     for size in (10, 10, 1000, 10, 10, 10):
@@ -137,7 +137,7 @@ def test_a_lost_leader_affects_only_the_clients_of_its_shard() -> None:
     assert cut_off.session.closed
 
 
-def test_a_disconnect_does_not_affect_the_rest_of_the_batch(world: WorldOfFour) -> None:
+def test_a_disconnect_does_not_affect_the_rest_of_the_batch(world: FourShardWorld) -> None:
     introduce(world, world.settle, "INCR {}")
     gone, other = world.connect(), world.connect()
     world.hold = True
@@ -151,7 +151,7 @@ def test_a_disconnect_does_not_affect_the_rest_of_the_batch(world: WorldOfFour) 
     assert not world.node.registry.sub_sessions
 
 
-def test_a_pause_in_the_same_tick_holds_batched_commands(world: WorldOfFour) -> None:
+def test_a_pause_in_the_same_tick_holds_batched_commands(world: FourShardWorld) -> None:
     introduce(world, world.settle, "INCR {}")
     client, operator = world.connect(), world.connect()
     client.ask(f"INCR {key_of(0)}", f"INCR {key_of(1)}")
@@ -163,7 +163,7 @@ def test_a_pause_in_the_same_tick_holds_batched_commands(world: WorldOfFour) -> 
 
 @pytest.mark.parametrize("name", ["STRLEN", "INCR"])
 def test_a_slow_call_is_attributed_to_its_client(
-    world: WorldOfFour, monkeypatch: pytest.MonkeyPatch, name: str
+    world: FourShardWorld, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
     introduce(world, world.settle, name + " {}")
     command = world.node.table.by_name[name.encode()]
@@ -183,7 +183,7 @@ def test_a_slow_call_is_attributed_to_its_client(
 @pytest.fixture
 def few() -> tuple[Fleet, str]:
     """Three nodes whose shards have two replicas each, and a key that the first node does not hold."""
-    fleet = Fleet(world=WorldOfFew)
+    fleet = Fleet(world=PartiallyReplicatedWorld)
     fleet.pass_time(3000)
     place = next(shard_ctx.shard_index for shard_ctx in fleet[1].node.shards if not shard_ctx.shard.is_held)
     introduce(fleet[1], fleet.settle, "GET {}")
@@ -213,7 +213,7 @@ def test_replies_that_are_too_large_together_are_asked_for_one_by_one(
     assert [client.replies() for client in clients] == [[b"v" * 100]] * 5
 
 
-def test_only_the_client_over_its_output_limit_is_closed(world: WorldOfFour) -> None:
+def test_only_the_client_over_its_output_limit_is_closed(world: FourShardWorld) -> None:
     greedy, modest = world.connect(), world.connect()
     assert modest.pipeline(f"SET {key_of(0)} {'v' * 100}", "GET other") == [b"OK", None]
     assert modest("CONFIG", "SET", "client-output-buffer-limit", "normal 1000 0 0") == b"OK"
@@ -224,7 +224,7 @@ def test_only_the_client_over_its_output_limit_is_closed(world: WorldOfFour) -> 
     assert modest.replies() == [b"v" * 100, None]
 
 
-def test_later_commands_wait_for_all_sub_requests(world: WorldOfFour) -> None:
+def test_later_commands_wait_for_all_sub_requests(world: FourShardWorld) -> None:
     client = world.connect()
     assert client(f"SET {KEYS[0]} v") == b"OK"
     world.hold = True
@@ -239,7 +239,7 @@ def test_later_commands_wait_for_all_sub_requests(world: WorldOfFour) -> None:
     assert client.replies() == [*OK * len(KEYS), b"PONG", *[b"v"] * len(KEYS)]
 
 
-def test_a_batched_write_invalidates_a_watch(world: WorldOfFour) -> None:
+def test_a_batched_write_invalidates_a_watch(world: FourShardWorld) -> None:
     client = world.connect()
     assert client(f"SET {KEYS[0]} v") == b"OK"  # caches the key position of SET
     assert client.pipeline(f"WATCH {KEYS[3]}", "MULTI", "PING") == [b"OK", b"OK", b"QUEUED"]
@@ -247,7 +247,7 @@ def test_a_batched_write_invalidates_a_watch(world: WorldOfFour) -> None:
     assert client("EXEC") is None
 
 
-def test_no_op_writes_are_not_logged(world: WorldOfFour) -> None:
+def test_no_op_writes_are_not_logged(world: FourShardWorld) -> None:
     client = world.connect()
     run = [f"SREM {key} a" for key in KEYS]
     assert client.pipeline(*run) == [0] * len(KEYS)
@@ -294,7 +294,7 @@ def test_a_stopping_node_reports_completed_writes_even_if_a_shard_has_no_leader(
     assert [str(reply)[:7] for reply in client.replies()] == expected
 
 
-def test_an_expired_key_is_hidden_from_batched_reads(world: WorldOfFour) -> None:
+def test_an_expired_key_is_hidden_from_batched_reads(world: FourShardWorld) -> None:
     client = world.connect()
     assert client.pipeline(f"SET {key_of(1)} v PX 40", f"SET {key_of(2)} v", "GET other") == [*OK * 2, None]
     world.clock.ns += 41_000_000

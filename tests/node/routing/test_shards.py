@@ -14,13 +14,13 @@ from redraft.node.routing.local_shards import STALE_TOPOLOGY_MS
 from redraft.node.routing.shard_router import LEADERS_MS
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, say
-from support.shards import SplitWorld, WorldOfFew, WorldOfFour, know_each_other, shard_index_of
+from support.shards import FourShardWorld, PartiallyReplicatedWorld, ShardedWorld, know_each_other, shard_index_of
 from support.world import Client, World
 
 KEYS = [f"key-{number}" for number in range(16)]
 
 
-def led_by_two(world: type[SplitWorld], **settings: object) -> Fleet:
+def led_by_two(world: type[ShardedWorld], **settings: object) -> Fleet:
     """Three nodes; the first leads the first shard, the second all others."""
     fleet = Fleet(world=world, **settings)
     fleet.elect()
@@ -33,13 +33,13 @@ def led_by_two(world: type[SplitWorld], **settings: object) -> Fleet:
     return fleet
 
 
-@pytest.fixture(params=[SplitWorld, WorldOfFour], ids=["two shards", "four shards"])
+@pytest.fixture(params=[ShardedWorld, FourShardWorld], ids=["two shards", "four shards"])
 def fleet(request: pytest.FixtureRequest) -> Fleet:
     return led_by_two(request.param)
 
 
 def place(fleet: Fleet, key: str) -> int:
-    return shard_index_of(key.encode(), cast(SplitWorld, fleet[1]))
+    return shard_index_of(key.encode(), cast(ShardedWorld, fleet[1]))
 
 
 @pytest.mark.parametrize("asked", [1, 2, 3])
@@ -237,7 +237,7 @@ def test_no_shard_executes_part_of_a_command_with_a_missing_argument(fleet: Flee
 
 
 def test_a_partly_applied_write_is_not_reported_as_not_executed() -> None:
-    fleet = Fleet(world=WorldOfFew)
+    fleet = Fleet(world=PartiallyReplicatedWorld)
     fleet.elect()
     know_each_other(fleet)
     fleet.pass_time(3000)
@@ -344,7 +344,7 @@ def test_leaders_are_balanced_across_nodes_and_stay_put(fleet: Fleet, monkeypatc
 
 
 def test_a_slot_map_query_waits_until_each_shard_has_a_leader() -> None:
-    fleet = led_by_two(WorldOfFour)
+    fleet = led_by_two(FourShardWorld)
     client = fleet[3].connect()
     fleet[3].node.shards[3].shard.raft.leader_id = NO_NODE  # until it is reachable again
     assert say(fleet, client, "CLUSTER SLOTS") == []
@@ -355,7 +355,7 @@ def test_a_slot_map_query_waits_until_each_shard_has_a_leader() -> None:
 
 def test_the_slot_map_is_served_locally_once_all_leaders_are_known() -> None:
     """It is not forwarded to the first leader found, which may know no other leader."""
-    fleet = led_by_two(WorldOfFour, redirect="moved")
+    fleet = led_by_two(FourShardWorld, redirect="moved")
     fleet.cut_between(1, 2)
     fleet.pass_time(3000)
     assert [shard_ctx.redirect.leader() for shard_ctx in fleet[1].node.shards] == [1, NO_NODE, NO_NODE, NO_NODE]
@@ -369,7 +369,7 @@ def test_the_slot_map_is_served_locally_once_all_leaders_are_known() -> None:
 
 
 def test_with_redirect_moved_clients_go_to_the_leader_of_each_slot() -> None:
-    fleet = led_by_two(WorldOfFour, redirect="moved")
+    fleet = led_by_two(FourShardWorld, redirect="moved")
     clients = {node: fleet[node].connect() for node in (1, 2, 3)}
     for key in KEYS:
         leader = 1 if place(fleet, key) == 0 else 2
@@ -388,7 +388,7 @@ def test_with_redirect_moved_clients_go_to_the_leader_of_each_slot() -> None:
     assert str(say(fleet, clients[2], f"MGET {first} {second}")[0]).startswith("CROSSSLOT")
 
 
-class WorldOfMany(SplitWorld):
+class WorldOfMany(ShardedWorld):
     """A cluster with many shards."""
 
     shards = 24
@@ -403,7 +403,7 @@ def test_all_shards_of_a_lost_leader_fail_over_promptly_and_evenly() -> None:
 
 
 def test_keys_of_an_idle_shard_expire_on_time() -> None:
-    world = SplitWorld()
+    world = ShardedWorld()
     client = world.connect()
     key = next(key for key in KEYS if shard_index_of(key.encode(), world) == 1)
     assert client.pipeline(f"SET {key} v PX 10", f"GET {key}") == [b"OK", b"v"]
@@ -427,12 +427,12 @@ def test_a_tick_visits_no_shard_for_a_read_that_is_answered_at_once() -> None:
 
 def test_commands_after_a_multi_shard_command_do_not_wait_for_a_timer() -> None:
     """Each command completes as the tick's replies are sent, so the next needs a tick that nothing else schedules."""
-    client = WorldOfFour().connect()
+    client = FourShardWorld().connect()
     assert client.pipeline(f"DEL {' '.join(KEYS)}", *[f"EXISTS {' '.join(KEYS)}"] * 5, "PING") == [0] * 6 + [b"PONG"]
 
 
 def test_statistics_are_summed_over_all_shards() -> None:
-    client = WorldOfFour().connect()
+    client = FourShardWorld().connect()
     assert client.pipeline(*[f"RPUSH {key} {' '.join(['v'] * 100)}" for key in KEYS]) == [100] * len(KEYS)
     client.pipeline(*[f"EVAL return{{{number}}} 1 {key}" for number, key in enumerate(KEYS)])
     client.pipeline("CONFIG RESETSTAT", "DBSIZE", f"EXISTS {' '.join(KEYS)}")
@@ -465,7 +465,7 @@ def transfer_leadership(fleet: Fleet, shard: int, to: int) -> None:
 def led_by_two_for_long(monkeypatch: pytest.MonkeyPatch) -> Fleet:
     """The first two of three nodes have led all shards for some time, and keep them; all keys are there."""
     monkeypatch.setattr(leader_balancer, "MIN_TENURE_NS", 1 << 62)
-    fleet = led_by_two(WorldOfFour, redirect="moved")
+    fleet = led_by_two(FourShardWorld, redirect="moved")
     say(fleet, fleet[1].connect(), "CLIENT REDIRECT PROXY", *[f"SET {key} v" for key in KEYS])
     fleet.pass_time(STALE_TOPOLOGY_MS + RAFT_TICK_MS)
     return fleet
@@ -538,7 +538,7 @@ def test_scanning_each_leader_finds_all_keys_across_leader_changes(
 
 
 def test_the_slot_map_requires_auth_even_while_a_shard_has_no_leader() -> None:
-    fleet = Fleet(world=WorldOfFour, requirepass="secret")
+    fleet = Fleet(world=FourShardWorld, requirepass="secret")
     client = fleet[1].connect()
     client.ask("CLUSTER SLOTS")
     fleet.cut(1)

@@ -8,7 +8,7 @@ import pytest
 from redraft.scripting.script import sha1
 from redraft.shard.entry import pack
 from support.fleet import Fleet, say
-from support.shards import SplitWorld
+from support.shards import ShardedWorld
 from support.world import Client, World
 
 CALLS = ["EVALSHA", "EVALSHA_RO", "FCALL", "FCALL_RO"]
@@ -33,7 +33,7 @@ def answers(world: World, command: str, flag: str, *calls: str) -> list[str]:
 def test_the_no_cluster_flag_is_rejected_in_cluster_mode(command: str) -> None:
     calls = ["1 b"] * 3
     assert answers(World(), command, "no-cluster", *calls) == ["1"] * 3
-    for world in (World(redirect="moved"), SplitWorld()):
+    for world in (World(redirect="moved"), ShardedWorld()):
         refusal = "ERR Can not run script on cluster, 'no-cluster' flag is set."
         assert answers(world, command, "no-cluster", *calls) == [refusal] * 3
 
@@ -42,14 +42,14 @@ def test_the_no_cluster_flag_is_rejected_in_cluster_mode(command: str) -> None:
 def test_a_script_is_limited_to_one_slot_in_cluster_mode(command: str) -> None:
     calls = ["1 b {b}x", "1 b b", "1 c c", "1 b c", "1 b b", "0 b c", "0 c c"]
     no = "ERR Script attempted to access keys that do not hash to the same slot"
-    assert answers(SplitWorld(redirect="moved"), command, "allow-oom", *calls) == ["1", "1", "1", no, "1", no, "1"]
-    assert answers(SplitWorld(redirect="moved"), command, "allow-cross-slot-keys", *calls) == ["1"] * 7
-    for world in (World(redirect="moved"), SplitWorld()):
+    assert answers(ShardedWorld(redirect="moved"), command, "allow-oom", *calls) == ["1", "1", "1", no, "1", no, "1"]
+    assert answers(ShardedWorld(redirect="moved"), command, "allow-cross-slot-keys", *calls) == ["1"] * 7
+    for world in (World(redirect="moved"), ShardedWorld()):
         assert answers(world, command, "allow-oom", *calls) == ["1"] * 7
 
 
 def test_a_script_without_a_shebang_may_cross_slots() -> None:
-    assert SplitWorld(redirect="moved").connect()("EVAL", READS, 1, "b", "b", "c") == 1
+    assert ShardedWorld(redirect="moved").connect()("EVAL", READS, 1, "b", "b", "c") == 1
 
 
 def test_without_a_leader_a_script_can_read_only_with_stale_reads_enabled() -> None:

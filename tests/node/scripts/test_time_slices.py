@@ -11,7 +11,7 @@ from redraft.node.scripts.calls import WritingCall
 from redraft.shard.entry import pack
 from support.fleet import Fleet
 from support.processes import as_bytes
-from support.shards import SplitWorld
+from support.shards import ShardedWorld
 from support.world import Client, World
 
 COUNT = "for _ = 1, ARGV[1] do redis.log(0, '') end return redis.call('INCR', KEYS[1])"
@@ -49,7 +49,7 @@ def tick_ms(world: World) -> int:
 
 
 @pytest.mark.parametrize("behind_each", [[], [("GET", "n")]])
-@pytest.mark.parametrize("kind", [World, SplitWorld])
+@pytest.mark.parametrize("kind", [World, ShardedWorld])
 def test_expensive_calls_after_cheap_ones_take_at_most_one_time_slice_per_tick(
     kind: type[World], behind_each: list[Any]
 ) -> None:
@@ -94,7 +94,7 @@ def test_forwarded_scripts_are_time_sliced(fleet: Fleet) -> None:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_time_slicing_does_not_change_script_replies(seed: int) -> None:
-    random, world = Random(seed), SplitWorld() if seed % 2 else World()
+    random, world = Random(seed), ShardedWorld() if seed % 2 else World()
     clients, patient = [after_cheap_calls(world) for _ in range(3)], World().connect()
 
     def draw(key: str) -> list[tuple[Any, ...]]:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from support.fleet import RAFT_TICK_MS, Fleet, say
-from support.shards import SplitWorld, know_each_other
+from support.shards import ShardedWorld, know_each_other
 from support.world import Client
 
 SCRIPT = "return redis.call('SET', KEYS[1], ARGV[1])"
@@ -130,7 +130,7 @@ def test_a_disconnect_before_execution_is_harmless(fleet: Fleet) -> None:
 
 
 def test_a_multi_shard_command_is_logged_as_its_sub_requests() -> None:
-    fleet = Fleet(world=SplitWorld)
+    fleet = Fleet(world=ShardedWorld)
     fleet.elect()
     fleet[2].node.shards[1].shard.raft.campaign()
     fleet.pass_time(2 * RAFT_TICK_MS)

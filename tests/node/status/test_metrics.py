@@ -11,7 +11,7 @@ from redraft.common.metric import COUNTER, HISTOGRAM, Family, Metric, histogram
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.status.metrics import METRICS, SHARDS_PER_CHUNK, scrape
 from support.fleet import Fleet, say
-from support.shards import SplitWorld, WorldOfFour
+from support.shards import FourShardWorld, ShardedWorld
 from support.world import World
 
 PAGE = Path(__file__).parents[3] / "docs" / "metrics.md"
@@ -49,7 +49,7 @@ def test_a_scrape_returns_all_declared_metrics_in_order(world: World) -> None:
 
 
 def test_metric_values_match_info() -> None:
-    world = WorldOfFour()
+    world = FourShardWorld()
     client = world.connect()
     client("MSET", "a", 1, "b", 2, "c", 3)
     client("EXPIRE", "a", 100)
@@ -84,7 +84,7 @@ def test_the_expired_key_count_survives_a_snapshot_install(world: World) -> None
 
 
 def test_a_scrape_yields_to_clients_between_shards() -> None:
-    class WorldOfMany(SplitWorld):
+    class WorldOfMany(ShardedWorld):
         shards = 2 * SHARDS_PER_CHUNK + 1
 
     told = list(scrape(WorldOfMany().node))

@@ -10,21 +10,21 @@ import pytest
 import trio
 
 from redraft.server.web import node_view
-from support.http_house import HttpHouse
-from support.shards import WorldOfFour
+from support.http_harness import HttpHarness
+from support.shards import FourShardWorld
 from support.world import World
 
 BINARY = bytes(range(256))
 
 
-@pytest.fixture(params=[World, WorldOfFour], ids=["one shard", "four shards"])
-async def house(request: pytest.FixtureRequest, nursery: trio.Nursery) -> HttpHouse:
-    house = HttpHouse(request.param())
+@pytest.fixture(params=[World, FourShardWorld], ids=["one shard", "four shards"])
+async def house(request: pytest.FixtureRequest, nursery: trio.Nursery) -> HttpHarness:
+    house = HttpHarness(request.param())
     await nursery.start(house.run)
     return house
 
 
-async def test_keys_and_values_are_binary_safe(house: HttpHouse) -> None:
+async def test_keys_and_values_are_binary_safe(house: HttpHarness) -> None:
     path = "/kv/" + quote(BINARY, safe="")
     assert (await house.ask("GET", path)).status == 404
     assert (await house.ask("PUT", path, BINARY)).status == 204
@@ -36,7 +36,7 @@ async def test_keys_and_values_are_binary_safe(house: HttpHouse) -> None:
     assert (await house.ask("DELETE", path)).status == 404
 
 
-async def test_a_value_may_expire(house: HttpHouse) -> None:
+async def test_a_value_may_expire(house: HttpHarness) -> None:
     assert (await house.ask("PUT", "/kv/a?ttl=1.5", b"x")).status == 204
     assert (await house.ask("GET", "/kv/a")).headers["redraft-ttl"] == "1.500"
     assert (await house.ask("PUT", "/kv/a", b"x")).status == 204
@@ -45,14 +45,14 @@ async def test_a_value_may_expire(house: HttpHouse) -> None:
         assert (await house.ask("PUT", f"/kv/a?ttl={wrong}", b"y")).status == 400
 
 
-async def test_only_an_absent_key_is_written_with_nx(house: HttpHouse) -> None:
+async def test_only_an_absent_key_is_written_with_nx(house: HttpHarness) -> None:
     assert (await house.ask("PUT", "/kv/a?nx=1", b"1")).status == 201
     assert (await house.ask("PUT", "/kv/a?nx=1", b"2")).status == 412
     assert (await house.ask("PUT", "/kv/a", b"3", If_None_Match="*")).status == 412
     assert (await house.ask("GET", "/kv/a")).body == b"1"
 
 
-async def test_a_write_can_be_conditional_on_the_value(house: HttpHouse) -> None:
+async def test_a_write_can_be_conditional_on_the_value(house: HttpHarness) -> None:
     etag = (await house.ask("PUT", "/kv/a", b"1")).headers["etag"]
     assert (await house.ask("GET", "/kv/a")).headers["etag"] == etag
     assert (await house.ask("GET", "/kv/a", If_None_Match=etag)).status == 304
@@ -65,13 +65,13 @@ async def test_a_write_can_be_conditional_on_the_value(house: HttpHouse) -> None
     assert (await house.ask("PUT", "/kv/a", b"3", If_Match="*")).status == 412
 
 
-async def test_a_key_of_another_type_is_a_conflict(house: HttpHouse) -> None:
+async def test_a_key_of_another_type_is_a_conflict(house: HttpHarness) -> None:
     house.world.connect()("LPUSH", "list", 1)
     answer = await house.ask("GET", "/kv/list")
     assert (answer.status, answer.json["code"]) == (409, "WRONGTYPE")
 
 
-async def listed(house: HttpHouse, query: str) -> list[bytes]:
+async def listed(house: HttpHarness, query: str) -> list[bytes]:
     """Collect all keys of a paginated listing."""
     found: list[bytes] = []
     start = 0
@@ -82,7 +82,7 @@ async def listed(house: HttpHouse, query: str) -> list[bytes]:
     return found
 
 
-async def test_keys_are_listed_page_by_page(house: HttpHouse) -> None:
+async def test_keys_are_listed_page_by_page(house: HttpHarness) -> None:
     client = house.world.connect()
     keys = [b"user:%d" % number for number in range(25)] + [b"us*", b"us\xff"]
     client("MSET", *(word for key in keys for word in (key, b"v")))
@@ -94,7 +94,7 @@ async def test_keys_are_listed_page_by_page(house: HttpHouse) -> None:
     assert (await house.ask("GET", "/kv?limit=0")).status == 400
 
 
-async def test_a_batch_is_written_in_order(house: HttpHouse) -> None:
+async def test_a_batch_is_written_in_order(house: HttpHarness) -> None:
     client = house.world.connect()
     client("SET", "gone", 1)
     writes = [
@@ -117,7 +117,7 @@ async def test_a_batch_is_written_in_order(house: HttpHouse) -> None:
     assert client("EXISTS", "a") == 1
 
 
-async def test_an_oversized_body_is_rejected_with_a_reason(house: HttpHouse, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_oversized_body_is_rejected_with_a_reason(house: HttpHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node_view, "MAX_BODY_BYTES", 1 << 20)
     assert (await house.ask("PUT", "/kv/a", bytes(1 << 20))).status == 204
     assert (await house.ask("PUT", "/kv/a", bytes(8 << 20))).status == 413
@@ -126,14 +126,14 @@ async def test_an_oversized_body_is_rejected_with_a_reason(house: HttpHouse, mon
     assert (await house.ask("GET", "/kv/a")).status == 422
 
 
-async def test_members_can_be_listed_and_removed(house: HttpHouse) -> None:
+async def test_members_can_be_listed_and_removed(house: HttpHarness) -> None:
     assert [member["id"] for member in (await house.ask("GET", "/members")).json] == [1]
     assert (await house.ask("DELETE", "/members/x")).status == 404
     answer = await house.ask("DELETE", "/members/7")
     assert (answer.status, answer.json["detail"]) == (409, "node 7 is not a member")
 
 
-async def test_a_client_can_be_redirected_to_the_leader(house: HttpHouse, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_client_can_be_redirected_to_the_leader(house: HttpHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     port, members = house.http.port, house.world.node.members
     assert (await house.ask("PUT", "/kv/a?redirect=1", b"v")).status == 204
     for shard_ctx in house.world.node.shards:

@@ -13,8 +13,8 @@ from redraft.common.metric import Series
 from redraft.http.pages import KEYS_PER_PAGE
 from redraft.http.plots import plot
 from redraft.http.rendering import render_blocks
-from support.http_house import Answer, HttpHouse
-from support.shards import WorldOfFour
+from support.http_harness import Answer, HttpHarness
+from support.shards import FourShardWorld
 
 EVIL = "<script>alert(1)</script>"
 
@@ -48,17 +48,17 @@ class Page(HTMLParser):
 
 
 @pytest.fixture
-async def house(nursery: trio.Nursery) -> HttpHouse:
-    house = HttpHouse(WorldOfFour())
+async def house(nursery: trio.Nursery) -> HttpHarness:
+    house = HttpHarness(FourShardWorld())
     await nursery.start(house.run)
     return house
 
 
-async def post(house: HttpHouse, path: str, **fields: str) -> Answer:
+async def post(house: HttpHarness, path: str, **fields: str) -> Answer:
     return await house.ask("POST", path, urlencode(fields).encode())
 
 
-async def test_overview_shows_health_clients_and_errors(house: HttpHouse) -> None:
+async def test_overview_shows_health_clients_and_errors(house: HttpHarness) -> None:
     page = Page(await house.ask("GET", "/"))
     assert "Healthy: single node; all 4 shards have a leader." in page.text
     assert "leads 4 of 4" in page.text
@@ -74,7 +74,7 @@ async def test_overview_shows_health_clients_and_errors(house: HttpHouse) -> Non
     assert "this node's clock is out of sync" in Page(await house.ask("GET", "/")).text
 
 
-async def test_event_stream_sends_panels_named_after_page_elements(house: HttpHouse) -> None:
+async def test_event_stream_sends_panels_named_after_page_elements(house: HttpHarness) -> None:
     stream = await trio.open_tcp_stream("127.0.0.1", house.http.port)
     await stream.send_all(b"GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
     data = b""
@@ -87,7 +87,7 @@ async def test_event_stream_sends_panels_named_after_page_elements(house: HttpHo
     assert {("id", name) for name in parts} <= set(Page(await house.ask("GET", "/")).attributes)
 
 
-async def test_key_browser_previews_and_escapes_every_type(house: HttpHouse) -> None:
+async def test_key_browser_previews_and_escapes_every_type(house: HttpHarness) -> None:
     client = house.world.connect()
     client("SET", EVIL, EVIL)
     client("HSET", b"\xff", "field", "1")
@@ -112,7 +112,7 @@ async def test_key_browser_previews_and_escapes_every_type(house: HttpHouse) -> 
     assert "No matching keys" in Page(await house.ask("GET", "/browse?prefix=none")).text
 
 
-async def test_console_keeps_no_connection_state(house: HttpHouse) -> None:
+async def test_console_keeps_no_connection_state(house: HttpHarness) -> None:
     page = Page(await post(house, "/command", line=r"SET 'a b' '\x00x'"))
     assert '"OK"' in page.text or "OK" in page.text
     assert house.world.connect()("GET", "a b") == b"\0x"
@@ -124,7 +124,7 @@ async def test_console_keeps_no_connection_state(house: HttpHouse) -> None:
     assert (await house.ask("GET", "/kv/a%20b")).body == b"\0x"
 
 
-async def test_actions_require_confirmation(house: HttpHouse) -> None:
+async def test_actions_require_confirmation(house: HttpHarness) -> None:
     assert "transfers leadership" in Page(await house.ask("GET", "/do/remove?which=7")).text
     answer = await post(house, "/do/remove?which=7")
     assert (answer.status, "node 7 is not a member" in Page(answer).text) == (409, True)
@@ -132,20 +132,20 @@ async def test_actions_require_confirmation(house: HttpHouse) -> None:
         assert (await house.ask("GET", path)).status == 404
 
 
-async def test_cross_origin_forms_and_framing_are_rejected(house: HttpHouse) -> None:
+async def test_cross_origin_forms_and_framing_are_rejected(house: HttpHarness) -> None:
     answer = await house.ask("POST", "/command", b"line=FLUSHALL", Origin="http://evil.example")
     assert answer.status == 403
     assert "frame-ancestors 'none'" in (await house.ask("GET", "/")).headers["content-security-policy"]
 
 
-async def test_referrer_policy_allows_same_origin_forms(house: HttpHouse) -> None:
+async def test_referrer_policy_allows_same_origin_forms(house: HttpHarness) -> None:
     policy = (await house.ask("GET", "/command")).headers["referrer-policy"]
     # The Origin that a browser sends with a form: https://fetch.spec.whatwg.org/#append-a-request-origin-header
     origin = "null" if policy == "no-referrer" else f"http://127.0.0.1:{house.http.port}"
     assert (await house.ask("POST", "/command", b"line=PING", Origin=origin)).status == 200
 
 
-async def test_form_values_are_escaped(house: HttpHouse) -> None:
+async def test_form_values_are_escaped(house: HttpHarness) -> None:
     text = f'">{EVIL}'
     for response in (await house.ask("GET", f"/browse?prefix={quote(text)}"), await post(house, "/command", line=text)):
         page = Page(response)
@@ -153,7 +153,7 @@ async def test_form_values_are_escaped(house: HttpHouse) -> None:
         assert page.names.count("script") == 1
 
 
-async def test_key_browser_links_preserve_binary_keys(house: HttpHouse) -> None:
+async def test_key_browser_links_preserve_binary_keys(house: HttpHarness) -> None:
     client, prefix = house.world.connect(), b"\xff &+/"
     for number in range(KEYS_PER_PAGE + 1):
         client("SET", prefix + b"%d" % number, "stored")

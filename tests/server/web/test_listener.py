@@ -26,19 +26,19 @@ from redraft.server.net.stream import connect
 from redraft.server.web import listener
 from redraft.server.web.node_view import NodeView
 from support.certificates import Authority
-from support.http_house import HttpHouse
+from support.http_harness import HttpHarness
 from support.world import World
 
 
 @pytest.fixture
-async def house(nursery: trio.Nursery) -> HttpHouse:
+async def house(nursery: trio.Nursery) -> HttpHarness:
     """A node that serves HTTP as long as the test lasts."""
-    house = HttpHouse(World())
+    house = HttpHarness(World())
     await nursery.start(house.run)
     return house
 
 
-async def test_a_node_reports_its_readiness(house: HttpHouse) -> None:
+async def test_a_node_reports_its_readiness(house: HttpHarness) -> None:
     assert (await house.ask("GET", "/livez")).body == b"ok\n"
     assert (await house.ask("GET", "/readyz")).body == b"ok\n"
     house.world.node.loading = True
@@ -48,7 +48,7 @@ async def test_a_node_reports_its_readiness(house: HttpHouse) -> None:
     assert (await house.ask("GET", "/livez")).status == 200
 
 
-async def test_the_status_matches_the_command_replies(house: HttpHouse) -> None:
+async def test_the_status_matches_the_command_replies(house: HttpHarness) -> None:
     found = (await house.ask("GET", "/status")).json
     assert found["ready"] is True
     assert found["node"]["role"] == "leader"
@@ -68,7 +68,7 @@ async def test_the_status_matches_the_command_replies(house: HttpHouse) -> None:
     ids=["text", "openmetrics"],
 )
 async def test_prometheus_reads_the_metrics(
-    house: HttpHouse, accept: str, read: Callable[[str], Iterator[Metric]]
+    house: HttpHarness, accept: str, read: Callable[[str], Iterator[Metric]]
 ) -> None:
     client = house.world.connect()
     for word in ("GET", "GET", 'no"such\\command'):
@@ -84,7 +84,7 @@ async def test_prometheus_reads_the_metrics(
     assert [each.value for each in took if each.name.endswith("_count") or each.labels.get("le") == "+Inf"] == [2, 2]
 
 
-async def test_errors_are_returned_as_problem_details(house: HttpHouse) -> None:
+async def test_errors_are_returned_as_problem_details(house: HttpHarness) -> None:
     for method, path, status in (("GET", "/nothing", 404), ("POST", "/status", 405)):
         answer = await house.ask(method, path)
         assert (answer.status, answer.json["status"]) == (status, status)
@@ -92,7 +92,7 @@ async def test_errors_are_returned_as_problem_details(house: HttpHouse) -> None:
     assert {*(await house.ask("POST", "/kv/a")).headers["allow"].split(", ")} == {"GET", "HEAD", "PUT", "DELETE"}
 
 
-async def test_http_uses_the_redis_password(house: HttpHouse) -> None:
+async def test_http_uses_the_redis_password(house: HttpHarness) -> None:
     node = house.world.node
     node.settings.set_many([(b"requirepass", b"secret")])
     assert (await house.ask("GET", "/status")).status == 401
@@ -101,7 +101,7 @@ async def test_http_uses_the_redis_password(house: HttpHouse) -> None:
     assert [(each.name, each.count) for each in node.recorder.acl_log.entries] == [("http", 1)]
 
 
-async def ask_by_http_2(house: HttpHouse) -> None:
+async def ask_by_http_2(house: HttpHarness) -> None:
     """Request `/livez` without leaving client objects behind."""
     stream, client = await silent(house), H2Connection()
     client.initiate_connection()
@@ -116,7 +116,7 @@ async def ask_by_http_2(house: HttpHouse) -> None:
     vars(client).clear()
 
 
-async def test_a_closed_connection_is_freed(house: HttpHouse) -> None:
+async def test_a_closed_connection_is_freed(house: HttpHarness) -> None:
     """The server does not collect old objects, so connections must not leave reference cycles."""
     house.http._config.keep_alive_timeout = 2.0  # detecting a closed connection may take this long
     await house.ask("GET", "/")
@@ -146,7 +146,7 @@ def log_throttle(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def test_an_internal_error_is_reported_and_the_next_request_is_served(
-    house: HttpHouse, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    house: HttpHarness, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def fail(view: NodeView) -> str:
         raise RuntimeError("a bug")
@@ -163,7 +163,7 @@ async def test_an_internal_error_is_reported_and_the_next_request_is_served(
 async def test_a_closed_https_connection_is_freed(nursery: trio.Nursery, tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     certificate, key = authority.issue("node")
-    house = HttpHouse(World(), http_tls=True, tls_auth_clients="no", tls_cert_file=certificate, tls_key_file=key)
+    house = HttpHarness(World(), http_tls=True, tls_auth_clients="no", tls_cert_file=certificate, tls_key_file=key)
     await nursery.start(house.run)
 
     async def ask() -> None:
@@ -197,13 +197,13 @@ async def test_the_node_survives_any_http_failure(
             raise RuntimeError(faults.pop())
 
     monkeypatch.setattr(NodeView, "sample_history", sample_history)
-    house = HttpHouse(World())
+    house = HttpHarness(World())
     await nursery.start(house.run)
     await house.until(lambda: "RuntimeError: a bug" in caplog.text)
     assert (await house.ask("GET", "/readyz")).status == 200
 
 
-async def silent(house: HttpHouse) -> trio.SocketStream:
+async def silent(house: HttpHarness) -> trio.SocketStream:
     """A connection whose client sends nothing."""
     return await trio.open_tcp_stream("127.0.0.1", house.http.port)
 
@@ -211,7 +211,7 @@ async def silent(house: HttpHouse) -> trio.SocketStream:
 async def test_a_new_connection_displaces_an_idle_one(monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery) -> None:
     """Idle connections cannot lock others out; a connection with an active request is kept."""
     monkeypatch.setattr(listener, "MAX_CONNECTIONS", 3)
-    house = HttpHouse(World())
+    house = HttpHarness(World())
     await nursery.start(house.run)
     asking = await silent(house)
     await asking.send_all(b"PUT /kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\n")
@@ -224,7 +224,7 @@ async def test_a_new_connection_displaces_an_idle_one(monkeypatch: pytest.Monkey
     assert (await asking.receive_some()).startswith(b"HTTP/1.1 204")
 
 
-async def test_redis_clients_are_served_between_http_requests(house: HttpHouse) -> None:
+async def test_redis_clients_are_served_between_http_requests(house: HttpHarness) -> None:
     """The node runs its pending work after each request, however many are queued."""
     client = Client(await connect(f"127.0.0.1:{house.address[1]}"))
     many = [await silent(house) for _ in range(20)]
@@ -245,7 +245,7 @@ async def test_redis_clients_are_served_between_http_requests(house: HttpHouse) 
 
 
 async def test_a_connection_without_a_request_times_out(nursery: trio.Nursery) -> None:
-    house = HttpHouse(World(), idle_seconds=0.01)
+    house = HttpHarness(World(), idle_seconds=0.01)
     await nursery.start(house.run)
     slow = await silent(house)
     await slow.send_all(b"GET /livez HTTP/1.1\r\nHost: ")
@@ -255,7 +255,7 @@ async def test_a_connection_without_a_request_times_out(nursery: trio.Nursery) -
 
 
 async def test_a_connection_is_released_as_soon_as_its_client_disconnects(nursery: trio.Nursery) -> None:
-    house = HttpHouse(World(), idle_seconds=1e6)
+    house = HttpHarness(World(), idle_seconds=1e6)
     await nursery.start(house.run)
     stream = await silent(house)
     await house.until(lambda: len(house.http.connections) == 1)
@@ -264,7 +264,7 @@ async def test_a_connection_is_released_as_soon_as_its_client_disconnects(nurser
 
 
 async def test_a_node_stops_although_a_client_does_not_read(nursery: trio.Nursery) -> None:
-    house = HttpHouse(World())
+    house = HttpHarness(World())
     async with trio.open_nursery() as serving:
         await serving.start(house.run)
         reader = await silent(house)

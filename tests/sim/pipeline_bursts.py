@@ -1,0 +1,119 @@
+"""Bursts in which clients of one node send pipelines of the same command simultaneously.
+
+A node with several shards batches these (`redraft.node.routing.pipeline_batcher`), which the other workloads rarely
+trigger. Each client increments its own keys across all slots, each key by a distinct step. A misrouted or misordered
+reply is therefore not a multiple of the expected step, and a lost, duplicated or stale result falls outside the
+client's expected range.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass
+from itertools import count
+from typing import TYPE_CHECKING, Any
+
+from sim.clients import NOT_EXECUTED
+from sim.events import MS, SECOND
+from sim.invariants import require
+from sim.recurring_events import RecurringEvents
+from sim.short_connection import ShortConnection
+from support.processes import ReplyError
+
+if TYPE_CHECKING:
+    from random import Random
+
+    from sim.chaos import Chaos
+    from sim.clients import Clients
+    from sim.machine import Machine
+
+ROUNDS = 12
+KEYS = 5
+"""Keys per client."""
+FIRST_STEP = 1_000_000
+"""The steps of a crowd's keys are so close to each other that no count of one key is a count of another."""
+
+
+@dataclass
+class Counter:
+    """A key, and how many times it may have been raised."""
+
+    key: str
+    step: int
+    least: int = 0
+    most: int = 0
+
+
+class PipelineBursts(RecurringEvents):
+    """Schedules the bursts of a run. `has_them` is False if the run may lose keys."""
+
+    def __init__(self, clients: Clients, chaos: Chaos, *, has_them: bool) -> None:
+        super().__init__(clients, chaos, "crowd", 0.6, 4 * SECOND)
+        self._has_them = has_them
+        self._numbers = count()
+
+    def happen(self, machine: Machine) -> bool:
+        if not self._has_them or self._cluster.stays_whole:
+            return False
+        self._cluster.tell(machine, "a crowd comes")
+        random, steps = self._random, count(FIRST_STEP)
+        members = [
+            Member(machine, [Counter(f"crowd:{next(self._numbers)}", next(steps)) for _ in range(KEYS)])
+            for _ in range(random.randint(2, 4))
+        ]
+        at_ns = 0
+        for _ in range(ROUNDS):
+            at_ns += random.choice((2, 20, 400)) * MS
+            self._cluster.events.after(at_ns, self._send_round, members)
+        self._cluster.events.after(at_ns + SECOND, _leave, members)
+        return True
+
+    def _send_round(self, members: list[Member]) -> None:
+        """Those who are answered send again, and sometimes one goes without its replies."""
+        if self._chaos.stopped:
+            return
+        random, writes = self._random, self._random.random() < 0.6
+        for member in members:
+            member.maybe_send(random, writes=writes)
+        if random.random() < 0.05:
+            random.choice(members).visit.leave()
+
+
+def _leave(members: list[Member]) -> None:
+    for member in members:
+        member.visit.leave()
+
+
+class Member:
+    """One client in a burst."""
+
+    def __init__(self, machine: Machine, counters: list[Counter]) -> None:
+        self._machine, self._counters = machine, counters
+        self._asked: deque[tuple[Counter, bool]] = deque()
+        """The keys of the calls that are not answered yet, and whether each call writes."""
+        self.visit = ShortConnection(machine, self._on_reply)
+
+    def maybe_send(self, random: Random, *, writes: bool) -> None:
+        """Send a pipeline, unless replies to the last one are still to come."""
+        if self._asked:
+            return
+        counters = random.choices(self._counters, k=random.choice((1, 2, 3, 6)))
+        self._asked.extend((counter, writes) for counter in counters)
+        self.visit.hand_in(*[("INCRBY", each.key, each.step) if writes else ("GET", each.key) for each in counters])
+
+    def _on_reply(self, visit: ShortConnection) -> None:
+        reply: Any = visit.replies[-1]
+        require(self._asked, f"a member of a crowd is answered {reply!r} to nothing")
+        counter, writes = self._asked.popleft()
+        if isinstance(reply, ReplyError):
+            require(str(reply).startswith(("UNKNOWN ", *NOT_EXECUTED)), f"{counter} is answered {reply!r}")
+            counter.most += writes and str(reply).startswith("UNKNOWN ")
+            return
+        times, rest = divmod(int(reply or 0), counter.step)
+        may_be_old = not writes and self._machine.reads_anything
+        counter.least += writes
+        counter.most += writes
+        is_right = not rest and (0 if may_be_old else counter.least) <= times <= counter.most
+        require(is_right, f"in a crowd {'INCRBY' if writes else 'GET'} of {counter} is answered {reply!r}")
+        if not may_be_old:
+            counter.least = times

@@ -1,0 +1,168 @@
+"""Targeted fault scenarios for quiesced and newly split shards."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from random import Random
+from typing import TYPE_CHECKING
+
+from redraft.ids import GroupId
+from sim.events import MS, SECOND
+from sim.single_request import SingleRequest
+from sim.stale_read_chaos import Reader, close_all
+
+if TYPE_CHECKING:
+    from redraft.raft.member import RaftNode
+    from sim.clients import Clients
+    from sim.cluster import Cluster
+    from sim.machine import Machine
+
+MAX_GROUPS = 6
+"""No shard is divided any more when there are so many groups."""
+LOOK_NS = 10 * MS
+LONGEST_NS = 5 * SECOND
+"""Timeout for a shard to quiesce, and for its next election."""
+
+
+class QuiescenceChaos:
+    """A part of `Chaos`."""
+
+    _cluster: Cluster
+    _clients: Clients
+    _random: Random
+    stopped: bool
+    _watches_until_ns = 0
+
+    def _tell(self, text: str) -> bool:
+        raise NotImplementedError
+
+    def _cut_off(self, machine: Machine, longest_ns: int) -> None:
+        raise NotImplementedError
+
+    def _numbers(self) -> list[int]:
+        raise NotImplementedError
+
+    def _campaign(self, machine: Machine, raft: RaftNode) -> bool:
+        raise NotImplementedError
+
+    def _prepare(self, machine: Machine, tries: int, then: Callable[[], None]) -> None:
+        raise NotImplementedError
+
+    def restart_later(self, machine: Machine, longest_ns: int) -> None:
+        raise NotImplementedError
+
+    def _cut_all(self, pairs: list[tuple[int, int]], longest_ns: int) -> None:
+        raise NotImplementedError
+
+    def _for(self, longest_ns: int, undo: Callable[[], None], min_ns: int = MS) -> None:
+        raise NotImplementedError
+
+    def _write_elsewhere(self, leader: Machine, key: str, then: Callable[[], None]) -> None:
+        raise NotImplementedError
+
+    def _do_rest(self) -> bool:
+        """The leader of a shard that has just begun to rest is cut off until another one leads and has written; what
+        wakes it may be a read, also because it has slept."""
+        events = self._cluster.events
+        if len(self._numbers()) < 3 or events.now_ns < self._watches_until_ns:
+            return False
+        self._watches_until_ns = events.now_ns + LONGEST_NS
+        seen = {(group, each.number) for group, each in self._resting()}
+
+        def look(left: int) -> None:
+            new = [each for each in self._resting() if (each[0], each[1].number) not in seen]
+            if new and not self.stopped:
+                self._leave_alone(*self._random.choice(new))
+            elif left and not self.stopped:
+                events.after(LOOK_NS, look, left - 1)
+
+        look(LONGEST_NS // LOOK_NS)
+        return True
+
+    def _resting(self) -> list[tuple[GroupId, Machine]]:
+        """The quiesced shards and their leaders."""
+        groups = self._cluster.groups[1:]
+        leaders = [(group, self._cluster.leader(group)) for group in groups]
+        return [
+            (group, each)
+            for group, each in leaders
+            if each is not None and each.running and each.shard_ctx(group).is_quiesced
+        ]
+
+    def _leave_alone(self, group: GroupId, leader: Machine) -> None:
+        cluster, events, random = self._cluster, self._cluster.events, self._random
+        cluster.focus = group
+        key = cluster.in_focus(f"register:chaos:{events.count}")
+        readers = [Reader(self._clients, leader, key) for _ in range(3)]
+        sleeps = random.random() < 0.5
+        if sleeps:
+            leader.pause()
+            self._for(8 * SECOND, leader.resume, 4 * SECOND)
+        self._cut_off(leader, 8 * SECOND)
+        self._tell(f"shard {group} rests, and m{leader.number}, which leads it, is cut off{' and sleeps' * sleeps}")
+
+        if random.random() < 0.5:
+            events.after(random.randint(MS, 100 * MS), lambda _: self._wake_one(group, leader))
+
+        def read(reader: Reader) -> None:
+            reader.read()
+
+        def written() -> None:
+            for reader in readers:
+                events.after(random.randint(0, SECOND // 2), read, reader)
+            if sleeps:
+                events.after(SECOND, lambda _: leader.resume())
+
+        for _ in range(3):
+            events.after(random.randint(0, 2 * SECOND), lambda _: self._write_elsewhere(leader, key, written))
+        events.after(10 * SECOND, lambda _: close_all(readers))
+
+    def _wake_one(self, group: GroupId, leader: Machine) -> None:
+        """A link of a follower is new, say, so that it wakes; and it stands for election if nothing holds it back."""
+        followers = [each for each in self._cluster.up() if each is not leader and group in dict(each.rafts())]
+        if followers and not self.stopped:
+            follower = self._random.choice(followers)
+            self._cluster.before(follower)
+            follower.shard_ctx(group).activate()
+            self._cluster.changed(follower)
+            self._campaign(follower, dict(follower.rafts())[group])
+
+    def _do_new_shard(self) -> bool:
+        """A shard is divided. One member of the new one is cut off its leader and lacks what is written; another gets a
+        disk back from before there was the shard, and is asked for its vote while the leader is away."""
+        cluster, random, groups = self._cluster, self._random, self._cluster.groups
+        up = [each for each in cluster.up() if each.running]
+        if not cluster.moves_slots or len(groups) > MAX_GROUPS or len(up) < 3:
+            return False
+        forgets, behind, *_ = random.sample(up, 3)
+
+        def leader_goes() -> None:
+            leader = cluster.leader(cluster.groups[-1])
+            if leader is not None and leader is not forgets and leader.up:
+                leader.kill()
+                self.restart_later(leader, 8 * SECOND)
+
+        def look(left: int) -> None:
+            leader = cluster.leader(cluster.groups[-1])
+            if cluster.groups == groups or leader is None:
+                if left and not self.stopped:
+                    cluster.events.after(LOOK_NS, look, left - 1)
+            elif leader not in (forgets, behind) and not self.stopped:
+                self._tell(f"shard {cluster.groups[-1]} is new, and m{behind.number} does not hear its leader")
+                self._leave_behind(leader, behind)
+
+        self._prepare(forgets, 6, leader_goes)
+        SingleRequest(cluster, random.choice(up), ("REDRAFT", "SPLIT", random.choice(groups[1:]), "AGAIN"))
+        look(LONGEST_NS // LOOK_NS)
+        return True
+
+    def _leave_behind(self, leader: Machine, behind: Machine) -> None:
+        """Have something written in the newest shard that one machine does not hear of."""
+        cluster = self._cluster
+        cluster.focus = cluster.groups[-1]
+        self._cut_all([(leader.number, behind.number), (behind.number, leader.number)], 30 * SECOND)
+        key = cluster.in_focus(f"register:chaos:{cluster.events.count}")
+        for _ in range(3):
+            cluster.events.after(
+                self._random.randint(0, 2 * SECOND), lambda _: self._write_elsewhere(behind, key, lambda: None)
+            )

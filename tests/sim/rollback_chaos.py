@@ -1,0 +1,189 @@
+"""Disk rollback faults, which make a node lose acknowledged state.
+
+A running machine's disk is copied. Later the machine loses power and restarts from the copy, like a restored VM or a
+disk that lost writes. Only one machine is affected until it has caught up, so amnesiac nodes stay a minority. All other
+voters must be up and have stored a watermark newer than the copy; otherwise the rollback is undetectable
+(`node.peers.amnesia`) and no invariant would hold. The same conditions apply to power loss with `appendfsync everysec`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from random import Random
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from redraft.ids import GroupId
+from redraft.node.peers.amnesia import BootHistory
+from redraft.node.transport.watermarks import Boot, has_lost_state
+from redraft.raft.messages import Position
+from sim.events import SECOND
+from support.memory_log import MemoryStorage
+
+if TYPE_CHECKING:
+    from sim.cluster import Cluster
+    from sim.machine import Machine
+
+AWAY_NS = 15 * SECOND
+"""Longer than an amnesiac node waits for unresponsive peers."""
+
+
+class RollbackChaos:
+    """The disk rollback faults of `Chaos`."""
+
+    _cluster: Cluster
+    _random: Random
+    injected: dict[str, int]
+    _beyond_disks: bool
+    copied: Machine | None
+
+    def _some(self) -> Machine | None:
+        raise NotImplementedError
+
+    def _tell(self, text: str) -> bool:
+        raise NotImplementedError
+
+    def restart_later(self, machine: Machine, longest_ns: int) -> None:
+        raise NotImplementedError
+
+    def _cut_all(self, pairs: list[tuple[int, int]], longest_ns: int) -> None:
+        raise NotImplementedError
+
+    def _kill(self, machine: Machine, *, power: bool) -> None:
+        """Kill the process, or with `power` cut the power, unless the resulting data loss would be undetectable."""
+        machine.kill(power=power and self._may_lose_power(machine))
+
+    def _may_lose_power(self, machine: Machine) -> bool:
+        disk = machine.disk
+        if not disk.is_lazy or not disk.mark() or self._beyond_disks:
+            return True
+        lives = _lives(machine)
+        ends = {int(group): _end(disk.durable[group]) for group in disk.groups}
+        return self._is_known(machine, [*lives.starts, Boot("the next", ends, {}, lives.number + 1)])
+
+    def _do_put_back(self) -> bool:
+        machine = self._some()
+        if machine is None or len(self._cluster.members()) < 2:
+            return False
+        self._prepare(machine, self._random.randint(1, 4), lambda: None)
+        return True
+
+    def _do_betray(self) -> bool:
+        """A follower lacks what its leader and another one have; that one forgets it, and is asked for its vote by the
+        first while the leader is away."""
+        cluster = self._cluster
+        leader, machine = cluster.leader(), self._some()
+        others = [each for each in cluster.up() if each not in (leader, machine)]
+        if leader is None or machine is None or machine is leader or not others:
+            return False
+        behind = self._random.choice(others)
+        self._cut_all([(leader.number, behind.number), (behind.number, leader.number)], 3 * SECOND)
+
+        def leader_goes() -> None:
+            leader.kill()
+            self.restart_later(leader, 8 * SECOND)
+
+        self._prepare(machine, 4, leader_goes)
+        return True
+
+    def _do_amnesia(self) -> bool:
+        """One machine has what was acknowledged in its image, and in its log no more, and is away for long; the others
+        lose it with their power, and go on without it."""
+        up = [machine for machine in self._cluster.up() if machine.running]
+        if not self._beyond_disks or len(up) < 3:
+            return False
+        keeper = self._random.choice(up)
+        keeper.node.shards[0].flusher.request()
+        keeper.wake()
+
+        def go(_: object) -> None:
+            keeper.kill()
+            for machine in up:
+                if machine is not keeper:
+                    machine.kill(power=True)
+                    machine.start()
+            self._cluster.events.after(AWAY_NS, lambda _: keeper.start())
+
+        self._cluster.events.after(self._random.randint(SECOND // 10, SECOND // 2), go)
+        return self._tell(f"all but m{keeper.number} lose what they acknowledged")
+
+    def _prepare(self, machine: Machine, tries: int, then: Callable[[], None]) -> None:
+        """Take a copy of a machine's disk, and put it back when that may be done; `then` do something else."""
+        disk, put_back = machine.disk, self.maybe_copy(machine)
+        if put_back is None:
+            return
+
+        def try_it(left: int) -> None:
+            if put_back():
+                then()
+            elif left and machine.disk is disk:
+                self._later(lambda: try_it(left - 1))
+
+        self._later(lambda: try_it(tries))
+
+    def maybe_copy(self, machine: Machine) -> Callable[[], bool] | None:
+        """Take a copy of a machine's disk, unless none may be put back. What is returned puts it back and has the
+        machine start again, if the others would recognise it; it tells whether it did."""
+        if any(raft.is_alone for _, raft in machine.rafts()):
+            return None  # by such a copy it would lead at once, and be told later that others have come since
+        disk = machine.disk
+        copy = disk.copy()
+        lives = _lives(machine)
+        ends = {int(group): _end(disk.durable[group]) for group in disk.groups}
+        starts = [*lives.starts, Boot("the next", ends, {}, lives.number + 1)]
+
+        def put_back() -> bool:
+            # (It has another disk if it was wiped, or if what it had was found again.)
+            if machine.disk is not disk or not self._is_known(machine, starts):
+                return False
+            self._tell(f"put the disk of m{machine.number} back")
+            self.injected["is_put_back"] = self.injected.get("is_put_back", 0) + 1
+            machine.put_back(copy)
+            self.restart_later(machine, self._random.choice((SECOND // 10, 3 * SECOND)))
+            return True
+
+        return put_back
+
+    def _later(self, do: Callable[[], None]) -> None:
+        delay_ns = int(self._random.random() * self._random.choice((SECOND, 5 * SECOND)))
+        self._cluster.events.after(delay_ns, lambda _: do())
+
+    def _is_known(self, machine: Machine, starts: list[Boot]) -> bool:
+        """Whether every other voter would detect the rollback and no other node is amnesiac."""
+        cluster = self._cluster
+        if not machine.running or self.copied or any(each.forgets() or each.lost for each in cluster.machines.values()):
+            return False
+        # Who lacks one of its starts may have promised anything in that life, for all that the others know.
+        lacks_start = _lives(machine).number >= starts[-1].number
+        for group, raft in machine.rafts():
+            if int(group) not in starts[-1].ends and not raft.is_alone:
+                continue  # it would make the group anew, and not trust itself
+            if not lacks_start and _end(machine.disk.kept[group]) == starts[-1].ends.get(int(group)):
+                continue  # it would forget nothing here
+            if raft.is_alone or len(cluster.invariants.groups[group].conf_of_commit.voters) == 1:
+                return False  # nobody else's vote is needed, or was when it committed last, so nobody else knows it
+            # One that was taken out and has not heard of that may still be elected with the vote of the copy.
+            unaware = [each.id for each in cluster.up() if _takes_itself_for_a_voter(each, group)]
+            for node in {*raft.conf.voters, *raft.conf.outgoing, *cluster.members(), *unaware} - {raft.id}:
+                other = cluster.machine_of(node)
+                if other is None or not other.running or group not in dict(other.rafts()):
+                    return False
+                memory = other.node.state_loss
+                known = memory.peer_watermarks.known(machine.id, group)
+                if not has_lost_state(starts, int(group), known):
+                    return False
+                other.disk.promises = memory.peer_watermarks.take_unsaved() or other.disk.promises
+        return True
+
+
+def _takes_itself_for_a_voter(machine: Machine, group: GroupId) -> bool:
+    return any(each == group and raft.conf.is_voter(raft.id) for each, raft in machine.rafts())
+
+
+def _lives(machine: Machine) -> BootHistory:
+    return msgspec.json.decode(machine.disk.lives or b"{}", type=BootHistory)
+
+
+def _end(log: MemoryStorage) -> Position:
+    return Position(log.hard_state.term, log.last_index())

@@ -1,0 +1,16 @@
+"""Simulated clients publish and subscribe while nodes and links fail (see `sim.pubsub`)."""
+
+from __future__ import annotations
+
+import pytest
+
+from sim.events import SECOND
+from sim.run import Run
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+def test_messages_come_once_and_in_order_whatever_fails(seed: int) -> None:
+    run = Run(seed, talks=True)
+    run.go(10 * SECOND)
+    assert run.talk is not None
+    assert any(listener.heard_ns for listener in run.talk.listeners)
