@@ -65,7 +65,8 @@ from redraft.values.thresholds import Thresholds
 
 MODULES = (
     messages, membership, handshake, outbox, changes, records, table, metadata_group, keyspace, waiters, thresholds,
-    shard, image_records, snapshots, snapshot_files, watermarks, clock_messages, slowlog_messages, bulk, payload_elision,
+    shard, image_records, snapshots, snapshot_files, watermarks, clock_messages, slowlog_messages, bulk,
+    payload_elision,
 )  # fmt: skip
 NOT_SENT = {messages.Message, metadata_group.ProposalResult}
 """One is only the base of others, one never leaves its process."""
@@ -88,12 +89,15 @@ RECORDS: list[msgspec.Struct] = [
     ReadIndex(1, AT), ClockReport(1, 2), ShardClockReport(FIRST_SHARD_GROUP, 1, 2), KeyUses(0, [b"key"], [1]),
     Published(False, b"x", b"y"), SlowThreshold(1), SlowCommand(1, [b"GET", b"k"], 2, 3), SlowClient(1, b"a:1", b"me"),
     Proposal(ONE, 1, Drop(ONE)),
-    BootstrapCluster({ONE: NODE}), Announce(ONE, "a:1", "i"), Admit("a:1", "i"), Retire(ONE), Left(FIRST_SHARD_GROUP, ONE),
+    BootstrapCluster({ONE: NODE}), Announce(ONE, "a:1", "i"), Admit("a:1", "i"), Retire(ONE),
+    Left(FIRST_SHARD_GROUP, ONE),
     Place(FIRST_SHARD_GROUP, (ONE,)), ReplicaDeleted(FIRST_SHARD_GROUP, ONE), ConfirmEviction(),
-    Drop(ONE), ForceNewCluster(ONE), RaiseLevel(2), ClusterMetadata(1, {ONE: NODE}, {FIRST_SHARD_GROUP: SHARD}, ONE), NODE, SHARD,
+    Drop(ONE), ForceNewCluster(ONE), RaiseLevel(2), ClusterMetadata(1, {ONE: NODE}, {FIRST_SHARD_GROUP: SHARD}, ONE),
+    NODE, SHARD,
     META, Waiter(1, 0, [b"key"], [b"BLPOP", b"key", b"0"], b"list", 0), Thresholds(), AppliedPoint(AT, TERM),
     FlushPoint(AppliedPoint(AT, TERM), META), ImageMeta(1, 4, b"state"), SnapshotManifest(SnapshotMeta(AT, TERM), []),
-    File("name", 1, 2), Position(TERM, AT), Boot("t", {1: Position(TERM, AT)}), RecordedWatermark("t", 1, Position(TERM, AT)),
+    File("name", 1, 2), Position(TERM, AT), Boot("t", {1: Position(TERM, AT)}),
+    RecordedWatermark("t", 1, Position(TERM, AT)),
     GroupWatermark(1, TERM, Position(TERM, AT), Position(TERM, AT), (ONE,)), Watermark((Boot("t"),), "t", ()),
     FormerReplica(Position(TERM, AT), (ONE,)), Bulk(b"0", [b"k"], [b"v"], [], []), SPAN, Portion(b"0", b"k", 0, 1),
     Origin(FIRST_SHARD_GROUP, FIRST_SHARD_GROUP, SPAN, b"digest"),

@@ -95,6 +95,7 @@ class ConfirmEviction(msgspec.Struct, frozen=True, array_like=True, tag="confirm
 
 
 Change = (
-    BootstrapCluster | Announce | Admit | Retire | Left | Place | ReplicaDeleted | Drop | ForceNewCluster | RaiseLevel | ConfirmEviction
+    BootstrapCluster | Announce | Admit | Retire | Left | Place | ReplicaDeleted | Drop | ForceNewCluster
+    | RaiseLevel | ConfirmEviction
     | MoveSlots | SplitShard | CancelMove | EndMove | RecoverSlots | SlotsRecovered
 )  # fmt: skip

@@ -116,7 +116,8 @@ class MetadataGroup:
             return ProposalResult(proposal, str(error))
         if table.level > self.supported_level:
             raise StorageError(
-                f"the cluster is at feature level {table.level}, but this version supports only {self.supported_level}; "
+                f"the cluster is at feature level {table.level}, but this version supports "
+                f"only {self.supported_level}; "
                 "upgrade this node"
             )
         if table is not self.table:

@@ -143,7 +143,8 @@ class Pages:
         about = await ask(self._node, b"COMMAND", b"DOCS", words[0])
         docs = next(iter(about.values()), None) if isinstance(about, dict) else None
         summary = b"" if docs is None else docs.get(b"summary", b"")
-        return f"{format_reply(reply)[:MAX_REPLY_CHARS]}\n\n{words[0].decode(errors='replace').upper()}: {as_text(summary)}"
+        name = words[0].decode(errors="replace").upper()
+        return f"{format_reply(reply)[:MAX_REPLY_CHARS]}\n\n{name}: {as_text(summary)}"
 
     async def act(self, request: Request) -> Response:
         """Ask for confirmation of an action on GET, and execute it on POST."""

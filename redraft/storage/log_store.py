@@ -197,7 +197,8 @@ class LogStore:
         synced_sequence = self._sync_state.sequence
         if sequence < synced_sequence:
             raise CorruptDataError(
-                f"{action}: writes up to {synced_sequence} were synced, only those up to {sequence} can be read back: a log "
+                f"{action}: writes up to {synced_sequence} were synced, only those up to "
+                f"{sequence} can be read back: a log "
                 "file is corrupt or truncated"
             )
         with self._translated(action):
@@ -206,7 +207,8 @@ class LogStore:
             found = self._scan_entries(action, starts)
         if missing := mirror.count_missing_writes(synced_sequence):
             raise CorruptDataError(
-                f"{action}: {missing} of the {synced_sequence} writes that were synced are missing: a file is corrupt or was "
+                f"{action}: {missing} of the {synced_sequence} writes that were synced are "
+                "missing: a file is corrupt or was "
                 "deleted"
             )
         for group in sorted({*starts, *hard_states, *found}):

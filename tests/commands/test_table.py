@@ -203,7 +203,7 @@ def test_unknown_commands_get_the_redis_error(argv: list[bytes], text: str) -> N
 @pytest.mark.redis_server
 def test_real_redis_returns_the_expected_errors(redis_server: RedisServer) -> None:
     real = RealShell(redis_server.port)
-    marks = test_what_is_not_there_is_refused_in_the_words_of_redis.pytestmark  # type: ignore[attr-defined]
+    marks = test_unknown_commands_get_the_redis_error.pytestmark  # type: ignore[attr-defined]
     for argv, text in marks[0].args[1]:
         assert real.error(*argv) == text
     real.close()

@@ -27,7 +27,7 @@ a_stream = log_throttle(9, st.sampled_from(STREAMS), other_key)
 element = st.sampled_from([b"a", b"b", b"c", b"1", b""])
 score = st.sampled_from([b"1", b"2", b"-1", b"inf"])
 number = st.sampled_from(IDS)
-shard_ctx = st.sampled_from([b"LEFT", b"RIGHT"])
+side = st.sampled_from([b"LEFT", b"RIGHT"])
 end = st.sampled_from([b"MIN", b"MAX"])
 count = st.sampled_from([b"1", b"2", b"10"])
 zero = st.just(b"0")
@@ -38,8 +38,8 @@ new_of_group = words("STREAMS", a_stream, st.just(b">"))
 
 waits: st.SearchStrategy[Command] = st.one_of(
     words("BLPOP", a_list, zero), words("BLPOP", a_list, a_list, zero), words("BRPOP", a_list, a_list, a_list, zero),
-    words("BLMOVE", a_list, a_list, shard_ctx, shard_ctx, zero), words("BRPOPLPUSH", a_list, a_list, zero),
-    words("BLMPOP", zero, st.just(b"1"), a_list, shard_ctx), words("BLMPOP", zero, st.just(b"2"), a_list, a_list, shard_ctx,
+    words("BLMOVE", a_list, a_list, side, side, zero), words("BRPOPLPUSH", a_list, a_list, zero),
+    words("BLMPOP", zero, st.just(b"1"), a_list, side), words("BLMPOP", zero, st.just(b"2"), a_list, a_list, side,
                                                              "COUNT", count),
     words("BZPOPMIN", a_sorted_set, zero), words("BZPOPMAX", a_sorted_set, a_sorted_set, zero),
     words("BZMPOP", zero, st.just(b"2"), a_sorted_set, a_sorted_set, end, "COUNT", count),
@@ -51,7 +51,7 @@ waits: st.SearchStrategy[Command] = st.one_of(
 feeds: st.SearchStrategy[Command] = st.one_of(
     extended(words("RPUSH", a_list, element), st.tuples(element)), words("LPUSH", a_list, element, element),
     words("RPUSHX", a_list, element), words("LINSERT", a_list, "BEFORE", element, element),
-    words("LMOVE", a_list, a_list, shard_ctx, shard_ctx), words("RPOPLPUSH", a_list, a_list),
+    words("LMOVE", a_list, a_list, side, side), words("RPOPLPUSH", a_list, a_list),
     extended(words("ZADD", a_sorted_set, score, element), st.tuples(score, element)),
     words("ZINCRBY", a_sorted_set, score, element), words("ZUNIONSTORE", a_sorted_set, st.just(b"1"), a_sorted_set),
     words("ZRANGESTORE", a_sorted_set, a_sorted_set, zero, st.just(b"-1")),

@@ -123,15 +123,15 @@ OF_COMMAND_AND_NAME: dict[tuple[str, str], tuple[list[bytes], list[bytes]]] = {
     ("xread", "milliseconds"): ([b"1"], [b"-1", b"x"]),
     ("xreadgroup", "milliseconds"): ([b"1"], [b"-1", b"x"]),
     ("lcs", "len"): ([b"1", b"3"], ODD),
-    **{(name, shard_ctx): (INTEGERS, ODD) for name in ("zrevrange", "zremrangebyrank") for shard_ctx in ("start", "stop")},
-    **{(name, shard_ctx): ([*INTEGERS, *SCORES, *MEMBERS], ODD) for name in ("zrange", "zrangestore")
-       for shard_ctx in ("start", "stop", "min", "max")},
-    **{(name, shard_ctx): (MEMBERS, [b"a", b""])
-       for name in ("zlexcount", "zrangebylex", "zrevrangebylex", "zremrangebylex") for shard_ctx in ("min", "max")},
-    **{(name, shard_ctx): (SCORES, ODD_DOUBLES)
-       for name in ("zcount", "zremrangebyscore", "zrevrangebyscore", "zrangebyscore") for shard_ctx in ("min", "max")},
-    **{(name, shard_ctx): ([*IDS, b"-", b"+", b"(1-1"], ODD_IDS)
-       for name in ("xrange", "xrevrange", "xpending", "xautoclaim") for shard_ctx in ("start", "end")},
+    **{(name, side): (INTEGERS, ODD) for name in ("zrevrange", "zremrangebyrank") for side in ("start", "stop")},
+    **{(name, side): ([*INTEGERS, *SCORES, *MEMBERS], ODD) for name in ("zrange", "zrangestore")
+       for side in ("start", "stop", "min", "max")},
+    **{(name, side): (MEMBERS, [b"a", b""])
+       for name in ("zlexcount", "zrangebylex", "zrevrangebylex", "zremrangebylex") for side in ("min", "max")},
+    **{(name, side): (SCORES, ODD_DOUBLES)
+       for name in ("zcount", "zremrangebyscore", "zrevrangebyscore", "zrangebyscore") for side in ("min", "max")},
+    **{(name, side): ([*IDS, b"-", b"+", b"(1-1"], ODD_IDS)
+       for name in ("xrange", "xrevrange", "xpending", "xautoclaim") for side in ("start", "end")},
 }  # fmt: skip
 
 any_key = st.sampled_from([*KEYS, b"none"])

@@ -18,7 +18,7 @@ TIMEOUTS = [b"0.01", b"0.001", b"x", b"-1", b"1e400", b"nan"]
 key = st.sampled_from(KEYS)
 element = st.sampled_from(ELEMENTS)
 index = st.sampled_from(INDEXES)
-shard_ctx = st.sampled_from([b"LEFT", b"RIGHT", b"left", b"x"])
+side = st.sampled_from([b"LEFT", b"RIGHT", b"left", b"x"])
 timeout = st.sampled_from(TIMEOUTS)
 numkeys = st.sampled_from([b"1", b"2", b"0", b"-1", b"x", b"3"])
 
@@ -36,13 +36,13 @@ command: st.SearchStrategy[Command] = st.one_of(
     with_options(
         words("LPOS", key, element), words("RANK", index), words("COUNT", index), words("MAXLEN", index), words("RANK"),
     ),
-    words("LMOVE", key, key, shard_ctx, shard_ctx), words("RPOPLPUSH", key, key),
-    words("LMPOP", numkeys, key, shard_ctx), words("LMPOP", numkeys, key, key, shard_ctx),
-    words("LMPOP", numkeys, key, shard_ctx, "COUNT", index),
-    words("LMPOP", numkeys, key, key, shard_ctx, "COUNT", index, "COUNT"),
-    words("BLPOP", key, timeout), words("BRPOP", key, key, timeout), words("BLMOVE", key, key, shard_ctx, shard_ctx, timeout),
-    words("BRPOPLPUSH", key, key, timeout), words("BLMPOP", timeout, numkeys, key, shard_ctx),
-    words("BLMPOP", timeout, numkeys, key, shard_ctx, "COUNT", index),
+    words("LMOVE", key, key, side, side), words("RPOPLPUSH", key, key),
+    words("LMPOP", numkeys, key, side), words("LMPOP", numkeys, key, key, side),
+    words("LMPOP", numkeys, key, side, "COUNT", index),
+    words("LMPOP", numkeys, key, key, side, "COUNT", index, "COUNT"),
+    words("BLPOP", key, timeout), words("BRPOP", key, key, timeout), words("BLMOVE", key, key, side, side, timeout),
+    words("BRPOPLPUSH", key, key, timeout), words("BLMPOP", timeout, numkeys, key, side),
+    words("BLMPOP", timeout, numkeys, key, side, "COUNT", index),
     words("OBJECT", st.just(b"ENCODING"), key), words("TYPE", key), words("DEL", key), words("RENAME", key, key),
     words("COPY", key, key), words("SET", st.just(b"text"), element), words("GET", key),
     words("PEXPIREAT", key, st.sampled_from([b"1", b"33177117420000"])), words("PERSIST", key),

@@ -313,7 +313,7 @@ MUTATIONS = (
         ("node/replica/flusher.py", "if self.gap_end <= flushed:", "if True:"),
     ), only="damage_log"),
     Mutation("gap-stays", "the gap of a damaged log is left to the flushes that come anyway", (
-        ("node/loop/log_repair.py", "shard_ctx.flusher.cover_gap(starts[group].index)", "pass"),
+        ("node/loop/log_repair.py", "side.flusher.cover_gap(starts[group].index)", "pass"),
     ), only="damage_log stop"),
     Mutation("drops-and-counts", "a node that drops entries of a damaged log does not take itself for forgetful", (
         ("node/loop/log_repair.py", "        self._node.state_loss.on_entries_dropped(group, had)\n", ""),

@@ -36,7 +36,8 @@ def fcall_run(trial: Speculator, argvs: list[list[bytes]]) -> list[Any] | None:
 
 
 @_call(
-    "FCALL", -3, SCRIPT_FLAGS, summary="Call a function", access=f"RW access update:{KEYS}RW and UPDATE", traits="speculative",
+    "FCALL", -3, SCRIPT_FLAGS, summary="Call a function", access=f"RW access update:{KEYS}RW and UPDATE",
+    traits="speculative",
     run=fcall_run,
 )  # fmt: skip
 def fcall(trial: Speculator, argv: list[bytes]) -> Any:

@@ -37,7 +37,8 @@ def find_keys(argv: list[bytes]) -> list[int]:
 @command(
     "REDRAFT ONCE", -4, "write noscript no_mandatory_keys movablekeys", group="server", since="7.0.0",
     summary="Run a write once per name; a retry returns the original reply", complexity="That of the write.",
-    syntax="name command [arg...]", find_keys=find_keys, access="RW access update", traits="speculative", level=IDEMPOTENT_WRITES,
+    syntax="name command [arg...]", find_keys=find_keys, access="RW access update", traits="speculative",
+    level=IDEMPOTENT_WRITES,
 )  # fmt: skip
 def once(trial: Speculator, argv: list[bytes]) -> Any:
     name, call = argv[2], argv[PREFIX_ARGS:]

@@ -105,7 +105,8 @@ class DiskQuota:
             memory_quota.refresh()
             log.warning(
                 "%s: writes that add data are %s", group_name(shard_ctx.shard.group),
-                f"rejected because the disks of nodes {sorted(full)} are nearly full; free disk space or delete keys" if lacks_disk else "accepted again",
+                f"rejected because the disks of nodes {sorted(full)} are nearly full; free disk space or delete keys"
+                if lacks_disk else "accepted again",
             )  # fmt: skip
 
     def _lacks_quorum_with_space(self, shard_ctx: ShardContext, full: frozenset[NodeId]) -> bool:

@@ -510,7 +510,8 @@ class StateLossDetector:
     def status(self) -> str:
         """Describe lost state and possible data loss for operators; empty if there is none."""
         parts = [
-            f"{group_name(group)}: had reached entry {promised.index} of term {promised.term}, {self._describe_progress(group)}"
+            f"{group_name(group)}: had reached entry {promised.index} of term {promised.term}, "
+            f"{self._describe_progress(group)}"
             for group, promised in sorted((group, known.position) for group, known in self.forgotten().items())
         ]
         return "; ".join([*parts, *(self.lost[group] for group in sorted(self.lost))])

@@ -57,7 +57,8 @@ class Receiver:
         self.installs = False
         self.place = Disk(directory)
         self.node = SimpleNamespace(
-            prepared_snapshot=None, reads_snapshot=False, registry=SimpleNamespace(outgoing={}), shutdown_requested=None,
+            prepared_snapshot=None, reads_snapshot=False, registry=SimpleNamespace(outgoing={}),
+            shutdown_requested=None,
             jobs=SimpleNamespace(add=lambda run, done: self.jobs.append((run, done))),
             shard=SimpleNamespace(raft=SimpleNamespace(installs=False), flushed=0, group=FIRST_SHARD_GROUP),
         )  # fmt: skip
