@@ -1,12 +1,12 @@
-"""Compiles the simulator and redraft with mypyc. Runs are identical and at least twice as fast.
+"""Compiles the simulator and the node code with mypyc, for identical runs at about twice the speed.
 
-The compiled copy is cached under `build/`, keyed by a digest of the sources. mypyc cannot compile a msgspec.Struct, so
-modules that define one stay interpreted, except those in `SPLIT`, whose Structs move to a sibling module. `UNCOMPILED`
-lists modules with other unsupported features. Before a copy is used, its run digests are compared with those of
-interpreted runs. mypyc evaluates generator expressions eagerly, so code that needs laziness must use a generator
-function.
+A copy of the sources is compiled once and cached in `build/` under their digest. mypyc cannot compile a msgspec.Struct,
+so modules that define one stay interpreted, except those in `SPLIT`, whose Structs are first moved to a sibling module.
+Modules that use other unsupported features (`UNCOMPILED`) also stay interpreted. A build is used only if its runs have
+the same digests as interpreted ones. mypyc evaluates generator expressions eagerly, so code that relies on lazy
+evaluation must use a generator function.
 
-The build takes minutes and needs a C compiler and setuptools. It pays off for many hours of virtual time.
+A build needs a C compiler, setuptools and several minutes, so it pays off only for long simulations.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from pathlib import Path
 from sim.mutations import copy_sources, simulate
 
 FOLDERS = ("raft", "resp", "keyspace", "shard", "cluster", "node")
-"""The redraft code that runs on every event."""
+"""The redraft packages on the simulator's hot path."""
 SPLIT = frozenset(
     {
         "redraft/cluster/metadata_group.py",
@@ -43,13 +43,13 @@ TRIALS = (
     ("--seeds", "1002", "--minutes-virtual", "0.2"),
     ("--seeds", "458120-458125", "--shards", "3", "--only", "move", "--minutes-virtual", "0.3"),
 )
-"""The runs whose digests are compared: one shard, and slots that move."""
+"""The runs whose digests are compared: a single shard, and slot migration."""
 STRUCT = "(msgspec.Struct"
 UNCOMPILED = frozenset(
     {
         "redraft/resp/reply.py",  # inherits from built-in types
         "redraft/shard/speculation.py",  # inherits from a class with __slots__ that is not compiled
-        "redraft/node/base/process_info.py",  # gives several names one value in a class
+        "redraft/node/base/process_info.py",  # chained assignment in a class body
         "redraft/node/scripts/calls.py",  # inherits from several classes
         "redraft/node/scripts/slot_check.py",  # inherits from a class with __slots__ that is not compiled
         "tests/sim/mutations.py",
@@ -65,7 +65,7 @@ UNCOMPILED = frozenset(
         "tests/sim/directory_chaos.py",
         "tests/sim/history_chaos.py",
         "tests/sim/move_chaos.py",
-        "tests/oracle/drawing.py",  # walks what hypothesis does not export
+        "tests/oracle/drawing.py",  # uses hypothesis internals
         "tests/sim/any_commands.py",
     }
 )
@@ -94,42 +94,42 @@ setup(name="simulator", packages=[], package_dir={{"sim": "tests/sim"}}, ext_mod
 
 
 class CompileError(Exception):
-    """There is no compiled simulator."""
+    """The build failed, or behaves differently from the interpreted code."""
 
 
-def compiled(root: Path, tell: Callable[[str], None]) -> Path:
-    """The root of the compiled copy of a repository's sources; made now if it is not there. Raises CompileError."""
+def compiled(root: Path, report: Callable[[str], None]) -> Path:
+    """Return the root of the compiled copy of the sources, building it if necessary. Raises CompileError."""
     whole = blake2b(f"{sys.version} {version('mypy')}".encode(), digest_size=8)
     for path in _sources(root):
         whole.update(path.read_bytes())
     copy = root / "build" / f"simulator-{whole.hexdigest()}"
     if copy.exists():
         return copy
-    making = copy.with_suffix(".making")
-    shutil.rmtree(making, ignore_errors=True)
-    making.mkdir(parents=True)
-    copy_sources(root, making)
-    files = [str(path.relative_to(making)) for path in _sources(making)]
+    staging = copy.with_suffix(".staging")
+    shutil.rmtree(staging, ignore_errors=True)
+    staging.mkdir(parents=True)
+    copy_sources(root, staging)
+    files = [str(path.relative_to(staging)) for path in _sources(staging)]
     files = [file for file in files if file.startswith("tests/sim/") or file.split("/")[1] in FOLDERS]
     files = [file for file in files if file not in UNCOMPILED and not file.endswith("__init__.py")]
-    for file in [file for file in files if STRUCT in (making / file).read_text()]:
+    for file in [file for file in files if STRUCT in (staging / file).read_text()]:
         if file in SPLIT:
-            move_structs(making, file)
+            move_structs(staging, file)
         else:
             files.remove(file)
-    (making / "pyproject.toml").write_text(CONFIG.format(version=f"{sys.version_info[0]}.{sys.version_info[1]}"))
-    (making / "setup.py").write_text(SETUP.format(files=files))
-    tell(f"{len(files)} modules are compiled; that takes some minutes")
+    (staging / "pyproject.toml").write_text(CONFIG.format(version=f"{sys.version_info[0]}.{sys.version_info[1]}"))
+    (staging / "setup.py").write_text(SETUP.format(files=files))
+    report(f"compiling {len(files)} modules; this takes several minutes")
     command = [sys.executable, "setup.py", "-q", "build_ext", "--inplace"]
     environment = {**os.environ, "MYPYPATH": "tests"}
-    done = subprocess.run(command, cwd=making, capture_output=True, text=True, env=environment, check=False)
+    done = subprocess.run(command, cwd=staging, capture_output=True, text=True, env=environment, check=False)
     if done.returncode:
-        raise CompileError(f"mypyc has failed in {making}:\n{(done.stdout + done.stderr)[-4000:]}")
+        raise CompileError(f"mypyc failed in {staging}:\n{(done.stdout + done.stderr)[-4000:]}")
     for trial in TRIALS:
-        runs = [re.findall(r"^seed .*; [0-9a-f]{16} ", simulate(each, *trial).stdout, re.M) for each in (root, making)]
+        runs = [re.findall(r"^seed .*; [0-9a-f]{16} ", simulate(each, *trial).stdout, re.M) for each in (root, staging)]
         if runs[0] != runs[1] or not runs[0]:
-            raise CompileError(f"what was compiled in {making} does something else:\n{runs[0]}\n{runs[1]}")
-    making.rename(copy)
+            raise CompileError(f"the build in {staging} differs from the interpreted code:\n{runs[0]}\n{runs[1]}")
+    staging.rename(copy)
     return copy
 
 
@@ -141,7 +141,7 @@ def _sources(root: Path) -> Iterator[Path]:
 
 
 def move_structs(copy: Path, file: str) -> None:
-    """Move the Structs and enumerations of a module to one beside it."""
+    """Move the Structs and enumerations of a module to a sibling module."""
     path = copy / file
     module = ast.parse(path.read_text())
     lines = path.read_text().splitlines(keepends=True)

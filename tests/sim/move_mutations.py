@@ -4,88 +4,90 @@ from __future__ import annotations
 
 from sim.mutation import Mutation
 
-OF_MOVES = (
-    Mutation("late-owner", "a shard becomes the owner of slots that it has declined, since a late word says so", (
+MIGRATION_MUTATIONS = (
+    Mutation("late-owner", "a delayed command makes a shard own slots that it declined", (
         ("keyspace/ownership.py", "if coming is None or (coming.attempt, coming.next) != (attempt, number):",
          "if coming is None:"),
     ), shards=3, only="move"),
-    Mutation("changes-not-brought", "what is changed while keys are copied stays behind", (
+    Mutation("changes-not-brought", "keys changed during the copy are not migrated", (
         ("node/migration/task.py", "        if key_slot(key) in self._slots:\n            self._track_change(b",
          "        if False:\n            self._track_change(b"),
     ), shards=3, only="move"),
-    Mutation("open-while-sealed", "commands are taken for slots whose seal is on its way", (
+    Mutation("open-while-sealed", "slots accept commands while their seal is in flight", (
         ("node/migration/task.py", "self._side.shard.closed |= self._slots", "pass"),
     ), shards=3, only="move"),
-    Mutation("guests-not-looked-at", "a leader executes what others pass on, whosever the slots are", (
+    Mutation("guests-not-looked-at", "a leader executes forwarded commands without checking slot ownership", (
         ("node/forwarding/request_handler.py", "not (request.is_internal or self._has_slots(request))", "False"),
     ), shards=3, only="move"),
-    Mutation("taken-back-though-given", "the source takes slots back that the other shard owns", (
+    Mutation("taken-back-though-given", "the source reclaims slots that the destination owns", (
         ("node/migration/task.py", "        if answer == encode(OWNED, 2):\n            yield from self._give()",
          "        if False:\n            yield from self._give()"),
-        ("node/migration/task.py", "        expect(answer, DECLINED)\n        answer = yield self._for_source(b\"UNSEAL\")",
-         "        answer = yield self._for_source(b\"UNSEAL\")"),
+        ("node/migration/task.py",
+         '        expect(answer, DECLINED)\n        answer = yield self._for_source(b"UNSEAL")',
+         '        answer = yield self._for_source(b"UNSEAL")'),
     ), shards=3, only="move"),
-    Mutation("table-before-log", "a node goes by its config table, and not by what the shards' logs say of a move", (
+    Mutation("table-before-log", "routing follows the metadata and ignores migrations in the shard logs", (
         ("node/base/slot_map.py", "            elif given is not None:\n", "            elif False:\n"),
         ("node/base/slot_map.py", "            if shard_ctx.shard.closed:\n", "            if False:\n"),
     ), shards=3, only="move"),
-    Mutation("keys-left-behind", "the keys of a move that is over are not deleted", (
+    Mutation("keys-left-behind", "migrated keys are not deleted from the source", (
         ("commands/slot_moves.py", "context.keyspace.delete_slots(slots, CLEARED_KEYS)",
          "context.keyspace.delete_slots((), CLEARED_KEYS)"),
     ), shards=3, only="move"),
-    Mutation("waits-left-behind", "who waits for a key of slots that are taken away goes on waiting there", (
+    Mutation("waits-left-behind", "clients blocked on migrated keys stay blocked at the source", (
         ("commands/slot_moves.py", "if any(key_slot(key) in gone for key in waiter.keys):", "if False:"),
     ), shards=3, only="move"),
-    Mutation("trial-keeps-slots", "what a trial makes of a shard's slots stays", (
+    Mutation("trial-keeps-slots", "speculative changes to slot ownership are not rolled back", (
         ("keyspace/undo_log.py", "        keyspace.ownership = self._ownership\n", ""),
     ), shards=3, only="move"),
-    Mutation("watched-elsewhere", "a transaction relies on keys that were watched where they are no more", (
-        ("node/routing/shard_router.py", "if session.map_version != self._node.slot_map.version:", "if False:"),
+    Mutation("watched-elsewhere", "a transaction trusts watches on keys that have migrated", (
+        ("node/routing/shard_router.py", "if session.map_version != self._slot_map.version:", "if False:"),
     ), shards=3, only="move"),
-    Mutation("receipts-left-behind", "what writes with names were answered does not go with their keys", (
-        ("keyspace/keyspace.py", " | {IDEMPOTENCY_DB: self.idempotency_records}", ""),
+    Mutation("receipts-left-behind", "idempotency records do not migrate with their keys", (
+        ("keyspace/keyspace.py", "IDEMPOTENCY_DB: self.idempotency_records", ""),
     ), shards=3, only="move"),
-    Mutation("half-a-value-left", "a large value that goes while its slots are sealed stays half at the other shard", (
+    Mutation("half-a-value-left", "a large value deleted after the seal stays half copied at the destination", (
         ("node/migration/task.py", "        for chunk in self._chunks(self._take_changes()):\n            last +=",
          "        for chunk in ():\n            last +="),
     ), shards=3, only="move"),
-    Mutation("wait-outlives-destination", "a BLMOVE goes on waiting when the slot of its destination has left", (
+    Mutation("wait-outlives-destination", "BLMOVE stays blocked after its destination key has migrated", (
         ("node/migration/task.py", "        self._side.blocking.end_straddling(self._slots)\n", ""),
     ), shards=3, only="move"),
-    Mutation("watch-renews-guests-map", "behind a WATCH that has waited, a guest's writes do not follow their keys", (
+    Mutation("watch-renews-guests-map", "forwarded writes after a delayed WATCH ignore a migration", (
         ("node/routing/shard_router.py", "if is_bound or session.watched", "if session.watched"),
     ), shards=3, only="move"),
-    Mutation("guests-pop-follows-key", "a guest's pop waits in another shard than the one whose log its node reads", (
+    Mutation("guests-pop-follows-key", "a forwarded pop blocks in a shard other than the one its origin tracks", (
         ("node/routing/shard_router.py", "if session.wait_token and self._node", "if False and self._node"),
     ), shards=3, only="move"),
-    Mutation("map-before-membership", "a node that has become a member of a shard routes as if it were none", (
+    Mutation("map-before-membership", "a new member of a shard still routes as a non-member", (
         ("node/shards/ready_loop.py", " or shard.applied.conf is not self._conf:", ":"),
     ), shards=3, copies=3, only="move change_members flush lagging_replica"),
-    Mutation("own-keys-are-trusted", "a node makes the keys of a move itself, and does not compare the digest", (
+    Mutation("own-keys-are-trusted", "an elided payload is rebuilt without verifying its digest", (
         ("node/migration/payload_elision.py", ".digest() != origin.sha256:", " is None:"),
     ), shards=3, only="move"),
-    Mutation("missed-keys-stay-behind", "keys that the destination's leader could not make itself are not sent", (
+    Mutation("missed-keys-stay-behind", "keys that the destination could not rebuild are not resent", (
         ("node/migration/task.py", "self._changed.update({(recipe.database, key): None for key in keys})", "pass"),
     ), shards=3, only="move"),
-    Mutation("behind-counts-as-ahead", "a change of a key that was copied already is left to the copy", (
-        ("node/migration/chunks.py", "cursor < POSITIONS and shard_index_of(key) >= cursor", "cursor < POSITIONS"),
+    Mutation("behind-counts-as-ahead", "changes to keys behind the copy cursor are not tracked", (
+        ("node/migration/chunks.py", "cursor < POSITIONS and scan_position(key) >= cursor", "cursor < POSITIONS"),
     ), shards=3, only="move"),
-    Mutation("brought-keys-are-clean", "no flush writes the strings that a move has brought", (
+    Mutation("brought-keys-are-clean", "imported strings are never flushed", (
         ("keyspace/database.py", "        self._dirty_between(min(counts), max(counts))\n", ""),
     ), shards=3, only="move"),
-    Mutation("walk-of-now", "a flush writes keys that a move has brought as they are, not as they were at its index", (
+    Mutation("walk-of-now", "a flush writes imported keys' current values, not those at its index", (
         ("keyspace/flush.py", "elif self._slots and key not in self.saved and", "elif False and"),
     ), shards=3, only="move"),
-    Mutation("checkpoint-of-changes", "the image that begins as a checkpoint is given the changed keys only", (
+    Mutation("checkpoint-of-changes", "an image that starts from a checkpoint gets only the changed keys", (
         ("node/replica/flusher.py", "        self._shard.keyspace.dirty_all()\n", ""),
     ), shards=2, only="move new_shard flush"),
-    Mutation("any-epoch-will-do", "a leader trusts a node that routes by an old epoch of the shard", (
-        ("node/forwarding/request_handler.py", " and not closed and request.epoch >= ownership.epoch:", " and not closed:"),
+    Mutation("any-epoch-will-do", "a leader accepts requests routed with a stale ownership epoch", (
+        ("node/forwarding/request_handler.py", " and not closed and request.epoch >= ownership.epoch:",
+         " and not closed:"),
     ), shards=3, only="move"),
-    Mutation("epoch-stays", "a shard's epoch does not rise when it gives slots away", (
+    Mutation("epoch-stays", "a shard's epoch does not advance when it transfers slots", (
         ("keyspace/ownership.py", "epoch=self.epoch + 1, leaving=given", "leaving=given"),
     ), shards=3, only="move"),
-    Mutation("new-log-is-trusted", "who has lost the log of a shard that was added votes with an empty one", (
-        ("node/lifecycle.py", "    node.state_loss.begin_group(shard_ctx.shard.group, raft)\n", ""),
+    Mutation("new-log-is-trusted", "a node that lost an added shard's log votes with an empty log", (
+        ("node/node.py", "self.state_loss.begin_group(group, shard_ctx.shard.raft)", "pass"),
     ), shards=2, only="new_shard"),
 )  # fmt: skip

@@ -8,24 +8,24 @@ MINUTES = 0.5
 
 
 class Mutation(NamedTuple):
-    """A bug."""
+    """A seeded bug, and the simulation settings that expose it."""
 
     name: str
-    what: str
+    description: str
     changes: tuple[tuple[str, str, str], ...]
-    """(file below redraft/, text, what takes its place)."""
+    """(path relative to redraft/, original text, replacement)."""
     by_hash: bool = False
-    """It shows only when runs under two hash seeds are compared."""
+    """Whether detection requires comparing runs under two hash seeds."""
     only: str = ""
-    """Space-separated fault kinds to enable. In the full mix they are too rare to expose the bug."""
+    """The only faults to inject, separated by spaces, if they are too rare in the full mix."""
     shards: int = 1
-    """Number of shards in the test clusters."""
+    """The number of shards to simulate."""
     copies: int = 0
-    """Replicas per shard; 0 means every node."""
+    """Replicas per shard; 0 for all nodes."""
 
     @property
-    def run_of(self) -> tuple[str, ...]:
-        """Simulator arguments for a run that can expose the bug."""
+    def arguments(self) -> tuple[str, ...]:
+        """The arguments for `tools/simulate`."""
         only = [word for kind in self.only.split() for word in ("--only", kind)]
         size = ("--shards", str(self.shards), "--copies", str(self.copies))
         return ("--minutes-virtual", str(MINUTES), *size, *only)

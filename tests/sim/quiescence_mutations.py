@@ -1,33 +1,34 @@
 """Seeded bugs in quiescence.
 
-Two bugs never show in a history and have unit tests instead: an idle shard that fails to wake when a node is lost
-(`tests/node/loop/test_quiescence.py`), and a sleeping node that miscounts ticks (`tests/node/loop/test_ticker.py`).
+Two bugs never appear in a client history and have unit tests instead: an unused shard that does not wake when its
+leader fails (`tests/node/loop/test_quiescence.py`), and a sleeping node that miscounts its ticks, since simulated
+clients leave no node idle for long enough (`tests/node/loop/test_ticker.py`).
 """
 
 from __future__ import annotations
 
 from sim.mutation import Mutation
 
-OF_REST = (
-    Mutation("lease-at-rest", "who leads a shard that rests serves by a lease that is over", (
+QUIESCENCE_MUTATIONS = (
+    Mutation("lease-at-rest", "a quiesced leader serves reads on an expired lease", (
         ("node/replica/leadership.py", "        if now_ns >= self.lease_until_ns:",
-         "        if now_ns >= self.lease_until_ns and not node.is_quiesced:  # type: ignore[attr-defined]"),
+         "        if now_ns >= self.lease_until_ns and not self._state.is_quiesced:"),
     ), shards=4, only="rest"),
-    Mutation("promise-ends-with-rest", "who wakes has promised its leader nothing", (
+    Mutation("promise-ends-with-rest", "a waking follower forgets its promise not to vote", (
         ("raft/member.py", "        self._promise.tick(ticks)\n        if self.leader",
          "        self._promise.ticks = 0\n        if self.leader"),
         ("raft/member.py", "self._deferred_vote = self._config.election_ticks, None", "self._deferred_vote = 0, None"),
     ), shards=4, only="rest"),
-    Mutation("rests-without-all", "a member rests although it lacks entries", (
+    Mutation("rests-without-all", "a member quiesces although it lacks entries", (
         ("raft/leader.py", "each.state is ProgressState.REPLICATE and each.match == each.commit_sent == last", "True"),
         ("raft/leader.py", "each.active and each.round >= self._waking_round", "each.active"),
         ("raft/member.py", "self.is_quiesced = has_all and not", "self.is_quiesced = not"),
     ), shards=4, only="break"),
-    Mutation("first-rests-for-ever", "a first shard that rests does not wake when its leader is gone", (
+    Mutation("first-rests-for-ever", "the quiesced first shard does not wake when its leader fails", (
         ("node/loop/quiescence.py", "if quiescible.is_quiesced and _follows(raft, (peer,)):",
-         "if quiescible.is_quiesced and quiescible is not self._node and _follows(raft, (peer,)):"),
+         "if quiescible.is_quiesced and quiescible is not self._node.shards[0] and _follows(raft, (peer,)):"),
     ), only="rest"),
-    Mutation("config-rests-for-ever", "a config group that rests does not wake when its leader is gone", (
+    Mutation("config-rests-for-ever", "the quiesced metadata group does not wake when its leader fails", (
         ("node/loop/quiescence.py", "if quiescible.is_quiesced and _follows(raft, (peer,)):",
          "if quiescible.is_quiesced and quiescible is not self.config and _follows(raft, (peer,)):"),
     )),
