@@ -1,39 +1,74 @@
-"""Code and tests that the documentation refers to exist."""
+"""The manual's links and its references to files, tests, faults and seeded bugs are valid."""
 
 from __future__ import annotations
 
 import re
 from pathlib import Path
 
+import pytest
+from chaos.faults import DESCRIPTIONS
+from sim.mutations import MUTATIONS
+
 ROOT = Path(__file__).parents[1]
-NAMED = re.compile(r"`((?:tests/)?[a-z0-9_]+/[a-z0-9_/]+\.(?:py|txt))(?:::([a-z0-9_]+))?`")
+DOCS = ROOT / "docs"
+TESTING = DOCS / "testing.md"
+REPOSITORY_PATH = re.compile(r"`((?:redraft|tests|tools)/[a-z0-9_/.-]+)(?:::(\w+))?`")
+RELATIVE_TEST_PATH = re.compile(r"`(?!redraft/|tests/|tools/)(\w+/[\w/]+\.(?:py|txt))(?:::(\w+))?`")
+LOCAL_LINK = re.compile(r"\]\(([\w./-]*)(?:#([\w-]+))?\)")
+
+each_page = pytest.mark.parametrize("page", [ROOT / "README.md", *sorted(DOCS.glob("*.md"))], ids=lambda p: p.name)
 
 
-def test_every_test_that_is_named_exists() -> None:
-    page = (ROOT / "docs" / "testing.md").read_text()
-    named = NAMED.findall(page)
-    assert len(named) > 30
-    for path, name in named:
-        file = ROOT / "tests" / path.removeprefix("tests/")
-        assert file.exists(), path
-        assert not name or re.search(rf"^(async )?def {name}\(", file.read_text(), re.MULTILINE), f"{path}::{name}"
+def exists(path: Path, name: str) -> bool:
+    """Whether `path` exists and, if `name` is given, defines it."""
+    return path.exists() and (not name or bool(re.search(rf"\b(def|class) {name}\b", path.read_text())))
 
 
-def test_every_fault_kind_has_a_row_that_matches_the_report() -> None:
-    """docs/testing.md shows the table that tools/chaos prints."""
-    from chaos.faults import DESCRIPTIONS
+def prose(page: Path) -> str:
+    """Return a page without its code blocks."""
+    return re.sub(r"```.*?```", "", page.read_text(), flags=re.DOTALL)
 
-    page = (ROOT / "docs" / "testing.md").read_text()
-    rows = re.findall(r"^\| (.+?) \| \d+ \| [\d.]+ \| [\d.]+ \|$", page, re.MULTILINE)
+
+def anchors(page: Path) -> set[str]:
+    """Return the anchors that GitHub generates for a page's headings."""
+    headings = re.findall(r"^#+ (.+)$", prose(page), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+@each_page
+def test_referenced_files_and_tests_exist(page: Path) -> None:
+    references = REPOSITORY_PATH.findall(page.read_text())
+    assert [(path, name) for path, name in references if not exists(ROOT / path, name)] == []
+
+
+@each_page
+def test_local_links_resolve(page: Path) -> None:
+    for path, anchor in LOCAL_LINK.findall(prose(page)):
+        target = page.parent / path if path else page
+        assert target.exists(), path
+        assert not anchor or anchor in anchors(target), f"{path}#{anchor}"
+
+
+def test_listed_regression_tests_exist() -> None:
+    references = RELATIVE_TEST_PATH.findall(TESTING.read_text())
+    assert len(references) > 30
+    assert [(path, name) for path, name in references if not exists(ROOT / "tests" / path, name)] == []
+
+
+def test_listed_seeded_bugs_exist() -> None:
+    table = TESTING.read_text().partition("| Seeded bugs |")[2].partition("\n\n")[0]
+    names = set(re.findall(r"`([a-z]+(?:-[a-z]+)+)`", table))
+    assert names
+    assert names <= {mutation.name for mutation in MUTATIONS}
+
+
+def test_the_outage_table_uses_the_chaos_report_descriptions() -> None:
+    rows = re.findall(r"^\| ([^|]+) \| \d+ \| \d+\.\d+ \| \d+\.\d+ \|$", TESTING.read_text(), re.MULTILINE)
     assert rows
-    assert {*rows} <= {*DESCRIPTIONS.values()}
+    assert set(rows) <= set(DESCRIPTIONS.values())
 
 
-def test_every_answer_on_raft_names_code_and_tests_that_exist() -> None:
-    page = (ROOT / "docs" / "raft.md").read_text()
-    assert page.count("?**") == 19
-    named = re.findall(r"`((?:redraft|tests)/[a-z0-9_/]+\.(?:py|txt))(?:::([a-z0-9_]+))?`", page)
-    assert len(named) > 25
-    for path, name in named:
-        assert (ROOT / path).exists(), path
-        assert not name or re.search(rf"^def {name}\(", (ROOT / path).read_text(), re.MULTILINE), f"{path}::{name}"
+def test_the_raft_page_answers_nineteen_questions_with_references() -> None:
+    text = (DOCS / "raft.md").read_text()
+    assert text.count("?**") == 19
+    assert len(REPOSITORY_PATH.findall(text)) > 25

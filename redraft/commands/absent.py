@@ -6,8 +6,8 @@ that docs/compatibility.md gives the same reasons.
 
 from __future__ import annotations
 
-USERS = "users other than `default`"
-CLUSTER = "replaced by the cluster"
+USERS = "only the `default` user exists"
+CLUSTER = "join a Raft cluster instead"
 
 NOT_YET: dict[str, str] = {
     "acl|deluser": USERS,
@@ -15,8 +15,8 @@ NOT_YET: dict[str, str] = {
     "acl|load": USERS,
     "acl|save": USERS,
     "acl|setuser": USERS,
-    "failover": "replaced by the transfer of leadership",
-    "pfselftest": "a self test of Redis's own code",
+    "failover": "use CLUSTER FAILOVER or REDRAFT TRANSFER",
+    "pfselftest": "it tests Redis internals",
 }
 NOT_OFFERED: dict[str, str] = {
     "replicaof": CLUSTER,

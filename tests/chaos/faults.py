@@ -27,65 +27,65 @@ from support.processes import ReplyError
 
 SLOW_FSYNC_US = 50_000
 STOP_SECONDS = 10.0
-"""How long a node may take to find that its disk is full, or its files damaged."""
+"""Time allowed for a node to detect a full disk or corrupt files."""
 MAX_SHARDS = 12
-"""No shard is divided any more when there are so many."""
-FEWEST_SHARDS = 2
-"""No shards are merged any more when only so many have slots."""
-REMOVALS = 5
-"""How often a node is asked again to remove another."""
+"""Splitting stops at this number of shards."""
+MIN_SHARDS = 2
+"""Merging stops when only this many shards own slots."""
+REMOVAL_RETRIES = 5
+"""Maximum retries of a node removal."""
 CLOCK_JUMPS_SECONDS = (-3600.0, -5.0, 5.0, 3600.0)
 WRONG_CLOCK_SECONDS = 30.0
-MANY = 5
-"""Of so many nodes most clocks are right while two are wrong."""
+MIN_NODES_FOR_TWO_SKEWS = 5
+"""The smallest cluster in which two skewed clocks are a minority."""
 
 DESCRIPTIONS = {
     "kill-leader": "leader killed",
-    "kill-follower": "a follower killed",
-    "kill-minority": "all but a majority killed",
-    "kill-all": "all killed",
+    "kill-follower": "follower killed",
+    "kill-minority": "largest minority killed",
+    "kill-all": "all nodes killed",
     "pause-leader": "leader paused (SIGSTOP)",
-    "pause-follower": "a follower paused",
-    "transfer": "leadership handed over",
-    "restart": "one node asked to stop, and started again",
-    "isolate-leader": "leader cut off from its peers, not from its clients",
-    "isolate-follower": "a follower cut off from its peers",
-    "halves": "halves",
-    "bridge": "bridge (one node hears both sides)",
-    "ring": "ring (each hears its two neighbours)",
-    "deaf": "one node hears nobody",
-    "mute": "one node reaches nobody",
-    "flaky": "packets between nodes lost (1 to 20 %), late (to 50 ms) and out of order",
-    "slow-disk": "fsyncs of one node take 50 ms longer",
-    "broken-disk": "fsyncs of one node fail: it stops",
-    "full-disk": "the disk of one node is full: it stops",
-    "damage": "bits of a stopped node's files turned over: it is refused, and replaced",
-    "damage-log": "bits of a running node's log turned over: it repairs the log, and goes on",
-    "wipe": "a node's directory lost, and it is started by its old command: it is told to stop, and replaced",
-    "restore": "a node's directory goes back to a copy of a moment ago",
-    "copy": "a copy of a node's directory is started beside it: it is told to stop",
-    "large": "a value of 64 MB written, read and deleted",
-    "slow-command": "commands that keep a node's main thread for a second",
-    "flood": "100,000 PINGs of one client, half a megabyte of no commands of another",
-    "clock": "the wall clock of one node jumps by seconds or an hour",
-    "wrong-clock": "the wall clock of one node is wrong for half a minute, while other faults go on",
-    "settings": "settings of one node changed by CONFIG SET",
-    "island": "leader cut off, then asked to remove everyone",
-    "remove": "a node removed, another joins",
-    "remove-dead": "a node killed, removed while it is down, another joins",
-    "remove-cut": "a node removed while it is cut off and runs on, another joins",
-    "join-cut": "a node joins while the cluster is in halves",
-    "replace": "a node takes the place of another",
-    "roll": "all nodes replaced, one after the other",
-    "move": "slots moved to another shard",
-    "move-kill": "slots moved to another shard, and a node killed meanwhile",
-    "move-cancel": "slots moved to another shard, and the move cancelled at once or a moment later",
-    "split": "a shard divided",
+    "pause-follower": "follower paused",
+    "transfer": "leadership transferred",
+    "restart": "node restarted gracefully",
+    "isolate-leader": "leader partitioned from its peers but not its clients",
+    "isolate-follower": "follower partitioned from its peers",
+    "halves": "majority/minority partition",
+    "bridge": "bridge partition (one node reaches both sides)",
+    "ring": "ring partition (each node reaches two neighbors)",
+    "deaf": "one node's inbound peer traffic dropped",
+    "mute": "one node's outbound peer traffic dropped",
+    "flaky": "peer packets dropped (1-20%), delayed (up to 50 ms) and reordered",
+    "slow-disk": "fsync delayed by 50 ms on one node",
+    "broken-disk": "fsync fails on one node, which stops",
+    "full-disk": "disk full on one node, which stops",
+    "damage": "bits flipped in a stopped node's files; the node is replaced",
+    "damage-log": "bits flipped in a running node's log, which it repairs",
+    "wipe": "node restarted on an empty directory; it is rejected and replaced",
+    "restore": "data directory rolled back to a recent copy",
+    "copy": "clone of a running node started; it is rejected",
+    "large": "64 MB value written, read and deleted",
+    "slow-command": "commands block a node's main thread for a second",
+    "flood": "100,000 PINGs from one client, 0.5 MB of garbage from another",
+    "clock": "one wall clock jumps by 5 seconds or an hour",
+    "wrong-clock": "one wall clock skewed for 30 seconds during other faults",
+    "settings": "one node reconfigured with CONFIG SET",
+    "island": "partitioned leader asked to remove all other nodes",
+    "remove": "node removed; another joins",
+    "remove-dead": "node killed and then removed; another joins",
+    "remove-cut": "node removed while partitioned; another joins",
+    "join-cut": "node joins during a partition",
+    "replace": "node replaced",
+    "roll": "all nodes replaced in turn",
+    "move": "slots migrated",
+    "move-kill": "node killed during a slot migration",
+    "move-cancel": "slot migration cancelled",
+    "split": "shard split",
     "merge": "two shards merged",
-    "rebalance": "slots spread evenly over the shards, and a node killed meanwhile",
-    "shuffle": "shards given to other nodes again and again, and nodes killed meanwhile",
+    "rebalance": "node killed during slot rebalancing",
+    "shuffle": "replicas moved repeatedly while nodes are killed",
 }
-"""Each kind of fault, for people."""
+"""The description of each fault, for reports and `--help`."""
 
 
 class Event(NamedTuple):
@@ -106,7 +106,7 @@ class Faults:
         self._wait: Callable[[float], None] = time.sleep
         self._small: dict[int, SmallDisk] = {}
         self._wrong_clock = (0, 0.0, 0.0)
-        """A node, how wrong its wall clock is, and until when, monotonic seconds."""
+        """The node with a skewed wall clock, its offset, and when the skew ends (monotonic seconds)."""
         self.members = Members(nodes, random_)
         self.events: list[Event] = []
         self.missing: list[str] = []
@@ -136,7 +136,7 @@ class Faults:
             "roll": self._roll,
         }
         if nodes.shards.count > 1:
-            del self.kinds["transfer"]  # leaders are spread by themselves
+            del self.kinds["transfer"]  # leaders are balanced automatically
             self.kinds |= {"move": self._move, "move-kill": self._move_and_kill, "split": self._split}
             self.kinds |= {"move-cancel": self._move_and_cancel, "merge": self._merge, "rebalance": self._rebalance}
             self.kinds["shuffle"] = lambda: shuffle(nodes, random_, self._wait)
@@ -154,7 +154,7 @@ class Faults:
                 "join-cut": self._join_cut,
             }
         else:
-            self.missing.append("cuts (root and iproute2)")
+            self.missing.append("partitions (root and iproute2)")
         if nodes.network.can_trouble:
             self.kinds["flaky"] = self._flaky
         else:
@@ -167,21 +167,21 @@ class Faults:
                 "wrong-clock": self._wrong_clock_for_long,
             }
         else:
-            self.missing.append("slow and broken disks and clocks that jump (a C compiler)")
+            self.missing.append("fsync and clock faults (a C compiler)")
         if can_mount(nodes.directory):
             self.kinds["full-disk"] = self._full_disk
         else:
             self.missing.append("full disks (root)")
 
     def one(self, wait: Callable[[float], None], name: str, pace: float = 1.0) -> Event:
-        """Inject a fault once all nodes are there, wait for some time, times `pace`, and undo it.
+        """Inject a fault once all nodes are up, hold it for a time scaled by `pace`, and undo it.
 
         Raises TimeoutError."""
         self._wait = wait
         self._nodes.start_all()
         for node in self._nodes.ids:
             self._nodes.wait_until_it_follows(node)
-        if any(map(self._nodes.was_removed, self._nodes.ids)):  # a request was still on its way at the last look
+        if any(map(self._nodes.was_removed, self._nodes.ids)):  # a removal was in flight at the last check
             self.members.changed = True
             self.members.reconcile()
         self._nodes.shards.wait_until_whole()
@@ -210,7 +210,7 @@ class Faults:
         self.members.reconcile()
 
     def close(self) -> None:
-        """Take away what would outlive the processes, which have ended."""
+        """Unmount the small disks. The nodes must have exited."""
         for disk in self._small.values():
             disk.unmount()
         self._small.clear()
@@ -258,7 +258,7 @@ class Faults:
         return self._ask_to_move()[0]
 
     def _ask_to_move(self) -> tuple[str, list[int]]:
-        """What was asked for and answered, and the numbers of the moves."""
+        """Request a random migration. Returns a description and the migration IDs."""
         first = self._random.randrange(SLOT_COUNT)
         last = min(SLOT_COUNT - 1, first + self._random.choice([0, 1000, 6000]))
         words = f"{first}-{last}", str(self._random.randint(1, self._nodes.shards.there()))
@@ -274,18 +274,18 @@ class Faults:
     def _merge(self) -> str:
         node = self._random.choice(self._nodes.ids)
         owned = self._nodes.shards.owned(node)
-        if len(owned) <= FEWEST_SHARDS:
+        if len(owned) <= MIN_SHARDS:
             return self._split()
         shards = [str(each) for each in self._random.sample(sorted(owned), 2)]
         return f"shard {shards[1]} into {shards[0]}: {self._nodes.ask(node, 'REDRAFT', 'MERGE', *shards)!r}"
 
     def _rebalance(self) -> str:
-        """Ask for the moves that `redraft rebalance` would, and wait for none."""
+        """Start the migrations that `redraft rebalance` would, and kill a node."""
         node = self._random.choice(self._nodes.ids)
         steps = plan(self._nodes.shards.owned(node), {})
-        said = [self._nodes.ask(node, "REDRAFT", "MOVE", format_slots(each.slots), str(each.to)) for each in steps]
+        result = [self._nodes.ask(node, "REDRAFT", "MOVE", format_slots(each.slots), str(each.to)) for each in steps]
         self._wait(self._random.choice([0.0, 0.02, 0.1]))
-        return f"{said}; {self._kill([self._random.choice(self._nodes.ids)])}"
+        return f"{result}; {self._kill([self._random.choice(self._nodes.ids)])}"
 
     def _move_and_kill(self) -> str:
         what = self._move()
@@ -367,12 +367,12 @@ class Faults:
         return f"node {node} {self._end(node)}"
 
     def _end(self, node: int) -> str:
-        """How a node ends whose disk takes nothing any more."""
+        """Wait for a node with an unwritable disk to exit, and describe the outcome."""
         status = self._nodes.wait_until_it_ends(node, STOP_SECONDS)
-        return "goes on" if status is None else f"status {status}: {self._nodes.last_line(node)}"
+        return "still running" if status is None else f"status {status}: {self._nodes.last_line(node)}"
 
     def _damage(self) -> str:
-        """It is refused, and replaced; or it has not read the bits yet, and is killed and replaced."""
+        """Corrupt a stopped follower's files, restart it, and replace it whether or not it detects the corruption."""
         node = self._follower()
         self._nodes.kill(node)
         where = damage(self._nodes.data(node), self._random)
@@ -380,26 +380,26 @@ class Faults:
         status = self._nodes.wait_until_it_ends_or_follows(node)
         line = self._nodes.last_line(node) if status is not None else "not read yet"
         if status not in (None, 1) or not line:
-            self.members.findings.append(f"node {node} with damage at {where} ended with {status}: {line}")
+            self.members.findings.append(f"node {node} with corruption at {where} exited with {status}: {line}")
         if status is None:
             self._nodes.kill(node)
-        said = self.members.remove(node, ask=self._another(node))
-        for _ in range(REMOVALS):
-            if said == "OK":
+        result = self.members.remove(node, ask=self._another(node))
+        for _ in range(REMOVAL_RETRIES):
+            if result == "OK":
                 break
-            self._wait(1.0)  # others have just come back, and are not linked yet
-            said = self.members.remove(node, ask=self._another(node))
+            self._wait(1.0)  # restarted peers may not be connected yet
+            result = self.members.remove(node, ask=self._another(node))
         self._nodes.retire(node)
-        return f"node {node}, {where}: {line}; removed: {said}"
+        return f"node {node}, {where}: {line}; removed: {result}"
 
     def _wrong_by(self, node: int) -> float:
         wrong, seconds, until = self._wrong_clock
         return seconds if node == wrong and time.monotonic() < until else 0.0
 
     def _clock(self) -> str:
-        """Most clocks are right at any time."""
+        """Step one wall clock, keeping a majority of the clocks correct."""
         node = self._random.choice([self._leader(), self._follower()])
-        if len(self._nodes.ids) < MANY and self._wrong_by(self._wrong_clock[0]):
+        if len(self._nodes.ids) < MIN_NODES_FOR_TWO_SKEWS and self._wrong_by(self._wrong_clock[0]):
             node = self._wrong_clock[0]
         jump = self._random.choice(CLOCK_JUMPS_SECONDS)
         self._nodes.set_clock(node, jump)
@@ -417,9 +417,9 @@ class Faults:
     def _settings(self) -> str:
         node = self._random.choice(self._nodes.ids)
         words = settings.change(self._random)
-        said = self._nodes.ask(node, "CONFIG", "SET", *words)
-        if isinstance(said, ReplyError):
-            self.members.findings.append(f"node {node} answers CONFIG SET {' '.join(words)} with {said}")
+        result = self._nodes.ask(node, "CONFIG", "SET", *words)
+        if isinstance(result, ReplyError):
+            self.members.findings.append(f"node {node} answers CONFIG SET {' '.join(words)} with {result}")
         return f"node {node}: {' '.join(words)}"
 
     # Members.
@@ -430,11 +430,11 @@ class Faults:
         others = [node for node in self._nodes.ids if node != leader]
         self._part({leader})
         with ThreadPoolExecutor() as pool:
-            said = list(pool.map(lambda node: self.members.remove(node, ask=leader), others))
-        for node, answer in zip(others, said, strict=True):
+            result = list(pool.map(lambda node: self.members.remove(node, ask=leader), others))
+        for node, answer in zip(others, result, strict=True):
             if answer == "OK":
-                self.members.findings.append(f"node {leader} was alone, and removed node {node}")
-        return f"node {leader}: {', '.join(sorted({answer.split(' ', 1)[0] for answer in said}))}"
+                self.members.findings.append(f"node {leader} removed node {node} while partitioned")
+        return f"node {leader}: {', '.join(sorted({answer.split(' ', 1)[0] for answer in result}))}"
 
     def _remove(self) -> str:
         node = self._random.choice(self._nodes.ids)
@@ -443,19 +443,19 @@ class Faults:
     def _remove_dead(self) -> str:
         node = self._random.choice(self._nodes.ids)
         self._nodes.kill(node)
-        said = self.members.remove(node, ask=self._another(node))
-        if said == "OK":
+        result = self.members.remove(node, ask=self._another(node))
+        if result == "OK":
             self._nodes.retire(node)
-        return f"node {node}: {said}"
+        return f"node {node}: {result}"
 
     def _remove_cut(self) -> str:
-        """It runs on with all its clients, and does not hear that it is a member no more before the cut is healed."""
+        """Remove a partitioned node, which keeps its clients and learns of the removal only after healing."""
         part = self._minority()
         node = part[0]
         shown = self._part(set(part))
         self._wait(1.0)
-        said = self.members.remove(node, ask=self._another(*part))
-        return f"{shown}: node {node}: {said}"
+        result = self.members.remove(node, ask=self._another(*part))
+        return f"{shown}: node {node}: {result}"
 
     def _join_cut(self) -> str:
         part = self._minority()
@@ -471,9 +471,9 @@ class Faults:
 
     def _replace_one(self, old: int) -> str:
         new = self.members.join()
-        said = self.members.replace(old, new, ask=self._another(old))
+        result = self.members.replace(old, new, ask=self._another(old))
         self.members.reconcile()
-        return f"node {old} by node {new}: {said}"
+        return f"node {old} by node {new}: {result}"
 
     def _roll(self) -> str:
         return "; ".join(self._replace_one(node) for node in list(self._nodes.ids))

@@ -87,9 +87,9 @@ def test_memory_subcommands_reply(client: Client) -> None:
 @pytest.mark.parametrize(
     ("line", "text"),
     [
-        ("PFSELFTEST", "ERR unknown command 'PFSELFTEST': not offered yet: a self test of Redis's own code"),
-        ("REPLICAOF no one", "ERR unknown command 'REPLICAOF': not offered: replaced by the cluster"),
-        ("acl setuser x", "ERR unknown subcommand 'setuser': not offered yet: users other than `default`"),
+        ("PFSELFTEST", "ERR unknown command 'PFSELFTEST': not offered yet: it tests Redis internals"),
+        ("REPLICAOF no one", "ERR unknown command 'REPLICAOF': not offered: join a Raft cluster instead"),
+        ("acl setuser x", "ERR unknown subcommand 'setuser': not offered yet: only the `default` user exists"),
         ("NOSUCH x", "ERR unknown command 'NOSUCH', with args beginning with: 'x' "),
     ],
 )
