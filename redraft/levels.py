@@ -3,7 +3,7 @@
 During a rolling upgrade two versions apply the same log. Each new command, entry format, peer message or metadata
 change therefore gets a new level and is rejected until the cluster reaches it. The level rises automatically once every
 node has announced support (`cluster.changes.RaiseLevel`), and never falls. Older versions then cannot join, and exit
-with an error if restarted on their data directory.
+with an error if restarted on their data directory. A new cluster starts at the level its initial members share.
 
 | Level | Adds                                                       | Module                         |
 |-------|------------------------------------------------------------|--------------------------------|
@@ -31,6 +31,7 @@ with an error if restarted on their data directory.
 | 18    | Sideloaded log entries                                     | storage.sideloaded             |
 | 19    | Confirmation of eviction after an upgrade                  | node.replica.eviction_hold     |
 | 19    | Migration of LRU and LFU history                           | node.migration.usage_transfer  |
+| 19    | Handshakes report the level, for use at bootstrap          | node.placement.reconciler      |
 """
 
 FIRST = 1
@@ -58,5 +59,6 @@ CHECKPOINTS = 18
 SIDELOADING = 18
 EVICTION_HOLD = 19
 USAGE_HISTORY = 19
+HANDSHAKE_LEVELS = 19
 NEWEST = 19
 """The highest level this version supports."""

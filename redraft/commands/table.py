@@ -125,12 +125,16 @@ class CommandTable:
 
     def lookup(self, argv: list[bytes]) -> Command:
         """Resolve a client's call and check its arity. Raises CommandError with Redis's message."""
-        if self._hidden:
-            self._undo_renaming(argv)
-        command = self.lookup_forwarded(argv)
+        command = self.lookup_any_level(argv)
         if command.level > self.level:
             raise errors.newer_command(command.name, command.level, self.level)
         return command
+
+    def lookup_any_level(self, argv: list[bytes]) -> Command:
+        """Like `lookup`, but leaves the feature level check to the caller."""
+        if self._hidden:
+            self._undo_renaming(argv)
+        return self._look_up(argv, internal=False)
 
     def lookup_forwarded(self, argv: list[bytes]) -> Command:
         """Like `lookup`, but ignores the feature level. If another node accepted the command, all nodes support it,

@@ -182,7 +182,9 @@ class Node(NodeServices[ShardContext]):
         self.slots_changed.subscribe(self.refresh_routing)
         self.entries_applied.subscribe(self.membership.step)
         self.group_waking.subscribe(self.raft_clock.wake)
-        self.proposals.applied.subscribe(self.eviction_hold.refresh, self.membership.on_metadata_changed)
+        self.proposals.applied.subscribe(
+            self.eviction_hold.refresh, self.membership.on_metadata_changed, self.level_wait.resume
+        )
         self.inbound.opened.subscribe(self.clock_offsets.forget, self.quiescence.on_link_opened)
         self.inbound.lost.subscribe(self.peer_input.on_peer_lost, self.fencing.on_lost)
         self.inbound.frame_received.subscribe(self.peer_input.receive_frame)

@@ -285,7 +285,7 @@ class Machine:
             node.busy.poll_sockets = self._serve_while_busy
             self.with_long_scripts = []
             node.cluster = ClusterName(identity.cluster_id, SECRET)
-            node.fencing.introduction = Introduction(f"{self.number}/{self.life}")
+            node.fencing.introduction = Introduction(f"{self.number}/{self.life}", self.level)
             members = node.members
             members.initial_addresses = dict(identity.addresses)
             members.own_address = self.address

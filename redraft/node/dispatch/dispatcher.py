@@ -29,6 +29,7 @@ from redraft.node.admission.session_commands import SessionCommands
 from redraft.node.base.events import Event
 from redraft.node.base.read_permit import PermitKind, ReadPermit, StalePermitError
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.level_wait import LevelWait
 from redraft.node.clients.pause import Pause
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import PIECE_BYTES, Scheduler, walk_ns
@@ -84,6 +85,7 @@ class Dispatcher:
         read_batcher: ReadBatcher,
         registry: SessionRegistry,
         recorder: StatsRecorder,
+        level_wait: LevelWait,
         pause: Pause,
         quota: WriteQuota,
         active_expiry: ActiveExpiry,
@@ -103,6 +105,7 @@ class Dispatcher:
         self._read_batcher = read_batcher
         self._registry = registry
         self._recorder = recorder
+        self._level_wait = level_wait
         self._pause = pause
         self._quota = quota
         self._reaper = active_expiry
@@ -362,6 +365,9 @@ class Dispatcher:
             return True
         if command is None:
             return where is Destination.IGNORED  # otherwise deferred
+        if where is Destination.LEVEL_UNKNOWN:
+            self._level_wait.defer(session)
+            return False
         if where is Destination.PAUSED:
             self._pause.defer(session)
             return False

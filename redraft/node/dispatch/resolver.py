@@ -7,6 +7,7 @@ row applies:
 |---|---|
 | `IGNORED`  | the session is closing |
 | `REFUSED`  | an admission check fails; the reply is an error |
+| `LEVEL_UNKNOWN` | it needs a feature level that the cluster may turn out to have (`level_wait`) |
 | `PAUSED`   | CLIENT PAUSE applies |
 | `LATER`    | an earlier command of the session must finish first |
 | `BEHIND`   | it reports on local data (INFO), and the session's writes are not yet applied locally |
@@ -38,6 +39,7 @@ from redraft.node.admission.checks import Admission
 from redraft.node.admission.redirect import Redirect
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.level_wait import LevelWait
 from redraft.node.clients.pause import Pause
 from redraft.node.clients.scheduler import CHECK_INTERVAL_NS, walk_ns
 from redraft.node.clients.session import Session
@@ -54,6 +56,7 @@ class Destination(enum.Enum):
 
     IGNORED = "ignored"
     LATER = "later"
+    LEVEL_UNKNOWN = "level unknown"
     PAUSED = "paused"
     REFUSED = "refused"
     BEHIND = "behind"
@@ -91,6 +94,7 @@ class Resolver:
         state: ShardState,
         admission: Admission,
         bootstrap: Bootstrap,
+        level_wait: LevelWait,
         pause: Pause,
         peers: Outbox,
         redirect: Redirect,
@@ -103,6 +107,7 @@ class Resolver:
         self._shard = state.shard
         self._admission = admission
         self._bootstrap = bootstrap
+        self._level_wait = level_wait
         self._pause = pause
         self._peers = peers
         self._redirect = redirect
@@ -119,9 +124,12 @@ class Resolver:
             return LATER
         try:
             # Renamed commands and feature levels are checked on the client's node, not again after forwarding.
-            command = node.table.lookup_forwarded(argv) if session.is_internal else node.table.lookup(argv)
+            command = node.table.lookup_forwarded(argv) if session.is_internal else node.table.lookup_any_level(argv)
             session.last_command = command
             self._admission.admit(session, command, argv)
+            if command.level > node.table.level and not session.is_internal:
+                self._level_wait.check_may_wait(command, node.table.level)
+                return LATER if session.segments else Resolved(Destination.LEVEL_UNKNOWN, command)
         except CommandError as error:
             return Resolved(Destination.REFUSED, None, error.with_traceback(None))  # avoids a reference cycle
         if command.handler is None:  # a container named without a sub-command

@@ -67,8 +67,8 @@ class DialerIdentity(Protocol):
     def refusal(self, peer: NodeId, incarnation: str, run_id: str) -> str:
         """The reason for rejecting the responding process as node `peer`; empty if it is accepted."""
 
-    def on_accepted(self, peer: NodeId) -> None:
-        """Record that the peer has accepted this node. Raises StorageError."""
+    def on_accepted(self, peer: NodeId, level: int) -> None:
+        """Record that the peer, which supports feature `level`, has accepted this node. Raises StorageError."""
 
 
 class NodeDialer:
@@ -107,7 +107,8 @@ class NodeDialer:
     def refusal(self, peer: NodeId, incarnation: str, run_id: str) -> str:
         return self._members.rejection_reason(peer, incarnation) or self._fencing.duplicate_reason(peer, run_id)
 
-    def on_accepted(self, peer: NodeId) -> None:
+    def on_accepted(self, peer: NodeId, level: int) -> None:
+        self._members.supported_levels[peer] = level
         self._bootstrap.on_accepted(peer)
 
 
@@ -121,6 +122,7 @@ class OutboundHandshake:
         self._purpose = purpose
         self._nonce = nonce
         self._introduction: bytes | None = encode_introduction(dialer.introduction)
+        self._peer_level = 0
         self._proven = False
 
     def hello_command(self) -> list[bytes]:
@@ -131,7 +133,7 @@ class OutboundHandshake:
         return argv if self._introduction is None else [*argv, self._introduction]
 
     def on_refused(self, text: str) -> list[bytes]:
-        """Handle an error reply. Returns the command to retry with, or raises GreetingError or OutcastError."""
+        """Handle an error reply. Returns the command to retry with, or raises HandshakeError or FencedError."""
         if FENCED in text and self._proven:
             kind = RemovedError if text.endswith(REMOVED) else FencedError
             raise kind(f"node {self._peer} says: {text.partition(FENCED)[2]}")
@@ -147,10 +149,10 @@ class OutboundHandshake:
 
     def on_accepted(self) -> None:
         """Complete the handshake after the peer has accepted the proof. Raises StorageError."""
-        self._dialer.on_accepted(self._peer)
+        self._dialer.on_accepted(self._peer, self._peer_level)
 
     def on_answered(self, reply: object) -> list[bytes]:
-        """Verify the peer's proof, and return the REDRAFT PROOF command. Raises GreetingError."""
+        """Verify the peer's proof, and return the REDRAFT PROOF command. Raises HandshakeError."""
         dialer = self._dialer
         parts = 3 if self._introduction is None else 4
         if not isinstance(reply, list) or len(reply) != parts or not all(isinstance(word, bytes) for word in reply):
@@ -167,9 +169,10 @@ class OutboundHandshake:
             raise HandshakeError(
                 "it does not know the cluster's secret; check cluster-secret (or requirepass, if no secret is set)"
             )
-        if refusal := dialer.refusal(self._peer, incarnation, decode_introduction(peer_introduction).run_id):
+        introduction = decode_introduction(peer_introduction)
+        if refusal := dialer.refusal(self._peer, incarnation, introduction.run_id):
             raise HandshakeError(refusal)
-        self._proven = True
+        self._proven, self._peer_level = True, introduction.level
         own = dialer.incarnation
         own_proof = proof(dialer.cluster, b"dials", own, hello, self._introduction)
         address = dialer.address.encode()

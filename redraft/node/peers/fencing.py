@@ -97,7 +97,7 @@ class Fencing:
         self._liveness = liveness
         self._members = members
         self._peers = peers
-        self.introduction = Introduction(node.run_id)
+        self.introduction = Introduction(node.run_id, node.config.supported_level)
         """The introduction that this node sends in handshakes."""
         self.now = 0
         """The current Raft tick number."""
@@ -132,7 +132,8 @@ class Fencing:
         refusal = self._members.rejection_reason(peer, incarnation)
         if refusal:
             raise self._fence(session, refusal)
-        run_id = decode_introduction(hello.introduction).run_id
+        introduction = decode_introduction(hello.introduction)
+        run_id = introduction.run_id
         if purpose == b"SNAPSHOT" and self.receive_snapshot is not None:
             if here := self.duplicate_reason(peer, run_id):
                 raise CommandError(f"{REFUSED}{here}")
@@ -145,6 +146,7 @@ class Fencing:
             return OK
         if purpose != b"FRAMES":
             raise CommandError(f"{REFUSED}unknown connection type")
+        self._members.supported_levels[peer] = introduction.level
         contender = _Contender(
             session, IncomingLink(self._inbound, self._liveness, self.now, peer, run_id, hello.at, hello.at_ns), address
         )

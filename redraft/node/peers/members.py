@@ -38,6 +38,8 @@ class Members:
         """The addresses that peers announced in their handshakes."""
         self.own_address = ""
         """The address at which others reach this node; the wildcard address if none was configured."""
+        self.supported_levels: dict[NodeId, int] = {}
+        """The feature level from each peer's latest handshake (`Introduction.level`)."""
         self.incarnation = ""
         """The random id assigned to this node's data directory at creation."""
         self._non_replicas: tuple[int, dict[GroupId, Collection[NodeId]]] = (0, {})

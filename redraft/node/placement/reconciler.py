@@ -35,7 +35,7 @@ from redraft.cluster.plan import next_placement
 from redraft.cluster.records import NodeRecord, ShardRecord
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, GroupId, Index, NodeId, Term, group_name
-from redraft.levels import FIRST, JOINT_PROMOTION, REPLICAS
+from redraft.levels import FIRST, HANDSHAKE_LEVELS, JOINT_PROMOTION, REPLICAS
 from redraft.node.base.round_robin import RoundRobin
 from redraft.node.base.state import NodeState
 from redraft.node.peers.fencing import Fencing
@@ -232,6 +232,22 @@ class Reconciler:
             self._proposals.propose(
                 BootstrapCluster(records, len(self._node.shards), self._members.initial_replicas), self._log_refusal
             )
+            if len(records) > 1:  # a single node raises its level before it serves (`lifecycle`)
+                self._propose_initial_level(records)
+
+    def _propose_initial_level(self, records: dict[NodeId, NodeRecord]) -> None:
+        """Append the initial members' common feature level right after the bootstrap entry, if all of them reported a
+        level in their handshakes. Otherwise the level rises once each has announced itself.
+
+        Older versions would ignore a new field in `BootstrapCluster`, but apply these changes identically. The
+        announcements carry no incarnation, so they cannot overwrite a member's own.
+        """
+        levels = {**self._members.supported_levels, self._node.id: self._node.config.supported_level}
+        common = min(levels.get(each, 0) for each in records)
+        if common >= HANDSHAKE_LEVELS:
+            for each, record in records.items():
+                self._proposals.propose(Announce(each, record.address, "", common), self._log_refusal)
+            self._proposals.propose(RaiseLevel(common), self._log_refusal)
 
     def _remove_departed(self) -> None:
         """On the metadata leader, remove the nodes that have left all shards.

@@ -17,6 +17,7 @@ from redraft.node.base.jobs import Jobs
 from redraft.node.base.slot_map import SlotMap, shard_index_of
 from redraft.node.base.state import NodeState, S_co
 from redraft.node.clients.incremental import IncrementalRunner
+from redraft.node.clients.level_wait import LevelWait
 from redraft.node.clients.memory_limits import MemoryLimits
 from redraft.node.clients.pause import Pause
 from redraft.node.clients.pubsub import Channels
@@ -84,6 +85,7 @@ class NodeServices(NodeState[S_co]):
         self.scheduler = Scheduler(settings, clock, self.registry, self.log_throttle)
         self.incremental = IncrementalRunner(clock, self.registry)
         self.pause = Pause(self.registry, clock, self._on_pause_changed)
+        self.level_wait = LevelWait(config, self.registry, clock)
         self.limits = MemoryLimits(settings, self.registry)
         self.channels = Channels(self, self.registry, self.peers, self.limits.replies)
         self.statistics = NodeStatistics()

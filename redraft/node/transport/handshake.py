@@ -62,6 +62,8 @@ class Introduction(msgspec.Struct, frozen=True, array_like=True):
 
     run_id: str = ""
     """Random at each start; distinguishes two processes that run on copies of one data directory."""
+    level: int = 0
+    """The highest feature level the node supports; 0 from versions before level 19."""
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -74,7 +76,7 @@ def encode_introduction(introduction: Introduction) -> bytes:
 
 
 def decode_introduction(introduction_bytes: bytes | None) -> Introduction:
-    """Decode an introduction; older versions send none. Raises GreetingError."""
+    """Decode an introduction; older versions send none. Raises HandshakeError."""
     if introduction_bytes is None:
         return Introduction()
     try:

@@ -40,7 +40,7 @@ class KeepaliveConfig(msgspec.Struct, frozen=True):
         """Reject no peer: any node that knows the secret may receive keepalives."""
         return ""
 
-    def on_accepted(self, peer: NodeId) -> None:
+    def on_accepted(self, peer: NodeId, level: int) -> None:
         """Do nothing: the sidecar does not track accepted peers."""
 
     def without_peers(self) -> KeepaliveConfig:
