@@ -1,0 +1,56 @@
+"""A simulated cluster starts at the newest feature level that its initial members share."""
+
+from __future__ import annotations
+
+import pytest
+
+from redraft.levels import FIRST, HANDSHAKE_LEVELS, NEWEST
+from sim.cluster import Cluster
+from sim.events import SECOND
+from sim.single_request import SingleRequest
+from support.newer import NEWER
+
+
+def start(cluster: Cluster) -> None:
+    cluster.start()
+    cluster.run_until(lambda: len(cluster.up()) == len(cluster.machines), SECOND, "a node did not start")
+
+
+def eval_everywhere(cluster: Cluster) -> list[object]:
+    replies: list[object] = []
+    for machine in cluster.up():
+        script = ("EVAL", "return redis.call('INCR', KEYS[1])", 1, f"key{machine.number}")
+        SingleRequest(cluster, machine, script, replies.append)
+    cluster.run_until(lambda: len(replies) == len(cluster.up()), 10 * SECOND, "EVAL got no reply")
+    return replies
+
+
+@pytest.mark.parametrize(("size", "shards", "copies"), [(1, 1, 0), (3, 1, 0), (3, 3, 0), (3, 3, 1)])
+def test_eval_succeeds_as_the_first_command(size: int, shards: int, copies: int) -> None:
+    cluster = Cluster(size, shards=shards, copies=copies)
+    start(cluster)
+    assert eval_everywhere(cluster) == [1] * size
+
+
+def test_a_member_that_fails_after_its_handshakes_does_not_lower_the_level() -> None:
+    cluster = Cluster()
+    start(cluster)
+    cluster.run_until(lambda: not any(each.node.bootstrap.in_progress for each in cluster.up()), SECOND, "no handshake")
+    assert not any(each.node.config.table.version for each in cluster.up())
+    cluster.up()[-1].kill()
+    assert eval_everywhere(cluster) == [1, 1]
+    assert [each.node.config.table.level for each in cluster.up()] == [NEWEST] * 2
+
+
+@pytest.mark.parametrize("oldest", [FIRST, HANDSHAKE_LEVELS - 1, NEWEST])
+def test_mixed_versions_start_at_the_level_of_the_oldest(oldest: int) -> None:
+    cluster = Cluster()
+    for machine, level in zip(cluster.machines.values(), (NEWER, oldest, NEWER), strict=True):
+        machine.level = level
+    start(cluster)
+    expected = "ERR 'eval' needs feature level 4" if oldest == FIRST else "1"
+    assert [str(each).partition(",")[0] for each in eval_everywhere(cluster)] == [expected] * 3
+    cluster.run(SECOND)
+    for machine in cluster.up():
+        assert machine.node.config.table.level == oldest
+        assert machine.node.eviction_hold.is_active == (oldest == FIRST)
