@@ -101,10 +101,6 @@ class EndedMove(msgspec.Struct, frozen=True, array_like=True):
     end: EndMove
 
 
-STALE_SPLIT = "slots have begun to move meanwhile: look again, and say it again"
-"""Rejects a split with a stale `last_move` or `epoch`. Released CLI versions match this text."""
-ALREADY_SPLIT = "is divided so already"
-"""Part of the error for a repeated split (`last_split`). Released CLI versions match this text."""
 Moves = Mapping[int, SlotMove]
 """The unfinished migrations by id."""
 

@@ -51,6 +51,7 @@ from redraft.cluster.slot_moves import (
     SlotsRecovered,
     SplitShard,
 )  # fmt: skip
+from redraft.error_codes import CHANGE_IN_PROGRESS, MOVE_FINISHED, NOT_A_MEMBER, NOT_BOOTSTRAPPED, STALE_SPLIT
 from redraft.ids import FIRST_SHARD_GROUP, MAX_SHARDS, NO_NODE, GroupId, NodeId
 from redraft.levels import EVICTION_HOLD, EVICTIONS, FIRST, FRESH_PLANS, MOVES, REPLICAS, SHARDS
 from redraft.slots import SlotRanges, in_ranges, ranges_of
@@ -143,7 +144,7 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
     def _known(self, node: NodeId) -> NodeRecord:
         record = self.nodes.get(node)
         if record is None:
-            raise RefusedError(f"node {node} is not a member")
+            raise RefusedError(NOT_A_MEMBER.message(node))
         return record
 
     def _bootstrap(self, change: BootstrapCluster) -> ClusterMetadata:
@@ -179,12 +180,11 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
 
     def _admit(self, change: Admit) -> ClusterMetadata:
         if not self.version:
-            # Joining nodes, including released versions, retry only if this error or the next contains "founded".
-            raise RefusedError("the cluster is not bootstrapped (founded) yet")
+            raise RefusedError(NOT_BOOTSTRAPPED.message(reason="bootstrap is in progress"))
         if self.find(change.incarnation) is not None:
             return self
         if self.recovery:
-            raise RefusedError("cluster recovery is in progress; try again once the new cluster is founded")
+            raise RefusedError(NOT_BOOTSTRAPPED.message(reason="cluster recovery is in progress"))
         for node, record in self.nodes.items():
             if record.address == change.address:
                 raise RefusedError(f"{change.address} is node {node} already; remove it first if it lost its data")
@@ -214,7 +214,7 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
             return self
         others = [node for node, each in self.nodes.items() if each.leaving and node != change.node]
         if others:
-            raise RefusedError(f"a change is under way: node {others[0]} is leaving")
+            raise RefusedError(CHANGE_IN_PROGRESS.message(node=others[0]))
         if len(self.nodes) == 1:
             raise RefusedError(f"node {change.node} is the last node in the cluster")
         if change.successor == change.node:
@@ -336,11 +336,11 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
         if self.level < MOVES:
             raise RefusedError("not all nodes support shard splits; upgrade them first")
         if change.last_move != self.last_move:
-            raise RefusedError(slot_moves.STALE_SPLIT)
+            raise RefusedError(STALE_SPLIT.message())
         if change.group not in self.shards:
             raise RefusedError(f"there is no shard {change.group}")
         if self.level >= FRESH_PLANS and change.epoch not in (None, self.epoch_of(change.group)):
-            raise RefusedError(slot_moves.STALE_SPLIT)
+            raise RefusedError(STALE_SPLIT.message())
         shards, idle = dict(self.shards), slot_moves.idle(self.moves, self._owned())
         source, moves, newest = shards[change.group], dict(self.moves), max(shards)
         owned, migrating = in_ranges(source.slots), {slot for each in moves.values() for slot in in_ranges(each.slots)}
@@ -371,7 +371,7 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
     def _pending_move(self, number: int) -> SlotMove:
         if number not in self.moves:
             is_over = 0 < number <= self.last_move
-            raise RefusedError(f"move {number} is over" if is_over else f"there is no move {number}")
+            raise RefusedError(MOVE_FINISHED.message(number) if is_over else f"there is no move {number}")
         return self.moves[number]
 
     def _end_move(self, change: EndMove) -> ClusterMetadata:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from redraft.commands import absent
+from redraft.error_codes import LEVEL_TOO_LOW
 from redraft.errors import CommandError
 
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
@@ -35,10 +36,6 @@ NOT_ENABLED = (
     " otherwise you need to set this option in the configuration file, and then restart the server."
 )
 OUT_OF_MEMORY = "OOM command not allowed when used memory > 'maxmemory'."
-NO_DISK = (
-    "MISCONF the disks of this shard's nodes are nearly full: commands that need room are refused until there is some"
-    " again (disk-reserve)"
-)
 LOADING = "LOADING Redis is loading the dataset in memory"
 NESTED_MULTI = "ERR MULTI calls can not be nested"
 EXEC_WITHOUT_MULTI = "ERR EXEC without MULTI"
@@ -75,10 +72,7 @@ def wrong_arity_text(command_name: str) -> str:
 
 def newer_command(name: str, level: int, cluster_level: int) -> CommandError:
     """The error for a command above the cluster's feature level."""
-    return CommandError(
-        f"ERR '{name}' needs feature level {level}, and the cluster is at {cluster_level} until all of its nodes run a"
-        " version that knows it"
-    )
+    return CommandError(f"ERR {LEVEL_TOO_LOW.message(command=name, level=level, current=cluster_level)}")
 
 
 def no_group(name: bytes, key: bytes) -> CommandError:

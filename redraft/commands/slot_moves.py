@@ -23,11 +23,12 @@ from redraft.commands import parse
 from redraft.commands.command import Reply
 from redraft.commands.context import Context
 from redraft.commands.table import command
+from redraft.error_codes import STALE_MIGRATION
 from redraft.errors import CommandError
 from redraft.keyspace import library
 from redraft.keyspace.bulk import CONTINUATION_SUFFIX, IDEMPOTENCY_DB
 from redraft.keyspace.database import Database
-from redraft.keyspace.ownership import ALL_SLOTS, STALE, Ownership
+from redraft.keyspace.ownership import ALL_SLOTS, Ownership
 from redraft.keyspace.usage import decode_history
 from redraft.levels import BULK_MIGRATION, CHECKPOINTS, MOVES, SLOT_RECOVERY, USAGE_HISTORY
 from redraft.resp.reply import OK, Status
@@ -73,7 +74,7 @@ def _owned(context: Context, slots: bytes) -> Ownership:
 
 def _require_ownership(context: Context) -> Ownership:
     if context.keyspace.ownership is None:
-        raise CommandError(STALE)
+        raise CommandError(STALE_MIGRATION)
     return context.keyspace.ownership
 
 

@@ -24,12 +24,12 @@ from typing import Any
 import msgspec
 from msgspec import structs
 
+from redraft.error_codes import STALE_MIGRATION
 from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT
 from redraft.slots import SlotRanges, bits_of, in_ranges, ranges_in, ranges_of
 
 ALL_SLOTS = frozenset(range(SLOT_COUNT))
-STALE = "ERR the move goes on otherwise"
 
 
 class OutgoingMigration(msgspec.Struct, frozen=True, array_like=True):
@@ -97,7 +97,7 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
     def seal(self, move: int, slots: SlotRanges) -> Ownership:
         """Give up ownership of a migration's slots. Raises CommandError if the step is stale."""
         if move <= self.over or move in self.leaving or bits_of(slots) & ~bits_of(self.slots):
-            raise CommandError(STALE)
+            raise CommandError(STALE_MIGRATION)
         left = ranges_in(bits_of(self.slots) & ~bits_of(slots))
         return structs.replace(self, slots=left, leaving={**self.leaving, move: OutgoingMigration(slots)})
 
@@ -105,7 +105,7 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
         """Take back the slots of a migration that the destination declined."""
         leaving = self.leaving.get(move)
         if leaving is None or leaving.is_transferred:
-            raise CommandError(STALE)
+            raise CommandError(STALE_MIGRATION)
         slots = ranges_in(bits_of(self.slots) | bits_of(leaving.slots))
         return structs.replace(self, slots=slots, leaving=_without(self.leaving, move))
 
@@ -129,14 +129,14 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
             or (earlier is not None and earlier.attempt >= attempt)
             or any(bits_of(slots) & bits_of(each) for each in others)
         ):
-            raise CommandError(STALE)
+            raise CommandError(STALE_MIGRATION)
         return self._with_incoming(move, IncomingMigration(slots, attempt))
 
     def bring(self, move: int, attempt: int, number: int) -> Ownership:
         """Accept chunk `number`. Raises CommandError if it is stale or out of order."""
         coming = self.coming.get(move)
         if coming is None or (coming.attempt, coming.next) != (attempt, number):
-            raise CommandError(STALE)
+            raise CommandError(STALE_MIGRATION)
         return self._with_incoming(move, structs.replace(coming, next=number + 1))
 
     def own(self, move: int) -> Ownership:
@@ -150,7 +150,7 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
         """Reject further chunks from this and earlier attempts, unless the slots are already owned. Raises CommandError
         if the step is stale."""
         if move <= self.over:
-            raise CommandError(STALE)
+            raise CommandError(STALE_MIGRATION)
         coming = self.coming.get(move) or IncomingMigration(slots, 0)
         if coming.is_owned or bits_of(slots) & bits_of(self.slots):
             return self

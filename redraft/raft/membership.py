@@ -16,6 +16,7 @@ import enum
 
 import msgspec
 
+from redraft.error_codes import NOT_A_MEMBER
 from redraft.ids import Index, NodeId
 from redraft.raft.errors import InvalidChangeError
 from redraft.raft.messages import ConfState
@@ -81,7 +82,7 @@ def changed(conf: ConfState, change: ConfChange) -> ConfState:
         elif member.kind is ChangeKind.ADD_LEARNER:
             learners.add(member.node)
         elif not known:
-            raise InvalidChangeError(f"node {member.node} is not a member")
+            raise InvalidChangeError(NOT_A_MEMBER.message(member.node))
     if not voters:
         raise InvalidChangeError("a group needs at least one voter")
     if len(voters ^ set(conf.voters)) <= 1 and not change.is_joint:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from itertools import chain
 from typing import Any
 
+from redraft.error_codes import REPLY_TOO_LARGE
 from redraft.errors import CommandError
 from redraft.resp.reply import Encoded, Map, Pairs, Status, Verbatim
 
@@ -23,7 +24,7 @@ SMALL_REPLY_BYTES = 256
 GUARANTEED_BYTES = 64 << 10
 """Pending reply bytes allowed per client even when the node's budget is exhausted."""
 
-TOO_LARGE = "OOM the reply does not fit in this node's memory: request less data at a time"
+TOO_LARGE = REPLY_TOO_LARGE
 TOO_LARGE_AFTER_WRITE = "ERR the command was executed, but its reply does not fit in this node's memory"
 
 

@@ -29,6 +29,7 @@ from msgspec import structs
 
 from redraft.commands.command import Command, Reply
 from redraft.commands.table import CommandTable
+from redraft.error_codes import NOT_PROPOSED, UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.ids import GroupId, Index, Term
 from redraft.keyspace.flush import Flush, RecordWriter
@@ -60,12 +61,7 @@ moment, so that the clients that were just answered can join the next entry."""
 MAX_SPECULATION_NS = 50_000_000
 """A batch is closed when its scripts are expected to take this long; reads are answered between two such batches."""
 
-UNKNOWN_OUTCOME = (
-    "UNKNOWN the leader was lost before the outcome of the write was known: it may or may not have been applied"
-)
-
 TOO_LARGE = "ERR the write is too large to be replicated"
-NOT_PROPOSED = "CLUSTERDOWN the write was refused: this node leads no more"
 
 
 class AppliedPoint(msgspec.Struct, frozen=True, array_like=True):

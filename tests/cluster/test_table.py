@@ -81,7 +81,7 @@ def test_a_new_node_gets_an_unused_id(three: ClusterMetadata) -> None:
 def test_a_join_is_rejected_at_a_used_address_or_before_bootstrap(three: ClusterMetadata) -> None:
     with pytest.raises(RefusedError, match="b:1 is node 2 already; remove it first"):
         three.after(Admit("b:1", "new"))
-    with pytest.raises(RefusedError, match="not bootstrapped"):
+    with pytest.raises(RefusedError, match="NOT_BOOTSTRAPPED"):
         ClusterMetadata().after(Admit("b:1", "new"))
 
 

@@ -11,8 +11,8 @@ from support.newer import NEWER
 from support.world import World
 
 NOT_YET = (
-    f"ERR 'setnewer' needs feature level {NEWER}, and the cluster is at {NEWEST} until all of its nodes run a version"
-    " that knows it"
+    f"ERR 'setnewer' needs feature level {NEWER}, and the cluster is at {NEWEST} until all of its nodes are upgraded"
+    " [LEVEL_TOO_LOW]"
 )
 SETTLING_MS = 3000
 

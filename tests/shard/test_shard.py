@@ -9,6 +9,7 @@ import pytest
 from redraft.commands.all import TABLE
 from redraft.commands.command import Command
 from redraft.commands.table import CommandTable
+from redraft.error_codes import NOT_PROPOSED, UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.ids import Index, NodeId, Term
 from redraft.keyspace.flush import RecordWriter
@@ -19,16 +20,7 @@ from redraft.raft.messages import ConfState, Entry, EntryKind
 from redraft.raft.ready import Ready
 from redraft.resp.reply import OK
 from redraft.shard import entry, shard
-from redraft.shard.shard import (
-    FEW_WRITES,
-    FULL_BYTES,
-    MAX_IN_FLIGHT,
-    NOT_PROPOSED,
-    UNKNOWN_OUTCOME,
-    AppliedPoint,
-    Outcome,
-    Shard,
-)
+from redraft.shard.shard import FEW_WRITES, FULL_BYTES, MAX_IN_FLIGHT, AppliedPoint, Outcome, Shard
 from support.member import NOW_MS, Member, state
 from support.memory_log import MemoryStorage
 from support.scripts import script, table_with_try

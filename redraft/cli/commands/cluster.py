@@ -70,6 +70,7 @@ from redraft.cli.common.versions import (
     upgrade_needed,
     warn_of_eviction,
 )
+from redraft.error_codes import NO_QUORUM
 from redraft.errors import UserError
 
 STATUS_HEADER_FIELDS = (
@@ -368,7 +369,7 @@ def _explained(error: RefusedError) -> UserError:
     text = str(error)
     if "UNKNOWN" in text:
         return UserError(text, exit_code=5)
-    if "CLUSTERDOWN" in text and "recover" not in text:
+    if "CLUSTERDOWN" in text and not NO_QUORUM.matches(error):
         text += "\nredraft status shows which nodes are down; if a majority is permanently lost, see redraft recover"
     return UserError(text, error.exit_code)
 

@@ -18,11 +18,9 @@ from redraft.cli.common.client import (
 )
 from redraft.cli.common.progress import ProgressLine, bar
 from redraft.cli.common.tables import format_cell
+from redraft.error_codes import ALREADY_VOTER, CHANGE_IN_PROGRESS, CHANGE_TIMED_OUT, NOT_A_MEMBER, SHARD_LEADERLESS
 from redraft.errors import UserError
 
-TIMED_OUT = "UNKNOWN it was not done in time"
-NO_LEADER = "but nobody leads"
-CHANGE_IN_PROGRESS = "a change is under way: "
 RETRY_DELAY_SECONDS = 0.5
 STUCK_SECONDS = 600
 """How long to wait without a metadata change. Copying a large shard to a node is a single step."""
@@ -42,7 +40,7 @@ def promote(node: FailoverClient, number: int) -> dict[str, Any]:
     try:
         node("REDRAFT", "PROMOTE", str(number))
     except RefusedError as error:
-        if not node.has_retried or "is a voter already" not in str(error):
+        if not node.has_retried or not ALREADY_VOTER.matches(error):
             raise
     return {"promoted": number}
 
@@ -115,14 +113,11 @@ def remove_node(
         try:
             return _retry_while_progressing(node, words, check_successor)
         except UserError as error:
-            if is_announced and f"node {number} is not a member" in str(error):
+            if is_announced and NOT_A_MEMBER.matches(error, number):
                 return None  # the earlier request completed
-            if CHANGE_IN_PROGRESS in str(error):
+            if CHANGE_IN_PROGRESS.matches(error):
                 if not waits:
-                    print(
-                        f"{str(error).partition(CHANGE_IN_PROGRESS)[2]}; waiting to remove node {number}",
-                        file=sys.stderr,
-                    )
+                    print(f"{CHANGE_IN_PROGRESS.detail(error)}; waiting to remove node {number}", file=sys.stderr)
                 waits = True
                 time.sleep(RETRY_DELAY_SECONDS)
                 continue
@@ -158,16 +153,15 @@ def _retry_while_progressing(
             return
         except RefusedError as error:
             table = pairs(node("REDRAFT", "TABLE"))
-            if TIMED_OUT not in str(error):
+            if not CHANGE_TIMED_OUT.matches(error):
                 raise
             if table["version"] != version:
                 version, since = table["version"], time.monotonic()
-            elif NO_LEADER in str(error) or time.monotonic() - since >= STUCK_SECONDS:
+            elif SHARD_LEADERLESS.matches(error) or time.monotonic() - since >= STUCK_SECONDS:
                 raise
             elif not is_announced:
                 is_announced = True
-                doing = str(error).partition(f"{TIMED_OUT}: ")[2]
-                print(f"{doing}: still in progress; see redraft status", file=sys.stderr)
+                print(f"{CHANGE_TIMED_OUT.detail(error)}: still in progress; see redraft status", file=sys.stderr)
             before_retry(table)
 
 

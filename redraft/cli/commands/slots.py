@@ -17,7 +17,7 @@ from redraft.cli.common.slot_weights import LOAD_TOLERANCE, Connect, load_by_slo
 from redraft.cli.common.tables import size
 from redraft.cluster.descriptions import format_slots
 from redraft.cluster.even_slots import SlotPlan, plan
-from redraft.cluster.slot_moves import ALREADY_SPLIT, STALE_SPLIT
+from redraft.error_codes import ALREADY_SPLIT, MOVE_FINISHED, STALE_SPLIT
 from redraft.errors import UserError
 from redraft.ids import GroupId
 from redraft.slots import bits_of, in_ranges, ranges_of
@@ -61,9 +61,9 @@ def split(node: CommandSender, shard: int, *how: str) -> list[dict[str, Any]]:
     try:
         numbers = node(*words)
     except RefusedError as error:
-        if ALREADY_SPLIT in str(error):
+        if ALREADY_SPLIT.matches(error):
             return []
-        if STALE_SPLIT not in str(error):
+        if not STALE_SPLIT.matches(error):
             raise
         numbers = node(*words)  # the node now knows the newer migrations, and whether they belong to this split
     return require_completed(wait(node, numbers))
@@ -80,7 +80,7 @@ def cancel(node: CommandSender, numbers: Collection[int] | None) -> list[dict[st
         try:
             node("REDRAFT", "CANCEL", str(number))
         except RefusedError as error:
-            if "is over" not in str(error):
+            if not MOVE_FINISHED.matches(error):
                 raise
     known |= {each["id"]: each for each in wait(node, numbers)}
     finished = _with_outcomes(node, [known[number] for number in sorted(known)])

@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import Any
 
 from redraft.cli.common.client import CommandSender, RefusedError, maps, pairs
+from redraft.error_codes import LEVEL_TOO_LOW
 from redraft.errors import UserError
 from redraft.levels import NEWEST, USAGE_HISTORY
 
@@ -19,7 +20,7 @@ Row = dict[str, Any]
 
 def is_unsupported(error: UserError) -> bool:
     """Whether a command was refused because a node is too old for it."""
-    return "unknown subcommand" in str(error) or "needs feature level" in str(error)
+    return "unknown subcommand" in str(error) or LEVEL_TOO_LOW.matches(error)
 
 
 def read_table(node: CommandSender, version: int | None = None) -> Row:

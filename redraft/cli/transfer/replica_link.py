@@ -27,8 +27,8 @@ from redraft.cli.common.client import EXIT_UNREACHABLE, NodeClient, RefusedError
 from redraft.cli.transfer.eof_marker import RdbTransfer
 from redraft.cli.transfer.resume_offset import StreamPosition
 from redraft.cli.transfer.spool import Spool
+from redraft.error_codes import NO_REPLICAS
 from redraft.errors import UserError
-from redraft.node.commands.sync import NO_REPLICAS
 from redraft.shard.entry import pack
 
 READ_BYTES = 1 << 18

@@ -12,13 +12,9 @@ from __future__ import annotations
 from typing import Any
 
 from redraft.commands.errors import UNBLOCKED_BY_CHANGE
+from redraft.error_codes import IS_MOVING, NO_LEADER, NOT_PROPOSED, UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.resp.encoder import encode
-from redraft.shard.shard import NOT_PROPOSED, UNKNOWN_OUTCOME
-
-NO_LEADER = "CLUSTERDOWN no leader was found in time: the command was not executed"
-IS_MOVING = "CLUSTERDOWN the slot is on its way to another shard, which takes too long"
-"""The error for a slot migration that takes too long, for example because one of the two shards has no leader."""
 
 _TEXTS = {UNKNOWN_OUTCOME, NOT_PROPOSED, NO_LEADER, IS_MOVING, UNBLOCKED_BY_CHANGE}
 _ENCODED = tuple(encode(CommandError(text), 2) for text in sorted(_TEXTS))

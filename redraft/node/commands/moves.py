@@ -10,8 +10,6 @@ from typing import Any, NamedTuple
 from redraft.cluster.descriptions import format_slots
 from redraft.cluster.last_split import maybe_last_split
 from redraft.cluster.slot_moves import (
-    ALREADY_SPLIT,
-    STALE_SPLIT,
     CancelMove,
     EndedMove,
     Moves,
@@ -24,6 +22,7 @@ from redraft.cluster.slot_moves import (
 from redraft.cluster.table import ClusterMetadata
 from redraft.commands import parse
 from redraft.commands.table import command
+from redraft.error_codes import ALREADY_SPLIT, STALE_SPLIT
 from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT, GroupId
 from redraft.keyspace.sizes import KEY_BYTES, value_bytes
@@ -262,11 +261,9 @@ def _plan_split(tables: Sequence[ClusterMetadata], group: GroupId, requested: _S
         if requested.at is not None and not is_running:
             return []
         if not requested.is_again:
-            raise CommandError(
-                f"ERR shard {group} {ALREADY_SPLIT}: to split it again, add AGAIN (redraft split --again)"
-            )
+            raise CommandError(f"ERR {ALREADY_SPLIT.message(group)}")
     if last_move < table.last_move:
-        raise CommandError(f"ERR {STALE_SPLIT}")
+        raise CommandError(f"ERR {STALE_SPLIT.message()}")
     slots = sorted(in_ranges(table.shards[group].slots))
     if not slots:
         raise CommandError(f"ERR shard {group} has no slots")

@@ -13,6 +13,7 @@ from typing import Any
 from redraft.commands import parse
 from redraft.commands.errors import SYNTAX
 from redraft.commands.table import command
+from redraft.error_codes import NO_REPLICAS
 from redraft.errors import CommandError
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
 from redraft.node.clients.sync_request import RdbContents
@@ -26,8 +27,6 @@ POLL_NS, MAX_POLLS = 20_000_000, 50
 _OPTIONS = (b"capa", b"rdb-only", b"rdb-filter-only", b"listening-port", b"ip-address")
 REPLICA, NO_KEYS, NO_FUNCTIONS = "replica", "no-keys", "no-functions"
 """Session flags set by REPLCONF: the client is a Redis replica, or wants keys or functions omitted."""
-NO_REPLICAS = "NOMASTERLINK Redis replicas are not supported: use redraft export and redraft changes"
-"""On NOMASTERLINK a Redis replica retries once per second; on other errors it would retry in a tight loop."""
 
 
 @command(

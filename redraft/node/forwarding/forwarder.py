@@ -32,6 +32,7 @@ from redraft.commands import errors
 from redraft.commands.blocking_pops import with_remaining_timeout
 from redraft.commands.command import Command
 from redraft.commands.traits import ALONE, MAY_WAIT, URGENT
+from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId, Term
 from redraft.node.admission.redirect import Redirect
@@ -42,7 +43,6 @@ from redraft.node.clients.pause import Pause
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
-from redraft.node.clients.unknown_outcome import NO_LEADER
 from redraft.node.dispatch.dispatcher import Dispatcher
 from redraft.node.dispatch.forward_request import NO_TARGET, ForwardedRequest
 from redraft.node.dispatch.resolver import Resolver
@@ -64,7 +64,6 @@ from redraft.resp.encoder import encode
 from redraft.resp.parser import pack_large
 from redraft.resp.reply import NIL_ARRAY
 from redraft.shard.entry import pack_all
-from redraft.shard.shard import UNKNOWN_OUTCOME
 
 HOLD_MS = 5000
 """How long a client waits for a leader."""

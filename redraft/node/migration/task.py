@@ -35,12 +35,12 @@ from collections.abc import Generator, Iterable, Iterator, Sized
 from redraft.cluster.slot_moves import EndMove, SlotMove
 from redraft.commands import errors
 from redraft.commands.slot_moves import DECLINED, MISSED, MORE, OWNED, pack_slots
+from redraft.error_codes import NO_DISK, STALE_MIGRATION
 from redraft.errors import CommandError
 from redraft.ids import GroupId
 from redraft.keyspace import bulk, library
 from redraft.keyspace.bulk import CONTINUATION_SUFFIX, IDEMPOTENCY_DB, Bulk, Recipe
 from redraft.keyspace.database import Database
-from redraft.keyspace.ownership import STALE
 from redraft.keyspace.usage import KeyspaceUsage
 from redraft.levels import BULK_MIGRATION, CHECKPOINTS, CHUNKED_VALUES, USAGE_HISTORY
 from redraft.node.base.slot_map import SlotMap, shard_index_of
@@ -74,9 +74,10 @@ FINAL_ATTEMPT = 1 << 62
 """An attempt number that is higher than any real one."""
 CLOCK_TOLERANCE_MS = 1000
 """Two shards' replicated clocks count as equal if they differ by at most this much."""
-PERSISTENT_ERRORS = (b"-" + errors.OUT_OF_MEMORY.encode(), b"-" + errors.NO_DISK.encode(), b"-ERR ")
-"""Destination errors (other than `STALE`) that persist until an operator acts. Other errors are transient: the node is
-not the leader, or not yet."""
+PERSISTENT_ERRORS = (b"-" + errors.OUT_OF_MEMORY.encode(), b"-" + NO_DISK.encode(), b"-ERR ")
+"""Destination errors (other than `STALE_MIGRATION`) that persist until an operator acts.
+
+Other errors are transient: the node is not the leader, or not yet."""
 
 
 class Progress:
@@ -220,7 +221,7 @@ class MigrationTask:
         except OperationFailedError as error:
             failed = error
         (answer,) = failed.args or (b"",)
-        if answer.startswith(PERSISTENT_ERRORS) and not answer.startswith(b"-" + STALE.encode()):
+        if answer.startswith(PERSISTENT_ERRORS) and not answer.startswith(b"-" + STALE_MIGRATION.encode()):
             yield from self._report_rejection(answer)
         raise failed
 
@@ -302,7 +303,7 @@ class MigrationTask:
         if answer == encode(OWNED, 2):
             yield from self._redo_seal()
             return
-        if answer.startswith(b"-" + STALE.encode()):
+        if answer.startswith(b"-" + STALE_MIGRATION.encode()):
             self._count_as_wait()
         self._on_time_answer(self._sent_ms, answer)
         yield from self._share_generations()

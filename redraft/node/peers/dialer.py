@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from redraft.error_codes import FENCED, REMOVED
 from redraft.errors import RedraftError
 from redraft.ids import NodeId
 from redraft.levels import INTRODUCTIONS
@@ -18,8 +19,6 @@ from redraft.node.peers.bootstrap import Bootstrap
 from redraft.node.peers.fencing import Fencing
 from redraft.node.peers.members import Members
 from redraft.node.transport.handshake import (
-    FENCED,
-    REMOVED,
     VERSION,
     HandshakeError,
     Introduction,

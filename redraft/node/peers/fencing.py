@@ -30,6 +30,7 @@ import logging
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
+from redraft.error_codes import FENCED
 from redraft.errors import CommandError
 from redraft.ids import NodeId
 from redraft.node.base.state import NodeState, ShardState
@@ -38,7 +39,7 @@ from redraft.node.clients.session import NO_REPLY, Blocked, Session
 from redraft.node.peers.bootstrap import Bootstrap
 from redraft.node.peers.inbound import FRESH_NS, InboundLinks, IncomingLink, KeepaliveLink
 from redraft.node.peers.members import Members
-from redraft.node.transport.handshake import FENCED, REFUSED, Introduction, decode_introduction
+from redraft.node.transport.handshake import REFUSED, Introduction, decode_introduction
 from redraft.node.transport.link_state import Hello, Link
 from redraft.node.transport.liveness import Liveness
 from redraft.node.transport.outbox import Frame, Outbox

@@ -9,11 +9,11 @@ import logging
 from collections.abc import Callable, Collection
 
 from redraft.common.addresses import is_wildcard
+from redraft.error_codes import REMOVED
 from redraft.errors import OLD_COPY, OldCopyError
 from redraft.ids import GroupId, NodeId
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.peers.inbound import InboundLinks
-from redraft.node.transport.handshake import REMOVED
 from redraft.node.transport.outbox import Outbox
 from redraft.raft.member import RaftNode
 from redraft.shard.shard import Shard

@@ -17,6 +17,7 @@ from redraft.cluster.changes import Admit, Change, Place, RaiseLevel, Retire
 from redraft.cluster.descriptions import describe_change
 from redraft.commands.command import Reply
 from redraft.common.addresses import is_wildcard
+from redraft.error_codes import ALREADY_VOTER, CHANGE_TIMED_OUT, NO_QUORUM, NOT_A_MEMBER, SHARD_LEADERLESS
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, GroupId, NodeId, group_name
 from redraft.levels import INCARNATIONS
@@ -126,7 +127,7 @@ class Membership:
             if (group := shard_ctx.shard.group) in node.config.table.shards_of(leaving)
             and shard_ctx.redirect.reachable_leader() == NO_NODE
         ]
-        return f", but nobody leads shard {', '.join(map(str, stuck))}: see redraft status" if stuck else ""
+        return ", " + SHARD_LEADERLESS.message(shards=", ".join(map(str, stuck))) if stuck else ""
 
     def shard_index(self, session: Session, group: GroupId, nodes: tuple[NodeId, ...]) -> Reply:
         """Set a shard's replicas to exactly `nodes`."""
@@ -175,18 +176,15 @@ class Membership:
         """Raise CommandError, with recovery advice, if there is no quorum to commit a change."""
         raft, missing = self._members.status_group()[1], self._members.unreachable_voters()
         if raft.leader_id == NO_NODE and 2 * len(missing) >= len(raft.conf.voters):
-            raise CommandError(
-                f"CLUSTERDOWN there is no majority; unreachable nodes: {_listed(missing)}. Restart them; if they are "
-                "permanently lost, see redraft recover"
-            )
+            raise CommandError(f"CLUSTERDOWN {NO_QUORUM.message(nodes=_listed(missing))}")
 
     def promote(self, session: Session, number: NodeId) -> Reply:
         """Promote a learner of the shard to voter immediately."""
         raft = self._leading()
         if number not in raft.conf.members():
-            raise CommandError(f"ERR node {number} is not a member")
+            raise CommandError(f"ERR {NOT_A_MEMBER.message(number)}")
         if raft.conf.is_voter(number):
-            raise CommandError(f"ERR node {number} is a voter already")
+            raise CommandError(f"ERR {ALREADY_VOTER.message(number)}")
         try:
             change = ConfChange((MemberChange(ChangeKind.ADD_VOTER, number),))
             index = self._placing.change_members(self._node.shards[0], raft, change)
@@ -276,7 +274,7 @@ class Membership:
                 self._registry.unblock(each.session, each.reply())
             elif now_ns >= each.deadline_ns:
                 self._forget(each.session)
-                text = f"UNKNOWN it was not done in time: {each.description}{each.blocker()}"
+                text = f"UNKNOWN {CHANGE_TIMED_OUT.message(change=each.description + each.blocker())}"
                 self._registry.unblock(each.session, CommandError(text))
 
     def on_metadata_changed(self) -> None:

@@ -32,6 +32,7 @@ from redraft.commands.blocking_pops import with_remaining_timeout
 from redraft.commands.command import Command, Kind
 from redraft.commands.internal import ALL_WAITS
 from redraft.commands.table import CommandTable
+from redraft.error_codes import NOT_PROPOSED, UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, Term
 from redraft.keyspace.waiters import Waiter
@@ -44,7 +45,6 @@ from redraft.node.replica.proxy_sessions import ProxySessions
 from redraft.node.replica.watches import Watches
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.resp.reply import NIL_ARRAY
-from redraft.shard.shard import NOT_PROPOSED, UNKNOWN_OUTCOME
 from redraft.slots import key_slot
 
 TOKEN_BITS = 62

@@ -22,6 +22,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from redraft.commands import errors
+from redraft.error_codes import NO_DISK
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.replica.duplicate_keys import DuplicateKeys
@@ -151,7 +152,7 @@ class MemoryQuota:
     @property
     def refusal(self) -> str:
         """The error for a command that exceeds the quota."""
-        return errors.NO_DISK if self.lacks_disk else errors.OUT_OF_MEMORY
+        return NO_DISK if self.lacks_disk else errors.OUT_OF_MEMORY
 
     def may_be_full(self) -> bool:
         """Whether the in-flight writes may exceed the quota."""

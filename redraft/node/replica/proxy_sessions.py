@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from redraft.error_codes import TOO_LARGE_TO_FORWARD
 from redraft.errors import CommandError
 from redraft.ids import GroupId, NodeId
 from redraft.node.base.state import NodeState, ShardState
@@ -14,14 +15,13 @@ from redraft.resp.parser import Limits, RequestParser
 
 MAX_ANSWER_BYTES = 1 << 30
 """The limit for the replies to one request, since they travel in one frame."""
-TOO_LARGE = "ERR the replies are too large to be passed on to this node: ask the leader, or for less at a time"
 NO_LIMITS = Limits(max_bulk_bytes=MAX_FRAME_BYTES, query_buffer_limit=MAX_FRAME_BYTES)
 """Limits are checked by the node that has the client: this node's settings may differ."""
 
 
 def _too_large(request: Request) -> bytes:
     count = 1 if request.transaction else len(RequestParser(NO_LIMITS).feed(request.commands))
-    return encode(CommandError(TOO_LARGE), request.protocol) * count
+    return encode(CommandError(TOO_LARGE_TO_FORWARD), request.protocol) * count
 
 
 class ProxySessions:

@@ -29,13 +29,13 @@ from itertools import chain, repeat
 from typing import NamedTuple
 
 from redraft.commands.command import Command, Kind
+from redraft.error_codes import TOO_LARGE_TO_FORWARD
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState
 from redraft.node.clients.memory_limits import MemoryLimits
 from redraft.node.clients.registry import HELD, SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import NO_REPLY, Session
-from redraft.node.replica.proxy_sessions import TOO_LARGE
 from redraft.node.routing.scatter_gather import is_done, join_replies, new_sub_session
 from redraft.node.shards.context import ShardContext
 from redraft.node.stats.recorder import StatsRecorder
@@ -54,7 +54,7 @@ MAX_FREE = 2
 """Idle sub-sessions kept per shard, to avoid creating one for each sub-request."""
 UNSHARED_MS = 1000
 """How long clients' reads are batched separately after a shared batch exceeded a reply size limit."""
-_TOO_LARGE = b"-" + TOO_LARGE.encode()
+_TOO_LARGE = b"-" + TOO_LARGE_TO_FORWARD.encode()
 _OVER_BUDGET = b"-%b\r\n" % budget.TOO_LARGE.encode()
 
 

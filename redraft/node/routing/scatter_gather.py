@@ -35,6 +35,7 @@ from typing import NamedTuple
 from redraft.commands import errors
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import FOR_LEADER, IN_ONE_SHARD, MAY_WAIT, SCANS
+from redraft.error_codes import UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState
@@ -49,7 +50,6 @@ from redraft.resp.budget import TOO_LARGE
 from redraft.resp.encoder import encode
 from redraft.resp.parser import RequestParser
 from redraft.shard.entry import pack_all
-from redraft.shard.shard import UNKNOWN_OUTCOME
 
 ReplyMerger = Callable[[list[bytes]], bytes]
 """Merges the encoded replies of all sub-requests into one."""

@@ -31,6 +31,7 @@ from redraft.commands.traits import (
     UNWATCHES,
     WATCHES,
 )
+from redraft.error_codes import IS_MOVING, NO_LEADER
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE
 from redraft.node.base.read_permit import ReadPermit
@@ -39,7 +40,6 @@ from redraft.node.base.state import NodeState
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
-from redraft.node.clients.unknown_outcome import IS_MOVING, NO_LEADER
 from redraft.node.dispatch.resolver import Destination, Resolved
 from redraft.node.routing.local_shards import LocalShards
 from redraft.node.routing.pipeline_batcher import PipelineBatcher

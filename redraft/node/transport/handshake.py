@@ -46,11 +46,6 @@ VERSION = b"7"
 NONCE_BYTES = 16
 
 REFUSED = "ERR peer connection rejected: "
-FENCED = "OUTCAST this node does not take that peer any more: "
-"""The error prefix for an authenticated peer that is no longer a valid member and must stop. Peers match on this
-text."""
-REMOVED = "was removed from the cluster"
-"""The suffix of an `FENCED` error if the reason is permanent removal. Peers match on this text."""
 
 
 class HandshakeError(RedraftError):

@@ -39,6 +39,10 @@ POLL_SECONDS = 0.1
 """Poll interval for membership changes."""
 
 
+class PeerClosedError(HandshakeError):
+    """The peer closed the connection instead of replying."""
+
+
 async def maintain_links(node: Node, reactor: Reactor) -> None:
     """Maintain a link to every other member until cancelled, following membership changes. Raises OutcastError."""
     dialers: dict[NodeId, tuple[str, trio.CancelScope]] = {}
@@ -100,7 +104,7 @@ async def maintain_link(reactor: Reactor, node: Node, peer: NodeId, address: str
 
 
 async def dial(node: Node, peer: NodeId, address: str, purpose: bytes, context: ssl.SSLContext | None = None) -> Stream:
-    """Connect to a peer and perform the handshake. Raises OSError, GreetingError, OutcastError."""
+    """Connect to a peer and perform the handshake. Raises OSError, HandshakeError, OutcastError."""
     stream = await connect(address, context)
     try:
         call = OutboundHandshake(node.caller, peer, purpose, os.urandom(NONCE_BYTES))
@@ -118,19 +122,19 @@ async def dial(node: Node, peer: NodeId, address: str, purpose: bytes, context: 
 
 
 async def ask(stream: Stream, *words: bytes) -> object:
-    """Send a command and read the reply. Raises OSError, GreetingError."""
+    """Send a command and read the reply. Raises OSError, HandshakeError."""
     await stream.send_all(pack(words))
     return await read_reply(stream)
 
 
 async def ask_or_error(stream: Stream, *words: bytes) -> object:
-    """Send a command and read the reply, which may be an error. Raises OSError, GreetingError."""
+    """Send a command and read the reply, which may be an error. Raises OSError, HandshakeError."""
     await stream.send_all(pack(words))
     return await read_reply_or_error(stream)
 
 
 async def read_reply(stream: Stream) -> object:
-    """Read one reply and raise if it is an error. Bytes after it are discarded. Raises OSError, GreetingError."""
+    """Read one reply and raise if it is an error. Bytes after it are discarded. Raises OSError, HandshakeError."""
     reply = await read_reply_or_error(stream)
     if isinstance(reply, ErrorReply):
         raise HandshakeError(f"the peer replied: {reply}")
@@ -138,13 +142,13 @@ async def read_reply(stream: Stream) -> object:
 
 
 async def read_reply_or_error(stream: Stream) -> object:
-    """Like `read_reply`, but return an error reply instead of raising it. Raises OSError, GreetingError."""
+    """Like `read_reply`, but return an error reply instead of raising it. Raises OSError, HandshakeError."""
     reader = ReplyReader()
     try:
         while (reply := reader.next()) is NOTHING:
             data = await stream.receive_some()
             if not data:
-                raise HandshakeError("the peer closed the connection")
+                raise PeerClosedError("the peer closed the connection")
             reader.feed(data)
     except BadReplyError as error:
         raise HandshakeError("the peer's reply is not valid RESP") from error

@@ -16,10 +16,11 @@ import trio
 from redraft.common.addresses import is_loopback, is_wildcard, split_address
 from redraft.common.log_throttle import LogThrottle
 from redraft.config.settings import Settings
+from redraft.error_codes import NOT_BOOTSTRAPPED
 from redraft.errors import UserError, reason_of
 from redraft.levels import NEWEST
 from redraft.node.transport.handshake import HandshakeError, join_proof
-from redraft.server.loop.peer_dialer import ask
+from redraft.server.loop.peer_dialer import PeerClosedError, ask
 from redraft.server.net.connection import Listener
 from redraft.server.net.stream import Stream, connect
 from redraft.storage.directory import FORMAT, JOINING_FILE, NodeIdentity, joining_incarnation
@@ -30,8 +31,7 @@ TIMEOUT_SECONDS = 60.0
 PAUSE_SECONDS = 0.5
 REPLY_TIMEOUT_SECONDS = 15.0
 """Timeout of one attempt; longer than the remote node takes to report its own timeout."""
-RETRYABLE_ERRORS = ("CLUSTERDOWN", "founded", "UNKNOWN", "LOADING", "closed the connection")
-"""Substrings that mark an error as retryable."""
+RETRYABLE_PREFIXES = ("CLUSTERDOWN", "UNKNOWN", "LOADING")
 
 
 def check_reachable(address: str) -> None:
@@ -48,6 +48,14 @@ async def _is_own_address(address: str, listeners: Sequence[Listener]) -> bool:
         return False
     own = {each.socket.getsockname()[:2] for each in listeners if not (each.unix or each.shared)}
     return {place[:2] for *_, place in found} <= own
+
+
+def _is_retryable(error: HandshakeError) -> bool:
+    return (
+        isinstance(error, PeerClosedError)
+        or NOT_BOOTSTRAPPED.matches(error)
+        or any(prefix in str(error) for prefix in RETRYABLE_PREFIXES)
+    )
 
 
 async def join_cluster(
@@ -71,13 +79,13 @@ async def join_cluster(
                     return await _try_join(settings, address, context)
             except HandshakeError as error:
                 text = str(error)
-                if not any(word in text for word in RETRYABLE_ERRORS):
+                if not _is_retryable(error):
                     (directory / JOINING_FILE).unlink(missing_ok=True)
                     if is_new:
                         with suppress(OSError):
                             directory.rmdir()
                     raise UserError(f"redraft: cannot join the cluster at {settings.join}: {text}") from error
-                if context is None and "closed the connection" in text:
+                if context is None and isinstance(error, PeerClosedError):
                     text += "; if that is a tls-port, this node needs tls-cluster, too"
                 what, why = f"cannot join the cluster at {settings.join}", text
             except OSError as error:
@@ -92,7 +100,7 @@ async def join_cluster(
 async def _check_addresses(stream: Stream, address: str) -> None:
     """When joining across machines, raise UserError if either node advertises a loopback address.
 
-    Also raises OSError, GreetingError.
+    Also raises OSError, HandshakeError.
     """
     status = await ask(stream, b"REDRAFT", b"STATUS")
     there = dict(zip(status[::2], status[1::2], strict=False)).get(b"address", b"") if isinstance(status, list) else b""

@@ -14,7 +14,7 @@ from redraft.cli.commands.slots import cancel, format_completed, move, rebalance
 from redraft.cli.common import slot_weights
 from redraft.cli.common.client import EXIT_UNREACHABLE, CommandSender, NodeClient, RefusedError
 from redraft.cli.common.tables import size
-from redraft.cluster.slot_moves import ALREADY_SPLIT, STALE_SPLIT
+from redraft.error_codes import ALREADY_SPLIT, STALE_SPLIT
 from redraft.errors import UserError
 
 HALVES = {1: [b"0-8191"], 2: [b"8192-16383"]}
@@ -171,14 +171,14 @@ def test_slot_ownership_gives_the_outcome_of_a_cancelled_migration_not_in_the_hi
 
 def test_repeating_a_completed_split_is_not_an_error() -> None:
     cluster = Cluster(([], []))
-    cluster.refusals["SPLIT"] = RefusedError(f"redraft: ERR shard 1 {ALREADY_SPLIT}")
+    cluster.refusals["SPLIT"] = RefusedError(f"redraft: ERR {ALREADY_SPLIT.message(1)}")
     assert slots_module.split(cast(NodeClient, cluster), 1, "INTO", "2") == []
 
 
 def test_a_split_does_not_mistake_another_migration_for_its_own() -> None:
     cluster = Cluster(([], [row(3, "done")]))
-    cluster.refusals["SPLIT"] = RefusedError(f"redraft: ERR {STALE_SPLIT}")
-    with pytest.raises(RefusedError, match=STALE_SPLIT):
+    cluster.refusals["SPLIT"] = RefusedError(f"redraft: ERR {STALE_SPLIT.message()}")
+    with pytest.raises(RefusedError, match=STALE_SPLIT.name):
         slots_module.split(cast(NodeClient, cluster), 1, "INTO", "2")
     assert cluster.asked == ["SPLIT 1 INTO 2 AFTER 2"] * 2
 

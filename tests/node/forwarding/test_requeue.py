@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.node.clients.unknown_outcome import NO_LEADER
+from redraft.error_codes import NO_LEADER, NOT_PROPOSED, UNKNOWN_OUTCOME
 from redraft.node.forwarding.forwarder import HOLD_MS
 from redraft.node.replica.blocking import FOLLOW_MS
-from redraft.shard.shard import NOT_PROPOSED, UNKNOWN_OUTCOME
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.processes import ReplyError
 from support.shards import know_each_other

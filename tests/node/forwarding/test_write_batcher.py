@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from redraft.error_codes import UNKNOWN_OUTCOME
 from redraft.node.transport.framing import FrameError
 from redraft.node.transport.outbox import Answer, Request, decode_frame
-from redraft.shard.shard import UNKNOWN_OUTCOME
 from support.fleet import Fleet, say
 from support.processes import ReplyError
 from support.world import Client

@@ -13,6 +13,7 @@ import pytest
 
 import redraft
 from redraft.cluster.slot_moves import SplitShard
+from redraft.error_codes import UNKNOWN_OUTCOME
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.node.base.process_info import NoProcess
 from redraft.node.base.round_robin import SHARDS_PER_POLL, RoundRobin
@@ -21,7 +22,6 @@ from redraft.node.transport.clock_messages import ClockReport, ShardClockReport
 from redraft.node.transport.framing import framed
 from redraft.node.transport.keepalive import Keepalive, LeaderView, encode_keepalive
 from redraft.node.transport.outbox import Frame
-from redraft.shard.shard import UNKNOWN_OUTCOME
 from redraft.slots import in_ranges
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.links import keepalive_link

@@ -6,10 +6,10 @@ from unittest import mock
 
 import pytest
 
+from redraft.error_codes import UNKNOWN_OUTCOME
 from redraft.ids import NodeId
 from redraft.node.loop.shutdown import DRAIN_TIMEOUT_MS, LINGER_MS, GracefulShutdown
 from redraft.raft.progress import ProgressState
-from redraft.shard.shard import UNKNOWN_OUTCOME
 from support.fleet import Fleet, deaf, say
 from support.processes import ReplyError
 from support.world import World

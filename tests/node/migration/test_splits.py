@@ -209,7 +209,7 @@ def test_a_split_requested_twice_happens_once(fleet: Fleet) -> None:
         assert say(fleet, fleet[node].connect(), "REDRAFT SPLIT 1 AFTER 0") == [[1]]
     assert owners(fleet) == [8192, 8192]
     (reply,) = say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1 INTO 3 AFTER 0")
-    assert str(reply) == "ERR slots have begun to move meanwhile: look again, and say it again"
+    assert str(reply) == "ERR slots have begun to move meanwhile: look again, and say it again [STALE_SPLIT]"
     for _ in range(2):
         assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1 INTO 2 AGAIN AFTER 1") == [[2]]
         finish(fleet)

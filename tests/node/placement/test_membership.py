@@ -141,7 +141,7 @@ def test_a_new_node_can_be_removed_through_a_node_that_does_not_know_it_yet(flee
     fleet.pass_time(3000)
     assert client.replies() == [b"OK"]
     assert nodes_known_to(fleet, 3) == [1, 2, 3]
-    assert str(say(fleet, client, "REDRAFT REMOVE 4")) == "ERR node 4 is not a member"
+    assert str(say(fleet, client, "REDRAFT REMOVE 4")) == "ERR node 4 is not a member [NOT_A_MEMBER 4]"
 
 
 def test_two_nodes_do_not_leave_at_once(fleet: Fleet) -> None:
@@ -150,7 +150,7 @@ def test_two_nodes_do_not_leave_at_once(fleet: Fleet) -> None:
     other.ask("REDRAFT REMOVE 1")
     fleet.pass_time(3000)
     replies = [*one.replies(), *other.replies()]
-    assert sorted(map(str, replies)) == ["ERR a change is under way: node 3 is leaving", "b'OK'"]
+    assert sorted(map(str, replies)) == ["ERR a change is under way: node 3 is leaving [CHANGE_IN_PROGRESS]", "b'OK'"]
 
 
 def test_a_dead_replacement_node_can_be_abandoned() -> None:
@@ -244,7 +244,7 @@ def test_a_removal_without_quorum_fails_immediately_with_advice(fleet: Fleet) ->
     for line in ("REDRAFT REMOVE 2", "REDRAFT REPLACE 2 3"):
         assert str(say(fleet, fleet[3].connect(), line)) == (
             "CLUSTERDOWN there is no majority; unreachable nodes: 1, 2. Restart them; if they are permanently"
-            " lost, see redraft recover"
+            " lost, see redraft recover [NO_QUORUM]"
         )
 
 

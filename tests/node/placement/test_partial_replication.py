@@ -614,7 +614,7 @@ def test_shards_that_cannot_move_do_not_hold_up_those_that_can(fleet: Fleet) -> 
 @pytest.mark.parametrize(
     ("words", "error"),
     [
-        ("1 9", "ERR node 9 is not a member"),
+        ("1 9", "ERR node 9 is not a member [NOT_A_MEMBER 9]"),
         ("7 1", "ERR there is no shard 7"),
         ("x 1", "ERR shard and node ids must be positive integers"),
     ],

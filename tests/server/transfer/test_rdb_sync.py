@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 import pytest
 
+from redraft.error_codes import NO_REPLICAS
 from redraft.rdb.file import FileReader, Key
 from support.processes import Connection, ReplyError, Server
 
@@ -87,7 +88,7 @@ def test_psync_serves_tools_and_rejects_replicas(server: Server) -> None:
         assert b"k" in names(copy.removesuffix(mark))
     assert connection("REPLCONF", "capa", "eof", "capa", "psync2") == b"OK"
     for words in (("PSYNC", "?", "-1"), ("SYNC",)):
-        assert str(connection(*words)).startswith("NOMASTERLINK Redis replicas are not supported")
+        assert str(connection(*words)) == NO_REPLICAS
 
 
 def test_a_disconnect_leaves_no_temporary_files(server: Server) -> None:

@@ -130,7 +130,7 @@ async def test_members_can_be_listed_and_removed(house: HttpHarness) -> None:
     assert [member["id"] for member in (await house.ask("GET", "/members")).json] == [1]
     assert (await house.ask("DELETE", "/members/x")).status == 404
     answer = await house.ask("DELETE", "/members/7")
-    assert (answer.status, answer.json["detail"]) == (409, "node 7 is not a member")
+    assert (answer.status, answer.json["detail"]) == (409, "node 7 is not a member [NOT_A_MEMBER 7]")
 
 
 async def test_a_client_can_be_redirected_to_the_leader(house: HttpHarness, monkeypatch: pytest.MonkeyPatch) -> None:
