@@ -46,6 +46,7 @@ from sim.dials import SECRET
 from sim.disk import Disk, SimShardStorage, copy_of
 from sim.events import MS, Events
 from sim.full_disks import DiskSpace
+from sim.internal_errors import check_replies
 from sim.keepalive import KeepaliveSupervisor
 from sim.links import LinkKeeper
 from sim.log_store import SimGroupLog, SimLogStore
@@ -811,6 +812,7 @@ class Machine:
                 if session.out:
                     data = b"".join(session.out)
                     session.out.clear()
+                    check_replies(self.id, data)
                     self.events.note(data)
                     end.connection.send(near=False, data=data)
                 done = session.close_after_reply and session.blocked is None and not session.segments

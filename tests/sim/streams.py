@@ -261,8 +261,6 @@ class Stream:
     def _answered(self, sent: Sent, reply: Any) -> None:
         facts, name = self._facts, sent.argv[0].upper()
         self._clients.answers += 1
-        if isinstance(reply, ReplyError) and "internal error" in str(reply):
-            raise self._wrong(sent, reply)
         if name == b"MULTI":
             if reply == b"OK":
                 facts.queued = []
