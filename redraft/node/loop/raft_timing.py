@@ -48,7 +48,7 @@ class RaftTiming:
             settings.on_change(option, self.refresh)
 
     def add(self, shard: RaftNode) -> None:
-        """Register a shard and redistribute the limit on uncommitted bytes."""
+        """Register a shard. The next `refresh` gives it a share of the limit on uncommitted bytes."""
         self._shards.append(shard)
 
     def refresh(self) -> None:
@@ -64,16 +64,21 @@ class RaftTiming:
 
     def tick(self) -> None:
         """Warn once about each timing mismatch with a follower. Called on each Raft tick."""
+        compared: set[NodeId] = set()
         for raft in self._shards:
-            if raft.leader is not None:
-                self._compare(raft, raft.leader)
-                return  # other shards have the same followers
+            # Shards may have different followers. Those of a quiesced shard do not reply, so their reports are stale.
+            if raft.leader is not None and not raft.is_quiesced and not compared.issuperset(raft.leader.followers):
+                self._compare(raft, raft.leader, compared)
 
-    def _compare(self, raft: RaftNode, leader: Leader) -> None:
+    def _compare(self, raft: RaftNode, leader: Leader, compared: set[NodeId]) -> None:
+        """Check the followers that have reported their timing and are not yet in `compared`, and add them to it."""
         own_ms, own_drift_ms = raft.config.promise_ms, raft.config.drift_ms
         for peer, progress in leader.followers.items():
+            if peer in compared or progress.promise_ms == NOT_REPORTED:
+                continue
+            compared.add(peer)
             difference = (progress.promise_ms, own_ms, progress.drift_ms, own_drift_ms)
-            if progress.promise_ms == NOT_REPORTED or (difference[0] == own_ms and difference[2] == own_drift_ms):
+            if (progress.promise_ms, progress.drift_ms) == (own_ms, own_drift_ms):
                 self._logged_differences.pop(peer, None)
             elif self._logged_differences.get(peer) != difference:
                 self._logged_differences[peer] = difference

@@ -9,6 +9,7 @@ import pytest
 from redraft.raft.member import RaftNode
 from redraft.raft.status import Role
 from support.fleet import RAFT_TICK_MS, Fleet, say
+from support.shards import PartiallyReplicatedWorld
 from support.world import World
 
 
@@ -102,3 +103,15 @@ def test_a_leader_logs_a_timing_mismatch_once(fleet: Fleet, caplog: pytest.LogCa
     say(fleet, client, "CONFIG SET max-clock-drift 99")
     fleet.pass_time(500)
     assert len(told()) == 1
+
+
+def test_the_followers_of_every_led_shard_are_compared(caplog: pytest.LogCaptureFixture) -> None:
+    fleet = Fleet(world=PartiallyReplicatedWorld)
+    say(fleet, fleet[1].connect(), "CONFIG SET max-clock-drift 99")
+    fleet[1].node.config.raft.campaign()
+    held = [each for each in fleet[1].node.shards if each.shard.raft.conf.has(fleet[1].node.id)]
+    for shard_ctx in held:
+        shard_ctx.shard.raft.campaign()
+        shard_ctx.activate()
+    fleet.pass_time(5 * RAFT_TICK_MS)
+    assert sorted(line.split()[1] for line in caplog.messages if "different Raft timing" in line) == ["2", "3"]
