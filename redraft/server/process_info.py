@@ -76,6 +76,8 @@ class SystemProcess:
         self._awaited_flush = 0
         """Flush count at which to trim again, since that flush frees data that was dirty at the last trim; 0 for
         none."""
+        self._awaited_shard = 0
+        """Index of the shard that `_awaited_flush` refers to: the one with the most dirty keys at the last trim."""
         self._awaits_sort = False
         """Whether keys were still unsorted at the last trim; sorting them frees more memory."""
         self._shrink_cursor = 0
@@ -205,14 +207,14 @@ class SystemProcess:
             flush_if_shrunk(shard_ctx, self._shard_bytes[shard_ctx.shard_index])
         keyspaces, held = [shard_ctx.shard.keyspace for shard_ctx in shards], sum(self._shard_bytes.values())
         self._peak_key_bytes = max(self._peak_key_bytes, held)
-        flushes = node.shards[0].flusher.flushes
         if any(keyspace.lazy_free for keyspace in keyspaces):
             return False
         has_shrunk = self._peak_key_bytes - held >= max(TRIM_AFTER_SHRINK_BYTES, self._peak_key_bytes // 8)
         if has_shrunk or held - self._trimmed_at_bytes >= max(TRIM_AFTER_GROWTH_BYTES, held // 8):
-            self._awaited_flush = flushes + 1
+            dirtiest = max(node.shards, key=lambda shard_ctx: shard_ctx.shard.keyspace.unwritten_bytes())
+            self._awaited_shard, self._awaited_flush = dirtiest.shard_index, dirtiest.flusher.flushes + 1
             self._awaits_sort = any(keyspace.has_index_backlog() for keyspace in keyspaces)
-        elif 0 < self._awaited_flush <= flushes:
+        elif 0 < self._awaited_flush <= node.shards[self._awaited_shard].flusher.flushes:
             self._awaited_flush = 0
         elif self._awaits_sort and not any(keyspace.has_index_backlog() for keyspace in keyspaces):
             self._awaits_sort = False

@@ -39,7 +39,7 @@ class HealthReport(NamedTuple):
     nodes: list[Row]
     """A row for each member, as `redraft status` shows it."""
     state: str
-    """WELL, DEGRADED or NO_LEADER."""
+    """HEALTHY, DEGRADED or NO_LEADER."""
     problems: list[str]
     """A description of each problem."""
     is_single_node: bool = False
@@ -164,7 +164,8 @@ def _leader_view(known: list[Row], probes: list[_NodeProbe]) -> tuple[list[Row],
 
 
 def _lags(probes: list[_NodeProbe]) -> dict[int, int]:
-    """For each node, how many committed entries it has not applied, in the shard where it is furthest behind."""
+    """For each node, how many committed entries it has not applied, in the shard where it is furthest behind. For a
+    node that does not answer, this is the highest lag that any other node reports."""
     committed = {
         shard["id"]: shard["commit-index"] for probe in probes for shard in probe.shards if shard["id"] in probe.leads()
     }
@@ -174,6 +175,10 @@ def _lags(probes: list[_NodeProbe]) -> dict[int, int]:
             if shard["id"] in committed and shard["applied-index"] is not None:
                 lag = max(0, committed[shard["id"]] - shard["applied-index"])
                 found[probe.status["node-id"]] = max(lag, found.get(probe.status["node-id"], 0))
+    answering = {probe.status.get("node-id") for probe in probes if probe.shards}
+    for member in (member for probe in probes if probe.shards for member in probe.view):
+        if member["id"] not in answering and member["lag"] is not None:
+            found[member["id"]] = max(member["lag"], found.get(member["id"], 0))
     return found
 
 

@@ -35,15 +35,7 @@ class Redirect:
     @property
     def mode(self) -> str:
         """The server mode reported by HELLO and INFO."""
-        return "cluster" if self._node.settings.redirect == "moved" or len(self._node.shards) > 1 else "standalone"
-
-    @property
-    def role(self) -> str:
-        """The node's role in Redis's terms. A forwarding node reports master, because it accepts writes and clients
-        would not send them to a replica."""
-        node = self._node
-        leads = node.loading or any(shard_ctx.shard.raft.leader is not None for shard_ctx in node.shards)
-        return "master" if leads or node.settings.redirect == "proxy" else "slave"
+        return server_mode(self._node)
 
     def leader(self) -> NodeId:
         """The leader, if it is known, has an address and can be reached; else NO_NODE."""
@@ -70,6 +62,11 @@ class Redirect:
         """The MOVED error text for each slot. The leader must be known."""
         host, port = host_and_port(self._members.address(self.leader()))
         return [f"MOVED {slot} {host}:{port}" for slot in slots]
+
+
+def server_mode(node: NodeState[ShardState]) -> str:
+    """Return `cluster` if the node redirects clients or has several shards, else `standalone`."""
+    return "cluster" if node.settings.redirect == "moved" or len(node.shards) > 1 else "standalone"
 
 
 def host_and_port(address: str) -> tuple[str, int]:

@@ -4,9 +4,9 @@ A shard's leader is reported as the master of its slots, and nodes that lead no 
 one shard and follow another, but cluster clients give each node one role, and skip replicas when they query all masters
 (DBSIZE, SCAN). A node is therefore a master if it leads any shard.
 
-Node names derive from the cluster id and node id, so all nodes agree on them. The epoch is the Raft term. Manual
-topology commands (MEET, ADDSLOTS, ...) return an error that names the redraft equivalent. Commands about the contents
-of slots are in `cluster_slots`.
+Node names derive from the cluster id and node id, so all nodes agree on them. The epoch is the highest Raft term.
+Manual topology commands (MEET, ADDSLOTS, ...) return an error that names the redraft equivalent. Commands about
+the contents of slots are in `cluster_slots`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,9 @@ from redraft.node.admission.redirect import host_and_port
 from redraft.node.clients.session import NO_REPLY
 from redraft.node.dispatch.forward_request import ForwardedRequest
 from redraft.node.node import Node, SessionContext
+from redraft.node.placement.membership import LEADERS_ARE_BALANCED
 from redraft.node.shards.context import ShardContext
+from redraft.node.status.replication import followed_shard
 from redraft.resp.reply import OK, Map, Verbatim
 
 _EPOCH_HINT = "epochs are managed automatically; see redraft table"
@@ -91,6 +93,10 @@ def _ranges(node: Node) -> list[tuple[ShardContext, tuple[int, int]]]:
     ]
 
 
+def _epoch(node: Node) -> int:
+    return max(shard_ctx.shard.raft.term for shard_ctx in node.shards)
+
+
 def _is_online(node: Node, member: NodeId) -> bool:
     return member == node.id or node.peers.linked(member)
 
@@ -107,7 +113,7 @@ def myid(context: SessionContext, argv: list[bytes]) -> Any:
 def myshardid(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
     led = [shard_ctx.shard.group for shard_ctx in node.shards if shard_ctx.shard.raft.leader_id == node.id]
-    group = (led or [context.shard_ctx.shard.group])[0]
+    group = led[0] if led else followed_shard(node, node.id).shard.group
     return hashlib.sha1(f"{node.cluster.id} shard {group}".encode()).hexdigest().encode()
 
 
@@ -145,7 +151,7 @@ def info(context: SessionContext, argv: list[bytes]) -> Any:
         last + 1 - first for shard_ctx, (first, last) in _ranges(node) if leaders[shard_ctx.shard_index] != NO_NODE
     )
     wanted = SLOT_COUNT if node.settings.cluster_require_full_coverage else 1
-    epoch = max(shard_ctx.shard.raft.term for shard_ctx in node.shards)
+    epoch = _epoch(node)
     lines = {
         "cluster_state": "ok" if served >= wanted else "fail",
         "cluster_slots_assigned": SLOT_COUNT,
@@ -220,8 +226,8 @@ def _shard_node(node: Node, shard_ctx: ShardContext, member: NodeId) -> Map:
 
 
 def _line(node: Node, member: NodeId) -> str:
-    """Format a CLUSTER NODES line. A node that leads no shard appears as a replica of the first shard's leader."""
-    raft = node.shards[0].shard.raft
+    """Format a CLUSTER NODES line. A node that leads no shard appears as a replica of one of its shards' leaders."""
+    raft = followed_shard(node, member).shard.raft
     host, port = _host_and_port(node, member)
     leads = _led_ranges(node, member)
     flags = ["myself"] if member == node.id else []
@@ -231,7 +237,7 @@ def _line(node: Node, member: NodeId) -> str:
     master = "-" if leads or raft.leader_id == NO_NODE else name_of(node, raft.leader_id).decode()
     link = "connected" if _is_online(node, member) else "disconnected"
     where = f"{host.decode()}:{port}@{port}"
-    fields = [name_of(node, member).decode(), where, ",".join(flags), master, "0", "0", str(raft.term), link]
+    fields = [name_of(node, member).decode(), where, ",".join(flags), master, "0", "0", str(_epoch(node)), link]
     return " ".join([*fields, *(f"{first}-{last}" for first, last in leads)])
 
 
@@ -248,7 +254,9 @@ def _replicas(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError(f"ERR Unknown node {argv[2].decode('latin-1')}")
     if not _led_ranges(node, by_name[argv[2]]):
         raise CommandError("ERR The specified node is not a master")
-    return [_line(node, member).encode() for member in by_name.values() if not _led_ranges(node, member)]
+    led = [shard_ctx for shard_ctx in node.shards if shard_ctx.shard.raft.leader_id == by_name[argv[2]]]
+    members = dict.fromkeys(member for shard_ctx in led for member in _members(node, shard_ctx))
+    return [_line(node, member).encode() for member in members if not _led_ranges(node, member)]
 
 
 for _name, _since in (("REPLICAS", "5.0.0"), ("SLAVES", "3.0.0")):
@@ -283,6 +291,8 @@ def failover(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError(errors.NOT_IN_MULTI)
     if len(argv) > 2:
         raise CommandError("ERR forced failover is not supported: a new leader is elected automatically")
+    if len(node.shards) > 1:
+        raise CommandError(LEADERS_ARE_BALANCED)
     if context.shard_ctx.shard.raft.leader is not None:
         raise CommandError("ERR You should send CLUSTER FAILOVER to a replica")
     context.shard_ctx.forwarder.forward(ForwardedRequest(context.session, [[b"REDRAFT", b"TRANSFER", b"%d" % node.id]]))

@@ -8,11 +8,13 @@ from typing import Any
 from redraft.commands import errors, parse
 from redraft.commands.table import command
 from redraft.errors import CommandError
+from redraft.node.admission.redirect import server_mode
 from redraft.node.clients.client_info import describe
 from redraft.node.clients.hello import check_authenticated, check_credentials, checked_name, parse_hello
 from redraft.node.clients.session import NO_REPLY, ReplyMode
 from redraft.node.node import SessionContext
 from redraft.node.stats.acl_log import Denial
+from redraft.node.status.replication import server_role
 from redraft.resp.reply import OK, PONG, Map, Status
 
 REDIS_VERSION = "7.0.15"
@@ -124,8 +126,8 @@ def hello(context: SessionContext, argv: list[bytes]) -> Any:
             (b"version", REDIS_VERSION.encode()),
             (b"proto", request.protocol),
             (b"id", session.id),
-            (b"mode", context.shard_ctx.redirect.mode.encode()),
-            (b"role", context.shard_ctx.redirect.role.encode().replace(b"slave", b"replica")),
+            (b"mode", server_mode(context.node).encode()),
+            (b"role", server_role(context.node).encode().replace(b"slave", b"replica")),
             (b"modules", []),
         ]
     )

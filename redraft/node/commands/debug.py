@@ -219,8 +219,8 @@ def _digest_value(context: SessionContext, key: bytes) -> Status:
 def _record(database: Database, key: bytes) -> bytes:
     value = database.peek(key)
     assert value is not None
-    fast_path = bytes(value) if isinstance(value, bytearray) else value
-    return codec.encode(fast_path, database.deadline(key))
+    immutable = bytes(value) if isinstance(value, bytearray) else value
+    return codec.encode(immutable, database.deadline(key))
 
 
 @_sub("DEBUG LISTPACK", 3, summary="Check whether Redis would encode a value as a listpack")

@@ -14,6 +14,7 @@ from redraft.errors import CommandError
 from redraft.levels import SCRIPTS
 from redraft.node.commands.scripting import KEYS, SCRIPT_FLAGS, check_flush_mode, kill_script, scripts_of
 from redraft.node.node import SessionContext
+from redraft.node.status import totals
 from redraft.rdb import functions as payloads
 from redraft.rdb.errors import PayloadError
 from redraft.resp.reply import OK, Map, SetReply, Status
@@ -165,7 +166,7 @@ def function_dump(context: SessionContext, argv: list[bytes]) -> Any:
 def function_stats(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
     running = node.busy.running()
-    libraries = context.shard_ctx.scripts.functions.libraries(context.shard_ctx.shard.keyspace.library)
+    libraries = totals.function_libraries(node)
     functions = sum(len(each.functions) for each in libraries)
     counts = Map([(b"libraries_count", len(libraries)), (b"functions_count", functions)])
     return Map([(b"running_script", running), (b"engines", Map([(b"LUA", counts)]))])

@@ -14,16 +14,16 @@ from typing import Any
 from redraft import __version__
 from redraft.commands.table import command
 from redraft.keyspace.database import Database
-from redraft.node.admission.redirect import host_and_port
+from redraft.node.admission.redirect import host_and_port, server_mode
 from redraft.node.clients.client_info import SESSION_BYTES
 from redraft.node.clients.session import Session
 from redraft.node.clients.subscriptions import NAMED, PATTERN, SHARD
 from redraft.node.commands.connection import REDIS_VERSION
 from redraft.node.node import Node, SessionContext
-from redraft.node.replica.flusher import Phase
+from redraft.node.shards.context import ShardContext
 from redraft.node.stats.command_stats import commandstats, latencystats
 from redraft.node.stats.counters import TICK_BUCKETS
-from redraft.node.status import info_sections
+from redraft.node.status import info_sections, replication, totals
 from redraft.resp.reply import Verbatim
 from redraft.shard.lookups import Lookups
 
@@ -66,20 +66,21 @@ def human(size: float) -> str:
 
 
 def _script_memory(node: Node) -> dict[str, object]:
-    """Return the Lua memory fields. Scripts and functions share one VM, which is reported as the EVAL VM."""
-    library, lua = node.shards[0].shard.keyspace.library, node.shards[0].scripts.memory_bytes()
+    """Return the Lua memory fields. Scripts and functions share one VM per shard, which is reported as the EVAL VM."""
+    lua = sum(shard_ctx.scripts.memory_bytes() for shard_ctx in node.shards)
+    libraries = totals.function_libraries(node)
     scripts: dict[str, bytes] = {}
     for shard_ctx in node.shards:
         scripts |= shard_ctx.shard.keyspace.library.scripts
-    script_bytes, function_bytes = (sum(map(len, each.values())) for each in (scripts, library.functions))
+    script_bytes, function_bytes = sum(map(len, scripts.values())), sum(len(each.source) for each in libraries)
     return {
         "used_memory_lua": lua,
         "used_memory_vm_eval": lua,
         "used_memory_lua_human": human(lua),
         "used_memory_scripts_eval": script_bytes,
         "number_of_cached_scripts": len(scripts),
-        "number_of_functions": sum(len(each.functions) for each in node.shards[0].scripts.functions.libraries(library)),
-        "number_of_libraries": len(library.functions),
+        "number_of_functions": sum(len(each.functions) for each in libraries),
+        "number_of_libraries": len(libraries),
         "used_memory_vm_functions": 0,
         "used_memory_vm_total": lua,
         "used_memory_vm_total_human": human(lua),
@@ -97,13 +98,13 @@ def _zeros(names: str) -> Lines:
 def _server(node: Node) -> Lines:
     settings = node.settings
     uptime_s = (node.clock.monotonic_ns() - node.started_ns) // 1_000_000_000
-    now_us = node.shards[0].clocks.now_us()
+    now_us = node.shards[0].clocks.now_us()  # every frame carries this clock, so nodes without a replica have it too
     return {
         "redis_version": REDIS_VERSION,
         "redis_git_sha1": "00000000",
         "redis_git_dirty": 0,
         "redis_build_id": f"redraft-{__version__}",
-        "redis_mode": node.shards[0].redirect.mode,
+        "redis_mode": server_mode(node),
         "os": f"{platform.system()} {platform.release()} {platform.machine()}",
         "arch_bits": 64,
         "monotonic_clock": "POSIX clock_gettime",
@@ -163,13 +164,11 @@ def memory(node: Node) -> Lines:
     buffers, the set of dirty keys and the per-slot key counts.
     """
     rss = node.process.rss_bytes()
-    key_bytes, _ = node.shards[0].memory_quota.used_bytes()
-    log_bytes, unwritten = (
-        node.process.buffer_bytes(),
-        sum(each.shard.keyspace.unwritten_bytes() for each in node.shards),
-    )
+    key_bytes = totals.key_bytes(node)
+    log_bytes = node.process.buffer_bytes()
+    unwritten = sum(each.shard.keyspace.unwritten_bytes() for each in node.shards)
     used = key_bytes + log_bytes + unwritten + sum(each.shard.keyspace.slot_counts_bytes() for each in node.shards)
-    peak = node.shards[0].memory_quota.peak_bytes(used)
+    peak = max(quota.peak_bytes(used) for quota in node.memory_quotas)
     index_bytes = sum(shard_ctx.shard.keyspace.index_bytes() for shard_ctx in node.shards)
     client_bytes = sum(SESSION_BYTES + client.input_bytes() + _unsent_bytes(client) for client in _sessions(node))
     allocated = min(node.process.startup_rss_bytes + client_bytes + used, rss)
@@ -218,9 +217,9 @@ def memory(node: Node) -> Lines:
 
 
 def _persistence(node: Node) -> Lines:
-    flusher = node.shards[0].flusher
+    saves = totals.flushes(node)
     flushes = [shard_ctx.shard.flush for shard_ctx in node.shards if shard_ctx.shard.flush is not None]
-    last_s = flusher.last_duration_ms // 1000 if flusher.flushes else -1
+    last_s = saves.last_duration_ms // 1000 if saves.completed else -1
     return {
         "loading": int(node.loading),
         "async_loading": 0,
@@ -229,12 +228,12 @@ def _persistence(node: Node) -> Lines:
         "current_save_keys_processed": sum(each.keys - each.remaining() for each in flushes),
         "current_save_keys_total": sum(each.keys for each in flushes),
         "rdb_changes_since_last_save": sum(shard_ctx.shard.keyspace.changes() for shard_ctx in node.shards),
-        "rdb_bgsave_in_progress": int(flusher.phase is not Phase.IDLE),
-        "rdb_last_save_time": flusher.last_flush_ms // 1000,
+        "rdb_bgsave_in_progress": int(saves.in_progress),
+        "rdb_last_save_time": saves.last_save_s,
         "rdb_last_bgsave_status": "ok",
         "rdb_last_bgsave_time_sec": last_s,
-        "rdb_current_bgsave_time_sec": flusher.elapsed_s(),
-        "rdb_saves": flusher.flushes,
+        "rdb_current_bgsave_time_sec": saves.elapsed_s,
+        "rdb_saves": saves.completed,
         "rdb_last_cow_size": 0,
         "rdb_last_load_keys_expired": 0,
         "rdb_last_load_keys_loaded": node.statistics.keys_loaded,
@@ -258,7 +257,8 @@ def _stats(node: Node) -> Lines:
     counts = node.statistics
     hits, misses = Lookups.hits_and_misses([shard_ctx.shard.executor.lookups for shard_ctx in node.shards])
     reap = node.table.find(b"redraft|reap")
-    exceeded_ms, exceeded_now_ms = node.shards[0].evictor.exceeded_ms()
+    # The shards exceed the node's limit together, so their times overlap.
+    exceeded = [shard_ctx.evictor.exceeded_ms() for shard_ctx in node.shards]
     return {
         "total_connections_received": counts.connections_received,
         "total_commands_processed": node.recorder.commands_processed(),
@@ -278,8 +278,8 @@ def _stats(node: Node) -> Lines:
         "expire_cycle_cpu_milliseconds": reap.nanoseconds // 1_000_000 if reap is not None else 0,
         "evicted_keys": sum(shard_ctx.evictor.evicted_keys for shard_ctx in node.shards),
         "evicted_clients": 0,
-        "total_eviction_exceeded_time": exceeded_ms,
-        "current_eviction_exceeded_time": exceeded_now_ms,
+        "total_eviction_exceeded_time": max(total_ms for total_ms, _ in exceeded),
+        "current_eviction_exceeded_time": max(current_ms for _, current_ms in exceeded),
         "keyspace_hits": hits,
         "keyspace_misses": misses,
         "pubsub_channels": node.channels.count(NAMED),
@@ -307,33 +307,30 @@ def _stats(node: Node) -> Lines:
 
 
 def _replication(node: Node) -> Lines:
-    leader = node.shards[0].shard.raft.leader
-    applied = node.shards[0].shard.applied.index
-    lines: Lines = {"role": node.shards[0].redirect.role}
-    if node.shards[0].redirect.role != "master":
-        known = node.shards[0].redirect.leader()
-        host, port = host_and_port(node.members.address(known) if known else "")
-        lag_ms = node.shards[0].reads.lag_ms()
+    applied, lag_ms = replication.offset(node), replication.lag_ms(node)
+    lines: Lines = {"role": replication.server_role(node)}
+    if lines["role"] != "master":
+        master = replication.master(node)
         lines |= {
-            "master_host": host,
-            "master_port": port,
-            "master_link_status": "up" if known else "down",
-            "master_last_io_seconds_ago": lag_ms // 1000 if known and lag_ms >= 0 else -1,
-            "master_sync_in_progress": int(node.shards[0].prepared_snapshot is not None),
-            "slave_read_repl_offset": node.shards[0].shard.raft.status().last_index,
+            "master_host": master.host,
+            "master_port": master.port,
+            "master_link_status": "up" if master.is_connected else "down",
+            "master_last_io_seconds_ago": lag_ms // 1000 if master.is_connected and lag_ms >= 0 else -1,
+            "master_sync_in_progress": int(any(each.prepared_snapshot is not None for each in node.shards)),
+            "slave_read_repl_offset": sum(each.shard.raft.last_index for each in node.shards),
             "slave_repl_offset": applied,
             "slave_priority": 100,
             "slave_read_only": 1,
             "replica_announced": 1,
         }
-    followers = {} if leader is None else leader.followers
-    linked = [peer for peer in sorted(followers) if node.peers.linked(peer)]
+    followers = replication.followers(node)
+    linked = [peer for peer in followers if node.peers.linked(peer)]
     lines["connected_slaves"] = len(linked)
     for number, peer in enumerate(linked):
         host, port = host_and_port(node.members.address(peer))
-        progress = followers[peer]
-        state = "send_bulk" if progress.snapshot is not None else "online"
-        lines[f"slave{number}"] = f"ip={host},port={port},state={state},offset={progress.match},lag=0"
+        follower = followers[peer]
+        state = "send_bulk" if follower.needs_snapshot else "online"
+        lines[f"slave{number}"] = f"ip={host},port={port},state={state},offset={follower.offset},lag=0"
     return lines | {
         "master_failover_state": "no-failover",
         "master_replid": node.run_id,
@@ -341,8 +338,8 @@ def _replication(node: Node) -> Lines:
         "master_repl_offset": applied,
         "second_repl_offset": -1,
         **_zeros("repl_backlog_active repl_backlog_size repl_backlog_first_byte_offset repl_backlog_histlen"),
-        "replica_lag_entries": node.shards[0].reads.lag_entries(),
-        "replica_lag_ms": node.shards[0].reads.lag_ms(),
+        "replica_lag_entries": replication.lag_entries(node),
+        "replica_lag_ms": lag_ms,
     }
 
 
@@ -363,12 +360,16 @@ def _latencystats(node: Node) -> Lines:
 
 def _keyspace(node: Node) -> Lines:
     lines: Lines = {}
-    keyspaces = [shard_ctx.shard.keyspace for shard_ctx in node.shards]
-    for number in sorted({number for keyspace in keyspaces for number in keyspace.databases}):
-        found = {each.databases[number]: each for each in keyspaces if number in each.databases}
-        if keys := sum(keyspace.count_visible(database, is_exact=False) for database, keyspace in found.items()):
-            expires = sum(len(database.deadlines) for database in found)
-            ttls_ms = [_mean_ttl_ms(database, node.shards[0].state_ms) * len(database.deadlines) for database in found]
+    databases: dict[int, list[tuple[ShardContext, Database]]] = {}
+    for shard_ctx in node.shards:
+        for number, database in shard_ctx.shard.keyspace.databases.items():
+            databases.setdefault(number, []).append((shard_ctx, database))
+    for number, parts in sorted(databases.items()):
+        if keys := sum(each.shard.keyspace.count_visible(database, is_exact=False) for each, database in parts):
+            expires = sum(len(database.deadlines) for _, database in parts)
+            ttls_ms = [
+                _mean_ttl_ms(database, each.clocks.now_ms()) * len(database.deadlines) for each, database in parts
+            ]
             lines[f"db{number}"] = f"keys={keys},expires={expires},avg_ttl={sum(ttls_ms) // (expires or 1)}"
     return lines
 
@@ -394,7 +395,7 @@ SECTIONS: dict[str, tuple[str, Callable[[Node], Lines]]] = {
     "commandstats": ("Commandstats", lambda node: commandstats(node.table)),
     "errorstats": ("Errorstats", _errorstats),
     "latencystats": ("Latencystats", _latencystats),
-    "cluster": ("Cluster", lambda node: {"cluster_enabled": int(node.shards[0].redirect.mode == "cluster")}),
+    "cluster": ("Cluster", lambda node: {"cluster_enabled": int(server_mode(node) == "cluster")}),
     "keyspace": ("Keyspace", _keyspace),
     "raft": ("Raft", info_sections.raft),
     "shards": ("Shards", info_sections.shards),

@@ -12,6 +12,7 @@ from redraft.node.clients.session import NO_REPLY, Blocked
 from redraft.node.commands.info import human
 from redraft.node.commands.info import memory as memory_section
 from redraft.node.node import SessionContext
+from redraft.node.status import totals
 from redraft.resp.reply import OK, Map, Verbatim
 
 MIN_DIAGNOSIS_BYTES = 5 * 1024 * 1024
@@ -37,7 +38,7 @@ def doctor(context: SessionContext, argv: list[bytes]) -> Any:
         findings.append("This node uses too little memory for a diagnosis.")
     if peak > rss * HIGH_PEAK_RATIO:
         findings.append(f"RSS peaked at {human(peak)} and is now {human(rss)}; MEMORY PURGE releases free memory.")
-    used, _ = context.shard_ctx.memory_quota.used_bytes()
+    used = totals.key_bytes(node)
     if limit and used > limit * 9 // 10:
         findings.append(f"Keys use {human(used)} of the {human(limit)} that maxmemory allows.")
     if sessions and held / len(sessions) > HIGH_CLIENT_BYTES:

@@ -16,7 +16,7 @@ from redraft.node.base.state import ShutdownRequest
 from redraft.node.clients.session import NO_REPLY, Blocked
 from redraft.node.commands.connection import REDIS_VERSION
 from redraft.node.node import SessionContext
-from redraft.node.replica.flusher import Phase
+from redraft.node.status import replication, totals
 from redraft.resp.reply import OK, Status, Verbatim
 
 _SAVE_IN_PROGRESS = "ERR Background save already in progress"
@@ -27,6 +27,7 @@ _SAVE_IN_PROGRESS = "ERR Background save already in progress"
     tips=("nondeterministic_output",), traits="returns_time",
 )  # fmt: skip
 def time(context: SessionContext, argv: list[bytes]) -> Any:
+    """In a transaction, use the clock of its shard, which is the one that its keys expire by."""
     now_us = context.shard_ctx.clocks.now_us()
     return [b"%d" % (now_us // 1_000_000), b"%d" % (now_us % 1_000_000)]
 
@@ -51,7 +52,7 @@ def bgsave(context: SessionContext, argv: list[bytes]) -> Any:
     scheduled = len(argv) == 2 and argv[1].lower() == b"schedule"
     if len(argv) > 1 and not scheduled:
         raise CommandError(errors.SYNTAX)
-    busy = any(shard_ctx.flusher.phase is not Phase.IDLE for shard_ctx in context.node.shards)
+    busy = totals.flushes(context.node).in_progress
     if busy and not scheduled:
         raise CommandError(_SAVE_IN_PROGRESS)
     context.node.flush()
@@ -72,7 +73,7 @@ def bgrewriteaof(context: SessionContext, argv: list[bytes]) -> Any:
     summary="Return the Unix time of the last save", tips=("nondeterministic_output",),
 )  # fmt: skip
 def lastsave(context: SessionContext, argv: list[bytes]) -> Any:
-    return min(shard_ctx.flusher.last_flush_ms for shard_ctx in context.node.shards) // 1000
+    return totals.flushes(context.node).last_save_s
 
 
 @command(
@@ -99,18 +100,14 @@ def shutdown(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def role(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
-    if context.shard_ctx.redirect.role == "master":
-        leader = context.shard_ctx.shard.raft.leader
-        if leader is None or not leader.followers:
-            return [b"master", 0, []]
+    if replication.server_role(node) == "master":
         replicas = [
-            [*map(_text, host_and_port(node.members.address(member))), _text(progress.match)]
-            for member, progress in sorted(leader.followers.items())
+            [*map(_text, host_and_port(node.members.address(member))), _text(follower.offset)]
+            for member, follower in replication.followers(node).items()
         ]
-        return [b"master", context.shard_ctx.shard.applied.index, replicas]
-    known = context.shard_ctx.redirect.leader()
-    host, port = host_and_port(node.members.address(known) if known else "")
-    return [b"slave", host.encode(), port, b"connected" if known else b"connect", context.shard_ctx.shard.applied.index]
+        return [b"master", replication.offset(node) if replicas else 0, replicas]
+    host, port, is_connected = replication.master(node)
+    return [b"slave", host.encode(), port, b"connected" if is_connected else b"connect", replication.offset(node)]
 
 
 def _text(value: object) -> bytes:

@@ -19,6 +19,7 @@ from redraft.node.clients.session import NO_REPLY, Blocked, Session
 from redraft.node.clients.sync_request import RdbContents
 from redraft.node.node import Node, SessionContext
 from redraft.node.shards.context import ShardContext
+from redraft.node.status import replication
 from redraft.resp.reply import OK
 
 _MISSING_SHARDS = "ERR this node does not have all shards: use redraft export, which reads from all nodes"
@@ -53,7 +54,7 @@ def sync(context: SessionContext, argv: list[bytes]) -> Any:
 def psync(context: SessionContext, argv: list[bytes]) -> Any:
     reply = sync(context, argv)
     node = context.node
-    context.session.out.append(b"+FULLRESYNC %s %d\r\n" % (node.run_id.encode(), context.shard_ctx.shard.applied.index))
+    context.session.out.append(b"+FULLRESYNC %s %d\r\n" % (node.run_id.encode(), replication.offset(node)))
     return reply
 
 

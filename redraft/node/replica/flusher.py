@@ -218,6 +218,11 @@ class Flusher:
         """Whether this node has an image of the shard that is not about to be replaced."""
         return self._shard.flushed > 0 and not self.needs_rebuild and not self._shard.raft.has_pending_snapshot
 
+    @property
+    def in_progress(self) -> bool:
+        """Whether a flush is running or waiting in the node's flush queue."""
+        return self.phase is not Phase.IDLE or self._is_queued
+
     def elapsed_s(self) -> int:
         """The duration of the current flush in seconds; -1 if there is none."""
         return -1 if self.phase is Phase.IDLE else (self._node.clock.monotonic_ns() - self._started_ns) // 1_000_000_000

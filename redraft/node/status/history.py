@@ -8,6 +8,7 @@ from operator import sub
 from redraft.common.metric import Series
 from redraft.node.node import Node
 from redraft.node.stats.command_stats import percentile_ns
+from redraft.node.status import replication
 
 INTERVAL_SECONDS = 10
 MAX_SAMPLES = 360
@@ -42,7 +43,7 @@ class History:
             (commands - self._commands) / INTERVAL_SECONDS,
             percentile_ns(list(map(sub, ticks, self._ticks)), 99) / 1e6,
             node.process.rss_bytes(),
-            max(shard_ctx.reads.lag_entries() for shard_ctx in node.shards),
+            replication.lag_entries(node),
             len(node.registry.clients),
         )
         self._commands, self._ticks = commands, ticks

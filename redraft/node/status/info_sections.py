@@ -6,10 +6,14 @@ from typing import Any
 
 from redraft.cluster.descriptions import format_slots
 from redraft.node.node import Node
+from redraft.node.status import totals
 
 
 def raft(node: Node) -> dict[str, Any]:
-    """Return the `raft` section: the first shard's Raft state, and clock offsets."""
+    """Return the `raft` section: clock offsets and shard 1's Raft state.
+
+    Terms and indexes belong to one group, and all nodes must report the same one. The `shards` section has the others.
+    """
     status = node.shards[0].shard.raft.status()
     return {
         "raft_role": status.role.value,
@@ -25,7 +29,7 @@ def raft(node: Node) -> dict[str, Any]:
         "cluster_feature_level": node.config.table.level,
         "clock_offset_ms": node.clock_offsets.offset_ms,
         "clock_is_wrong": int(node.clock_offsets.is_skewed),
-        "state_clock_offset_ms": node.shards[0].clocks.state_offset_ms,
+        "state_clock_offset_ms": max((each.clocks.state_offset_ms for each in totals.local_replicas(node)), key=abs),
     }
 
 
@@ -50,10 +54,11 @@ def shards(node: Node) -> dict[str, Any]:
 
 def storage(node: Node) -> dict[str, Any]:
     """Return the `storage` section: log and image statistics."""
+    flushes = totals.flushes(node)
     return {
         "appendfsync": node.settings.appendfsync,
         **node.process.storage_statistics(),
-        "flushes": node.shards[0].flusher.flushes,
-        "flush_phase": node.shards[0].flusher.phase.value,
-        "flush_last_ms": node.shards[0].flusher.last_duration_ms,
+        "flushes": flushes.completed,
+        "flush_phase": flushes.phase.value,
+        "flush_last_ms": flushes.last_duration_ms,
     }

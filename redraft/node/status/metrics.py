@@ -17,6 +17,7 @@ from redraft.common.metric import COUNTER, GAUGE, HISTOGRAM, Family, Metric, Sam
 from redraft.node.clients.subscriptions import NAMED, PATTERN, SHARD
 from redraft.node.node import Node
 from redraft.node.stats.command_stats import called, public
+from redraft.node.status import totals
 from redraft.node.status.readiness import why_not_ready
 from redraft.node.status.shard_metrics import FOLLOWER_LAG, SHARD_METRICS, follower_lags, shard_values
 from redraft.shard.lookups import Lookups
@@ -54,6 +55,16 @@ def _lookups(node: Node) -> tuple[int, int]:
 def _fsync_durations(node: Node) -> Samples:
     fsyncs = node.process.fsyncs
     return [(_NO_LABELS, histogram(fsyncs.log2_buckets, TICK_BITS, 1e-6, fsyncs.total_ns / 1e9))]
+
+
+def _tick_durations(node: Node) -> Samples:
+    counts = node.statistics
+    return [(_NO_LABELS, histogram(counts.tick_histogram, TICK_BITS, 1e-6, counts.tick_us / 1e6))]
+
+
+def _nodes_up(node: Node) -> Samples:
+    members = node.members
+    return [((str(each),), members.is_reachable(each)) for each in sorted({node.id, *members.peer_addresses()})]
 
 
 def _last_pause_seconds(node: Node) -> float:
@@ -104,13 +115,13 @@ NODE_METRICS: tuple[tuple[Metric, Callable[[Node], Samples]], ...] = (
 
     (Metric("redraft_tick_duration_seconds", HISTOGRAM,
         "Duration of event loop iterations (ticks), which delay clients."),
-     lambda node: [(_NO_LABELS, histogram(node.statistics.tick_histogram, TICK_BITS, 1e-6, node.statistics.tick_us / 1e6))]),
+     _tick_durations),
     _scalar("redraft_tick_longest_seconds", GAUGE, "Longest tick since startup.",
         lambda node: node.statistics.tick_max_us / 1e6),
     (Metric("redraft_fsync_duration_seconds", HISTOGRAM, "Latency of Raft log fsyncs."),
      _fsync_durations),
     _scalar("redraft_flushes_total", COUNTER, "Memtable flushes to disk, over all shards.",
-        lambda node: sum(shard_ctx.flusher.flushes for shard_ctx in node.shards)),
+        lambda node: totals.flushes(node).completed),
     _scalar("redraft_log_retained_bytes", GAUGE, "Size of the flushed log entries that are kept for lagging readers.",
         lambda node: node.log_retention.retained_bytes()),
     _scalar("redraft_scrub_bytes_total", COUNTER, "Bytes read by the scrub.", lambda node: node.integrity.scrub_bytes),
@@ -132,10 +143,11 @@ NODE_METRICS: tuple[tuple[Metric, Callable[[Node], Samples]], ...] = (
 
     _scalar("redraft_memory_limit_bytes", GAUGE, "The maxmemory setting; 0 means no limit.",
         lambda node: node.settings.maxmemory),
-    _scalar("redraft_log_memory_bytes", GAUGE, "Memory used by the Raft log.", lambda node: node.process.buffer_bytes()),
+    _scalar("redraft_log_memory_bytes", GAUGE, "Memory used by the Raft log.",
+        lambda node: node.process.buffer_bytes()),
 
     (Metric("redraft_node_up", GAUGE, "1 if the member is reachable from this node.", ("node",)),
-     lambda node: [((str(each),), node.members.is_reachable(each)) for each in sorted({node.id, *node.members.peer_addresses()})]),
+     _nodes_up),
     _scalar("redraft_clock_offset_seconds", GAUGE, "How far this node's clock is ahead of the majority's.",
         lambda node: node.clock_offsets.offset_ms / 1000),
     _scalar("redraft_feature_level", GAUGE, "Cluster feature level; rises once all nodes are upgraded.",

@@ -6,10 +6,12 @@ shutting down, without a leader or lagging far behind.
 
 from __future__ import annotations
 
+from redraft.cluster.descriptions import format_slots
 from redraft.ids import NO_NODE, group_name
 from redraft.node.node import Node
 from redraft.node.shards.context import ShardContext
 from redraft.node.status.members import member_statuses
+from redraft.slots import ranges_of
 
 MAX_LAG_ENTRIES = 1000
 """Lag above which a follower is not ready. Under load, at about one entry per millisecond, this is one second."""
@@ -27,6 +29,9 @@ def why_not_ready(node: Node) -> str:
         return "the node is waiting for the other initial members"
     if node.state_loss.is_amnesiac(node.id):
         return "the node lost acknowledged Raft state and is catching up"
+    leaderless = [each.shard.group for each in node.shards if each.redirect.reachable_leader() == NO_NODE]
+    if len(leaderless) > 1:
+        return f"shards {format_slots(ranges_of(leaderless))} have no leader that this node can reach"
     return next(
         (
             f"{group_name(shard_ctx.shard.group)} {why}"

@@ -22,6 +22,7 @@ import select
 import ssl
 import time
 from collections.abc import Awaitable, Callable
+from operator import attrgetter
 
 import trio
 
@@ -77,6 +78,10 @@ LONG_TICK_NS = 1_000_000
 _WRITABLE = select.EPOLLOUT
 _INPUT = select.EPOLLIN | select.EPOLLRDHUP
 _READABLE = select.EPOLLIN | select.EPOLLHUP | select.EPOLLERR | select.EPOLLRDHUP
+
+_HOLDS_LEASE = attrgetter("holds_lease")
+_LEADER_STATE = attrgetter("raft.leader")
+"""Of a `Persist`; None if this node follows the group."""
 
 
 class Reactor:
@@ -386,14 +391,15 @@ class Reactor:
         while persists := node.drive_raft(entries_first=not self._persistence.threaded):
             # Send entries and read replies now, so that they overlap with the local fsync.
             self._send()
-            if not self._persistence.write(persists, self.wake, is_follower=not node.shards[0].holds_lease):
+            is_follower = not any(map(_HOLDS_LEASE, node.awake))
+            if not self._persistence.write(persists, self.wake, is_follower=is_follower):
                 self._persisting = True
                 return
             node.on_persisted(persists)
             before_ns, self._persisted_ns = self._persisted_ns, time.monotonic_ns()
             if self._persisted_ns - before_ns < SCHEDULE_NS and node.peers.has_links():
                 self._replicating_until_ns = self._persisted_ns + int(REPLICATION_WAIT_SECONDS * 1e9)
-            if not node.shards[0].holds_lease:
+            if is_follower or None in map(_LEADER_STATE, persists):
                 # The leader waits for the acknowledgement.
                 self.links.send_frames()
 

@@ -31,6 +31,8 @@ class Cluster:
         """The shards that each node has no replica of; it holds all others."""
         self.lacks: dict[tuple[int, int], int] = {}
         """Replication lag in entries, by node and shard."""
+        self.reported_lags: dict[tuple[int, int], int] = {}
+        """The lag in the shards that a node leads, by that node and the lagging member."""
         self.has_just_started: set[int] = set()
         """The nodes that do not know a leader yet."""
         self.first_release: set[int] = set()
@@ -85,7 +87,11 @@ class _Node(NodeClient):
         assert words == ("REDRAFT", "VIEW")
         knows_leader = self._cluster.leads and self._number not in self._cluster.has_just_started
         hides = {} if knows_leader else {"role": "voter", "lag": None}
-        return [_flat({**member, **hides}) for member in self._cluster.members.values()]
+        lags = self._cluster.reported_lags
+        return [
+            _flat({**member, "lag": lags.get((self._number, node), member["lag"]), **hides})
+            for node, member in self._cluster.members.items()
+        ]
 
     def _as_first_release(self, subcommand: str) -> Any:
         if subcommand == "TABLE":
@@ -240,3 +246,13 @@ def test_a_non_member_is_degraded() -> None:
     cluster = Cluster()
     del cluster.members[3]
     assert check_node(cluster.node(3)).status_line().startswith("degraded: node 3 is not a member")
+
+
+def test_the_lag_of_a_stopped_node_is_the_highest_that_any_shard_leader_reports() -> None:
+    cluster = Cluster()
+    cluster.shards = {1: 1, 2: 2}
+    cluster.silent[3] = UserError("connection refused")
+    cluster.reported_lags = {(1, 3): 10, (2, 3): 150}
+    by_address = {address: node for node, address in ADDRESSES.items()}
+    report = check_cluster(cluster.node(1), lambda address: cluster.node(by_address[address]))
+    assert [row["lag"] for row in report.nodes] == [0, 0, 150]
