@@ -477,7 +477,7 @@ def test_a_dialer_falls_back_to_the_old_handshake() -> None:
 
 
 def test_unknown_handshake_fields_are_ignored(fleet: Fleet) -> None:
-    longer = msgspec.msgpack.encode(["life", "of a newer version", 7])
+    longer = msgspec.msgpack.encode(["life", 20, "of a newer version", 7])
     assert len(ask(fleet[1].connect(), peer_words(b"2", longer))) == 4
     for garbage in (b"", b"\xff", b"\xc0", b"\x91\x01"):
         assert "malformed handshake" in str(ask(fleet[1].connect(), peer_words(b"2", garbage)))
