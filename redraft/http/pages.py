@@ -66,7 +66,8 @@ ACTIONS = {
     ),
     "split": Action(
         "Split shard {}",
-        "Half of the shard's slots migrate to a new shard. Their keys stay available.",
+        "Half of the shard's slots migrate to a new shard. Their keys stay available, but transactions, scripts and "
+        "multi-key commands get CROSSSLOT if their keys end up in different shards.",
         (b"REDRAFT", b"SPLIT"),
     ),
     "rebalance": Action(
@@ -120,8 +121,11 @@ class Pages:
     async def _preview(self, key: bytes) -> dict[str, Any]:
         kind, ttl_ms = map(checked, await self._node.ask((b"TYPE", key), (b"PTTL", key)))
         command = PREVIEW_COMMANDS.get(bytes(kind))
-        value = "" if command is None else format_reply(await ask(self._node, command[0], key, *command[1:]))
-        return {"type": kind, "ttl_ms": ttl_ms, "preview": value[:MAX_REPLY_CHARS]}
+        value = None if command is None else await ask(self._node, command[0], key, *command[1:])
+        if kind in (b"hash", b"set") and isinstance(value, list):
+            _cursor, items = value
+            value = dict(zip(items[::2], items[1::2], strict=True)) if kind == b"hash" else items
+        return {"type": kind, "ttl_ms": ttl_ms, "preview": format_reply(value)[:MAX_REPLY_CHARS]}
 
     async def command(self, request: Request) -> Response:
         """Render the command console. A POST also executes the submitted command."""
@@ -143,8 +147,8 @@ class Pages:
         about = await ask(self._node, b"COMMAND", b"DOCS", words[0])
         docs = next(iter(about.values()), None) if isinstance(about, dict) else None
         summary = b"" if docs is None else docs.get(b"summary", b"")
-        name = words[0].decode(errors="replace").upper()
-        return f"{format_reply(reply)[:MAX_REPLY_CHARS]}\n\n{name}: {as_text(summary)}"
+        hint = f"\n\n{words[0].decode(errors='replace').upper()}: {as_text(summary)}" if summary else ""
+        return format_reply(reply)[:MAX_REPLY_CHARS] + hint
 
     async def act(self, request: Request) -> Response:
         """Ask for confirmation of an action on GET, and execute it on POST."""

@@ -61,7 +61,7 @@ async def post(house: HttpHarness, path: str, **fields: str) -> Answer:
 async def test_overview_shows_health_clients_and_errors(house: HttpHarness) -> None:
     page = Page(await house.ask("GET", "/"))
     assert "Healthy: single node; all 4 shards have a leader." in page.text
-    assert "leads 4 of 4" in page.text
+    assert "leads 4 of 4 shards" in page.text
     assert "no previous leader known" in page.text
     assert "No error replies." in page.text
     client = house.world.connect()
@@ -100,14 +100,15 @@ async def test_key_browser_previews_and_escapes_every_type(house: HttpHarness) -
     assert EVIL in page.text
     for key, value in (
         (EVIL, EVIL),
-        (b"\xff", "field"),
+        (b"\xff", '"field" => '),
         ("list", '1) "b"'),
         ("scores", "x"),
         ("log", "1-1"),
-        ("members", "m"),
+        ("members", '1) "m"'),
     ):
         page = Page(await house.ask("GET", f"/browse?key={quote(key, safe='')}"))
         assert value in page.text
+        assert '1) "0"' not in page.text  # a scan cursor
         assert page.names.count("script") == 1
     assert "No matching keys" in Page(await house.ask("GET", "/browse?prefix=none")).text
 
