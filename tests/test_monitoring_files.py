@@ -28,7 +28,7 @@ def test_all_referenced_metrics_exist(path: Path) -> None:
 def test_the_documentation_has_all_alerts() -> None:
     alerts = re.findall(r"alert: (\w+)", RULES.read_text())
     assert alerts
-    assert re.findall(r"^\| `(Redraft\w+)`", (ROOT / "docs/operations.md").read_text(), re.MULTILINE) == alerts
+    assert re.findall(r"^\| `(Redraft\w+)`", (ROOT / "docs/monitoring.md").read_text(), re.MULTILINE) == alerts
 
 
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is not installed")
