@@ -276,7 +276,7 @@ def test_a_split_is_not_planned_from_metadata_that_lacks_a_finished_migration(fl
         finish_moves(fleet)
         assert say(fleet, client, "REDRAFT SPLIT 2 AT 5000") == []
     fleet.pass_time(20 * RAFT_TICK_MS)
-    assert str(*client.replies()).endswith("look again, and say it again")
+    assert str(*client.replies()).endswith("[STALE_SPLIT]")
     assert ask(fleet, "REDRAFT SPLIT 2 AT 5000") == [2]
     finish_moves(fleet)
     assert fleet[1].node.config.table.shards[GroupId(2)].slots == ((4096, 4999),)
