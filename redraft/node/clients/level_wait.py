@@ -13,11 +13,11 @@ from redraft.cluster.metadata_group import MetadataGroup
 from redraft.commands import errors
 from redraft.commands.command import Command
 from redraft.common.clock import Clock
+from redraft.error_codes import NO_LEADER
 from redraft.errors import CommandError
 from redraft.levels import REPLICAS
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
-from redraft.node.clients.unknown_outcome import NO_LEADER
 
 TIMEOUT_MS = 5000
 """How long commands wait without a metadata change."""

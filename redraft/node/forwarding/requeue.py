@@ -2,7 +2,7 @@
 
 They were never proposed, or another leader overwrote their entry, so they had no visible effect. Local commands are
 routed again as if newly received; forwarded ones are refused so that the sender retries. This requires that the client
-has nothing else in flight: commands behind one whose outcome is unknown are rejected (`shard.NOT_PROPOSED`).
+has nothing else in flight: commands behind one whose outcome is unknown are rejected (`NOT_PROPOSED`).
 
 Blocking commands are handled by `blocking` instead.
 """
