@@ -44,9 +44,7 @@ class CommandTable:
         """The feature level up to which commands may be called."""
         self.by_name: dict[bytes, Command] = {}
         """The callable commands, by lower-case and by upper-case name."""
-        self.names: set[bytes] = set()
-        """The lower-case names of commands of all levels, as they were declared and as they were renamed."""
-        self._calls: dict[tuple[bytes, int], Command] = {}
+        self.calls: dict[tuple[bytes, int], Command] = {}
         """Lookup cache for the hot path, keyed by the name as sent and the argument count."""
         self._hidden: set[str] = set()
         """Commands that clients cannot call by their own names."""
@@ -66,7 +64,6 @@ class CommandTable:
         if command.name in self._commands:
             raise ValueError(f"{command.name} is declared twice")
         self._commands[command.name] = command
-        self.names.add(command.name.encode())
         self._allow(command)
 
     def allow(self, level: int) -> None:
@@ -74,7 +71,7 @@ class CommandTable:
         if level != self.level:
             self.level = level
             self.by_name.clear()
-            self._calls.clear()
+            self.calls.clear()
             for command in self._commands.values():
                 self._allow(command)
 
@@ -88,10 +85,9 @@ class CommandTable:
                 raise UserError(f"redraft: rename-command {name} {other}: Target command name already exists")
             self._hidden.add(name)
             del self.by_name[name.encode()], self.by_name[name.upper().encode()]
-            self._calls.clear()
+            self.calls.clear()
             if other:
                 self._renamed[other.encode()] = name.encode()
-                self.names.add(other.encode())
 
     def _undo_renaming(self, argv: list[bytes]) -> None:
         """Put a renamed command's own name into `argv[0]`. Raises CommandError if the client used a hidden name."""
@@ -181,7 +177,7 @@ class CommandTable:
         """The command that all these calls name, if they spell it alike and have a valid number of arguments.
         Otherwise, and for a container of sub-commands, None. This is the fast path for a pipeline or a single call."""
         first = commands[0]
-        command = self._calls.get((first[0], len(first))) or self._find_call((first[0], len(first)))
+        command = self.calls.get((first[0], len(first))) or self._find_call((first[0], len(first)))
         if len(commands) == 1 or command is None:
             return command
         lengths = list(map(len, commands))
@@ -196,7 +192,7 @@ class CommandTable:
         if command is None or command.subcommands or not command.accepts(argc):
             return None
         if argc <= MAX_CACHED_ARGC:
-            self._calls[call] = command
+            self.calls[call] = command
         return command
 
     def find(self, full_name: bytes) -> Command | None:

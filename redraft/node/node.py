@@ -255,6 +255,7 @@ class Node(NodeServices[ShardContext]):
         """Route commands by key from now on. Commands for a shard that is not created yet wait for it."""
         self.shard_router = ShardRouter(
             self,
+            self.shards[0].admission,
             self.registry,
             self.pipeline_batcher,
             self.script_cache,

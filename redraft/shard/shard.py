@@ -226,14 +226,8 @@ class Shard:
             return self._closed[-1]
         return self._in_flight[-1] if self._in_flight else self.batch
 
-    def read(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int) -> list[Reply]:
-        """Execute a run of reads now."""
-        return self.executor.read([(owner, len(argvs))], command, argvs, database)
-
-    def read_for(
-        self, recipients: Recipients, command: Command, argvs: list[list[bytes]], database: int
-    ) -> list[Reply]:
-        """Execute the same read for several owners now."""
+    def read(self, recipients: Recipients, command: Command, argvs: list[list[bytes]], database: int) -> list[Reply]:
+        """Execute a run of reads now, for one or more owners."""
         return self.executor.read(recipients, command, argvs, database)
 
     def needs_no_entry(self, command: Command, argvs: list[list[bytes]], database: int) -> bool:
@@ -357,7 +351,8 @@ class Shard:
         return outcomes
 
     def _encode(self, batch: Batch, *, is_preemptible: bool) -> bytes:
-        """Encode a batch's entry, or return b"" if its scripts wrote nothing and it needs none. Raises GivenUpError."""
+        """Encode a batch's entry, or return b"" if its scripts wrote nothing and it needs none. Raises
+        SpeculationAbortedError."""
         seed = self._seeds.getrandbits(64)
         batch.expire(self._time_ms)
         if not batch.speculative:

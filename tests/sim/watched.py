@@ -20,7 +20,7 @@ from redraft.node.transport.clock_messages import AnyClockReport, ClockReport, S
 from redraft.node.transport.outbox import Outbox
 from redraft.raft.messages import AnyMessage, Append
 from redraft.raft.ready import ReadState, Ready
-from redraft.shard.batch import Batch
+from redraft.shard.batch import Batch, Recipients
 from redraft.shard.shard import Outcome, Shard
 from sim.busy_peers import expects_busy
 from sim.events import MS
@@ -229,11 +229,11 @@ class WatchedShard(Shard):
             self._machine.with_long_scripts.append(self)
         return super().add_speculative(owner, command, argvs, database)
 
-    def read(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int) -> list[Reply]:
+    def read(self, recipients: Recipients, command: Command, argvs: list[list[bytes]], database: int) -> list[Reply]:
         """Execute a run of reads now."""
         shard_ctx: Any = self._machine.shard_ctx(self.group)
         has_asked = shard_ctx.forwarder.by_majority or shard_ctx.reads.by_index
         if self.raft.leader is not None and not has_asked:
             self._machine.cluster.invariants.read(self._machine, self.group)
         self._machine.works()
-        return super().read(owner, command, argvs, database)
+        return super().read(recipients, command, argvs, database)

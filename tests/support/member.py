@@ -120,7 +120,7 @@ class Member:
         """Execute one read now."""
         command, argv = self.lookup(words)
         assert command.kind is Kind.DATA_READ
-        return self.shard.read("client", command, [argv], database)[0]
+        return self.shard.read([("client", 1)], command, [argv], database)[0]
 
     # Ticks.
 

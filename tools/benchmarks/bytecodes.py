@@ -46,7 +46,7 @@ class InMemoryPersistence:
     def __init__(self, world: World) -> None:
         self._world = world
 
-    def write(self, persists: list[Persist], wake: Callable[[], None], *, patient: bool = False) -> bool:
+    def write(self, persists: list[Persist], wake: Callable[[], None], *, is_follower: bool = False) -> bool:
         """Append to the in-memory log synchronously."""
         self._world._write(persists)
         return True

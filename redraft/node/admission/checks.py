@@ -1,11 +1,19 @@
-"""Admission checks that precede all other processing of a command (server.c, processCommand).
+"""The admission point: every client command passes it before it is executed, queued, batched or forwarded.
 
-The same checks apply whether the command is executed locally, forwarded or queued.
+There are two kinds of checks:
+
+* State checks (authentication, MULTI, subscriber mode, loading) are written out in `admit`. While `Session.fast_path`
+  and `NodeState.fast_path` hold, none of them can fail, so `admit_run` tests those flags once for a whole run. The
+  exception is the quota, which the shard's leader tests again as it batches each write.
+* Request checks (`Node.request_checks`) see every call with its arguments, on every path. They run on the client's node
+  with the client's own session. Internal sessions skip them, because they carry calls that were already admitted.
+
+`admit_run` never rejects: the calls that it does not admit go through `admit` one by one, which raises the error.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from redraft.commands import errors
 from redraft.commands.command import Command, Kind
@@ -15,13 +23,47 @@ from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.session import Session
 from redraft.node.replica.memory_quota import MemoryQuota
 
+RequestCheck = Callable[[Session, Command, list[bytes]], None]
+"""Raises CommandError to reject a call. It must be idempotent: a call that waits or is rerouted is checked again."""
+
 
 class Admission:
-    """Decides which commands a node rejects."""
+    """Classifies commands and decides which ones a node rejects."""
 
-    def __init__(self, node: NodeState[ShardState], memory_quota: MemoryQuota) -> None:
+    def __init__(self, node: NodeState[ShardState], memory_quota: MemoryQuota, checks: Sequence[RequestCheck]) -> None:
         self._node = node
+        self._known_calls = node.table.calls
         self._memory_quota = memory_quota
+        self._checks = checks
+
+    def admit_run(self, session: Session, commands: list[list[bytes]]) -> Command | None:
+        """Admit one or more calls of the same command to the fast path, and return that command. Returns None if the
+        calls are mixed or invalid, or if any of them might be rejected."""
+        if not (session.fast_path and self._node.fast_path):
+            return None
+        if len(commands) == 1:
+            argv = commands[0]
+            command = self._known_calls.get((argv[0], len(argv))) or self._node.table.lookup_run(commands)
+        else:
+            command = self._node.table.lookup_run(commands) if commands else None
+        if self._checks and command is not None:
+            try:
+                for argv in commands:
+                    self._check_request(session, command, argv)
+            except CommandError:
+                return None
+        return command
+
+    def admit_mixed(self, session: Session, commands: list[list[bytes]]) -> bool:
+        """Like `admit_run`, for calls of different data commands. Returns whether they may be batched."""
+        if self._checks:
+            return all(self.admit_run(session, [argv]) for argv in commands)
+        return session.fast_path and self._node.fast_path
+
+    def _check_request(self, session: Session, command: Command, argv: list[bytes]) -> None:
+        if not session.is_internal:
+            for check in self._checks:
+                check(session, command, argv)
 
     def admit(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Raise CommandError if a command may not run now, checking in the order of Redis's processCommand."""
@@ -36,6 +78,8 @@ class Admission:
             raise CommandError(errors.NOT_ENABLED.format(name=name.upper(), option=command.enabled_by))
         if session.multi is not None and "no_multi" in flags:
             raise CommandError(errors.NOT_IN_MULTI)
+        if self._checks:
+            self._check_request(session, command, argv)
         queued = [each for each, _ in session.multi or ()] if EXECUTES_QUEUE in command.traits else []
         if session.multi is not None and NOT_QUEUED not in command.traits and self._memory_quota.is_memory_full():
             raise CommandError(errors.OUT_OF_MEMORY)  # queuing any command takes memory

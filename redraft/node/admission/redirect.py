@@ -6,8 +6,6 @@ come back. Until a leader is known, their commands wait (`forwarder`).
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 from redraft.commands.command import Command
 from redraft.common.addresses import is_wildcard
 from redraft.errors import CommandError
@@ -56,12 +54,8 @@ class Redirect:
             or (slot := maybe_slot(command, argv)) is None
         ):
             return None
-        return CommandError(self.error_texts([slot])[0])
-
-    def error_texts(self, slots: Iterable[int]) -> list[str]:
-        """The MOVED error text for each slot. The leader must be known."""
-        host, port = host_and_port(self._members.address(self.leader()))
-        return [f"MOVED {slot} {host}:{port}" for slot in slots]
+        host, port = host_and_port(self._members.address(leader))
+        return CommandError(f"MOVED {slot} {host}:{port}")
 
 
 def server_mode(node: NodeState[ShardState]) -> str:

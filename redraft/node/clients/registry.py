@@ -37,7 +37,6 @@ class SessionRegistry:
     """The sessions of one node."""
 
     def __init__(self, settings: Settings, clock: Clock) -> None:
-        """`resume` processes the input that a session received while it was blocked."""
         self._settings = settings
         self._clock = clock
         self.clients: dict[int, Session] = {}

@@ -18,7 +18,7 @@ from __future__ import annotations
 import enum
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from redraft.commands.command import Command
 from redraft.errors import CommandError
@@ -34,10 +34,37 @@ if TYPE_CHECKING:
     from redraft.node.transport.link_state import Hello, Link
 
 
+DEFAULT_USER = b"default"
 UNBOUNDED_WAITS = ("members", "pause", "peer")
 """The reasons for blocking that may last long and cannot be ended early."""
 NO_REPLY: Any = object()
 """Returned by a handler that has already replied, will reply later (the session is blocked), or must not reply."""
+
+
+class SessionKind(enum.Enum):
+    """What a session is for. All kinds but CLIENT are internal (`internal_sessions`)."""
+
+    CLIENT = enum.auto()
+    PROXY = enum.auto()
+    """Executes, on the leader, the commands that a session of another node forwards."""
+    SUB_REQUEST = enum.auto()
+    """Executes one shard's part of a multi-shard command or of a pipeline batch."""
+    WRITE_BATCH = enum.auto()
+    """Forwards the writes of several clients in one request."""
+    SCRIPT = enum.auto()
+    """Executes a session command that a script calls."""
+    NODE = enum.auto()
+    """Submits the node's own commands, such as the steps of a slot migration."""
+
+
+class Origin(NamedTuple):
+    """On whose behalf an internal session acts. Only `node` is set if that is not one particular client; for a batch,
+    `SessionRegistry.batched_calls` has the sender of each call."""
+
+    node: NodeId
+    client: int = 0
+    """The id of the session on that node."""
+    user: bytes | None = None
 
 
 class ReplyMode(enum.Enum):
@@ -94,7 +121,6 @@ class Session:
     __slots__ = (
         "address",
         "arrival",
-        "asker",
         "authenticated",
         "backlog",
         "backlog_arrival",
@@ -112,6 +138,7 @@ class Session:
         "is_internal",
         "is_over_limit",
         "killed",
+        "kind",
         "last_active_ms",
         "last_command",
         "library_name",
@@ -125,6 +152,7 @@ class Session:
         "multi_failed",
         "name",
         "on_unknown_outcome",
+        "origin",
         "out",
         "parent",
         "parser",
@@ -177,7 +205,7 @@ class Session:
         self.name = b""
         self.library_name = b""
         self.library_version = b""
-        self.user = b"default"
+        self.user = DEFAULT_USER
         self.authenticated = True
         self.database = 0
         self.protocol = 2
@@ -214,12 +242,13 @@ class Session:
         """The index of the shard whose keys the session watches or, for a proxy session, of its target shard."""
         self.map_version = 0
         """The slot map version with which a proxy session's commands were routed, or a client's WATCH began."""
+        self.kind = SessionKind.CLIENT
         self.is_internal = False
-        """Whether the session is internal, such as a proxy for another node's client (see `request_handler`)."""
+        """Whether `kind` is not CLIENT; a field because the request path reads it."""
         self.parent: Session | None = None
         """The parent session, if this one executes a sub-request on one shard (see `scatter_gather`)."""
-        self.asker: tuple[NodeId, int] | None = None
-        """For a proxy session: the forwarding node, and the id of the session there."""
+        self.origin: Origin | None = None
+        """On whose behalf an internal session acts; None for a client."""
         self.is_over_limit = False
         """Whether the connection was accepted beyond `maxclients` because it may be a peer."""
         self.wait_began_ms = 0
@@ -246,11 +275,11 @@ class Session:
         self.killed = False
         self.closed = False
         self.fast_path = True
-        """Whether the session's commands may take the fast path, which skips the resolver (see `dispatcher`)."""
+        """Whether the session's commands may be admitted in runs (`Admission.admit_run`)."""
 
     # State that determines fast-path eligibility.
 
-    def _is_plain(self) -> bool:
+    def _allows_fast_path(self) -> bool:
         return (
             self.authenticated
             and self.multi is None
@@ -265,27 +294,27 @@ class Session:
     def set_authenticated(self, authenticated: bool) -> None:
         """Set whether the client is authenticated, and update its parser's limits."""
         self.authenticated = self.parser.authenticated = authenticated
-        self.fast_path = self._is_plain()
+        self.fast_path = self._allows_fast_path()
 
     def set_protocol(self, protocol: int) -> None:
         """Encode replies in this version of RESP from now on."""
         self.protocol = protocol
-        self.fast_path = self._is_plain()
+        self.fast_path = self._allows_fast_path()
 
     def set_reply_mode(self, mode: ReplyMode) -> None:
         """Set the CLIENT REPLY mode."""
         self.reply_mode = mode
-        self.fast_path = self._is_plain()
+        self.fast_path = self._allows_fast_path()
 
     def set_monitor(self, monitor: bool) -> None:
         """Set whether the client is in MONITOR mode (`StatsRecorder.add_monitor`)."""
         self.monitor = monitor
-        self.fast_path = self._is_plain()
+        self.fast_path = self._allows_fast_path()
 
     def set_subscriptions(self, subscriptions: Subscriptions | None) -> None:
         """Set the client's subscriptions; None if it has none."""
         self.subscriptions = subscriptions
-        self.fast_path = self._is_plain()
+        self.fast_path = self._allows_fast_path()
 
     def begin_multi(self, queued: list[tuple[Command, list[bytes]]]) -> None:
         """Open a transaction in which these commands are queued already."""
@@ -296,7 +325,7 @@ class Session:
         """Leave the transaction, if one is open."""
         self.multi = None
         self.multi_failed = False
-        self.fast_path = self._is_plain()
+        self.fast_path = self._allows_fast_path()
 
     def mark_over_limit(self) -> None:
         """Record that the connection was accepted beyond `maxclients`."""
@@ -318,14 +347,13 @@ class Session:
         self.closed = True
         self.fast_path = False
 
+    def origin_at(self, node: NodeId) -> Origin:
+        """The origin of this session's commands, given the id of the local node."""
+        return self.origin or Origin(node, self.id, self.user)
+
     def inherit_from(self, session: Session, shard_index: int, map_version: int) -> None:
         """Become a sub-session of `session` for one shard, inheriting its state (see `scatter_gather`)."""
-        self.is_internal, self.shard_index, self.map_version, self.parent = (
-            True,
-            shard_index,
-            map_version,
-            session.parent or session,
-        )
+        self.shard_index, self.map_version, self.parent = shard_index, map_version, session.parent or session
         self.address, self.arrival, self.database = session.address, session.arrival, session.database
         self.flags, self.reads_stale, self.written = session.flags, session.reads_stale, session.written
         if self.protocol != session.protocol:
@@ -449,5 +477,5 @@ class Session:
 
     def check(self) -> None:
         """Assert the invariants."""
-        assert self.fast_path == self._is_plain()
+        assert self.fast_path == self._allows_fast_path()
         assert not self.segments or self.segments[0].batch is not None

@@ -9,9 +9,9 @@ A session's commands take effect in order:
 * A command that blocks, or would affect how earlier replies are encoded or sent (HELLO, RESET, CLIENT REPLY), waits in
   the backlog with all later commands until no replies are pending.
 
-`route` is the fast path and is deliberately flat. If the session (authenticated, no MULTI, …) and the node (no MONITOR,
-not paused, not loading) are eligible, a command costs one table lookup and one arity check before its handler.
-Everything else takes the slow path, `dispatch_resolved`. Both paths must give the same replies.
+`route` handles a chunk that `Admission.admit_run` admits as one run, and is deliberately flat. Other chunks are
+dispatched call by call, and any call that is not an admitted data command goes through the resolver to
+`dispatch_resolved`. All paths give the same replies, and reach the shard only through `ShardAccess`.
 """
 
 from __future__ import annotations
@@ -19,12 +19,14 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator
 from functools import partial
-from itertools import chain, islice
+from itertools import chain, groupby, islice
+from operator import itemgetter
 
 from redraft.commands import errors
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, STATELESS
 from redraft.errors import CommandError
+from redraft.node.admission.checks import Admission
 from redraft.node.admission.session_commands import SessionCommands
 from redraft.node.base.events import Event
 from redraft.node.base.read_permit import PermitKind, ReadPermit, StalePermitError
@@ -33,11 +35,11 @@ from redraft.node.clients.level_wait import LevelWait
 from redraft.node.clients.pause import Pause
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import PIECE_BYTES, Scheduler, walk_ns
-from redraft.node.clients.session import ReplyMode, Session
+from redraft.node.clients.session import Session, SessionKind
 from redraft.node.dispatch.read_batcher import ReadBatcher
-from redraft.node.dispatch.resolver import HTTP, Destination, Resolved, Resolver
+from redraft.node.dispatch.resolver import Destination, Resolved, Resolver
+from redraft.node.replica.access import ShardAccess
 from redraft.node.replica.blocking import Blocking
-from redraft.node.replica.expiry import ActiveExpiry
 from redraft.node.replica.memory_quota import MemoryQuota
 from redraft.node.replica.watches import Watches
 from redraft.node.replica.write_quota import Verdict, WriteQuota
@@ -45,20 +47,22 @@ from redraft.node.scripts.busy_script import BusyScript
 from redraft.node.scripts.runner import Scripts
 from redraft.node.stats.counters import NodeStatistics
 from redraft.node.stats.recorder import StatsRecorder
-from redraft.resp.encoder import encode, encode_all, encode_error, encode_errors
+from redraft.resp.encoder import encode, encode_all
 from redraft.resp.reply import QUEUED
-from redraft.shard.batch import Batch
 from redraft.shard.entry import pack_all
 
 log = logging.getLogger("redraft.node")
 
-READ, WRITE = Kind.DATA_READ, Kind.DATA_WRITE  # an enum member lookup costs as much as a call
+READ = Kind.DATA_READ  # an enum member lookup costs as much as a call
 LEADER = PermitKind.LEADER
 
 REPLIES_PER_CHECK = 64
 """Number of replies between checks of a client's output buffer size."""
 MAX_PACKED = 1000
 """Maximum length of a run of writes that is re-encoded to be logged as a unit."""
+HTTP = (b"post", b"host:")
+"""Command names that indicate an HTTP request."""
+_NAME = itemgetter(0)
 
 
 def skip(rest: Iterator[object], count: int) -> None:
@@ -80,6 +84,8 @@ class Dispatcher:
         self,
         node: NodeState[ShardState],
         state: ShardState,
+        access: ShardAccess,
+        admission: Admission,
         blocking: Blocking,
         busy: BusyScript,
         read_batcher: ReadBatcher,
@@ -88,7 +94,6 @@ class Dispatcher:
         level_wait: LevelWait,
         pause: Pause,
         quota: WriteQuota,
-        active_expiry: ActiveExpiry,
         resolver: Resolver,
         memory_quota: MemoryQuota,
         scripts: Scripts,
@@ -100,6 +105,8 @@ class Dispatcher:
         self._node = node
         self._state = state
         self._shard = state.shard
+        self._access = access
+        self._admit_run = admission.admit_run
         self._blocking = blocking
         self._busy = busy
         self._read_batcher = read_batcher
@@ -108,7 +115,6 @@ class Dispatcher:
         self._level_wait = level_wait
         self._pause = pause
         self._quota = quota
-        self._reaper = active_expiry
         self._resolver = resolver
         self._memory_quota = memory_quota
         self._scripts = scripts
@@ -118,7 +124,6 @@ class Dispatcher:
         self._watches = watches
         self.permit_missing: Event[[Session, list[list[bytes]], bytes | None]] = Event()
         """Commands arrived that this node may not execute as the leader."""
-        """The context passed to session command handlers."""
 
     def route(
         self, session: Session, commands: list[list[bytes]], packed: bytes | None, permit: ReadPermit | None
@@ -126,182 +131,154 @@ class Dispatcher:
         """Dispatch a session's commands in order; those that must wait go to its backlog.
 
         `packed` is their `entry.pack` encoding, if available. Without a `permit`, data commands take the follower
-        path. Raises OutdatedPermissionError.
+        path. Raises StalePermitError.
         """
         if session.backlog or session.blocked is not None:
             session.backlog.extend(commands)
             return
-        node = self._node
         if permit is None:
             self._state.activate()
             self.permit_missing.emit(session, commands, packed)
             return
         if permit.as_of < session.arrival:
             raise StalePermitError(permit, session.arrival)
-        if session.fast_path and node.fast_path and self._route_run(session, commands, packed, permit):
-            return
-        self._state.activate()
-        shard = self._shard
-        scheduler = self._scheduler
-        memory_quota = self._memory_quota
-        by_name = node.table.by_name
-        position = after_error = 0
-        for argv in (rest := iter(commands)):
-            if position and scheduler.is_exhausted():
-                session.backlog.extend(commands[position:])
-                scheduler.preempt(session)
-                return
-            position += 1
-            if not position % REPLIES_PER_CHECK:
-                self._enforce_output_limit(session)
-            command = by_name.get(argv[0])
-            if (
-                command is not None
-                and session.fast_path
-                and node.fast_path
-                and not (command.subcommands or command.is_unbatched)
-            ):
-                arity = command.arity
-                if arity == len(argv) or 0 > arity >= -len(argv):
-                    kind = command.kind
-                    if kind is READ:
-                        due = shard.read_clock.has_newly_expired(command, [argv], session.database)
-                        if due or session.segments:
-                            batch = self.batch_for_reads(session.database, due=due)
-                            shard.add_unlogged(session.segment_for(batch), command, argv, session.database)
-                        else:
-                            replies = shard.read(session, command, [argv], session.database)
-                            session.out.append(encode(replies[0], session.protocol))
-                        continue
-                    if kind is WRITE and not (
-                        command.denies_oom and shard.batch.logged_bytes >= memory_quota.remaining_bytes
-                    ):
-                        if command.growth is not None:
-                            if self._write(session, command, argv):
-                                continue
-                            session.backlog.extend(commands[position - 1 :])
-                            return
-                        batch = shard.batch
-                        shard.add_write(session.segment_for(batch), command, argv, session.database)
-                        scheduler.charge(command)
-                        if self._watches.watchers:
-                            self._watches.on_batched(command, argv, session.database, batch)
-                        continue
-            is_isolated = (
-                position != after_error and session.fast_path and node.fast_path
-            )  # consecutive errors are batched
-            if is_isolated and (text := self._resolver.validation_error(session, command, argv)) is not None:
-                self._statistics.errors.count(text)
-                session.answer_encoded(encode_error(text))
-                command, after_error = None, position + 1
-                continue
-            found = self._resolver.resolve(session, argv, may_serve=True)
-            if not self.dispatch_resolved(session, found, argv, permit):
-                session.backlog.extend(commands[position - 1 :])
-                return
-            if session.is_blocked():
-                session.backlog.extend(commands[position:])
-                return
-            if position < len(commands) and (count := self.answer_run(session, found, commands, position)):
-                position += count
-                if position == len(commands):
-                    return
-                skip(rest, count)
-        if commands and command is not None and not command.subcommands:
-            session.last_command = command
-
-    def _route_run(
-        self, session: Session, commands: list[list[bytes]], packed: bytes | None, permit: ReadPermit
-    ) -> bool:
-        """Route a chunk that calls only one command, once or in a pipeline. Returns whether it did.
-
-        A run of writes whose bytes are canonical is logged as those bytes.
-        """
-        if not commands:
-            return True
-        command = self._node.table.lookup_run(commands)
+        command = self._admit_run(session, commands)
         if command is None or command.is_unbatched:
-            return command is not None and command.is_speculative and self._route_scripts(session, command, commands)
-        size = len(commands)
-        shard = self._shard
+            if command is not None and command.is_speculative and not self._watches.watchers:
+                self._route_scripts(session, command, commands)
+            elif commands:
+                self._route_each(session, command, commands, permit)
+            return
+        session.last_command = command
         if command.kind is READ:
             if session.segments:
-                return False
-            if (
-                self._registry.should_batch_reads
-                and permit.right is LEADER
-                and (size == 1 or size <= self._scheduler.reads_until_check(command))
-            ):
+                self._route_each(session, command, commands, permit)
+            elif len(commands) > 1 and len(commands) > self._scheduler.reads_until_check(command):
+                self._read_long_run(session, command, commands, permit)
+            elif self._registry.should_batch_reads and permit.right is LEADER:
                 self._read_batcher.enqueue(session, commands, command)
-                session.last_command = command
-                return True
-            database = session.database
-            if shard.read_clock.has_newly_expired(command, commands, database):
-                return False
-            if size == 1 or size <= self._scheduler.reads_until_check(command):
-                session.out.append(encode_all(shard.read(session, command, commands, database), session.protocol))
+            elif replies := self._access.read([(session, len(commands))], command, commands, session.database):
+                session.out.append(encode_all(replies, session.protocol))
             else:
-                self._read_run(session, command, commands)
-        elif command.may_be_noop and not session.segments and shard.needs_no_entry(command, commands, session.database):
-            session.out.append(encode_all(shard.read(session, command, commands, session.database), session.protocol))
-        else:
-            if self._watches.watchers or (packed is None and (packed := _maybe_packed(commands)) is None):
-                return False
-            if not self._state.is_activated:
-                self._state.activate()
-            if command.denies_oom and shard.batch.logged_bytes + len(packed) >= self._memory_quota.remaining_bytes:
-                return False
-            if command.growth is not None:
-                calls = [(command, argv, session.database) for argv in commands[: self._scheduler.max_calls(command)]]
-                if self._quota.admit(calls, may_wait=True) is not Verdict.LOG:
-                    return False
-            if size > 1 and size > (most := self._scheduler.max_calls(command)):
-                session.backlog.extend(commands[most:])
-                self._scheduler.preempt(session)
-                commands = commands[:most]
-                packed = pack_all(commands)
-            shard.add_writes(session.segment_for(shard.batch), command, commands, session.database, packed)
-        session.last_command = command
-        return True
-
-    def _route_scripts(self, session: Session, command: Command, commands: list[list[bytes]]) -> bool:
-        """Add a run of scripts to the batch, unless keys are watched. Returns whether it was handled."""
-        if self._watches.watchers:
-            return False
-        if session.segments and self._shard.scripts_wait_ahead():
-            session.backlog.extend(commands)  # batching these would prevent deferring earlier scripts (`scheduler`)
-            return True
-        if len(commands) > 1 and len(commands) > (most := self._scheduler.max_calls(command)):
-            session.backlog.extend(commands[most:])
-            self._scheduler.preempt(session)
-            commands = commands[:most]
+                self._route_each(session, command, commands, permit)
+            return
+        if command.may_be_noop and self._answer_noops(session, command, commands):
+            return
         if not self._state.is_activated:
             self._state.activate()
-        self._shard.add_speculative(session.segment_for(self._shard.batch), command, commands, session.database)
-        session.last_command = command
-        return True
+        if (
+            self._watches.watchers
+            or (packed is None and (packed := _maybe_packed(commands)) is None)
+            or (
+                command.denies_oom
+                and self._shard.batch.logged_bytes + len(packed) >= self._memory_quota.remaining_bytes
+            )
+            or (command.growth is not None and not self._reserve_memory(session, command, commands))
+        ):
+            self._route_each(session, command, commands, permit)
+            return
+        if len(commands) > 1 and len(commands) > (limit := self._scheduler.max_calls(command)):
+            self._preempt(session, commands[limit:])
+            commands = commands[:limit]
+            packed = pack_all(commands)
+        self._access.write(session, command, commands, packed)
 
-    def _read_run(self, session: Session, command: Command, commands: list[list[bytes]]) -> None:
-        """Execute a run of reads until the session's time slice ends."""
-        database = session.database
-        position, look = 0, self._scheduler.reads_until_check(command)
+    def _route_each(
+        self, session: Session, run: Command | None, commands: list[list[bytes]], permit: ReadPermit
+    ) -> None:
+        """Dispatch commands one by one. `run` is their common command if they were admitted as a run."""
+        self._state.activate()
+        access, admit_run, scheduler = self._access, self._admit_run, self._scheduler
+        command = None
+        for position, argv in (rest := enumerate(commands)):
+            if position:
+                if scheduler.is_exhausted():
+                    self._preempt(session, commands[position:])
+                    return
+                if not position % REPLIES_PER_CHECK and self.enforce_output_limit(session):
+                    return
+            command = run or admit_run(session, [argv])
+            if command is not None and not command.is_unbatched:
+                if command.kind is READ:
+                    if replies := access.read([(session, 1)], command, [argv], session.database, session):
+                        session.out.append(encode(replies[0], session.protocol))
+                    continue
+                if not (command.denies_oom and self._shard.batch.logged_bytes >= self._memory_quota.remaining_bytes):
+                    if command.growth is None:
+                        access.write(session, command, [argv])
+                        scheduler.charge(command)
+                    elif not self._write(session, command, argv):
+                        session.backlog.extend(commands[position:])
+                        return
+                    continue
+            found = self._resolver.resolve(session, argv, may_serve=True)
+            if not self.dispatch_resolved(session, found, argv, permit):
+                session.backlog.extend(commands[position:])
+                return
+            if session.is_blocked():
+                session.backlog.extend(commands[position + 1 :])
+                return
+            if command is not None and STATELESS in command.traits and position + 1 < len(commands):
+                skip(rest, self.answer_repeats(session, command, commands, position + 1))
+        if command is not None:
+            session.last_command = command
+
+    def _preempt(self, session: Session, remaining: list[list[bytes]]) -> None:
+        """Defer commands to the session's next time slice."""
+        session.backlog.extend(remaining)
+        self._scheduler.preempt(session)
+
+    def _answer_noops(self, session: Session, command: Command, commands: list[list[bytes]]) -> bool:
+        """Execute a run of writes as reads if they would change nothing. Returns whether it did."""
+        if session.segments or not self._shard.needs_no_entry(command, commands, session.database):
+            return False
+        if replies := self._access.read([(session, len(commands))], command, commands, session.database):
+            session.out.append(encode_all(replies, session.protocol))
+        return replies is not None
+
+    def _reserve_memory(self, session: Session, command: Command, commands: list[list[bytes]]) -> bool:
+        """Reserve memory for one time slice of a run of writes. Returns whether they are certain to fit."""
+        calls = [(command, argv, session.database) for argv in commands[: self._scheduler.max_calls(command)]]
+        return self._quota.admit(calls, may_wait=True) is Verdict.LOG
+
+    def _route_scripts(self, session: Session, command: Command, commands: list[list[bytes]]) -> None:
+        """Add a run of scripts to the open batch."""
+        if session.segments and self._shard.scripts_wait_ahead():
+            session.backlog.extend(commands)  # batching these would prevent deferring earlier scripts (`scheduler`)
+            return
+        if len(commands) > 1 and len(commands) > (limit := self._scheduler.max_calls(command)):
+            self._preempt(session, commands[limit:])
+            commands = commands[:limit]
+        if not self._state.is_activated:
+            self._state.activate()
+        self._access.write(session, command, commands)
+        session.last_command = command
+
+    def _read_long_run(
+        self, session: Session, command: Command, commands: list[list[bytes]], permit: ReadPermit
+    ) -> None:
+        """Execute a run of reads in parts, until the session's time slice ends."""
+        position, count = 0, self._scheduler.reads_until_check(command)
         while position < len(commands):
             if position:
-                if self._enforce_output_limit(session):
+                if self.enforce_output_limit(session):
                     return
                 if self._scheduler.is_exhausted():
-                    session.backlog.extend(commands[position:])
-                    self._scheduler.preempt(session)
+                    self._preempt(session, commands[position:])
                     return
-            run, began_ns = commands[position : position + look], self._node.clock.monotonic_ns()
-            session.out.append(encode_all(self._shard.read(session, command, run, database), session.protocol))
-            position += look
-            look = self._scheduler.adapt_reads_until_check(look, began_ns)
+            part, began_ns = commands[position : position + count], self._node.clock.monotonic_ns()
+            replies = self._access.read([(session, len(part))], command, part, session.database)
+            if replies is None:
+                self._route_each(session, command, commands[position:], permit)
+                return
+            session.out.append(encode_all(replies, session.protocol))
+            position += count
+            count = self._scheduler.adapt_reads_until_check(count, began_ns)
 
-    def _enforce_output_limit(self, session: Session) -> bool:
+    def enforce_output_limit(self, session: Session) -> bool:
         """Close a session whose replies in this tick alone exceed client-output-buffer-limit. Returns whether it did.
         For a proxy session, the client's node enforces the limit."""
-        if session.is_internal and session.parent is None:
+        if session.kind is SessionKind.PROXY:
             return False
         limit = self._node.settings.output_limit_normal.hard_bytes
         size = sum(map(len, session.out)) if limit else 0
@@ -318,37 +295,18 @@ class Dispatcher:
         session.out.clear()
         return True
 
-    # The slow path.
-
-    def answer_run(self, session: Session, found: Resolved, commands: list[list[bytes]], start: int) -> int:
-        """Bulk-answer the commands from `start` that have the same outcome as the previous one (`found`): errors after
-        an error, PINGs after a PING. Returns the number answered, at most `REPLIES_PER_CHECK`."""
-        node = self._node
-        where, command, error = found
-        if error is not None and session.reply_mode is ReplyMode.ON:
-            following = node.table.lookup_run([commands[start]]) if session.fast_path and node.fast_path else None
-            if where is Destination.MOVED and following is not None and following is command:
-                texts = self._resolver.redirections(session, following, commands[start : start + REPLIES_PER_CHECK])
-            elif following is not None and not following.denies_oom:
-                return 0  # skip the scan for an isolated error
-            else:
-                texts = self._resolver.refusals(session, commands, start, REPLIES_PER_CHECK)
-            if count := len(texts):
-                self._statistics.errors.count_all(texts)
-                session.answer_encoded(encode_errors(texts))
-        elif command is not None and STATELESS in command.traits and session.fast_path and node.fast_path:
-            count = 0
-            for position in range(start, min(start + REPLIES_PER_CHECK, len(commands))):
-                argv = commands[position]
-                if node.table.by_name.get(argv[0]) is not command or not command.accepts(len(argv)):
-                    break
-                session.answer(self._session_commands.execute(session, command, argv, None))
-                count += 1
-        else:
+    def answer_repeats(self, session: Session, command: Command, commands: list[list[bytes]], start: int) -> int:
+        """Answer the calls from `start` that repeat a stateless command, such as PING. Returns their number. Stops
+        before the position at which the caller next checks the output buffer."""
+        candidates = commands[start : start + -start % REPLIES_PER_CHECK]
+        if not candidates or candidates[0][0] != commands[start - 1][0]:
             return 0
-        if start // REPLIES_PER_CHECK != (start + count) // REPLIES_PER_CHECK:
-            self._enforce_output_limit(session)
-        return count
+        run = list(next(groupby(candidates, _NAME))[1])
+        if self._admit_run(session, run) is not command:
+            return 0
+        for argv in run:
+            session.answer(self._session_commands.execute(session, command, argv, None))
+        return len(run)
 
     def dispatch_resolved(
         self, session: Session, found: Resolved, argv: list[bytes], permit: ReadPermit | None
@@ -437,34 +395,15 @@ class Dispatcher:
 
     def _write(self, session: Session, command: Command, argv: list[bytes]) -> bool:
         """Put a write into the open batch. Returns False if it must wait for the session's earlier writes."""
-        batch = self._shard.batch
         verdict = Verdict.LOG
         if command.growth is not None:
             verdict = self._quota.admit([(command, argv, session.database)], may_wait=bool(session.segments))
         if verdict is Verdict.WAIT:
             return False
-        if verdict is Verdict.TRY:
-            self._shard.add_metered(session.reply_segment(batch), command, argv, session.database)
-        elif command.is_speculative:
-            self._shard.add_speculative(session.reply_segment(batch), command, [argv], session.database)
-        else:
-            self._shard.add_write(session.reply_segment(batch), command, argv, session.database)
+        self._access.write(session, command, [argv], is_metered=verdict is Verdict.TRY)
         self._scheduler.charge(command, walk_ns(self._shard.keyspace, session, command, argv))
-        if self._watches.watchers:
-            self._watches.on_batched(command, argv, session.database, batch)
         return True
 
     def _read(self, session: Session, command: Command, argv: list[bytes]) -> None:
-        shard = self._shard
-        due = shard.read_clock.has_newly_expired(command, [argv], session.database)
-        if due or session.segments:
-            batch = self.batch_for_reads(session.database, due=due)
-            shard.add_unlogged(session.reply_segment(batch), command, argv, session.database)
-        else:
-            session.reply(shard.read(session, command, [argv], session.database)[0])
-
-    def batch_for_reads(self, database: int, *, due: bool) -> Batch:
-        """The batch that reads must join: the last one or, if they name expired keys, one that has no timestamp yet and
-        will get one after their deadlines."""
-        shard = self._shard
-        return self._reaper.propose_cycle(database) if due and not shard.batch.writes else shard.last_batch()
+        if replies := self._access.read([(session, 1)], command, [argv], session.database, session):
+            session.reply(replies[0])

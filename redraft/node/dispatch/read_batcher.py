@@ -17,16 +17,16 @@ from redraft.commands.command import Command
 from redraft.node.base.events import Event
 from redraft.node.base.read_permit import ReadPermit, StalePermitError
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.registry import HELD, SessionRegistry
+from redraft.node.clients.batching import BatchKey, check_batched, replies_by_client
+from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import Session
+from redraft.node.replica.access import ShardAccess
 from redraft.node.replica.leadership import Leadership
 from redraft.resp.encoder import encode_each
 
 PendingReads = tuple[Session, list[list[bytes]], Command | None]
 """A session, its reads, and their common command if known."""
-BatchKey = tuple[Command, int, int]
-"""Batch key: command, database and protocol."""
 _ARRIVAL = attrgetter("arrival")
 
 
@@ -37,13 +37,14 @@ class ReadBatcher:
         self,
         node: NodeState[ShardState],
         state: ShardState,
+        access: ShardAccess,
         registry: SessionRegistry,
         leadership: Leadership,
         scheduler: Scheduler,
     ) -> None:
         self._node = node
         self._state = state
-        self._shard = state.shard
+        self._access = access
         self._registry = registry
         self._leadership = leadership
         self._scheduler = scheduler
@@ -94,9 +95,9 @@ class ReadBatcher:
 
     def _execute_batch(self, batch_key: BatchKey, batch: list[PendingReads], permit: ReadPermit) -> list[PendingReads]:
         """Execute the reads that share a batch key. Returns those that cannot be batched. Raises
-        OutdatedPermissionError."""
+        StalePermitError."""
         command, database, protocol = batch_key
-        shard, answer = self._shard, self._registry.answer
+        answer = self._registry.answer
         left = [each for each in batch if not each[0].fast_path or each[0].segments]
         if left:
             batch = [each for each in batch if each[0].fast_path and not each[0].segments]
@@ -106,22 +107,15 @@ class ReadBatcher:
         if permit.as_of < (arrival := max(map(_ARRIVAL, sessions))):
             raise StalePermitError(permit, arrival)
         argvs = list(chain.from_iterable(runs))
-        if shard.read_clock.has_newly_expired(command, argvs, database):
-            return left + batch
         recipients = list(zip(sessions, map(len, runs), strict=True))
-        replies = encode_each(shard.read_for(recipients, command, argvs, database), protocol)
-        if len(replies) == len(recipients):
-            for session, reply in zip(sessions, replies, strict=True):
-                answer(session, reply)
-            return left
-        position = 0
-        for session, own in recipients:
-            answer(session, b"".join(replies[position : position + own]))
-            position += own
+        values = self._access.read(recipients, command, argvs, database)
+        if values is None:
+            return left + batch
+        replies = replies_by_client(encode_each(values, protocol), runs)
+        for session, reply in zip(sessions, replies, strict=True):
+            answer(session, reply)
         return left
 
     def check(self) -> None:
         """Assert the invariant."""
-        sessions = [session for batch in self.queued.values() for session, _, _ in batch]
-        assert len(sessions) == len(set(sessions))
-        assert all(session.blocked is HELD or session.closed for session in sessions)
+        check_batched([session for batch in self.queued.values() for session, _, _ in batch])

@@ -22,7 +22,7 @@ row applies:
 Near the memory limit, `LATER` takes precedence: the session's pending writes determine whether its next command is
 rejected.
 
-The dispatcher's fast path skips this table for commands that are certain to be `HERE`.
+Data commands that `Admission.admit_run` has admitted skip this table if their destination is certain.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ from redraft.node.peers.bootstrap import Bootstrap
 from redraft.node.replica.memory_quota import MemoryQuota
 from redraft.node.scripts.runner import Scripts
 from redraft.node.transport.outbox import Outbox
-from redraft.slots import key_slot, slots_of
+from redraft.slots import key_slot
 
 
 class Destination(enum.Enum):
@@ -80,9 +80,6 @@ class Resolved(NamedTuple):
 
 IGNORED = Resolved(Destination.IGNORED)
 LATER = Resolved(Destination.LATER)
-
-HTTP = (b"post", b"host:")
-"""Command names that indicate an HTTP request."""
 
 
 class Resolver:
@@ -143,68 +140,6 @@ class Resolver:
         if may_serve or node.loading:
             return Resolved(Destination.HERE, command)
         return self._resolve_without_permit(session, command, argv)
-
-    def validation_error(self, session: Session, command: Command | None, argv: list[bytes]) -> str | None:
-        """Return the error for an unknown command or wrong arity, counting the latter as rejected. `command` is the
-        result of an exact-name lookup.
-
-        Returns None for valid commands, for errors with side effects (EXEC, HTTP), and if a full lookup is needed
-        (existing subcommands, renamed or mixed-case names).
-        """
-        table = self._node.table
-        if command is None:
-            return errors.unknown_command_text(argv) if self.is_unknown(argv[0]) else None
-        if command.subcommands:
-            return table.maybe_no_subcommand(command, argv) if len(argv) > 1 else None
-        if command.accepts(len(argv)) or EXECUTES_QUEUE in command.traits:
-            return None
-        session.last_command = command
-        return table.reject(command)
-
-    def refusals(self, session: Session, commands: list[list[bytes]], start: int, most: int) -> list[str]:
-        """Return the errors of up to `most` consecutive commands from `start` that `resolve` would reject. They follow
-        a rejection and change no state, so admission is checked once per distinct command."""
-        if session.close_after_reply or session.closed or session.is_over_limit:
-            return []
-        by_name = self._node.table.by_name
-        texts: list[str] = []
-        not_admitted: dict[Command, str] = {}
-        unknown: list[bytes] = []  # the previous command if unknown; floods tend to repeat it
-        for position in range(start, min(start + most, len(commands))):
-            argv = commands[position]
-            if argv == unknown:
-                texts.append(texts[-1])
-                continue
-            command = by_name.get(argv[0])
-            unknown = argv if command is None else []
-            if (text := self.validation_error(session, command, argv)) is None:
-                if command is None or command.subcommands or EXECUTES_QUEUE in command.traits:
-                    break
-                if command not in not_admitted:
-                    try:
-                        self._admission.admit(session, command, argv)
-                        break
-                    except CommandError as error:
-                        not_admitted[command] = error.text
-                session.last_command, text = command, not_admitted[command]
-            texts.append(text)
-        return texts
-
-    def redirections(self, session: Session, command: Command, argvs: list[list[bytes]]) -> list[str]:
-        """Return the redirects for the consecutive calls of `command` that follow one answered with MOVED."""
-        if command.find_keys is not None or self._accepts_stale(session):
-            return []
-        by_name, keys = self._node.table.by_name, []
-        for argv in argvs:
-            if by_name.get(argv[0]) is not command or not command.accepts(len(argv)):
-                break
-            keys.append(argv[command.first_key])
-        return self._redirect.error_texts(slots_of(keys))
-
-    def is_unknown(self, name: bytes) -> bool:
-        """Whether a name is unknown to both clients and proxy sessions, and needs only an error reply."""
-        name = name.lower()
-        return name not in HTTP and name not in self._node.table.names
 
     def _resolve_without_permit(self, session: Session, command: Command, argv: list[bytes]) -> Resolved:
         """Continue `resolve` without a read permit: this node is not the leader, or cannot confirm that it is."""

@@ -26,6 +26,7 @@ from redraft.node.dispatch.dispatcher import Dispatcher
 from redraft.node.dispatch.forward_request import ForwardedRequest
 from redraft.node.dispatch.resolver import Destination, Resolver
 from redraft.node.dispatch.transaction_plan import Queued, TransactionPlan
+from redraft.node.replica.access import ShardAccess
 from redraft.node.replica.watches import Watches
 from redraft.node.replica.write_quota import Verdict, WriteQuota
 from redraft.node.stats.recorder import StatsRecorder
@@ -41,6 +42,7 @@ class Transactions:
         self,
         node: NodeState[ShardState],
         state: ShardState,
+        access: ShardAccess,
         channels: Channels,
         registry: SessionRegistry,
         needs_leader: Event[[ForwardedRequest]],
@@ -54,6 +56,7 @@ class Transactions:
         self._node = node
         self._state = state
         self._shard = state.shard
+        self._access = access
         self._channels = channels
         self._registry = registry
         self._needs_leader = needs_leader
@@ -65,7 +68,7 @@ class Transactions:
         self._watches = watches
 
     def execute(self, session: Session, permit: ReadPermit | None) -> Any:
-        """Execute EXEC. Returns the reply, or NO_REPLY if it is delivered later. Raises OutdatedPermissionError."""
+        """Execute EXEC. Returns the reply, or NO_REPLY if it is delivered later. Raises StalePermitError."""
         if permit is not None and permit.as_of < session.arrival:
             raise StalePermitError(permit, session.arrival)
         queued = session.multi
@@ -156,20 +159,10 @@ class Transactions:
         if (watched and shard.batch.speculative) or any(
             step.command is not None and step.command.kind is Kind.DATA_WRITE for step in steps
         ):
-            batch = shard.batch
-            shard.add_transaction(session.reply_segment(batch), transaction, [b"EXEC"], session.database)
-            for step in steps:
-                if self._watches.watchers and step.command is not None and step.command.kind is Kind.DATA_WRITE:
-                    self._watches.on_batched(step.command, step.argv, step.database, batch)
+            self._access.write(session, transaction, [[b"EXEC"]])
             return NO_REPLY
-        due = any(
-            s.command is not None and shard.read_clock.has_newly_expired(s.command, [s.argv], s.database) for s in steps
-        )
-        if due or session.segments:
-            batch = self._dispatcher.batch_for_reads(session.database, due=due)
-            shard.add_unlogged(session.reply_segment(batch), transaction, [b"EXEC"], session.database)
-            return NO_REPLY
-        return shard.executor.transaction(session, transaction)
+        replies = self._access.read([(session, 1)], transaction, [[b"EXEC"]], session.database, session)
+        return NO_REPLY if replies is None else replies[0]
 
 
 def _same(reply: Any) -> Any:

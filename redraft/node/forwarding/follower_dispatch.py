@@ -9,12 +9,13 @@ it survives a leader change.
 from __future__ import annotations
 
 from redraft.commands.command import Command, Kind
-from redraft.commands.traits import UNWATCHES, WATCHES
+from redraft.commands.traits import STATELESS, UNWATCHES, WATCHES
+from redraft.node.admission.checks import Admission
 from redraft.node.admission.redirect import Redirect
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.scheduler import CHECK_INTERVAL_NS, Scheduler, walk_ns
 from redraft.node.clients.session import ReplyMode, Session
-from redraft.node.dispatch.dispatcher import Dispatcher, skip
+from redraft.node.dispatch.dispatcher import REPLIES_PER_CHECK, Dispatcher, skip
 from redraft.node.dispatch.forward_request import ForwardedRequest
 from redraft.node.dispatch.resolver import Destination, Resolver
 from redraft.node.forwarding.forwarder import Forwarder, may_wait
@@ -42,6 +43,7 @@ class FollowerDispatch:
         self,
         node: NodeState[ShardState],
         state: ShardState,
+        admission: Admission,
         write_batcher: WriteBatcher,
         forwarder: Forwarder,
         peers: Outbox,
@@ -55,21 +57,23 @@ class FollowerDispatch:
     ) -> None:
         self._node = node
         self._shard = state.shard
+        self._admission = admission
         self._write_batcher = write_batcher
-        self._forwarding = forwarder
+        self._forwarder = forwarder
         self._peers = peers
         self._reads = reads
         self._redirect = redirect
         self._resolver = resolver
         self._dispatcher = dispatcher
-        self._seen_scripts = script_cache
+        self._script_cache = script_cache
         self._scheduler = scheduler
         self._watches = watches
 
     def route(self, session: Session, commands: list[list[bytes]], packed: bytes | None) -> None:
         """Dispatch a session's commands in order; those that must wait go to its backlog. See `Dispatcher.route` for
         `packed`."""
-        if session.fast_path and self._node.fast_path and self._route_run(session, commands, packed):
+        run = self._admission.admit_run(session, commands)
+        if run is not None and not run.is_unbatched and self._route_run(session, run, commands, packed):
             return
         scheduler = self._scheduler
         where, gathered = Destination.HERE, ForwardedRequest(session, [])
@@ -78,6 +82,8 @@ class FollowerDispatch:
                 self._send(where, gathered)
                 session.backlog.extend(commands[position:])
                 scheduler.preempt(session)
+                return
+            if position and not position % REPLIES_PER_CHECK and self._dispatcher.enforce_output_limit(session):
                 return
             found = self._resolver.resolve(session, argv, may_serve=False)
             command = found.command
@@ -94,8 +100,8 @@ class FollowerDispatch:
                 if not self._dispatcher.dispatch_resolved(session, found, argv, None):
                     session.backlog.extend(commands[position:])
                     return
-                if position + 1 < len(commands) and not session.is_blocked():
-                    skip(rest, self._dispatcher.answer_run(session, found, commands, position + 1))
+                if command is not None and STATELESS in command.traits and position + 1 < len(commands):
+                    skip(rest, self._dispatcher.answer_repeats(session, command, commands, position + 1))
             else:
                 if not gathered.commands or found.where is Destination.LEADER:
                     where = found.where
@@ -111,16 +117,12 @@ class FollowerDispatch:
                 return
         self._send(where, gathered)
 
-    def _route_run(self, session: Session, commands: list[list[bytes]], packed: bytes | None) -> bool:
-        """Route a chunk that calls only one command, once or in a pipeline. Returns whether it did."""
-        node = self._node
-        command = node.table.lookup_run(commands) if commands else None
-        if command is None or command.is_unbatched:
-            return False
+    def _route_run(self, session: Session, command: Command, commands: list[list[bytes]], packed: bytes | None) -> bool:
+        """Route an admitted run as a unit. Returns whether it did."""
         if self._shard.raft.leader is not None or self._redirect.applies_to(session):
             return False
         if command.kind is Kind.DATA_READ:
-            if session.reads_stale or session.segments or node.settings.read_consistency == "stale":
+            if session.reads_stale or session.segments or self._node.settings.read_consistency == "stale":
                 return False
             if not self._shard.is_held:
                 self._forward_run(session, command, commands, packed)
@@ -141,11 +143,11 @@ class FollowerDispatch:
         request = ForwardedRequest(session, commands)
         request.writes, request.packed = command.kind is Kind.DATA_WRITE, packed
         request.command, request.calls = command, len(commands)
-        self._forwarding.forward(request)
+        self._forwarder.forward(request)
 
     def _join(self, gathered: ForwardedRequest, command: Command, argv: list[bytes]) -> None:
         if command.group == "scripting":
-            argv = self._seen_scripts.for_forwarding(self._shard, command, argv)
+            argv = self._script_cache.for_forwarding(self._shard, command, argv)
         gathered.commands.append(argv)
         gathered.writes = gathered.writes or command.kind is Kind.DATA_WRITE
         if UNWATCHES in command.traits:
@@ -164,4 +166,4 @@ class FollowerDispatch:
         else:
             for argv in gathered.commands:
                 self._dispatcher.feed_monitors(gathered.session, self._node.table.lookup_forwarded(argv), argv)
-            self._forwarding.forward(gathered)
+            self._forwarder.forward(gathered)

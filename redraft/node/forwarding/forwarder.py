@@ -42,7 +42,7 @@ from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.pause import Pause
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
-from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.node.clients.session import NO_REPLY, Blocked, Session, SessionKind
 from redraft.node.dispatch.dispatcher import Dispatcher
 from redraft.node.dispatch.forward_request import NO_TARGET, ForwardedRequest
 from redraft.node.dispatch.resolver import Resolver
@@ -276,7 +276,7 @@ class Forwarder:
         """Whether a request may be forwarded. A proxy session's may not, since the client's node retries it, unless
         slots moved partway through its commands."""
         session = request.session
-        return not session.is_internal or session.parent is not None or session.shard_index != self._state.shard_index
+        return session.kind is not SessionKind.PROXY or session.shard_index != self._state.shard_index
 
     def reroute(self) -> None:
         """Reroute all unsent requests after a slot map change."""

@@ -28,9 +28,10 @@ from redraft.node.base.events import Event
 from redraft.node.base.read_permit import ALWAYS, PermitKind, ReadPermit
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.batching import return_to_backlog
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
-from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.node.clients.session import Blocked, Session
 from redraft.node.dispatch.dispatcher import Dispatcher
 from redraft.node.dispatch.forward_request import NO_TARGET, ForwardedRequest
 from redraft.node.dispatch.read_batcher import PendingReads, ReadBatcher
@@ -239,9 +240,7 @@ class ReadIndexReads:
         self._rounds.clear()
         self.queued, self._pending_request = [], 0
         for session, commands, _ in waiting:
-            if not session.closed:
-                session.backlog.extendleft(reversed(commands))
-                self._registry.unblock(session, NO_REPLY)
+            return_to_backlog(self._registry, session, commands)
 
     def _forward_all(self, reads: list[PendingReads], refused_by: tuple[NodeId, Term, int] = NO_TARGET) -> None:
         for session, commands, _ in reads:

@@ -204,7 +204,7 @@ class RequestHandler:
     def on_link_lost(self, sender: NodeId) -> None:
         """Close all proxy sessions of a disconnected peer."""
         self._unsent.pop(sender, None)
-        for node, number in [shard_index for shard_index in self._proxies.sessions if shard_index[0] == sender]:
+        for node, number in [key for key in self._proxies.sessions if key[0] == sender]:
             self._proxies.close(node, number)
 
     def on_leadership_lost(self) -> None:

@@ -23,12 +23,13 @@ from redraft.commands.command import Command
 from redraft.ids import NodeId, Term
 from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.registry import HELD, SessionRegistry
-from redraft.node.clients.session import Session
+from redraft.node.clients.batching import BatchKey, check_batched, replies_by_client
+from redraft.node.clients.internal_sessions import new_internal_session
+from redraft.node.clients.registry import SessionRegistry
+from redraft.node.clients.session import Origin, Session, SessionKind
 from redraft.node.dispatch.forward_request import NO_TARGET, ClientWrites, ForwardedRequest
 from redraft.resp.elements import split_replies
 from redraft.resp.encoder import ENCODED_OK
-from redraft.resp.parser import Limits, RequestParser
 
 MAX_SHARE_BYTES = 4 << 10
 """Maximum size of one client's part; larger runs are forwarded separately."""
@@ -52,7 +53,7 @@ class WriteBatcher:
         self._shard = state.shard
         self._registry = registry
         self._needs_leader = needs_leader
-        self.queued: dict[tuple[Command, int, int], list[ClientWrites]] = {}
+        self.queued: dict[BatchKey, list[ClientWrites]] = {}
         """Unsent writes, by command, database and protocol."""
         self._free: list[Session] = []
         """Idle internal sessions, kept for reuse."""
@@ -99,7 +100,9 @@ class WriteBatcher:
         return request
 
     def _new_batch_session(self) -> Session:
-        batch_session = Session(self._registry.new_id(), "", "", RequestParser(Limits()), self._node.steady_ms)
+        batch_session = new_internal_session(
+            self._registry, SessionKind.WRITE_BATCH, Origin(self._node.id), self._node.steady_ms
+        )
         SessionRegistry.hold(batch_session)
         return batch_session
 
@@ -121,28 +124,20 @@ class WriteBatcher:
         write_index = batch_session.written.get(group, 0)
         count = request.calls
         all_ok = data == ENCODED_OK * count
-        replies = [] if all_ok else split_replies(data, count)
+        replies = [ENCODED_OK] * count if all_ok else split_replies(data, count)
         may_fail = not all_ok and b"-" in data
         self._recycle(batch_session)
-        position = 0
-        for session, commands, _ in request.client_writes:
-            own = len(commands)
-            if all_ok:
-                data = ENCODED_OK * own
-            else:
-                data = replies[position] if own == 1 else b"".join(replies[position : position + own])
-                position += own
+        sessions, runs, _ = zip(*request.client_writes, strict=True)
+        for session, reply in zip(sessions, replies_by_client(replies, runs), strict=True):
             if session.closed:
                 continue
             if write_index > session.written.get(group, 0):
                 session.written[group] = write_index
-            (registry.finish if may_fail else registry.answer)(session, data)
+            (registry.finish if may_fail else registry.answer)(session, reply)
 
     def check(self) -> None:
         """Assert the invariants."""
-        sessions = [session for client_writes in self.queued.values() for session, _, _ in client_writes]
-        assert len(sessions) == len(set(sessions))
-        assert all(session.blocked is HELD or session.closed for session in sessions)
+        check_batched([session for client_writes in self.queued.values() for session, _, _ in client_writes])
         assert len(self._free) == len(set(self._free))
 
     def _recycle(self, batch_session: Session) -> None:

@@ -15,13 +15,13 @@ from typing import NamedTuple
 from redraft.ids import GroupId, Term
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import NodeState
+from redraft.node.clients.internal_sessions import new_internal_session
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Session
+from redraft.node.clients.session import Origin, SessionKind
 from redraft.node.dispatch.forward_request import ForwardedRequest
-from redraft.node.replica.proxy_sessions import NO_LIMITS
 from redraft.node.shards.context import ShardContext
 from redraft.resp.encoder import ENCODED_OK, encode
-from redraft.resp.parser import RequestParser, pack_large
+from redraft.resp.parser import pack_large
 
 log = logging.getLogger("redraft.cluster")
 
@@ -41,8 +41,8 @@ class InternalCommand(NamedTuple):
     term: Term = Term(0)
     """If nonzero, the command must not be forwarded, and this node must lead the shard in this term."""
     on_reply: Callable[[bytes], None] | None = None
-    """Reply callback of a pipelined command; may raise FailedError. If set, the generator continues without the
-    reply."""
+    """Reply callback of a pipelined command; may raise OperationFailedError. If set, the generator continues
+    without the reply."""
 
 
 Steps = Generator[InternalCommand | None, bytes, None]
@@ -54,26 +54,26 @@ class InternalClient:
 
     def __init__(self, node: NodeState[ShardContext], registry: SessionRegistry, shard_ctx: ShardContext) -> None:
         self._registry = registry
-        self._side = shard_ctx
-        self._session = Session(registry.new_id(), "", "", RequestParser(NO_LIMITS), node.steady_ms)
-        self._session.is_internal, self._session.parent = True, self._session
+        self._shard_ctx = shard_ctx
+        self._session = new_internal_session(registry, SessionKind.NODE, Origin(node.id), node.steady_ms)
+        self._session.parent = self._session
         registry.sub_sessions[self._session.id] = self._session
 
     def submit_locally(self, argv: list[bytes], term: Term) -> None:
-        """Submit a command locally. Raises FailedError unless this node leads the shard in `term`."""
-        if not leads(self._side, term):
+        """Submit a command locally. Raises OperationFailedError unless this node leads the shard in `term`."""
+        if not leads(self._shard_ctx, term):
             raise OperationFailedError
-        self._side.forwarder.add_internal(self._session, [argv])
-        self._side.activate()
+        self._shard_ctx.forwarder.add_internal(self._session, [argv])
+        self._shard_ctx.activate()
 
     def submit(self, argv: list[bytes]) -> None:
         """Submit a command to the shard's leader, forwarding it if necessary."""
         request = ForwardedRequest(self._session, [argv])
         request.is_internal = request.writes = True
         request.packed = pack_large(argv)
-        self._side.forwarder.forward(request)
-        self._side.activate()
-        self._side.forwarder.step()  # send now: the node might otherwise sleep until the next Raft tick
+        self._shard_ctx.forwarder.forward(request)
+        self._shard_ctx.activate()
+        self._shard_ctx.forwarder.step()  # send now: the node might otherwise sleep until the next Raft tick
 
     def maybe_answer(self) -> bytes | None:
         """Return the reply to the last command, or None if it is pending."""
@@ -132,7 +132,7 @@ class Operation:
             self.close()
 
     def _maybe_answer(self) -> bytes | None:
-        """Return the next value to send to the generator, or None if it must wait. Raises FailedError."""
+        """Return the next value to send to the generator, or None if it must wait. Raises OperationFailedError."""
         unanswered = self._unanswered
         while unanswered and (answer := unanswered[0][1].maybe_answer()) is not None:
             step_command, client = unanswered.popleft()

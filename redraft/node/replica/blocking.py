@@ -40,9 +40,9 @@ from redraft.levels import WAITER_ORDER
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.base.timers import Timer
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.node.clients.session import NO_REPLY, Blocked, Session, SessionKind
+from redraft.node.replica.access import LoggedWait, ShardAccess, WaitReceiver
 from redraft.node.replica.proxy_sessions import ProxySessions
-from redraft.node.replica.watches import Watches
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.resp.reply import NIL_ARRAY
 from redraft.slots import key_slot
@@ -50,13 +50,6 @@ from redraft.slots import key_slot
 TOKEN_BITS = 62
 FOLLOW_MS = 5000
 """How long a session waits for the log to reveal its command's outcome after the leader is lost."""
-
-
-class WaitReceiver(NamedTuple):
-    """Receives the reply of a blocking command in a batch."""
-
-    session: Session
-    token: int
 
 
 class BlockedCall(NamedTuple):
@@ -80,18 +73,18 @@ class Blocking:
         self,
         node: NodeState[ShardState],
         state: ShardState,
+        access: ShardAccess,
         registry: SessionRegistry,
         recorder: StatsRecorder,
         proxies: ProxySessions,
-        watches: Watches,
     ) -> None:
         self._node = node
         self._state = state
         self._shard = state.shard
+        self._access = access
         self._registry = registry
         self._recorder = recorder
         self._proxies = proxies
-        self._watches = watches
         self._sessions: dict[int, Session] = {}
         self._calls: dict[int, BlockedCall] = {}
         """The command of each wait, as the client sent it: SLOWLOG shows it when the wait is over."""
@@ -132,11 +125,9 @@ class Blocking:
             named = [b"REDRAFT", b"WAITER", b"%d" % token]
             if began_ms and self._keeps_positions:
                 named.append(b"%d" % began_ms)
-            batch = self._shard.add_blocking(receiver, (self._waiter_command, named), command, argv, session.database)
-            if self._watches.watchers:
-                self._watches.on_batched(command, argv, session.database, batch)
-        else:
-            self.on_reply(receiver, self._shard.read_blocking(token, receiver, command, argv, session.database))
+            self._access.write(session, command, [argv], wait=LoggedWait(receiver, (self._waiter_command, named)))
+        elif replies := self._access.read([(receiver, 1)], command, [argv], session.database, wait_token=token):
+            self.on_reply(receiver, replies[0])
 
     def on_reply(self, receiver: WaitReceiver, reply: Any) -> None:
         """Handle the result of a blocking command: its reply, or the Waiter if it blocked."""
@@ -363,12 +354,7 @@ class Blocking:
         for token, session in self._sessions.items():
             assert session.blocked is not None
             command = self._calls[token].command if token in self._calls else None
-            if (
-                session.is_internal
-                and session.parent is None
-                and command is not None
-                and command.kind is Kind.DATA_WRITE
-            ):
+            if session.kind is SessionKind.PROXY and command is not None and command.kind is Kind.DATA_WRITE:
                 assert session.shard_index == self._state.shard_index, "a forwarded pop is blocked in the wrong shard"
 
 

@@ -6,8 +6,9 @@ from redraft.error_codes import TOO_LARGE_TO_FORWARD
 from redraft.errors import CommandError
 from redraft.ids import GroupId, NodeId
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.internal_sessions import new_internal_session
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Session
+from redraft.node.clients.session import DEFAULT_USER, Origin, Session, SessionKind
 from redraft.node.peers.inbound import MAX_FRAME_BYTES
 from redraft.node.transport.outbox import Answer, Outbox, Request, refusal
 from redraft.resp.encoder import encode
@@ -45,11 +46,9 @@ class ProxySessions:
     def open(self, sender: NodeId, number: int) -> Session:
         proxy = self.sessions.get((sender, number))
         if proxy is None:
-            # Negative ids cannot clash with clients. They are unique per node, since a proxy may change shards.
-            own_id = -self._registry.new_id()
-            proxy = Session(own_id, f"node-{sender}:{number}", "", RequestParser(NO_LIMITS), self._node.steady_ms)
-            proxy.is_internal, proxy.shard_index = True, self._state.shard_index
-            proxy.asker = sender, number
+            origin = Origin(sender, number, DEFAULT_USER)  # requests name no user, since there is only one
+            proxy = new_internal_session(self._registry, SessionKind.PROXY, origin, self._node.steady_ms, NO_LIMITS)
+            proxy.shard_index = self._state.shard_index
             self.sessions[sender, number] = proxy
             self._registry.proxies[proxy] = self._send_answer
         return proxy
@@ -106,6 +105,6 @@ class ProxySessions:
         """Assert the invariants."""
         for proxy in self.sessions.values():
             proxy.check()
-            assert proxy.is_internal
+            assert proxy.kind is SessionKind.PROXY
             assert proxy in self.unanswered or not proxy.out
         assert all(proxy in self.sessions.values() for proxy in self.unanswered)

@@ -32,11 +32,14 @@ from redraft.commands.command import Command, Kind
 from redraft.error_codes import TOO_LARGE_TO_FORWARD
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState
+from redraft.node.clients.batching import BatchKey, check_batched, return_to_backlog
+from redraft.node.clients.internal_sessions import new_internal_session
 from redraft.node.clients.memory_limits import MemoryLimits
 from redraft.node.clients.registry import HELD, SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
-from redraft.node.clients.session import NO_REPLY, Session
-from redraft.node.routing.scatter_gather import is_done, join_replies, new_sub_session
+from redraft.node.clients.session import Origin, Session, SessionKind
+from redraft.node.replica.access import ShardAccess
+from redraft.node.routing.scatter_gather import is_done, join_replies
 from redraft.node.shards.context import ShardContext
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.resp import budget
@@ -44,7 +47,6 @@ from redraft.resp.elements import split_replies, split_string_replies
 from redraft.resp.encoder import encode, encode_each
 from redraft.shard.entry import pack_all
 from redraft.shard.executor import RUN_NS, too_large
-from redraft.shard.shard import Shard
 
 MAX_CALLS = 2000
 """A batch accepts no more clients at this many calls, about one time slice of work (`scheduler`)."""
@@ -129,9 +131,10 @@ class PipelineBatcher:
         self.has_writes = False
         """Whether an undispatched batch may contain writes."""
         self.in_flight: list[_PipelineBatch] = []
-        self._open: dict[tuple[Command, int, int], _PipelineBatch] = {}
+        self._open: dict[BatchKey, _PipelineBatch] = {}
         """Undispatched batches that more clients may join, by command, database and protocol."""
         self._free: defaultdict[int, list[Session]] = defaultdict(list)
+        self._shared_origin = Origin(node.id)
         self._unshared_until_ms = 0
 
     def may_share(self, session: Session, command: Command | None, argv: list[bytes]) -> bool:
@@ -152,7 +155,7 @@ class PipelineBatcher:
         shard_indexes: list[int],
         size: int = 0,
     ) -> None:
-        """Queue a fast-path client's calls for the shards in `shard_indexes`, and block it until they are answered.
+        """Queue a client's admitted calls for the shards in `shard_indexes`, and block it until they are answered.
         `command` is their common command or None; `size` is their size in bytes, if known."""
         SessionRegistry.hold(session)
         if command is not None and self.may_share(session, command, commands[0]):
@@ -192,9 +195,7 @@ class PipelineBatcher:
     def _requeue(self, batch: _PipelineBatch) -> None:
         """Return a batch's calls to their clients' backlogs for rerouting. None of them may have had an effect."""
         for session, start, end in batch.clients:
-            if not session.closed:
-                session.backlog.extendleft(reversed(batch.commands[start:end]))
-                self._registry.unblock(session, NO_REPLY)
+            return_to_backlog(self._registry, session, batch.commands[start:end])
         batch.clients = []
 
     def _dispatch(self, batch: _PipelineBatch) -> None:
@@ -216,7 +217,7 @@ class PipelineBatcher:
             if not shard_ctx.is_visited:
                 shard_ctx.refresh_clock()
             permit = shard_ctx.leadership.sole_voter_permit or shard_ctx.leadership.permit()
-            if permit is None or len(commands) > max_read or not _read(batch, shard_ctx.shard, commands, positions):
+            if permit is None or len(commands) > max_read or not _read(batch, shard_ctx.access, commands, positions):
                 sub_session = self._sub_session(batch, shard_index)
                 sub_session.arrival = arrival
                 if batch.is_shared:
@@ -231,7 +232,12 @@ class PipelineBatcher:
     def _sub_session(self, batch: _PipelineBatch, shard_index: int) -> Session:
         first = batch.clients[0][0]
         free = self._free[shard_index]
-        sub_session = free.pop() if free else new_sub_session(self._registry, self._node.steady_ms)
+        origin = self._shared_origin if batch.is_shared else first.origin_at(self._node.id)
+        if free:
+            sub_session = free.pop()
+            sub_session.origin = origin
+        else:
+            sub_session = new_internal_session(self._registry, SessionKind.SUB_REQUEST, origin, self._node.steady_ms)
         sub_session.inherit_from(first, shard_index, batch.map_version)
         if batch.is_shared:
             sub_session.written = {}
@@ -348,9 +354,7 @@ class PipelineBatcher:
     def check(self) -> None:
         """Assert the invariants."""
         batches = [*self.queued, *self.in_flight]
-        sessions = [session for batch in batches for session, _, _ in batch.clients]
-        assert len(sessions) == len(set(sessions))
-        assert all(session.blocked is HELD or session.closed for session in sessions)
+        check_batched([session for batch in batches for session, _, _ in batch.clients])
         busy = [sub_request.sub_session for batch in batches for sub_request in batch.sub_requests]
         free = [sub_session for parts in self._free.values() for sub_session in parts]
         assert len({*busy, *free}) == len(busy) + len(free)
@@ -361,13 +365,13 @@ class PipelineBatcher:
         )
 
 
-def _read(batch: _PipelineBatch, shard: Shard, commands: list[list[bytes]], positions: list[int]) -> bool:
+def _read(batch: _PipelineBatch, access: ShardAccess, commands: list[list[bytes]], positions: list[int]) -> bool:
     """Execute reads directly, as `read_batcher` does, unless a key has expired. Returns whether it did."""
     command, first = batch.command, batch.clients[0][0]
-    if command is None or shard.read_clock.has_newly_expired(command, commands, first.database):
-        return False
     recipients = list(zip(map(batch.senders.__getitem__, positions), repeat(1)))
-    batch.put(positions, encode_each(shard.read_for(recipients, command, commands, first.database), first.protocol))
+    if command is None or (replies := access.read(recipients, command, commands, first.database)) is None:
+        return False
+    batch.put(positions, encode_each(replies, first.protocol))
     return True
 
 

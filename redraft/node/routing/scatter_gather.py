@@ -39,16 +39,15 @@ from redraft.error_codes import UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState
+from redraft.node.clients.internal_sessions import new_internal_session
 from redraft.node.clients.memory_limits import MemoryLimits
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.node.clients.session import NO_REPLY, Blocked, Session, SessionKind
 from redraft.node.clients.unknown_outcome import ends_with_lost_leader, may_contain_lost_leader
-from redraft.node.replica.proxy_sessions import NO_LIMITS
 from redraft.node.shards.context import ShardContext
 from redraft.resp import elements
 from redraft.resp.budget import TOO_LARGE
 from redraft.resp.encoder import encode
-from redraft.resp.parser import RequestParser
 from redraft.shard.entry import pack_all
 
 ReplyMerger = Callable[[list[bytes]], bytes]
@@ -149,7 +148,8 @@ class ScatterGather:
 
     def _sub_session(self, session: Session, shard_index: int) -> Session:
         registry = self._registry
-        sub_session = new_sub_session(registry, self._node.steady_ms)
+        origin = session.origin_at(self._node.id)
+        sub_session = new_internal_session(registry, SessionKind.SUB_REQUEST, origin, self._node.steady_ms)
         sub_session.inherit_from(session, shard_index, self._slot_map.version)
         registry.sub_sessions[sub_session.id] = sub_session
         return sub_session
@@ -209,11 +209,6 @@ class ScatterGather:
         assert {
             sub_session.id for scattered in self.in_flight for sub_session in scattered.parts
         } <= self._registry.sub_sessions.keys()
-
-
-def new_sub_session(registry: SessionRegistry, steady_ms: int) -> Session:
-    """Create a sub-session, which acts on behalf of a client (`Session.inherit_from`)."""
-    return Session(registry.new_id(), "", "", RequestParser(NO_LIMITS), steady_ms)
 
 
 def is_done(sub_session: Session) -> bool:

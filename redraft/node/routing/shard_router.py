@@ -34,6 +34,7 @@ from redraft.commands.traits import (
 from redraft.error_codes import IS_MOVING, NO_LEADER
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE
+from redraft.node.admission.checks import Admission
 from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.slot_map import FROZEN, SlotMap
 from redraft.node.base.state import NodeState
@@ -84,6 +85,7 @@ class ShardRouter:
     def __init__(
         self,
         node: NodeState[ShardContext],
+        admission: Admission,
         registry: SessionRegistry,
         pipeline_batcher: PipelineBatcher,
         script_cache: ReceivedScripts,
@@ -92,9 +94,10 @@ class ShardRouter:
         scheduler: Scheduler,
     ) -> None:
         self._node = node
+        self._admission = admission
         self._registry = registry
         self._pipeline_batcher = pipeline_batcher
-        self._seen_scripts = script_cache
+        self._script_cache = script_cache
         self._slot_map = slot_map
         self._scatter_gather = scatter_gather
         self._scheduler = scheduler
@@ -125,7 +128,7 @@ class ShardRouter:
                 if self._node.shards[shard_index].holds_lease or not self._batch_reads(session, commands, shard_index):
                     self._dispatch(shard_index, session, commands, packed, permit)
                 return
-        run, known = self._known_shard_indexes(commands[:MAX_AT_ONCE]) if len(commands) > 1 else (None, [])
+        run, known = self._known_shard_indexes(session, commands[:MAX_AT_ONCE]) if len(commands) > 1 else (None, [])
         if known and known.count(shard_index := known[0]) == len(commands):
             if self._node.shards[shard_index].holds_lease or not self._batch_reads(session, commands, shard_index):
                 self._dispatch(shard_index, session, commands, packed, permit)
@@ -150,7 +153,7 @@ class ShardRouter:
                     if session.is_blocked():
                         break
                 if command is not None and command.group == "scripting":
-                    self._seen_scripts.record_source(command, argv)
+                    self._script_cache.record_source(command, argv)
                 found = 0 if command is None else self._shard_index(session, command, argv)
             if position == begin:
                 shard_index = found
@@ -188,11 +191,11 @@ class ShardRouter:
         proxy.reply(shard_ctx.dispatcher.refuse(proxy, argv, CommandError(IS_MOVING)))
         return False
 
-    def _known_shard_indexes(self, commands: list[list[bytes]]) -> tuple[Command | None, list[int]]:
-        """Return the calls' common command, if any, and their shard indexes up to the first call that is not single-key
-        or whose slot is frozen."""
+    def _known_shard_indexes(self, session: Session, commands: list[list[bytes]]) -> tuple[Command | None, list[int]]:
+        """Return the calls' command if they are admitted as a run, and their shard indexes up to the first call that
+        is not single-key or whose slot is frozen."""
         at = self._key_positions.get(commands[0][0])
-        run = None if at is None else self._node.table.lookup_run(commands)
+        run = None if at is None else self._admission.admit_run(session, commands)
         keys = self._first_keys(commands) if at is None or run is None else [argv[at] for argv in commands]
         shard_indexes = list(map(self._slot_map.shard_indexes.__getitem__, slots_of(keys)))
         return run, shard_indexes[: shard_indexes.index(FROZEN)] if FROZEN in shard_indexes else shard_indexes
@@ -202,27 +205,26 @@ class ShardRouter:
         keys: list[bytes] = []
         for argv in commands:
             at = self._key_positions.get(argv[0], len(argv))
-            if at < len(argv):
-                keys.append(argv[at])
-            elif keys and (argv[0] in self._key_positions or self._node.shards[0].resolver.is_unknown(argv[0])):
-                keys.append(keys[-1])  # any shard can reject an invalid command; use the previous one's
-            else:
+            if at >= len(argv):
                 break
+            keys.append(argv[at])
         return keys
 
     def _batch_pipeline(
         self, session: Session, run: Command | None, commands: list[list[bytes]], shard_indexes: list[int], size: int
     ) -> bool:
         """Pass the commands whose shards are known to the pipeline batcher, if they form a `run` or some shard is led
-        remotely. Returns whether it did; the remaining commands go to the backlog. See `PipelineBatcher.take` for
+        remotely. Returns whether it did; the remaining commands go to the backlog. See `PipelineBatcher.enqueue` for
         `size`."""
         node, wanted = self._node, {*shard_indexes}
-        if len(wanted) < 2 or session.is_internal or not (session.fast_path and node.fast_path):
+        if len(wanted) < 2 or session.is_internal:
             return False
         if run is not None and run.is_unbatched:
             run = None
         is_here = all(map(_HOLDS_LEASE, map(node.shards.__getitem__, wanted)))
         if run is None if is_here else self._is_cluster_aware(session):
+            return False
+        if run is None and not self._admission.admit_mixed(session, commands[: len(shard_indexes)]):
             return False
         count = len(shard_indexes) if run is None else min(len(shard_indexes), self._scheduler.max_calls(run))
         if session.segments:
@@ -243,7 +245,7 @@ class ShardRouter:
             or self._is_cluster_aware(session)
         ):
             return False
-        run = node.table.lookup_run(commands) if session.fast_path and node.fast_path else None
+        run = self._admission.admit_run(session, commands)
         if (
             run is None
             or run.kind is not Kind.DATA_READ

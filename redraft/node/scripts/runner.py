@@ -29,11 +29,12 @@ from redraft.keyspace.library import MAX_SCRIPT_BYTES, Library
 from redraft.node.admission.redirect import Redirect
 from redraft.node.admission.session_commands import CallContext, SessionCommands
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.internal_sessions import new_internal_session
 from redraft.node.clients.pubsub import Channels, kind_of
+from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import TIME_SLICE_NS, Scheduler
-from redraft.node.clients.session import Segment, Session
+from redraft.node.clients.session import Origin, Segment, SessionKind
 from redraft.node.replica.memory_quota import MemoryQuota
-from redraft.node.replica.proxy_sessions import NO_LIMITS
 from redraft.node.replica.shard_clock import ShardClock
 from redraft.node.replica.watches import Watches
 from redraft.node.scripts.busy_script import BusyScript
@@ -51,7 +52,6 @@ from redraft.node.scripts.functions import FunctionLibraries
 from redraft.node.scripts.script_cache import ReceivedScripts
 from redraft.node.scripts.slot_check import SingleSlotCall
 from redraft.node.stats.recorder import StatsRecorder
-from redraft.resp.parser import RequestParser
 from redraft.scripting.interpreter import Interpreter
 from redraft.scripting.library import Library as Functions
 from redraft.scripting.script import Script
@@ -87,6 +87,7 @@ class Scripts:
         self,
         node: NodeState[ShardState],
         state: ShardState,
+        registry: SessionRegistry,
         channels: Channels,
         clocks: ShardClock,
         recorder: StatsRecorder,
@@ -100,6 +101,7 @@ class Scripts:
     ) -> None:
         self._node = node
         self._shard = state.shard
+        self._registry = registry
         self._channels = channels
         self._clocks = clocks
         self._recorder = recorder
@@ -423,7 +425,7 @@ class Scripts:
 
     def answer(self, command: Command, argv: list[bytes]) -> Any:
         """Execute a command of the session or the node; it runs for a dummy client, as in Redis."""
-        client = Session(0, "", "", RequestParser(NO_LIMITS), 0)
+        client = new_internal_session(self._registry, SessionKind.SCRIPT, Origin(self._node.id), 0)
         return self._session_commands.execute(client, command, argv, None, in_transaction=True)
 
     def on_speculated(self, batch: Batch) -> None:

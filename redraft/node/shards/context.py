@@ -25,6 +25,7 @@ from redraft.node.dispatch.transaction import Transactions
 from redraft.node.forwarding.follower_dispatch import FollowerDispatch
 from redraft.node.forwarding.request_handler import RequestHandler
 from redraft.node.forwarding.write_batcher import WriteBatcher
+from redraft.node.replica.access import ShardAccess
 from redraft.node.replica.blocking import Blocking
 from redraft.node.replica.durability_waits import DurabilityWaits
 from redraft.node.replica.eviction import Evictor
@@ -72,7 +73,9 @@ class ShardContext(ShardState):
         self.leadership = Leadership(node, self, self.clocks, node.registry, node.peers, node.clock_offsets)
         self.watches = Watches(shard.keyspace, node.table)
         self.proxies = ProxySessions(node, self, node.registry, node.peers)
-        self.blocking = Blocking(node, self, node.registry, node.recorder, self.proxies, self.watches)
+        self.active_expiry = ActiveExpiry(node, self, node.pause)
+        self.access = ShardAccess(shard, self.active_expiry, self.watches)
+        self.blocking = Blocking(node, self, self.access, node.registry, node.recorder, self.proxies)
         self.durability_waits = DurabilityWaits(node.registry, node.clock, shard.raft)
         self.flusher = Flusher(
             node,
@@ -85,14 +88,13 @@ class ShardContext(ShardState):
             node.log_retention,
             node.integrity,
         )
-        self.active_expiry = ActiveExpiry(node, self, node.pause)
         self.memory_quota = MemoryQuota(node, self, node.duplicates, node.eviction_hold, node.memory_quotas)
         self.quota = WriteQuota(node.settings, node.limits, self.memory_quota, shard)
         self.evictor = Evictor(node, self, node.duplicates, node.pause, node.peers, self.memory_quota, self.watches)
         self.notifications = Notifications(node, self, node.channels)
 
         # Local execution.
-        self.admission = Admission(node, self.memory_quota)
+        self.admission = Admission(node, self.memory_quota, node.request_checks)
         self.redirect = Redirect(node, self, node.members, node.peers)
         self.session_commands = SessionCommands(
             node, node.recorder, node.incremental, node.statistics, new_context(self)
@@ -100,6 +102,7 @@ class ShardContext(ShardState):
         self.scripts = Scripts(
             node,
             self,
+            node.registry,
             node.channels,
             self.clocks,
             node.recorder,
@@ -124,10 +127,12 @@ class ShardContext(ShardState):
             self.scripts,
             node.slot_map,
         )
-        self.read_batcher = ReadBatcher(node, self, node.registry, self.leadership, node.scheduler)
+        self.read_batcher = ReadBatcher(node, self, self.access, node.registry, self.leadership, node.scheduler)
         self.dispatcher = Dispatcher(
             node,
             self,
+            self.access,
+            self.admission,
             self.blocking,
             node.busy,
             self.read_batcher,
@@ -136,7 +141,6 @@ class ShardContext(ShardState):
             node.level_wait,
             node.pause,
             self.quota,
-            self.active_expiry,
             self.resolver,
             self.memory_quota,
             self.scripts,
@@ -148,6 +152,7 @@ class ShardContext(ShardState):
         self.exec = Transactions(
             node,
             self,
+            self.access,
             node.channels,
             node.registry,
             self.needs_leader,
@@ -198,6 +203,7 @@ class ShardContext(ShardState):
         self.follower_dispatch = FollowerDispatch(
             node,
             self,
+            self.admission,
             self.write_batcher,
             self.forwarder,
             node.peers,
@@ -260,8 +266,8 @@ class ShardContext(ShardState):
         self.read_batcher.unbatched.subscribe(self.reads.execute_individually)
         leadership = self.leadership
         for part in (
-            self.ready_loop, self.blocking, self.forwarder, self.watches, self.reads, self.durability_waits, self.request_handler,
-            self.evictor,
+            self.ready_loop, self.blocking, self.forwarder, self.watches, self.reads, self.durability_waits,
+            self.request_handler, self.evictor,
         ):  # fmt: skip
             leadership.lost.subscribe(part.on_leadership_lost)
         leadership.peer_deposed.subscribe(self.forwarder.on_leader_lost, self.reads.on_lost)
@@ -325,8 +331,8 @@ class ShardContext(ShardState):
     def check_components(self) -> None:
         """Assert the invariants of this shard's components."""
         for part in (
-            self.shard, self.watches, self.blocking, self.write_batcher, self.read_batcher, self.forwarder, self.proxies, self.reads,
-            self.durability_waits, self.evictor,
+            self.shard, self.watches, self.blocking, self.write_batcher, self.read_batcher, self.forwarder,
+            self.proxies, self.reads, self.durability_waits, self.evictor,
         ):  # fmt: skip
             part.check()
 

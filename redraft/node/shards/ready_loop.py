@@ -21,7 +21,8 @@ from redraft.node.forwarding.forwarder import Forwarder
 from redraft.node.forwarding.read_index import ReadIndexReads
 from redraft.node.forwarding.requeue import reroute
 from redraft.node.peers.amnesia import StateLossDetector
-from redraft.node.replica.blocking import FOLLOW_MS, Blocking, WaitReceiver
+from redraft.node.replica.access import WaitReceiver
+from redraft.node.replica.blocking import FOLLOW_MS, Blocking
 from redraft.node.replica.durability_waits import DurabilityWaits
 from redraft.node.replica.eviction import Evictor
 from redraft.node.replica.expiry import ActiveExpiry

@@ -11,6 +11,7 @@ from redraft.commands.table import CommandTable
 from redraft.common.clock import Clock
 from redraft.config.settings import Settings
 from redraft.ids import GroupId
+from redraft.node.admission.checks import RequestCheck
 from redraft.node.base.events import Event
 from redraft.node.base.integrity import Integrity
 from redraft.node.base.jobs import Jobs
@@ -82,6 +83,8 @@ class NodeServices(NodeState[S_co]):
 
         # Clients.
         self.registry = SessionRegistry(settings, clock)
+        self.request_checks: list[RequestCheck] = []
+        """Checks that every client command must pass, on any shard and path (`admission.checks`)."""
         self.scheduler = Scheduler(settings, clock, self.registry, self.log_throttle)
         self.incremental = IncrementalRunner(clock, self.registry)
         self.pause = Pause(self.registry, clock, self._on_pause_changed)

@@ -9,7 +9,7 @@ from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.migrate_request import MIGRATE_CLIENT_ADDRESS
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Session
+from redraft.node.clients.session import Session, SessionKind
 from redraft.node.stats.acl_log import AclLog
 from redraft.node.stats.command_stats import public
 from redraft.node.stats.counters import NodeStatistics
@@ -116,7 +116,7 @@ class StatsRecorder:
         if 0 <= settings.slowlog_log_slower_than <= took_us:
             client = self.remote_slowlog.originating_client(session, words)
             number = self.slowlog.add(self._node.now_ms, took_us, words, client, settings.slowlog_max_len)
-        if session.is_internal and session.parent is None:
+        if session.kind is SessionKind.PROXY:
             self.remote_slowlog.on_executed(session, words, took_us, number)
 
     def took(self, event: str, took_ns: int) -> None:

@@ -64,10 +64,10 @@ class RemoteSlowlog:
 
     def on_executed(self, proxy: Session, words: list[bytes], took_us: int, number: int) -> None:
         """Report a slow forwarded command to its origin. `number` is the local SLOWLOG id, or NOT_LOGGED."""
-        origin = None if proxy.closed else proxy.asker
+        origin = None if proxy.closed else proxy.origin
         if origin is None:
             return
-        peer, session = origin
+        peer, session = origin.node, origin.client
         if number != NOT_LOGGED or 0 <= self._thresholds_us.get(peer, -1) <= took_us:
             self._peers.send_slowlog(peer, SlowCommand(session, words, took_us, number))
 
