@@ -1,4 +1,4 @@
-"""Session and node fields that carry invariants are modified only by their owner."""
+"""Fields and operations that carry invariants are used only by their owner."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ import pytest
 import redraft
 
 ROOT = Path(redraft.__file__).parent
-FLOORS = ("node", "http", "server")
+PACKAGES = ("node", "http", "server")
 """The packages that see sessions and nodes."""
 
 
 @cache
 def sources() -> dict[str, str]:
-    return {str(path.relative_to(ROOT)): path.read_text() for each in FLOORS for path in (ROOT / each).rglob("*.py")}
+    return {str(path.relative_to(ROOT)): path.read_text() for each in PACKAGES for path in (ROOT / each).rglob("*.py")}
 
 
 @cache
@@ -44,13 +44,13 @@ def setters(field: str) -> set[str]:
     }
 
 
-def facts_of_plain() -> list[str]:
-    """The fields of a session that `plain` is computed from."""
+def fast_path_inputs() -> list[str]:
+    """The fields of a session that `fast_path` is computed from."""
     return sorted(
         {
             node.attr
             for function in nodes("node/clients/session.py")
-            if isinstance(function, ast.FunctionDef) and function.name in ("_is_plain", "is_resp2_subscriber")
+            if isinstance(function, ast.FunctionDef) and function.name in ("_allows_fast_path", "is_resp2_subscriber")
             for node in ast.walk(function)
             if isinstance(node, ast.Attribute) and ast.unparse(node.value) == "self"
         }
@@ -58,25 +58,44 @@ def facts_of_plain() -> list[str]:
 
 
 def test_only_a_session_changes_its_fast_path_fields() -> None:
-    facts = facts_of_plain()
-    assert {"multi", "protocol", "closed"} <= set(facts)
-    others = {fact: setters(fact) - {"node/clients/session.py"} for fact in facts}
-    assert {fact: files for fact, files in others.items() if files} == {}
+    fields = fast_path_inputs()
+    assert {"multi", "protocol", "closed"} <= set(fields)
+    others = {field: setters(field) - {"node/clients/session.py"} for field in fields}
+    assert {field: files for field, files in others.items() if files} == {}
 
 
 @pytest.mark.parametrize(
     ("field", "owners"),
-    [("blocked", {"node/clients/registry.py"}), ("plain", {"node/shards/context.py"}), ("loading", set())],
+    [("blocked", {"node/clients/registry.py"}), ("fast_path", set()), ("loading", {"node/lifecycle.py"})],
 )
 def test_a_field_is_set_by_its_owner_only(field: str, owners: set[str]) -> None:
     assert setters(field) == owners
 
 
 def test_a_node_is_notified_when_its_fast_path_conditions_change() -> None:
-    """`composition` hands `on_mode_changed` to the pause and the observer."""
-    assert files_with("on_mode_changed") == {"node/shards/context.py", "node/lifecycle.py"}
+    """`NodeServices` passes `on_mode_changed` to the pause and the statistics recorder."""
+    assert files_with("on_mode_changed") == {"node/shards/services.py", "node/lifecycle.py"}
     assert files_with(r"monitors(\[|\.(pop|clear|update|setdefault))") == {"node/stats/recorder.py"}
 
 
 def test_only_lease_and_read_index_code_creates_a_read_permit() -> None:
-    assert files_with(r"(?<!class )\bPermission\(") == {"node/replica/leadership.py", "node/forwarding/read_index.py"}
+    assert files_with(r"(?<!class )\bReadPermit\(") == {"node/replica/leadership.py", "node/forwarding/read_index.py"}
+
+
+def test_only_admission_classifies_a_run() -> None:
+    assert files_with(r"\.lookup_run\b|table\.calls\b") == {"node/admission/checks.py"}
+
+
+def test_sessions_come_from_the_registry_or_the_internal_factory() -> None:
+    assert files_with(r"\bSession\(") == {"node/clients/registry.py", "node/clients/internal_sessions.py"}
+
+
+def test_client_commands_reach_a_shard_only_through_its_two_entries() -> None:
+    reads = r"shard\.(read|read_blocking|add_unlogged)\(|executor\.(read|transaction)\("
+    assert files_with(reads) == {"node/replica/access.py"}
+    # A write without an owner is the node's own.
+    assert files_with(r"shard\.add_\w+\((?!None)") == {
+        "node/replica/access.py",
+        "node/replica/blocking.py",  # REDRAFT UNBLOCK
+        "node/forwarding/forwarder.py",  # migration steps
+    }

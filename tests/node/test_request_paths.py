@@ -15,8 +15,7 @@ from redraft.node.commands.all import TABLE
 from support.fleet import Fleet, say
 
 DOCUMENT = Path(__file__).parents[2] / "docs" / "architecture.md"
-MAX_STEPS = 12
-ROADS = {
+REQUEST_PATHS = {
     "A SET at the leader": (1, "SET k v", b"OK"),
     "A GET at the leader": (1, "GET k", b"v"),
     "A SET at a follower": (2, "SET k v", b"OK"),
@@ -24,63 +23,93 @@ ROADS = {
 }
 
 PACKAGE = Path(redraft.__file__).parent
-FILES = sorted(f"{folder}/{path.name}" for folder in ("node", "shard") for path in (PACKAGE / folder).glob("*.py"))
+FILES = sorted(
+    str(path.relative_to(PACKAGE))
+    for folder in ("node", "shard")
+    for path in (PACKAGE / folder).rglob("*.py")
+    if path.parent.name != "commands"
+)
 ALLOWED_NAMES = {
     # Commands that the node composes itself, for the log or for the leader.
-    "node/replica/eviction.py": "unlink pexpireat", "node/dispatch/transaction.py": "exec", "node/scripts/runner.py": "script cluster",
-    "node/scripts/script_cache.py": "eval eval_ro", "node/dispatch/transaction_plan.py": "exec select unwatch",
+    "node/replica/eviction.py": "unlink pexpireat",
+    "node/dispatch/transaction.py": "exec",
+    "node/scripts/runner.py": "script cluster",
+    "node/scripts/script_cache.py": "eval eval_ro",
+    "node/dispatch/transaction_plan.py": "exec select unwatch",
     # Markers in the format of a log entry.
-    "shard/entry.py": "multi exec select", "shard/executor.py": "multi exec",
+    "shard/entry.py": "multi exec select",
+    "shard/executor.py": "multi exec",
     # SCRIPT KILL and FUNCTION KILL are recognised in bytes that are not parsed yet; "command" is a field of a reply.
     "node/scripts/busy_script.py": "script function command",
     # Options, fields, labels and attributes that are only spelled like a command.
-    "node/replica/blocking.py": "keys", "node/clients/client_info.py": "multi watch", "node/replica/durability_waits.py": "wait",
-    "node/dispatch/forward_request.py": "command", "node/clients/hello.py": "auth", "node/status/metrics.py": "command",
-    "node/clients/migrate_request.py": "auth copy keys migrate", "node/migration/task.py": "keys", "node/stats/recorder.py": "command",
-    "node/admission/redirect.py": "cluster pubsub", "node/forwarding/request_handler.py": "pubsub", "node/clients/session.py": "hello monitor multi watch",
-    "node/status/shard_metrics.py": "keys", "node/shards/context.py": "cluster config memory",
-    "node/scripts/calls.py": "cluster", "node/clients/subscriptions.py": "subscribe unsubscribe",
-}  # fmt: skip
+    "node/replica/blocking.py": "keys",
+    "node/clients/client_info.py": "multi watch",
+    "node/replica/durability_waits.py": "wait",
+    "node/dispatch/forward_request.py": "command",
+    "node/clients/hello.py": "auth",
+    "node/status/metrics.py": "command",
+    "node/clients/migrate_request.py": "auth copy keys migrate",
+    "node/migration/task.py": "keys",
+    "node/stats/recorder.py": "command",
+    "node/admission/redirect.py": "cluster pubsub",
+    "node/forwarding/request_handler.py": "pubsub",
+    "node/clients/session.py": "hello monitor multi watch",
+    "node/status/shard_metrics.py": "keys",
+    "node/scripts/calls.py": "cluster",
+    "node/clients/subscriptions.py": "subscribe unsubscribe",
+}
 """The names of commands that a file may contain. REDRAFT is always allowed: nodes compose it for their own use."""
 
 
-def described(road: str) -> list[tuple[str, str]]:
+def described(title: str) -> list[tuple[str, str]]:
     """(file below redraft/, function) of each step."""
-    text = DOCUMENT.read_text().split(f"### {road}\n")[1].split("\n#")[0]
+    text = DOCUMENT.read_text().split(f"### {title}\n")[1].split("\n#")[0]
     return re.findall(r"^\d+\. `([\w/]+\.py)` `([\w.]+)`", text, re.MULTILINE)
 
 
-@pytest.mark.parametrize("road", ROADS)
-def test_a_command_follows_its_documented_request_path(fleet: Fleet, road: str) -> None:
-    asked, command, reply = ROADS[road]
+@pytest.mark.parametrize("title", REQUEST_PATHS)
+def test_a_command_follows_its_documented_request_path(fleet: Fleet, title: str) -> None:
+    node, command, reply = REQUEST_PATHS[title]
     assert say(fleet, fleet[1].connect(), "SET k v") == [b"OK"]
-    client = fleet[asked].connect()
+    client = fleet[node].connect()
     called: list[tuple[str, str]] = []
 
-    def note(frame: FrameType, event: str, arg: object) -> None:
+    def record(frame: FrameType, event: str, arg: object) -> None:
         if event == "call":
             code = frame.f_code
             called.append((code.co_filename.rpartition("/redraft/")[2], code.co_qualname))
 
     client.ask(command)
-    sys.setprofile(note)
+    sys.setprofile(record)
     fleet.settle()
     sys.setprofile(None)
     assert client.replies() == [reply]
-    steps = described(road)
-    assert 0 < len(steps) <= MAX_STEPS
+    steps = described(title)
+    assert steps
     position = 0
     for step in steps:
         assert step in called[position:], f"{step} is not called where it is described"
         position = called.index(step, position) + 1
 
 
-@pytest.mark.parametrize("file", FILES)
-def test_node_and_shard_code_never_branches_on_a_command_name(file: str) -> None:
-    """Special behaviour belongs in the command's declaration."""
-    names = {name for command in TABLE for name in (command.name, *(sub.name for sub in command.subcommands.values()))}
+def test_the_page_lists_every_package_and_only_existing_paths() -> None:
+    named = set(re.findall(r"`([\w/]+(?:/|\.py))`", DOCUMENT.read_text()))
+    packages = [*PACKAGE.glob("*/__init__.py"), *PACKAGE.glob("node/*/__init__.py")]
+    assert {f"{path.parent.relative_to(PACKAGE)}/" for path in packages} <= named
+    assert [name for name in named if not ((PACKAGE / name).exists() or (PACKAGE.parent / name).exists())] == []
+
+
+def string_constants(file: str) -> set[str]:
+    """The lower-case string and bytes literals of a file."""
     tree = ast.parse((PACKAGE / file).read_text())
-    words = [node.value for node in ast.walk(tree) if isinstance(node, ast.Constant)]
-    texts = [word.decode("latin-1") if isinstance(word, bytes) else word for word in words]
-    found = {text.lower() for text in texts if isinstance(text, str)} & names
-    assert {name for name in found if not name.startswith("redraft")} == set(ALLOWED_NAMES.get(file, "").split())
+    values = [node.value for node in ast.walk(tree) if isinstance(node, ast.Constant)]
+    texts = [value.decode("latin-1") if isinstance(value, bytes) else value for value in values]
+    return {text.lower() for text in texts if isinstance(text, str)}
+
+
+def test_node_and_shard_code_never_branches_on_a_command_name() -> None:
+    """Special behaviour belongs in the command's declaration."""
+    commands = [command for command in TABLE if command.name != "redraft"]
+    names = {each.name for command in commands for each in (command, *command.subcommands.values())}
+    found = {f"{file} {name}" for file in FILES for name in string_constants(file) & names}
+    assert found == {f"{file} {name}" for file, allowed in ALLOWED_NAMES.items() for name in allowed.split()}

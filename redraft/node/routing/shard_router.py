@@ -162,6 +162,10 @@ class ShardRouter:
                 begin, shard_index = position, found
                 if session.is_blocked():
                     break
+                if not session.is_internal and self._scheduler.is_exhausted():  # a dispatcher always takes one command
+                    session.backlog.extend(commands[position:])
+                    self._scheduler.preempt(session)
+                    return
             if found == FROZEN:
                 session.backlog.extend(commands[position:])
                 self._await_owner(session, argv)

@@ -1,4 +1,4 @@
-"""Runs of rejected commands and of PINGs are batched, with the same replies as when handled individually."""
+"""Pipelined PINGs and rejected commands get the same replies as when sent individually."""
 
 from __future__ import annotations
 
@@ -105,22 +105,12 @@ def test_newlines_in_an_unknown_command_do_not_split_the_error_reply() -> None:
     ]
 
 
-@pytest.mark.parametrize("node", [1, 2], ids=["leader", "follower"])
-@pytest.mark.parametrize("line", ["NOSUCH a", "SET key{}", "NOSUCH{0} key{0}"])
-def test_hundreds_of_rejected_commands_take_one_time_slice(fleet: Fleet, node: int, line: str) -> None:
-    world = fleet[node]
-    client = world.connect()
-    world.clock.look_ns = 20_000
-    client.ask(*(line.format(number) for number in range(500)))
-    assert not client.session.backlog
-    world.tick()
-    assert len(client.replies()) == world.node.statistics.errors["ERR"] == 500
-
-
-def test_hundreds_of_different_commands_before_auth_take_one_time_slice() -> None:
+def test_a_flood_before_auth_is_answered_over_several_time_slices() -> None:
     world = World(requirepass="p")
     client = world.connect()
     world.clock.look_ns = 20_000
-    client.ask(*["GET a", "SET a v", "PING"] * 150)
+    client.ask(*["GET a", "SET a v", "PING"] * 300)
     world.tick()
-    assert len(client.replies()) == world.node.statistics.errors["NOAUTH"] == 450
+    assert client.session.has_pending_replies()
+    world.settle()
+    assert len(client.replies()) == world.node.statistics.errors["NOAUTH"] == 900

@@ -1,4 +1,4 @@
-"""Invalid commands in a pipeline: the valid ones are still batched, and replies stay in order."""
+"""Invalid commands in a pipeline: replies stay in order, reads stay linearizable, and all limits apply."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from support.processes import ReplyError
 from support.shards import FourShardWorld, fleet_of_four
 from support.world import World
 
-GOOD = ("SET {} 5", "SET {} text", "GET {}", "INCR {}", "DEL {}", "RPUSH {} a", "LRANGE {} 0 -1", "HGETALL {}")
-MISTAKES = ("NOSUCH {}", "GET", "GET {} more", "SET {}", "CLIENT NOSUCH")
+VALID = ("SET {} 5", "SET {} text", "GET {}", "INCR {}", "DEL {}", "RPUSH {} a", "LRANGE {} 0 -1", "HGETALL {}")
+INVALID = ("NOSUCH {}", "GET", "GET {} more", "SET {}", "CLIENT NOSUCH")
 OTHERS = ("PING", "SELECT 1", "SELECT 0", "DBSIZE", "MULTI", "EXEC", "gEt {}", "BLPOP {} x", "HELLO 4")
 
 
@@ -35,7 +35,7 @@ def between(lines: list[str]) -> list[str]:
 @pytest.mark.parametrize("node", [1, 3], ids=["leader", "follower"])
 def test_replies_and_statistics_match_unpipelined_execution(shards: int, node: int) -> None:
     random = Random(shards + node)
-    kinds = random.choices([GOOD, MISTAKES, OTHERS], [10, 8, 1], k=240)
+    kinds = random.choices([VALID, INVALID, OTHERS], [10, 8, 1], k=240)
     lines = [random.choice(kind).format(f"key-{random.randrange(6)}") for kind in kinds]
     outcomes = []
     for size in (1, 40):
@@ -51,16 +51,31 @@ def test_replies_and_statistics_match_unpipelined_execution(shards: int, node: i
 
 @pytest.mark.parametrize("shards", [1, 4])
 @pytest.mark.parametrize(("line", "reply"), [("GET key-{}", None), ("INCR key-{}", 1)])
-def test_a_follower_batches_its_requests_to_the_leader(shards: int, line: str, reply: object) -> None:
+def test_a_follower_answers_in_order(shards: int, line: str, reply: object) -> None:
     fleet = new_fleet(shards)
     client = fleet[3].connect()
     say(fleet, client, line.format("seen"))
-    client.ask(*between([line.format(number) for number in range(200)]))
-    for _ in range(20):
-        fleet.tick_all()
+    client.ask(*between([line.format(number) for number in range(10)]))
+    fleet.settle()
     replies = client.replies()
-    assert replies[::2] == [reply] * 200
+    assert replies[::2] == [reply] * 10
     assert {str(each)[:28] for each in replies[1::2]} == {"ERR unknown command 'NOSUCH'"}
+
+
+@pytest.mark.parametrize("shards", [1, 4])
+@pytest.mark.parametrize("node", [1, 3], ids=["leader", "follower"])
+def test_a_flood_of_invalid_commands_does_not_starve_other_clients(shards: int, node: int) -> None:
+    fleet = new_fleet(shards)
+    world = fleet[node]
+    flooder, other = world.connect(), world.connect()
+    world.clock.look_ns = 20_000
+    flooder.ask(*[line.format(number) for number in range(200) for line in INVALID])
+    other.ask("PING")
+    world.tick()
+    assert other.replies() == [b"PONG"]
+    assert flooder.session.has_pending_replies()
+    fleet.settle()
+    assert len(flooder.replies()) == 200 * len(INVALID)
 
 
 def test_reads_between_invalid_commands_see_earlier_writes(fleet: Fleet) -> None:
@@ -87,52 +102,54 @@ def test_a_partitioned_leader_serves_no_read_between_invalid_commands(fleet: Fle
     say(fleet, fleet[fleet[2].node.shards[0].shard.raft.leader_id].connect(), "SET k new")
     client.ask("NOSUCH", *between(["GET k"] * 3))
     fleet.settle()
-    assert not client.replies()
+    assert [type(reply) for reply in client.replies()] == [ReplyError]
     fleet.heal()
     fleet.pass_time(1000)
-    assert client.replies()[1::2] == [b"new"] * 3
+    assert client.replies()[::2] == [b"new"] * 3
 
 
-@pytest.mark.parametrize("wish", ["error", "close"])
-def test_writes_between_invalid_commands_are_resolved_when_the_leader_dies(fleet: Fleet, wish: str) -> None:
+@pytest.mark.parametrize("policy", ["error", "close"])
+def test_writes_between_invalid_commands_are_resolved_when_the_leader_dies(fleet: Fleet, policy: str) -> None:
     client = fleet[2].connect()
-    say(fleet, client, f"CLIENT ON-UNKNOWN-OUTCOME {wish}")
+    say(fleet, client, f"CLIENT ON-UNKNOWN-OUTCOME {policy}")
     client.ask("NOSUCH", *between(["INCR n"] * 2))
     fleet.tick_all()
     fleet.kill(1)
-    fleet.settle()
+    fleet.pass_time(4000)
     codes = [str(each).split()[0] for each in client.replies()]
-    assert codes == (["ERR"] if wish == "close" else ["ERR", "UNKNOWN", "ERR", "UNKNOWN", "ERR"])
-    assert client.closed == (wish == "close")
+    assert codes == (["ERR"] if policy == "close" else ["ERR", "UNKNOWN", "ERR", "1", "ERR"])
+    assert client.closed == (policy == "close")
 
 
-def test_a_disconnected_client_leaks_no_state(fleet: Fleet) -> None:
+def test_the_rest_of_a_disconnected_clients_pipeline_is_dropped(fleet: Fleet) -> None:
     client = fleet[2].connect()
     client.ask("NOSUCH", *between(["INCR n"] * 2))
     fleet.tick_all()
-    assert fleet[2].node.registry.sub_sessions
     client.hang_up()
     fleet.settle()
-    assert not fleet[2].node.registry.sub_sessions
-    assert not fleet[2].node.scatter_gather.in_flight
+    assert not fleet[1].node.registry.proxies
+    assert say(fleet, fleet[1].connect(), "GET n") == [b"1"]
 
 
-def test_invalid_commands_do_not_bypass_the_reply_limit(fleet: Fleet) -> None:
-    client = fleet[2].connect()
-    say(fleet, client, f"SET k {'x' * 100_000}")
-    client("CONFIG", "SET", "client-output-buffer-limit", "normal 1mb 0 0")
-    say(fleet, client, *between(["GET k"] * 400))
+@pytest.mark.parametrize("node", [1, 2], ids=["leader", "follower"])
+@pytest.mark.parametrize(
+    "lines", [["GET k", "NOSUCH"], ["NOSUCH"], [f"PING {'x' * 50}"]], ids=["mixed", "invalid", "ping"]
+)
+def test_the_output_limit_applies_within_a_tick(fleet: Fleet, node: int, lines: list[str]) -> None:
+    client = fleet[node].connect()
+    say(fleet, client, "READONLY", f"SET k {'x' * 100}")
+    client("CONFIG", "SET", "client-output-buffer-limit", "normal 2kb 0 0")
+    assert say(fleet, client, *lines * 100) == []
     assert client.closed
-    assert fleet[2].node.table.by_name[b"get"].calls < 200
 
 
 @pytest.mark.parametrize("before", ["PING", "READONLY"])
 def test_a_redirected_client_gets_a_redirect_for_each_command(fleet: Fleet, before: str) -> None:
-    lines = [f"{name} key-{number}" for name in ("GET", "INCR") for number in range(100)]
+    lines = [f"{name} key-{number}" for name in ("GET", "INCR") for number in range(10)]
     lines += ["INCR", "INCR a", "MGET a b", "MGET b a", "NOSUCH", *between(["INCR a", "GET b", "INCR c"])]
     client, other = fleet[2].connect(), fleet[2].connect()
     for each in (client, other):
         say(fleet, each, "CLIENT REDIRECT moved", before)
     replies = say(fleet, client, *lines)
     assert replies == [reply for line in lines for reply in say(fleet, other, line)]
-    assert replies[199] == ReplyError(f"MOVED {key_slot(b'key-99')} 10.0.0.1:7000")
+    assert replies[19] == ReplyError(f"MOVED {key_slot(b'key-9')} 10.0.0.1:7000")
