@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from redraft.error_codes import NO_LEADER
 from redraft.node.clients.level_wait import TIMEOUT_MS
-from redraft.node.clients.unknown_outcome import NO_LEADER
 from support.fleet import Fleet, say
 
 EVAL = "EVAL return(7) 0"
