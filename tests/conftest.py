@@ -1,4 +1,4 @@
-"""Fixtures for every folder: real processes that end with the test, whatever happens."""
+"""Shared fixtures, including server processes that are always cleaned up."""
 
 from __future__ import annotations
 
@@ -33,38 +33,38 @@ if (
     os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", str(MEMORY))
     tempfile.tempdir = os.environ.setdefault("TMPDIR", str(MEMORY))
 
-# Tests and sources are compiled once, also where nothing is to be written beside them, and for all processes.
+# Share one bytecode cache across processes, even if writing next to the sources is disabled.
 if os.environ.pop("PYTHONDONTWRITEBYTECODE", ""):
     os.environ.setdefault("PYTHONPYCACHEPREFIX", str(ROOT / ".pytest_cache" / "bytecode"))
     sys.dont_write_bytecode, sys.pycache_prefix = False, os.environ["PYTHONPYCACHEPREFIX"]
 
-# What runs the tests has all that a tool needs (tools/in_venv.py).
+# The test environment already has the tools' dependencies (tools/in_venv.py).
 os.environ["REDRAFT_TOOL"] = "1"
 
-# The suite tries the same examples every time; tools/fuzz tries others, and more.
+# The suite uses fixed examples. tools/fuzz tries more, at random.
 settings.register_profile("redraft", max_examples=tries(50), derandomize=True, print_blob=True, deadline=None)
 settings.load_profile("redraft")
 
 
-gc.disable()  # until all tests are collected: what that makes stays
+gc.disable()  # objects created during collection are long-lived
 
 LONG = ("e2e", "oracle", "sim", "storage", "server")
-"""The folders whose files take longest."""
+"""The directories with the slowest test files."""
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers() -> int:
-    """Two for each core: tests of real processes wait for half of their time."""
+    """Use two workers per core, since tests of real processes spend half their time waiting."""
     return len(os.sched_getaffinity(0)) * 2
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Have xdist give out files in the order in which they are collected, not those with most tests first."""
+    """Make xdist schedule files in collection order rather than by test count."""
     config.option.loadscopereorder = False
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Long files first: at the end no worker waits for another."""
+    """Run slow files first, so that workers finish together."""
     items.sort(key=lambda item: item.path.parent.name not in LONG)
 
 
@@ -86,7 +86,7 @@ def preloaded() -> Iterator[None]:
 
 @pytest.fixture
 def start(tmp_path: Path) -> Iterator[Callable[..., Server]]:
-    """Start servers: `start("--appendfsync", "no")`, by default all in one directory, one after the other."""
+    """Start servers, as in `start("--appendfsync", "no")`. By default successive servers share one directory."""
     servers: list[Server] = []
 
     def start_one(*arguments: str, directory: Path | None = None, ready: bool = True, **options: object) -> Server:
@@ -108,7 +108,7 @@ def server(start: Callable[..., Server]) -> Server:
 
 @pytest.fixture(scope="session")
 def redis_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
-    """A real redis-server to compare with; its tests skip where it is not installed."""
+    """A real redis-server for comparison. Skips the test if it is not installed."""
     if shutil.which("redis-server") is None:
         pytest.skip("redis-server is not installed")
     real = RedisServer(tmp_path_factory.mktemp("redis"))

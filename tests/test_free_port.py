@@ -1,4 +1,4 @@
-"""The processes that run the tests side by side do not take each other's ports."""
+"""Parallel test workers never get the same port."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 from support.processes import free_port
 
 
-def test_a_port_that_is_not_bound_yet_is_given_to_no_other_process() -> None:
+def test_a_reserved_but_unbound_port_is_not_given_to_another_process() -> None:
     port = free_port()
     draws = (
         "import random; from support.processes import free_port\n"

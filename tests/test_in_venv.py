@@ -1,4 +1,4 @@
-"""tools/in_venv.py: a command of tools/ runs by the clone's own Python, whatever it was called with."""
+"""tools/in_venv.py reruns a tool in the checkout's virtual environment, whichever Python started it."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ print(sys.executable, *sys.argv[1:])
 
 @pytest.fixture
 def clone(tmp_path: Path) -> Path:
-    """A clone with a command, and a tools/venv that only says that it was called."""
+    """Create a checkout with one tool and a stub tools/venv that reports its invocation."""
     tools = tmp_path.resolve() / "tools"
     tools.mkdir()
     shutil.copy(TOOLS / "in_venv.py", tools)
@@ -43,11 +43,11 @@ def called(clone: Path, python: str | Path = sys.executable, **environment: str)
     return done.returncode, done.stdout.splitlines()
 
 
-def test_the_venv_is_made_and_the_command_goes_on_in_it_with_its_arguments(clone: Path) -> None:
+def test_the_venv_is_created_and_the_command_reruns_in_it_with_its_arguments(clone: Path) -> None:
     assert called(clone) == (0, ["venv test", f"{clone}/.venv/bin/python --seed 7"])
 
 
-def test_in_the_venv_nothing_is_made(clone: Path) -> None:
+def test_nothing_is_created_inside_the_venv(clone: Path) -> None:
     called(clone)
     assert called(clone, clone / ".venv" / "bin" / "python") == (0, [f"{clone}/.venv/bin/python --seed 7"])
 
@@ -56,6 +56,6 @@ def test_a_copy_of_the_sources_has_no_venv(clone: Path) -> None:
     assert called(clone, REDRAFT_TOOL="1") == (0, [f"{sys.executable} --seed 7"])
 
 
-def test_where_no_venv_can_be_made_the_command_does_not_begin(clone: Path) -> None:
+def test_the_command_does_not_run_if_venv_creation_fails(clone: Path) -> None:
     (clone / "tools" / "venv").write_text("#!/bin/sh\necho no python\nexit 1\n")
     assert called(clone) == (1, ["no python"])

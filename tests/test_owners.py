@@ -13,7 +13,7 @@ import redraft
 
 ROOT = Path(redraft.__file__).parent
 PACKAGES = ("node", "http", "server")
-"""The packages that see sessions and nodes."""
+"""The packages with access to sessions and nodes."""
 
 
 @cache
@@ -31,8 +31,7 @@ def files_with(pattern: str) -> set[str]:
 
 
 def setters(field: str) -> set[str]:
-    """The files that assign a field of that name in an object other than their own `self`. (A shard has a field
-    `closed`, too.)"""
+    """Return the files that assign this field on an object other than `self`. Shards also have a `closed` field."""
     return {
         file
         for file in files_with(rf"\.{field}\b.* \S?= ")

@@ -18,11 +18,11 @@ CANNOT = ("server", "--no-such-option", "1")
 
 
 def facts(server: Server) -> tuple[Counter[str], list[str]]:
-    """What a process has open, and which signals it heeds how."""
+    """Return a process's open descriptors and signal dispositions."""
     process = Path(f"/proc/{server.process.pid}")
     names = []
     for each in (process / "fd").iterdir():
-        with suppress(FileNotFoundError):  # it was closed just now
+        with suppress(FileNotFoundError):  # closed meanwhile
             names.append(os.readlink(each).partition(":[")[0])
     its_own = (f"{server.directory}/", f"{process}/")
     signals = [line for line in (process / "status").read_text().splitlines() if line.startswith("Sig")]

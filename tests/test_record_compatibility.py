@@ -69,7 +69,7 @@ MODULES = (
     payload_elision,
 )  # fmt: skip
 NOT_SENT = {messages.Message, metadata_group.ProposalResult}
-"""One is only the base of others, one never leaves its process."""
+"""Excluded types: one is only a base class, and one never leaves its process."""
 
 ONE, TWO, TERM, AT = NodeId(1), NodeId(2), Term(3), Index(4)
 ENTRY = Entry(AT, TERM)

@@ -1,4 +1,4 @@
-"""Hash slots: the same as Redis Cluster's, hash tags and all."""
+"""Hash slots, including hash tags, match Redis Cluster."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ ALPHABET = b"{}ab\x00\xff1"
 SEED = 20
 
 
-def test_slots_that_the_specification_names() -> None:
+def test_slots_match_the_examples_in_the_specification() -> None:
     assert key_slot(b"123456789") == 0x31C3
     assert key_slot(b"foo") == 12182
     assert key_slot(b"") == 0
@@ -40,7 +40,7 @@ def test_only_the_first_tag_is_hashed_unless_it_is_empty(key: bytes, hashed: byt
 
 
 @pytest.mark.redis_server
-def test_the_same_slots_as_a_real_redis_cluster(tmp_path: Path) -> None:
+def test_slots_match_a_real_redis_cluster(tmp_path: Path) -> None:
     real = RedisServer(tmp_path, "--cluster-enabled", "yes")
     try:
         random = Random(SEED)

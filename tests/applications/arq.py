@@ -1,4 +1,4 @@
-"""arq: a worker does queued jobs, and some later."""
+"""arq: a worker runs immediate and deferred jobs."""
 
 import asyncio
 import sys
@@ -22,7 +22,7 @@ async def square(_context: dict, number: int) -> int:
 
 
 class Worker:
-    """What `arq` reads."""
+    """Worker settings for `arq`."""
 
     functions = [square]
     redis_settings = RedisSettings.from_dsn(work.URL)
@@ -40,5 +40,5 @@ async def main() -> None:
     results = [await job.result(timeout=10) for job in jobs]
     if results != [number**2 for number in range(len(jobs))]:
         sys.exit(f"wrong results: {results}")
-    # arq promises that a job is done at least once.
+    # arq guarantees at-least-once execution.
     print(f"{len(jobs)} jobs done, {LATER} of them later, {len(done) - len(jobs)} of them twice")

@@ -1,4 +1,4 @@
-"""Celery: a worker does tasks, some later, some at the second attempt, and a chord adds up what others found."""
+"""Celery: a worker runs immediate, delayed and retried tasks, and a chord sums their results."""
 
 import os
 import sys
@@ -16,8 +16,8 @@ RETRIED = 5
 app = Celery("applications.celery", broker=URL, backend=URL)
 app.conf.task_acks_late = True
 app.conf.worker_prefetch_multiplier = 1
-# A worker notes in Redis that it has taken a task, and then how that went. Without these it does so once: if the
-# connection breaks just then, the task is lost, or a chord fails although all was done.
+# These options make a worker retry recording a task's receipt and result. Otherwise a broken connection could lose the
+# task or fail a completed chord.
 app.conf.broker_transport_options = {"retry_on_timeout": True, "global_keyprefix": "{celery}"}
 app.conf.result_backend_transport_options = {"global_keyprefix": "{celery}"}
 app.conf.redis_retry_on_timeout = True
@@ -41,7 +41,7 @@ def hesitate(self: Task, number: int) -> int:
 
 @app.task
 def add(numbers: list[int]) -> int:
-    """What a chord ends with."""
+    """The chord's callback."""
     return sum(numbers)
 
 
@@ -56,5 +56,5 @@ def main() -> None:
         sys.exit(f"the chord has added up {found}")
     if (values := [result.get(timeout=10) for result in others]) != [number**2 for number in range(AT_ONCE, tasks)]:
         sys.exit(f"wrong results: {values}")
-    # With late acknowledgement Celery promises that a task is done at least once.
+    # With late acknowledgement, Celery guarantees at-least-once execution.
     print(f"{tasks} tasks and a chord done, {LATER} later, {RETRIED} at the second attempt, {len(done) - tasks} twice")

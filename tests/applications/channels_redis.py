@@ -1,4 +1,4 @@
-"""channels_redis: both layers bring what is sent to a group to each of its members, in order."""
+"""channels_redis: both channel layers deliver group messages to every member in order."""
 
 import asyncio
 import sys
@@ -13,7 +13,7 @@ MESSAGES = 80
 
 
 async def listen(layer: RedisChannelLayer, channel: str, got: list[int]) -> None:
-    """Note what arrives."""
+    """Record the received messages."""
     while True:
         got.append((await layer.receive(channel))["number"])
 

@@ -1,4 +1,4 @@
-"""Dramatiq: a worker handles messages, some of them later, and keeps the results."""
+"""Dramatiq: a worker handles immediate and delayed messages and stores the results."""
 
 import sys
 import time
@@ -34,5 +34,5 @@ def main() -> None:
     results = [message.get_result(block=True, timeout=10_000) for message in messages]
     if results != [number**2 for number in range(len(messages))]:
         sys.exit(f"wrong results: {results}")
-    # Dramatiq promises that a message is handled at least once.
+    # Dramatiq guarantees at-least-once delivery.
     print(f"{len(messages)} messages handled, {LATER} of them later, {len(done) - len(messages)} of them twice")

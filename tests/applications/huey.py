@@ -1,4 +1,4 @@
-"""Huey: a consumer does queued tasks, and some later."""
+"""Huey: a consumer runs immediate and delayed tasks."""
 
 import sys
 import time

@@ -1,4 +1,4 @@
-"""limits: two threads a strategy ask as often as they can, and no more are let through than the rule allows."""
+"""limits: two threads per strategy send requests continuously, and the rate limit must hold."""
 
 import sys
 import time
@@ -16,7 +16,7 @@ STRATEGIES = (FixedWindowRateLimiter, MovingWindowRateLimiter, SlidingWindowCoun
 
 
 def ask(limiter: FixedWindowRateLimiter, until: float) -> list[float]:
-    """The times at which one thread was let through."""
+    """Return the times at which one thread's requests were allowed."""
     times = []
     while time.monotonic() < until:
         before = time.monotonic()
@@ -39,7 +39,7 @@ def main() -> None:
     found = []
     for name, threads in asked.items():
         times = sorted(at for thread in threads for at in thread.result())
-        most = RULE.amount * (SECONDS // 2 + 1)  # so many windows are touched
+        most = RULE.amount * (SECONDS // 2 + 1)  # number of windows spanned
         found.append(f"{name} {len(times)}")
         if len(times) > most:
             sys.exit(f"{name} has let {len(times)} through in {SECONDS} s, which is more than {most}")

@@ -1,4 +1,4 @@
-"""python-socketio: two servers share a room, and a third process sends to it, by way of Redis."""
+"""python-socketio: two servers share a room, and a third process emits to it through Redis."""
 
 import asyncio
 import os
@@ -12,7 +12,7 @@ MESSAGES = 80
 
 
 async def serve() -> tuple[web.AppRunner, str]:
-    """A server that puts all who connect into one room; it, and its address."""
+    """Start a server that adds every client to one room. Returns the server and its address."""
     server = socketio.AsyncServer(client_manager=socketio.AsyncRedisManager(URL), async_mode="aiohttp")
 
     @server.event

@@ -1,4 +1,4 @@
-"""redis-py's Lock: four processes take turns, and never two at once."""
+"""redis-py's Lock provides mutual exclusion for four processes."""
 
 import multiprocessing
 import sys
@@ -15,11 +15,11 @@ COUNT = Path("count")
 
 
 def take_turns() -> None:
-    """Add to the number in a file, which comes out wrong if anybody else does so at the same time."""
+    """Increment a counter in a file. Concurrent access would lose updates."""
     client = Redis.from_url(work.URL)
     for _ in range(TURNS):
-        # If the connection breaks, redis-py asks again. It may find that it has the lock already, whose time must run
-        # out then, or that it has released it, which is no error.
+        # redis-py retries after a broken connection. If the first attempt acquired the lock, the lock must expire. If
+        # it released the lock, the resulting error is harmless.
         with client.lock("turn", timeout=5, sleep=0.02, raise_on_release_error=False):
             count = int(COUNT.read_text())
             time.sleep(0.03)

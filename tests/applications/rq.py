@@ -1,4 +1,4 @@
-"""RQ: two workers do queued jobs, and a scheduler starts some of them later."""
+"""RQ: two workers run queued jobs, some of them delayed by a scheduler."""
 
 import sys
 import time

@@ -1,4 +1,4 @@
-"""SAQ: a worker does queued jobs, and some later."""
+"""SAQ: a worker runs immediate and scheduled jobs."""
 
 import asyncio
 import sys
@@ -21,14 +21,14 @@ async def square(_context: dict, *, number: int) -> int:
 
 queue = Queue.from_url(work.URL, name="{jobs}")
 settings = {"queue": queue, "functions": [square], "concurrency": 2}
-"""What `saq` reads."""
+"""Worker settings for `saq`."""
 
 
 async def main() -> None:
     await queue.connect()
     later = time.time() + 10
     jobs = [
-        # What SAQ notes of a job by its own key alone is to have the hash tag, too.
+        # Keys that SAQ derives from the job key alone also need the hash tag.
         await queue.enqueue(
             "square", key=f"{{jobs}}{number}", number=number, scheduled=later if number >= AT_ONCE else 0
         )
@@ -38,9 +38,9 @@ async def main() -> None:
     done = await asyncio.to_thread(work.follow, len(jobs))
     for job in jobs:
         await job.refresh(until_complete=10)
-    results = [job.result or 0 for job in jobs]  # SAQ keeps no 0
+    results = [job.result or 0 for job in jobs]  # SAQ does not store 0
     if results != [number**2 for number in range(len(jobs))]:
         sys.exit(f"wrong results: {results}")
-    # SAQ promises that a job is done at least once: it repeats one that a worker has taken and not yet begun when it
-    # looks for jobs that are stuck.
+    # SAQ guarantees at-least-once execution. Its sweep for stuck jobs repeats any that were dequeued but not yet
+    # started.
     print(f"{len(jobs)} jobs done, {LATER} of them later, {len(done) - len(jobs)} of them twice")

@@ -7,14 +7,14 @@ import time
 from pathlib import Path
 
 URL = os.environ["REDIS_URL"] + "?retry_on_timeout=yes"
-"""With this option redis-py sends a command once more if its connection breaks. Without it, most libraries take a lost
-connection for a failure of the job or the lock that the command was for."""
+"""Makes redis-py retry after a broken connection, which most libraries would otherwise treat as a failed job or
+lock."""
 NOTES = Path("done")
 PATIENCE_SECONDS = 100
 
 
 def start(*command: str) -> subprocess.Popen[bytes]:
-    """Start `python -m COMMAND`, whose output goes to the log. The group of this process ends with it."""
+    """Start `python -m COMMAND` with its output in the log. It ends with this process group."""
     return subprocess.Popen([sys.executable, "-m", *command], stdout=sys.stderr)
 
 
@@ -25,12 +25,12 @@ def note(number: int) -> None:
 
 
 def noted() -> list[int]:
-    """The numbers of all jobs that were done, in order; twice if one was done twice."""
+    """Return the numbers of the completed jobs in order, including duplicates."""
     return sorted(map(int, NOTES.read_text().split())) if NOTES.exists() else []
 
 
 def follow(jobs: int) -> list[int]:
-    """Wait until so many different jobs were done, and say when it is half of them; all that was noted by then."""
+    """Wait for the given number of distinct jobs, announcing the midpoint, and return all completions."""
     said = False
     last, changed = 0, time.monotonic()
     while (different := len({*noted()})) < jobs:
@@ -42,5 +42,5 @@ def follow(jobs: int) -> list[int]:
         if time.monotonic() > changed + PATIENCE_SECONDS:
             sys.exit(f"no job was done for {PATIENCE_SECONDS} s; missing: {sorted({*range(jobs)} - {*noted()})}")
         time.sleep(0.05)
-    time.sleep(1)  # for a job that is done once more
+    time.sleep(1)  # allow time for duplicate executions
     return noted()

@@ -28,7 +28,7 @@ BROKEN = (exceptions.ConnectionError, exceptions.TimeoutError, OSError)
 
 
 class Client:
-    """One connection; commands are sent in one go, and their replies read in order."""
+    """A connection that sends pipelines and reads their replies in order."""
 
     def __init__(self, host: str, port: int, timeout: float) -> None:
         """Connect. Raises one of BROKEN."""
@@ -38,7 +38,7 @@ class Client:
         self._connection.connect()
 
     def pipeline(self, commands: list[list[str]]) -> list[Any]:
-        """The replies; an error is a `ReplyError`. Raises one of BROKEN."""
+        """Send commands and return their replies, with errors as `ReplyError`. Raises one of BROKEN."""
         self._connection.send_packed_command(self._connection.pack_commands(commands))
         return [self._read() for _ in commands]
 

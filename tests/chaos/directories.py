@@ -16,7 +16,7 @@ from chaos.nodes import Nodes
 from chaos.shards import wait_until
 
 END_SECONDS = 25.0
-"""How long a node may take to hear that it must not go on."""
+"""Timeout for a fenced node to exit."""
 CATCH_UP_SECONDS = 60.0
 REMOVALS = 20
 MEANWHILE_ENTRIES = 100
@@ -35,8 +35,8 @@ class Directories:
         self._random = random_
 
     def wipe(self, node: int) -> str:
-        """A follower's directory is lost, and it is started by its old command. A founder is told to stop; another one
-        joins anew. The one that was is removed."""
+        """Wipe a follower's directory and remove it from the cluster. An initial member is first restarted with its old
+        command line and must be fenced."""
         nodes = self._nodes
         number = nodes.id_of(node)
         nodes.kill(node)
@@ -58,7 +58,7 @@ class Directories:
         return f"node {node}: {said}; removed: {answer}"
 
     def restore(self, node: int) -> str:
-        """A follower's directory goes back to a copy of a moment ago; it must catch up, and cost nothing."""
+        """Roll a follower's directory back to a recent copy. It must catch up without data loss."""
         nodes = self._nodes
         older = nodes.home(node) / "older"
         nodes.stop(node)
@@ -73,10 +73,10 @@ class Directories:
         return f"node {node}"
 
     def damage_log(self, node: int) -> str:
-        """Turn over bits of a running node's log, and have it read them: it must repair the log, and go on. Raises
+        """Flip bits in a running node's log and make it read them. It must repair the log and continue. Raises
         TimeoutError."""
         nodes = self._nodes
-        # After a start the entries are in sorted files, and not in memory.
+        # A restart moves the entries from memory to SST files.
         nodes.stop(node)
         nodes.start(node)
         nodes.wait_until_it_follows(node)
@@ -88,22 +88,22 @@ class Directories:
         with ExitStack() as files:
             places = []
             for path in sorted(nodes.data(node).glob("log/*.sst")):
-                with suppress(FileNotFoundError):  # RocksDB has merged it just now
+                with suppress(FileNotFoundError):  # just compacted by RocksDB
                     file = files.enter_context(path.open("r+b")).fileno()
                     places += [(file, at) for at in self._random.sample(range(os.fstat(file).st_size // 2), FLIPS)]
             _flip(places)
             for shard in nodes.shards.applied(node):
                 nodes.ask(node, "REDRAFT", "CHANGES", str(shard), "FROM", "-", seconds=END_SECONDS)
-            time.sleep(0.2)  # the node's own log is written in a thread
+            time.sleep(0.2)  # log lines are written by a background thread
             if not has_said(FOUND):
-                _flip(places)  # a later start would refuse them
+                _flip(places)  # undo, or a later start would fail
                 return f"node {node} has not read the bits"
         wait_until(lambda: has_said(REPAIRED), f"node {node} does not repair its log", END_SECONDS)
         self._catch_up(node)
         return f"node {node} has repaired its log"
 
     def _catch_up(self, node: int, more: int = 0) -> None:
-        """Wait until a node has applied all that the leader has now, and so many entries more. Raises TimeoutError."""
+        """Wait until a node has applied all current entries plus `more`. Raises TimeoutError."""
         nodes = self._nodes
         wanted = nodes.shards.furthest(nodes.ids)
 
@@ -115,7 +115,7 @@ class Directories:
         wait_until(has_caught_up, f"node {node} does not catch up", CATCH_UP_SECONDS)
 
     def copy(self, node: int) -> str:
-        """A follower's directory is copied, and a node is started on the copy too: that one is told to stop."""
+        """Start a clone of a follower, which must be fenced."""
         nodes = self._nodes
         nodes.stop(node)
         twin = nodes.twin(node)

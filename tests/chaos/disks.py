@@ -10,12 +10,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 ROOM_BYTES = 24 << 20
-"""What a small disk has left for a node that is moved to it."""
+"""Free space on a small disk after the node's data is copied to it."""
 DAMAGED = ("log/*.log", "log/*.sst", "log/MANIFEST-*", "shard-1/image/*.sst")
 
 
 class SmallDisk:
-    """A directory that lies on a disk of its own for a while: a file system in memory, which takes root to mount."""
+    """Temporarily moves a directory onto a small tmpfs. Requires root."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -28,7 +28,7 @@ class SmallDisk:
         shutil.copytree(self._aside, directory, dirs_exist_ok=True)
 
     def fill(self) -> None:
-        """Take all the room that is left."""
+        """Fill the remaining space."""
         with (self._directory / "filler").open("wb", buffering=0) as file:
             for block in (bytes(1 << 20), bytes(4096)):
                 try:
@@ -38,7 +38,7 @@ class SmallDisk:
                     continue
 
     def give_back(self) -> None:
-        """The directory lies on the large disk again, with all that it holds; its node does not run."""
+        """Move the directory back to the original disk. The node must be stopped."""
         (self._directory / "filler").unlink(missing_ok=True)
         shutil.rmtree(self._aside)
         shutil.copytree(self._directory, self._aside)
@@ -47,7 +47,7 @@ class SmallDisk:
         self._aside.rename(self._directory)
 
     def unmount(self) -> None:
-        """Take the disk away."""
+        """Unmount the tmpfs."""
         subprocess.run(["umount", "--lazy", str(self._directory)], check=True, capture_output=True)
 
 

@@ -12,16 +12,15 @@ from linearizability.history import Operation
 
 SECOND_NS = 1_000_000_000
 ALLOWED_NS = 2 * SECOND_NS
-"""A second is promised; another is for a busy machine, on which a leader's last word may be that late."""
+"""The guaranteed second, plus one for delayed clock messages on a busy machine."""
 AFTER_NS = 10 * SECOND_NS
-"""After all were down: until most have told what their clocks say."""
+"""Time allowed after a full outage for a majority to report their clocks."""
 
 
 def violations(
     lives: Iterable[tuple[Operation, list[Operation]]], all_down: Sequence[tuple[float, float]]
 ) -> list[str]:
-    """The keys that were there too long or gone too early. `all_down`: from when to when nobody was up, monotonic
-    seconds."""
+    """Return the keys that expired too early or too late. `all_down` lists full outages in monotonic seconds."""
     spans = [(int(began * SECOND_NS), int(ended * SECOND_NS) + AFTER_NS) for began, ended in all_down]
     return [
         f"{written.key} {fault}\n  {written.show()}\n  {seen.show()}"

@@ -89,7 +89,7 @@ DESCRIPTIONS = {
 
 
 class Event(NamedTuple):
-    """A fault that was injected; monotonic seconds."""
+    """An injected fault, with times in monotonic seconds."""
 
     name: str
     what: str
@@ -98,7 +98,7 @@ class Event(NamedTuple):
 
 
 class Faults:
-    """Injects one fault after the other."""
+    """Injects faults one at a time."""
 
     def __init__(self, nodes: Nodes, random_: random.Random) -> None:
         self._nodes = nodes

@@ -15,16 +15,16 @@ from support.processes import ReplyError
 LARGE_BYTES = 64 << 20
 LARGE_SECONDS = 60.0
 MEMBERS = 200_000
-"""Of a set whose commands take about a second."""
+"""Set size at which commands take about a second."""
 PINGS = 100_000
 JUNK_BYTES = 500_000
 FLOOD_SECONDS = 5.0
 SOUND = ("UNKNOWN", "CLUSTERDOWN", "OOM")
-"""How the errors begin that a client may be answered."""
+"""Acceptable error prefixes."""
 
 
 class Heavy:
-    """Heavy commands to one cluster."""
+    """Sends expensive commands to a cluster."""
 
     def __init__(self, nodes: Nodes, random_: random.Random, findings: list[str]) -> None:
         self._nodes = nodes
@@ -32,7 +32,7 @@ class Heavy:
         self._findings = findings
 
     def large(self, node: int) -> str:
-        """A value of 64 MB is written by way of a node, read by way of another, and deleted."""
+        """Write a 64 MB value through one node, check its length through a random one, and delete it."""
         value = self._random.randbytes(1024).hex() * (LARGE_BYTES // 2048)
         wrote = self._ask(node, "SET", "large", value)
         other = self._random.choice(self._nodes.ids)
@@ -43,7 +43,7 @@ class Heavy:
         return f"by way of node {node}: {wrote!r}, {size!r}"
 
     def slow(self, node: int) -> str:
-        """Commands that keep a node's main thread for a second: a large SADD, SORT of it, KEYS."""
+        """Block a node's main thread for about a second with a large SADD, SORT and KEYS."""
         added = self._ask(node, "SADD", "crowd", *[str(number) for number in range(MEMBERS)])
         self._ask(node, "SORT", "crowd", "ALPHA", "LIMIT", "0", "10")
         self._ask(node, "KEYS", "*")
@@ -51,7 +51,7 @@ class Heavy:
         return f"node {node}: {added!r}"
 
     def flood(self, node: int) -> str:
-        """A client sends a hundred thousand PINGs and reads nothing; another half a megabyte of what is no command."""
+        """Send 100,000 PINGs without reading replies, then 500 kB of invalid commands on another connection."""
         place = self._nodes.places[node]
         for data in (b"*1\r\n$4\r\nPING\r\n" * PINGS, b"x\n" * (JUNK_BYTES // 2)):
             with suppress(OSError), socket.create_connection(place, FLOOD_SECONDS) as connection:

@@ -1,9 +1,10 @@
-"""Three clients of Redis Cluster at work on one cluster: redis-py's RedisCluster, ioredis and redis-benchmark.
+"""Runs three Redis Cluster clients against one cluster: redis-py's RedisCluster, ioredis and redis-benchmark.
 
-The two libraries add to the same counters and read them, so that one history has what both saw. They follow MOVED, and
-are told to send nothing else again: so every other error shows, and no write is done twice by the client's own doing.
-redis-benchmark tells no history. It ends at most errors, and is started again and again. It learns the masters once,
-when it begins, and so has two limits, which 7.0.15 shows with a cluster of Redis, too: `HANGS` and `NEW_LEADER`.
+The two libraries increment and read the same counters and share one history. They follow MOVED but never retry, so all
+other errors are visible and no client duplicates a write.
+
+redis-benchmark records no history, exits on most errors and is run repeatedly. It discovers the masters only at
+startup. This causes two failures that 7.0.15 also shows against Redis: `HANGS` and `NEW_LEADER`.
 """
 
 from __future__ import annotations
@@ -33,10 +34,10 @@ from support import packages
 
 NAMES = ("RedisCluster", "ioredis", "redis-benchmark")
 CLIENTS = 3
-"""Of each library."""
+"""Clients per library."""
 KEYS = 24
 KEY_SECONDS = 2
-"""After this time the counters are others: their histories stay short, and they are in ever other slots."""
+"""Counter rotation interval, which keeps histories short and varies the slots."""
 PAUSE_MS = 10
 AFTER_ERROR_SECONDS = 0.1
 TIMEOUT_SECONDS = 20.0
@@ -44,21 +45,21 @@ BENCHMARK = ("-t", "set,get", "-n", "300", "-r", "20000", "-c", "8", "-q")
 BENCHMARK_PAUSE_SECONDS = 0.5
 BENCHMARK_SECONDS = 10.0
 HANGS = "it did not end, and its masters were"
-"""redis-benchmark connects to all its masters before each test, and waits for ever if one is gone by then."""
+"""redis-benchmark connects to all masters before each test and hangs if one is down."""
 MASTER = re.compile(r"^Master \d+: \w+ (\S+)$", re.MULTILINE)
-"""How it tells the address of each master when it begins."""
+"""Matches the master addresses that redis-benchmark prints at startup."""
 FOLLOWS_MOVED = re.compile(r" MOVED |slots configuration changed")
 """What redis-benchmark prints when it is redirected."""
 UNKNOWN_MASTER = re.compile(r"could not find node with ID (\w+)")
-"""It ends with this when CLUSTER SLOTS names a master that CLUSTER NODES did not name when it began."""
+"""The fatal error when CLUSTER SLOTS lists a master that CLUSTER NODES did not list at startup."""
 NEW_LEADER = "it ended, since a node leads slots that led none when it began"
-"""Stands for `UNKNOWN_MASTER` where REDRAFT SHARDS bears out that both answers were true."""
+"""Replaces `UNKNOWN_MASTER` if REDRAFT SHARDS confirms that both replies were correct."""
 HEARING_SECONDS = 2.0
-"""How much later than another node the first one may hear of a new leader."""
+"""Timeout for the seed node to learn of a new leader."""
 
 
 class Failure(NamedTuple):
-    """An error that a client saw, between two moments of the monotonic clock."""
+    """A client error, with monotonic call and return times."""
 
     client: str
     text: str
@@ -67,10 +68,10 @@ class Failure(NamedTuple):
 
 
 class Libraries:
-    """The clients, from `start` until `stop`."""
+    """Runs the clients from `start` until `stop`."""
 
     def __init__(self, port: int, seed: int) -> None:
-        """They know one node at first, which must stay. Raises packages.UnavailableError."""
+        """`port` is the seed node, which must stay up. Raises packages.UnavailableError."""
         if shutil.which("redis-benchmark") is None:
             raise packages.UnavailableError("there is no redis-benchmark")
         self._program = shutil.copy(Path(__file__).with_name("counting.mjs"), packages.node())
@@ -78,14 +79,14 @@ class Libraries:
         self.history: list[Operation] = []
         self.failures: list[Failure] = []
         self.answered: Counter[str] = Counter()
-        """For each client, its operations that had a result; for redis-benchmark, its runs that came to their end."""
+        """Successful operations per client, or completed runs for redis-benchmark."""
         self._lock = threading.Lock()
         self._stopping = threading.Event()
         self._running: list[Future[None]] = []
         self._ioredis: subprocess.Popen[str] | None = None
 
     def start(self) -> None:
-        """Let all begin."""
+        """Start all clients."""
         words = map(str, (self._port, CLIENTS, KEYS, KEY_SECONDS, PAUSE_MS))
         pipe = subprocess.PIPE
         self._ioredis = subprocess.Popen(["node", self._program, *words], stdin=pipe, stdout=pipe, text=True)
@@ -95,7 +96,7 @@ class Libraries:
         threads.shutdown(wait=False)
 
     def stop(self) -> None:
-        """Have all end, and wait for them. Raises what has ended one of them before."""
+        """Stop all clients and wait for them. Re-raises any client's exception."""
         self._stopping.set()
         if self._ioredis is not None and self._ioredis.stdin is not None:
             self._ioredis.stdin.close()
@@ -163,13 +164,13 @@ class Libraries:
                 self.failures += [Failure("redis-benchmark", line, call_ns, return_ns) for line in lines]
 
     def _leaders(self) -> set[str]:
-        """The addresses of the nodes that lead shards with slots, without a look at what CLUSTER says."""
+        """Return the leader addresses of the shards that own slots, without using CLUSTER commands."""
         with NodeClient(f"127.0.0.1:{self._port}") as node:
             leaders = {each["leader-id"] for each in maps(node("REDRAFT", "SHARDS")) if each["slots"]}
             return {each["address"] for each in maps(pairs(node("REDRAFT", "TABLE"))["nodes"]) if each["id"] in leaders}
 
     def _has_come_to_lead(self, led_before: set[str], name: str) -> bool:
-        """Whether the node of a name leads slots now, and did not before."""
+        """Whether the named node now leads slots but did not before."""
         deadline = time.monotonic() + HEARING_SECONDS
         while time.monotonic() < deadline:
             with NodeClient(f"127.0.0.1:{self._port}") as node:
@@ -181,7 +182,7 @@ class Libraries:
 
 
 def complaints(status: int | None, out: str, err: str, has_come_to_lead: Callable[[str], bool]) -> list[str]:
-    """What went wrong in a run of redis-benchmark, by its exit status (None if it did not end) and what it printed."""
+    """Return the errors of a redis-benchmark run from its output and exit status (None on timeout)."""
     lines = {
         NEW_LEADER if (unknown := UNKNOWN_MASTER.search(line)) and has_come_to_lead(unknown[1]) else line
         for line in {*err.splitlines()}

@@ -34,14 +34,14 @@ TIMEOUT_SECONDS = 3.0
 NOT_EXECUTED = ("CLUSTERDOWN", "LOADING", "MOVED", "EXECABORT", "TRYAGAIN")
 ACCOUNTS = ("a", "b", "c")
 MAX_STEPS = 4
-"""Of a transaction that appends and reads."""
+"""Maximum operations in a list-append transaction."""
 LONG_SECONDS = 100_000
-"""The time to live of keys that never come to their end here, whatever a clock does."""
+"""A TTL too long to expire during a run, even with clock jumps."""
 
 LIVES_MS = (300, 1000, 5000, 20_000, 40_000)
-"""The times to live of keys that expire."""
+"""TTLs of the expiring keys."""
 FORGET_LIVES = 60
-"""So many of the last keys that expire are looked at."""
+"""Number of recent expiring keys that clients read."""
 
 MODELS: dict[str, Callable[[], Model]] = {
     "register": models.Register,
@@ -53,12 +53,12 @@ MODELS: dict[str, Callable[[], Model]] = {
 
 
 def model_of(key: str) -> Model:
-    """The model of a key's kind, which its name begins with."""
+    """Return the model for a key, based on its prefix."""
     return MODELS[key.partition(":")[0]]()
 
 
 class Load:
-    """All clients, until `stop`."""
+    """Runs all clients until `stop`."""
 
     def __init__(self, nodes: Nodes, clients: int, seed: int, pause_seconds: float) -> None:
         self.nodes = nodes
@@ -66,9 +66,9 @@ class Load:
         self.history: list[Operation] = []
         self.transactions: list[Transaction] = []
         self.lives: list[tuple[Operation, list[Operation]]] = []
-        """Each key that expires: how it was written, and what was seen of it."""
+        """The write and the reads of each expiring key."""
         self.acknowledged: list[tuple[float, float]] = []
-        """When each write was acknowledged (monotonic seconds), and what it took."""
+        """The acknowledgement time and latency of each write, in monotonic seconds."""
         self.errors: Counts[str] = Counts()
         self.unexpected: list[str] = []
         self.pause_seconds = pause_seconds
@@ -81,12 +81,12 @@ class Load:
         ]
 
     def start(self) -> None:
-        """Let all clients begin."""
+        """Start all clients."""
         for thread in self._threads:
             thread.start()
 
     def stop(self) -> None:
-        """Have all clients end, and wait for them."""
+        """Stop all clients and wait for them."""
         self._stopping.set()
         self.ended = time.monotonic()
         for thread in self._threads:
@@ -94,29 +94,29 @@ class Load:
 
     @property
     def stopping(self) -> bool:
-        """Whether clients should end."""
+        """Whether clients should stop."""
         return self._stopping.is_set()
 
     def wait(self, seconds: float) -> None:
-        """Wait, but not longer than there is a load."""
+        """Sleep, returning early if the load stops."""
         self._stopping.wait(seconds)
 
     def record(self, operation: Operation, *, is_write: bool) -> None:
-        """An operation has its result."""
+        """Record a finished operation."""
         with self._lock:
             self.history.append(operation)
             if is_write and operation.result is not UNKNOWN:
                 self._acknowledge(operation.call_ns, operation.return_ns)
 
     def record_transaction(self, transaction: Transaction) -> None:
-        """A transaction has come to an end, one or another."""
+        """Record a transaction with any outcome."""
         with self._lock:
             self.transactions.append(transaction)
             if transaction.outcome is Outcome.DONE and any(isinstance(step, Append) for step in transaction.steps):
                 self._acknowledge(transaction.call_ns, transaction.return_ns)
 
     def record_life(self, written: Operation) -> None:
-        """A key was written that expires."""
+        """Record the write of an expiring key."""
         with self._lock:
             self.lives.append((written, []))
             self._acknowledge(written.call_ns, written.return_ns)
@@ -133,7 +133,7 @@ class Load:
 
 
 class Client:
-    """One client of one node at a time; it goes to another when it is not served."""
+    """A client that fails over to another node when its connection breaks."""
 
     def __init__(self, load: Load, number: int, random_: random.Random) -> None:
         self._load = load
@@ -145,7 +145,7 @@ class Client:
         self._count = 0
 
     def run(self) -> None:
-        """Work until the load stops."""
+        """Send requests until the load stops."""
         while not self._load.stopping:
             self._load.wait(self._random.uniform(0, 2 * self._load.pause_seconds))
             if self._connection is None and not self._connect():
@@ -174,11 +174,11 @@ class Client:
 
     @staticmethod
     def _together(key: str) -> str:
-        """The beginning of keys that lie in one shard."""
+        """Return a hash tag prefix that keeps keys in one shard."""
         return f"{{{key}}}"
 
     def _ask(self, commands: list[list[str]]) -> tuple[Outcome, Any]:
-        """What became of some commands sent at once, and the last reply."""
+        """Send a pipeline and return its outcome and last reply."""
         try:
             assert self._connection is not None
             replies = self._connection.pipeline(commands)
@@ -218,7 +218,7 @@ class Client:
             self._load.record(Operation(self._number, call_ns, NEVER_NS, key, action, UNKNOWN), is_write=True)
 
     def _append(self) -> None:
-        """A transaction over several lists."""
+        """Run a list-append transaction."""
         steps: list[Append | Read] = []
         place = self._together(self._key("append"))
         for _ in range(self._random.randint(1, MAX_STEPS)):
@@ -242,7 +242,7 @@ class Client:
         self._load.record_transaction(Transaction(self._number, call_ns, return_ns, outcome, tuple(steps)))
 
     def _expire(self) -> None:
-        """Write a key that expires, or look at one."""
+        """Write or read an expiring key."""
         lives = self._load.lives
         call_ns = time.monotonic_ns()
         if lives and self._random.random() < 0.7:
@@ -257,7 +257,7 @@ class Client:
         if self._random.random() < 0.5:
             action, ttl = ("setpx", value, left_ms), ["PX", str(left_ms)]
         else:
-            # A point in time, by the clock of the machine that the load is on, which is right.
+            # An absolute deadline by the load generator's clock, which is correct.
             action = ("setpx", value, left_ms, call_ns + left_ms * lifetimes.MS)
             ttl = ["PXAT", str(time.time_ns() // lifetimes.MS + left_ms)]
         outcome, _ = self._ask([["SET", key, value, *ttl]])
@@ -266,7 +266,7 @@ class Client:
 
     @staticmethod
     def _result(action: tuple[Any, ...], reply: Any) -> Any:
-        """A reply as the models have it."""
+        """Convert a reply to the models' format."""
         name = action[0]
         if name == "set":
             return reply == b"OK"
@@ -286,7 +286,7 @@ class Client:
         self._count += 1
         return f"{self._number}-{self._count}"
 
-    # Each kind of key: the action as the model has it, the commands, and whether they write.
+    # Operations by key type. Each returns the model action, the commands, and whether they write.
 
     def _register(self, key: str) -> tuple[tuple[Any, ...], list[list[str]], bool]:
         value = self._value()

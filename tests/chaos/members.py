@@ -18,12 +18,12 @@ CHANGE_SECONDS = 12.0
 """A node waits ten seconds for a membership change."""
 SETTLE_SECONDS = 40.0
 NOT_DONE = ("ERR ", "CLUSTERDOWN ", "LOADING ")
-"""How the answers begin that say for certain that nothing has changed."""
+"""Error prefixes that guarantee that nothing changed."""
 LOOK_SECONDS = 0.1
 
 
 class Members:
-    """The members of a cluster of so many nodes."""
+    """Manages the membership of a cluster with a fixed target size."""
 
     def __init__(self, nodes: Nodes, random_: random.Random) -> None:
         self._nodes = nodes
@@ -31,10 +31,10 @@ class Members:
         self._size = len(nodes.ids)
         self.findings: list[str] = []
         self.changed = False
-        """Whether something was done since the last time that all was as it should be."""
+        """Whether membership may have changed since the last `reconcile`."""
 
     def table(self) -> dict[int, str] | None:
-        """The role of each member by its id, as the node that leads says; None when none does."""
+        """Return the members' roles by ID according to the leader, or None without a leader."""
         leader = self._nodes.leader()
         rows = None if leader is None else self._nodes.ask(leader, "REDRAFT", "MEMBERS")
         if not isinstance(rows, list):
@@ -43,7 +43,7 @@ class Members:
         return {member[b"id"]: member[b"role"].decode() for member in members}
 
     def remove(self, node: int, *, ask: int) -> str:
-        """Ask a node to have another removed; what it says. The node may end from now on."""
+        """Request a node's removal through node `ask` and return the reply. The node may then exit."""
         self.changed = True
         number = self._nodes.id_of(node)
         assert number is not None
@@ -53,12 +53,12 @@ class Members:
         return said
 
     def remove_id(self, number: int | None, *, ask: int) -> str:
-        """Ask a node to have one removed whose directory is gone; what it says."""
+        """Request the removal of a wiped node by ID and return the reply."""
         self.changed = True
         return _said(self._nodes.ask(ask, "REDRAFT", "REMOVE", str(number), seconds=CHANGE_SECONDS))
 
     def replace(self, old: int, new: int, *, ask: int) -> str:
-        """Ask a node to have one take another's place; what it says."""
+        """Request that `new` replace `old` and return the reply."""
         self.changed = True
         numbers = [self._nodes.id_of(each) for each in (old, new)]
         assert None not in numbers
@@ -68,14 +68,14 @@ class Members:
         return said
 
     def _note(self, node: int, said: str) -> None:
-        """What was said about a removal."""
+        """Record the outcome of a removal request."""
         if said == "OK":
             self._nodes.leaving.add(node)
         elif not said.startswith(NOT_DONE):
             self._nodes.doubtful.add(node)
 
     def join(self, to: int | None = None, *, wait: bool = True) -> int:
-        """Have a new node join by way of one of the others, and wait until it votes; the node. Raises TimeoutError."""
+        """Join a new node and return it, by default once it is a voter. Raises TimeoutError."""
         self.changed = True
         sure = [each for each in self._nodes.ids if self._nodes.runs(each) and self._votes(each)]
         node = self._nodes.add(to or (sure or self._nodes.ids)[0])
@@ -90,7 +90,7 @@ class Members:
         return number is not None and table is not None and table.get(number) in ("voter", "leader")
 
     def _is_member(self, node: int) -> bool:
-        """Whether a leader names a node. While the lead changes hands nobody tells, and that is no answer."""
+        """Whether the leader lists a node as a member. Retries while there is no leader."""
         told: list[dict[int, str]] = []
 
         def is_told() -> bool:
@@ -109,7 +109,7 @@ class Members:
             time.sleep(LOOK_SECONDS)
 
     def reconcile(self) -> None:
-        """Have the cluster as it should be again; nothing is cut and all run. Raises TimeoutError."""
+        """Restore the cluster's size. All nodes must be up and connected. Raises TimeoutError."""
         if not self.changed:
             return
         self._wait("changes do not come to an end", self._rests)
@@ -128,12 +128,12 @@ class Members:
         self.changed = False
 
     def _rests(self) -> bool:
-        """Whether nobody is joining or leaving."""
+        """Whether no node is joining or leaving."""
         table = self.table()
         return table is not None and {*table.values()} == {"leader", "voter"}
 
     def _see_off(self, node: int) -> None:
-        """A node that is a member no more ends by itself."""
+        """Check that a removed node exits on its own, and retire it."""
         if self._nodes.runs(node) and self._nodes.wait_until_it_ends(node, SETTLE_SECONDS) is None:
             self.findings.append(f"node {node} was removed, and still runs: {self._nodes.last_line(node)}")
         self._nodes.retire(node)

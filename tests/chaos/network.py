@@ -34,32 +34,32 @@ class Network:
         self._ports: dict[int, int] = {}
 
     def place(self, node: int) -> tuple[str, int]:
-        """The address of a node; it is made when it is asked for first."""
+        """Return a node's address, allocating it on first use."""
         if node not in self._ports:
             self._ports[node] = free_port()
         return "127.0.0.1", self._ports[node]
 
     def command(self, node: int) -> list[str]:
-        """What a node's command line begins with."""
+        """Return the prefix of a node's command line."""
         return []
 
     def cut(self, sender: int, receiver: int) -> None:
-        """What a node sends another is lost from now on. Raises NoCutsError."""
+        """Drop all packets from `sender` to `receiver`. Raises NoCutsError."""
         raise NoCutsError
 
     def trouble(self, nodes: list[int], loss: float, min_ms: float, max_ms: float) -> None:
-        """Of what some nodes send each other a share is lost from now on, and the rest is late. Raises NoCutsError."""
+        """Add packet loss and delay between the nodes. Raises NoCutsError."""
         raise NoCutsError
 
     def heal(self) -> None:
-        """Nothing is cut any more, nor lost, nor late."""
+        """Remove all partitions, loss and delay."""
 
     def close(self) -> None:
-        """Take everything away that was made."""
+        """Release all network resources."""
 
 
 class NamespaceNetwork(Network):
-    """See the module. `number` makes the names of two of them on one machine differ."""
+    """One network namespace per node. `number` distinguishes concurrent instances."""
 
     can_cut = True
     PORT = 6379
@@ -108,7 +108,7 @@ class NamespaceNetwork(Network):
             self._relay.add(self._namespace(node), self._address(node))
             _ip("-n", self._namespace(node), "link", "set", DEVICE, "up")
         except (OSError, subprocess.CalledProcessError):
-            # A machine may have the file of TUN devices, and not allow any.
+            # The TUN device file may exist but be unusable.
             self._relay.close()
             self._relay = None
 
@@ -154,7 +154,7 @@ class NamespaceNetwork(Network):
 
 
 def make_network() -> Network:
-    """The best that this machine allows."""
+    """Return a namespace network if possible, otherwise a loopback one."""
     if os.geteuid() == 0 and shutil.which("ip"):
         try:
             return NamespaceNetwork()
@@ -164,5 +164,5 @@ def make_network() -> Network:
 
 
 def between(one: set[int], other: set[int]) -> list[tuple[int, int]]:
-    """The directions of a cut between two parts, both ways."""
+    """Return all directed node pairs across a partition."""
     return [pair for pair in permutations(sorted(one | other), 2) if (pair[0] in one) != (pair[1] in one)]

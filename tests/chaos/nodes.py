@@ -27,7 +27,7 @@ from redraft.levels import NEWEST
 from support.processes import Connection
 
 SHIMS = ("slow_fsync", "clock_jump")
-"""Libraries that are loaded before all others: tests/support/*.c."""
+"""LD_PRELOAD libraries built from tests/support/*.c."""
 START_SECONDS = 60
 SECRET = "chaos"
 
@@ -37,23 +37,23 @@ class Nodes:
 
     def __init__(self, size: int, directory: Path, network: Network, *arguments: str, shards: int = 1) -> None:
         self.ids = list(range(1, size + 1))
-        """Those that should be members."""
+        """The expected members."""
         self.shards = Shards(self, shards)
         self.surprises: list[str] = []
         self.leaving: set[int] = set()
-        """Those that are members no more, as the cluster says, and are not started again."""
+        """Nodes whose removal was confirmed. They are not restarted."""
         self.doubtful: set[int] = set()
-        """Those of which nobody can tell whether they were removed: who asked for it got no certain answer."""
+        """Nodes whose removal has an unknown outcome."""
         self._first = size
         self._joins_by: dict[int, int] = {}
         self._last = size
         self._may_end: set[int] = set()
-        """Those to which something was done that may end them, now or later."""
+        """Nodes that may exit because of an injected fault."""
         self.network = network
         self.directory = directory
         self._arguments = arguments
         self.own_arguments: Callable[[], list[str]] = list
-        """What is told to a node that is started, besides what all are told."""
+        """Returns extra arguments for each node start."""
         self.paused: set[int] = set()
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
         self._shims = _build_shims(directory)
@@ -63,14 +63,14 @@ class Nodes:
     # Processes.
 
     def start(self, node: int) -> None:
-        """Start a node, the first time or again."""
+        """Start or restart a node."""
         host, port = self.places[node]
         command = [
             *self.network.command(node), sys.executable, "-m", "redraft", "server", "--port", str(port), "--bind", host,
             "--dir", str(self.data(node)), *self._membership(node),
             "--cluster-secret", SECRET, "--protected-mode", "no", "--enable-debug-command", "yes",
             "--loglevel", "verbose", "--flush-dirty-keys", "500", "--log-retain-entries", "300",
-            # Some pauses shall cost the lead, others not.
+            # Make only some pauses long enough to cause an election.
             "--node-stall-timeout", "1000", *self.own_arguments(), *self._arguments,
         ]  # fmt: skip
         self.home(node).mkdir(parents=True, exist_ok=True)
@@ -99,25 +99,25 @@ class Nodes:
         return ["--join", f"{host}:{port}"]
 
     def is_founder(self, node: int) -> bool:
-        """Whether a node is one of the list by which the cluster was founded."""
+        """Whether a node is an initial member."""
         return node <= self._first
 
     def twin(self, node: int) -> int:
-        """Make a node whose directory is a copy of another's, which does not run; it is no member of its own."""
+        """Clone a stopped node's directory and return the clone's number. It is not a separate member."""
         self._last += 1
         self.places[self._last] = self.network.place(self._last)
         shutil.copytree(self.data(node), self.data(self._last))
         return self._last
 
     def add(self, to: int) -> int:
-        """Make a node that joins by way of another when it is started. It should be a member once it is in `ids`."""
+        """Create a node that joins through node `to` on startup. The caller adds it to `ids`."""
         self._last += 1
         self._joins_by[self._last] = to
         self.places[self._last] = self.network.place(self._last)
         return self._last
 
     def retire(self, node: int) -> None:
-        """A node is a member no more: end it, and forget its data."""
+        """Kill a former member and delete its data."""
         self.may_end(node)
         self.ids = [each for each in self.ids if each != node]
         self.leaving.discard(node)
@@ -127,7 +127,7 @@ class Nodes:
         shutil.rmtree(self.home(node), ignore_errors=True)
 
     def id_of(self, node: int) -> int | None:
-        """The id that the cluster knows a node by; None while it has none."""
+        """Return a node's ID in the cluster, or None if it has none yet."""
         try:
             found: int = json.loads((self.data(node) / "node.json").read_text())["node_id"]
         except (OSError, ValueError):
@@ -135,22 +135,22 @@ class Nodes:
         return found
 
     def may_end(self, node: int) -> None:
-        """Something is done to a node that may end it."""
+        """Mark a node as allowed to exit."""
         self._may_end.add(node)
 
     def look_for_surprises(self) -> None:
-        """Whether a node has ended by itself though nothing was done to it."""
+        """Record the nodes that exited unexpectedly."""
         for node, process in self._processes.items():
             if process.poll() is not None and node not in self._may_end and not self.was_removed(node):
                 self.surprises.append(f"node {node} has ended with status {process.returncode}: {self.last_line(node)}")
                 self._may_end.add(node)
 
     def was_removed(self, node: int) -> bool:
-        """Whether a removal that nobody was sure of is what has ended a node."""
+        """Whether a removal with unknown outcome took effect and stopped the node."""
         return node in self.doubtful and "removed from the cluster" in self.log(node).read_text("utf-8", "replace")
 
     def start_all(self) -> None:
-        """Start those that do not run, and have those go on that are stopped."""
+        """Start the stopped nodes and resume the paused ones."""
         self.look_for_surprises()
         for node in self.ids:
             self.resume(node)
@@ -162,25 +162,25 @@ class Nodes:
         return self._processes[node].pid
 
     def runs(self, node: int) -> bool:
-        """Whether its process is there."""
+        """Whether the node's process is alive."""
         process = self._processes.get(node)
         return process is not None and process.poll() is None
 
     def kill(self, node: int) -> None:
-        """kill -9."""
+        """Kill a node with SIGKILL."""
         self.may_end(node)
         self._signal(node, signal.SIGKILL)
         self._processes[node].wait()
         self.paused.discard(node)
 
     def stop(self, node: int) -> int:
-        """Ask it to stop, and wait; its exit status."""
+        """Stop a node gracefully and return its exit status."""
         self.may_end(node)
         self._signal(node, signal.SIGTERM)
         return self._processes[node].wait(START_SECONDS)
 
     def wait_until_it_ends(self, node: int, seconds: float) -> int | None:
-        """The exit status of a node that ends by itself; None when it does not."""
+        """Wait for a node to exit. Returns its status, or None on timeout."""
         self.may_end(node)
         try:
             return self._processes[node].wait(seconds)
@@ -188,12 +188,12 @@ class Nodes:
             return None
 
     def pause(self, node: int) -> None:
-        """SIGSTOP."""
+        """Suspend a node with SIGSTOP."""
         self._signal(node, signal.SIGSTOP)
         self.paused.add(node)
 
     def resume(self, node: int) -> None:
-        """SIGCONT."""
+        """Resume a node with SIGCONT."""
         if node in self.paused:
             self._signal(node, signal.SIGCONT)
             self.paused.discard(node)
@@ -203,7 +203,7 @@ class Nodes:
             self._processes[node].send_signal(number)
 
     def close(self) -> None:
-        """End all processes, and take the network away."""
+        """Kill all processes and remove the network."""
         for node in list(self._processes):
             if self.runs(node):
                 self.kill(node)
@@ -216,21 +216,21 @@ class Nodes:
         return self.directory / f"n{node}"
 
     def data(self, node: int) -> Path:
-        """Where a node keeps its data."""
+        """Return a node's data directory."""
         return self.home(node) / "data"
 
     def log(self, node: int) -> Path:
-        """What a node has printed."""
+        """Return the path of a node's log file."""
         return self.directory / f"n{node}.log"
 
     def last_line(self, node: int) -> str:
-        """The last that a node has printed."""
+        """Return a node's last log line."""
         lines = self.log(node).read_text(errors="replace").splitlines() if self.log(node).exists() else []
         return lines[-1] if lines else ""
 
     @property
     def everyone(self) -> list[int]:
-        """All nodes that there ever were."""
+        """All nodes ever created."""
         return list(range(1, self._last + 1))
 
     def _delay_file(self, node: int) -> Path:
@@ -241,11 +241,11 @@ class Nodes:
 
     @property
     def has_shims(self) -> bool:
-        """Whether fsyncs can be made slow or fail, and clocks be set."""
+        """Whether fsync and clock faults are available."""
         return bool(self._shims)
 
     def set_clock(self, node: int, seconds: float) -> None:
-        """A node's wall clock is so far ahead from now on, or behind. The file is mapped, so it is written in place."""
+        """Set a node's wall clock offset. The file is memory-mapped, so it is written in place."""
         data = struct.pack("<q", round(seconds * 1e9))
         descriptor = os.open(self._clock_file(node), os.O_CREAT | os.O_WRONLY, 0o644)
         try:
@@ -255,17 +255,17 @@ class Nodes:
             os.close(descriptor)
 
     def set_fsync(self, node: int, text: str) -> None:
-        """From now on each fsync of a node takes so many microseconds more, or fails ("EIO")."""
+        """Delay a node's fsyncs by `text` microseconds, or make them fail with "EIO"."""
         if text == "EIO":
             self.may_end(node)
         path = self._delay_file(node)
         path.with_suffix(".new").write_text(text)
         path.with_suffix(".new").replace(path)
 
-    # Asking.
+    # Queries.
 
     def ask(self, node: int, *words: str, seconds: float = 2.0) -> Any:
-        """One command to a node; None when there is no answer."""
+        """Send one command and return the reply, or None if the node does not respond."""
         try:
             connection = Connection(self.places[node][1], self.places[node][0], timeout=seconds)
         except OSError:
@@ -278,19 +278,19 @@ class Nodes:
             connection.close()
 
     def status(self, node: int) -> dict[str, Any]:
-        """What a node says of itself; empty when it says nothing."""
+        """Return a node's REDRAFT STATUS; empty if it does not respond."""
         reply = self.ask(node, "REDRAFT", "STATUS") if self.runs(node) and node not in self.paused else None
         if not isinstance(reply, list):
             return {}
         return {key.decode(): value for key, value in zip(reply[::2], reply[1::2], strict=True)}
 
     def leader(self) -> int | None:
-        """The node that serves, if one does."""
+        """Return the serving leader, if any."""
         serving = [(status["term"], node) for node in self.ids if (status := self.status(node)) and status["serves"]]
         return max(serving)[1] if serving else None
 
     def wait_for_leader(self, seconds: float = START_SECONDS) -> int:
-        """The leader, once there is one. Raises TimeoutError."""
+        """Wait for a leader and return it. Raises TimeoutError."""
         deadline = time.monotonic() + seconds
         while (leader := self.leader()) is None:
             if time.monotonic() > deadline:
@@ -299,16 +299,16 @@ class Nodes:
         return leader
 
     def follows(self, node: int) -> bool:
-        """Whether a node knows who leads, and has applied what it knows of."""
+        """Whether a node knows every shard's leader and has applied entries in each of its replicas."""
         shards = self.shards.told(node)
         return bool(shards) and all(shard["leader-id"] and shard["applied-index"] != 0 for shard in shards)
 
     def wait_until_it_follows(self, node: int, seconds: float = START_SECONDS) -> None:
-        """Until a node that was started follows, or turns out to be removed. Raises TimeoutError."""
+        """Wait until a started node follows the leaders or learns of its removal. Raises TimeoutError."""
         wait_until(lambda: self.follows(node) or self.was_removed(node), f"node {node} knows no leader", seconds)
 
     def wait_until_all_is_known(self, node: int, seconds: float = START_SECONDS) -> None:
-        """Until a new cluster takes every command: a moment after it has a leader. Raises TimeoutError."""
+        """Wait until the cluster reaches the newest feature level. Raises TimeoutError."""
         deadline = time.monotonic() + seconds
         while not ((status := self.status(node)) and status["feature-level"] == NEWEST):
             if time.monotonic() > deadline:
@@ -316,7 +316,7 @@ class Nodes:
             time.sleep(0.05)
 
     def wait_until_it_ends_or_follows(self, node: int, seconds: float = START_SECONDS) -> int | None:
-        """The exit status of a node that was started and ended; None if it follows. Raises TimeoutError."""
+        """Return a started node's exit status, or None once it follows the leaders. Raises TimeoutError."""
         deadline = time.monotonic() + seconds
         while True:
             ended = self.wait_until_it_ends(node, 0.1)
@@ -326,12 +326,12 @@ class Nodes:
                 raise TimeoutError(f"node {node} neither ends nor follows after {seconds} s")
 
     def wait_for_agreement(self, seconds: float = START_SECONDS) -> list[str]:
-        """What differs between replicas, once all are equally far. Raises TimeoutError."""
+        """Wait for the replicas to catch up and return their differences. Raises TimeoutError."""
         return self.shards.differences(seconds)
 
 
 def _build_shims(directory: Path) -> list[Path]:
-    """The libraries that make fsyncs slow and set clocks; none where there is no compiler."""
+    """Compile the fsync and clock shims. Returns an empty list without a compiler."""
     compiler = shutil.which("cc")
     if compiler is None:
         return []

@@ -27,14 +27,14 @@ COLOURS = {
     "members": "#1b9e77",
 }
 SECONDS_A_ROW = 150.0
-"""A longer run is broken into rows, so that the names of its faults can be read."""
+"""Longer runs wrap into rows so that fault labels stay readable."""
 BIN_SECONDS = 0.25
 LANES = 4
-"""Names of faults that follow each other closely stand in so many lines."""
+"""Number of label lines for closely spaced faults."""
 
 
 def group_of(name: str) -> str:
-    """What a fault is done to."""
+    """Return a fault's category."""
     return next(group for group, beginnings in GROUPS.items() if name.startswith(beginnings))
 
 
@@ -91,7 +91,7 @@ def draw(path: Path, load: Load, events: list[Event], title: str) -> None:
 
 
 def _series(load: Load) -> tuple[list[float], list[float], list[float], list[float]]:
-    """Moments, acknowledged writes a second, and the median and longest latency, ms (not a number where none is)."""
+    """Return each bin's time, writes per second, and median and maximum latency in ms (NaN if empty)."""
     bins: dict[int, list[float]] = defaultdict(list)
     for moment, took in load.acknowledged:
         bins[int((moment - load.began) / BIN_SECONDS)].append(took * 1000)
@@ -106,7 +106,7 @@ def _series(load: Load) -> tuple[list[float], list[float], list[float], list[flo
 
 
 def _name_faults(panel: Any, load: Load, events: list[Event], begin: float, end: float) -> None:
-    """The name of each fault above its span, in the first line that has room for it."""
+    """Label each fault above its span, on the first free line."""
     free = [begin] * LANES
     width = (end - begin) / 260
     for event in events:

@@ -1,8 +1,8 @@
-"""Packets between nodes that are lost, late and out of order: carried by this process instead of the kernel.
+"""A user-space relay that drops, delays and reorders packets between nodes.
 
-`tc netem` does the same in the kernel, where that has the module; many do not. Here each node's namespace has a TUN
-device besides, and while there is trouble the routes to its peers lead there: what a node sends another comes out of a
-file, and is put into the other's file later, or never. Clients keep the straight road.
+It replaces `tc netem`, whose kernel module is often missing. Each node's namespace has a TUN device. During a fault,
+peer traffic is routed to it, and the relay forwards each packet to the receiver's device late or not at all. Client
+traffic is unaffected.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ DEVICE = "trouble"
 
 
 class Relay:
-    """Carries packets between the devices that were added, by their addresses."""
+    """Forwards packets between TUN devices by destination address."""
 
     def __init__(self) -> None:
         self._files: dict[bytes, int] = {}
@@ -43,20 +43,20 @@ class Relay:
         self._thread.start()
 
     def add(self, namespace: str, address: str) -> None:
-        """Make a device in a namespace. Raises OSError."""
+        """Create a TUN device in a namespace. Raises OSError."""
         descriptor = _open_in(Path("/run/netns") / namespace)
         with self._lock:
             self._files[bytes(map(int, address.split(".")))] = descriptor
         self._wake()
 
     def set_trouble(self, loss: float, min_ms: float, max_ms: float) -> None:
-        """From now on such a share of all packets is lost, and the others are late."""
+        """Set the packet loss rate and delay range."""
         with self._lock:
             self._loss = loss
             self._delay_seconds = (min_ms / 1000, max_ms / 1000)
 
     def close(self) -> None:
-        """Take the devices away."""
+        """Stop the relay and remove its devices."""
         os.close(self._wake_writer)
         self._thread.join()
         os.close(self._wake_reader)
@@ -94,7 +94,7 @@ class Relay:
 
 
 def _open_in(namespace: Path) -> int:
-    """The file of a new TUN device in a namespace; a thread goes there, and ends."""
+    """Open a new TUN device in a namespace, using a temporary thread to enter it."""
     result: list[int | OSError] = []
 
     def make() -> None:

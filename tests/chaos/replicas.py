@@ -10,15 +10,15 @@ from chaos.shards import COPIES
 
 ROUNDS = 3
 SHARDS = 4
-"""So many are given away at once."""
+"""Shards reassigned per round."""
 ASKING_SECONDS = 0.05
-"""Nobody waits for the answer, which comes when a shard has arrived."""
+"""A short timeout: the reply comes only when the move completes and is not needed."""
 PAUSES_SECONDS = (0.05, 0.3, 1.0)
 
 
 def shuffle(nodes: Nodes, random_: random.Random, wait: Callable[[float], None]) -> str:
-    """Have several shards held by other nodes, and kill a node a moment later; again and again, before they have
-    arrived. Every disk is kept, so nothing that was acknowledged may be lost."""
+    """Repeatedly reassign replicas and kill a node before the moves finish. All disks survive, so no acknowledged write
+    may be lost."""
     killed = []
     for _ in range(ROUNDS):
         there = nodes.shards.there()

@@ -1,7 +1,7 @@
-"""All that an operator does to a cluster of shards, step by step with the command `redraft`, while libraries use it.
+"""Runs each resharding operation through the CLI while client libraries use the cluster.
 
-`tools/chaos` allows clients any error that is true. Here they may see none but MOVED; only while a node dies or leaves
-may they lose a connection or be answered UNKNOWN.
+This is stricter than `tools/chaos`: MOVED is the only error allowed. Connection errors and UNKNOWN are tolerated only
+while a node crashes or leaves.
 """
 
 from __future__ import annotations
@@ -30,17 +30,17 @@ from support.command_line import redraft
 
 NODES, SHARDS = 6, 8
 KEYS = 20_000
-"""So many keys are there from the beginning and never written, so that moves have something to bring, and to lose."""
+"""Number of preloaded, unmodified keys that migrations must preserve."""
 KEYS_AT_ONCE = 1000
 REST_SECONDS = 1.0
 GONE_SECONDS = 4.0
-"""How long a node stays dead; clients have as long to find out that one is gone."""
+"""Downtime of a killed node, and the time allowed for clients to notice its loss."""
 LOST = re.compile(r"UNKNOWN |[Cc]onnection|ECONNRESET|ECONNREFUSED|EPIPE|Could not fetch node CONFIG")
-"""How clients tell of what was under way to a node that is gone."""
+"""Matches client errors for requests to a lost node."""
 
 
 class Loss(NamedTuple):
-    """From when to when a node was going, in nanoseconds of the monotonic clock."""
+    """The period in which a node was crashing or leaving, in monotonic nanoseconds."""
 
     address: str
     began_ns: int
@@ -48,7 +48,7 @@ class Loss(NamedTuple):
 
 
 class Resharding:
-    """One run."""
+    """One resharding run."""
 
     def __init__(self, directory: Path, seed: int, tell: Callable[[str], None]) -> None:
         self._nodes = Nodes(NODES, directory, Network(), "--redirect", "moved", shards=SHARDS)
@@ -59,7 +59,7 @@ class Resharding:
         self._found: list[str] = []
 
     def run(self) -> list[str]:
-        """Returns what was violated. Raises TimeoutError, packages.UnavailableError."""
+        """Run the scenario and return its violations. Raises TimeoutError or packages.UnavailableError."""
         nodes = self._nodes
         try:
             clients = Libraries(nodes.places[1][1], self._seed)
@@ -153,7 +153,7 @@ def _names() -> Iterator[list[str]]:
 
 
 def unexpected(failures: Sequence[Failure], losses: Sequence[Loss]) -> list[str]:
-    """The errors that neither the loss of a node explains, nor the limits of redis-benchmark."""
+    """Return the errors not explained by a lost node or a redis-benchmark limitation."""
 
     def is_explained(failure: Failure) -> bool:
         near = [each for each in losses if failure.call_ns <= each.end_ns and each.began_ns <= failure.return_ns]

@@ -44,8 +44,8 @@ def run(
     min_faults: int = 0,
     tell: Callable[[str], None] = lambda line: None,
 ) -> Outcome:
-    """Run for so long, and until there were `min_faults`; faults of some kinds only, if they are given, which last as
-    long as usual times `pace`, and so do the rests between them. The nodes get the arguments besides their own."""
+    """Run for at least `seconds` and `min_faults` faults. `kinds` restricts the faults, `pace` scales their durations
+    and gaps, and `arguments` are passed to every node."""
     random_ = random.Random(seed)
     nodes = Nodes(size, directory, network, *arguments, shards=shards)
     random_of_settings = random.Random(seed)
@@ -95,6 +95,6 @@ def run(
 
 
 def _in_rounds(names: list[str], random_: random.Random) -> Iterator[str]:
-    """All of them in some order, and again in another: each kind comes as often as the others."""
+    """Yield the names in shuffled rounds, so that all occur equally often."""
     while True:
         yield from random_.sample(names, len(names))

@@ -15,18 +15,18 @@ LIVE = {
     "hash-max-listpack-entries": ("1", "512"),
     "hz": ("1", "10", "500"),
 }
-"""What CONFIG SET changes, and to what."""
+"""The options and values for CONFIG SET."""
 AT_START = {**LIVE, "databases": ("16", "20", "64")}
 DIFFERS = 0.2
-"""How likely a node has a value of its own for an option."""
+"""Probability that a node overrides an option."""
 
 
 def arguments(random: Random) -> list[str]:
-    """What differs at one start of a node."""
+    """Return random option overrides for one node start."""
     chosen = [name for name in AT_START if random.random() < DIFFERS]
     return [word for name in chosen for word in (f"--{name}", random.choice(AT_START[name]))]
 
 
 def change(random: Random) -> list[str]:
-    """The names and values of a CONFIG SET."""
+    """Return random arguments for CONFIG SET."""
     return [word for name in random.sample(list(LIVE), 3) for word in (name, random.choice(LIVE[name]))]

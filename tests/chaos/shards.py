@@ -1,4 +1,4 @@
-"""The shards of a cluster, as its nodes tell of them: how far each replica is, and whether all have the same data."""
+"""Queries the nodes for replica progress and checks that replicas agree."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from chaos.nodes import Nodes
 
 COPIES = 3
-"""How many nodes hold each shard, where there are several."""
+"""Replicas per shard in a multi-shard cluster."""
 SETTLE_SECONDS = 60.0
 
 
@@ -26,7 +26,7 @@ class Shards:
         self.count = count
 
     def told(self, node: int) -> list[dict[str, Any]]:
-        """What a node says of each; nothing where it does not answer."""
+        """Return a node's REDRAFT SHARDS reply; empty if it does not respond."""
         nodes = self._nodes
         reply = nodes.ask(node, "REDRAFT", "SHARDS") if nodes.runs(node) and node not in nodes.paused else None
         if not isinstance(reply, list):
@@ -34,27 +34,27 @@ class Shards:
         return [{key.decode(): value for key, value in zip(row[::2], row[1::2], strict=True)} for row in reply]
 
     def there(self) -> int:
-        """How many there are by now."""
+        """Return the current number of shards."""
         return max([self.count, *(len(self.told(node)) for node in self._nodes.ids)])
 
     def owned(self, node: int) -> dict[GroupId, SlotRanges]:
-        """The slots of each shard that has any, as a node knows them."""
+        """Return the slots of each non-empty shard according to a node."""
         return {shard["id"]: slots for shard in self.told(node) if (slots := read_ranges([shard["slots"]]))}
 
     def wait_until_no_slots_move(self) -> None:
-        """Until every move has come to its end. Raises TimeoutError."""
+        """Wait for all slot migrations to finish. Raises TimeoutError."""
         nodes = self._nodes
         wait_until(
             lambda: all(nodes.status(node).get("moves") == 0 for node in nodes.ids), "slots still move", SETTLE_SECONDS
         )
 
     def applied(self, node: int) -> dict[int, int]:
-        """How far a node is in each shard that it has."""
+        """Return the applied index of each replica on a node."""
         shards = self.told(node)
         return {shard["id"]: shard["applied-index"] for shard in shards if shard["applied-index"] is not None}
 
     def furthest(self, nodes: Iterable[int]) -> dict[int, int]:
-        """How far anybody is in each shard."""
+        """Return each shard's highest applied index on any of the nodes."""
         found: dict[int, int] = {}
         for node in nodes:
             for shard, index in self.applied(node).items():
@@ -62,8 +62,7 @@ class Shards:
         return found
 
     def wait_until_whole(self) -> None:
-        """Until each shard is on as many nodes as it should be, which all vote: then one may lose its data. Raises
-        TimeoutError."""
+        """Wait until every shard has its full set of voters and so tolerates losing one. Raises TimeoutError."""
         if self.count > 1:
             wait_until(self._are_whole, "not all shards are where they should be", SETTLE_SECONDS)
 
@@ -85,7 +84,7 @@ class Shards:
         return True
 
     def differences(self, seconds: float = SETTLE_SECONDS) -> list[str]:
-        """What differs between the replicas of each shard, once they are equally far. Raises TimeoutError."""
+        """Wait for each shard's replicas to reach the same index and return their differences. Raises TimeoutError."""
         found: list[str] = []
         for shard in range(1, self.there() + 1):
             said: dict[int, Any] = {}
@@ -106,7 +105,7 @@ class Shards:
 
 
 def wait_until(is_so: Callable[[], bool], what: str, seconds: float) -> None:
-    """Wait until something is so. Raises TimeoutError."""
+    """Poll until the condition holds. Raises TimeoutError."""
     deadline = time.monotonic() + seconds
     while not is_so():
         if time.monotonic() > deadline:

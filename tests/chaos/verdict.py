@@ -24,17 +24,17 @@ from chaos.load import Load, model_of
 from chaos.nodes import Nodes
 
 LOG_WORDS = ("Traceback", "internal error", "Error:")
-"""A line with one of these in a node's log is a finding."""
+"""Log fragments that indicate a bug."""
 EXPECTED_LINES = ("Input/output error", "the disk", "fsync", "No space left")
-"""But not in a line that tells of a disk that was made to fail."""
+"""Log fragments that mark a line as caused by an injected disk fault."""
 AFTER_SECONDS = 3.0
 """How long after a fault ends an outage is still attributed to it."""
 LULL_SECONDS = 0.25
-"""As long as this there may be no write by chance: what has lasted no longer when a fault begins is that fault's."""
+"""Longest normal gap between writes. A gap that starts within this time before a fault is attributed to it."""
 
 
 def violations(load: Load) -> list[str]:
-    """The keys whose history cannot be explained, and errors that clients should not see."""
+    """Return the history violations and unexpected client errors."""
     by_key: dict[str, list[Operation]] = defaultdict(list)
     for operation in load.history:
         by_key[operation.key].append(operation)
@@ -49,7 +49,7 @@ def violations(load: Load) -> list[str]:
 
 
 def bad_lines(nodes: Nodes) -> list[str]:
-    """Lines of the nodes' logs that tell of a bug."""
+    """Return the log lines that indicate a bug."""
     found = []
     for node in nodes.everyone:
         if nodes.log(node).exists():
@@ -60,9 +60,9 @@ def bad_lines(nodes: Nodes) -> list[str]:
 
 
 def outages(load: Load, events: list[Event]) -> dict[str, list[float]]:
-    """For each kind of fault the longest times without any acknowledged write, s, each fault's one.
+    """Return each fault's longest gap between acknowledged writes, in seconds, grouped by kind.
 
-    A fault answers for what begins while it lasts, or shortly after its end, and is there when the next one begins.
+    A gap is attributed to a fault if it starts during it or shortly after, but before the next fault.
     """
     moments = sorted({load.began, load.ended, *(moment for moment, _ in load.acknowledged)})
     found: dict[str, list[float]] = defaultdict(list)
@@ -88,7 +88,7 @@ def report(
     seed: int,
     missing: list[str],
 ) -> tuple[str, dict[str, Any]]:
-    """A page, and the same as JSON."""
+    """Return the report as Markdown and as JSON data."""
     lost = [each for each in load.transactions if each.outcome is Outcome.UNKNOWN]
     kinds = {
         name: {
@@ -151,7 +151,7 @@ def _page(figures: dict[str, Any]) -> Iterator[str]:
 
 
 def write_report(directory: Path, page: str, figures: dict[str, Any]) -> None:
-    """Keep both forms."""
+    """Write report.md and report.json."""
     directory.mkdir(parents=True, exist_ok=True)
     (directory / "report.md").write_text(page)
     (directory / "report.json").write_text(json.dumps(figures, indent=1) + "\n")

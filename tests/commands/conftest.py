@@ -1,4 +1,4 @@
-"""Shells that run data commands: redraft's own, and one that may be a real redis-server."""
+"""Shell fixtures that run data commands on redraft or on a real redis-server."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ from support.shell import AnyShell, FakeCollection, RealShell, Shell
 
 @pytest.fixture(autouse=True)
 def crowd(monkeypatch: pytest.MonkeyPatch) -> type[FakeCollection]:
-    """A collection type, known to the codec while the test runs."""
+    """Register a collection type with the codec for one test."""
     monkeypatch.setitem(codec.COLLECTIONS, FakeCollection.tag, FakeCollection)
     return FakeCollection
 
 
 @pytest.fixture
 def shell() -> Shell:
-    """Commands on a keyspace, with time that the test moves."""
+    """A redraft shell with a test-controlled clock."""
     return Shell()
 
 
 @pytest.fixture(params=["redraft", pytest.param("redis", marks=pytest.mark.redis_server)])
 def either(request: pytest.FixtureRequest) -> Iterator[AnyShell]:
-    """Redraft's shell, and then a real redis-server: what the test expects is what Redis answers."""
+    """Run the test on both redraft and redis-server, which verifies its expectations."""
     if request.param == "redraft":
         yield Shell()
         return

@@ -1,4 +1,4 @@
-"""SETBIT, GETBIT, BITCOUNT, BITPOS, BITOP and BITFIELD: what Redis answers, and what long strings cost."""
+"""SETBIT, GETBIT, BITCOUNT, BITPOS, BITOP and BITFIELD: Redis compatibility and cost on long strings."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
 # SETBIT, GETBIT.
 
 
-def test_bits_are_counted_from_the_most_significant_one_of_the_first_byte(either: AnyShell) -> None:
+def test_bit_zero_is_the_most_significant_bit_of_the_first_byte(either: AnyShell) -> None:
     assert either.run("SETBIT k 7 1") == 0
     assert either.run("GET k") == b"\x01"
     assert either.run("SETBIT k 8 1") == 0
@@ -33,7 +33,7 @@ def test_bits_are_counted_from_the_most_significant_one_of_the_first_byte(either
     assert either.run("GET k") == b"\x00\x80"
 
 
-def test_setting_a_bit_beyond_the_end_fills_up_with_zeros_and_so_does_clearing_one(either: AnyShell) -> None:
+def test_setting_or_clearing_a_bit_beyond_the_end_pads_with_zeros(either: AnyShell) -> None:
     assert either.run("SETBIT k 39 0") == 0
     assert either.run("GET k") == bytes(5)
     assert either.run("SETBIT k 41 1") == 0
@@ -41,7 +41,7 @@ def test_setting_a_bit_beyond_the_end_fills_up_with_zeros_and_so_does_clearing_o
     assert either.run("OBJECT ENCODING k") == b"raw"
 
 
-def test_a_bit_of_a_string_that_was_set_is_changed_and_its_time_to_live_stays(either: AnyShell) -> None:
+def test_setbit_modifies_an_existing_string_and_keeps_its_ttl(either: AnyShell) -> None:
     either.run("SET k 12 EX 100")
     assert either.run("SETBIT k 15 1") == 0
     assert either.run("GET k") == b"13"
@@ -90,7 +90,7 @@ def bits_of(data: bytes) -> list[int]:
 
 
 def part(data: bytes, start: int, end: int, unit: int) -> list[int]:
-    """The bits in a range counted in units of so many bits."""
+    """Return the bits of a range given in units of the specified width."""
     total = len(data) * 8 // unit
     first = max(start + total, 0) if start < 0 else start
     last = max(end + total, 0) if end < 0 else end
@@ -101,7 +101,7 @@ RANGES = [(0, -1), (1, -2), (-3, -1), (2, 2), (3, 1), (0, 100), (100, 200), (-10
 
 
 @pytest.mark.parametrize("data", [b"foobar", b"\x00\x00\x01", b"\xff\xfe\xff", b"\x80", b"\x0f" * 5, b""])
-def test_ones_are_counted_in_ranges_of_bytes_and_of_bits(either: AnyShell, data: bytes) -> None:
+def test_bitcount_supports_byte_and_bit_ranges(either: AnyShell, data: bytes) -> None:
     either("SET", "k", data)
     assert either.run("BITCOUNT k") == sum(bits_of(data))
     for start, end in RANGES:
@@ -112,7 +112,7 @@ def test_ones_are_counted_in_ranges_of_bytes_and_of_bits(either: AnyShell, data:
 
 @pytest.mark.parametrize("data", [b"foobar", b"\x00\x00\x01", b"\xff\xfe\xff", b"\x80", b"\x0f" * 5, b""])
 @pytest.mark.parametrize("bit", [0, 1])
-def test_a_bit_is_found_in_ranges_of_bytes_and_of_bits(either: AnyShell, data: bytes, bit: int) -> None:
+def test_bitpos_supports_byte_and_bit_ranges(either: AnyShell, data: bytes, bit: int) -> None:
     either("SET", "k", data)
     for start, end in RANGES:
         for unit, name in ((8, "BYTE"), (1, "BIT")):
@@ -139,7 +139,7 @@ def test_a_bit_is_found_in_ranges_of_bytes_and_of_bits(either: AnyShell, data: b
         ("BITCOUNT ones -1 -2 what", 0),
     ],
 )
-def test_a_string_goes_on_with_zeros_unless_its_range_has_an_end(either: AnyShell, line: str, reply: int) -> None:
+def test_bitpos_assumes_zero_padding_unless_the_range_has_an_end(either: AnyShell, line: str, reply: int) -> None:
     either("SET", "ones", b"\xff\xff\xff")
     either("SET", "zeros", bytes(3))
     assert either.run(line) == reply
@@ -178,7 +178,7 @@ def test_invalid_arguments_are_rejected(either: AnyShell, line: str, text: str) 
 
 
 @pytest.mark.parametrize("size", [SLICE_BYTES - 1, SLICE_BYTES, 3 * SLICE_BYTES + 5])
-def test_a_string_of_several_slices_is_counted_and_searched_as_a_whole(shell: Shell, size: int) -> None:
+def test_bitcount_and_bitpos_span_chunks(shell: Shell, size: int) -> None:
     rng = random.Random(size)
     data = bytearray(rng.randbytes(size))
     shell("SET", "k", bytes(data))
@@ -201,7 +201,7 @@ def test_a_string_of_several_slices_is_counted_and_searched_as_a_whole(shell: Sh
     ("operation", "expected"),
     [("AND", b"\x01\x00\x00"), ("OR", b"\xff\x0f\x07"), ("XOR", b"\xfe\x0f\x07")],
 )
-def test_shorter_strings_are_filled_up_with_zeros(either: AnyShell, operation: str, expected: bytes) -> None:
+def test_shorter_strings_are_zero_padded(either: AnyShell, operation: str, expected: bytes) -> None:
     either("SET", "a", b"\xff\x0f")
     either("SET", "b", b"\x01\x00\x07")
     either.run("SET to old EX 100")
@@ -212,7 +212,7 @@ def test_shorter_strings_are_filled_up_with_zeros(either: AnyShell, operation: s
     assert either("GET", "a") == expected
 
 
-def test_keys_that_are_not_there_count_as_zeros(either: AnyShell) -> None:
+def test_missing_keys_count_as_zeros(either: AnyShell) -> None:
     either("SET", "a", b"\xff\x0f")
     assert either.run("BITOP AND to a none") == 2
     assert either.run("GET to") == bytes(2)
@@ -222,7 +222,7 @@ def test_keys_that_are_not_there_count_as_zeros(either: AnyShell) -> None:
     assert either.run("EXISTS to") == 0
 
 
-def test_strings_of_several_slices_are_combined_as_wholes(shell: Shell) -> None:
+def test_bitop_spans_chunks(shell: Shell) -> None:
     rng = random.Random(7)
     first, second = rng.randbytes(2 * SLICE_BYTES + 3), rng.randbytes(SLICE_BYTES + 1)
     shell("SET", "a", first)
@@ -258,18 +258,18 @@ def test_strings_of_several_slices_are_combined_as_wholes(shell: Shell) -> None:
         ("BITFIELD k SET u63 0 9223372036854775807 INCRBY u63 0 1", [0, 0], bytes(8)),
     ],
 )
-def test_fields(either: AnyShell, line: str, reply: list[Any], left: bytes | None) -> None:
+def test_bitfield_operations(either: AnyShell, line: str, reply: list[Any], left: bytes | None) -> None:
     assert either.run(line) == reply
     assert either.run("GET k") == left
 
 
-def test_fields_of_strings_that_end_within_them(either: AnyShell) -> None:
+def test_a_field_may_extend_past_the_end_of_the_string(either: AnyShell) -> None:
     either("SET", "k", b"\xff")
     assert either.run("BITFIELD_RO k GET u16 0 GET u16 4 GET i3 6 GET u8 8") == [0xFF00, 0xF000, -2, 0]
     assert either.run("BITFIELD_RO none GET i8 0") == [0]
 
 
-def test_a_field_may_begin_at_the_last_bit_that_a_string_can_have(shell: Shell) -> None:
+def test_a_field_may_start_at_the_maximum_offset(shell: Shell) -> None:
     last = MAX_STRING_BYTES * 8 - 1
     assert shell("BITFIELD_RO", "none", "GET", "u63", last) == [0]
     assert shell.error("BITFIELD_RO", "none", "GET", "u63", last + 1) == OFFSET

@@ -43,11 +43,11 @@ VALUES: list[tuple[str, list[Any]]] = [
     ("listpack", ["ZADD", "k", 1.5, "b", "-inf", "a", 3, "c", 1e300, "d", 0.1, ""]),
     ("skiplist", ["ZADD", "k", 1.5, "b" * 65, "inf", "a", -1e-300, "c"]),
 ]
-"""An encoding, and the command that makes a value of it."""
+"""Each encoding with a command that creates such a value."""
 
 
 @pytest.mark.parametrize(("encoding", "command"), VALUES)
-def test_a_value_comes_back_in_its_encoding(shell: Shell, encoding: str, command: list[Any]) -> None:
+def test_restore_preserves_the_encoding(shell: Shell, encoding: str, command: list[Any]) -> None:
     shell(*command)
     dumped = shell("DUMP", "k")
     assert shell("RESTORE", "twin", 0, dumped) == OK
@@ -76,7 +76,7 @@ def test_negative_zero_is_restored_as_zero(shell: Shell) -> None:
     assert repr(shell("ZSCORE", "k", "m")) == "0.0"
 
 
-def test_a_key_that_is_not_there_has_no_payload(either: AnyShell) -> None:
+def test_a_missing_key_has_no_payload(either: AnyShell) -> None:
     assert either("DUMP", "none") is None
 
 
@@ -144,7 +144,7 @@ def test_options_without_effect_are_accepted(either: AnyShell, options: list[Any
     assert either("TTL", "k") == -1
 
 
-def test_a_key_is_replaced_whatever_it_was(either: AnyShell) -> None:
+def test_replace_overwrites_any_type(either: AnyShell) -> None:
     either("SADD", "k", "a")
     either("EXPIRE", "k", 100)
     assert either("RESTORE", "k", 0, TEXT, "REPLACE") == OK
@@ -152,10 +152,10 @@ def test_a_key_is_replaced_whatever_it_was(either: AnyShell) -> None:
     assert either("TTL", "k") == -1
 
 
-# Times to live.
+# TTLs.
 
 
-def test_a_time_to_live_counts_from_now_in_milliseconds(shell: Shell) -> None:
+def test_a_ttl_is_relative_and_in_milliseconds(shell: Shell) -> None:
     shell("RESTORE", "k", 1500, TEXT)
     assert shell("PEXPIRETIME", "k") == NOW_MS + 1500
     shell("RESTORE", "k", NOW_MS + 2, TEXT, "REPLACE", "ABSTTL")
@@ -185,7 +185,7 @@ def test_a_corrupt_payload_leaves_the_old_value(shell: Shell) -> None:
     assert shell("PTTL", "k") == 100
 
 
-# What was restored is a value like any other.
+# Restored values behave like any others.
 
 
 @given(damaged_bodies() | contents.map(encode))
@@ -203,7 +203,7 @@ def test_a_restored_value_keeps_its_invariants_and_survives_a_reload(body: bytes
     assert encode(content_of(value_of(decode(dumped), DEFAULT))) == dumped
 
 
-def test_a_stream_comes_back_with_its_groups(shell: Shell) -> None:
+def test_a_stream_is_restored_with_its_groups(shell: Shell) -> None:
     stream = Stream()
     for number in range(1, 250):
         stream.append(number << 64, (b"f", b"%d" % number), DEFAULT)
@@ -230,12 +230,12 @@ def test_a_stream_comes_back_with_its_groups(shell: Shell) -> None:
 
 
 def set_the_last_id_back(shell: Shell) -> None:
-    """Make a stream whose last id is below that of an entry which was deleted."""
+    """Create a stream whose last ID is below that of a deleted entry."""
     for line in ("XADD s 1 a b", "XADD s 5 a b", "XDEL s 5", "XSETID s 2"):
         shell.run(line)
 
 
-def test_a_stream_whose_last_id_was_set_back_is_read_from_the_image(shell: Shell) -> None:
+def test_a_stream_with_a_lowered_last_id_loads_from_the_image(shell: Shell) -> None:
     set_the_last_id_back(shell)
     shell("XADD", "s", "3", "a", "x" * 5000)  # too long for the first node
     stream, _ = codec.decode(codec.encode(shell.keyspace.databases[0].peek(b"s"), None))
@@ -244,7 +244,7 @@ def test_a_stream_whose_last_id_was_set_back_is_read_from_the_image(shell: Shell
 
 
 @pytest.mark.parametrize("added_bytes", [0, 5000])
-def test_the_dump_of_a_stream_whose_last_id_was_set_back_is_restored(shell: Shell, added_bytes: int) -> None:
+def test_a_stream_with_a_lowered_last_id_can_be_restored(shell: Shell, added_bytes: int) -> None:
     set_the_last_id_back(shell)
     if added_bytes:
         shell("XADD", "s", "3", "a", "x" * added_bytes)

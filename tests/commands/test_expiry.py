@@ -1,4 +1,4 @@
-"""Times to live: which deadline each command sets, and what a deadline hides."""
+"""Expiry commands and the visibility of expired keys."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ def invalid(name: str) -> str:
     return f"ERR invalid expire time in '{name}' command"
 
 
-# Setting.
+# Setting TTLs.
 
 
 @pytest.mark.parametrize("setter", SETTERS)
 @pytest.mark.parametrize("collection", [False, True])
-def test_a_key_is_there_until_its_deadline(shell: Shell, setter: str, collection: bool) -> None:
+def test_a_key_exists_until_its_deadline(shell: Shell, setter: str, collection: bool) -> None:
     if collection:
         shell.put_collection(b"k")
     else:
@@ -45,7 +45,7 @@ def test_a_key_is_there_until_its_deadline(shell: Shell, setter: str, collection
 
 @pytest.mark.parametrize("setter", SETTERS)
 @pytest.mark.parametrize("number", ["0", "-1", "-9223372036854775"])
-def test_a_deadline_that_is_past_deletes_the_key(either: AnyShell, setter: str, number: str) -> None:
+def test_a_past_deadline_deletes_the_key(either: AnyShell, setter: str, number: str) -> None:
     either("SET", "k", "v")
     assert either(setter, "k", number) == 1
     assert either("EXISTS", "k") == 0
@@ -68,7 +68,7 @@ def test_a_deadline_equal_to_now_has_expired(shell: Shell) -> None:
         ("PEXPIREAT", -(2**63), 2**63 - 1),
     ],
 )
-def test_a_deadline_is_a_number_of_64_bits(shell: Shell, setter: str, least: int, most: int) -> None:
+def test_a_deadline_is_a_64_bit_integer(shell: Shell, setter: str, least: int, most: int) -> None:
     shell("SET", "k", "v")
     assert shell(setter, "k", most) == 1
     assert shell("PEXPIRETIME", "k") > 2**63 - 2000
@@ -103,7 +103,7 @@ def test_a_deadline_is_a_number_of_64_bits(shell: Shell, setter: str, least: int
         (None, "GT GT", FAR_MS, False),
     ],
 )
-def test_a_condition_looks_at_the_present_deadline(
+def test_conditions_compare_with_the_current_deadline(
     either: AnyShell, before_ms: int | None, flags: str, deadline_ms: int, set_: bool
 ) -> None:
     either("SET", "k", "v", *(["PXAT", before_ms] if before_ms else []))
@@ -112,7 +112,7 @@ def test_a_condition_looks_at_the_present_deadline(
 
 
 @pytest.mark.parametrize("flags", ["LT", "XX", "XX LT"])
-def test_a_deadline_that_is_past_deletes_only_where_the_condition_holds(either: AnyShell, flags: str) -> None:
+def test_a_past_deadline_deletes_only_if_the_condition_holds(either: AnyShell, flags: str) -> None:
     either("SET", "k", "v", "PXAT", FAR_MS)
     assert either("PEXPIREAT", "k", 1, "GT") == 0
     assert either("PEXPIREAT", "k", 1, "NX") == 0
@@ -131,7 +131,7 @@ def test_an_expired_key_cannot_be_given_a_new_ttl(shell: Shell, setter: str) -> 
     assert shell("EXISTS", "k") == 0
 
 
-def test_persist_takes_the_deadline_away(either: AnyShell) -> None:
+def test_persist_removes_the_deadline(either: AnyShell) -> None:
     either("SET", "k", "v", "PXAT", FAR_MS)
     either("SET", "due", "v", "PXAT", 1)
     assert either("PERSIST", "k") == 1
@@ -142,7 +142,7 @@ def test_persist_takes_the_deadline_away(either: AnyShell) -> None:
     assert either("EXISTS", "due") == 0
 
 
-# Asking.
+# Reading TTLs.
 
 
 @pytest.mark.parametrize(
@@ -172,7 +172,7 @@ def test_persistent_and_missing_keys_have_distinct_replies(either: AnyShell, que
     assert [either(question, key) for key in ("k", "none", "due")] == [-1, -2, -2]
 
 
-def test_times_to_live_count_down(either: AnyShell) -> None:
+def test_ttls_count_down(either: AnyShell) -> None:
     either("SET", "k", "v", "EX", 1000)
     assert 999_000 <= either("PTTL", "k") <= 1_000_000
     assert 999 <= either("TTL", "k") <= 1000
@@ -214,7 +214,7 @@ def test_errors_match_redis(either: AnyShell, line: str, text: str) -> None:
     assert either("PTTL", "k") == -1
 
 
-# What a deadline hides, until somebody removes it.
+# Expired keys that are not yet deleted.
 
 
 def test_reads_hide_expired_keys_and_writes_remove_them(shell: Shell) -> None:
@@ -270,7 +270,7 @@ def test_active_expiry_takes_a_key_count(shell: Shell) -> None:
 
 
 def test_an_unremoved_expired_key_reappears_if_time_goes_back(shell: Shell) -> None:
-    """Entries never do that; a read on a leader whose clock was put back must still not fail."""
+    """Entry times never decrease, but a read must not fail on a leader whose clock stepped back."""
     assert shell("SET", "k", "v", "PX", 10) == OK
     shell.now_ms += 10
     assert shell("GET", "k") is None

@@ -1,4 +1,4 @@
-"""The geo commands: what Redis answers, digit by digit."""
+"""Geo command replies match Redis to the last digit."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NO_UNIT = "ERR unsupported unit provided. please use M, KM, FT, MI"
 
 
 def plain(reply: Any) -> Any:
-    """A reply as RESP2 shows it."""
+    """Convert a reply to its RESP2 form."""
     if isinstance(reply, list):
         return [plain(element) for element in reply]
     return reply.text if isinstance(reply, DoubleText) else reply
@@ -58,7 +58,7 @@ def test_positions_are_scores_of_a_sorted_set(sicily: AnyShell) -> None:
         ("-0.5", False, False),
     ],
 )  # fmt: skip
-def test_a_score_of_no_position_is_some_corner_of_the_map(
+def test_an_invalid_geohash_score_decodes_to_a_corner_of_the_map(
     either: AnyShell, score: str, is_east: bool, is_north: bool
 ) -> None:
     either("ZADD", "k", score, "m")
@@ -66,7 +66,7 @@ def test_a_score_of_no_position_is_some_corner_of_the_map(
     assert (float(longitude) > 0, float(latitude) > 0) == (is_east, is_north)
 
 
-def test_digits_of_whole_and_of_small_coordinates(either: AnyShell) -> None:
+def test_formatting_of_integral_and_small_coordinates(either: AnyShell) -> None:
     either.run("GEOADD k 0 0 zero -180 -85.05112878 corner 0.00001 -0.00001 near")
     assert plain(either.run("GEOPOS k zero corner near")) == [
         [b"0.00000268220901489", b"0.00000126736058093"],
@@ -218,11 +218,11 @@ def test_other_types_are_refused(either: AnyShell) -> None:
 
 
 @pytest.mark.parametrize("area", ["BYRADIUS 3000 km", "BYBOX 5000 4000 km", "BYRADIUS 20000 km", "BYRADIUS 100 km"])
-def test_the_nearest_are_the_first_of_all_in_the_order_of_distances(area: str) -> None:
+def test_nearest_results_are_a_prefix_of_all_results_by_distance(area: str) -> None:
     shell, seed = Shell(), 4
     chance = Random(seed)
     added: list[str] = []
-    for number in range(700):  # some of them at the same place, many near the date line and in the north
+    for number in range(700):  # some coincide; many are near the date line or far north
         longitude, latitude = chance.choice([(179, 50), (-179, 50), (0, 80)])
         added += f"{longitude + chance.randrange(-9, 10) / 10} {latitude + chance.randrange(-2, 3)} {number}".split()
     shell("GEOADD", "k", *added)

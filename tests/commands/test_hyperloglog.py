@@ -1,4 +1,4 @@
-"""PFADD, PFCOUNT, PFMERGE, PFDEBUG: what Redis answers, and the bytes that are left."""
+"""PFADD, PFCOUNT, PFMERGE and PFDEBUG match Redis in replies and stored bytes."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_an_added_element_is_counted_once(either: AnyShell) -> None:
     assert either.run("EXISTS none") == 0
 
 
-def test_a_key_is_made_by_adding_nothing(either: AnyShell) -> None:
+def test_pfadd_without_elements_creates_the_key(either: AnyShell) -> None:
     assert either.run("PFADD k") == 1
     assert either.run("GET k") == EMPTY
     assert either.run("PFADD k") == 0
@@ -38,7 +38,7 @@ def test_a_key_is_made_by_adding_nothing(either: AnyShell) -> None:
     assert either.run("TYPE k") == Status(b"string")
 
 
-def test_the_count_is_kept_until_a_register_changes(either: AnyShell) -> None:
+def test_the_count_is_cached_until_a_register_changes(either: AnyShell) -> None:
     either.run("PFADD k a b c")
     assert either("GET", "k")[8:16] == bytes(7) + b"\x80"
     either.run("PFCOUNT k")
@@ -51,7 +51,7 @@ def test_the_count_is_kept_until_a_register_changes(either: AnyShell) -> None:
     assert either("GET", "k")[8:16] == b"\x03" + bytes(6) + b"\x80"
 
 
-def test_the_time_to_live_stays(either: AnyShell) -> None:
+def test_the_ttl_is_preserved(either: AnyShell) -> None:
     either.run("PFADD k a")
     either.run("EXPIRE k 100")
     either.run("PFADD k b")
@@ -60,7 +60,7 @@ def test_the_time_to_live_stays(either: AnyShell) -> None:
     assert either.run("TTL k") == 100
 
 
-def test_several_are_counted_together_without_being_changed(either: AnyShell) -> None:
+def test_counting_several_keys_does_not_modify_them(either: AnyShell) -> None:
     pfadd(either, "a", 0, 100)
     pfadd(either, "b", 50, 150)
     before = either("GET", "a"), either("GET", "b")
@@ -88,7 +88,7 @@ def test_a_value_becomes_dense_when_it_would_grow_too_long(either: AnyShell) -> 
     assert either.run("PFDEBUG ENCODING to") == Status(b"dense")
 
 
-def test_what_pfdebug_shows(either: AnyShell) -> None:
+def test_pfdebug_output(either: AnyShell) -> None:
     either.run("PFADD k a b c d")
     assert either.run("PFDEBUG DECODE k") == b"Z:7292 v:1,1 Z:1143 v:1,1 Z:4274 v:2,1 Z:3068 v:1,1 Z:603"
     assert either.run("PFDEBUG ENCODING k") == Status(b"sparse")
@@ -121,14 +121,14 @@ def test_a_string_that_is_not_a_hyperloglog_is_rejected(either: AnyShell, value:
 
 
 @pytest.mark.parametrize("registers", [b"\x7f\xfe", b"\x7f\xff\x00", b"\x80" * 16, b"", b"\x3f" * 300, b"\x3f" * 255])
-def test_a_value_for_another_number_of_registers_is_corrupted(either: AnyShell, registers: bytes) -> None:
+def test_a_value_with_the_wrong_register_count_is_corrupt(either: AnyShell, registers: bytes) -> None:
     either("SET", "k", EMPTY[:16] + registers)
     for line in ("PFCOUNT k", "PFCOUNT none k", "PFMERGE k", "PFMERGE to k", "PFDEBUG TODENSE k", "PFDEBUG GETREG k"):
         assert either.error(*line.split()) == CORRUPTED, line
     assert either("GET", "k") == EMPTY[:16] + registers
 
 
-def test_an_element_of_a_register_that_is_not_there_is_refused(either: AnyShell) -> None:
+def test_an_element_for_a_missing_register_is_rejected(either: AnyShell) -> None:
     either("SET", "k", EMPTY[:16] + b"\x3f")
     assert either.error("PFADD", "k", "a") == CORRUPTED
     assert either("GET", "k") == EMPTY[:16] + b"\x3f"

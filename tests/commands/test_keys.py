@@ -1,4 +1,4 @@
-"""Keys of any type: deleting, renaming, copying, moving, whole databases, and looking through keys."""
+"""Generic key commands: deleting, renaming, copying, moving and listing keys, and whole-database operations."""
 
 from __future__ import annotations
 
@@ -93,11 +93,11 @@ def test_errors_match_redis(either: AnyShell, line: str, text: str) -> None:
     assert either("GET", "k") == b"v"
 
 
-# Asking and deleting.
+# Querying and deleting.
 
 
 @pytest.mark.parametrize("name", ["DEL", "UNLINK"])
-def test_deleting_counts_the_keys_that_were_there(either: AnyShell, name: str) -> None:
+def test_del_counts_existing_keys(either: AnyShell, name: str) -> None:
     either("MSET", "a", 1, "b", 2, "c", 3)
     either("SET", "due", "v", "PXAT", 1)
     either.put_collection(b"collection")
@@ -123,7 +123,7 @@ def test_a_key_has_the_type_of_its_value(either: AnyShell) -> None:
     ]  # fmt: skip
 
 
-def test_the_size_of_a_database_counts_its_own_keys(either: AnyShell) -> None:
+def test_dbsize_counts_only_the_selected_database(either: AnyShell) -> None:
     assert either("DBSIZE") == 0
     either("MSET", "a", 1, "b", 2)
     either.select(1)
@@ -133,7 +133,7 @@ def test_the_size_of_a_database_counts_its_own_keys(either: AnyShell) -> None:
     assert either("DBSIZE") == 2
 
 
-def test_any_bytes_are_a_key(either: AnyShell) -> None:
+def test_keys_are_binary_safe(either: AnyShell) -> None:
     for number, key in enumerate(BINARY):
         either("SET", key, number)
     assert sorted(either("KEYS", "*")) == sorted(BINARY)
@@ -185,7 +185,7 @@ def test_a_large_collection_still_in_use_stays_intact(shell: Shell, line: str) -
 
 
 def crowded(shell: Shell) -> Set:
-    """What `large` holds."""
+    """Return the contents of `large`."""
     shell("SADD", "large", *range(LARGE_MEMBERS + 1))
     large = shell.context.get(b"large")
     assert isinstance(large, Set)
@@ -193,7 +193,7 @@ def crowded(shell: Shell) -> Set:
 
 
 def free_some(shell: Shell) -> int:
-    """Free all that nobody needs, a thousand members at a time; how many times."""
+    """Run lazy free in steps of 1,000 members and return the number of steps."""
     rounds = 0
     while shell.keyspace.lazy_free:
         shell.keyspace.free_some(1000)
@@ -204,7 +204,7 @@ def free_some(shell: Shell) -> int:
 # Renaming, copying, moving.
 
 
-def test_a_renamed_key_keeps_its_deadline_and_takes_the_place_of_the_other(either: AnyShell) -> None:
+def test_rename_keeps_the_deadline_and_overwrites_the_destination(either: AnyShell) -> None:
     either("SET", "a", "1", "PXAT", FAR_MS)
     either("SET", "b", "2", "PXAT", FAR_MS + 9)
     assert either("RENAME", "a", "b") == OK
@@ -235,14 +235,14 @@ def test_renamenx_keeps_a_live_key_and_replaces_an_expired_one(either: AnyShell)
 
 
 @pytest.mark.parametrize("name", ["RENAME", "RENAMENX"])
-def test_a_collection_is_renamed_as_it_is(either: AnyShell, name: str) -> None:
+def test_rename_preserves_a_collection(either: AnyShell, name: str) -> None:
     either.put_collection(b"c")
     either(name, "c", "d")
     assert either("TYPE", "d") == Status(b"list")
     assert either("EXISTS", "c") == 0
 
 
-def test_a_copy_has_the_value_and_the_deadline_and_is_a_key_of_its_own(either: AnyShell) -> None:
+def test_a_copy_is_independent_and_keeps_the_value_and_deadline(either: AnyShell) -> None:
     either("APPEND", "a", "x")
     either("APPEND", "a", "y")
     either("PEXPIREAT", "a", FAR_MS)
@@ -253,7 +253,7 @@ def test_a_copy_has_the_value_and_the_deadline_and_is_a_key_of_its_own(either: A
     assert either("OBJECT", "ENCODING", "b") == b"raw"
 
 
-def test_a_copy_replaces_only_when_it_is_told_to(either: AnyShell) -> None:
+def test_copy_overwrites_only_with_replace(either: AnyShell) -> None:
     either("SET", "a", "1")
     either("SET", "b", "2", "PXAT", FAR_MS)
     either("SET", "due", "v", "PXAT", 1)
@@ -274,7 +274,7 @@ def test_an_expired_key_is_not_copied(either: AnyShell) -> None:
     assert either("EXISTS", "b") == 0
 
 
-def test_a_copy_goes_to_another_database_even_under_its_own_name(either: AnyShell) -> None:
+def test_copy_to_another_database_may_keep_the_name(either: AnyShell) -> None:
     either("SET", "a", "1", "PXAT", FAR_MS)
     assert either("COPY", "a", "a", "DB", 5) == 1
     assert either("COPY", "a", "a", "db", 5) == 0
@@ -295,7 +295,7 @@ def test_a_collection_is_copied_not_shared(shell: Shell) -> None:
     assert len(twin) == 3  # type: ignore[arg-type]
 
 
-def test_a_moved_key_takes_its_deadline_along(either: AnyShell) -> None:
+def test_move_keeps_the_deadline(either: AnyShell) -> None:
     either("SET", "a", "1", "PXAT", FAR_MS)
     assert either("MOVE", "a", 2) == 1
     assert either("EXISTS", "a") == 0
@@ -304,7 +304,7 @@ def test_a_moved_key_takes_its_deadline_along(either: AnyShell) -> None:
     assert either("PEXPIRETIME", "a") == FAR_MS
 
 
-def test_a_key_is_moved_only_where_there_is_none_of_its_name(either: AnyShell) -> None:
+def test_move_does_not_overwrite_an_existing_key(either: AnyShell) -> None:
     either("MSET", "a", "new", "b", "new")
     either("SET", "due", "v", "PXAT", 1)
     either.select(2)
@@ -354,7 +354,7 @@ def test_flushall_empties_every_database(either: AnyShell, mode: str) -> None:
     assert either("GET", "k") == b"again"
 
 
-def test_swapped_databases_have_each_other_s_keys(either: AnyShell) -> None:
+def test_swapdb_exchanges_the_keys(either: AnyShell) -> None:
     fill(either)
     assert either("SWAPDB", 0, 2) == OK
     assert either("MGET", "k", "only in 2", "only in 0") == [b"2", b"v", None]
@@ -366,7 +366,7 @@ def test_swapped_databases_have_each_other_s_keys(either: AnyShell) -> None:
     assert either("SWAPDB", 5, 5) == OK
 
 
-# Looking through keys.
+# Listing keys.
 
 
 def test_keys_are_returned_in_order_without_expired_ones(shell: Shell) -> None:
@@ -399,7 +399,7 @@ def test_a_pattern_chooses_the_same_keys_as_in_redis(either: AnyShell, pattern: 
     assert {key.decode() for key in found} == expected[pattern]
 
 
-def test_randomkey_answers_some_key_that_is_there(either: AnyShell) -> None:
+def test_randomkey_returns_an_existing_key(either: AnyShell) -> None:
     assert either("RANDOMKEY") is None
     either("MSET", "a", 1, "b", 2)
     either("SET", "due", "v", "PXAT", 1)

@@ -18,7 +18,7 @@ TENTH = 0.1
 
 
 def _word(size: int, number: int) -> bytes:
-    """The last bytes differ."""
+    """Return a value of `size` bytes that ends in `number`."""
     return b"%0*d" % (size, number % 10**size)
 
 
@@ -53,27 +53,27 @@ TYPES: dict[str, Callable[[int, int, int], list[list[bytes]]]] = {
 
 
 SHAPES = [(2000, 1, 8, 8), (100, 10, 100, 16), (40, 100, 20, 16), (6, 500, 30, 16)]
-"""How many keys, how many elements in each, and how many bytes in an element and in a key."""
+"""Key count, elements per key, and element and key sizes in bytes."""
 LONG_KEYS = (2000, 1, 3, 40)
-"""What a key itself takes is the same whatever it holds."""
+"""Per-key overhead is independent of the value."""
 CASES = [*((name, shape) for name in TYPES for shape in SHAPES), ("string", LONG_KEYS), ("list", LONG_KEYS)]
 
 
 def figures(name: str, keys: int, number: int, size: int, key_bytes: int) -> tuple[int, float, int]:
-    """What the keys are said to take, what MEMORY USAGE says of all, and what is allocated for them."""
+    """Return the accounted bytes, the MEMORY USAGE total, and the allocated bytes."""
     member = Member().lead()
     database = member.shard.keyspace.databases[0]
-    gc.collect()  # also frees the small tuples that Python keeps to use them again
+    gc.collect()  # also clears Python's tuple free lists
     tracemalloc.start()
     for first in range(0, keys, 100):
         argvs = [
-            [argv[0], _word(key_bytes, key), *map(bytes, map(bytearray, argv[2:]))]  # words of their own
+            [argv[0], _word(key_bytes, key), *map(bytes, map(bytearray, argv[2:]))]  # unshared copies
             for key in range(first, min(first + 100, keys))
             for argv in TYPES[name](key * number, number, size)
         ]
         member.shard.executor.write(None, member.table.lookup(argvs[0]), argvs, 0)
     del argvs
-    # What waits for the next flush does not count.
+    # Exclude dirty-key tracking.
     database.dirty, database.dirty_strings = set(), {}
     database.footprint.count(keys, database.peek)
     database.shrink()
@@ -94,7 +94,7 @@ def test_reported_usage_is_within_ten_percent(name: str, shape: tuple[int, int, 
 
 @pytest.mark.parametrize("name", ["list", "hash", "set", "zset", "stream"])
 def test_one_large_member_does_not_inflate_the_estimate(name: str) -> None:
-    """Else all other keys would be evicted."""
+    """Otherwise all other keys would be evicted."""
     member = Member().lead()
     for first, number, size in ((0, 1, 1_000_000), (1, 5000, 8)):
         for argv in TYPES[name](first, number, size):

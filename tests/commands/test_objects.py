@@ -1,4 +1,4 @@
-"""Looking into values: OBJECT and MEMORY USAGE."""
+"""Value introspection with OBJECT and MEMORY USAGE."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ NO_LFU = (
         ("1" * 45, b"raw"),
     ],
 )
-def test_a_string_that_was_set_is_encoded_by_what_it_is(either: AnyShell, value: str, encoding: bytes) -> None:
+def test_string_encoding_depends_on_the_content(either: AnyShell, value: str, encoding: bytes) -> None:
     either("SET", "k", value)
     assert either("OBJECT", "ENCODING", "k") == encoding
 
@@ -60,7 +60,7 @@ def test_a_string_is_raw_once_it_was_changed_in_place(either: AnyShell, lines: l
     assert either("OBJECT", "ENCODING", "k") == encoding
 
 
-def test_a_collection_tells_its_own_encoding(shell: Shell) -> None:
+def test_a_collection_reports_its_encoding(shell: Shell) -> None:
     shell.put_collection(b"c")
     assert shell("OBJECT", "ENCODING", "c") == b"quicklist"
 
@@ -118,7 +118,7 @@ def test_memory_usage_is_near_the_size_of_key_and_value(either: AnyShell, option
     assert either.run(f"MEMORY USAGE none {options}") is None
 
 
-def test_the_memory_of_a_collection_is_what_it_says(shell: Shell) -> None:
+def test_a_collection_reports_its_own_memory_usage(shell: Shell) -> None:
     shell.put_collection(b"c")
     shell.put_collection(b"d")
     shell.context.get(b"d").members.append(b"x" * 1000)  # type: ignore[union-attr]
@@ -126,13 +126,13 @@ def test_the_memory_of_a_collection_is_what_it_says(shell: Shell) -> None:
 
 
 def test_an_expired_key_reports_no_memory_usage(shell: Shell) -> None:
-    """Redis still answers its size."""
+    """Redis still reports the key's size."""
     shell("SET", "due", "v", "PXAT", 1)
     assert shell("MEMORY", "USAGE", "due") is None
 
 
 @pytest.mark.parametrize("container", ["OBJECT", "MEMORY"])
-def test_help_tells_every_sub_command(either: AnyShell, container: str) -> None:
+def test_help_lists_every_subcommand(either: AnyShell, container: str) -> None:
     lines = either(container, "HELP")
     assert lines[0] == Status(b"%b <subcommand> [<arg> [value] [opt] ...]. Subcommands are:" % container.encode())
     named = {line.text.split()[0] for line in lines[1:] if not line.text.startswith(b" ")}

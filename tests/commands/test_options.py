@@ -1,4 +1,4 @@
-"""Keys, groups and members may have the names of options, and are not taken for them."""
+"""Keys, groups and members named like options are not parsed as options."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from redraft.node.commands.all import TABLE
         ("MIGRATE host 1  0 10 AUTH keys KEYS a b", "a b"),
     ],
 )
-def test_a_call_names_these_keys(line: str, keys: str) -> None:
+def test_keys_are_extracted_correctly(line: str, keys: str) -> None:
     argv = line.encode().split(b" ")
     positions = TABLE.lookup(argv).key_positions(argv)
     assert [argv[position] for position in positions] == keys.encode().split()
@@ -37,6 +37,6 @@ def test_a_call_names_these_keys(line: str, keys: str) -> None:
         ("XREADGROUP COUNT 1 COUNT 1 COUNT 1 GROUP g c NOACK block 0 STREAMS s >", True),
     ],
 )
-def test_a_stream_is_waited_for_where_the_option_says_so(line: str, may_wait: bool) -> None:
+def test_a_stream_read_blocks_only_with_the_block_option(line: str, may_wait: bool) -> None:
     argv = line.encode().split()
     assert TABLE.lookup(argv).blocks(argv) == may_wait

@@ -1,4 +1,4 @@
-"""Arguments that are numbers: which texts are, and which are not."""
+"""Parsing of numeric arguments."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ NO_CURSORS = [b" 1", b"1 ", b"x", b"1x", b"+", b"-", b"0x1", b"1.0", b"184467440
 
 
 @pytest.mark.parametrize(("text", "number"), DOUBLES)
-def test_a_double_is_what_strtod_reads(text: bytes, number: float) -> None:
+def test_double_parsing_matches_strtod(text: bytes, number: float) -> None:
     assert parse.floating(text) == number
 
 
@@ -59,7 +59,7 @@ def test_a_double_that_strtod_parses_partly_or_with_loss_is_rejected(text: bytes
 
 
 @pytest.mark.parametrize(("text", "number"), CURSORS)
-def test_a_cursor_is_what_strtoul_reads(text: bytes, number: int) -> None:
+def test_cursor_parsing_matches_strtoul(text: bytes, number: int) -> None:
     assert parse.cursor(text) == number
 
 
@@ -71,7 +71,7 @@ def test_a_cursor_that_strtoul_parses_only_partly_is_rejected(text: bytes) -> No
 
 
 @pytest.mark.redis_server
-def test_redis_takes_and_refuses_the_same_numbers(redis_server: RedisServer) -> None:
+def test_redis_accepts_and_rejects_the_same_numbers(redis_server: RedisServer) -> None:
     real = RealShell(redis_server.port)
     for text, number in DOUBLES:
         assert real("ZADD", text, text, "m") == 1
@@ -86,6 +86,6 @@ def test_redis_takes_and_refuses_the_same_numbers(redis_server: RedisServer) -> 
 
 
 @pytest.mark.parametrize("begin", [b"", b"0x"])
-def test_a_long_text_that_is_nearly_a_number_is_refused_at_once(begin: bytes) -> None:
+def test_a_long_invalid_number_is_rejected_quickly(begin: bytes) -> None:
     """In quadratic time this would take many minutes."""
     assert parse.maybe_float(begin + b"1" * 2_000_000 + b"x") is None

@@ -16,7 +16,7 @@ from support.tries import tries
 
 
 def scan(shell: AnyShell, *options: object) -> Iterator[list[bytes]]:
-    """What each call of a whole walk answers."""
+    """Return the reply to each call of a full scan."""
     cursor = b"0"
     while True:
         cursor, found = shell("SCAN", cursor, *options)
@@ -26,7 +26,7 @@ def scan(shell: AnyShell, *options: object) -> Iterator[list[bytes]]:
 
 
 def fill(shell: AnyShell, count: int) -> list[bytes]:
-    """Set so many keys; they are answered in the order of a scan."""
+    """Create keys and return them in scan order."""
     names = [b"%03d" % number for number in range(count)]
     shell("MSET", *(word for key in names for word in (key, "v")))
     return sorted(names, key=scan_position)
@@ -39,13 +39,13 @@ def test_a_full_scan_returns_every_key_once(either: AnyShell, count: int) -> Non
     assert sorted(found) == sorted(expected)
 
 
-def test_a_call_answers_as_many_keys_as_count_says(shell: Shell) -> None:
+def test_a_call_returns_count_keys(shell: Shell) -> None:
     fill(shell, 100)
     assert [len(keys) for keys in scan(shell)] == [10] * 10
     assert [len(keys) for keys in scan(shell, "COUNT", 30)] == [30, 30, 30, 10]
 
 
-def test_a_call_looks_further_where_few_keys_match_but_not_without_end(shell: Shell) -> None:
+def test_a_call_does_bounded_extra_work_if_few_keys_match(shell: Shell) -> None:
     for number in range(5000):
         shell.context.db.put(b"%d" % number, b"v")
     found = [len(keys) for keys in scan(shell, "MATCH", "*77")]
@@ -54,7 +54,7 @@ def test_a_call_looks_further_where_few_keys_match_but_not_without_end(shell: Sh
     assert 5 <= len(list(scan(shell, "MATCH", "*nobody*"))) < 15
 
 
-def test_a_pattern_with_which_few_keys_begin_is_answered_at_once(shell: Shell) -> None:
+def test_a_selective_prefix_pattern_completes_in_one_call(shell: Shell) -> None:
     for number in range(5000):
         shell.context.db.put(b"%d" % number, b"v")
     shell("MSET", "user:1", "v", "user:2", "v", "user", "v", "uses", "v", b"\xff\xff1", "v")
@@ -104,7 +104,7 @@ def test_a_scan_continues_after_the_database_is_flushed(shell: Shell) -> None:
 
 
 class FakeCollection:
-    """A database that changes while it is scanned, and what stays in it."""
+    """A database modified during a scan, which tracks the surviving keys."""
 
     def __init__(self, shell: Shell, rng: random.Random) -> None:
         self._shell = shell
@@ -114,11 +114,11 @@ class FakeCollection:
         self.throughout: set[bytes] = set()
 
     def begin(self) -> None:
-        """From now on `throughout` has the keys that are never gone."""
+        """Start tracking in `throughout` the keys that are never deleted."""
         self.throughout = self.keys.copy()
 
     def change(self) -> None:
-        """One command."""
+        """Run one command."""
         rng, keys = self._rng, self.keys
         key, other = rng.choices(self._universe, k=2)
         chance = rng.random()
@@ -127,7 +127,7 @@ class FakeCollection:
             keys.clear()
         elif chance < 0.03:
             self._shell("SWAPDB", 0, 1)
-            self._shell("MSET", key, "v", other, "v")  # in the one that came in
+            self._shell("MSET", key, "v", other, "v")  # in the swapped-in database
             self._shell("SWAPDB", 1, 0)
         elif chance < 0.2 and key in keys:
             self._shell("RENAME", key, other)
@@ -150,7 +150,7 @@ class FakeCollection:
 def test_a_scan_returns_every_key_that_exists_throughout(
     shell: Shell, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    """Whatever happens meanwhile, and with another COUNT at each call; and it answers no key that is not there."""
+    """This holds under concurrent changes and varying COUNT. No missing key may be returned."""
     rng = random.Random(seed)
     monkeypatch.setattr(key_order, "RUN_KEYS", rng.choice([8, 1024]))
     monkeypatch.setattr(scan_index, "SINGLE_BUCKET_KEYS", rng.choice([30, 1024]))
@@ -180,20 +180,20 @@ def test_a_scan_returns_every_key_that_exists_throughout(
 
 
 SCANNED = {"SSCAN": ("SADD", "SREM", 1), "HSCAN": ("HSET", "HDEL", 2), "ZSCAN": ("ZADD", "ZREM", 2)}
-"""The scans of collections: what adds a member, what removes one, and how many words each is answered with."""
+"""For each collection scan: the add and remove commands, and the reply elements per member."""
 
 
 @pytest.mark.parametrize("seed", range(tries(3)))
 @pytest.mark.parametrize("name", SCANNED)
-def test_a_scan_of_a_collection_answers_every_member_that_is_there_throughout(
+def test_a_collection_scan_returns_every_member_that_exists_throughout(
     shell: Shell, monkeypatch: pytest.MonkeyPatch, name: str, seed: int
 ) -> None:
-    """Also if the collection is replaced as a whole, in another order."""
+    """This holds even if the collection is rebuilt in a different order."""
     add, remove, width = SCANNED[name]
     rng = random.Random(seed)
     monkeypatch.setattr(scan_order, "INDEXED_MEMBERS", rng.choice([9, 8192]))
     monkeypatch.setattr(scan_order, "BUCKET_MEMBERS", rng.choice([4, 128]))
-    universe = [b"%065d" % number for number in range(100)]  # longer than what a listpack holds
+    universe = [b"%065d" % number for number in range(100)]  # too long for a listpack
 
     def put(member: bytes) -> None:
         shell(add, "k", *{"SADD": [member], "HSET": [member, "1"], "ZADD": ["1", member]}[add])

@@ -1,4 +1,4 @@
-"""SORT's corners; tests/oracle has random ones."""
+"""SORT edge cases. tests/oracle has randomized tests."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
-"""Strings: what each command answers, in Redis's words, and what it does to the key and its deadline.
+"""String commands: replies and effects on values and deadlines.
 
-A test that takes `either` runs on redraft and on a real redis-server. On both `SET k v PXAT 1` makes a key that is due,
-since its deadline is past.
+Tests that use `either` run on redraft and on redis-server. On both, `SET k v PXAT 1` creates an already expired key.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ def invalid_expire(name: str) -> str:
 
 @pytest.mark.parametrize("key", BINARY)
 @pytest.mark.parametrize("value", BINARY)
-def test_any_bytes_are_a_key_and_a_value(either: AnyShell, key: bytes, value: bytes) -> None:
+def test_keys_and_values_are_binary_safe(either: AnyShell, key: bytes, value: bytes) -> None:
     assert either("GET", key) is None
     assert either("SET", key, value) == OK
     assert either("GET", key) == value
@@ -53,7 +52,7 @@ def test_any_bytes_are_a_key_and_a_value(either: AnyShell, key: bytes, value: by
 @pytest.mark.parametrize(
     ("line", "reply", "value", "deadline_ms"),
     [
-        # A key that is there: "old", with a deadline.
+        # The key exists with the value "old" and a deadline.
         ("SET k new", OK, b"new", -1),
         ("set k new", OK, b"new", -1),
         ("SET k new KEEPTTL", OK, b"new", FAR_MS),
@@ -158,7 +157,7 @@ def test_writing_an_expired_key_frees_its_old_value(
         assert not shell.context.db.expiry_index
 
 
-def test_a_key_is_there_until_its_deadline_and_not_at_it(shell: Shell) -> None:
+def test_a_key_expires_exactly_at_its_deadline(shell: Shell) -> None:
     shell("SET", "k", "v", "PX", 10)
     shell.now_ms += 9
     assert shell("GET", "k") == b"v"
@@ -178,7 +177,7 @@ def test_a_key_is_there_until_its_deadline_and_not_at_it(shell: Shell) -> None:
         ("SET k v EX 2 ex 3", 3000),
     ],
 )
-def test_a_relative_time_counts_from_the_time_of_the_entry(shell: Shell, line: str, left_ms: int) -> None:
+def test_a_relative_ttl_starts_at_the_entry_time(shell: Shell, line: str, left_ms: int) -> None:
     shell("SET", "k", "v")
     shell.run(line)
     assert shell.context.db.deadline(b"k") == shell.now_ms + left_ms
@@ -187,7 +186,7 @@ def test_a_relative_time_counts_from_the_time_of_the_entry(shell: Shell, line: s
 
 
 @pytest.mark.parametrize("unit", ["PX", "EX"])
-def test_the_farthest_deadline_is_the_end_of_64_bits(shell: Shell, unit: str) -> None:
+def test_the_maximum_deadline_is_the_64_bit_limit(shell: Shell, unit: str) -> None:
     unit_ms = {"PX": 1, "EX": 1000}[unit]
     most = (INT64_MAX - shell.now_ms) // unit_ms
     assert shell("SET", "k", "v", unit, most) == OK
@@ -334,13 +333,12 @@ def test_an_expired_collection_causes_no_wrongtype_error(either: AnyShell) -> No
         either("DEL", "c")
 
 
-# Parts of values.
+# Substrings.
 
 
 def part(value: bytes, start: int, end: int) -> bytes:
-    """What GETRANGE answers: both ends included, negative ones from the end, whatever lies before the start taken for
-    the start (of both, so that `-9 -8` is the first byte of a short string, except where they are the wrong way round).
-    """
+    """Reference GETRANGE: bounds are inclusive, and negative ones count from the end. Both are clamped to the start
+    unless reversed, so `-9 -8` returns the first byte of a short string."""
     if start < 0 and end < 0 and start > end:
         return b""
     first, last = (max(at + len(value), 0) if at < 0 else at for at in (start, end))
@@ -348,7 +346,7 @@ def part(value: bytes, start: int, end: int) -> bytes:
 
 
 @pytest.mark.parametrize("value", [b"", b"a", b"abc"])
-def test_a_range_is_given_by_its_two_ends(either: AnyShell, value: bytes) -> None:
+def test_getrange_returns_the_inclusive_range(either: AnyShell, value: bytes) -> None:
     either("SET", "k", value)
     places = [*range(-6, 7), INT64_MAX, -(2**63)]
     for start in places:
@@ -357,7 +355,7 @@ def test_a_range_is_given_by_its_two_ends(either: AnyShell, value: bytes) -> Non
     assert either("SUBSTR", "k", 1, -1) == part(value, 1, -1)
 
 
-def test_a_string_takes_up_to_512_mb_and_no_more(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_string_is_limited_to_512_mb(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
     assert strings.MAX_STRING_BYTES == 512 * 1024 * 1024
     monkeypatch.setattr(strings, "MAX_STRING_BYTES", 10)
     assert shell("APPEND", "a", "x" * 8) == 8
@@ -381,7 +379,7 @@ def test_a_reply_does_not_change_with_the_value(shell: Shell, change: str, quest
 
 
 class Writer(RecordWriter):
-    """What a flush wrote."""
+    """The records written by a flush."""
 
     def __init__(self) -> None:
         self.records: dict[bytes, bytes] = {}
@@ -403,7 +401,7 @@ WRITES = [
 
 @pytest.mark.parametrize("in_place", [False, True])
 @pytest.mark.parametrize("line", WRITES)
-def test_a_flush_writes_what_was_there_when_it_began(shell: Shell, line: str, in_place: bool) -> None:
+def test_a_flush_writes_the_value_as_of_its_start(shell: Shell, line: str, in_place: bool) -> None:
     shell("SET", "k", "10", "PXAT", FAR_MS)
     shell("SET", "l", "20")
     if in_place:
@@ -420,7 +418,7 @@ def test_a_flush_writes_what_was_there_when_it_began(shell: Shell, line: str, in
     assert found[b"k"][1] == FAR_MS
 
 
-def test_a_value_that_was_changed_in_place_reads_back_as_one(shell: Shell) -> None:
+def test_a_value_modified_in_place_reloads_as_mutable(shell: Shell) -> None:
     shell("APPEND", "k", "1")
     shell("APPEND", "k", "2")
     writer = Writer()
@@ -450,7 +448,7 @@ def test_a_value_that_was_changed_in_place_reads_back_as_one(shell: Shell) -> No
         ("9223372036854775806", "INCR k", 9223372036854775807),
     ],
 )
-def test_counters_count(either: AnyShell, value: str, line: str, reply: int) -> None:
+def test_counters_increment_and_decrement(either: AnyShell, value: str, line: str, reply: int) -> None:
     either("SET", "k", value, "PXAT", FAR_MS)
     assert either.run(line) == reply
     assert either("GET", "k") == b"%d" % reply
@@ -460,7 +458,7 @@ def test_counters_count(either: AnyShell, value: str, line: str, reply: int) -> 
 @pytest.mark.parametrize(
     "value", [b"", b" 1", b"1 ", b"+1", b"01", b"-0", b"1.0", b"1e3", b"0x1", b"9223372036854775808"]
 )
-def test_only_the_canonical_form_of_a_64_bit_integer_is_counted_on(either: AnyShell, value: bytes) -> None:
+def test_only_canonical_64_bit_integers_can_be_incremented(either: AnyShell, value: bytes) -> None:
     either("SET", "k", value)
     assert either.error("INCR", "k") == NOT_AN_INTEGER
     assert either("GET", "k") == value
@@ -522,9 +520,7 @@ def test_only_the_canonical_form_of_a_64_bit_integer_is_counted_on(either: AnySh
         ("1", "9" * 5119, NOT_A_FLOAT),
     ],
 )
-def test_floating_point_numbers_are_the_long_doubles_of_x86(
-    either: AnyShell, value: str, increment: str, reply: bytes | str
-) -> None:
+def test_floats_use_x86_long_double_precision(either: AnyShell, value: str, increment: str, reply: bytes | str) -> None:
     either("SET", "k", value, "PXAT", FAR_MS)
     if isinstance(reply, str):
         assert either.error("INCRBYFLOAT", "k", increment) == reply
@@ -544,7 +540,7 @@ def test_the_largest_numbers_are_shown_with_all_their_digits(either: AnyShell) -
 
 @pytest.mark.redis_server
 @pytest.mark.parametrize("seed", range(3))
-def test_sums_of_random_numbers_are_those_of_redis(shell: Shell, redis_server: RedisServer, seed: int) -> None:
+def test_random_sums_match_redis(shell: Shell, redis_server: RedisServer, seed: int) -> None:
     rng = random.Random(seed)
 
     def number() -> str:
@@ -564,7 +560,7 @@ def test_sums_of_random_numbers_are_those_of_redis(shell: Shell, redis_server: R
         real.close()
 
 
-def test_lcs_of_a_short_string_and_a_long_one_takes_no_quadratic_time(shell: Shell) -> None:
+def test_lcs_of_a_short_and_a_long_string_is_not_quadratic(shell: Shell) -> None:
     """In quadratic time this would take many minutes."""
     shell("MSET", "short", "xy", "long", "xay" + "ab" * 500_000)
     assert shell("LCS", "short", "long") == b"xy"

@@ -1,4 +1,4 @@
-"""Lines that declare arguments, and the trees that come of them."""
+"""Parsing of command syntax declarations into argument trees."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ COUNT = Argument("count", "integer")
 
 
 def token(word: str) -> Argument:
-    """A token that stands alone."""
+    """Return a token without a value."""
     return Argument(word.lower(), "pure-token", word)
 
 
@@ -47,17 +47,17 @@ def token(word: str) -> Argument:
         ("LIMIT {count}", [Argument("count", "block", "LIMIT", arguments=(COUNT,))]),
     ],
 )  # fmt: skip
-def test_a_line_becomes_a_tree(line: str, tree: list[Argument]) -> None:
+def test_a_declaration_parses_into_a_tree(line: str, tree: list[Argument]) -> None:
     assert parse(line) == tuple(tree)
 
 
 @pytest.mark.parametrize("line", ["[key", "key]", "(A|)", "{}", "A|B", "...", "key ) count", "(A|B]"])
-def test_a_line_that_makes_no_sense_is_refused(line: str) -> None:
+def test_an_invalid_declaration_is_rejected(line: str) -> None:
     with pytest.raises(ValueError, match=r".+"):
         parse(line)
 
 
-def test_every_declared_line_can_be_read() -> None:
+def test_every_declaration_parses() -> None:
     for command in TABLE:
         for each in (command, *command.subcommands.values()):
             parse(each.syntax)
@@ -71,9 +71,9 @@ def test_every_declared_line_can_be_read() -> None:
         ("(ON|OFF) [event...]", "(ON|OFF) [<event> ...]"),
     ],
 )
-def test_help_shows_a_line_as_redis_does(line: str, shown: str) -> None:
+def test_help_formats_syntax_as_redis_does(line: str, shown: str) -> None:
     assert usage(line) == shown
 
 
-def test_help_does_not_repeat_a_token_that_is_said_once() -> None:
+def test_help_does_not_repeat_a_single_use_token() -> None:
     assert syntax.usage("IMPORT {start end}...") == "IMPORT <start> <end> [<start> <end> ...]"

@@ -1,6 +1,6 @@
-"""The command table: what every declaration keeps to, and how it agrees with that of Redis 7.0.
+"""Invariants of the command table and its agreement with Redis 7.0.
 
-The commands of connections and of the node are declared in the same table, and looked at here too.
+This includes connection and server commands, which share the table.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ DIFFERENCES = {
     "waitaof": "of Redis 7.2",
     "debug|*": "a plain command with a first argument in Redis; the same to whoever calls it",
 }
-"""What is meant to differ from Redis 7.0, and why. A name is a command's, or `container|*` for all its sub-commands."""
+"""Intentional differences from Redis 7.0 with their reasons, by command name or `container|*` for all subcommands."""
 
 EVERY = [each for declared in TABLE for each in (declared, *declared.subcommands.values())]
 
@@ -52,16 +52,16 @@ def names(commands: Iterable[Command]) -> list[str]:
     return [each.name for each in commands]
 
 
-# What every declaration keeps to.
+# Declaration invariants.
 
 
-def test_groups_are_those_that_redis_shows() -> None:
+def test_groups_match_redis() -> None:
     assert {"connection", "generic", "server", "string", "transactions"} <= {each.group for each in EVERY} <= GROUPS
     assert len(EVERY) > 100
 
 
 @pytest.mark.parametrize("declared", EVERY, ids=names(EVERY))
-def test_a_declaration_tells_all_that_command_docs_shows(declared: Command) -> None:
+def test_a_declaration_has_all_command_docs_fields(declared: Command) -> None:
     assert declared.summary
     assert declared.summary[0].isupper() or declared.summary[0].isdigit()
     assert not declared.summary.endswith("."), "a summary is no sentence"
@@ -85,11 +85,11 @@ def test_flags_and_categories_match_redis(declared: Command) -> None:
 @pytest.mark.parametrize("declared", EVERY, ids=names(EVERY))
 def test_a_kind_follows_from_the_flags(declared: Command) -> None:
     expected = {"write": Kind.DATA_WRITE, "readonly": Kind.DATA_READ}
-    if declared.name == "pfcount":  # keeps its result in the value
+    if declared.name == "pfcount":  # caches its result in the value
         expected["readonly"] = Kind.DATA_WRITE
     if BY_NODE in declared.traits:
         expected = {}
-    if SPECULATIVE in declared.traits:  # what a script does is known when it has been executed
+    if SPECULATIVE in declared.traits:  # a script's effects are known only after it runs
         assert declared.kind is Kind.DATA_WRITE
         return
     assert declared.kind == next((kind for flag, kind in expected.items() if flag in declared.flags), Kind.SESSION)
@@ -125,14 +125,14 @@ INTERNAL = (
 
 
 def test_writes_declare_their_keys_unless_listed_as_exceptions() -> None:
-    """Routing and WATCH look at key positions; a write without any concerns whole databases, or is a script."""
+    """Routing and WATCH use key positions. Only whole-database writes and scripts may have none."""
     writes = [each for each in EVERY if each.kind is Kind.DATA_WRITE and SPECULATIVE not in each.traits]
     internal = {f"redraft|{name}" for name in INTERNAL if name != "evict"}
     assert {each.name for each in writes if each not in WITH_KEYS} == {"flushall", "flushdb", "swapdb", *internal}
 
 
 @pytest.mark.parametrize("declared", EVERY, ids=names(EVERY))
-def test_a_handler_takes_a_context_and_the_words(declared: Command) -> None:
+def test_a_handler_takes_a_context_and_arguments(declared: Command) -> None:
     if declared.handler is None:
         assert declared.subcommands, "only a container may do nothing by itself"
     else:
@@ -140,7 +140,7 @@ def test_a_handler_takes_a_context_and_the_words(declared: Command) -> None:
 
 
 @pytest.mark.parametrize("declared", EVERY, ids=names(EVERY))
-def test_the_arity_decides_how_many_arguments_are_taken(declared: Command) -> None:
+def test_arity_limits_the_argument_count(declared: Command) -> None:
     least = abs(declared.arity)
     assert declared.accepts(least)
     assert not declared.accepts(least - 1)
@@ -149,7 +149,7 @@ def test_the_arity_decides_how_many_arguments_are_taken(declared: Command) -> No
 
 
 @pytest.mark.parametrize("declared", list(TABLE), ids=names(TABLE))
-def test_a_command_is_found_by_its_name_in_any_case(declared: Command) -> None:
+def test_command_lookup_is_case_insensitive(declared: Command) -> None:
     argv = [b"x"] * (abs(declared.arity) - 1)
     if declared.subcommands:
         argv = []
@@ -234,7 +234,7 @@ def test_a_copied_table_has_its_own_counters() -> None:
 
 @pytest.fixture
 def table(monkeypatch: pytest.MonkeyPatch) -> CommandTable:
-    """A table of the test's own, which declarations go to."""
+    """A private table that receives the test's declarations."""
     empty = CommandTable()
     monkeypatch.setattr("redraft.commands.table.TABLE", empty)
     return empty
@@ -300,7 +300,7 @@ def test_key_positions_are_first_last_and_step(
     assert table.lookup([b"X"] * argc).key_positions([b"x"] * argc) == positions
 
 
-def test_keys_may_be_counted_in_the_arguments() -> None:
+def test_the_key_count_may_be_an_argument() -> None:
     assert numkeys_at(1)([b"x", b"2", b"a", b"b", b"more"]) == [2, 3]
     assert numkeys_at(2, first=1)([b"x", b"to", b"1", b"a"]) == [1, 3]
     for argv in ([b"x"], [b"x", b"0", b"a"], [b"x", b"-1", b"a"], [b"x", b"y", b"a"], [b"x", b"3", b"a", b"b"]):
@@ -312,12 +312,12 @@ def test_keys_may_be_counted_in_the_arguments() -> None:
 
 
 def plain(value: Any) -> Any:
-    """A part of COMMAND INFO: maps as dicts (redraft's `Map`; Redis sends them flat in RESP2), sets of words sorted."""
+    """Normalize part of COMMAND INFO: convert maps (redraft's `Map`, or flat RESP2 arrays) to dicts and sort sets."""
     if isinstance(value, Status):
         return value.text
     if isinstance(value, Map):
         if not value:
-            return []  # as it comes from Redis in RESP2
+            return []  # Redis's RESP2 form
         return {key: plain(element) for key, element in value}
     if isinstance(value, list):
         if value and all(isinstance(element, Status) for element in value):
@@ -329,7 +329,7 @@ def plain(value: Any) -> Any:
 
 
 def told(information: list[Any]) -> dict[str, Any]:
-    """What COMMAND INFO tells about one command, sub-commands apart."""
+    """Return one command's COMMAND INFO without its subcommands."""
     name, arity, flags, first, last, step, categories, tips, specifications, _ = information
     return {
         "name": name,
@@ -375,7 +375,7 @@ def test_command_info_matches_redis(redis_server: RedisServer) -> None:
 
 
 @pytest.mark.redis_server
-def test_redis_answers_a_null_for_a_command_that_is_not_there(redis_server: RedisServer) -> None:
+def test_redis_returns_null_for_an_unknown_command(redis_server: RedisServer) -> None:
     real = RealShell(redis_server.port)
     info = TABLE.find(b"command|info")
     assert info is not None
@@ -387,7 +387,7 @@ def test_redis_answers_a_null_for_a_command_that_is_not_there(redis_server: Redi
 
 
 @pytest.mark.redis_server
-def test_redis_tells_the_same_since_and_group(redis_server: RedisServer) -> None:
+def test_since_and_group_match_redis(redis_server: RedisServer) -> None:
     real = RealShell(redis_server.port)
     for declared in TABLE:
         theirs = plain(real("COMMAND", "DOCS", declared.name))
@@ -405,8 +405,8 @@ def test_redis_tells_the_same_since_and_group(redis_server: RedisServer) -> None
     real.close()
 
 
-def test_error_texts_are_those_of_redis() -> None:
-    """A look at the whole page of texts: every one begins with its code."""
+def test_error_texts_match_redis() -> None:
+    """Every error text must start with its error code."""
     texts = [text for name, text in vars(errors).items() if name.isupper() and isinstance(text, str)]
     assert len(texts) > 20
     for text in texts:
@@ -469,6 +469,6 @@ def test_internal_log_commands_are_hidden_from_clients() -> None:
     assert not {each.name for each in container_command.public_subcommands()} & {each.name for each in words}
 
 
-def test_a_count_of_keys_with_thousands_of_digits_is_an_error_of_the_client() -> None:
+def test_a_key_count_with_thousands_of_digits_is_a_client_error() -> None:
     with pytest.raises(CommandError, match="Invalid arguments"):
         numkeys_at(1)([b"ZUNION", b"1" * 5000, b"key"])

@@ -1,4 +1,4 @@
-"""ZSCAN's form of scores, which goes by how Redis holds the sorted set."""
+"""ZSCAN score formatting, which depends on the Redis encoding of the sorted set."""
 
 from __future__ import annotations
 

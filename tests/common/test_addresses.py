@@ -1,4 +1,4 @@
-"""Addresses and URLs as people type them."""
+"""Parsing of user-supplied addresses and URLs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The machine's clocks, as the node is given them."""
+"""The system clocks that a node uses."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from redraft.common.clock import SystemClock
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="CLOCK_BOOTTIME is Linux's")
-def test_the_monotonic_clock_counts_the_time_that_the_machine_sleeps() -> None:
-    """A machine that never slept has the same time on both clocks, so it is looked at which one is read."""
+def test_the_monotonic_clock_includes_suspended_time() -> None:
+    """Both clocks agree on a machine that was never suspended, so this checks which one is read."""
     read = SystemClock.monotonic_ns
     assert (read.func, read.args) == (time.clock_gettime_ns, (time.CLOCK_BOOTTIME,))
     assert abs(SystemClock().monotonic_ns() - time.clock_gettime_ns(time.CLOCK_BOOTTIME)) < 10**10

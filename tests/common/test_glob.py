@@ -8,7 +8,7 @@ import pytest
 
 from redraft.common import glob
 
-# pattern, what it matches whole, what it does not
+# pattern, matching strings, non-matching strings
 CASES = [
     (b"", [b""], [b"a"]),
     (b"*", [b"", b"a", b"\xff\x00\n"], []),
@@ -42,7 +42,7 @@ def test_a_pattern_matches_what_redis_matches(pattern: bytes, matching: list[byt
     assert [text for text in other if matches(text)] == []
 
 
-def test_many_stars_take_no_more_time_than_their_number_times_the_text() -> None:
+def test_matching_time_is_bounded_by_stars_times_text_length() -> None:
     matches = glob.matcher(b"a*" * 40 + b"b")
     assert not matches(b"a" * 400)
     assert matches(b"a" * 400 + b"b")
@@ -78,13 +78,13 @@ def test_a_long_pattern_matches_as_a_short_one(seed: int) -> None:
         (b"\\a" * LONG + b"*", b"a" * LONG + b"bc", b"a" * (LONG - 1) + b"b"),
     ],
 )
-def test_long_patterns_match_what_they_say(pattern: bytes, matching: bytes, other: bytes) -> None:
+def test_long_patterns_match_correctly(pattern: bytes, matching: bytes, other: bytes) -> None:
     matches = glob.matcher(pattern)
     assert matches(matching)
     assert not matches(other)
 
 
-def test_a_long_pattern_is_not_kept() -> None:
+def test_a_long_pattern_is_not_cached() -> None:
     before = glob._cached_matcher.cache_info().currsize
     glob.matcher(b"y*" * LONG)
     assert glob.prefix(b"y" * LONG + b"*") == b"y" * LONG
@@ -104,12 +104,12 @@ def test_a_long_pattern_is_not_kept() -> None:
         (b"a\\", b"a\\"),
     ],
 )
-def test_the_prefix_is_what_stands_before_the_first_wildcard(pattern: bytes, prefix: bytes) -> None:
+def test_the_prefix_ends_at_the_first_wildcard(pattern: bytes, prefix: bytes) -> None:
     assert glob.prefix(pattern) == prefix
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_everything_that_a_pattern_matches_begins_with_its_prefix(seed: int) -> None:
+def test_every_match_starts_with_the_prefix(seed: int) -> None:
     rng = random.Random(seed)
     matched = 0
     for _ in range(400):
@@ -124,7 +124,7 @@ def test_everything_that_a_pattern_matches_begins_with_its_prefix(seed: int) -> 
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_no_bytes_make_a_pattern_that_cannot_be_compiled(seed: int) -> None:
+def test_any_byte_string_compiles(seed: int) -> None:
     rng = random.Random(seed)
     for _ in range(500):
         pattern = bytes(rng.choices(range(256), k=rng.randint(0, 12)))
@@ -132,7 +132,7 @@ def test_no_bytes_make_a_pattern_that_cannot_be_compiled(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_stars_match_as_the_plain_recursion_does(seed: int) -> None:
+def test_stars_match_the_recursive_reference(seed: int) -> None:
     def plain(pattern: bytes, text: bytes) -> bool:
         if not pattern:
             return not text

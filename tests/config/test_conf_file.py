@@ -14,7 +14,7 @@ ROOT = Path(__file__).resolve().parents[2]
 CONF = ROOT / "conf" / "redraft.conf"
 
 OPTION_LINE = re.compile(r"^#(?=[a-z])", re.MULTILINE)
-"""The `#` of an option at its default; that of an explanation has a space behind it."""
+"""Matches the `#` of a commented-out default. In explanations it is followed by a space."""
 
 
 def tools_conf(*words: str | Path) -> subprocess.CompletedProcess[str]:
@@ -23,7 +23,7 @@ def tools_conf(*words: str | Path) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_the_file_is_what_the_options_say() -> None:
+def test_the_file_matches_the_option_declarations() -> None:
     checked = tools_conf("--check")
     assert (checked.returncode, checked.stderr) == (0, "")
 
@@ -41,7 +41,7 @@ def test_a_stale_or_missing_file_is_reported_and_not_modified(tmp_path: Path) ->
     assert "#port 6380" in path.read_text()
 
 
-def test_the_file_changes_nothing_as_it_is() -> None:
+def test_the_unmodified_file_gives_the_defaults() -> None:
     target = Settings.from_command_line([str(CONF)])
     assert target.get([b"*"]) == Settings().get([b"*"])
 
@@ -54,7 +54,7 @@ def test_uncommenting_every_option_gives_the_defaults(tmp_path: Path) -> None:
     assert target.ignored() == []
 
 
-def test_the_file_has_every_option_that_is_not_hidden_once() -> None:
+def test_the_file_lists_every_visible_option_once() -> None:
     lines = OPTION_LINE.sub("", CONF.read_text()).split("\n")
     names = [line.split()[0] for line in lines if line and not line.startswith("#")]
     assert list(dict.fromkeys(names)) == [option.name for option in OPTIONS if not option.hidden]

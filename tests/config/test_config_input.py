@@ -1,4 +1,4 @@
-"""Configuration files as editors save them and as people mistype them."""
+"""Configuration files with varied encodings and common mistakes."""
 
 from __future__ import annotations
 

@@ -20,7 +20,7 @@ from redraft.errors import CommandError
 
 
 def set_many(target: Settings, **values: str) -> None:
-    """CONFIG SET, names with `_` for `-`."""
+    """Run CONFIG SET. Underscores in names become hyphens."""
     target.set_many([(name.replace("_", "-").encode(), value.encode()) for name, value in values.items()])
 
 
@@ -30,7 +30,7 @@ def from_file(path: Path, text: str, *words: str) -> Settings:
 
 
 def rewritten(tmp_path: Path, text: str, **values: str) -> str:
-    """The file's text after a CONFIG SET and a CONFIG REWRITE, which must read back as what was set."""
+    """Run CONFIG SET and CONFIG REWRITE, check that the values reload, and return the file's text."""
     path = tmp_path / "redraft.conf"
     target = from_file(path, text)
     set_many(target, **values)
@@ -49,11 +49,11 @@ def test_rewrite_leaves_an_up_to_date_file_unchanged(tmp_path: Path) -> None:
     assert rewritten(tmp_path, text, hz="20") == text
 
 
-def test_rewrite_replaces_a_line_where_it_stands_and_keeps_comments(tmp_path: Path) -> None:
+def test_rewrite_replaces_a_line_in_place_and_keeps_comments(tmp_path: Path) -> None:
     assert rewritten(tmp_path, "# one\nhz 20 \n# two\nport 7001\n", hz="30") == "# one\nhz 30\n# two\nport 7001\n"
 
 
-def test_rewrite_puts_what_is_new_at_the_end_under_its_signature(tmp_path: Path) -> None:
+def test_rewrite_appends_new_options_under_its_marker(tmp_path: Path) -> None:
     text = rewritten(tmp_path, "port 7001\n", hz="30", maxmemory="2gb")
     assert text == f"port 7001\n\n{SIGNATURE}\nmaxmemory 2gb\nhz 30\n"
     assert rewritten(tmp_path, text, hz="31", timeout="5") == (
@@ -65,7 +65,7 @@ def test_rewrite_merges_duplicate_options(tmp_path: Path) -> None:
     assert rewritten(tmp_path, "hz 20\nport 1\nhz 21\n", hz="30") == "hz 30\nport 1\n"
 
 
-def test_rewrite_keeps_the_name_by_which_an_option_is_declared(tmp_path: Path) -> None:
+def test_rewrite_uses_the_declared_option_name(tmp_path: Path) -> None:
     assert rewritten(tmp_path, "lua-time-limit 7\n", busy_reply_threshold="8") == "busy-reply-threshold 8\n"
 
 
@@ -74,7 +74,7 @@ def test_rewrite_writes_several_lines_where_a_value_needs_them(tmp_path: Path) -
     assert rewritten(tmp_path, "save 1 1\nhz 20\n", save="") == 'save ""\nhz 20\n'
 
 
-def test_rewrite_overrules_what_an_included_file_says(tmp_path: Path) -> None:
+def test_rewrite_overrides_included_files(tmp_path: Path) -> None:
     (tmp_path / "other.conf").write_text("hz 20\nsave 60 1\n")
     include = f"include {tmp_path}/other.conf\n"
     text = rewritten(tmp_path, include, hz="30", save="5 5")
@@ -82,12 +82,12 @@ def test_rewrite_overrules_what_an_included_file_says(tmp_path: Path) -> None:
     assert (tmp_path / "other.conf").read_text() == "hz 20\nsave 60 1\n"
 
 
-def test_rewrite_quotes_what_needs_it(tmp_path: Path) -> None:
+def test_rewrite_quotes_values_when_needed(tmp_path: Path) -> None:
     text = rewritten(tmp_path, "", requirepass='a "b" #\\')
     assert text == f'{SIGNATURE}\nrequirepass "a \\"b\\" #\\\\"\n'
 
 
-def test_rewrite_keeps_the_mode_of_the_file_and_leaves_nothing_beside_it(tmp_path: Path) -> None:
+def test_rewrite_keeps_the_file_mode_and_leaves_no_temporary_file(tmp_path: Path) -> None:
     path = tmp_path / "redraft.conf"
     target = from_file(path, "hz 20\n")
     path.chmod(0o640)
@@ -97,7 +97,7 @@ def test_rewrite_keeps_the_mode_of_the_file_and_leaves_nothing_beside_it(tmp_pat
     assert os.listdir(tmp_path) == ["redraft.conf"]
 
 
-def test_rewrite_makes_a_file_that_has_gone(tmp_path: Path) -> None:
+def test_rewrite_recreates_a_deleted_file(tmp_path: Path) -> None:
     path = tmp_path / "redraft.conf"
     target = from_file(path, "hz 20\n")
     path.unlink()
@@ -110,7 +110,7 @@ def test_rewrite_without_a_file_is_refused() -> None:
         Settings().rewrite()
 
 
-def test_rewrite_that_cannot_write_is_an_error_reply(tmp_path: Path) -> None:
+def test_rewrite_returns_an_error_if_it_cannot_write(tmp_path: Path) -> None:
     path = tmp_path / "folder" / "redraft.conf"
     path.parent.mkdir()
     target = from_file(path, "hz 20\n")
@@ -120,7 +120,7 @@ def test_rewrite_that_cannot_write_is_an_error_reply(tmp_path: Path) -> None:
         target.rewrite()
 
 
-def test_rewrite_of_a_file_that_can_no_longer_be_read_changes_nothing(tmp_path: Path) -> None:
+def test_rewrite_leaves_an_unreadable_file_unchanged(tmp_path: Path) -> None:
     path = tmp_path / "redraft.conf"
     target = from_file(path, "hz 20\n")
     path.write_text("hz 20\nbroken 1\n")
@@ -149,7 +149,7 @@ SAMPLES: dict[type, list[str]] = {
 
 
 def samples(kind: Any) -> list[str]:
-    """Values that an option of the kind can be set to."""
+    """Valid values for an option type."""
     if isinstance(kind, Int):
         return [str(kind.low), str(kind.high)]
     return list(kind.words) if isinstance(kind, Enum) else SAMPLES[type(kind)]
@@ -177,7 +177,7 @@ words = st.lists(st.binary(max_size=12).map(lambda data: data.decode("utf-8", "s
 
 @settings(deadline=None)
 @given(words)
-def test_words_of_any_bytes_survive_quoting(words: list[str]) -> None:
+def test_quoting_is_binary_safe(words: list[str]) -> None:
     line = " ".join(map(quote, words))
     assert split_line(line) == words
     assert "\n" not in line

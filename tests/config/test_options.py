@@ -1,4 +1,4 @@
-"""The declarations of the options, and the kinds of value that they have."""
+"""Option declarations and value types."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from redraft.config.settings import Settings, help_text
 # The declarations.
 
 
-def test_settings_annotates_what_the_options_declare() -> None:
+def test_settings_annotations_match_the_options() -> None:
     types = {
         Bool: "bool",
         BoolFlag: "bool",
@@ -85,7 +85,7 @@ def test_an_alias_is_the_same_option() -> None:
     assert Settings(hash_max_ziplist_entries=7).hash_max_listpack_entries == 7
 
 
-# The kinds of value.
+# Value types.
 
 K, KB, M, MB, G, GB = 1000, 1 << 10, 10**6, 1 << 20, 10**9, 1 << 30
 
@@ -200,7 +200,7 @@ SHOWN = [
 
 
 @pytest.mark.parametrize(("kind", "words", "value", "shown", "lines"), SHOWN)
-def test_a_value_is_read_shown_and_written(
+def test_a_value_is_parsed_displayed_and_serialized(
     kind: Any, words: list[str], value: Any, shown: str, lines: list[list[str]]
 ) -> None:
     assert kind.parse(words) == value

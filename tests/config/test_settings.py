@@ -1,4 +1,4 @@
-"""The values of the options: from the file, the command line and CONFIG SET, and told by CONFIG GET."""
+"""Option values from the file, the command line and CONFIG SET, and their CONFIG GET output."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from redraft.errors import CommandError, UserError
 
 
 def set_many(target: Settings, **values: str) -> None:
-    """CONFIG SET, names with `_` for `-`."""
+    """Run CONFIG SET. Underscores in names become hyphens."""
     target.set_many([(name.replace("_", "-").encode(), value.encode()) for name, value in values.items()])
 
 
@@ -28,7 +28,7 @@ def refusal(target: Settings, **values: str) -> str:
 
 
 def mistake(*words: str) -> str:
-    """What a wrong command line is told."""
+    """Return the error for an invalid command line."""
     with pytest.raises(UserError) as caught:
         Settings.from_command_line(words)
     return str(caught.value)
@@ -42,13 +42,13 @@ def from_file(path: Path, text: str, *words: str) -> Settings:
 # The command line and the file.
 
 
-def test_without_a_command_line_everything_is_at_its_default() -> None:
+def test_an_empty_command_line_gives_the_defaults() -> None:
     target = Settings.from_command_line([])
     assert target.config_file == ""
     assert all(target.value(option) == option.default_value for option in OPTIONS)
 
 
-def test_options_of_the_command_line_are_read_as_redis_reads_them(tmp_path: Path) -> None:
+def test_command_line_options_are_parsed_as_in_redis(tmp_path: Path) -> None:
     target = Settings.from_command_line(
         ["--port", "7001", "--BIND", "10.0.0.1", "::1", "--hz=20", "--save", "60 1", "--dir", str(tmp_path / "a b")]
     )
@@ -70,14 +70,14 @@ def test_the_command_line_wins_over_the_file_and_later_lines_over_earlier_ones(t
     assert target.config_file == str(path)
 
 
-def test_a_file_has_comments_quotes_and_lines_of_any_system(tmp_path: Path) -> None:
+def test_a_file_supports_comments_quotes_and_any_line_ending(tmp_path: Path) -> None:
     text = '# a comment\r\n\r\n  PORT 7001  \r\nrequirepass "a b\\x41\\"#"\r\nlogfile \'x y\'\nbind 127.0.0.1 \t ::1\n'
     target = from_file(tmp_path / "c", text)
     assert (target.port, target.requirepass, target.logfile) == (7001, b'a bA"#', "x y")
     assert target.bind == ("127.0.0.1", "::1")
 
 
-def test_a_password_of_any_bytes_comes_through_a_file(tmp_path: Path) -> None:
+def test_a_password_in_a_file_is_binary_safe(tmp_path: Path) -> None:
     path = tmp_path / "c"
     path.write_bytes(b"requirepass \xff\xfe\n")
     assert Settings.from_command_line([str(path)]).requirepass == b"\xff\xfe"
@@ -89,14 +89,14 @@ def test_the_file_may_be_standard_input(monkeypatch: pytest.MonkeyPatch) -> None
     assert (target.port, target.hz, target.config_file) == (7001, 20, "")
 
 
-def test_lines_of_save_add_up_within_one_configuration(tmp_path: Path) -> None:
+def test_save_lines_accumulate_within_one_configuration(tmp_path: Path) -> None:
     target = from_file(tmp_path / "c", "save 60 1\nsave 300 10\n")
     assert target.get([b"save"]) == [("save", "60 1 300 10")]
     target = from_file(tmp_path / "c", 'save 60 1\nsave ""\nsave 300 10\n')
     assert target.get([b"save"]) == [("save", "300 10")]
 
 
-def test_include_reads_other_files_in_its_place(tmp_path: Path) -> None:
+def test_include_reads_other_files_inline(tmp_path: Path) -> None:
     (tmp_path / "1.inc").write_text("port 1\nhz 11\n")
     (tmp_path / "2.inc").write_text("port 2\n")
     text = f"port 9\ninclude {tmp_path}/*.inc\nhz 13\ninclude {tmp_path}/none*.inc\n"
@@ -112,7 +112,7 @@ def test_a_missing_include_is_an_error(tmp_path: Path) -> None:
     )
 
 
-def test_a_file_that_includes_itself_is_found_out(tmp_path: Path) -> None:
+def test_a_recursive_include_is_detected(tmp_path: Path) -> None:
     path = tmp_path / "c"
     path.write_text(f"include {path}\n")
     assert mistake(str(path)).endswith("includes too deep")
@@ -178,7 +178,7 @@ def test_plain_values_can_be_given_by_name() -> None:
 # CONFIG GET.
 
 
-def test_get_answers_names_that_match_a_pattern_once_and_in_order() -> None:
+def test_get_returns_matching_names_once_and_in_order() -> None:
     target = Settings()
     names = [name for name, _ in target.get([b"maxmem*", b"MAXMEMORY", b"hz"])]
     assert names == ["maxmemory", "maxmemory-policy", "maxmemory-samples", *names[3:]]
@@ -212,7 +212,7 @@ def test_get_shows_plain_numbers_and_aliases() -> None:
         (b"absent", []),
     ],
 )
-def test_get_reads_globs(pattern: bytes, names: list[str]) -> None:
+def test_get_supports_globs(pattern: bytes, names: list[str]) -> None:
     assert [name for name, _ in Settings().get([pattern])] == names
 
 
@@ -262,7 +262,7 @@ def test_set_quotes_an_unknown_name_verbatim() -> None:
     assert caught.value.text.encode("latin-1").endswith("'é'".encode())
 
 
-def test_callbacks_are_called_for_options_that_changed_and_only_for_them() -> None:
+def test_callbacks_run_only_for_changed_options() -> None:
     target = Settings()
     called: list[Any] = []
     target.on_change("hz", lambda: called.append(("hz", target.hz, target.maxclients)))
@@ -273,7 +273,7 @@ def test_callbacks_are_called_for_options_that_changed_and_only_for_them() -> No
     assert called == [("hz", 20, 50), "hz again", "busy"]
 
 
-def test_a_callback_that_refuses_undoes_the_whole_set() -> None:
+def test_a_failing_callback_rolls_back_the_whole_set() -> None:
     target = Settings()
     seen: list[tuple[str, int, int]] = []
     target.on_change("hz", lambda: seen.append(("hz", target.hz, target.maxclients)))
@@ -312,7 +312,7 @@ def test_a_callback_for_an_unknown_option_is_an_error() -> None:
         Settings().on_change("absent", lambda: None)
 
 
-def test_an_output_limit_that_is_not_named_keeps_its_value() -> None:
+def test_an_unspecified_output_limit_keeps_its_value() -> None:
     target = Settings()
     set_many(target, client_output_buffer_limit="pubsub 1mb 512kb 10")
     limits = target.client_output_buffer_limit

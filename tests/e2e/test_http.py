@@ -80,7 +80,7 @@ def test_a_waiting_node_can_be_added_and_removed(start: Callable[..., Server], t
     def ask(method: str, path: str = "/members", **body: str) -> Answer:
         return fetch(port, method, path, json.dumps(body).encode(), Authorization="Bearer p")
 
-    assert "does not join: Connection refused" in ask("POST", address=address).json["detail"]
+    assert ": Connection refused" in ask("POST", address=address).json["detail"]
     assert "could not add" in ask("POST", address="nowhere").json["detail"]
     assert ask("POST", adress=address).status == 400
     early = free_port()

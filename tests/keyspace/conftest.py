@@ -1,4 +1,4 @@
-"""A collection type of the tests' own, and a dict that stands for the image."""
+"""A test collection type and an in-memory image."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from support.databases import by_number
 
 
 class FrozenBag:
-    """A bag as of one instant; its payload comes in a piece for each member."""
+    """A snapshot of a bag, serialized in one chunk per member."""
 
     def __init__(self, members: list[bytes]) -> None:
         self._members = members
@@ -56,14 +56,14 @@ class Bag:
         """This type has no invariants."""
 
     def release(self, members: int) -> int:
-        """Let go of up to `members` members; how many it let go of."""
+        """Free up to `members` members and return the number freed."""
         freed = min(members, len(self.members))
         del self.members[len(self.members) - freed :]
         return freed
 
 
 class DictImage(RecordWriter):
-    """An image in memory: `put` and `delete` fill a file in the making, `finish` makes it part of the image."""
+    """An in-memory image. `put` and `delete` stage changes, and `finish` commits them."""
 
     def __init__(self) -> None:
         self.records: dict[bytes, bytes] = {}
@@ -96,7 +96,7 @@ class DictImage(RecordWriter):
 
 @pytest.fixture
 def bag_type(monkeypatch: pytest.MonkeyPatch) -> type[Bag]:
-    """The bag, known to the codec while the test runs."""
+    """Register the bag type with the codec for one test."""
     monkeypatch.setitem(codec.COLLECTIONS, Bag.tag, Bag)
     return Bag
 
@@ -107,7 +107,7 @@ def image() -> DictImage:
 
 
 def contents(keyspace: Keyspace) -> list[dict[bytes, bytes]]:
-    """All that a keyspace holds, deadlines included: by database and key, as records."""
+    """Return a keyspace's records, including deadlines, by database and key."""
     out = []
     for database in by_number(keyspace):
         records = {}
@@ -122,5 +122,5 @@ def contents(keyspace: Keyspace) -> list[dict[bytes, bytes]]:
 
 @pytest.fixture(name="contents")
 def contents_fixture() -> object:
-    """The function that tells all that a keyspace holds."""
+    """Provide the function that returns a keyspace's records."""
     return contents

@@ -1,4 +1,4 @@
-"""A recipe gives the same bytes wherever the keys are the same, whatever the history of the database."""
+"""Bulk migration produces identical bytes for identical keys, regardless of a database's history."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from redraft.values import codec
 from support.tries import tries
 
 TWINS = [b"{t}plumless", b"{t}buckeroo"]
-"""Two keys of one place."""
+"""Two keys with the same scan position."""
 
 
 @pytest.fixture(autouse=True)
@@ -32,7 +32,7 @@ def contents(random: Random) -> dict[bytes, tuple[bytes, int | None]]:
 
 
 def filled(database: Database, held: dict[bytes, tuple[bytes, int | None]], random: Random) -> Database:
-    """A database that has some contents, and has had other keys, which were looked for by place."""
+    """Return a database with the given contents, whose scan index previously held other keys."""
     gone = [b"{t}gone%d" % number for number in range(random.choice((1, 400)))]
     for key in random.sample([*held, *gone], len(held) + len(gone)):
         value, deadline_ms = held.get(key, (b"", None))
@@ -80,8 +80,8 @@ def test_keys_at_one_scan_position_share_a_span() -> None:
 
 
 @pytest.mark.parametrize("seed", range(tries(8)))
-def test_all_replicas_delete_the_same_keys_of_slots_and_their_next_flush_knows(seed: int) -> None:
-    """Those that come first by place and name: older versions execute the same entries."""
+def test_all_replicas_delete_the_same_slot_keys_and_flush_the_deletions(seed: int) -> None:
+    """Keys are deleted by scan position, then name, because older versions apply the same entries."""
     random, keyspace = Random(seed), Keyspace()
     held = contents(random) | dict.fromkeys(TWINS, (b"v", None))
     database = filled(keyspace.databases[0], held, random)

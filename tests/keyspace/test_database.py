@@ -41,14 +41,14 @@ def test_put_keeps_the_deadline_and_replace_drops_it(database: Database) -> None
     database.check()
 
 
-def test_delete_tells_whether_the_key_was_there(database: Database) -> None:
+def test_delete_returns_whether_the_key_existed(database: Database) -> None:
     database.put(b"a", b"1")
     assert database.delete(b"a")
     assert not database.delete(b"a")
     assert len(database) == 0
 
 
-def test_a_key_does_not_exist_from_the_instant_of_its_deadline_on(database: Database) -> None:
+def test_a_key_expires_exactly_at_its_deadline(database: Database) -> None:
     database.put(b"a", b"1")
     database.set_deadline(b"a", NOW_MS)
     assert database.get(b"a", NOW_MS - 1) == b"1"
@@ -76,7 +76,7 @@ def test_a_removed_deadline_has_no_effect(database: Database) -> None:
     database.check()
 
 
-def test_a_new_deadline_takes_the_place_of_the_old(database: Database) -> None:
+def test_a_new_deadline_replaces_the_old(database: Database) -> None:
     database.put(b"a", b"1")
     database.set_deadline(b"a", NOW_MS)
     database.set_deadline(b"a", NOW_MS + 5)
@@ -136,7 +136,7 @@ def test_mutable_removes_an_expired_key(database: Database) -> None:
     assert database.mutable(b"never there", NOW_MS) is None
 
 
-def test_keys_come_in_the_order_of_their_bytes(database: Database) -> None:
+def test_keys_are_returned_in_byte_order(database: Database) -> None:
     for key in (b"b", b"", b"\xff", b"a\x00", b"a", b"B"):
         database.put(key, b"")
     assert keys(database) == [b"", b"B", b"a", b"a\x00", b"b", b"\xff"]
@@ -145,7 +145,7 @@ def test_keys_come_in_the_order_of_their_bytes(database: Database) -> None:
     assert list(database.keys_from(b"aa")) == [b"b", b"\xff"]
 
 
-def test_loaded_keys_are_there_with_their_deadlines_and_are_not_dirty(database: Database) -> None:
+def test_loaded_keys_keep_their_deadlines_and_are_not_dirty(database: Database) -> None:
     database.load([(b"a", b"1", None), (b"b", bytearray(b"2"), NOW_MS)])
     assert keys(database) == [b"a", b"b"]
     assert database.deadline(b"b") == NOW_MS

@@ -1,4 +1,4 @@
-"""A database is made when it is first used, and is then as if it had always been there."""
+"""Databases are created lazily on first use, with no visible difference."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def flush_all(keyspace: Keyspace, image: Any) -> None:
     image.finish()
 
 
-def test_a_keyspace_makes_only_the_databases_that_are_used_and_has_them_in_order() -> None:
+def test_a_keyspace_creates_only_used_databases_and_keeps_them_ordered() -> None:
     keyspace = Keyspace()
     keyspace.set_limit(1000)
     keyspace.flush_database(7)
@@ -29,7 +29,7 @@ def test_a_keyspace_makes_only_the_databases_that_are_used_and_has_them_in_order
     keyspace.check()
 
 
-def test_generations_do_not_depend_on_which_databases_are_made() -> None:
+def test_generations_do_not_depend_on_which_databases_exist() -> None:
     sparing, reading = Keyspace(4), Keyspace(4)
     for number in (3, 1, 2):
         reading.database(number)
@@ -43,7 +43,7 @@ def test_generations_do_not_depend_on_which_databases_are_made() -> None:
         assert (keyspace.meta().generations, keyspace.meta().next_generation) == ([0, 6, 5, 3, 4, 7], 8)
 
 
-def test_a_walk_over_the_databases_goes_on_when_one_is_made() -> None:
+def test_iteration_survives_the_creation_of_a_database() -> None:
     keyspace = Keyspace()
     keyspace.database(5)
     walk = iter(keyspace.databases)
@@ -52,7 +52,7 @@ def test_a_walk_over_the_databases_goes_on_when_one_is_made() -> None:
     assert list(walk) == [5]
 
 
-def test_a_database_made_during_a_flush_is_in_the_next_image_only(image: Any, contents: Any) -> None:
+def test_a_database_created_during_a_flush_is_only_in_the_next_image(image: Any, contents: Any) -> None:
     keyspace = Keyspace(3)
     keyspace.database(2).replace_all([b"a", b"b"], [b"1", b"2"])
     then, meta, flush = contents(keyspace), keyspace.meta(), keyspace.begin_flush(image)
@@ -67,7 +67,7 @@ def test_a_database_made_during_a_flush_is_in_the_next_image_only(image: Any, co
     assert contents(Keyspace.load(keyspace.meta(), image.items())) == contents(keyspace)
 
 
-def test_a_loaded_keyspace_makes_an_empty_database_with_the_generation_that_the_image_names(image: Any) -> None:
+def test_a_lazily_created_database_gets_its_generation_from_the_image(image: Any) -> None:
     keyspace = Keyspace(3)
     keyspace.database(1).put(b"k", b"v")
     keyspace.flush_database(1)
@@ -77,7 +77,7 @@ def test_a_loaded_keyspace_makes_an_empty_database_with_the_generation_that_the_
     assert loaded.database(1).generation == 3
 
 
-def test_observers_and_waiters_hear_of_a_database_that_is_made_after_they_came() -> None:
+def test_observers_and_waiters_cover_databases_created_later() -> None:
     keyspace, observer = Keyspace(), Observer()
     keyspace.observe(observer)
     keyspace.add_waiter(Waiter(1, 9, [b"k"], [b"BLPOP", b"k", b"0"], b"list", 0))

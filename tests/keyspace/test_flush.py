@@ -1,4 +1,4 @@
-"""A flush writes the keyspace as of the moment it began, whatever is changed while it is written."""
+"""A flush writes the keyspace as of its start, despite concurrent changes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ Contents = Callable[[Keyspace], list[dict[bytes, bytes]]]
 
 @pytest.fixture(params=[False, True], ids=["without-slots", "with-slots"], autouse=True)
 def _form(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every test is of both forms of an image's keys."""
+    """Run each test with both image key formats."""
     made = Keyspace.__init__
 
     def make(keyspace: Keyspace, databases: int) -> None:
@@ -78,7 +78,7 @@ def test_a_deleted_key_is_removed_from_the_image(image: Any) -> None:
 
 
 @pytest.mark.parametrize("change", ["put", "replace", "replace_all", "delete", "set_deadline", "mutable", "reap"])
-def test_a_change_during_a_flush_is_not_in_it_but_in_the_next(image: Any, contents: Contents, change: str) -> None:
+def test_a_change_during_a_flush_goes_into_the_next_flush(image: Any, contents: Contents, change: str) -> None:
     keyspace = Keyspace(1)
     database = keyspace.databases[0]
     for key in (b"a", b"b", b"c"):
@@ -111,9 +111,7 @@ def test_a_change_during_a_flush_is_not_in_it_but_in_the_next(image: Any, conten
 
 
 @pytest.mark.parametrize("change", ["put", "replace_all", "delete", "set_deadline", "mutable"])
-def test_a_string_that_is_to_be_flushed_may_change_before_and_during_it(
-    image: Any, contents: Contents, change: str
-) -> None:
+def test_a_dirty_string_may_change_before_and_during_a_flush(image: Any, contents: Contents, change: str) -> None:
     keyspace = Keyspace(1)
     database = keyspace.databases[0]
 
@@ -145,7 +143,7 @@ def test_a_string_that_is_to_be_flushed_may_change_before_and_during_it(
         assert contents(Keyspace.load(keyspace.meta(), image.items())) == after
 
 
-def test_a_long_string_that_is_overwritten_during_a_flush_is_written_in_pieces(image: Any, contents: Contents) -> None:
+def test_a_long_string_overwritten_during_a_flush_is_written_in_chunks(image: Any, contents: Contents) -> None:
     keyspace = Keyspace(1)
     database = keyspace.databases[0]
     database.replace_all([b"a", b"b", b"c"], [b"short", b"long" * codec.PIECE_BYTES, b"short"])
@@ -160,7 +158,7 @@ def test_a_long_string_that_is_overwritten_during_a_flush_is_written_in_pieces(i
     assert contents(Keyspace.load(meta, image.items())) == before
 
 
-def test_a_key_that_is_made_during_a_flush_is_not_in_it(image: Any) -> None:
+def test_a_key_created_during_a_flush_is_excluded(image: Any) -> None:
     keyspace = Keyspace(1)
     keyspace.databases[0].put(b"a", b"")
     flush = keyspace.begin_flush(image)
@@ -170,7 +168,7 @@ def test_a_key_that_is_made_during_a_flush_is_not_in_it(image: Any) -> None:
     assert keyspace.dirty_keys() == 1
 
 
-def test_a_collection_changed_while_its_pieces_are_written_is_written_as_it_was(image: Any, bag_type: Any) -> None:
+def test_a_collection_modified_between_chunks_is_flushed_unmodified(image: Any, bag_type: Any) -> None:
     keyspace = Keyspace(1)
     bag = bag_type([b"%d" % number for number in range(50)])
     keyspace.databases[0].put(b"bag", bag)
@@ -233,7 +231,7 @@ def test_keys_are_written_in_order_however_many_are_in_a_slot(image: Any, conten
     loaded.check()
 
 
-def test_the_keys_of_a_range_of_slots_stand_together(image: Any) -> None:
+def test_the_keys_of_a_slot_range_are_contiguous(image: Any) -> None:
     keyspace = Keyspace(2)
     keyspace.has_slots = True
     for number in range(1000):
@@ -245,7 +243,7 @@ def test_the_keys_of_a_range_of_slots_stand_together(image: Any) -> None:
     assert all(slot == key_slot(key) for _, slot, key in found)
 
 
-def test_a_step_does_no_more_than_it_was_asked_for(image: Any) -> None:
+def test_a_step_stays_within_its_budget(image: Any) -> None:
     keyspace = Keyspace(1)
     for number in range(100):
         keyspace.databases[0].put(b"%03d" % number, b"")
@@ -258,7 +256,7 @@ def test_a_step_does_no_more_than_it_was_asked_for(image: Any) -> None:
     assert flush.remaining() == 0
 
 
-def test_a_flush_of_nothing_is_done_at_once(image: Any) -> None:
+def test_an_empty_flush_finishes_immediately(image: Any) -> None:
     flush = Keyspace(16).begin_flush(image)
     assert flush.keys == 0
     assert flush.step(1)
@@ -276,7 +274,7 @@ def test_starting_a_flush_resets_the_change_count(image: Any) -> None:
 
 
 class Life:
-    """A keyspace under random commands, flushed now and then; now and then it is forgotten and read back."""
+    """A keyspace under random commands, with occasional flushes and reloads."""
 
     DATABASES = 3
     KEYS = 12
@@ -383,7 +381,7 @@ def test_the_image_is_the_keyspace_as_of_the_moment_a_flush_began(
 
 
 @pytest.mark.parametrize("seed", range(tries(12)))
-def test_slots_that_are_dirty_as_a_whole_are_written_as_they_were_whatever_changes_during_the_walk(
+def test_fully_dirty_slots_are_flushed_consistently_under_concurrent_changes(
     image: Any, contents: Contents, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     monkeypatch.setattr(flushes, "RUN_KEYS", 16)

@@ -1,4 +1,4 @@
-"""The order of keys, compared with a plain set that is sorted whenever somebody asks."""
+"""Tests the ordered key index against a set that is sorted on demand."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ STEPS = 600
 
 @pytest.fixture(params=["few", "many"])
 def limits(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Runs so short that a test closes, merges, deletes from, settles and overflows many of them."""
+    """Use tiny sorted runs, to exercise closing, merging, deletion, compaction and overflow."""
     run_keys, small, merged, runs = {"few": (4, 1, 8, 2), "many": (16, 3, 3, 50)}[request.param]
     monkeypatch.setattr(key_order, "RUN_KEYS", run_keys)
     monkeypatch.setattr(key_order, "SMALL_RUN_KEYS", small)
@@ -24,12 +24,12 @@ def limits(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def spread(order: KeyOrder) -> tuple[int, int, int, int]:
-    """How many keys are settled, in runs, fresh, and gone."""
+    """Return the numbers of keys that are merged, in runs, unsorted and deleted."""
     return len(order._merged), sum(map(len, order.runs)), len(order._fresh), len(order._tombstones)
 
 
 def with_keys_everywhere() -> tuple[KeyOrder, set[bytes]]:
-    """An order with some keys settled, some in runs and some fresh, and a few deleted from each; and its keys."""
+    """Return an index and its keys, with merged, in-run and unsorted keys and a few deletions from each."""
     order = KeyOrder(b"%03d" % number for number in range(0, 300, 3))
     keys = {b"%03d" % number for number in range(0, 300, 3)}
     for number in [*range(1, 300, 3), *range(2, 300, 3), 300, 301]:
@@ -78,7 +78,7 @@ def test_key_order_behaves_like_a_sorted_set(seed: int) -> None:
 
 
 @pytest.mark.usefixtures("limits")
-def test_settling_leads_to_a_plain_sorted_list_and_then_has_nothing_to_do() -> None:
+def test_maintenance_converges_to_one_sorted_list() -> None:
     order, keys = with_keys_everywhere()
     rounds = 0
     while order.runs:
@@ -93,7 +93,7 @@ def test_settling_leads_to_a_plain_sorted_list_and_then_has_nothing_to_do() -> N
     assert list(order.keys_from(b"")) == sorted(keys)
 
 
-def test_settling_takes_about_as_many_keys_as_it_is_told() -> None:
+def test_maintenance_stays_near_its_budget() -> None:
     order = KeyOrder()
     for number in range(key_order.RUN_KEYS):
         order.add(b"%d" % number)
@@ -102,7 +102,7 @@ def test_settling_takes_about_as_many_keys_as_it_is_told() -> None:
 
 
 @pytest.mark.usefixtures("limits")
-def test_there_are_never_many_more_runs_than_the_limit() -> None:
+def test_the_run_count_stays_near_the_limit() -> None:
     order = KeyOrder()
     for number in range(1000):
         order.add(b"%d" % (number * 7919 % 1000))
@@ -112,7 +112,7 @@ def test_there_are_never_many_more_runs_than_the_limit() -> None:
 
 
 @pytest.mark.usefixtures("limits")
-def test_a_key_that_comes_back_while_its_old_place_is_in_a_run_stands_there_once() -> None:
+def test_a_key_recreated_while_still_in_a_run_appears_once() -> None:
     order, keys = with_keys_everywhere()
     tombstones = sorted(order._tombstones)
     for key in tombstones:
@@ -123,7 +123,7 @@ def test_a_key_that_comes_back_while_its_old_place_is_in_a_run_stands_there_once
 
 
 @pytest.mark.usefixtures("limits")
-def test_keys_are_drawn_evenly_from_all_places_and_never_a_deleted_one() -> None:
+def test_random_keys_are_uniform_and_never_deleted_ones() -> None:
     order, keys = with_keys_everywhere()
     rng = random.Random(1)
     draws = 40 * len(keys)
@@ -135,7 +135,7 @@ def test_keys_are_drawn_evenly_from_all_places_and_never_a_deleted_one() -> None
 
 
 @pytest.mark.usefixtures("limits")
-def test_drawing_from_no_keys_is_an_index_error_even_where_deleted_ones_stand() -> None:
+def test_sampling_an_empty_index_raises_despite_tombstones() -> None:
     order, keys = with_keys_everywhere()
     for key in sorted(keys):
         order.discard(key)
@@ -148,7 +148,7 @@ def test_drawing_from_no_keys_is_an_index_error_even_where_deleted_ones_stand() 
 
 
 def released(order: KeyOrder, keys: int) -> Iterator[int]:
-    """What each call of `release` says, until nothing is left."""
+    """Return the result of each `release` call until everything is freed."""
     while len(order):
         yield order.release(keys)
         order.check()

@@ -1,4 +1,4 @@
-"""A keyspace: whole databases emptied and exchanged, loaded from records, and large things freed in slices."""
+"""Keyspace operations: flushing and swapping databases, loading records, and lazy free."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def record(generation: int, key: bytes, value: bytes, deadline_ms: int | None = 
 
 
 def bury_all(keyspace: Keyspace, members: int) -> int:
-    """How many rounds of `free_some` it takes to free everything."""
+    """Return the number of `free_some` calls needed to free everything."""
     for rounds in range(10_000):
         if not keyspace.statistics()["graveyard"]:
             return rounds
@@ -77,8 +77,8 @@ def test_flushing_a_database_that_was_always_empty_changes_nothing() -> None:
     assert keyspace.meta() == before
 
 
-def test_flushing_a_database_that_holds_nothing_any_more_keeps_its_generation_flushed_or_not(image: Any) -> None:
-    """Whether it was flushed since its last key went is one replica's own business."""
+def test_flushdb_of_an_empty_database_keeps_its_generation_regardless_of_dirty_state(image: Any) -> None:
+    """Whether the last deletion has reached the image is replica-local state."""
     keyspace, other = keyspace_of({b"a": b"1"}, {}), keyspace_of({b"a": b"1"}, {})
     for each in (keyspace, other):
         each.databases[0].delete(b"a")
@@ -111,7 +111,7 @@ def test_swapped_databases_have_exchanged_their_keys() -> None:
     keyspace.check()
 
 
-def test_an_observer_hears_of_an_emptied_or_swapped_database() -> None:
+def test_an_observer_is_notified_of_an_emptied_or_swapped_database() -> None:
     keyspace = keyspace_of({b"a": b"", b"b": b""}, {b"c": b""})
     observer = Observer()
     keyspace.observe(observer)
@@ -120,7 +120,7 @@ def test_an_observer_hears_of_an_emptied_or_swapped_database() -> None:
     assert observer.heard == [0, 1, 1]
 
 
-def test_an_observer_still_hears_of_changes_in_a_database_that_was_emptied() -> None:
+def test_an_observer_stays_attached_to_an_emptied_database() -> None:
     keyspace = keyspace_of({b"a": b""})
     observer = Observer()
     keyspace.observe(observer)
@@ -135,7 +135,7 @@ def test_an_observer_still_hears_of_changes_in_a_database_that_was_emptied() -> 
 # Loading.
 
 
-def test_loaded_records_are_the_keys_of_the_databases_that_have_their_generations() -> None:
+def test_records_load_into_the_database_with_their_generation() -> None:
     meta = KeyspaceMeta(generations=[5, 2], next_generation=6, limit=2)
     records = [record(2, b"a", b"1"), record(2, b"b", b"2", 77), record(5, b"", b"empty key"), record(5, b"a", b"")]
     keyspace = Keyspace.load(meta, records)
@@ -189,7 +189,7 @@ def test_loading_reports_progress_periodically() -> None:
     assert notify == [10, 20]
 
 
-def test_a_loaded_keyspace_never_gives_a_generation_that_was_used_before_the_restart() -> None:
+def test_a_loaded_keyspace_never_reuses_a_generation() -> None:
     keyspace = keyspace_of({b"a": b"1"}, {})
     keyspace.flush_database(0)
     again = Keyspace.load(keyspace.meta(), [])
@@ -201,7 +201,7 @@ def test_a_loaded_keyspace_never_gives_a_generation_that_was_used_before_the_res
 # Freeing.
 
 
-def test_an_emptied_database_is_freed_in_slices() -> None:
+def test_an_emptied_database_is_freed_incrementally() -> None:
     keyspace = keyspace_of({b"%d" % number: b"" for number in range(1000)})
     keyspace.flush_database(0)
     keyspace.databases[0].put(b"new", b"1")
@@ -210,7 +210,7 @@ def test_an_emptied_database_is_freed_in_slices() -> None:
     assert keys(keyspace) == [[b"new"]]
 
 
-def test_an_emptied_database_keeps_no_memory_for_whoever_still_refers_to_it() -> None:
+def test_a_reference_to_an_emptied_database_retains_no_memory() -> None:
     keyspace = keyspace_of({b"%d" % number: b"" for number in range(1000)})
     old = keyspace.databases[0]
     keyspace.flush_database(0)
@@ -218,7 +218,7 @@ def test_an_emptied_database_keeps_no_memory_for_whoever_still_refers_to_it() ->
     assert sum(map(getsizeof, (old.dirty, old.dirty_strings, *old.segments))) < 10_000
 
 
-def test_a_large_collection_is_freed_in_slices_and_a_small_one_at_once(bag_type: Any) -> None:
+def test_a_large_collection_is_freed_incrementally_and_a_small_one_immediately(bag_type: Any) -> None:
     keyspace = Keyspace(1)
     keyspace.lazy_free.retire(bag_type([b""] * LARGE_MEMBERS))
     keyspace.lazy_free.retire(b"x" * (LARGE_MEMBERS + 1))
@@ -231,7 +231,7 @@ def test_a_large_collection_is_freed_in_slices_and_a_small_one_at_once(bag_type:
     assert len(large) == 0
 
 
-def test_a_large_collection_in_an_emptied_database_is_freed_in_slices(bag_type: Any) -> None:
+def test_a_large_collection_in_an_emptied_database_is_freed_incrementally(bag_type: Any) -> None:
     keyspace = Keyspace(1)
     large = bag_type([b""] * (LARGE_MEMBERS + 1))
     keyspace.databases[0].put(b"large", large)
@@ -274,7 +274,7 @@ def test_statistics_count_keys_deadlines_and_dirty_keys_of_all_databases() -> No
     }  # fmt: skip
 
 
-def test_an_empty_keyspace_takes_the_generations_of_another_but_none_that_it_has_dropped() -> None:
+def test_an_empty_keyspace_adopts_generations_except_those_it_dropped() -> None:
     keyspace = Keyspace(3)
     keyspace.adopt_generations([1, 0, 7, 8])
     assert keyspace.generations == [1, 0, 7]

@@ -31,7 +31,7 @@ def test_a_slot_is_imported_by_one_migration_at_a_time() -> None:
     assert cancelled.forget(1).receive(2, 1, UPPER).coming.keys() == {2}
 
 
-def test_what_came_by_one_move_and_leaves_by_the_next_is_not_left_by_the_first() -> None:
+def test_slots_migrated_onward_are_not_leftovers_of_the_earlier_migration() -> None:
     passing = Ownership(LOWER).receive(1, 1, UPPER).own(1).seal(2, UPPER)
     assert passing.leftover_slots(1) == ()
     assert passing.leftover_slots(2) == ((100, 199),)

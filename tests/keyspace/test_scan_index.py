@@ -18,7 +18,7 @@ from support.tries import tries
 
 @pytest.fixture
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Lists so short that a test divides them, and sweeps so frequent that it sees many."""
+    """Use tiny buckets and frequent sweeps, to exercise splitting and cleanup."""
     monkeypatch.setattr(scan_index, "SINGLE_BUCKET_KEYS", 40)
     monkeypatch.setattr(scan_index, "MAX_BUCKET_KEYS", 12)
     monkeypatch.setattr(scan_index, "DELETIONS_PER_SWEEP", 10)
@@ -26,7 +26,7 @@ def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def walk(places: ScanIndex, count: int) -> list[bytes]:
-    """All keys, in the order of a scan."""
+    """Return all keys in scan order."""
     found, place = places.keys_from(0, count)
     while place:
         more, place = places.keys_from(place, count)
@@ -101,7 +101,7 @@ def test_a_scan_ends_even_if_keys_arrive_faster_than_they_are_indexed(monkeypatc
 
 
 @pytest.mark.usefixtures("small_limits")
-def test_deleted_keys_are_forgotten_though_nobody_scans() -> None:
+def test_deleted_keys_are_purged_without_a_scan() -> None:
     database = Database(0)
     for number in range(20_000):
         database.put(b"%d" % number, b"")
@@ -125,7 +125,7 @@ def test_the_index_of_a_discarded_database_is_freed_incrementally() -> None:
     assert len(places) == len(lazy_free) == 0
 
 
-def test_keys_of_slots_are_made_ready_some_at_a_time() -> None:
+def test_slot_keys_are_indexed_incrementally() -> None:
     keys = [b"%d" % number for number in range(20_000)]
     places = ScanIndex(lambda keys: list(keys))
     for first in range(0, len(keys), 1000):
@@ -138,8 +138,8 @@ def test_keys_of_slots_are_made_ready_some_at_a_time() -> None:
     assert not places.prepare(1)
 
 
-def test_a_list_that_is_in_order_is_looked_through_again_only_after_a_deletion() -> None:
-    """A move asks for each list several times, and a list may have thousands of keys."""
+def test_a_sorted_bucket_is_rescanned_only_after_a_deletion() -> None:
+    """A migration reads each bucket several times, and a bucket may have thousands of keys."""
     keys, looked_at = {b"%d" % number for number in range(500)}, []
 
     def held(some: Iterable[bytes]) -> list[bytes]:

@@ -57,7 +57,7 @@ def test_the_total_covers_all_keys_after_any_change(seed: int) -> None:
                 database.put(random.choice(keys), value)
         if step % 10 == 0:
             database.check()
-            database.shrink()  # and it looks at its strings anew
+            database.shrink()  # this also remeasures the strings
             assert database.memory_bytes() == _sum_of_usages(database), f"seed {seed}, step {step}"
     for key in keys:
         database.delete(key)
@@ -73,7 +73,7 @@ def test_unmeasured_collections_are_estimated_from_measured_ones() -> None:
 
 
 def test_a_few_large_values_do_not_inflate_the_estimate() -> None:
-    """Else keys would be evicted that have room."""
+    """Otherwise keys would be evicted needlessly."""
     database = Database(0)
     keys = [b"%04d" % number for number in range(5000)]
     for key in keys:

@@ -1,4 +1,4 @@
-"""A database knows how many keys each slot has, whatever happens to them while they are counted."""
+"""Per-slot key counts stay correct when keys change during counting."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ KEYS = [b"%d" % number for number in range(300)] + [b"{tag}%d" % number for numb
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_keys_come_and_go_while_they_are_counted(seed: int) -> None:
+def test_keys_may_be_added_and_deleted_during_counting(seed: int) -> None:
     random, database = Random(seed), Database(1)
     for _ in range(150):
         keys = random.choices(KEYS, k=20)
@@ -37,7 +37,7 @@ def test_keys_come_and_go_while_they_are_counted(seed: int) -> None:
     assert not database.count_slots(1)
 
 
-def test_a_database_is_counted_a_few_keys_at_a_time() -> None:
+def test_a_database_is_counted_incrementally() -> None:
     database = Database(1)
     database.replace_all(KEYS, [b"value"] * len(KEYS))
     assert sum(1 for _ in iter(lambda: database.count_slots(40), False)) >= 5

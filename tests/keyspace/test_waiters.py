@@ -1,4 +1,4 @@
-"""Waiters: order of arrival, what is touched, and what an image keeps of them."""
+"""Blocked clients: arrival order, key signaling, and persistence in the image."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def waiter(token: int, *names: bytes, database: int = 0, local: bool = False) ->
 
 @given(steps=st.lists(st.one_of(keys, st.integers(0, 9)), max_size=20))
 @settings(max_examples=tries(50), deadline=None, print_blob=True)
-def test_waiters_stand_in_order_of_arrival(steps: list[list[bytes] | int]) -> None:
+def test_waiters_are_kept_in_arrival_order(steps: list[list[bytes] | int]) -> None:
     waiters = Waiters()
     model: list[Waiter] = []
     for token, step in enumerate(steps):
@@ -36,7 +36,7 @@ def test_waiters_stand_in_order_of_arrival(steps: list[list[bytes] | int]) -> No
             assert waiters.at((0, key)) == [each for each in model if key in each.keys]
 
 
-def test_only_keys_that_are_waited_for_are_touched() -> None:
+def test_only_keys_with_waiters_are_signaled() -> None:
     keyspace = Keyspace(4)
     keyspace.databases[0].put(b"b", b"1")
     keyspace.add_waiter(waiter(1, b"b", b"a"))
@@ -55,8 +55,8 @@ def test_only_keys_that_are_waited_for_are_touched() -> None:
     keyspace.check()
 
 
-def test_keys_of_a_whole_database_are_touched_in_the_order_of_those_who_wait_now() -> None:
-    """Not of those who once did, nor of those whom other replicas do not know."""
+def test_a_whole_database_signals_keys_in_current_waiter_order() -> None:
+    """Former and replica-local waiters must not affect the order."""
     keyspace = Keyspace(2)
     for each in (
         waiter(1, b"s"), waiter(2, b"local", b"q", local=True), waiter(3, b"q", b"s"), waiter(4, b"s", b"r"),
@@ -70,7 +70,7 @@ def test_keys_of_a_whole_database_are_touched_in_the_order_of_those_who_wait_now
     assert loaded.waiters.take_touched() == [(0, b"q"), (0, b"s"), (0, b"r")]
 
 
-def test_a_keyspace_without_waiters_tells_nobody() -> None:
+def test_a_keyspace_without_waiters_sends_no_notifications() -> None:
     keyspace = Keyspace(2)
     assert keyspace.databases[0].on_change is None
     keyspace.add_waiter(waiter(1, b"a"))
@@ -79,7 +79,7 @@ def test_a_keyspace_without_waiters_tells_nobody() -> None:
     assert [database.on_change for database in keyspace.databases.values()] == [None, None]
 
 
-def test_observers_and_waiters_are_all_told() -> None:
+def test_observers_and_waiters_are_all_notified() -> None:
     keyspace = Keyspace(1)
     observers = Observer(), Observer()
     for each in observers:
@@ -95,7 +95,7 @@ def test_observers_and_waiters_are_all_told() -> None:
     assert keyspace.waiters.take_touched() == [(0, b"a")]
 
 
-def test_an_image_keeps_the_waiters_that_belong_to_the_state() -> None:
+def test_an_image_keeps_replicated_waiters() -> None:
     keyspace = Keyspace(2)
     first, second = waiter(7, b"a", b"b"), waiter(3, b"a", database=1)
     for each in (first, waiter(5, b"a", local=True), second):

@@ -30,9 +30,9 @@ from typing import Any, NamedTuple, Protocol
 from linearizability.history import NEVER_NS, Operation
 
 MAX_STEPS = 5_000_000
-"""A search that takes longer has no answer."""
+"""Search limit, beyond which a history is undecided."""
 SHOWN = 20
-"""Operations of the longest way that are kept to be shown."""
+"""Number of operations reported from the longest linearizable prefix."""
 
 
 class Model(Protocol):
@@ -42,10 +42,10 @@ class Model(Protocol):
         """The initial state."""
 
     def step(self, state: Hashable, operation: Operation) -> tuple[bool, Hashable]:
-        """Whether the operation can have its result in that state, and the state after it."""
+        """Return whether the operation's result is valid in `state`, and the next state."""
 
     def changes(self, operation: Operation) -> bool:
-        """Whether the operation, with the result that it had, can have changed any state."""
+        """Whether the operation, given its result, may have changed the state."""
 
 
 class Violation(NamedTuple):
@@ -55,7 +55,7 @@ class Violation(NamedTuple):
     longest: list[Operation]
     """The tail of the longest linearizable prefix."""
     stuck: list[Operation]
-    """None of these can come next, and one of them must."""
+    """The candidates for the next operation, none of which is valid."""
 
     def show(self, context: int = 12) -> str:
         """Return a human-readable description."""
@@ -79,13 +79,13 @@ class _Node:
         self.number = number
         self.operation = operation
         self.match: _Node | None = None
-        """Of a call, its return; None for a return."""
+        """The matching return of a call; None for a return."""
         self.previous: _Node = self
         self.next: _Node | None = None
 
 
 def _linked(operations: list[Operation]) -> _Node:
-    """The head of the list of calls and returns, in order of time; at one instant calls come first."""
+    """Link calls and returns in time order, calls first on ties, and return the head."""
     events = [(each.call_ns, 0, number) for number, each in enumerate(operations)]
     events += [(each.return_ns, 1, number) for number, each in enumerate(operations)]
     head = last = _Node(-1, None)
@@ -118,14 +118,14 @@ def _put_back(call: _Node) -> None:
 
 
 class _Taken(NamedTuple):
-    """One step of the way, and what was before it."""
+    """A search step, with the state needed to undo it."""
 
     node: _Node | None
     """None for an operation of unknown outcome."""
     unknown: int
     operation: Operation
     forced: bool
-    """Whether nothing is gained by taking it back alone."""
+    """Whether the step is forced, and so not a backtracking point."""
     state: Hashable
     base: int
     beyond: int
@@ -133,7 +133,7 @@ class _Taken(NamedTuple):
 
 
 class _Search:
-    """The search of one key."""
+    """The search state for one key."""
 
     def __init__(self, model: Model, operations: list[Operation]) -> None:
         self._model = model
@@ -144,18 +144,18 @@ class _Search:
         self._earlier_alike = _earlier_alike(self._unknown)
         self._state = model.initial()
         self._base = 0
-        """All operations of known outcome with smaller numbers are taken,"""
+        """All completed operations with lower numbers are linearized."""
         self._beyond = 0
-        """and of the others those whose bits are set here."""
+        """Bit set of the linearized operations beyond that prefix."""
         self._chosen = 0
-        """The operations of unknown outcome that are taken, as bits."""
+        """Bit set of the linearized operations with unknown outcome."""
         self._taken: list[_Taken] = []
         self._seen: dict[tuple[int, int, Hashable], list[int]] = {}
-        """Where the search has been, and with which operations of unknown outcome behind it."""
+        """The visited states, each with the sets of unknown-outcome operations used to reach it."""
         self._steps = 0
 
     def run(self) -> Violation | None:
-        """Search. Raises UndecidedError."""
+        """Run the search. Raises UndecidedError."""
         head = self._head
         longest, length, stuck = [], -1, []
         node, unknown = head.next, 0
@@ -177,14 +177,14 @@ class _Search:
         return None
 
     def _open(self) -> Iterator[_Node]:
-        """The calls before the first return that is left."""
+        """The calls that precede the earliest remaining return."""
         node = self._head.next
         while node is not None and node.match is not None:
             yield node
             node = node.next
 
     def _take_reads(self) -> None:
-        """Take all that fits now and changes nothing."""
+        """Linearize all read-only operations that are valid now."""
         node = self._head.next
         while node is not None and node.match is not None:
             assert node.operation is not None
@@ -201,7 +201,7 @@ class _Search:
         return self._model.step(self._state, operation)
 
     def _advance(self, node: _Node | None, unknown: int) -> bool:
-        """Take the next operation that fits, from a call on, or else one of unknown outcome from a number on."""
+        """Linearize the next valid operation from the given positions, preferring those with known outcome."""
         while node is not None and node.match is not None:
             operation = node.operation
             assert operation is not None
@@ -226,7 +226,7 @@ class _Search:
         return False
 
     def _came_too_early(self, operation: Operation, unknown: int, after: Hashable) -> bool:
-        """Whether the last step, of unknown outcome, might as well come after this operation, or not at all."""
+        """Whether the last unknown-outcome step could equally follow this operation or be omitted."""
         last = self._taken[-1] if self._taken else None
         if last is None or last.node is not None:
             return False
@@ -246,7 +246,7 @@ class _Search:
     def _take(
         self, node: _Node | None, unknown: int, operation: Operation, after: Any, *, forced: bool = False
     ) -> bool:
-        """Take an operation, if that leads to where the search has not been."""
+        """Linearize an operation if that reaches an unvisited state."""
         base, beyond, chosen = self._base, self._beyond, self._chosen
         if node is None:
             chosen |= 1 << unknown
@@ -281,7 +281,7 @@ class _Search:
 
 
 def _earlier_alike(operations: list[Operation]) -> list[int]:
-    """For each operation the number of the last one before it that asks for the same; -1 where there is none."""
+    """Return the index of each operation's closest predecessor with the same action, or -1."""
     last: dict[Any, int] = {}
     found = []
     for number, operation in enumerate(operations):
@@ -291,12 +291,12 @@ def _earlier_alike(operations: list[Operation]) -> list[int]:
 
 
 def check_key(model: Model, operations: list[Operation]) -> Violation | None:
-    """Search one key's operations. Raises UndecidedError."""
+    """Check one key's history. Raises UndecidedError."""
     return _Search(model, operations).run()
 
 
 def check(model_of: Callable[[str], Model], history: Iterable[Operation]) -> list[Violation]:
-    """Search a history, each key by itself: the keys that cannot be explained. Raises UndecidedError."""
+    """Check each key separately and return the violations. Raises UndecidedError."""
     by_key: dict[str, list[Operation]] = defaultdict(list)
     for operation in history:
         by_key[operation.key].append(operation)

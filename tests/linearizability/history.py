@@ -1,11 +1,11 @@
-"""Histories: what each client asked, when, and what it was answered."""
+"""Client histories: operations with their times and results."""
 
 from __future__ import annotations
 
 from typing import Any, NamedTuple
 
 UNKNOWN = object()
-"""The result of an operation of which nobody knows whether it happened."""
+"""The result of an operation with unknown outcome."""
 NEVER_NS = 1 << 62
 
 
@@ -15,10 +15,10 @@ class Operation(NamedTuple):
     client: int
     call_ns: int
     return_ns: int
-    """`NEVER_NS` when the outcome is not known: it may still happen at any time."""
+    """`NEVER_NS` if the outcome is unknown, since the operation may still take effect."""
     key: str
     action: tuple[Any, ...]
-    """The name of what was asked, and its arguments."""
+    """The operation's name and arguments."""
     result: Any
 
     def show(self) -> str:

@@ -1,8 +1,8 @@
-"""Whether a key lived as long as it was to: there until its deadline, gone after it, give or take what is allowed.
+"""Checks that a key exists until its deadline and not after it, within a tolerance.
 
-A key is written once, by ("setpx", value, milliseconds) or, with a deadline as a point in time, by ("setpx", value,
-milliseconds, nanoseconds of the history's clock); it is read by ("xget",). A time to live counts from some instant
-between the call and the return of the write.
+A key is written once, by ("setpx", value, milliseconds) or, with an absolute deadline, by ("setpx", value,
+milliseconds, history time in nanoseconds). It is read by ("xget",). A TTL starts at some instant between the write's
+call and return.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ MS = 1_000_000
 
 
 def fault(written: Operation, seen: Operation, *, early_ns: int, late_ns: int) -> str:
-    """What is wrong with what a read has seen of a key that nobody else has touched; empty: nothing. The key may be
-    gone so much before its deadline, and be there so much after it."""
+    """Describe how a read violates an otherwise unmodified key's TTL, or return an empty string. `early_ns` and
+    `late_ns` are the tolerances."""
     _, value, left_ms, *deadline_ns = written.action
     first_ns = deadline_ns[0] if deadline_ns else written.call_ns + left_ms * MS
     last_ns = deadline_ns[0] if deadline_ns else written.return_ns + left_ms * MS

@@ -37,12 +37,12 @@ class Outcome(Enum):
 
     DONE = "done"
     FAILED = "failed"
-    """It did not happen, its client was told."""
+    """The transaction was reported as not executed."""
     UNKNOWN = "unknown"
 
 
 class Append(NamedTuple):
-    """One element at the end of a list."""
+    """An append of one element to a list."""
 
     key: str
     element: int
@@ -53,7 +53,7 @@ class Append(NamedTuple):
 
 
 class Read(NamedTuple):
-    """A whole list; None where the transaction's outcome is not known, or it failed."""
+    """A read of a whole list. The elements are None if the transaction failed or its outcome is unknown."""
 
     key: str
     elements: tuple[int, ...] | None
@@ -64,7 +64,7 @@ class Read(NamedTuple):
 
 
 class Transaction(NamedTuple):
-    """What one client asked in one go, and what it was answered."""
+    """One client transaction with its results."""
 
     client: int
     call_ns: int
@@ -98,7 +98,7 @@ class _Edge(NamedTuple):
 
 
 MAX_TRIES = 1000
-"""Edges that a shorter cycle is looked for from, once there is one."""
+"""Number of further starting edges tried for a shorter cycle."""
 CYCLES: tuple[tuple[str, frozenset[str], int], ...] = tuple(
     (name + suffix, frozenset(kinds) | more, rw)
     for name, kinds, rw in (
@@ -109,7 +109,7 @@ CYCLES: tuple[tuple[str, frozenset[str], int], ...] = tuple(
     )
     for suffix, more in (("", frozenset[str]()), ("-realtime", frozenset({"rt"})))
 )
-"""A cycle's name, the kinds that it may have besides rw, and how many rw: none, one, or any number; the worst first."""
+"""Cycle types, most severe first: name, allowed edges besides rw, and number of rw edges (none, one or any)."""
 
 
 def check(transactions: Iterable[Transaction]) -> list[Anomaly]:
@@ -146,7 +146,7 @@ class _History:
         return self._found
 
     def _tell(self, name: str, about: tuple[object, ...], *lines: str) -> None:
-        """One anomaly, once: later reads show it again."""
+        """Report an anomaly once, although later reads repeat it."""
         if (name, *about) in self._told:
             return
         self._told.add((name, *about))
@@ -165,14 +165,14 @@ class _History:
                 last[step.key] = step.element
 
     def _reads(self) -> Iterator[tuple[Transaction, Read]]:
-        """The reads that were answered."""
+        """The reads that returned a result."""
         for transaction in self._all:
             for step in transaction.steps:
                 if isinstance(step, Read) and step.elements is not None and transaction.outcome is Outcome.DONE:
                     yield transaction, step
 
     def _look_inside(self, transaction: Transaction) -> None:
-        """A transaction sees what it has done, and nothing else changes between two of its steps."""
+        """Check that a transaction sees its own writes and no concurrent ones."""
         known: dict[str, tuple[int, ...]] = {}
         own: dict[str, tuple[int, ...]] = defaultdict(tuple)
         for step in transaction.steps:
@@ -192,7 +192,7 @@ class _History:
                 known[step.key], own[step.key] = step.elements, ()
 
     def _order(self) -> None:
-        """The longest read of each list; all others must be its beginnings."""
+        """Find each list's longest read. All other reads must be prefixes of it."""
         longest: dict[str, tuple[Transaction, tuple[int, ...]]] = {}
         for transaction, read in self._reads():
             assert read.elements is not None
@@ -210,7 +210,7 @@ class _History:
                 self._tell("incompatible-order", (read.key,), other.show(), transaction.show())
 
     def _look_at_origins(self, transaction: Transaction, read: Read) -> None:
-        """Who has written what was read."""
+        """Check the writers of the elements that were read."""
         assert read.elements is not None
         for element in read.elements:
             writer = self._writers.get((read.key, element))
@@ -244,7 +244,7 @@ class _History:
             if (key, element) not in seen and (writer.outcome is Outcome.DONE or id(writer) in happened):
                 behind[key].append((element, writer))
         successors: dict[tuple[str, int], list[tuple[int, Transaction]]] = {}
-        """Of a list and a length: the elements that come next, and who appended them."""
+        """The elements that may follow a list prefix, with their writers."""
         for key in {*self._orders, *behind}:
             order = self._orders.get(key, ())
             for length, element in enumerate(order):
@@ -269,7 +269,8 @@ class _History:
                 self._draw(transaction, next_writer, "rw", why)
 
     def _draw_real_time(self) -> None:
-        """Only what does not follow from others: the frontier holds those that nobody in it comes after."""
+        """Add real-time edges, omitting transitive ones. The frontier holds completed transactions with no
+        successor."""
         events = [(each.call_ns, 0, number) for number, each in enumerate(self._all)]
         events += [(each.return_ns, 1, number) for number, each in enumerate(self._all) if each.return_ns != NEVER_NS]
         frontier: set[int] = set()
@@ -297,7 +298,7 @@ class _History:
                 return
 
     def _find_cycle(self, members: set[int], kinds: frozenset[str], rw: int) -> list[tuple[int, int, _Edge]] | None:
-        """A short cycle of edges of those kinds, and exactly one rw if that is asked for."""
+        """Find a short cycle of the given edge kinds, optionally with exactly one rw edge."""
         allowed = kinds | (frozenset({"rw"}) if rw > 1 else frozenset())
         first = {"rw"} if rw else allowed
         if rw != 1:
@@ -325,7 +326,7 @@ class _History:
     def _way(
         self, start: int, end: int, members: set[int], kinds: frozenset[str]
     ) -> list[tuple[int, int, _Edge]] | None:
-        """The shortest way along edges of those kinds."""
+        """Find the shortest path over the given edge kinds."""
         came: dict[int, tuple[int, _Edge]] = {}
         queue = deque([start])
         while queue:

@@ -1,7 +1,7 @@
-"""What Redis's commands do to one key, for the checker: values as small immutable states.
+"""Sequential models of Redis commands on one key, with small immutable states.
 
-Results are as redis-py gives them. `UNKNOWN` fits in every state. Transactions work on several counters at once, which
-are then one key for the checker.
+Results use redis-py's format. `UNKNOWN` is valid in every state. The counters of a transaction are modeled as a single
+key.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from linearizability.history import UNKNOWN, Operation
 
 READS = frozenset({"get", "count", "lrange", "hget", "read", "xget", "smembers"})
 REFUSED: dict[str, Any] = {"setnx": False, "setxx": False, "del": 0, "lpop": None, "hdel": 0}
-"""Actions that have changed nothing when this is their result."""
+"""For each action, the result that means that it changed nothing."""
 
 
 class KeyModel:
-    """What all models of one key have in common."""
+    """Base class of the single-key models."""
 
     def changes(self, operation: Operation) -> bool:
-        """Whether the operation, with the result that it had, can have changed any state."""
+        """Whether the operation, given its result, may have changed the state."""
         name = operation.action[0]
         return name not in READS and not (name in REFUSED and operation.result == REFUSED[name])
 
@@ -30,8 +30,8 @@ def _fits(result: Any, expected: Any) -> bool:
 
 
 class Register(KeyModel):
-    """SET, SET NX, SET XX, GET, DEL, GETSET; a value is a string, and None where there is none. ("cas", old, new) is an
-    EXEC that sets `new` and was not refused, while the key was watched since it was `old`."""
+    """SET, SET NX, SET XX, GET, DEL and GETSET on a string, or None if absent. ("cas", old, new) is a successful EXEC
+    that sets `new` after watching the key at `old`."""
 
     def initial(self) -> Hashable:
         return None
@@ -72,7 +72,7 @@ class Counter(KeyModel):
 
 
 class Queue(KeyModel):
-    """RPUSH, LPOP and LRANGE 0 -1: each element is there exactly once."""
+    """RPUSH, LPOP and LRANGE 0 -1 with unique elements."""
 
     def initial(self) -> Hashable:
         return ()
@@ -114,7 +114,7 @@ class Hash(KeyModel):
 
 
 class Transfers(KeyModel):
-    """MULTI of INCRBYs of several counters, ("move", ((name, number), …)), and MGET of all of them, ("read", names)."""
+    """Transactional INCRBYs, ("move", ((name, number), …)), and an MGET of all counters, ("read", names)."""
 
     def initial(self) -> Hashable:
         return frozenset()
@@ -136,8 +136,8 @@ class Transfers(KeyModel):
 
 
 class Expiring(KeyModel):
-    """SET PX, GET and DEL of a key with a time to live (how long it is may stand behind the value): it may be gone at
-    any time, and does not come back. So a GET that finds nothing is no mere read: from then on the key is gone."""
+    """SET PX, GET and DEL of a key that may expire at any time but never reappears. A GET that returns nil therefore
+    changes the state. The action may carry the TTL after the value."""
 
     def changes(self, operation: Operation) -> bool:
         return operation.action[0] != "xget" or operation.result is None
@@ -158,7 +158,7 @@ class Expiring(KeyModel):
 
 
 class Set(KeyModel):
-    """SADD, SPOP and SMEMBERS of one set; ("lose", member) is what a pop of unknown outcome may have been (see
+    """SADD, SPOP and SMEMBERS. ("lose", member) is a possible effect of a pop with unknown outcome (see
     `with_lost_pops`)."""
 
     def initial(self) -> Hashable:
@@ -180,10 +180,10 @@ class Set(KeyModel):
 
 
 def with_lost_pops(operations: list[Operation]) -> list[Operation]:
-    """The operations on a set, with a possible removal of each member in the place of each pop of unknown outcome.
+    """Replace each pop with unknown outcome by an optional removal of every member.
 
-    More is possible then than was: such a pop may remove several members. So nothing is called a violation that is
-    none, and one may be missed.
+    This over-approximates, since one pop may then remove several members. It can miss a violation but never reports a
+    false one.
     """
     members = sorted({each.action[1] for each in operations if each.action[0] == "sadd"})
     found = []

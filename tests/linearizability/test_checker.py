@@ -1,4 +1,4 @@
-"""The checker against histories whose verdict is known, and against trying all orders."""
+"""Tests the checker on known histories and against brute force."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from linearizability.history import NEVER_NS, UNKNOWN, Operation
 from linearizability.models import Counter, Expiring, Hash, Queue, Register, Set, Transfers, with_lost_pops
 
 Row = tuple[int, int, tuple[Any, ...], Any]
-"""Call, return (0: never), action, result."""
+"""Call time, return time (0 for never), action and result."""
 
 
 def history(*rows: Row) -> list[Operation]:
@@ -187,15 +187,15 @@ LOST_POP: Row = (5, 0, ("spop",), UNKNOWN)
         ([(6, 7, ("smembers",), ["a", "c"])], False),
     ],
 )
-def test_a_pop_of_unknown_outcome_may_have_been_of_any_member(rows: list[Row], expected: bool) -> None:
+def test_a_pop_with_unknown_outcome_may_remove_any_member(rows: list[Row], expected: bool) -> None:
     operations = with_lost_pops(history(*ADDED, LOST_POP, *rows))
     assert (check_key(Set(), operations) is None) == expected
     without = history(*ADDED, *rows)
     assert check_key(Set(), without) is not None
 
 
-def test_a_pop_of_unknown_outcome_never_makes_a_violation() -> None:
-    """Each such pop is tried as the removal of one member, or none; what is explained so is no violation."""
+def test_a_pop_with_unknown_outcome_causes_no_false_violation() -> None:
+    """A history that is valid when each such pop removes at most one member must be accepted."""
     random_ = random.Random(21)
     verdicts = []
     for _ in range(1500):
@@ -229,7 +229,7 @@ def test_keys_are_independent() -> None:
 
 
 def explained_by_trying(model: Model, operations: list[Operation]) -> bool:
-    """Every order of every choice of the operations whose outcome is not known."""
+    """Try every order, with every subset of the operations with unknown outcome."""
     known = [each for each in operations if each.return_ns != NEVER_NS]
     unknown = [each for each in operations if each.return_ns == NEVER_NS]
     for count in range(len(unknown) + 1):
@@ -253,7 +253,7 @@ def _runs(model: Model, order: tuple[Operation, ...]) -> bool:
 
 
 def random_action(random_: random.Random, model: Model) -> tuple[tuple[Any, ...], Any]:
-    """An action, and a result that it might have."""
+    """Generate an action and a plausible result."""
     if isinstance(model, Counter):
         action: tuple[Any, ...] = random_.choice([("incrby", 1), ("incrby", 2), ("count",)])
         return action, random_.randint(0, 3)
@@ -291,7 +291,7 @@ def test_the_checker_agrees_with_brute_force(model: Model) -> None:
             end = call + random_.randint(1, 6) if random_.random() < 0.7 else NEVER_NS
             action, result = random_action(random_, model)
             if isinstance(model, Set) and action[0] != "sadd" and end == NEVER_NS:
-                end = call + 1  # the model knows no lost ones
+                end = call + 1  # unknown outcomes are not modeled here
             result = UNKNOWN if end == NEVER_NS else result
             operations.append(Operation(client, call * 2, end if end == NEVER_NS else end * 2 + 1, "k", action, result))
         verdict = check_key(model, operations) is None
@@ -301,7 +301,7 @@ def test_the_checker_agrees_with_brute_force(model: Model) -> None:
 
 
 def busy_history(model: Model, clients: int, count: int, lost: float, seed: int) -> list[Operation]:
-    """What clients see of a server that does each operation at a random instant between its call and its return."""
+    """Generate a history in which each operation takes effect at a random instant between call and return."""
     random_ = random.Random(seed)
     free = [0] * clients
     rows = []
@@ -341,13 +341,13 @@ def busy_history(model: Model, clients: int, count: int, lost: float, seed: int)
 
 
 @pytest.mark.parametrize("model", [Counter(), Register()], ids=["counter", "register"])
-def test_a_long_history_is_decided_soon(model: Model) -> None:
-    """Eight clients at once, all the time, some of whose answers are lost: ten minutes' worth for one key."""
+def test_a_long_history_is_checked_quickly(model: Model) -> None:
+    """Simulates ten minutes of eight concurrent clients on one key, with some lost replies."""
     assert check_key(model, busy_history(model, 8, 10_000, 0.001, 5)) is None
 
 
 @pytest.mark.parametrize("model", [Counter(), Register()], ids=["counter", "register"])
-def test_a_wrong_result_in_a_long_history_is_found_soon(model: Model) -> None:
+def test_a_wrong_result_in_a_long_history_is_found_quickly(model: Model) -> None:
     operations = busy_history(model, 8, 5000, 0.0, 6)
     late = max(number for number, each in enumerate(operations) if each.action[0] in ("count", "get"))
     operations[late] = operations[late]._replace(result=-1)

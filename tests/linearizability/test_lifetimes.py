@@ -1,4 +1,4 @@
-"""Keys that lived too long or too short are found, and no others."""
+"""The checker reports exactly the keys that expired too early or too late."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ POINT = ("setpx", "v", 1000, 1010 * MS)
     [
         (30, 40, "v", ""),
         (30, 40, None, "is gone"),
-        (5, 40, None, ""),  # it may have been there before the write
+        (5, 40, None, ""),  # the read may precede the write
         (850, 915, None, ""),
         (1110, 1120, "v", ""),
         (1125, 1130, "v", "is there"),
@@ -28,10 +28,10 @@ POINT = ("setpx", "v", 1000, 1010 * MS)
         (30, 1600, "v", ""),
     ],
 )
-def test_a_key_lives_until_its_time(
+def test_a_key_exists_until_its_deadline(
     action: tuple[object, ...], call_ms: int, return_ms: int, result: object, fault: str
 ) -> None:
-    """It is written from 10 to 20 ms, and to live for a second, give or take a tenth."""
+    """The write spans 10 to 20 ms and sets a one-second TTL, with a tolerance of 100 ms."""
     written = Operation(1, 10 * MS, 20 * MS, "k", action, True)
     seen = Operation(2, call_ms * MS, return_ms * MS, "k", ("xget",), result)
     found = lifetimes.fault(written, seen, early_ns=100 * MS, late_ns=100 * MS)
@@ -39,7 +39,7 @@ def test_a_key_lives_until_its_time(
     assert bool(found) == bool(fault)
 
 
-def test_a_write_of_unknown_outcome_promises_nothing() -> None:
+def test_a_write_with_unknown_outcome_is_not_checked() -> None:
     written = Operation(1, 10 * MS, 20 * MS, "k", RELATIVE, UNKNOWN)
     seen = Operation(2, 30 * MS, 40 * MS, "k", ("xget",), None)
     assert not lifetimes.fault(written, seen, early_ns=0, late_ns=0)

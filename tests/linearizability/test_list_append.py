@@ -1,4 +1,4 @@
-"""Each anomaly in its smallest form, and histories without any."""
+"""Minimal examples of each anomaly, and valid histories."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def test_strictly_serializable_histories_are_accepted(history: list[Transaction]
 
 
 @pytest.mark.parametrize(("name", "history"), BAD.items(), ids=list(BAD))
-def test_each_anomaly_has_its_name(name: str, history: list[Transaction]) -> None:
+def test_each_anomaly_is_classified_correctly(name: str, history: list[Transaction]) -> None:
     assert name in names(*history)
 
 
@@ -75,8 +75,8 @@ def test_a_cycle_is_reported_once_as_its_most_severe_anomaly(name: str) -> None:
     assert names(*BAD[name]) == [name]
 
 
-def test_a_lost_update_is_seen_though_nobody_reads_it_later() -> None:
-    """The acknowledged 2 is in no list that was read, and one was read after it."""
+def test_a_lost_update_is_detected_although_its_element_is_never_read() -> None:
+    """The acknowledged element 2 is missing from all reads, including a later one."""
     assert names(txn(1, 2, "x+1"), txn(3, 4, "x+2"), txn(5, 6, "x=1")) == ["G-single-realtime"]
 
 
@@ -85,7 +85,7 @@ def test_a_repeatedly_visible_anomaly_is_reported_once() -> None:
     assert names(failed, txn(3, 4, "x=1"), txn(5, 6, "x=1"), txn(7, 8, "x=1")) == ["G1a"]
 
 
-def test_a_witness_can_be_followed() -> None:
+def test_an_anomaly_report_shows_its_evidence() -> None:
     [anomaly] = check(BAD["G-single-realtime"])
     assert anomaly == Anomaly(
         "G-single-realtime",
@@ -103,7 +103,7 @@ def test_an_element_may_be_appended_once_only() -> None:
 
 @dataclass
 class Store:
-    """Lists that do each transaction at one instant, or do not."""
+    """Lists that execute each transaction atomically or not at all."""
 
     random_: random.Random
     lists: dict[str, list[int]] = field(default_factory=dict)
@@ -126,7 +126,7 @@ class Store:
 
 
 def run(seed: int, count: int, elements_a_key: int = 10_000) -> list[Transaction]:
-    """Transactions of several clients at once, each of which happens at an instant between its call and its return."""
+    """Generate concurrent transactions, each taking effect between its call and return."""
     random_ = random.Random(seed)
     store = Store(random_, elements_a_key=elements_a_key)
     history = []
@@ -146,7 +146,7 @@ def test_random_runs_have_no_anomaly(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(tries(3)))
 def test_a_stale_read_is_detected(seed: int) -> None:
-    """One read of a random run lacks its last elements; the transaction has no other step that would tell."""
+    """Truncates one read in a random history. No other step of its transaction reveals that."""
     random_ = random.Random(seed)
     history = run(seed, 400)
     places = [
@@ -165,12 +165,12 @@ def test_a_stale_read_is_detected(seed: int) -> None:
     assert [name.endswith("-realtime") for name in names(*history)] == [True]
 
 
-def test_thousands_of_transactions_are_judged_in_seconds() -> None:
+def test_thousands_of_transactions_are_checked_in_seconds() -> None:
     assert check(run(9, 3000, elements_a_key=150)) == []
 
 
 def explained_by_trying(history: list[Transaction]) -> bool:
-    """Every order of what happened, and of every choice of what may have."""
+    """Try every order of the committed transactions, with every subset of the indeterminate ones."""
     done = [each for each in history if each.outcome is Outcome.DONE]
     unknown = [each for each in history if each.outcome is Outcome.UNKNOWN]
     for count in range(len(unknown) + 1):
@@ -195,7 +195,7 @@ def _runs(order: tuple[Transaction, ...]) -> bool:
 
 
 def random_history(random_: random.Random) -> list[Transaction]:
-    """A few transactions whose reads show any elements that were appended, in about the right order."""
+    """Generate a few transactions that read arbitrary appended elements in roughly the right order."""
     history = []
     appended: dict[str, list[int]] = {"x": [], "y": []}
     element = 0

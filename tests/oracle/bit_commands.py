@@ -1,5 +1,5 @@
-"""Random commands on bits: offsets at the edges of bytes and of what is allowed, ranges in bytes and bits, fields of
-all widths at all places, strings of zeros and ones alone."""
+"""Random bit commands: boundary offsets, byte and bit ranges, fields of any width and position, and all-zero or all-one
+strings."""
 
 from __future__ import annotations
 

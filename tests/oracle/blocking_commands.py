@@ -1,8 +1,8 @@
-"""Random steps of three clients, of which some wait for elements: pushes and whatever else brings a key or takes it
-away, waits on several keys, transactions, clients that hang up, are killed or unblocked.
+"""Random steps for three clients with blocking commands: key creation and deletion, multi-key waits, transactions,
+disconnects, kills and unblocks.
 
-A step is a command with one word more: which client sends it. Three are not Redis's: HANGUP, and KILL and UNBLOCK with
-the number of another client. No wait ends by time: when would be chance.
+A step is a command plus the number of its client. HANGUP, KILL and UNBLOCK are pseudo-commands; the last two name
+another client. No command times out, since that would be nondeterministic.
 """
 
 from __future__ import annotations
@@ -86,5 +86,5 @@ step: st.SearchStrategy[Command] = st.builds(lambda words, sender: (*words, send
 
 
 def sequence(most: int) -> st.SearchStrategy[list[Command]]:
-    """From half of `most` steps to `most`."""
+    """Generate between `most` / 2 and `most` steps."""
     return long_lists(step, most // 2, most)

@@ -53,7 +53,7 @@ def cased(word: str) -> st.SearchStrategy[bytes]:
 
 
 def words(*parts: str | st.SearchStrategy[bytes]) -> st.SearchStrategy[Command]:
-    """A command of fixed words and drawn ones."""
+    """Generate a command from fixed and random arguments."""
     return st.tuples(*(cased(part) if isinstance(part, str) else part for part in parts))
 
 
@@ -64,7 +64,7 @@ def with_options(head: st.SearchStrategy[Command], *options: st.SearchStrategy[C
 
 
 def several(name: str, each: st.SearchStrategy[Command], most: int = 4) -> st.SearchStrategy[Command]:
-    """A name and a few repeated groups of arguments, none at all included."""
+    """Generate a command name followed by zero or more argument groups."""
     return st.builds(
         lambda first, rest: (first, *(word for group in rest for word in group)),
         cased(name),
@@ -75,25 +75,24 @@ def several(name: str, each: st.SearchStrategy[Command], most: int = 4) -> st.Se
 def extended(
     head: st.SearchStrategy[Command], each: st.SearchStrategy[Command], most: int = 4
 ) -> st.SearchStrategy[Command]:
-    """`head` followed by a few repeated groups of arguments, none at all included."""
+    """Generate `head` followed by zero or more argument groups."""
     tail = st.lists(each, max_size=most)
     return st.builds(lambda first, rest: first + tuple(word for group in rest for word in group), head, tail)
 
 
 def joined(*parts: st.SearchStrategy[Command]) -> st.SearchStrategy[Command]:
-    """Parts of a command, one after the other."""
+    """Concatenate the parts of a command."""
     return st.tuples(*parts).map(lambda drawn: tuple(word for part in drawn for word in part))
 
 
 def log_throttle(times: int, usual: st.SearchStrategy[T], *others: st.SearchStrategy[T]) -> st.SearchStrategy[T]:
-    """`usual`, so many times as often as each of the others. (`one_of` counts a strategy once, however often it stands
-    there.)"""
+    """Choose `usual` with a higher weight than the others. `one_of` cannot, because it deduplicates strategies."""
     rows = [usual, *others]
     return st.sampled_from([0] * times + list(range(1, len(rows)))).flatmap(lambda number: rows[number])
 
 
 def slipping(command: st.SearchStrategy[Command]) -> st.SearchStrategy[Command]:
-    """Now and then a command has a word too few or one too many. SPOP has not: what it draws would differ."""
+    """Occasionally drop or add an argument. SPOP is exempt because its random result would differ."""
 
     def slip(whole: Command, change: int) -> Command:
         if whole[0].upper() == b"SPOP" or not change:
@@ -104,7 +103,7 @@ def slipping(command: st.SearchStrategy[Command]) -> st.SearchStrategy[Command]:
 
 
 def _with_long_life(command: Command) -> Command:
-    """No key lives for milliseconds only: it would be gone for one server when the other is asked."""
+    """Avoid TTLs of a few milliseconds, which could expire between the requests to the two servers."""
     name = command[0].upper()
     return tuple(
         word + b"000"
@@ -116,8 +115,7 @@ def _with_long_life(command: Command) -> Command:
 
 
 def with_times_apart(commands: list[Command]) -> list[Command]:
-    """The commands, none of which gives a key a time to live that an earlier one may have given it: whether GT and LT
-    hold would depend on the millisecond."""
+    """Avoid giving a key the same TTL twice, which would make GT and LT depend on timing."""
     commands = [_with_long_life(command) for command in commands]
     return [
         (*command[:2], b"%d" % (int(command[2]) + STEP * position), *command[3:])
@@ -128,7 +126,7 @@ def with_times_apart(commands: list[Command]) -> list[Command]:
 
 
 def sequences(command: st.SearchStrategy[Command], most: int) -> st.SearchStrategy[list[Command]]:
-    """From half of `most` commands to `most`."""
+    """Generate between `most` / 2 and `most` commands."""
     return long_lists(slipping(command), most // 2, most)
 
 
@@ -187,5 +185,5 @@ command: st.SearchStrategy[Command] = st.one_of(
 
 
 def sequence(most: int) -> st.SearchStrategy[list[Command]]:
-    """From half of `most` commands to `most`."""
+    """Generate between `most` / 2 and `most` commands."""
     return long_lists(command, most // 2, most).map(with_times_apart)

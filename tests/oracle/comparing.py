@@ -1,8 +1,7 @@
-"""What the comparisons with a real redis-server share: connections that keep a reply's wire types, and what may differ.
+"""Helpers for differential tests against redis-server: type-preserving connections and reply normalizers.
 
-A reply is compared whole: the same types on the wire (a set is not an array, a map is not a flat one), the same bytes.
-What Redis leaves open is taken out first, by a function for each command name (`Allowances`): the order of a set, what
-is drawn at random, a cursor.
+Replies must match in bytes and wire types, so sets and maps differ from arrays. Per-command normalizers (`Allowances`)
+first remove what Redis leaves unspecified, such as set order, random choices and cursors.
 """
 
 from __future__ import annotations
@@ -26,11 +25,10 @@ same_examples = settings(
 )
 
 Typed = Any
-"""A reply: `bytes` for a bulk string, `int`, None for a null, ReplyError, and otherwise (sign, text) or
-(sign, elements), a map's elements being flat, an attribute's with the reply behind it. A null array of RESP2 is
-("*", b"-1")."""
+"""A reply: `bytes` for a bulk string, `int`, None for null, ReplyError, or else (type marker, text or elements). Maps
+are flattened, and an attribute's elements end with its reply. A RESP2 null array is ("*", b"-1")."""
 Allowances = dict[bytes, Callable[[Typed], Typed]]
-"""By a command's lower-case name: a function that takes what may differ out of its reply."""
+"""Reply normalizers by lowercase command name."""
 
 
 class TypedConnection:
@@ -90,14 +88,14 @@ def read_typed(stream: BinaryIO) -> Typed:
 
 
 def connect(port: int, protocol: int) -> TypedConnection:
-    """A connection of that protocol to a server that was emptied."""
+    """Flush a server and return a connection with the given protocol."""
     connection = TypedConnection(port)
     assert connection("FLUSHALL") == ("+", b"OK")
     connection("HELLO", protocol)
     return connection
 
 
-# What may differ.
+# Reply normalizers.
 
 
 def _is_aggregate(reply: Typed) -> bool:
@@ -105,31 +103,31 @@ def _is_aggregate(reply: Typed) -> bool:
 
 
 def unordered(reply: Typed) -> Typed:
-    """Elements in any order."""
+    """Ignore element order."""
     return (reply[0], sorted(reply[1], key=repr)) if _is_aggregate(reply) else reply
 
 
 def unordered_pairs(reply: Typed) -> Typed:
-    """A flat row of pairs (or a map), in any order."""
+    """Ignore the order of pairs in a flat array or map."""
     if not _is_aggregate(reply):
         return reply
     return reply[0], sorted(zip(reply[1][::2], reply[1][1::2], strict=True))
 
 
 def unordered_deeply(reply: Typed) -> Typed:
-    """Elements in any order, and those of elements too."""
+    """Ignore element order, including that of nested elements."""
     return unordered((reply[0], list(map(unordered_deeply, reply[1])))) if _is_aggregate(reply) else reply
 
 
 def only_shape(reply: Typed) -> Typed:
-    """Drawn at random: how many, and of what type."""
+    """Keep only the count and type of a random reply."""
     if _is_aggregate(reply):
         return reply[0], [only_shape(element) for element in reply[1]]
     return b"drawn" if isinstance(reply, bytes) else reply
 
 
 def signless(reply: Typed) -> Typed:
-    """Without the sign of zeros: a large sorted set of Redis keeps it, a small one and redraft's do not."""
+    """Ignore the sign of zero. Redis keeps it only in large sorted sets, and redraft never does."""
     if reply == b"-0":
         return b"0"
     if isinstance(reply, tuple):
@@ -138,9 +136,9 @@ def signless(reply: Typed) -> Typed:
 
 
 def scanned(elements: Callable[[Typed], Typed]) -> Callable[[Typed], Typed]:
-    """A scan's reply: its elements as `elements` has them if it is the whole; else that it is not.
+    """Normalize a complete scan reply with `elements`, and reduce a partial one to a marker.
 
-    Ten elements end one call by default; it is by luck whether Redis finds more in that call, or says it was the last.
+    A call stops after ten elements by default. Redis may then return more or end the scan, unpredictably.
     """
 
     def allow(reply: Typed) -> Typed:
@@ -156,7 +154,7 @@ def scanned(elements: Callable[[Typed], Typed]) -> Callable[[Typed], Typed]:
 def compare(
     ours: TypedConnection, theirs: TypedConnection, commands: Sequence[Command], allowances: Allowances
 ) -> None:
-    """Assert that both servers answer the commands alike, also those that EXEC executes."""
+    """Assert that both servers give the same replies, including those inside EXEC."""
     mine, real = ours.pipeline(commands), theirs.pipeline(commands)
     queued: list[Command] = []
     for position, command in enumerate(commands):
@@ -176,12 +174,12 @@ QUEUED: Typed = ("+", b"QUEUED")
 
 
 def _is_refused(name: bytes, reply: Typed) -> bool:
-    """Whether a transaction goes on: MULTI in MULTI does not begin another, a malformed EXEC does not end it."""
+    """Whether a transaction stays open. A nested MULTI does not restart it, and a malformed EXEC does not end it."""
     return isinstance(reply, ReplyError) and not (name == b"exec" and reply.args[0].startswith("EXECABORT"))
 
 
 def assert_alike(what: str, command: Command, mine: Typed, real: Typed, allowances: Allowances) -> None:
-    """Assert that two replies to a command are the same, less what may differ."""
+    """Assert that two replies are equal after normalization."""
     allow = allowances.get(command[0].lower(), lambda reply: reply)
     assert allow(mine) == allow(real), f"{what}: redraft answers {mine!r}, Redis {real!r}"
 
@@ -194,14 +192,14 @@ CONTENTS: dict[bytes, tuple[tuple[bytes, ...], Callable[[Typed], Typed]]] = {
     b"list": ((b"LRANGE", b"0", b"-1"), lambda reply: reply),
     b"zset": ((b"ZRANGE", b"0", b"-1", b"WITHSCORES"), signless),
 }
-"""By type: how to read a whole value, and what may differ in it."""
+"""For each type, the command that reads a whole value, and its normalizer."""
 
 
 def state(connection: TypedConnection) -> list[Any]:
-    """Everything in the selected database."""
+    """Return the contents of the selected database."""
     keys = sorted(connection("KEYS", "*")[1])
     kinds = [kind for _, kind in connection.pipeline([(b"TYPE", key) for key in keys])]
-    held = [(key, kind) for key, kind in zip(keys, kinds, strict=True) if kind != b"none"]  # its time is over by now
+    held = [(key, kind) for key, kind in zip(keys, kinds, strict=True) if kind != b"none"]  # expired meanwhile
     questions: list[Command] = []
     for key, kind in held:
         name, *rest = CONTENTS[kind][0]
@@ -223,8 +221,7 @@ def agree(
     allowances: Allowances,
     databases: int = 1,
 ) -> None:
-    """Assert that both servers, emptied first, answer the commands alike and end with the same keys in as many
-    databases."""
+    """Flush both servers, run the commands, and assert that replies and final database contents match."""
     ours, theirs = connect(ours_port, protocol), connect(theirs_port, protocol)
     try:
         compare(ours, theirs, commands, allowances)

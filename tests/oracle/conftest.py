@@ -1,4 +1,4 @@
-"""One redraft for all comparisons with a real redis-server: each begins by emptying both."""
+"""One redraft server shared by all differential tests. Each test first flushes it and Redis."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from support.processes import Server
 
 @pytest.fixture(scope="session")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    """A server with small flushes, so that they go on meanwhile."""
+    """A server with low flush thresholds, so that flushes overlap the tests."""
     one = Server(tmp_path_factory.mktemp("redraft"), "--flush-dirty-keys", "50", "--flush-log-bytes", "1mb")
     yield one.wait_ready()
     one.kill()

@@ -1,11 +1,10 @@
-"""Random commands as Redis itself documents them: every data command, with every option, on keys of every type.
+"""Generates every data command, with every option, from Redis's own documentation.
 
-COMMAND DOCS of a real server says of each command what arguments it takes: tokens, which are optional, which may be
-repeated, which exclude each other. What is drawn follows that, so that no option is forgotten and nobody keeps a list.
-An argument is mostly a value of its kind, and now and then none. Keys are of all types, so that every command meets
-every type; many are taken back into transactions.
+COMMAND DOCS on a real server describes each command's tokens and its optional, repeated and exclusive arguments.
+Following it covers all options without a manual list. Arguments are occasionally invalid. Every command runs on keys of
+every type, often inside a transaction.
 
-Left out is what answers by chance alone, or has families of its own that know what may differ (SORT).
+Commands with purely random replies are excluded, as are those with dedicated generators and normalizers (SORT).
 """
 
 from __future__ import annotations
@@ -67,7 +66,7 @@ OF_GROUP = {
     "set": [b"set", b"ints", b"set2"], "sorted-set": [b"zset", b"zset2", b"set"], "stream": [b"stream", b"stream2"],
     "bitmap": [b"bits", b"text"], "hyperloglog": [b"hll", b"hll2"], "geo": [b"geo", b"geo2", b"zset"],
 }  # fmt: skip
-"""The keys that a group's commands mostly get."""
+"""The usual keys for each command group."""
 KEYS = sorted({name for names in OF_GROUP.values() for name in names})
 WORDS = [b"a", b"b", b"c", b"1", b"2", b"10", b"", b"x", b"2.5", b"-5", b"\x00\xff\r\n", "ключ".encode(), b"foobar"]
 INTEGERS = [b"0", b"1", b"2", b"3", b"-1", b"-2", b"10", b"100", b"-100"]
@@ -95,7 +94,7 @@ GOOD_AND_ODD: dict[str, tuple[list[bytes], list[bytes]]] = {
     "double": (DOUBLES, ODD_DOUBLES),
     "unix-time": ([FUTURE_S, FUTURE_MS], [b"1", b"0", b"-1", b"x", b"99999999999999999999"]),
 }
-"""By type of argument."""
+"""Values by argument type."""
 OF_NAME: dict[str, tuple[list[bytes], list[bytes]]] = {
     **dict.fromkeys(("id", "last-id", "threshold", "max_deleted_entry_id"), (IDS, ODD_IDS)),
     **dict.fromkeys(("group", "groupname"), ([b"a", b"a", b"b"], [b"none"])),
@@ -115,7 +114,7 @@ OF_NAME: dict[str, tuple[list[bytes], list[bytes]]] = {
     "bit": ([b"0", b"1"], [b"2", b"x"]),
     "min-idle-time": ([b"0", b"100000"], [b"-1", b"x"]),
 }
-"""By name, for arguments that are more than their type."""
+"""Values by argument name, where the type is not specific enough."""
 OF_COMMAND_AND_NAME: dict[tuple[str, str], tuple[list[bytes], list[bytes]]] = {
     ("setbit", "offset"): ([b"0", b"7", b"100"], [b"-1", b"4294967296", b"x"]),
     ("setbit", "value"): ([b"0", b"1"], [b"2", b"x"]),
@@ -139,7 +138,7 @@ any_key = st.sampled_from([*KEYS, b"none"])
 
 @cache
 def documents() -> dict[str, Any]:
-    """What COMMAND DOCS of a real server says of the data commands, by the command's full name."""
+    """Return a real server's COMMAND DOCS for the data commands, by full name."""
     with tempfile.TemporaryDirectory() as directory:
         real = RedisServer(Path(directory))
         try:
@@ -159,13 +158,13 @@ def documents() -> dict[str, Any]:
 
 @dataclass(frozen=True)
 class Grammar:
-    """The words that one command takes."""
+    """Generates the arguments of one command."""
 
     name: str
     key: st.SearchStrategy[bytes]
 
     def word(self, argument: dict[bytes, Any]) -> st.SearchStrategy[Command]:
-        """One word that stands for an argument."""
+        """Generate a single argument value."""
         name, kind = argument[b"name"].decode(), argument[b"type"].decode()
         if kind == "key":
             return st.tuples(self.key)
@@ -173,7 +172,7 @@ class Grammar:
         return st.tuples(log_throttle(15, st.sampled_from(good), st.sampled_from(odd)))
 
     def words(self, argument: dict[bytes, Any]) -> st.SearchStrategy[Command]:
-        """The words of an argument: none if it is optional, several if it may be repeated, its token before them."""
+        """Generate an argument with its token, possibly omitted if optional or repeated if variadic."""
         kind, flags = argument[b"type"].decode(), {flag.decode() for flag in argument.get(b"flags", ())}
         head = st.tuples(cased(argument[b"token"].decode())) if b"token" in argument else None
         if kind == "pure-token":
@@ -192,7 +191,7 @@ class Grammar:
         return one | st.just(()) if "optional" in flags else one
 
     def row(self, arguments: Sequence[dict[bytes, Any]]) -> st.SearchStrategy[Command]:
-        """Arguments one after the other; before keys stands how many there are, mostly."""
+        """Generate a sequence of arguments. Key counts are usually correct."""
         parts: list[st.SearchStrategy[Command]] = []
         for before, argument, following in zip([{}, *arguments], arguments, [*arguments[1:], {}], strict=False):
             if argument[b"name"] == b"numkeys":
@@ -205,7 +204,7 @@ class Grammar:
 
 
 def repeated(one: st.SearchStrategy[Command], flags: set[str]) -> st.SearchStrategy[Command]:
-    """Several times what may be repeated."""
+    """Generate repetitions of an argument."""
     if not flags & {"multiple", "multiple_token"}:
         return one
     return st.lists(one, min_size=1, max_size=3).map(lambda rows: tuple(word for row in rows for word in row))
@@ -213,7 +212,7 @@ def repeated(one: st.SearchStrategy[Command], flags: set[str]) -> st.SearchStrat
 
 @cache
 def commands() -> dict[str, st.SearchStrategy[Command]]:
-    """By full name, every data command."""
+    """Return a strategy for every data command, by full name."""
     found = {}
     for name, document in documents().items():
         if b"subcommands" in document:
@@ -226,7 +225,7 @@ def commands() -> dict[str, st.SearchStrategy[Command]]:
 
 
 def _steps() -> st.SearchStrategy[list[Command]]:
-    """What comes one after the other. Ids that are made of the time are nobody's to compare."""
+    """Generate consecutive commands. Time-based IDs cannot be compared."""
     known = commands()
     one = st.sampled_from(sorted(known)).flatmap(known.__getitem__).filter(lambda drawn: b"*" not in drawn[1:])
     transaction = st.lists(one.map(with_what_follows), min_size=1, max_size=6).map(
@@ -237,13 +236,13 @@ def _steps() -> st.SearchStrategy[list[Command]]:
 
 
 def with_what_follows(command: Command) -> list[Command]:
-    """A command, and the deletion of what is left behind a draw."""
+    """Follow a command with the deletion of any key that it modified randomly."""
     if command[0].upper() == b"SPOP" and len(command) > 1:
         return [command, (b"DEL", command[1])]
     return [command]
 
 
 def sequence(most: int) -> st.SearchStrategy[list[Command]]:
-    """One key of each type, and from half of `most` commands to `most`."""
+    """Create one key of each type, then generate between `most` / 2 and `most` commands."""
     drawn = long_lists(st.deferred(_steps), most // 2, most)
     return drawn.map(lambda steps: [*FIXTURES, *with_times_apart([each for step in steps for each in step])])

@@ -17,20 +17,20 @@ from hypothesis import strategies as st
 T = TypeVar("T")
 
 SEEDS = 1 << 24
-"""Of larger numbers hypothesis prefers small ones."""
+"""Size of the seed range. Hypothesis favors small values in larger ranges."""
 LONGEST = 4
-"""Elements of a list, and characters, where a strategy names no greatest number."""
+"""Maximum list or string length for strategies without a limit."""
 
 
 def draw(strategy: st.SearchStrategy[Any], random: Random) -> Any:
-    """One example. Raises TypeError for a kind of strategy that is not known."""
+    """Draw one example. Raises TypeError for an unsupported strategy type."""
     strategy = getattr(strategy, "wrapped_strategy", strategy)
     return _DRAWERS[type(strategy).__name__](cast("Any", strategy), random)
 
 
 def long_lists(element: st.SearchStrategy[T], min_size: int, max_size: int) -> st.SearchStrategy[list[T]]:
-    """Lists of from `min_size` to `max_size` elements, of which one or the other is left out. When a test fails,
-    hypothesis leaves out all that it does not take."""
+    """Generate lists of `min_size` to `max_size` elements with a few omitted. Shrinking omits all that a failure does
+    not need."""
 
     def drawn(seed: int, kept: bytes) -> list[T]:
         random = Random(seed)
@@ -85,4 +85,4 @@ _DRAWERS: dict[str, Any] = {
     ),
     "OneCharStringStrategy": lambda strategy, random: chr(random.choice([*strategy.intervals])),
 }
-"""By the name of the strategy's class, since hypothesis does not export these."""
+"""Generators by strategy class name, since Hypothesis does not export the classes."""

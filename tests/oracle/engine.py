@@ -1,4 +1,4 @@
-"""redraft's Lua engine on a real redis-server: the commands of its scripts are executed there."""
+"""Runs redraft's Lua engine with a real redis-server executing the scripts' commands."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ NOT_IN_SCRIPTS = {b"blpop", b"config", b"debug", b"eval", b"multi", b"script", b
 
 
 class RedisHost(DictHost):
-    """Executes the commands of scripts on a real redis-server, and words its refusals as it does for scripts."""
+    """Executes script commands on a real redis-server and converts errors to their script form."""
 
     def __init__(self, port: int) -> None:
         super().__init__()
@@ -39,7 +39,7 @@ class RedisHost(DictHost):
 
 
 def _value(reply: Typed) -> Any:
-    """A reply as the command handlers of redraft answer it."""
+    """Convert a reply to the form that redraft's handlers return."""
     if isinstance(reply, ReplyError):
         return CommandError(str(reply.args[0]))
     if not isinstance(reply, tuple):
@@ -65,6 +65,6 @@ def answered(
     host: DictHost,
     keys: list[bytes] | None = None,
 ) -> Typed:
-    """What a client of the engine reads."""
+    """Return the engine's reply as a client would read it."""
     reply = evaluate(interpreter, script, *argv, keys=keys, host=host)
     return read_typed(io.BytesIO(encode(reply, protocol)))

@@ -1,4 +1,4 @@
-"""The commands of each data type, for tests that want them all, and commands that may wait."""
+"""Command strategies for all data types, and for blocking commands."""
 
 from __future__ import annotations
 
@@ -36,6 +36,6 @@ WAITS = st.one_of(
         words("XREADGROUP"), stream_commands.of_group, words("BLOCK", st.just(b"0")), stream_commands.new_of_one
     ),
 )
-"""What may wait: of lists, sorted sets and streams."""
+"""Blocking commands on lists, sorted sets and streams."""
 PLAIN: st.SearchStrategy[Command] = st.one_of(*strings, *generic)
-"""Commands of strings, keys and deadlines."""
+"""String, key and expiry commands."""

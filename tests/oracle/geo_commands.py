@@ -1,5 +1,5 @@
-"""Random geo commands: positions at poles, edges and equator, near each other and far; areas from nothing to the whole
-earth."""
+"""Random geo commands: near and distant positions at the poles, boundaries and equator, and areas from empty to
+global."""
 
 from __future__ import annotations
 

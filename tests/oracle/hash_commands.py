@@ -1,5 +1,5 @@
-"""Random hash commands: few keys and fields, so that they meet; awkward numbers; strings as long as the compact
-encoding takes, and longer by one."""
+"""Random hash commands with colliding keys and fields, edge-case numbers, and strings at and just over the listpack
+limit."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
-"""Random HyperLogLog commands: few elements and many, so that values are sparse, dense and in between, and strings that
-look like one but are damaged.
+"""Random HyperLogLog commands on sparse, dense, borderline and corrupt values.
 
-A damaged one gets an element at a time: of several, Redis keeps those that it had added before it came upon the damage,
-while redraft refuses a command as a whole.
+Corrupt values get one element per command. Redis keeps the elements added before it detects corruption, whereas redraft
+rejects the whole command.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ crowd = st.builds(
     lambda name, start, count: (b"PFADD", name, *(b"e:%d" % number for number in range(start, start + count))),
     sound, st.integers(0, 10**9), st.sampled_from([50] * 5 + [300] * 4 + [1600]),
 )  # fmt: skip
-"""The largest are too many for the sparse encoding, in which each costs as much as there are."""
+"""The largest counts exceed the sparse encoding, where each insertion takes linear time."""
 
 command: st.SearchStrategy[Command] = st.one_of(
     extended(words("PFADD", sound), st.tuples(element)), extended(words("PFADD", sound), st.tuples(element), 10), crowd,

@@ -1,5 +1,5 @@
-"""Random list commands: few keys and elements, so that they meet; indexes on both sides of everything; blocking forms
-that need not wait."""
+"""Random list commands with colliding keys and elements, boundary indexes, and blocking forms that return
+immediately."""
 
 from __future__ import annotations
 

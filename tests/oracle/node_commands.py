@@ -1,8 +1,7 @@
-"""Random commands about the node itself: what suites and client libraries call beside the data commands.
+"""Random server and connection commands, as used by test suites and client libraries.
 
-Commands that both servers have, with arguments that mean the same to both. What exists in one of them only (Lua, users
-of ACL, tracking itself, DEBUG's insides) is left out; so is what tells about the machine. A sequence begins and ends
-with the settings as they were.
+Only commands and arguments with the same meaning on both servers are included. Lua, ACL users, tracking, DEBUG
+internals and host information are excluded. Each sequence restores the settings that it changes.
 """
 
 from __future__ import annotations
@@ -120,6 +119,6 @@ command: st.SearchStrategy[Command] = st.one_of(
 
 
 def sequence(most: int) -> st.SearchStrategy[list[Command]]:
-    """From half of `most` commands to `most`, and four more."""
+    """Generate between `most` / 2 and `most` commands, plus four fixed ones."""
     drawn = long_lists(command, most // 2, most)
     return drawn.map(lambda commands: [AS_THEY_WERE, NO_LIBRARIES, *commands, (b"RESET",), AS_THEY_WERE])

@@ -1,4 +1,4 @@
-"""Random set commands: few keys and members, so that they meet; integers and what only looks like one."""
+"""Random set commands with colliding keys and members, including integers and near-integers."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ scan_options = (
     words("COUNT"), words("TYPE", st.just(b"set")),
 )  # fmt: skip
 
-# A member that was drawn differs, so the set is not looked at any more, except for how many it has.
+# Random members differ between servers, so only the set's size is compared afterwards.
 drawing = st.builds(
     lambda popped: [popped, (b"SCARD", popped[1]), (b"DEL", popped[1])],
     words("SPOP", key, count) | words("SPOP", key),
@@ -53,6 +53,6 @@ command: st.SearchStrategy[Command] = st.one_of(
 
 
 def sequence(most: int) -> st.SearchStrategy[list[Command]]:
-    """So many commands at most, or a few more."""
+    """Generate a sequence of commands, which may slightly exceed the limit."""
     steps = long_lists(slipping(command).map(lambda each: [each]) | drawing, most // 2, most)
     return steps.map(lambda taken: [command for step in taken for command in step])

@@ -1,5 +1,5 @@
-"""Random SORT and LCS commands: patterns that lead to strings, hashes, nothing and the wrong type; numbers that are
-none; limits on both sides; strings with much and with nothing in common."""
+"""Random SORT and LCS commands: patterns that resolve to strings, hashes, missing keys or wrong types; invalid numbers;
+boundary limits; similar and disjoint strings."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ store, order = words("STORE", st.sampled_from([b"out", b"l"])), words(st.sampled
 numbers = (by, get, get, order, limits, store, words("LIMIT", limit))
 letters = (words("ALPHA"), words("ALPHA"), get, get, order, limits, store)
 equals = (words("ALPHA"), by, by, get, order)
-"""Equal weights come in any order; so no more is asked than all of them."""
+"""Equal weights have no defined order, so only complete results are requested."""
 starred = st.sampled_from([b"l", b"z", b"none", b"text"])
-"""A set may be asked for as it is, and then comes in any order too."""
+"""An unsorted set has no defined order either."""
 text_key = st.sampled_from([b"text", b"other", b"none", b"l"])
 text = st.text("abc", max_size=30).map(str.encode) | st.binary(max_size=20)
 lcs_options = (
@@ -53,5 +53,5 @@ command: st.SearchStrategy[Command] = st.one_of(
 
 
 def sequence(most: int) -> st.SearchStrategy[list[Command]]:
-    """Sequences of them. What SORT makes of a sorted set's encoding in Redis is not compared."""
+    """Generate command sequences. SORT's effect on a sorted set's encoding in Redis is not compared."""
     return sequences(command, most).map(lambda commands: [*commands, (b"DEL", b"z")])

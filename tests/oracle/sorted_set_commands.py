@@ -1,8 +1,8 @@
-"""Random sorted set commands: few keys, members and scores, so that they meet.
+"""Random sorted set commands with colliding keys, members and scores.
 
-Where scores differ, ranges by member are what a walk through a listpack meets; what a skip list answers then depends on
-its random levels. So there are three kinds of keys: small ones, large ones without ranges by member, and ones whose
-scores are all equal, with nothing else.
+With unequal scores, lexicographic ranges are deterministic for a listpack but depend on a skip list's random levels.
+There are therefore three kinds of keys: small ones, large ones without lexicographic ranges, and ones restricted to
+equal scores.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ NO_COUNTS = [b"0", b"-1", b"x", b"", b"9223372036854775808"]
 
 
 def mostly(usual: list[bytes], unusual: list[bytes]) -> st.SearchStrategy[bytes]:
-    """One of `unusual` in about eight."""
+    """Choose from `unusual` about one time in eight."""
     return st.sampled_from(usual * (1 + 7 * len(unusual) // len(usual)) + unusual)
 
 
@@ -65,13 +65,13 @@ HUGE_DRAWS = [b"4611686018427387904", b"-9223372036854775808", b"461168601842738
 
 
 def scored(least: int = 0, each: st.SearchStrategy[bytes] = member) -> st.SearchStrategy[Command]:
-    """Pairs of score and member, and now and then something missing or wrong."""
+    """Generate score-member pairs, occasionally incomplete or invalid."""
     pairs = st.lists(st.tuples(good_score, each), min_size=least, max_size=5)
     return pairs.map(lambda drawn: tuple(word for pair in drawn for word in pair))
 
 
 def of_keys(own: list[bytes], each: st.SearchStrategy[bytes]) -> st.SearchStrategy[Command]:
-    """Every command but ranges by member, on these keys and members."""
+    """Generate any command except lexicographic ranges."""
     key, any_key = st.sampled_from(own), mostly(own, OTHER_KEYS)
     keys, some = st.tuples(any_key), st.tuples(each)
     two = words(st.just(b"2"), any_key, any_key)
@@ -130,7 +130,7 @@ def of_keys(own: list[bytes], each: st.SearchStrategy[bytes]) -> st.SearchStrate
 
 
 def by_member(own: list[bytes]) -> st.SearchStrategy[Command]:
-    """Ranges by member."""
+    """Generate lexicographic range commands."""
     any_key, stored = mostly(own, OTHER_KEYS), st.sampled_from(own)
     bylex = words(st.just(b"BYLEX"))
     return st.one_of(

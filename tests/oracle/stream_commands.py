@@ -1,5 +1,4 @@
-"""Random stream commands: explicit ids that are close together, at both ends of what there is, and malformed; trims,
-deletions and groups on the same few streams."""
+"""Random stream commands: adjacent, extreme and malformed IDs, with trims, deletions and groups on a few streams."""
 
 from __future__ import annotations
 
@@ -77,7 +76,7 @@ crowd = st.builds(
     lambda name, first, text: [(b"XADD", name, b"%d-1" % number, b"f", text) for number in range(first, first + 120)],
     st.sampled_from([b"s1", b"s2"]), st.sampled_from([100, 1000, 10000]), st.sampled_from([b"", b"x" * 100]),
 )  # fmt: skip
-"""More entries than a node of Redis's takes, by count or by bytes."""
+"""Enough entries to overflow a Redis stream node, by count or size."""
 added = extended(words("XADD", key, new, field, field), st.tuples(field, field), 2)
 
 command: st.SearchStrategy[Command] = st.one_of(
@@ -162,6 +161,6 @@ command: st.SearchStrategy[Command] = st.one_of(
 
 
 def sequence(most: int) -> st.SearchStrategy[list[Command]]:
-    """From half of `most` steps to `most`: commands, and entries by the dozen."""
+    """Generate between `most` / 2 and `most` steps, each a command or a batch of entries."""
     step = log_throttle(30, slipping(command).map(lambda each: [each]), crowd)
     return long_lists(step, most // 2, most).map(lambda taken: [each for step in taken for each in step])

@@ -1,7 +1,7 @@
-"""The same random commands to redraft and to a real redis-server: the same replies, whatever they are.
+"""Differential test of random commands against redis-server.
 
-Times to live are compared within two seconds, cursors and orders that Redis does not promise are not. A difference that
-is meant stands in `comparable`, with its reason.
+TTLs may differ by two seconds. Cursors and unspecified orders are ignored. `comparable` lists the intentional
+differences with their reasons.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ same_examples = settings(
 
 
 def comparable(command: Command, reply: Any) -> Any:
-    """A reply with what may differ taken out."""
+    """Normalize a reply for comparison."""
     name = command[0].lower()
     if name in UNORDERED and isinstance(reply, list):
         return sorted(reply)
     if name == b"scan" and isinstance(reply, list) and reply[0] == b"0":
         return sorted(reply[1])
     if name == b"object" and reply == b"embstr":
-        # Redis holds what INCRBYFLOAT made as a string even where it is an integer; no such difference is kept here.
+        # Redis keeps an integral INCRBYFLOAT result string-encoded; redraft makes no such distinction.
         return b"int"
     if name == b"hello" and isinstance(reply, (list, dict)):
         return type(reply)
@@ -53,7 +53,7 @@ def same(command: Command, ours: Any, theirs: Any) -> bool:
         slack = SLACK_MS if name.startswith(b"p") else SLACK_MS // 1000
         return abs(ours - theirs) <= slack
     if name == b"exec" and isinstance(ours, list) and isinstance(theirs, list):
-        # What stands in a transaction is not known here: times to live are the only numbers this large.
+        # The transaction's commands are unknown here, but only TTLs are this large.
         pairs = zip(ours, theirs, strict=False)
         return len(ours) == len(theirs) and all(_same_in_exec(mine, other) for mine, other in pairs)
     return bool(comparable(command, ours) == comparable(command, theirs)) and type(ours) is type(theirs)
@@ -76,7 +76,7 @@ def compare(ours: Connection, theirs: Connection, commands: list[Command]) -> No
 
 
 def state(connection: Connection) -> list[Any]:
-    """Everything in all databases."""
+    """Return the contents of all databases."""
     found: list[Any] = []
     connection("RESET")
     for number in range(16):
@@ -106,7 +106,7 @@ def test_one_client_sees_the_same_replies(server: Server, redis_server: RedisSer
 
 @given(turns=st.lists(st.tuples(st.integers(0, 2), sequence(6)), max_size=12))
 @same_examples
-def test_three_clients_that_take_turns_see_the_same_replies(
+def test_three_interleaved_clients_see_the_same_replies(
     server: Server, redis_server: RedisServer, turns: list[tuple[int, list[Command]]]
 ) -> None:
     clients = [(fresh(server.port), fresh(redis_server.port)) for _ in range(3)]
@@ -123,7 +123,7 @@ def test_three_clients_that_take_turns_see_the_same_replies(
 def test_a_restart_in_the_middle_changes_nothing(
     start: Callable[..., Server], redis_server: RedisServer, tmp_path: Path, end: str
 ) -> None:
-    """Several lives of one data directory; between them the process is killed, or stopped in order."""
+    """Restarts one data directory several times, after a kill or a graceful shutdown."""
 
     def live() -> Server:
         return start("--flush-dirty-keys", "3", directory=tmp_path / "data")

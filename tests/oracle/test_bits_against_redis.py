@@ -1,4 +1,4 @@
-"""Random commands on bits to redraft and to a real redis-server: the same replies, and the same strings in the end."""
+"""Differential test of bit commands against redis-server: replies and final values."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
-"""Three clients of redraft and of a real redis-server that wait, feed each other, and go: the same replies to each, at
-the same step."""
+"""Differential test of blocking commands against redis-server. Three clients block, push and disconnect, and must get
+the same replies at the same step."""
 
 from __future__ import annotations
 

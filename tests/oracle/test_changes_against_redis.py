@@ -1,6 +1,5 @@
-"""What counts as a change of a key: after each of the same random commands, the same watched keys have spoiled an EXEC
-on redraft and on a real redis-server, `rdb_changes_since_last_save` has grown on both or on neither, and as many keys
-were found and not found."""
+"""Differential test of change tracking against redis-server. After each command, both must agree on WATCH invalidation,
+on whether `rdb_changes_since_last_save` grew, and on keyspace hits and misses."""
 
 from __future__ import annotations
 
@@ -26,32 +25,34 @@ SHORT_TIMES = {b"100", b"1000"}
 NOTHING_DONE: Typed = ("*", b"-1")
 COUNTS = re.compile(rb"(?:rdb_changes_since_last_save|keyspace_hits|keyspace_misses):(\d+)")
 LOOK_OTHERWISE = {b"XREAD", b"XREADGROUP", b"SORT", b"SORT_RO", b"SPOP"}
-"""In Redis they look for their keys twice, or for those too that GET and BY name, or once where all members go."""
+"""Commands with different lookup counts in Redis: repeated lookups, GET and BY keys, or one lookup when all members are
+removed."""
 
 
 @pytest.fixture(scope="module")
 def counting(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    """A server that does not flush meanwhile, since a flush begins the count anew."""
+    """A server that never flushes, since a flush resets the change counter."""
     one = Server(tmp_path_factory.mktemp("redraft"), "--appendfsync", "no")
     yield one.wait_ready()
     one.kill()
 
 
 def of_one_family(most: int) -> st.SearchStrategy[list[Command]]:
-    """From half of `most` commands of one family to `most`; no time to live that would end meanwhile, a change too."""
+    """Generate between `most` / 2 and `most` commands of one type. Short TTLs are excluded, since expiry is also a
+    change."""
     lasting = PLAIN.filter(lambda command: not SHORT_TIMES & set(command))
     family = st.sampled_from(sorted(FAMILIES)).map(FAMILIES.__getitem__) | st.just(lasting)
     return family.flatmap(lambda command: long_lists(command, most // 2, most))
 
 
 def keys_of(commands: Sequence[Command]) -> list[bytes]:
-    """All words that may be keys: the short ones."""
+    """Return the arguments that are short enough to be keys."""
     return sorted({as_bytes(word) for command in commands for word in command[1:] if len(word) < 20})
 
 
 def effects(connection: TypedConnection, commands: Sequence[Command]) -> list[Typed]:
-    """Of each command: whether it was refused, has spoiled a watch, and counts; and unless it was refused, when it is
-    chance how far it came, how many keys it found and how many it did not."""
+    """Return whether each command failed, invalidated a watch and counted as a change. Hits and misses are included
+    only on success, since failures stop at varying points."""
     keys = keys_of(commands)
     sent: list[Command] = [SEEN[-1]]
     for command in commands:
@@ -84,7 +85,7 @@ def agree(ours_port: int, theirs_port: int, commands: Sequence[Command]) -> None
 
 @given(commands=of_one_family(60))
 @settings(same_examples, max_examples=tries(15))
-def test_the_same_commands_change_and_find_keys(
+def test_key_changes_hits_and_misses_match_redis(
     counting: Server, redis_server: RedisServer, commands: list[Command]
 ) -> None:
     agree(counting.port, redis_server.port, commands)

@@ -1,7 +1,7 @@
-"""Publish and subscribe, step by step on redraft and on a real redis-server: the same replies and messages.
+"""Scripted differential test of pub/sub against redis-server.
 
-A script is as those of the sessions are. A client is told of each channel that it names, so a step that names several
-is followed by a `client+` for each further one.
+Scripts use the format of `test_sessions_against_redis`. Each named channel gets its own reply, so every additional
+channel needs a `client+` step.
 """
 
 from __future__ import annotations

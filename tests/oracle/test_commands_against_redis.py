@@ -1,4 +1,4 @@
-"""What COMMAND tells: every declaration beside that of the command of the same name in a real redis-server."""
+"""Compares COMMAND output with that of redis-server for every command."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from oracle.comparing import Typed, TypedConnection
 from support.processes import RedisServer, Server
 
 TEXTS = {b"summary", b"complexity", b"notes", b"history"}
-"""Prose, which redraft has in its own words."""
+"""Descriptive fields, which redraft words differently."""
 
 
 def connections(server: Server, redis_server: RedisServer) -> list[TypedConnection]:
@@ -28,7 +28,7 @@ def fields(reply: Typed) -> dict[bytes, Typed]:
 
 
 def without_texts(reply: Typed) -> Typed:
-    """A reply whose prose is only told to be there."""
+    """Reduce a reply's descriptive fields to their presence."""
     if not isinstance(reply, tuple) or not isinstance(reply[1], list):
         return reply
     sign, elements = reply
@@ -38,7 +38,7 @@ def without_texts(reply: Typed) -> Typed:
 
 
 def entries(reply: Typed) -> dict[bytes, Typed]:
-    """By full name what COMMAND says of each command and sub-command, less the list of these."""
+    """Return the COMMAND entry of each command and subcommand by full name, without subcommand lists."""
     found: dict[bytes, Typed] = {}
     for sign, entry in reply[1]:
         found[entry[0]] = without_texts((sign, entry[:9]))
@@ -47,7 +47,7 @@ def entries(reply: Typed) -> dict[bytes, Typed]:
 
 
 def documents(reply: Typed) -> dict[bytes, dict[bytes, Any]]:
-    """By full name what COMMAND DOCS says of each, less the sub-commands."""
+    """Return the COMMAND DOCS entries by full name, without subcommand lists."""
     found: dict[bytes, dict[bytes, Any]] = {}
     for name, document in fields(reply).items():
         found[name] = fields(document)
@@ -88,7 +88,7 @@ mset a b c d | ping | nosuch a | get a b | lcs a b | smove a b c | bitop and a b
 
 
 @pytest.mark.parametrize("line", [line.strip() for line in LINES.replace("\n", "|").split("|") if line.strip()])
-def test_the_keys_of_a_command_line_are_those_of_redis(server: Server, redis_server: RedisServer, line: str) -> None:
+def test_command_key_extraction_matches_redis(server: Server, redis_server: RedisServer, line: str) -> None:
     ours, theirs = connections(server, redis_server)
     for question in ("GETKEYS", "GETKEYSANDFLAGS"):
         assert ours("COMMAND", question, *shlex.split(line)) == theirs("COMMAND", question, *shlex.split(line))

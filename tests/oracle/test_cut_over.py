@@ -159,7 +159,7 @@ def test_a_missing_key_prevents_the_cut_over(migration: Migration) -> None:
     migration.assert_refused("lacks 1 keys")
 
 
-def test_an_interrupted_cut_over_is_no_success(migration: Migration) -> None:
+def test_an_interrupted_cut_over_does_not_report_success(migration: Migration) -> None:
     migration.after(Replay, "catch_up", lambda: signal.raise_signal(signal.SIGINT))
     migration.assert_refused("interrupted")
 

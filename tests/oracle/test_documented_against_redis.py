@@ -1,4 +1,4 @@
-"""Random commands as Redis documents them, to redraft and to a real redis-server: on keys of every type, in and out of
+"""Differential test against redis-server of commands generated from COMMAND DOCS, on all key types, inside and outside
 transactions."""
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ DATABASES = 2
 
 
 def objects(reply: Typed) -> Typed:
-    """Encodings are the same; how often and when a key was used is not."""
+    """Compare encodings, but ignore access frequency and idle time."""
     return "number" if isinstance(reply, int) else strings.encoding(reply)
 
 
 def walk(reply: Typed) -> Typed:
-    """With so many keys it is by luck what one step finds."""
+    """With this many keys, the result of one scan step is unpredictable."""
     return reply[0] if isinstance(reply, tuple) else reply
 
 
@@ -50,14 +50,14 @@ ALLOWANCES: Allowances = {
 
 @given(protocol=st.sampled_from([2, 3]), commands=sequence(40))
 @same_examples
-def test_every_command_with_every_option_answers_as_redis_does(
+def test_every_command_and_option_matches_redis(
     server: Server, redis_server: RedisServer, protocol: int, commands: list[Command]
 ) -> None:
     agree(server.port, redis_server.port, protocol, commands, ALLOWANCES, DATABASES)
 
 
 def payloads(connection: TypedConnection) -> list[tuple[int, bytes, Typed, Typed]]:
-    """Every key of the databases that are used, as DUMP has it, and whether it is to go."""
+    """Return each key's DUMP payload and whether it has a TTL."""
     found = []
     connection("RESET")
     for number in range(DATABASES):
@@ -67,8 +67,8 @@ def payloads(connection: TypedConnection) -> list[tuple[int, bytes, Typed, Typed
     return found
 
 
-def test_every_type_is_the_same_after_a_kill(start: Callable[..., Server], tmp_path: Path) -> None:
-    """Several lives of one data directory, with a flush every few keys: a kill changes no payload of any key."""
+def test_every_type_survives_a_kill(start: Callable[..., Server], tmp_path: Path) -> None:
+    """Repeated kills with frequent flushes must not change any key's payload."""
     options = ("--flush-dirty-keys", "3", "--appendfsync", "always")
     lives = [start(*options, directory=tmp_path / "data")]
 

@@ -1,4 +1,4 @@
-"""Values that move between redraft and a real redis-server by DUMP and RESTORE: they arrive as what they were."""
+"""Values survive DUMP and RESTORE between redraft and redis-server, in both directions."""
 
 from __future__ import annotations
 
@@ -58,12 +58,12 @@ CASES: dict[str, list[tuple[bytes, ...]]] = {
         (b"ZADD", b"k", *_pairs([b"inf", b"-inf", b"1e-320", b"1e300", b"9007199254740993", b"-0.5"], _row(6)))
     ],
 }
-"""How to make a value at `k`."""
+"""Commands that create a value at `k`."""
 
 
 @pytest.fixture(scope="module")
 def careful_redis(tmp_path_factory: pytest.TempPathFactory, redis_server: RedisServer) -> Iterator[RedisServer]:
-    """A redis-server that looks at all that it restores."""
+    """A redis-server that fully validates restored payloads."""
     real = RedisServer(tmp_path_factory.mktemp("careful"), "--sanitize-dump-payload", "yes")
     yield real
     real.stop()
@@ -78,7 +78,7 @@ def what_is_at(connection: TypedConnection, key: bytes) -> tuple[Any, ...]:
 
 @contextmanager
 def both(server: Server, redis_server: RedisServer) -> Iterator[tuple[TypedConnection, TypedConnection]]:
-    """Connections to two servers that were emptied."""
+    """Connections to both servers, flushed first."""
     ours, theirs = connect(server.port, 2), connect(redis_server.port, 2)
     try:
         yield ours, theirs
@@ -88,20 +88,20 @@ def both(server: Server, redis_server: RedisServer) -> Iterator[tuple[TypedConne
 
 
 def assert_stream_is_kept(ours: TypedConnection, theirs: TypedConnection) -> None:
-    """Of a stream at `k` in both: both tell the same of it, and what redraft has comes to Redis as what Redis has."""
+    """Assert that stream `k` matches on both servers, also after restoring redraft's dump into Redis."""
     assert theirs("RESTORE", "back", 0, ours("DUMP", "k"), "REPLACE") == OK
     assert all_of_stream(theirs, "back") == all_of_stream(theirs, "k") == all_of_stream(ours, "k")
 
 
 def all_of_stream(connection: TypedConnection, key: str) -> Any:
-    """Everything that Redis tells of a stream, but how its tree is made."""
+    """Return Redis's full stream information, without the radix tree shape."""
     whole = connection("XINFO", "STREAM", key, "FULL", "COUNT", 0)[1]
     assert whole[2:6:2] == [b"radix-tree-keys", b"radix-tree-nodes"]
     return whole[:2] + whole[6:]
 
 
 def assert_values_move(ours: TypedConnection, theirs: TypedConnection, commands: Sequence[Command]) -> None:
-    """Make a key in both, and in each a twin of the other's: all four are the same."""
+    """Create a key on both servers, restore each dump on the other, and assert that all four match."""
     for command in commands:
         assert not isinstance(ours(*command), ReplyError)
         assert not isinstance(theirs(*command), ReplyError)
@@ -110,7 +110,7 @@ def assert_values_move(ours: TypedConnection, theirs: TypedConnection, commands:
     expected = what_is_at(theirs, b"twin")
     assert what_is_at(ours, b"twin") == expected
     assert expected[::2] == what_is_at(ours, b"k")[::2] == what_is_at(theirs, b"k")[::2]
-    # What came here from Redis goes back to it.
+    # Round-trip the Redis value back to Redis.
     assert theirs("RESTORE", "again", 0, ours("DUMP", "twin")) == OK
     assert what_is_at(theirs, b"again") == expected
 
@@ -122,7 +122,7 @@ def test_a_value_moves_both_ways(server: Server, redis_server: RedisServer, comm
 
 
 def making(content: Content) -> Command:
-    """The command that makes a value of these contents."""
+    """Return the command that creates a value with these contents."""
     match content:
         case StringContent(data):
             return b"SET", b"k", data
@@ -196,13 +196,11 @@ STREAMS: dict[str, list[tuple[bytes, ...]]] = {
         (b"XGROUP", b"CREATECONSUMER", b"k", b"", b"idle"),
     ],
 }
-"""How to make a stream at `k`."""
+"""Commands that create a stream at `k`."""
 
 
 @pytest.mark.parametrize("commands", STREAMS.values(), ids=list(STREAMS))
-def test_a_stream_comes_from_redis_and_goes_back(
-    server: Server, redis_server: RedisServer, commands: list[Command]
-) -> None:
+def test_a_redis_stream_round_trips(server: Server, redis_server: RedisServer, commands: list[Command]) -> None:
     with both(server, redis_server) as (ours, theirs):
         for command in commands:
             assert not isinstance(theirs(*command), ReplyError)
@@ -212,7 +210,7 @@ def test_a_stream_comes_from_redis_and_goes_back(
 
 @given(content=stream_contents())
 @same_examples
-def test_any_stream_that_both_read_is_the_same(server: Server, careful_redis: RedisServer, content: Content) -> None:
+def test_any_restored_stream_matches_redis(server: Server, careful_redis: RedisServer, content: Content) -> None:
     sealed = payload.dump(content)
     with both(server, careful_redis) as (ours, theirs):
         assert ours("RESTORE", "k", 0, sealed) == theirs("RESTORE", "k", 0, sealed) == OK
@@ -220,7 +218,9 @@ def test_any_stream_that_both_read_is_the_same(server: Server, careful_redis: Re
 
 
 @pytest.mark.parametrize("commands", STREAMS.values(), ids=list(STREAMS))
-def test_a_stream_made_here_comes_to_redis(server: Server, redis_server: RedisServer, commands: list[Command]) -> None:
+def test_a_redraft_stream_restores_into_redis(
+    server: Server, redis_server: RedisServer, commands: list[Command]
+) -> None:
     with both(server, redis_server) as (ours, theirs):
         for command in commands:
             assert not isinstance(ours(*command), ReplyError)
@@ -228,7 +228,7 @@ def test_a_stream_made_here_comes_to_redis(server: Server, redis_server: RedisSe
         assert_stream_is_kept(ours, theirs)
 
 
-# Damage.
+# Corruption.
 
 
 @given(bodies=st.lists(damaged_bodies(), min_size=5, max_size=10))
@@ -244,14 +244,14 @@ def test_redis_accepts_every_corrupted_payload_that_redraft_accepts(
             assert real in (OK, BAD_DATA)
             if mine == OK:
                 assert real == OK, body
-                if body[0] == types.STREAM_LISTPACKS_2:  # redraft knows itself which entry is the first
+                if body[0] == types.STREAM_LISTPACKS_2:  # redraft derives the first entry itself
                     assert theirs("RESTORE", "back", 0, ours("DUMP", "k"), "REPLACE") == OK
                     assert theirs("XRANGE", "back", "-", "+") == theirs("XRANGE", "k", "-", "+")
                     continue
                 assert what_is_at(ours, b"k")[::2] == what_is_at(theirs, b"k")[::2], body
 
 
-# Encodings as the configuration has them.
+# Configured encoding limits.
 
 LIMITS = ("hash-max-listpack-entries", "hash-max-listpack-value", "zset-max-listpack-entries",
           "zset-max-listpack-value", "set-max-intset-entries", "list-max-listpack-size")  # fmt: skip
@@ -259,7 +259,7 @@ LIMITS = ("hash-max-listpack-entries", "hash-max-listpack-value", "zset-max-list
 
 @pytest.fixture
 def default_limits(server: Server, redis_server: RedisServer) -> Iterator[None]:
-    """The servers that all tests share are as they were, afterwards."""
+    """Restore the shared servers' configuration after the test."""
     yield
     with both(server, redis_server) as connections:
         for connection in connections:
@@ -272,7 +272,7 @@ def default_limits(server: Server, redis_server: RedisServer) -> Iterator[None]:
 @pytest.mark.usefixtures("default_limits")
 @pytest.mark.parametrize("entries", [0, 1, 10])
 @pytest.mark.parametrize("size", [0, 1, 64])
-def test_encodings_are_those_of_the_limits_in_force(
+def test_encodings_follow_the_configured_limits(
     server: Server, redis_server: RedisServer, entries: int, size: int
 ) -> None:
     list_size = {0: -1, 1: 1, 10: 10}[entries]

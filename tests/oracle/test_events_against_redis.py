@@ -1,5 +1,4 @@
-"""Keyspace notifications: the same random commands have the same events, in the same order, on redraft and on a real
-redis-server."""
+"""Differential test of keyspace notifications and their order against redis-server."""
 
 from __future__ import annotations
 
@@ -23,7 +22,7 @@ KEYMISS = b"keymiss"
 
 @pytest.fixture(scope="module")
 def telling(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    """A redraft that tells of all events."""
+    """A redraft server with all notifications enabled."""
     one = Server(tmp_path_factory.mktemp("redraft"), "--appendfsync", "no", "--notify-keyspace-events", "KEAmn")
     yield one.wait_ready()
     one.kill()
@@ -54,8 +53,8 @@ def events(port: int, commands: Sequence[Command]) -> list[Heard]:
 
 
 def _is_left_open(command: Command, reply: Typed) -> bool:
-    """Whether it may differ which keys are missed: of what is refused Redis has looked for some, of SORT it tells those
-    too that GET and BY name, and of BITFIELD those that are only read."""
+    """Whether key-miss events may differ. Redis also emits them for rejected commands, SORT's GET and BY keys, and
+    read-only BITFIELD."""
     return isinstance(reply, ReplyError) or command[0].upper() in (b"SORT", b"SORT_RO", b"BITFIELD")
 
 
@@ -68,7 +67,5 @@ def agree(ours_port: int, theirs_port: int, commands: Sequence[Command]) -> None
 
 @given(commands=of_one_family(60))
 @settings(same_examples, max_examples=tries(15))
-def test_the_same_commands_have_the_same_events(
-    telling: Server, redis_server: RedisServer, commands: list[Command]
-) -> None:
+def test_keyspace_events_match_redis(telling: Server, redis_server: RedisServer, commands: list[Command]) -> None:
     agree(telling.port, redis_server.port, commands)

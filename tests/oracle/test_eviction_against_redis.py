@@ -17,7 +17,7 @@ TWO_POINTS = 0.02
 
 @pytest.mark.parametrize("policy", POLICIES)
 def test_the_hit_ratio_matches_redis(server: Server, tmp_path: Path, policy: str) -> None:
-    """`python -m support.zipf 1000000` does it for longer."""
+    """For a longer comparison, run `python -m support.zipf 1000000`."""
     redis = RedisServer(tmp_path)
     try:
         ours, theirs = (hit_rate(Connection(each.port), policy, REQUESTS) for each in (server, redis))

@@ -25,7 +25,7 @@ from support.tries import tries
 
 
 def loaded(path: Path) -> RedisServer:
-    """A Redis that has begun with a file `dump.rdb` in a directory."""
+    """Start Redis from the `dump.rdb` in a directory."""
     real = RedisServer(path)
     load(real)
     return real
@@ -49,7 +49,7 @@ def test_all_types_export_to_redis(server: Server, redis_server: RedisServer, tm
 
 @given(kept=st.lists(contents, min_size=1, max_size=30), expire=st.booleans())
 @settings(same_examples, max_examples=tries(15))
-def test_any_values_come_from_redis_and_go_back(
+def test_random_redis_values_round_trip(
     server: Server, redis_server: RedisServer, kept: list[Content], expire: bool
 ) -> None:
     ours, theirs = TypedConnection(server.port), TypedConnection(redis_server.port)
@@ -98,7 +98,7 @@ def test_an_export_is_a_point_in_time_snapshot(server: Server, redis_server: Red
     assert found[1] == found[2] is not None
 
 
-def test_nothing_is_left_of_an_export_that_has_failed(server: Server, tmp_path: Path) -> None:
+def test_a_failed_export_leaves_no_files(server: Server, tmp_path: Path) -> None:
     status, said = redraft("export", "--rdb", tmp_path / "none" / "dump.rdb", "-a", f"127.0.0.1:{server.port}")
     assert (status, "No such file or directory" in said) == (1, True)
     status, said = redraft("export", "--rdb", tmp_path / "dump.rdb", "-a", "127.0.0.1:1")
@@ -109,7 +109,7 @@ def test_nothing_is_left_of_an_export_that_has_failed(server: Server, tmp_path: 
 def test_a_concurrent_slot_migration_fails_the_export(
     start: Callable[..., Server], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    server = start()  # the one that other tests share must keep its single shard
+    server = start()  # the shared server must keep its single shard
     address, take = f"127.0.0.1:{server.port}", export_data._export_shard
 
     def take_and_split(*arguments: Any) -> None:

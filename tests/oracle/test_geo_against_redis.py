@@ -1,4 +1,4 @@
-"""Random geo commands to redraft and to a real redis-server: the same replies, and the same sorted sets in the end."""
+"""Differential test of geo commands against redis-server: replies and final values."""
 
 from __future__ import annotations
 

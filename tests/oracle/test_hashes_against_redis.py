@@ -1,4 +1,4 @@
-"""Random hash commands to redraft and to a real redis-server: the same replies, and the same hashes in the end."""
+"""Differential test of hash commands against redis-server: replies and final values."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Random HyperLogLog commands to redraft and to a real redis-server: the same replies, and the same bytes in the end.
+"""Differential test of HyperLogLog commands against redis-server: replies and final bytes.
 
-A value that turns out to be damaged in the middle of a PFADD is left as it was here, and with some elements in Redis;
-what is forged here is damaged for nearly all elements or for nearly none.
+If PFADD detects corruption midway, redraft leaves the value unchanged but Redis keeps earlier elements. The corrupt
+values here therefore fail for almost all elements or almost none.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def test_hyperloglog_commands_match_redis(
 
 @pytest.mark.parametrize("end", [b"\x7f", b"?", b"\x41", b"\x80"])
 @pytest.mark.parametrize("opcodes", [250, 254, 255, 256])
-def test_a_value_that_ends_within_an_opcode_is_changed_as_in_redis(
+def test_a_value_with_a_truncated_opcode_is_updated_as_in_redis(
     server: Server, redis_server: RedisServer, opcodes: int, end: bytes
 ) -> None:
     forged = b"HYLL\x01" + bytes(10) + b"\x80" + b"?" * opcodes + end
@@ -42,7 +42,7 @@ def test_a_value_that_ends_within_an_opcode_is_changed_as_in_redis(
 def test_corrupt_values_get_the_same_replies_as_in_redis(
     server: Server, redis_server: RedisServer, elements: int
 ) -> None:
-    """Sparse values, short and long, and a dense one, with a few bytes changed, cut out or put in."""
+    """Changes, deletes or inserts a few bytes in short sparse, long sparse and dense values."""
     seed = 20 + elements
     chance = Random(seed)
     client = Connection(redis_server.port)

@@ -47,17 +47,17 @@ FIXTURES: list[tuple[bytes | str | int, ...]] = [
 
 @pytest.fixture(params=[256 * 1024, 1000], ids=["small values whole", "nearly all in parts"])
 def large(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """How large a value is that is brought in parts."""
+    """Size of a value that is imported in chunks."""
     monkeypatch.setattr("redraft.rdb.file.LARGE_BYTES", request.param)
 
 
 def values(connection: TypedConnection) -> list[Any]:
-    """All keys of a database, whatever encoding a value has."""
+    """Return a database's contents, ignoring encodings."""
     return [(key, kind, content, timed) for key, kind, content, _, timed in state(connection)]
 
 
 def everything(port: int) -> list[Any]:
-    """All that a server has, and what its streams tell of themselves."""
+    """Return a server's contents, including stream metadata."""
     connection = TypedConnection(port)
     found: list[Any] = []
     for database in (0, 3):
@@ -76,7 +76,7 @@ def everything(port: int) -> list[Any]:
 
 
 def fill(port: int) -> None:
-    """Begin anew with a key of each kind."""
+    """Reset the server to one key of each kind."""
     connection = TypedConnection(port)
     connection("FLUSHALL")
     for command in FIXTURES:
@@ -86,7 +86,7 @@ def fill(port: int) -> None:
 
 
 def load(real: RedisServer) -> None:
-    """Wait until a Redis has loaded what it begins with."""
+    """Wait until Redis has loaded its data."""
     connection = TypedConnection(real.port)
     while isinstance(answer := connection("DBSIZE"), ReplyError):
         assert "LOADING" in str(answer)
@@ -179,7 +179,7 @@ def writing_redis(request: pytest.FixtureRequest, tmp_path: Path, redis_server: 
 
 
 def change(port: int) -> None:
-    """Have everything, and then changes of it."""
+    """Create keys of every kind and then modify them."""
     fill(port)
     connection = TypedConnection(port)
     connection("BGREWRITEAOF")
@@ -195,7 +195,7 @@ def test_append_only_files_are_imported_completely(server: Server, writing_redis
     TypedConnection(server.port)("FLUSHALL")
     report = told("import", tmp_path / "real" / "appendonlydir", "-a", f"127.0.0.1:{server.port}")
     assert (report["undone"], report["refused"], report["left-out-bytes"]) == (0, 0, 0)
-    assert TypedConnection(writing_redis.port)("DEBUG", "LOADAOF") == ("+", b"OK")  # it forgets entries-read by that
+    assert TypedConnection(writing_redis.port)("DEBUG", "LOADAOF") == ("+", b"OK")  # this loses entries-read
     assert everything(server.port) == everything(writing_redis.port)
 
 

@@ -1,4 +1,4 @@
-"""Random list commands to redraft and to a real redis-server: the same replies, and the same lists in the end."""
+"""Differential test of list commands against redis-server: replies and final values."""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ KEYS = 500
 
 @pytest.fixture
 def source(tmp_path: Path, redis_server: RedisServer) -> Iterator[RedisServer]:
-    """A Redis with some keys, whose replicas come at once."""
+    """A populated Redis server with no replica sync delay."""
     real = RedisServer(tmp_path / "source", "--repl-diskless-sync-delay", "0", "--repl-backlog-size", "16mb")
     connection = TypedConnection(real.port)
     for number in range(KEYS):
@@ -39,10 +39,10 @@ def source(tmp_path: Path, redis_server: RedisServer) -> Iterator[RedisServer]:
 
 
 class Clients(threading.Thread):
-    """Write to a Redis until they are told to stop, or are held back."""
+    """Clients that write to Redis until stopped or paused."""
 
     def __init__(self, port: int, pause_seconds: float = 0.002) -> None:
-        """`pause_seconds`: between two rounds."""
+        """`pause_seconds` is the delay between rounds."""
         super().__init__(daemon=True)
         self._pause_seconds = pause_seconds
         self._connection = TypedConnection(port)
@@ -74,7 +74,7 @@ def everything(port: int) -> list[Any]:
 
 
 def after(done: int, act: Callable[[], None], monkeypatch: pytest.MonkeyPatch) -> None:
-    """Have something happen once so many changes have come."""
+    """Run a callback after a given number of replicated changes."""
     do, came = ChangeApplier.apply, []
 
     def do_and_act(changing: ChangeApplier, change: Change, place: bytes = b"") -> None:
@@ -96,7 +96,7 @@ def test_keys_are_scanned_if_replication_is_not_allowed(
     report = told("import", f"redis://127.0.0.1:{redis_server.port}", *target)
     assert (report["refused"], report["types"]["stream"], report["functions"]) == (0, 2, 1)
     mine, real = all_of(server.port), all_of(redis_server.port)
-    for ours, theirs in zip(mine.pop(2), real.pop(2), strict=True):  # when keys expire, which was told as what is left
+    for ours, theirs in zip(mine.pop(2), real.pop(2), strict=True):  # deadlines are derived from relative TTLs
         assert abs(ours - theirs) < 10_000
     assert mine == real
     report = told("import", f"redis://127.0.0.1:{redis_server.port}", *target, "--db", "3:7")
@@ -127,7 +127,7 @@ def test_a_broken_link_resumes_at_its_offset(
 
     def cut() -> None:
         asked("CLIENT", "KILL", "TYPE", "replica")
-        # All that the clients write may have come by now, and an import that has it all needs no second link.
+        # The import may already have every write, in which case it would not reconnect.
         asked("SET", "behind", "the break")
 
     def end() -> None:
@@ -178,8 +178,7 @@ def test_keeping_existing_keys_is_not_suggested_where_unsupported(server: Server
 
 @pytest.fixture
 def ended(source: RedisServer, tmp_path: Path) -> Iterator[Callable[..., list[str]]]:
-    """Begins to import the source to a node, and kills the import while it follows what clients write; what to say to
-    have it go on."""
+    """Start an import and kill it during replication. Returns the arguments for resuming it."""
     clients = Clients(source.port, pause_seconds=0.05)
 
     def begin(target: Server, meanwhile: Callable[[list[str]], None] = lambda _: None) -> list[str]:
@@ -208,7 +207,7 @@ def test_a_killed_import_resumes(
     shards: int,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Each shard does each change once; and only one process imports at a time."""
+    """Each shard applies each change once, and only one import runs at a time."""
 
     def begin_another(words: list[str]) -> None:
         status, said = redraft(*words)
@@ -226,7 +225,7 @@ def test_a_killed_import_resumes(
     target.stop()
 
 
-def test_an_import_cannot_go_on_without_the_changes_that_it_has_missed(
+def test_an_import_cannot_resume_after_missing_changes(
     source: RedisServer, tmp_path: Path, ended: Callable[..., list[str]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("redraft.cli.transfer.resume_offset.SILENT_SECONDS", 0.0)
@@ -249,7 +248,7 @@ def test_changes_dropped_from_the_source_backlog_are_reported(
     asked = TypedConnection(source.port)
 
     def cut() -> None:
-        asked.pipeline([  # in one step, so that the link cannot be made anew in between
+        asked.pipeline([  # atomically, so that the import cannot reconnect in between
             (b"MULTI",), (b"CLIENT", b"KILL", b"TYPE", b"replica"), (b"CONFIG", b"SET", b"repl-backlog-size", b"16384"),
             (b"SET", b"long", b"x" * 100_000), (b"EXEC",),
         ])  # fmt: skip
@@ -283,7 +282,7 @@ def test_received_data_is_kept_when_the_source_dies(
     assert TypedConnection(server.port)("GET", "last") == b"word"
 
 
-def test_a_source_that_breaks_off_every_copy_is_given_up(
+def test_the_import_gives_up_if_the_source_aborts_every_sync(
     server: Server, source: RedisServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def break_off(_head: bytes) -> None:

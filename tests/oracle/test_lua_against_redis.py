@@ -1,4 +1,4 @@
-"""redraft's Lua engine beside a real redis-server: the same scripts, the same answers and errors."""
+"""Differential test of the Lua engine's replies and errors against redis-server."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ pytestmark = pytest.mark.redis_server
 SCRIPTS = dict(
     part.split("\n", 1) for part in Path(__file__).with_name("scripts.txt").read_text().removeprefix("# ").split("\n# ")
 )
-"""Scripts, one a line, by what they are about.
+"""Scripts by topic, one per line.
 
-Not among them is what makes Redis 7.0.15 itself fail: an error that is a table without `err` ends it, a reader for
-`load` that never ends fills its memory.
+Scripts that break Redis 7.0.15 are excluded: an error table without `err` crashes it, and an endless `load` reader
+exhausts its memory.
 """
 
 

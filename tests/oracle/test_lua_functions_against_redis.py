@@ -1,4 +1,4 @@
-"""Libraries of functions beside a real redis-server: what is loaded, what is refused, what functions see and answer."""
+"""Differential test of function libraries against redis-server: loading, errors, environment and replies."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def lua() -> Interpreter:
 
 
 def read(answer: Callable[[], Any]) -> Any:
-    """What a client reads of an answer, or of the error raised in its place."""
+    """Return a result or raised error as a client would read it."""
     try:
         reply = answer()
     except CommandError as error:

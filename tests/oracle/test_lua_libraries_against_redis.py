@@ -1,4 +1,4 @@
-"""cjson, cmsgpack, struct and bit beside those of a real redis-server, on random values and damaged texts."""
+"""Differential test of cjson, cmsgpack, struct and bit against redis-server, on random and corrupt input."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ Compare = Callable[..., None]
 
 @pytest.fixture(scope="module")
 def alike(redis_server: RedisServer) -> Compare:
-    """Asserts that a script with these arguments answers the same here and there."""
+    """Asserts that a script gives the same reply in redraft and Redis."""
     lua, theirs, host = Interpreter(memory_limit=64 * 1024 * 1024), connect(redis_server.port, 2), DictHost()
 
     def compare(script: str, *argv: bytes) -> None:
@@ -42,7 +42,7 @@ def alike(redis_server: RedisServer) -> Compare:
 
 
 def literal(value: Any) -> str:
-    """A value in Lua's words."""
+    """Format a value as a Lua literal."""
     if value is None:
         return "cjson.null"
     if isinstance(value, bool):
@@ -61,7 +61,7 @@ def literal(value: Any) -> str:
 words = st.binary(max_size=40) | st.sampled_from([b"id", b"name", b"a/b", b'"', b"\\", b"\n", b"x" * 300])
 numbers = st.integers(-(2**70), 2**70) | st.integers(-300, 70_000) | st.floats(width=32) | st.floats()
 plain = st.none() | st.booleans() | words | numbers
-# Redis's build of Lua takes other characters of a long string for its hash, so such keys may come in another order.
+# Redis's Lua hashes long strings differently, so the order of such keys may differ.
 keys = (
     st.binary(max_size=31)
     | st.integers(-2, 20)
@@ -74,7 +74,7 @@ values = st.recursive(
 
 @given(value=values)
 @same_examples
-def test_values_are_written_alike(alike: Compare, value: Any) -> None:
+def test_value_encoding_matches_redis(alike: Compare, value: Any) -> None:
     for write in ("cjson.encode", "cmsgpack.pack"):
         alike(f"return {write}({literal(value)})")
 
@@ -88,7 +88,9 @@ json_values = st.recursive(
 
 @given(value=json_values, indent=st.sampled_from([None, 1]), ascii=st.booleans(), cut=st.none() | st.integers(0, 100))
 @same_examples
-def test_json_is_read_alike(alike: Compare, value: Any, indent: int | None, ascii: bool, cut: int | None) -> None:
+def test_json_decoding_matches_redis(
+    alike: Compare, value: Any, indent: int | None, ascii: bool, cut: int | None
+) -> None:
     text = json.dumps(value, indent=indent, ensure_ascii=ascii).encode("utf-8", "surrogatepass")
     alike("return cmsgpack.pack(cjson.decode(ARGV[1]))", text if cut is None else text[:cut])
 
@@ -114,7 +116,7 @@ packed = st.lists(
 
 @given(data=packed, offset=st.integers(-1, 5), limit=st.integers(-1, 3))
 @settings(same_examples, max_examples=tries(100))
-def test_messages_are_read_alike(alike: Compare, data: bytes, offset: int, limit: int) -> None:
+def test_msgpack_decoding_matches_redis(alike: Compare, data: bytes, offset: int, limit: int) -> None:
     alike("return cmsgpack.pack({cmsgpack.unpack(ARGV[1])})", data)
     alike(f"return cmsgpack.pack({{cmsgpack.unpack_limit(ARGV[1], {limit}, {offset})}})", data)
     alike(f"return cmsgpack.pack({{cmsgpack.unpack_one(ARGV[1], {offset})}})", data)
@@ -130,7 +132,7 @@ integers = st.integers(-(2**63), 2**63 - 1) | st.integers(-70_000, 70_000)
 
 @given(form=formats, numbers=st.lists(integers | st.floats(-(2.0**100), 2.0**100, width=32), min_size=8, max_size=8))
 @same_examples
-def test_structures_are_written_alike(alike: Compare, form: str, numbers: list[float]) -> None:
+def test_struct_packing_matches_redis(alike: Compare, form: str, numbers: list[float]) -> None:
     real = [number if "f" in form or "d" in form else int(number) % 2**62 for number in numbers]
     alike(f"return struct.pack('{form}', {','.join(map(literal, real))})")
     alike(f"return struct.size('{form}')")
@@ -138,7 +140,7 @@ def test_structures_are_written_alike(alike: Compare, form: str, numbers: list[f
 
 @given(form=formats, data=st.binary(max_size=40), start=st.integers(1, 4))
 @same_examples
-def test_structures_are_read_alike(alike: Compare, form: str, data: bytes, start: int) -> None:
+def test_struct_unpacking_matches_redis(alike: Compare, form: str, data: bytes, start: int) -> None:
     alike(f"return cmsgpack.pack({{struct.unpack('{form}', ARGV[1], {start})}})", data)
 
 
@@ -147,7 +149,7 @@ BIT_OPERATIONS = ["band", "bor", "bxor", "lshift", "rshift", "arshift", "rol", "
 
 @given(a=integers | st.floats(-1e300, 1e300), b=integers, c=st.integers(-40, 40))
 @same_examples
-def test_bits_are_alike(alike: Compare, a: float, b: int, c: int) -> None:
+def test_bit_operations_match_redis(alike: Compare, a: float, b: int, c: int) -> None:
     calls = [f"bit.{name}({a}, {b})" for name in BIT_OPERATIONS] + [f"bit.{name}({a}, {c})" for name in BIT_OPERATIONS]
     calls += [f"bit.{name}({a})" for name in ("tobit", "bnot", "bswap", "tohex")] + [f"bit.tohex({a}, {c})"]
     alike("return {" + ",".join(calls) + "}")

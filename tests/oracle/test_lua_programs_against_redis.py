@@ -1,4 +1,4 @@
-"""Random Lua programs, here and in a real redis-server: the same answers or errors, the same data left behind."""
+"""Differential test of random Lua programs against redis-server: replies, errors and final data."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from support.tries import tries
 pytestmark = pytest.mark.redis_server
 
 VARIABLES = ["a", "b", "c"]
-"""All are declared; `x` is not."""
+"""All of these are declared; `x` is not."""
 
 ADDRESS = re.compile("0x[0-9a-f]+")
 

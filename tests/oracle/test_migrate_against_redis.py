@@ -1,4 +1,4 @@
-"""MIGRATE to a real redis-server, from redraft and from a real one: the same replies, and the same keys afterwards."""
+"""Differential test of MIGRATE from redraft and from Redis to a redis-server: replies and final keys."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def target(tmp_path_factory: pytest.TempPathFactory, redis_server: RedisServer) 
 
 
 def fill(source: TypedConnection, target: TypedConnection) -> None:
-    """Begin anew with a key of each type, one of them at the target as well."""
+    """Reset to one key of each type, one of which also exists on the target."""
     for connection in (source, target):
         assert connection("FLUSHALL") == ("+", b"OK")
     source.pipeline([tuple(map(str.encode, line.split())) for line in FIXTURES.strip().splitlines()])
@@ -86,7 +86,7 @@ def test_migrate_matches_redis(server: Server, redis_server: RedisServer, target
             arrived = []
             for database in (0, 1, 3):
                 there("SELECT", database)
-                there("DEL", "refused")  # Redis has it restored all the same, wherever that may be
+                there("DEL", "refused")  # Redis restores the key regardless
                 arrived.append(state(there))
             there("SELECT", 0)
             told.append((replies, left, arrived))
@@ -95,7 +95,7 @@ def test_migrate_matches_redis(server: Server, redis_server: RedisServer, target
     assert told[0][1:] == told[1][1:]
 
 
-def test_a_password_is_given_and_not_shown(server: Server, redis_server: RedisServer, tmp_path: Path) -> None:
+def test_a_password_is_sent_but_redacted(server: Server, redis_server: RedisServer, tmp_path: Path) -> None:
     guarded = RedisServer(tmp_path, "--requirepass", "word")
     try:
         source = TypedConnection(server.port)
@@ -139,7 +139,7 @@ def test_a_key_set_just_before_is_migrated(server: Server, target: RedisServer) 
 
 
 class SlowTarget:
-    """A server that takes everything, and answers the first RESTORE when it is told to."""
+    """A server that accepts every command and holds its first RESTORE reply until released."""
 
     def __init__(self) -> None:
         self.socket = socket.create_server(("127.0.0.1", 0))
@@ -180,7 +180,7 @@ def test_a_key_modified_in_transit_is_resent(server: Server) -> None:
     slow.socket.close()
 
 
-def test_a_node_of_a_redis_cluster_sends_its_keys(server: Server, redis_server: RedisServer, tmp_path: Path) -> None:
+def test_a_redis_cluster_node_can_migrate_its_keys(server: Server, redis_server: RedisServer, tmp_path: Path) -> None:
     source = RedisServer(tmp_path, "--cluster-enabled", "yes")
     try:
         node, here = TypedConnection(source.port), TypedConnection(server.port)

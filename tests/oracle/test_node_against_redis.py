@@ -1,4 +1,4 @@
-"""Random commands about the node to redraft and to a real redis-server; and the categories of all commands."""
+"""Differential test of server commands and command categories against redis-server."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ pytestmark = pytest.mark.redis_server
 
 
 def numbers_apart(reply: Typed) -> Typed:
-    """Numbers that tell of uses and times: only that they are numbers."""
+    """Compare only the type of usage counts and times."""
     return "number" if isinstance(reply, int) else reply
 
 
 def slow_ones_apart(reply: Typed) -> Typed:
-    """What was slow is chance."""
+    """Slowlog contents are nondeterministic."""
     return "entries" if isinstance(reply, tuple) and isinstance(reply[1], list) else reply
 
 
@@ -43,13 +43,13 @@ ALLOWANCES: Allowances = {
 
 @given(protocol=st.sampled_from([2, 3]), commands=sequence(40))
 @same_examples
-def test_a_node_answers_about_itself_as_redis_does(
+def test_server_commands_match_redis(
     server: Server, redis_server: RedisServer, protocol: int, commands: list[Command]
 ) -> None:
     agree(server.port, redis_server.port, protocol, commands, ALLOWANCES)
 
 
-def test_the_commands_of_a_category_are_those_of_redis(server: Server, redis_server: RedisServer) -> None:
+def test_command_categories_match_redis(server: Server, redis_server: RedisServer) -> None:
     ours, theirs = TypedConnection(server.port), TypedConnection(redis_server.port)
     known = set(ours("COMMAND", "LIST")[1])
     redis_knows = set(theirs("COMMAND", "LIST")[1])

@@ -1,4 +1,4 @@
-"""Commands that scripts call, at redraft and at a real redis-server: the same replies, and the same keys in the end."""
+"""Differential test of commands called from scripts against redis-server: replies and final keys."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ end
 return replies
 """
 DRAWN = (b"hrandfield", b"hscan", b"hgetall", b"hkeys", b"hvals")
-"""What they answer, or in which order, Redis leaves open."""
+"""Commands whose reply or reply order is unspecified."""
 COMMANDS = st.one_of(list_commands.command, bit_commands.command, hash_commands.command).filter(
     lambda command: command and command[0].lower() not in DRAWN
 )
 
 
 def as_script(commands: list[Command], ends_at_error: bool) -> Command:
-    """One call that calls commands: all of them, or up to the first that fails; what was done before stays."""
+    """Build a script call that runs all commands or stops at the first error. Earlier effects persist."""
     words = [word for command in commands for word in (b"%d" % len(command), *command)]
     return (b"EVAL", CALL_ALL.replace(b"pcall", b"call") if ends_at_error else CALL_ALL, b"0", *words)
 
@@ -100,9 +100,7 @@ def _typed(connection: TypedConnection, line: str) -> object:
 
 
 @pytest.mark.parametrize("policy", ["", "APPEND", "FLUSH", "REPLACE"])
-def test_each_restores_the_functions_that_the_other_has_dumped(
-    server: Server, redis_server: RedisServer, policy: str
-) -> None:
+def test_function_dumps_are_compatible_both_ways(server: Server, redis_server: RedisServer, policy: str) -> None:
     connections = [TypedConnection(port) for port in (server.port, redis_server.port)]
     for connection in connections:
         connection("FUNCTION", "FLUSH")

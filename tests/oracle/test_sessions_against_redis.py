@@ -1,10 +1,9 @@
-"""What clients do to their sessions, to each other and to the node, step by step on redraft and on a real redis-server:
-the same replies.
+"""Scripted differential test of session and server commands against redis-server.
 
-A step is `client command`, and what it is answered is read at once; `client- command` is not answered yet, or never,
-and `client+` reads what was not (`client+2` two such, in any order). `blocked N` waits until so many clients are,
-`freed N` until so many values are, `until KEYS` until they are gone, and `left N` until DBSIZE counts so many. In the
-end neither server may owe a client a reply that the other does not.
+`client command` sends a command and reads its reply. `client- command` does not read it, and `client+` reads a pending
+reply (`client+2` reads two, in any order). `blocked N` waits for N blocked clients, `freed N` for N freed values,
+`until KEYS` for the keys to disappear, and `left N` for DBSIZE to be N. At the end both servers must have the same
+pending replies.
 """
 
 from __future__ import annotations
@@ -80,12 +79,12 @@ SCRIPTS = {
         a DEBUG SET-DISABLE-DENY-SCRIPTS 0; a DEBUG SET-DISABLE-DENY-SCRIPTS""",
 }  # fmt: skip
 OWN_FIELDS = re.compile(rb" watch=\d+ lib-name=\S* lib-ver=\S*")
-"""What redraft's CLIENT LIST has of later versions."""
+"""CLIENT LIST fields that redraft adopts from later Redis versions."""
 CHANGING = re.compile(rb"\b(id|addr|laddr|fd|age|rbs|rbp|qbuf-free|tot-mem|idle)=\S*")
 
 
 def comparable(line: str, reply: Typed) -> Typed:
-    """A reply without what differs from server to server."""
+    """Remove server-specific details from a reply."""
     name = line.upper()
     if name.startswith("CLIENT LIST") or name == "CLIENT INFO":
         return CHANGING.sub(rb"\1", OWN_FIELDS.sub(b"", reply)) if isinstance(reply, bytes) else reply
@@ -99,18 +98,18 @@ def comparable(line: str, reply: Typed) -> Typed:
 
 
 class Stage:
-    """A server and its clients, as a script names them."""
+    """A server with the named clients of a script."""
 
     def __init__(self, port: int) -> None:
         self.control = connect(port, 2)
         self.port = port
         self.clients: dict[str, TypedConnection] = {}
-        # Clients of earlier tests may still be there; a server notices a little later that they are gone.
+        # The server may not have noticed yet that earlier tests' clients disconnected.
         self.control("CLIENT", "KILL", "SKIPME", "yes")
         self._wait(lambda: self.control("CLIENT", "LIST").count(b"\n") == 1)
 
     def take(self, step: str) -> Typed:
-        """One step; what was answered."""
+        """Run one step and return its reply."""
         word, _, line = step.partition(" ")
         if word == "blocked":
             self._wait(lambda: b"blocked_clients:%s\r" % line.encode() in self.control("INFO", "clients"))
@@ -145,13 +144,13 @@ class Stage:
             time.sleep(0.001)
 
     def close(self) -> None:
-        """Hang up all."""
+        """Close all connections."""
         for client in (self.control, *self.clients.values()):
             client.close()
 
 
 def go_alike(ours: Stage, theirs: Stage, script: str) -> None:
-    """Have both servers play a script, and assert that they answer alike."""
+    """Run a script on both servers and assert that the replies match."""
     steps = [step.strip() for line in script.splitlines() for step in line.split(";") if step.strip()]
     try:
         for client in sorted({step[0] for step in steps if not step.startswith(("blocked", "freed", "left", "until"))}):

@@ -1,4 +1,4 @@
-"""Random set commands to redraft and to a real redis-server: the same replies, and the same sets in the end."""
+"""Differential test of set commands against redis-server: replies and final values."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Random SORT and LCS commands to redraft and to a real redis-server: the same replies, the same keys in the end."""
+"""Differential test of SORT and LCS against redis-server: replies and final keys."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from support.processes import RedisServer, Server
 pytestmark = pytest.mark.redis_server
 
 ALLOWANCES: Allowances = {b"sort": unordered, b"sort_ro": unordered}
-"""Sets that are not sorted, and equal weights, come in any order."""
+"""Unsorted sets and equal weights have no defined order."""
 
 
 @given(protocol=st.sampled_from([2, 3]), commands=sequence(40))

@@ -1,4 +1,4 @@
-"""Random sorted set commands to redraft and to a real redis-server: the same replies, and the same keys in the end."""
+"""Differential test of sorted set commands against redis-server: replies and final keys."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ALWAYS_SIGNLESS = (b"zrange", b"zrevrange", b"zrangebyscore", b"zrevrangebyscore
 
 
 def drawn(reply: Typed) -> Typed:
-    """Drawn at random: how many, and whether in pairs."""
+    """Reduce a random reply to its length and whether it has pairs."""
     if isinstance(reply, tuple) and isinstance(reply[1], list):
         return reply[0], [drawn(element) for element in reply[1]]
     if isinstance(reply, tuple) and reply[0] == ",":

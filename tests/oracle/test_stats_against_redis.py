@@ -13,7 +13,7 @@ from support.processes import RedisServer, ReplyError, Server
 
 @pytest.fixture(scope="module")
 def logging_redis(tmp_path_factory: pytest.TempPathFactory, redis_server: RedisServer) -> Iterator[RedisServer]:
-    """A redis-server with an append-only file, as redraft has a log."""
+    """A redis-server with AOF enabled, to match redraft's log."""
     real = RedisServer(tmp_path_factory.mktemp("logging"), "--appendonly", "yes")
     yield real
     real.stop()
@@ -32,7 +32,7 @@ def info(connection: TypedConnection, *sections: str) -> dict[str, dict[str, str
 
 
 def work(connection: TypedConnection) -> None:
-    """Begin anew, and do a bit of everything."""
+    """Reset the server and run a mixed workload."""
     assert connection("FLUSHALL") == connection("CONFIG", "RESETSTAT") == ("+", b"OK")
     for line in READS.strip().splitlines():
         connection(*line.split())
@@ -66,7 +66,7 @@ GETRANGE text 5 6
 """
 
 
-def test_info_has_the_fields_of_redis_in_its_order(server: Server, logging_redis: RedisServer) -> None:
+def test_info_fields_and_their_order_match_redis(server: Server, logging_redis: RedisServer) -> None:
     connections = [TypedConnection(server.port), TypedConnection(logging_redis.port)]
     for connection in connections:
         work(connection)
@@ -98,7 +98,7 @@ def test_sections_are_chosen_as_in_redis(server: Server, redis_server: RedisServ
 
 
 def shape(reply: Typed) -> Typed:
-    """A reply without its figures: of a histogram, without its steps."""
+    """Remove numeric values and histogram buckets from a reply."""
     if isinstance(reply, tuple) and isinstance(reply[1], list):
         names, values = reply[1][::2], reply[1][1::2]
         if names and isinstance(names[0], int):
@@ -124,7 +124,7 @@ def test_statistics_have_the_same_structure_as_in_redis(
     assert told[0] == told[1]
 
 
-def test_latencystats_tells_the_percentiles_that_are_set(server: Server, redis_server: RedisServer) -> None:
+def test_latencystats_reports_the_configured_percentiles(server: Server, redis_server: RedisServer) -> None:
     for port in (server.port, redis_server.port):
         connection = TypedConnection(port)
         work(connection)

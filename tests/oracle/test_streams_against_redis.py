@@ -1,4 +1,4 @@
-"""Random stream commands to redraft and to a real redis-server: the same replies, and the same streams in the end."""
+"""Differential test of stream commands against redis-server: replies and final values."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.redis_server
 
 
 def without_times(reply: Typed) -> Typed:
-    """What XINFO tells, less times and the shape of Redis's radix tree."""
+    """Remove times and the radix tree shape from an XINFO reply."""
     if not isinstance(reply, tuple) or not isinstance(reply[1], list):
         return reply
     kept: list[Any] = []
@@ -46,7 +46,7 @@ def test_stream_commands_match_redis(
 
 @given(entries=st.integers(0, 12), size=st.sampled_from([0, 100, 4096]), commands=sequence(30))
 @settings(same_examples, max_examples=tries(15))
-def test_trims_remove_whole_nodes_of_the_size_that_is_set(
+def test_trims_remove_whole_nodes_of_the_configured_size(
     server: Server, redis_server: RedisServer, entries: int, size: int, commands: list[Command]
 ) -> None:
     sizes = (b"CONFIG", b"SET", b"stream-node-max-entries", b"%d" % entries, b"stream-node-max-bytes", b"%d" % size)

@@ -1,4 +1,4 @@
-"""Random commands on strings and keys, in both protocols with the types on the wire; see also `test_against_redis`."""
+"""Differential test of string and key commands, with RESP2 and RESP3 wire types. See also `test_against_redis`."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ DATABASES = 16
 
 
 def time_left(reply: Typed) -> Typed:
-    """Whether there is a time to live: how much of it is left differs by a little."""
+    """Compare only whether a TTL exists, since the remaining time varies."""
     return "some time" if isinstance(reply, int) and reply > 0 else reply
 
 
 def encoding(reply: Typed) -> Typed:
-    """Redis holds what INCRBYFLOAT made as a string even where it is an integer; no such difference is kept here."""
+    """Redis keeps an integral INCRBYFLOAT result string-encoded; redraft makes no such distinction."""
     return b"int" if reply == b"embstr" else reply
 
 

@@ -1,4 +1,4 @@
-"""Every command that both servers have, with too few words, too many, and words that mean nothing: the same errors."""
+"""Every shared command gives Redis's errors for missing, extra and invalid arguments."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ pytestmark = pytest.mark.redis_server
 ENDS = {"quit", "shutdown", "monitor", "save", "bgsave", "bgrewriteaof", "client|reply", "client|pause", "client|kill"}
 ENDS |= {"migrate", "script|debug"}
 ENDS |= {f"{kind}{what}" for kind in ("", "p", "s") for what in ("subscribe", "unsubscribe")}
-"""What ends a connection or a server, stops its replies or gives several, is refused while another goes on, or cannot
-be in MULTI."""
+"""Commands that close a connection, stop the server, give no or several replies, conflict with a running operation, or
+are forbidden in MULTI."""
 OTHERWISE = {"asking", "readonly", "readwrite", "cluster", "debug"}
-"""What a server that is no cluster refuses, or that has other insides: see docs/compatibility.md."""
+"""Commands that standalone Redis rejects or implements differently; see docs/compatibility.md."""
 ARGUMENTS: list[Command] = [
     *((b"x",) * count for count in range(8)),
     *((word,) * count for count in (1, 2, 3, 5) for word in (b"1", b"-1", b"")),
@@ -32,12 +32,12 @@ def names(connection: TypedConnection) -> set[str]:
 
 
 def only_error(reply: Typed) -> Typed:
-    """An error as it is; of anything else only that it is none."""
+    """Keep an error unchanged and reduce any other reply to a marker."""
     return reply if isinstance(reply, ReplyError) else "no error"
 
 
 def test_invalid_arguments_get_the_same_errors_as_in_redis(server: Server, redis_server: RedisServer) -> None:
-    """In transactions, so that nothing blocks: what is not queued is refused at once."""
+    """Uses transactions so that nothing blocks. Commands that cannot be queued fail immediately."""
     ours, theirs = connect(server.port, 2), connect(redis_server.port, 2)
     both = names(ours) & names(theirs)
     assert len(both) > 250

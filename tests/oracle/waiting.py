@@ -1,8 +1,7 @@
-"""Clients that may wait, compared step by step on two servers: after each step every client has been answered the same.
+"""Runs blocking clients on two servers and compares their replies after each step.
 
-A step has been taken, and all that follows from it has happened, when a further client has been answered a read, a
-write and a read again. What should have come and has not is waited for a while, so that a slow machine makes no
-difference.
+A step and its effects are complete once a separate client has finished a read, a write and another read. Missing
+replies get a grace period, to tolerate slow machines.
 """
 
 from __future__ import annotations
@@ -20,11 +19,11 @@ from support.processes import START_SECONDS
 
 CLOSED: Typed = "closed"
 LATE_SECONDS = 20
-"""How late a reply may come on a busy machine. Only a true difference costs so much, each time that it is shrunk."""
+"""Grace period for a late reply. Only a real mismatch waits this long, once per shrink attempt."""
 
 
 class Waiting:
-    """A client whose replies are looked for, not waited for."""
+    """A client whose replies are polled without blocking."""
 
     def __init__(self, port: int, protocol: int) -> None:
         self._socket = socket.create_connection(("127.0.0.1", port), timeout=START_SECONDS)
@@ -47,7 +46,7 @@ class Waiting:
         self.sent += 1
 
     def look(self) -> None:
-        """Take in what has come."""
+        """Read the available replies."""
         if self.closed:
             return
         self._socket.settimeout(0)
@@ -71,16 +70,16 @@ class Waiting:
 
     @property
     def waits(self) -> bool:
-        """Whether its last command is not answered."""
+        """Whether the last command is still pending."""
         return len(self.replies) < self.sent and not self.closed
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connection."""
         self._socket.close()
 
 
 class MemoryQuota:
-    """One server with its clients, and one client more that sees to it that a step has been taken."""
+    """A server with its clients, plus one client that acts as a barrier between steps."""
 
     def __init__(self, port: int, protocol: int, clients: int) -> None:
         self.port, self.protocol = port, protocol
@@ -88,8 +87,8 @@ class MemoryQuota:
         self.clients = [Waiting(port, protocol) for _ in range(clients)]
 
     def take(self, step: Command) -> None:
-        """One step; a client that waits sends nothing. (What it sends behind its wait, and what others send then, come
-        in no order that either server promises.)"""
+        """Run one step. Blocked clients send nothing, since the order of their queued commands relative to other
+        clients is unspecified."""
         word, *rest, sender = step
         client = self.clients[int(sender)]
         match word.upper():
@@ -106,30 +105,30 @@ class MemoryQuota:
         self.settle()
 
     def replace(self, client: Waiting) -> None:
-        """Let a client hang up, and another come in its place."""
+        """Disconnect a client and replace it with a new one."""
         client.close()
         self.clients[self.clients.index(client)] = Waiting(self.port, self.protocol)
 
     def unblock(self) -> None:
-        """End all waits."""
+        """Unblock all clients."""
         for client in self.clients:
             if client.waits:
                 self.control("CLIENT", "UNBLOCK", client.id)
                 self.settle()
 
     def settle(self) -> None:
-        """Wait until what was sent has been executed."""
+        """Wait until the commands sent so far have executed."""
         for words in (("PING",), ("SET", "~settled", "1"), ("DEL", "~settled"), ("PING",)):
             self.control(*words)
 
     def replies(self) -> list[list[Typed]]:
-        """All that the present clients have been answered."""
+        """Return all replies received by the current clients."""
         for client in self.clients:
             client.look()
         return [client.replies.copy() for client in self.clients]
 
     def close(self) -> None:
-        """Hang up all."""
+        """Close all connections."""
         for client in self.clients:
             client.close()
         self.control.close()
@@ -139,7 +138,7 @@ def agree(
     ours_port: int, theirs_port: int, protocol: int, steps: Sequence[Command], allowances: Allowances,
     databases: int = 1,
 ) -> None:  # fmt: skip
-    """Assert that all clients are answered the same after each step, and that the same keys are there in the end."""
+    """Assert that replies match after each step, and that the final keys match."""
     ours = MemoryQuota(ours_port, protocol, 3)
     theirs = MemoryQuota(theirs_port, protocol, 3)
     try:
@@ -164,7 +163,7 @@ def agree(
 
 
 def assert_same(what: str, ours: MemoryQuota, theirs: MemoryQuota) -> None:
-    """Assert that all clients of both have been answered the same, or are within a moment."""
+    """Assert that the clients of both servers get the same replies within the grace period."""
     deadline = time.monotonic() + LATE_SECONDS
     while (mine := ours.replies()) != (real := theirs.replies()) and time.monotonic() < deadline:
         time.sleep(0.001)

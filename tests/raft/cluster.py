@@ -35,7 +35,7 @@ TICK_MS = 100
 
 
 class Member:
-    """One member with its disk, and its state machine: the entries that it has applied."""
+    """A member with its disk and its state machine, a list of applied entries."""
 
     def __init__(self, config: RaftConfig, conf: ConfState, seed: int) -> None:
         self.config = config
@@ -45,7 +45,7 @@ class Member:
         self.image: tuple[list[Entry], ConfState] = ([], conf)
         self.unsynced: deque[Ready] = deque()
         self.had = Position()
-        """The end of the log that it had when it was taken out of the group (`node.peers.amnesia` keeps that)."""
+        """The member's last log position when it was removed, as kept by `node.peers.amnesia`."""
         self.up = True
         self.start()
 
@@ -55,7 +55,7 @@ class Member:
         entries, conf = self.image
         self.applied = list(entries)
         self.conf = conf
-        """As of what is applied."""
+        """The configuration at the applied index."""
         self.seed += 1000
         self.raft = RaftNode(self.config, self.disk, Index(len(entries)), conf, Random(self.seed))
         self.raft.position_at_removal = self.had
@@ -69,7 +69,7 @@ class Member:
             self.raft.reconfigure(self.config)
 
     def flush(self) -> None:
-        """Put the state machine's present state on disk."""
+        """Flush the state machine to disk."""
         self.image = (list(self.applied), self.conf)
 
     def compact(self) -> None:
@@ -82,7 +82,7 @@ class Member:
             self.disk.start = start
 
     def let_go(self) -> None:
-        """It was taken out, and forgets all but its term, its vote, and how far its log went."""
+        """Drop a removed member's state, except its term, vote and last log position."""
         self.raft.position_at_removal = self.had = max(self.had, self.raft.log_end())
         self.disk.restore(SnapshotMeta(conf=NON_MEMBER))
         self.applied, self.conf, self.image = [], NON_MEMBER, ([], NON_MEMBER)
@@ -101,19 +101,19 @@ class Cluster:
         self.now_ms = 0
         self.network: list[AnyMessage] = []
         self.cut: Callable[[AnyMessage], bool] = lambda message: False
-        """Whether a message is lost now."""
+        """Decides whether to drop a message."""
         self.committed: list[Entry] = []
         self.leaders: dict[Term, NodeId] = {}
         self.snapshots: dict[tuple[NodeId, Index], tuple[list[Entry], ConfState]] = {}
 
     def running(self) -> list[Member]:
-        """Those that are up."""
+        """Return the running members."""
         return [member for member in self.members.values() if member.up]
 
     # One step of one member.
 
     def take(self, member: Member, *, entries_first: bool = False) -> None:
-        """Take a Ready: send what is urgent, apply what is committed."""
+        """Take a Ready, send its urgent messages and apply its committed entries."""
         ready = member.raft.ready(entries_first=entries_first)
         self.network += ready.urgent
         for entry in ready.committed:
@@ -126,7 +126,7 @@ class Cluster:
             self._send_snapshot(member, follower)
 
     def sync(self, member: Member) -> None:
-        """Make the oldest Ready durable, and send what waited for that."""
+        """Persist the oldest Ready and send the messages that depend on it."""
         ready = member.unsynced.popleft()
         if ready.snapshot is not None:
             entries, conf = self.snapshots[member.config.id, ready.snapshot.index]
@@ -161,7 +161,7 @@ class Cluster:
         member.raft.send_snapshot(follower, SnapshotMeta(index, entries[-1].term, conf))
 
     def deliver(self, message: AnyMessage) -> None:
-        """Hand a message to its receiver, if there is a way."""
+        """Deliver a message if its receiver is reachable."""
         receiver = self.members[message.to]
         if receiver.up and not self.cut(message):
             receiver.raft.step(message)
@@ -169,12 +169,12 @@ class Cluster:
             self.lose(message)
 
     def lose(self, message: AnyMessage) -> None:
-        """A message never arrives. A driver sees to it that the sender hears of a snapshot that was lost."""
+        """Drop a message. A lost snapshot is reported to its sender, as a real driver would."""
         if isinstance(message, InstallSnapshot):
             self.members[message.sender].raft.on_lost(message.to)
 
     def crash(self, member: Member) -> None:
-        """What was not synced is gone, and the others see their connections break."""
+        """Crash a member, losing unsynced writes and breaking its connections."""
         member.up = False
         for other in self.running():
             other.raft.on_lost(member.config.id)
@@ -202,7 +202,7 @@ class Cluster:
         raise AssertionError("the members never come to rest")
 
     def tick(self, count: int = 1, of: Iterable[int] | None = None) -> None:
-        """Time passes, for all members or for some."""
+        """Advance time on all or selected members."""
         for _ in range(count):
             self.now_ms += TICK_MS
             for member in self.running():
@@ -215,7 +215,7 @@ class Cluster:
         leaders = [member for member in self.running() if member.raft.role is Role.LEADER]
         return max(leaders, key=lambda member: member.raft.term, default=None)
 
-    # What must hold.
+    # Invariants.
 
     def check(self) -> None:
         """Assert the invariants."""

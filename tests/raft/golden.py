@@ -1,7 +1,7 @@
-"""Golden scripts: blocks of command lines, a line `----`, and what the commands print (toydb's goldenscript, etcd's
-datadriven). A blank line ends a block, and `#` begins a comment.
+"""Golden scripts in the style of toydb's goldenscript and etcd's datadriven. A block has command lines, a `----` line
+and the expected output, and ends with a blank line. `#` starts a comment.
 
-`REDRAFT_REWRITE_SCRIPTS=1 pytest tests/raft` writes the outputs anew; read the diff before committing.
+`REDRAFT_REWRITE_SCRIPTS=1 pytest tests/raft` regenerates the outputs; review the diff before committing.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ def scripts(directory: str) -> list[Path]:
 
 
 def run_script(text: str, run: Callable[[str], Iterator[str]]) -> str:
-    """The script with the outputs that its commands have now; `run` gives those of one line."""
+    """Return the script with its actual outputs. `run` executes one line."""
     blocks = []
     for block in re.split(r"\n{2,}", text.strip()):
         head = block.split("\n----", 1)[0]
@@ -36,7 +36,7 @@ def run_script(text: str, run: Callable[[str], Iterator[str]]) -> str:
 
 
 def play(path: Path, run: Callable[[str], Iterator[str]]) -> None:
-    """Assert that a script prints what it says, or have it say what it prints."""
+    """Assert that a script produces its expected output, or update it in rewrite mode."""
     text = path.read_text()
     output = run_script(text, run)
     if REWRITE:

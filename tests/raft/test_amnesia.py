@@ -31,7 +31,7 @@ FLOOR = Position(TERM, 2)
 
 
 def recollecting() -> tuple[RaftNode, MemoryStorage]:
-    """It has forgotten all that it had, and knows that it must have two entries."""
+    """Return an amnesiac member with an empty log and a recovery target of two entries."""
     storage = MemoryStorage()
     storage.start = SnapshotMeta(conf=ConfState(voters=(LEADER, FORGETFUL, OTHER)))
     storage.write(HardState(TERM), [])
@@ -66,7 +66,7 @@ def test_a_member_recovers_once_a_snapshot_covers_its_lost_entries() -> None:
 
 
 def test_the_recovery_target_does_not_rise_during_catch_up() -> None:
-    """Its leader's log grows all the time; and each floor was enough by itself."""
+    """The leader's log keeps growing, but each earlier target is sufficient on its own."""
     raft, storage = recollecting()
     raft.on_recovery_quorum(Position(TERM, 100), TERM, can_campaign=False)
     entries = [Entry(Index(index), TERM, EntryKind.NORMAL, b"") for index in (1, 2)]
@@ -77,7 +77,7 @@ def test_the_recovery_target_does_not_rise_during_catch_up() -> None:
     assert not raft.amnesiac
 
 
-def test_a_leader_that_hears_another_of_its_term_stops() -> None:
+def test_a_leader_stops_on_seeing_another_leader_in_its_term() -> None:
     """This can follow a rollback to a single-node disk. As for any fatal error, the reason is reported."""
     storage = MemoryStorage()
     storage.start = SnapshotMeta(conf=ConfState(voters=(LEADER,)))
@@ -93,7 +93,7 @@ def test_a_leader_that_hears_another_of_its_term_stops() -> None:
 
 @pytest.mark.parametrize("forgets", [False, True])
 def test_an_amnesiac_member_grants_no_lease(*, forgets: bool) -> None:
-    """It may have voted for another leader, and forgotten that: its answer does not tell that there is none."""
+    """It may have lost a vote for another leader, so its response does not rule one out."""
     cluster = Cluster(3, tick_ms=100)
     leader = cluster.members[LEADER].raft
     leader.campaign()
@@ -109,7 +109,7 @@ def test_an_amnesiac_member_grants_no_lease(*, forgets: bool) -> None:
 
 @pytest.mark.parametrize("has_all", [False, True])
 def test_a_leader_stays_while_a_required_amnesiac_member_catches_up(*, has_all: bool) -> None:
-    """One that has caught up and is forgetful still waits for somebody else, and keeps no leader."""
+    """An amnesiac member that has caught up is waiting for another peer and no longer sustains the leader."""
     cluster = Cluster(2, tick_ms=100)
     raft = cluster.members[LEADER].raft
     raft.campaign()
@@ -125,7 +125,7 @@ def test_a_leader_stays_while_a_required_amnesiac_member_catches_up(*, has_all: 
 
 
 def test_granting_a_pre_vote_adopts_the_term_of_the_candidate() -> None:
-    """So a forgetful member that hears it knows that the election is of the next term at the latest."""
+    """An amnesiac member that learns this term can then bound the election's term by the next one."""
     storage = MemoryStorage()
     storage.start = SnapshotMeta(conf=ConfState(voters=(LEADER, FORGETFUL, OTHER)))
     raft = RaftNode(RaftConfig(OTHER), storage, Index(0))

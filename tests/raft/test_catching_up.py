@@ -1,4 +1,4 @@
-"""A follower that lacks entries which the leader must read from its disk: one message after the other."""
+"""Entries that the leader must read from disk are sent to a lagging follower one message at a time."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from support.memory_log import MemoryStorage
 
 
 class OnDisk(MemoryStorage):
-    """A log of which only what is not durable yet is in memory."""
+    """A log that caches only unsynced entries."""
 
     def first_cached_index(self) -> Index:
         return Index(self.last_index() + 1)
 
 
 class Counted(OnDisk):
-    """It counts what is read of it, and knows all terms without reading."""
+    """A log that counts entry reads. Term lookups need no read."""
 
     read_bytes = 0
 
@@ -32,7 +32,7 @@ class Counted(OnDisk):
 
 
 def behind(*, on_disk: bool) -> Cluster:
-    """Three members; the third lacks twenty entries, and its link has just come back."""
+    """Return three members, of which the third has just reconnected and lacks twenty entries."""
     cluster = Cluster(3, max_append_bytes=1)
     for member in cluster.members.values():
         if on_disk:
@@ -49,8 +49,8 @@ def behind(*, on_disk: bool) -> Cluster:
 
 
 def max_at_once(cluster: Cluster, lost: int = 0) -> int:
-    """Settle; the most messages with entries that were on their way to the third at once. That with number `lost`, from
-    1 on, is lost."""
+    """Run until idle and return the peak number of appends in flight to member 3. Append number `lost` (from 1) is
+    dropped."""
     most = number = 0
     sent: list[AnyMessage] = []
 
@@ -77,7 +77,7 @@ def test_entries_read_from_disk_are_sent_one_message_at_a_time(on_disk: bool, ex
     assert cluster.members[NodeId(3)].raft.last_index == 21
 
 
-def test_a_large_entry_is_read_once_however_long_a_follower_takes_to_make_it_durable() -> None:
+def test_a_large_entry_is_read_once_despite_a_slow_follower_fsync() -> None:
     cluster = Cluster(3)
     cluster.members[NodeId(1)].raft.campaign()
     cluster.settle()
@@ -86,7 +86,7 @@ def test_a_large_entry_is_read_once_however_long_a_follower_takes_to_make_it_dur
     leader.raft.propose(b"x" * 1000)
     cluster.settle()
     leader.disk.__class__ = Counted
-    for _ in range(5):  # the link breaks again and again
+    for _ in range(5):  # the link breaks repeatedly
         leader.raft.on_lost(NodeId(3))
         cluster.settle()
     cluster.cut = lambda message: message.sender == NodeId(3) and isinstance(message, AppendReply)
@@ -98,7 +98,7 @@ def test_a_large_entry_is_read_once_however_long_a_follower_takes_to_make_it_dur
     assert leader.disk.read_bytes == 1000
 
 
-def test_a_message_that_was_lost_is_sent_again_after_the_next_heartbeat() -> None:
+def test_a_lost_message_is_resent_after_the_next_heartbeat() -> None:
     cluster = behind(on_disk=True)
     max_at_once(cluster, lost=5)
     assert cluster.members[NodeId(3)].raft.last_index < 21
@@ -108,7 +108,7 @@ def test_a_message_that_was_lost_is_sent_again_after_the_next_heartbeat() -> Non
 
 
 def test_an_unfulfilled_snapshot_request_is_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The driver may have been about to end another, which an earlier leadership had wanted."""
+    """The driver may still have been finishing a snapshot requested in an earlier term."""
     cluster = behind(on_disk=False)
     leader = cluster.members[NodeId(1)]
     leader.flush()
@@ -123,7 +123,8 @@ def test_an_unfulfilled_snapshot_request_is_repeated(monkeypatch: pytest.MonkeyP
 
 
 def test_a_follower_ahead_of_the_snapshot_in_transit_gets_a_newer_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The driver was bringing it while entries arrived whose answers are lost; and the leader has let go of those."""
+    """During the transfer the follower received entries whose acknowledgements were lost, and the leader compacted
+    them."""
     cluster = Cluster(3)
     leader = cluster.members[NodeId(1)]
     leader.raft.campaign()

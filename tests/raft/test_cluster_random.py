@@ -1,7 +1,8 @@
-"""Clusters under random loss, delay, reordering, crashes, cuts, snapshots, hand-overs and membership changes.
+"""Raft under random loss, delay, reordering, crashes, partitions, snapshots, leadership transfers and membership
+changes.
 
-Each seed is one history; a failing one is in the test's name and replays exactly. In the end everything heals, and all
-members must have the same entries, with every one that was ever committed.
+The seed in the test name reproduces a run exactly. After all faults are healed, the members must have identical logs
+that contain every committed entry.
 """
 
 from __future__ import annotations
@@ -37,10 +38,10 @@ class History:
             max_promotion_lag=random.choice([3, 100]),
         )
         self.differ = random.random() < 0.5
-        """Whether members have settings of their own, which change while they run and while they are down."""
+        """Whether settings differ between members and change, both at run time and across restarts."""
         self.proposals = 0
         self.reads: dict[int, int] = {}
-        """What was committed anywhere when a read was asked for; it must see that."""
+        """The highest commit index when each read was requested, which the read must observe."""
         self.loss = random.choice([0.0, 0.0, 0.02, 0.2])
         self.delay = random.choice([0.0, 0.3, 0.8])
         self.faults = random.choice([0.01, 0.03, 0.1])
@@ -55,7 +56,7 @@ class History:
         self.heal()
 
     def step(self) -> None:
-        """About a quarter of a tick: everybody may do something, and most messages arrive."""
+        """Simulate about a quarter of a tick: each member may act, and most messages arrive."""
         cluster, random = self.cluster, self.random
         if random.random() < self.faults:
             self.fault()
@@ -159,17 +160,17 @@ class History:
             cluster.cut = lambda message: False
 
     def heal(self) -> None:
-        """Everybody is up and heard; soon all have applied everything."""
+        """Heal all faults and check that every member applies all entries."""
         cluster = self.cluster
         cluster.cut = lambda message: False
         for member in cluster.members.values():
             if not member.up:
                 member.start()
             if not member.config.pre_vote:
-                # Else one that cannot win, and has the shortest timeout, comes first for ever.
+                # Otherwise an unelectable member with the shortest timeout could disrupt every election.
                 member.configure(election_ticks=10)
         cluster.settle()
-        # Without pre-vote, members that cannot win may come first for some elections.
+        # Without pre-vote, unelectable members may disrupt several elections.
         for _ in range(60):
             cluster.tick(member.config.election_ticks)
             leader = cluster.leader()

@@ -1,30 +1,30 @@
-"""Golden scripts (`raft.golden`) of what a group of members does together, in clusters/.
+"""Golden scripts (`raft.golden`) for a Raft group, in clusters/.
 
-cluster N [voters=N] [OPTION=N ...]   N members on empty disks; options are those of RaftConfig
-campaign A                            A stands for election
+cluster N [voters=N] [OPTION=N ...]   create N members on empty disks, with RaftConfig options
+campaign A                            start an election on A
 propose A WORD ...                    propose on A
-settle                                until nobody has anything to do
-tick N [of A ...]                     N times: time passes for all, or for some; then settle
-pulse A of B [N]                      A hears N pulses of B, which says what B believes, a tick of A before each
-sync A, take A [entries-first]        one step of one member's driver
-urgent A                              what A may say while a Ready is being made durable
-round                                 every member takes and syncs what it has; then what is on the way arrives
-hold-commit A, tell-commit A          A tells of commits with entries only, or at once again
-deliver, lose                         what is on the way arrives, or not
-delay, resume                         what is on the way waits, and goes on
-cut A B ... | one-way A B | heal      A, B … hear nobody else and are heard by nobody else; A's messages do not reach B
-crash A, start A                      with the loss of what was not synced
-flush A, compact A                    an image of what is applied; letting go of the log before it
-change A WORD ...                     +4: node 4 becomes a voter, ~4: a learner, -4: it goes
-transfer A B                          A hands over to B
-read A                                a read on A; `reads` shows the indexes that reads may be answered at
-copy A, put-back A                    what A has on disk; A, which is down, starts with its last copy
-disk A TERM ...                       give A, which is down, a log whose entries have these terms
-forget A, recollect A TERM END/TERM   A hears that it has less than it promised; and then, how far the others' logs go
-distrust A B [knows-it], trust A B    A hears that of B; and that B is whole again
-lease A                               whether A serves reads alone
-set A OPTION=N ...                    A goes by other settings from now on, also while it is down
-status [A ...], log A, network        what there is
+settle                                run until all members are idle
+tick N [of A ...]                     N times: tick all or selected members, then settle
+pulse A of B [N]                      N times: tick A, then deliver a keepalive with B's state
+sync A, take A [entries-first]        run one step of A's driver
+urgent A                              send the messages allowed while a Ready is being persisted
+round                                 take and sync every member's Ready, then deliver the messages
+hold-commit A, tell-commit A          send A's commit index only with entries, or immediately again
+deliver, lose                         deliver or drop the in-flight messages
+delay, resume                         hold or release the in-flight messages
+cut A B ... | one-way A B | heal      partition A, B … from the rest; block A to B; heal all partitions
+crash A, start A                      crash A, losing unsynced writes; restart it
+flush A, compact A                    write an image of the applied state; compact the log up to it
+change A WORD ...                     change members: +4 makes node 4 a voter, ~4 a learner, -4 removes it
+transfer A B                          transfer leadership from A to B
+read A                                request a read index on A; `reads` shows the confirmed indexes
+copy A, put-back A                    copy A's disk; roll the stopped A back to its last copy
+disk A TERM ...                       give the stopped A a log with these entry terms
+forget A, recollect A TERM END/TERM   tell A that it lost state; then tell it where its peers' logs end
+distrust A B [knows-it], trust A B    tell A that B is amnesiac, or has recovered
+lease A                               show whether A holds a lease
+set A OPTION=N ...                    change A's settings, even while it is stopped
+status [A ...], log A, network        show the members, a log, or the in-flight messages
 """
 
 from __future__ import annotations

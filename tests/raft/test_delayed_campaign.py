@@ -10,7 +10,7 @@ from redraft.ids import NodeId
 
 @pytest.mark.parametrize("pre_vote", [True, False])
 def test_electable_members_campaign_even_if_only_they_delay_their_campaigns(*, pre_vote: bool) -> None:
-    """The third lacks an entry."""
+    """Member 3 lacks an entry."""
     cluster = Cluster(3, pre_vote=pre_vote)
     members = [member.raft for member in cluster.members.values()]
     members[0].campaign()

@@ -27,14 +27,14 @@ LATER = Term(TERM + 1)
 
 
 def from_another_past(prev: int, count: int, commit: int) -> Append:
-    """Entries of a leader that began to lead after entry 4, while this member has 8 of the term before."""
+    """Entries from a leader elected after entry 4, while this member has 8 entries of the previous term."""
     entries = [Entry(Index(index), LATER, EntryKind.NORMAL, b"other") for index in range(prev + 1, prev + count + 1)]
     return Append(LEADER, FOLLOWER, LATER, Index(prev), TERM if prev <= 4 else LATER, entries, Index(commit), 0)
 
 
 @pytest.mark.parametrize("compacted", [0, 3])
 @pytest.mark.parametrize(("prev", "count"), [(4, 1), (4, 6), (5, 0), (5, 2), (6, 0), (LAST, 0), (LAST, 1)])
-def test_a_leader_that_has_committed_something_else_stops_this_member(compacted: int, prev: int, count: int) -> None:
+def test_a_conflicting_commit_from_the_leader_stops_the_member(compacted: int, prev: int, count: int) -> None:
     raft, storage = follower(compacted)
     with pytest.raises(DivergedError):
         raft.step(from_another_past(prev, count, commit=prev + count))
@@ -43,7 +43,7 @@ def test_a_leader_that_has_committed_something_else_stops_this_member(compacted:
 
 
 @pytest.mark.parametrize(("prev", "count"), [(4, 1), (4, 6), (5, 0), (5, 2), (6, 0), (LAST, 0), (LAST, 1)])
-def test_a_leader_that_has_not_committed_is_told_what_it_lacks(prev: int, count: int) -> None:
+def test_a_leader_with_an_uncommitted_conflict_is_told_which_entry_it_lacks(prev: int, count: int) -> None:
     raft, storage = follower(0)
     raft.step(from_another_past(prev, count, commit=4))
     [reply] = answers(raft, storage)
@@ -63,8 +63,8 @@ def test_a_snapshot_from_a_divergent_history_stops_the_member() -> None:
         raft.step(InstallSnapshot(LEADER, FOLLOWER, LATER, SnapshotMeta(Index(6), LATER, CONF), 0))
 
 
-def test_an_acknowledgement_covers_what_was_compared_only() -> None:
-    """The append says nothing of the entries 5 to 8, which the leader may not have."""
+def test_an_acknowledgement_covers_only_compared_entries() -> None:
+    """The append does not cover entries 5 to 8, which the leader may lack."""
     raft, storage = follower(0)
     raft.step(append(2, 2, 4))
     [reply] = answers(raft, storage)
@@ -80,7 +80,7 @@ def test_entries_after_the_compacted_prefix_are_accepted() -> None:
 
 
 def test_a_heartbeat_commits_no_missing_or_conflicting_entry() -> None:
-    """This member acknowledged entry 9 before it forgot that."""
+    """This member acknowledged entry 9 and then lost it."""
     storage = MemoryStorage()
     storage.start = SnapshotMeta(conf=CONF)
     storage.write(HardState(TERM), [entry(index) for index in range(1, LAST + 1)])
@@ -94,7 +94,7 @@ def test_a_heartbeat_commits_no_missing_or_conflicting_entry() -> None:
 
 
 def leader() -> tuple[RaftNode, MemoryStorage]:
-    """It leads the later term, with eight entries of the term before and its no-op; none is committed here."""
+    """Return a leader with eight entries of the previous term and its no-op, all uncommitted locally."""
     storage = MemoryStorage()
     storage.start = SnapshotMeta(conf=CONF)
     storage.write(HardState(TERM), [entry(index) for index in range(1, LAST + 1)])
@@ -108,13 +108,13 @@ def leader() -> tuple[RaftNode, MemoryStorage]:
 
 
 @pytest.mark.parametrize(("index", "term"), [(LAST + 2, LATER), (LAST + 2, Term(0)), (LAST, Term(TERM - 1))])
-def test_a_leader_that_lacks_what_a_follower_acknowledges_stops(index: int, term: Term) -> None:
+def test_a_leader_stops_if_a_follower_acknowledges_entries_that_it_lacks(index: int, term: Term) -> None:
     raft, _ = leader()
     with pytest.raises(DivergedError):
         raft.step(AppendReply(FOLLOWER, LEADER, LATER, Index(index), 0, index_term=term))
 
 
-def test_a_leader_that_is_told_that_it_lacks_a_committed_entry_stops() -> None:
+def test_a_leader_stops_on_learning_that_it_lacks_a_committed_entry() -> None:
     raft, _ = leader()
     reply = AppendReply(FOLLOWER, LEADER, LATER, Index(LAST), 0, True, Index(LAST + 5), TERM, is_committed=True)
     with pytest.raises(DivergedError):
@@ -122,7 +122,7 @@ def test_a_leader_that_is_told_that_it_lacks_a_committed_entry_stops() -> None:
 
 
 def test_a_divergent_follower_does_not_count_toward_the_quorum() -> None:
-    """It finds that out itself, and stops."""
+    """The follower detects the divergence itself and stops."""
     raft, storage = leader()
     raft.step(AppendReply(NodeId(3), LEADER, LATER, Index(LAST + 1), 0, index_term=LATER))
     answers(raft, storage)

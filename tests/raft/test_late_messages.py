@@ -1,6 +1,6 @@
-"""Messages of the leader that come late, twice or out of order, when what they tell of is committed here, or let go of.
+"""Late, duplicated or reordered leader messages about committed or compacted entries.
 
-They change nothing and are answered with what is known. (Jepsen's #53: nodes crashed on them.)
+They must change nothing and be answered with the current state. (Jepsen's #53: nodes crashed on them.)
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ def append(prev: int, count: int, commit: int) -> Append:
 
 
 def follower(compacted: int) -> tuple[RaftNode, MemoryStorage]:
-    """It has eight entries, all of them committed; the first ones are gone from its log."""
+    """Return a follower with eight committed entries, the first of them compacted."""
     storage = MemoryStorage()
     storage.start = SnapshotMeta(conf=CONF)
     storage.write(HardState(TERM), [])
@@ -56,7 +56,7 @@ def follower(compacted: int) -> tuple[RaftNode, MemoryStorage]:
 
 
 def answers(raft: RaftNode, storage: MemoryStorage) -> list[AppendReply]:
-    """Write and apply all that is to be; what is said meanwhile."""
+    """Process all pending Readies and return the messages sent."""
     said: list[AppendReply] = []
     while raft.has_ready():
         ready = raft.ready()
@@ -69,9 +69,7 @@ def answers(raft: RaftNode, storage: MemoryStorage) -> list[AppendReply]:
 
 @pytest.mark.parametrize("compacted", [0, 5, LAST])
 @pytest.mark.parametrize(("prev", "count"), list(itertools.product(range(LAST), range(4))))
-def test_an_append_of_what_is_committed_is_acknowledged_and_changes_nothing(
-    compacted: int, prev: int, count: int
-) -> None:
+def test_an_append_of_committed_entries_is_acknowledged_without_effect(compacted: int, prev: int, count: int) -> None:
     if prev + count > LAST:
         return
     raft, storage = follower(compacted)
@@ -83,7 +81,7 @@ def test_an_append_of_what_is_committed_is_acknowledged_and_changes_nothing(
     assert (raft.commit_index, raft.last_index, storage.first_index(), storage.last_index()) == before
 
 
-def test_a_snapshot_of_what_is_committed_is_not_installed() -> None:
+def test_a_snapshot_of_committed_entries_is_not_installed() -> None:
     raft, storage = follower(5)
     raft.step(InstallSnapshot(LEADER, FOLLOWER, TERM, SnapshotMeta(Index(4), TERM, CONF), 0))
     [reply] = answers(raft, storage)
@@ -92,7 +90,7 @@ def test_a_snapshot_of_what_is_committed_is_not_installed() -> None:
 
 
 @pytest.mark.parametrize("seed", range(tries(20)))
-def test_appends_in_any_order_and_any_number_of_times_end_with_the_same_log(seed: int) -> None:
+def test_reordered_and_duplicated_appends_produce_the_same_log(seed: int) -> None:
     random_ = Random(seed)
     storage = MemoryStorage()
     storage.start = SnapshotMeta(conf=CONF)
@@ -106,7 +104,7 @@ def test_appends_in_any_order_and_any_number_of_times_end_with_the_same_log(seed
         answers(raft, storage)
         if random_.random() < 0.1 and raft.commit_index > storage.first_index():
             storage.compact(Index(random_.randint(storage.first_index(), raft.commit_index)))
-    # An append that begins below the commit index is not looked into; the next heartbeat tells what is committed.
+    # An append that starts below the commit index is skipped. The next heartbeat carries the commit index.
     raft.step(Heartbeat(LEADER, FOLLOWER, TERM, Index(LAST), 0))
     answers(raft, storage)
     assert (raft.commit_index, storage.last_index()) == (LAST, LAST)
@@ -116,7 +114,7 @@ def test_appends_in_any_order_and_any_number_of_times_end_with_the_same_log(seed
 
 
 def test_entries_truncated_before_they_are_durable_are_not_acknowledged() -> None:
-    """Both leaders' entries were read in one go, by a process that had slept."""
+    """A resumed process reads both leaders' entries in one batch."""
     raft, storage = follower(0)
     raft.step(append(LAST, 2, LAST))
     later = Term(TERM + 1)

@@ -11,7 +11,7 @@ ELECTION_TICKS = 10
 
 
 def slow_leader() -> tuple[Cluster, Member]:
-    """The first of three leads; what it proposed is durable on the others, not on its own disk."""
+    """Return three members whose leader's proposal is durable only on the followers."""
     cluster = Cluster(3, election_ticks=ELECTION_TICKS)
     leader = cluster.members[NodeId(1)]
     leader.raft.campaign()
@@ -24,7 +24,7 @@ def slow_leader() -> tuple[Cluster, Member]:
 
 
 def exchange(cluster: Cluster, leader: Member) -> None:
-    """The others do all that they can; the leader reads what they answer, and sends what it has, but syncs nothing."""
+    """Run the followers until idle. The leader exchanges messages but never syncs."""
     for _ in range(10):
         for member in cluster.members.values():
             while member is not leader and (member.raft.has_ready() or member.unsynced):

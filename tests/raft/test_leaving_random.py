@@ -17,19 +17,19 @@ from support.tries import tries
 
 
 class Leaving(History):
-    """One random run, in which members come and go."""
+    """A random run in which members leave and rejoin."""
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed)
         self.changes = self.random.choice([0.02, 0.05, 0.1, 0.2])
         self.left: set[NodeId] = set()
-        """Who has left the group, and has its data still."""
+        """Removed members that still have their data."""
         for node, member in self.cluster.members.items():
             if not member.conf.has(node):
                 member.let_go()
 
     def step(self) -> None:
-        """The same, and who has left may let go."""
+        """Also let removed members drop their data."""
         super().step()
         members = self.cluster.members
         for member in self.cluster.running():
@@ -41,7 +41,7 @@ class Leaving(History):
                 self.left.discard(node)
 
     def see_who_left(self, member: Member) -> None:
-        """Only a leader that knows to lead can tell, once that is committed."""
+        """Only a confirmed leader can report a removal, and only once it is committed."""
         raft = member.raft
         applied, newest = raft.applied_conf, raft.conf
         if raft.has_lease(self.cluster.now_ms) and not (applied.outgoing or newest.outgoing):
@@ -50,7 +50,7 @@ class Leaving(History):
                     self.left.add(node)
 
     def change(self, member: Member) -> None:
-        """Who comes learns first, and no leader takes itself out."""
+        """New members join as learners, and a leader never removes itself."""
         changes = []
         for node in map(NodeId, self.random.sample(range(1, 6), self.random.choice([1, 1, 2, 3]))):
             kind = self.random.choice(list(ChangeKind))
@@ -67,13 +67,13 @@ class Leaving(History):
             pass
 
     def heal(self) -> None:
-        """The same, but who is taken for forgetful is so no more: messages are reordered here, and links keep their
-        order, so what a member acknowledged before it let go may come when it is back."""
+        """Also clear the amnesiac marks. Unlike real links, this network reorders messages, so an acknowledgement from
+        before a member dropped its data can arrive after it rejoins."""
         for member in self.cluster.running():
             member.raft.mark_recovered()
         super().heal()
 
 
 @pytest.mark.parametrize("seed", range(tries(20)))
-def test_nothing_is_lost_by_members_that_leave_and_come_back(seed: int) -> None:
+def test_no_entry_is_lost_when_members_leave_and_rejoin(seed: int) -> None:
     Leaving(seed).run(STEPS)

@@ -1,4 +1,4 @@
-"""The log's contract: the storage in memory, and one member's view over it."""
+"""The contracts of the in-memory log storage and of the Raft log on top of it."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def entry(index: int, term: int = 1, data: bytes = b"") -> Entry:
 
 
 def storage_of(*terms: int, start: int = 0) -> MemoryStorage:
-    """A storage whose entries after `start` have these terms and ten bytes each; the start has the first one's term."""
+    """Return a storage with ten-byte entries of these terms after `start`, which has the first entry's term."""
     storage = MemoryStorage()
     storage.start = SnapshotMeta(Index(start), Term(terms[0] if start else 0))
     storage.write(None, [entry(start + 1 + i, term, b"x" * 10) for i, term in enumerate(terms)])
@@ -36,7 +36,7 @@ def indexes(entries: list[Entry]) -> list[int]:
 # The storage.
 
 
-def test_an_empty_storage_begins_at_one_and_has_nothing() -> None:
+def test_an_empty_storage_starts_at_index_one() -> None:
     storage = MemoryStorage()
     assert storage.initial_state() == (HardState(), ConfState())
     assert (storage.first_index(), storage.last_index()) == (1, 0)
@@ -71,20 +71,20 @@ def test_entries_are_returned_up_to_a_size_but_at_least_one(
     assert indexes(storage.entries(Index(low), Index(high), max_bytes)) == found
 
 
-def test_entries_that_are_not_all_there_are_unavailable() -> None:
+def test_a_partly_missing_range_is_unavailable() -> None:
     storage = storage_of(1, 1, 1)
     for low, high in ((1, 5), (4, 5), (7, 9), (2, 2)):
         with pytest.raises(UnavailableError):
             storage.entries(Index(low), Index(high), MUCH)
 
 
-def test_writing_entries_replaces_those_of_their_indexes_and_all_later_ones() -> None:
+def test_writing_entries_replaces_the_log_suffix() -> None:
     storage = storage_of(1, 1, 1, 1)
     storage.write(None, [entry(2, term=2)])
     assert (storage.last_index(), storage.term(Index(1)), storage.term(Index(2))) == (2, 1, 2)
 
 
-def test_entries_cannot_be_written_behind_a_gap_nor_before_the_start() -> None:
+def test_entries_cannot_be_written_after_a_gap_or_before_the_start() -> None:
     storage = storage_of(1, 1, start=5)
     for index in (9, 5):
         with pytest.raises(AssertionError):
@@ -113,7 +113,7 @@ def test_compaction_keeps_the_configuration() -> None:
     assert storage.initial_state()[1] == conf
 
 
-def test_compacting_everything_leaves_a_log_that_goes_on_where_it_ended() -> None:
+def test_a_fully_compacted_log_continues_at_the_next_index() -> None:
     storage = storage_of(1, 2)
     storage.compact(Index(2))
     assert (storage.first_index(), storage.last_index()) == (3, 2)
@@ -128,17 +128,17 @@ def test_compacting_to_the_same_index_again_changes_nothing() -> None:
     assert (storage.first_index(), storage.last_index()) == (3, 3)
 
 
-def test_compacting_what_is_not_there_is_refused_and_changes_nothing() -> None:
+def test_compacting_missing_entries_fails_without_effect() -> None:
     storage = storage_of(1, 2, 3)
     with pytest.raises(UnavailableError):
         storage.compact(Index(4))
     assert (storage.first_index(), storage.last_index()) == (1, 3)
 
 
-# A member's view.
+# The Raft log.
 
 
-def test_a_new_log_stands_where_its_storage_does() -> None:
+def test_a_new_log_starts_at_the_position_of_its_storage() -> None:
     log = log_of(storage_of(1, 1, 1), committed=2, applied=1)
     assert (log.stable, log.last_index, log.committed, log.applying) == (3, 3, 2, 1)
     assert not log.has_unstable()
@@ -154,12 +154,12 @@ def test_a_new_log_stands_where_its_storage_does() -> None:
         pytest.param(7, 6, (7, 6), id="both"),
     ],
 )
-def test_a_log_starts_from_the_most_that_is_known(committed: int, applied: int, expected: tuple[int, int]) -> None:
+def test_a_log_starts_from_the_highest_known_index(committed: int, applied: int, expected: tuple[int, int]) -> None:
     log = log_of(storage_of(2, 2, start=5), committed, applied)
     assert (log.committed, log.applying) == expected
 
 
-def test_appended_entries_are_handed_out_once_to_be_written() -> None:
+def test_appended_entries_are_returned_once_for_writing() -> None:
     log = log_of(storage_of(1))
     log.append(entry(2))
     log.append(entry(3))
@@ -187,7 +187,7 @@ def test_terms_are_found_in_memory_and_on_disk() -> None:
         log_of(storage).term(Index(3))
 
 
-def test_entries_become_stable_one_write_after_the_other() -> None:
+def test_entries_become_stable_in_write_order() -> None:
     storage = storage_of(1)
     log = log_of(storage)
     for index in (2, 3, 4):
@@ -201,7 +201,7 @@ def test_entries_become_stable_one_write_after_the_other() -> None:
     assert log.stable == 4
 
 
-def test_only_what_is_both_committed_and_durable_is_handed_out_to_be_applied() -> None:
+def test_only_committed_and_durable_entries_are_returned_for_applying() -> None:
     storage = storage_of(1, 1)
     log = log_of(storage)
     assert not log.has_output()
@@ -215,7 +215,7 @@ def test_only_what_is_both_committed_and_durable_is_handed_out_to_be_applied() -
     assert indexes(log.take_committed(MUCH)) == [3]
 
 
-def test_committed_entries_are_handed_out_in_pieces() -> None:
+def test_committed_entries_are_returned_in_batches() -> None:
     log = log_of(storage_of(1, 1, 1), committed=3)
     assert indexes(log.take_committed(20)) == [1, 2]
     assert log.has_output()
@@ -251,7 +251,7 @@ def test_a_committed_entry_is_never_overwritten() -> None:
         log.try_append(Index(1), Term(1), [entry(2, term=2)])
 
 
-def test_entries_replaced_while_they_were_written_are_not_durable_then() -> None:
+def test_entries_replaced_during_their_write_do_not_become_stable() -> None:
     """Entries 2 to 4 are being written when term 2 replaces 3 and 4, and term 3 brings the old ones back."""
     log = log_of(storage_of(1))
     old = [entry(2), entry(3), entry(4)]
@@ -275,7 +275,7 @@ def test_entries_replaced_while_they_were_written_are_not_durable_then() -> None
     ("index", "term", "expected"),
     [(5, 9, (5, 4)), (5, 3, (3, 3)), (4, 2, (2, 2)), (9, 1, (1, 1)), (3, 0, (0, 0))],
 )
-def test_where_two_logs_may_match(index: int, term: int, expected: tuple[int, int]) -> None:
+def test_the_conflict_search_finds_the_last_possible_match(index: int, term: int, expected: tuple[int, int]) -> None:
     assert log_of(storage_of(1, 2, 3, 4, 4)).possible_match(Index(index), Term(term)) == expected
 
 

@@ -15,7 +15,7 @@ ELECTION = 60
 
 
 def change(cluster: Cluster, kind: ChangeKind, *nodes: int) -> None:
-    """The leader changes what some members are."""
+    """Change member roles through the leader."""
     leader = cluster.leader()
     assert leader is not None
     leader.raft.change_members(ConfChange(tuple(MemberChange(kind, NodeId(node)) for node in nodes)))
@@ -24,7 +24,7 @@ def change(cluster: Cluster, kind: ChangeKind, *nodes: int) -> None:
 
 
 def grown(size: int) -> Cluster:
-    """Three voters with a log, led by the first, and others that are outside."""
+    """Return three voters led by member 1, plus some non-members."""
     cluster = Cluster(size, voters=3)
     for node in range(4, size + 1):
         cluster.members[NodeId(node)].let_go()
@@ -48,7 +48,7 @@ def test_a_non_member_needs_a_snapshot_even_if_the_log_is_complete() -> None:
 
 
 def test_an_empty_learner_is_not_promoted() -> None:
-    """It votes for nobody. Were the only other voter started anew then, nobody could lead any more."""
+    """An empty learner cannot vote, so a restart of the only other voter would leave the group leaderless."""
     cluster = Cluster(2, voters=1)
     cluster.members[NodeId(2)].let_go()
     cluster.members[NodeId(1)].raft.campaign()
@@ -69,7 +69,7 @@ def test_a_non_member_neither_campaigns_nor_votes() -> None:
 
 
 def test_a_dropped_replica_does_not_help_elect_a_stale_candidate() -> None:
-    """The third member was cut off when the second was taken out, and takes both of them for a majority."""
+    """Member 3 missed the removal of member 2 and believes that the two form a majority."""
     cluster = grown(4)
     second, third = cluster.members[NodeId(2)], cluster.members[NodeId(3)]
     cluster.cut = lambda message: 3 in (message.sender, message.to)
@@ -94,7 +94,7 @@ def test_a_member_readded_by_an_old_snapshot_does_not_help_elect_a_stale_candida
     second.let_go()
 
     def cut(message: AnyMessage) -> bool:
-        """The second gets the snapshot, and nothing behind it."""
+        """Deliver the snapshot to member 2, but no later entries."""
         is_behind = message.to == 2 and isinstance(message, Append) and not second.raft.conf.is_unknown
         return is_behind or 3 in (message.sender, message.to)
 
@@ -135,8 +135,8 @@ def test_a_non_member_learns_the_leader() -> None:
     assert (fourth.leader_id, fourth.term) == (1, term)
 
 
-def test_a_late_refusal_of_an_earlier_leader_asks_for_no_snapshot() -> None:
-    """Who is of a later term tells an earlier one's leader so; that may arrive when it leads the later term itself."""
+def test_a_late_rejection_from_an_earlier_term_triggers_no_snapshot() -> None:
+    """A stale-term rejection may arrive after its receiver has become leader of the newer term."""
     cluster = grown(3)
     leader = cluster.members[NodeId(1)].raft
     late = AppendReply(NodeId(2), NodeId(1), leader.term, Index(0), 0, rejected=True)
@@ -149,7 +149,7 @@ def test_a_late_refusal_of_an_earlier_leader_asks_for_no_snapshot() -> None:
 
 
 def test_replication_from_the_leader_overrides_an_earlier_removal_notice() -> None:
-    """A node lets go of a shard that its table does not give it only while the leader says so as well."""
+    """A node drops a replica only while both its metadata and the leader say that it is removed."""
     cluster = grown(3)
     third, leader = cluster.members[NodeId(3)].raft, cluster.members[NodeId(1)].raft
     third.on_leader_hint(NodeId(1), leader.term)
@@ -160,7 +160,7 @@ def test_replication_from_the_leader_overrides_an_earlier_removal_notice() -> No
 
 
 def test_a_member_that_campaigned_unaware_of_its_removal_learns_the_leader() -> None:
-    """Its term is later than the group's, whose members ignored it, and a term never goes back (seed 456082)."""
+    """Its ignored campaigns raised its term above the group's, and terms never decrease (seed 456082)."""
     cluster = grown(3)
     third, first = cluster.members[NodeId(3)].raft, cluster.members[NodeId(1)].raft
     change(cluster, ChangeKind.REMOVE, 3)
@@ -175,8 +175,8 @@ def test_a_member_that_campaigned_unaware_of_its_removal_learns_the_leader() -> 
     assert third.leader_id == leader.id
 
 
-def test_without_pre_vote_a_candidate_is_told_the_term_by_one_who_does_not_know_it_for_a_voter() -> None:
-    """The third member has missed that the fourth took the second's place, and its terms are far ahead."""
+def test_without_pre_vote_an_unrecognized_candidate_still_learns_the_term() -> None:
+    """Member 3 missed that member 4 replaced member 2, and its term is far ahead."""
     cluster = Cluster(4, voters=3, pre_vote=False)
     first, third, fourth = (cluster.members[NodeId(node)] for node in (1, 3, 4))
     first.raft.campaign()

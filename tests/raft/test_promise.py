@@ -50,7 +50,7 @@ NEWS = [
 
 
 def started(config: RaftConfig = CONFIG, hard_state: HardState | None = None) -> RaftNode:
-    """It was there before, in the same term."""
+    """Return a member restarted within the same term."""
     storage = MemoryStorage()
     storage.start = SnapshotMeta(conf=ConfState(voters=(LEADER, FOLLOWER, OTHER)))
     storage.write(hard_state or HardState(TERM), [])
@@ -58,7 +58,7 @@ def started(config: RaftConfig = CONFIG, hard_state: HardState | None = None) ->
 
 
 def follower(aborted_transfers: int = 0) -> RaftNode:
-    """It was started long ago, and has just answered its leader, who has given up so many hand-overs."""
+    """Return a long-running member that has just answered a leader with the given number of aborted transfers."""
     raft = started()
     for _ in range(TICKS):
         raft.tick(0)
@@ -97,7 +97,7 @@ def test_a_promise_may_have_been_made_before_a_restart() -> None:
 @pytest.mark.parametrize("pre", [True, False])
 @pytest.mark.parametrize("term", [LATER, LATER + 1])
 @pytest.mark.parametrize("news", NEWS, ids=lambda news: type(news).__name__)
-def test_a_promise_outlives_the_news_of_a_later_term(news: AnyMessage, term: int, pre: bool) -> None:
+def test_a_promise_survives_a_term_change(news: AnyMessage, term: int, pre: bool) -> None:
     raft = follower()
     for tick in range(TICKS):
         if tick == 3:
@@ -161,7 +161,7 @@ def test_a_transfer_may_have_been_aborted_before_a_restart() -> None:
         assert raft.term == LATER
 
 
-def test_the_promise_holds_however_long_the_leader_has_been_answered() -> None:
+def test_the_promise_holds_after_any_number_of_responses() -> None:
     raft = follower()
     for _ in range(3 * TICKS):
         raft.tick(0)
@@ -170,7 +170,7 @@ def test_the_promise_holds_however_long_the_leader_has_been_answered() -> None:
 
 
 def heard(raft: RaftNode, *, round_: int = 1) -> HardState | None:
-    """It hears its leader; what must be durable before it answers."""
+    """Deliver a leader message and return the state to persist before responding."""
     raft.step(Heartbeat(LEADER, FOLLOWER, raft.term, Index(0), round_))
     ready = raft.ready()
     assert len(ready.messages) == 1
@@ -179,7 +179,7 @@ def heard(raft: RaftNode, *, round_: int = 1) -> HardState | None:
 
 
 def ticks_until_it_votes(raft: RaftNode) -> int:
-    """Asked after each tick, by a candidate with a log as good."""
+    """Count the ticks until the member grants a pre-vote to an up-to-date candidate."""
     ticks = 0
     while not votes(raft, vote(raft.term + 1, pre=True)):
         raft.tick(0)
@@ -217,7 +217,7 @@ def test_a_promise_outlives_a_restart_with_a_shorter_election_timeout() -> None:
 
 
 @pytest.mark.parametrize("again", [True, False])
-def test_a_promise_outlives_an_election_timeout_that_is_lowered(again: bool) -> None:
+def test_a_promise_survives_lowering_the_election_timeout(again: bool) -> None:
     raft = started(structs.replace(CONFIG, election_ticks=30))
     heard(raft)
     for _ in range(5):
@@ -240,14 +240,14 @@ def test_a_member_does_not_campaign_until_its_promise_expires() -> None:
     assert raft.role is Role.PRE_CANDIDATE
 
 
-def test_a_promise_is_as_long_in_ticks_of_another_length() -> None:
+def test_a_promise_keeps_its_duration_when_the_tick_length_changes() -> None:
     raft = started()
     heard(raft)
     raft.reconfigure(structs.replace(CONFIG, election_ticks=20, tick_ms=10))
     assert ticks_until_it_votes(raft) * 10 >= TICKS * TICK_MS
 
 
-def test_a_promise_that_has_run_out_is_not_kept_on() -> None:
+def test_an_expired_promise_is_not_retained() -> None:
     raft = started(structs.replace(CONFIG, election_ticks=30))
     heard(raft)
     raft.reconfigure(structs.replace(CONFIG, election_ticks=3))
@@ -258,9 +258,9 @@ def test_a_promise_that_has_run_out_is_not_kept_on() -> None:
     assert ticks_until_it_votes(raft) == 3
 
 
-def test_a_leader_that_asks_for_votes_is_followed_no_more() -> None:
-    """It was started anew. What it was promised holds, since nobody can tell whether it was lost by then; but nothing
-    that is heard from it prolongs that (`liveness` asks whom a member follows)."""
+def test_a_leader_that_requests_votes_is_no_longer_followed() -> None:
+    """The leader has restarted. The promise still holds because its lease may still be in use, but its messages no
+    longer extend it (`liveness` checks whom a member follows)."""
     raft = follower()
     raft.step(Vote(LEADER, FOLLOWER, LATER, Index(0), Term(0), pre=True))
     assert said(raft) == []

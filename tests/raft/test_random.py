@@ -1,8 +1,8 @@
-"""After any proposals, writes, crashes and restarts, what was committed is there, and is applied once and in order.
+"""Committed entries survive any sequence of proposals, writes, crashes and restarts, and are applied once and in order.
 
-The driver is as bad as Ready's contract allows: it has several Readies under way, writes them late, forgets all that
-needed no fsync, and dies at any moment, with or without having advanced what it wrote. Hypothesis prints the steps of
-a failing run, and a blob that repeats it.
+The driver is as adversarial as the Ready contract allows. It keeps several Readies in flight, writes them late, drops
+whatever needs no fsync, and crashes at any point, before or after advancing. Hypothesis prints a failing run's steps
+and a blob to reproduce it.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ class Driver(RuleBasedStateMachine):
         self.written: deque[Ready] = deque()
         self.applied: list[Entry] = []
         self.committed: list[Entry] = []
-        """Every entry that was ever committed, by index from 1; nothing in it may change."""
+        """All entries ever committed, starting at index 1. They must never change."""
         self.handed_out = 0
-        """The last entry that the present member has or has handed out to be written."""
+        """The last entry that the current member has stored or returned for writing."""
         self.proposals = 0
         self.highest_term = 0
 
@@ -176,7 +176,7 @@ class Driver(RuleBasedStateMachine):
             assert (state.term, state.vote) == (self.node.term, self.config.id)
 
     def teardown(self) -> None:
-        """In the end a member that starts once more applies all that was ever committed."""
+        """Check that a final restart applies every committed entry."""
         if not hasattr(self, "node"):
             return
         self.crash()

@@ -1,4 +1,5 @@
-"""Rounds (thesis sections 6.4, 6.4.1): reads wait for a later round, leases last from where an answered one began."""
+"""Heartbeat rounds (thesis 6.4 and 6.4.1). Reads wait for a later round, and leases run from the start of an
+acknowledged one."""
 
 from __future__ import annotations
 
@@ -19,7 +20,7 @@ def test_a_read_waits_for_a_round_that_began_after_it() -> None:
     assert rounds.on_answered(2) == [ReadState(7, Index(3))]
 
 
-def test_a_lease_counts_from_the_beginning_of_the_round_not_from_its_answer() -> None:
+def test_a_lease_runs_from_the_start_of_its_round() -> None:
     rounds = Rounds()
     rounds.begin(1000)
     rounds.begin(1050)
@@ -30,14 +31,14 @@ def test_a_lease_counts_from_the_beginning_of_the_round_not_from_its_answer() ->
     assert rounds.began_ms(1) == 1000, "another member may still answer it"
 
 
-def test_a_lease_is_not_taken_back_by_a_shorter_one() -> None:
+def test_a_shorter_lease_does_not_replace_a_longer_one() -> None:
     rounds = Rounds()
     rounds.extend_lease(1100)
     rounds.extend_lease(1050)
     assert rounds.lease_until_ms == 1100
 
 
-def test_a_round_of_unknown_beginning_answers_reads_and_gives_no_lease() -> None:
+def test_a_round_with_unknown_start_confirms_reads_but_grants_no_lease() -> None:
     rounds = Rounds()
     rounds.wait_for_next([1, 2], Index(5))
     rounds.begin(-1)
@@ -45,7 +46,7 @@ def test_a_round_of_unknown_beginning_answers_reads_and_gives_no_lease() -> None
     assert rounds.began_ms(1) == -1
 
 
-def test_rounds_that_nobody_has_heard_of_or_that_are_long_ago_give_no_lease() -> None:
+def test_unknown_or_old_rounds_grant_no_lease() -> None:
     rounds = Rounds()
     for now_ms in range(MAX_ROUNDS + 1):
         rounds.begin(now_ms)
@@ -53,7 +54,7 @@ def test_rounds_that_nobody_has_heard_of_or_that_are_long_ago_give_no_lease() ->
     assert [rounds.began_ms(number) for number in (MAX_ROUNDS + 1, MAX_ROUNDS + 2)] == [MAX_ROUNDS, -1]
 
 
-def test_revoked_leases_come_back_with_a_round_that_begins_later() -> None:
+def test_a_later_round_restores_a_revoked_lease() -> None:
     rounds = Rounds()
     rounds.begin(1000)
     rounds.extend_lease(1100)
@@ -67,8 +68,7 @@ def test_revoked_leases_come_back_with_a_round_that_begins_later() -> None:
 
 @given(st.lists(st.sampled_from(["begin", "read", "answer", "older answer", "revoke"]), max_size=60))
 def test_random_sequences_match_the_specification(steps: list[str]) -> None:
-    """Against the definitions: every read once, with a round that began after it; each round's beginning, as long as it
-    gives a lease."""
+    """Each read is confirmed once, by a later round. A round's start time is kept while it can grant a lease."""
     rounds = Rounds()
     began: dict[int, int] = {}
     asked: dict[int, int] = {}

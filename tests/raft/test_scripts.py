@@ -1,22 +1,21 @@
-"""Golden scripts (`raft.golden`) of what one member of a group does, in scripts/.
+"""Golden scripts (`raft.golden`) for a single Raft member, in scripts/.
 
-An error, even a broken invariant (`panic`), is output like any other. After each command the member's own `check` is
-called.
+Errors, including invariant failures (`panic`), are ordinary output. The member's `check` runs after each command.
 
-    new-node [OPTION=N ...]   an empty disk and a new member; options are those of RaftConfig, and voters=N
-    campaign                  stand for election
+    new-node [OPTION=N ...]   create a member on an empty disk, with RaftConfig options and voters=N
+    campaign                  start an election
     propose WORD ...          propose each word; `400b` is 400 bytes
-    tick N                    let N ticks pass
-    ready                     take a Ready, print it, apply what is committed
-    persist                   write the oldest Ready that is not written yet to the disk
-    advance                   the oldest Ready is done (and written, if it was not)
-    settle                    ready and advance until there is nothing to do
-    crash [applied=N]         the member is gone, with all that was not written; a new one starts from the disk
-    restart [applied=N]       the same, but all that was taken is written first
-    compact N                 let go of the log up to and including N
-    status, disk              print the member's status; print what is on disk
+    tick N                    run N ticks
+    ready                     take a Ready, print it and apply its committed entries
+    persist                   write the oldest unwritten Ready to disk
+    advance                   complete the oldest Ready, writing it if necessary
+    settle                    repeat ready and advance until idle
+    crash [applied=N]         restart from disk, losing unwritten state
+    restart [applied=N]       write all taken Readies, then restart from disk
+    compact N                 compact the log through index N
+    status, disk              print the member's status or the disk contents
 
-What needs no fsync, a commit index alone, is not written at all: a driver may do that, so the disk here does.
+A change to the commit index alone needs no fsync. Drivers may skip writing it, and this one does.
 """
 
 from __future__ import annotations
@@ -165,7 +164,7 @@ class Interpreter:
 
 
 def numbers(words: tuple[str, ...]) -> dict[str, int]:
-    """`name=N` words as keyword arguments."""
+    """Parse `name=N` words into keyword arguments."""
     pairs = (word.split("=") for word in words)
     return {name.replace("-", "_"): int(value) for name, value in pairs}
 

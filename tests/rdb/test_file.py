@@ -52,13 +52,13 @@ def file_of(keys: list[tuple[bytes, int | None, bytes]]) -> bytes:
 
 
 def slowly(data: bytes, step: int) -> FileReader:
-    """A reader that is given no more than `step` bytes at a time."""
+    """Return a reader that receives at most `step` bytes at a time."""
     source = io.BytesIO(data)
     return FileReader(lambda count: source.read(min(count, step)), NOW_MS)
 
 
 def joined(parts: Iterator[Content]) -> Content:
-    """A value of its parts."""
+    """Reassemble a value from its chunks."""
     first, *rest = parts
     for part in rest:
         match first, part:
@@ -80,7 +80,7 @@ def joined(parts: Iterator[Content]) -> Content:
 
 
 def content_of(key: Key | LargeKey) -> Content:
-    """What a key holds."""
+    """Return a key's contents."""
     return joined(key.parts) if isinstance(key, LargeKey) else decode_any(key.body, NOW_MS)
 
 
@@ -115,7 +115,7 @@ def test_a_file_round_trips(
 
 
 def read_all(data: bytes, step: int = 1 << 20) -> int:
-    """Read a file to its end; how many keys it has."""
+    """Read a whole file and return its key count."""
     keys = 0
     for record in slowly(data, step).records():
         if isinstance(record, Key | LargeKey):
@@ -137,7 +137,7 @@ def test_corrupt_data_is_parsed_or_cleanly_rejected(
         read_all(data)
 
 
-def test_a_file_that_ends_early_is_refused_wherever_it_ends() -> None:
+def test_a_file_truncated_at_any_offset_is_rejected() -> None:
     stream = StreamContent([], 5, 0, 0, [StreamGroup(b"g", 5, None, {b"c": 1}, [])])
     values: list[Content] = [StringContent(b"v" * 40), HashContent([b"f"], [b"v"], True), SetContent([b"a"]), stream]
     data = file_of([(b"k%d" % number, 5, encode(value)) for number, value in enumerate(values)])
@@ -149,7 +149,7 @@ def test_a_file_that_ends_early_is_refused_wherever_it_ends() -> None:
         assert refusal.value.offset <= end
 
 
-def test_every_bit_is_under_the_checksum() -> None:
+def test_the_checksum_covers_every_bit() -> None:
     data = file_of([(b"key", None, encode(StringContent(b"value")))])
     for position in range(8 * len(b"REDIS0010"), 8 * len(data)):
         damaged = bytearray(data)
@@ -192,7 +192,7 @@ TIMED = NOW_MS.to_bytes(8, "little")
 
 
 def timed_hash(*fields: tuple[int, bytes, bytes]) -> bytes:
-    """A hash of which some fields have a time to live."""
+    """A hash with TTLs on some fields."""
     rows = [
         writer.length(later and later + 1) + writer.string(name) + writer.string(value) for later, name, value in fields
     ]
@@ -232,7 +232,7 @@ def test_newer_encodings_are_read(monkeypatch: pytest.MonkeyPatch, body: bytes, 
 
 
 def count(key: LargeKey) -> int:
-    """How many fields a large hash has."""
+    """Number of fields in a large hash."""
     return sum(len(part.fields) for part in key.parts if isinstance(part, HashContent))
 
 
@@ -254,7 +254,7 @@ def test_a_large_value_takes_little_memory(is_taken: bool) -> None:
 
 
 @pytest.mark.parametrize("large", [0, 1000])
-def test_a_file_of_valkey_has_hashes_of_its_own(monkeypatch: pytest.MonkeyPatch, large: int) -> None:
+def test_valkey_hash_encodings_are_recognized(monkeypatch: pytest.MonkeyPatch, large: int) -> None:
     monkeypatch.setattr("redraft.rdb.file.LARGE_BYTES", large)
     times = [NOW_MS, NOW_MS + 1, -1]
     fields = [

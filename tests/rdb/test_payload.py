@@ -66,13 +66,13 @@ FROM_REDIS: list[tuple[str, Content]] = [
          ],
      )),
 ]  # fmt: skip
-"""What DUMP of a redis-server 7.0 answered, and what the key was."""
+"""DUMP payloads from redis-server 7.0 with their contents."""
 
 LONG_COUNT = writer.length((1 << 64) - 2)
 
 
 def signature(content: Content) -> Content:
-    """Contents as they read back: without the wish for an encoding, an intset's members in order."""
+    """Normalize contents as decoding does: drop the encoding hint and sort intsets."""
     match content:
         case SetContent(members, compact):
             return SetContent(sorted(members, key=int) if compact else members)
@@ -119,7 +119,7 @@ def test_missing_fields_of_a_redis_6_stream_are_derived() -> None:
     assert [group.entries_read for group in read.groups] == [0, 1, None, 3, None]
 
 
-def test_a_stream_of_redis_6_that_is_empty_was_read_by_nobody() -> None:
+def test_an_empty_redis_6_stream_has_no_entries_read() -> None:
     read = decode(bytes((types.STREAM_LISTPACKS, 0, 0, 0, 9, 1, 1)) + b"g" + bytes((0, 9, 0, 0)))
     assert read == StreamContent([], 9, 0, 0, [StreamGroup(b"g", 9, 0, {}, [])])
 
@@ -141,11 +141,11 @@ def test_a_stream_of_redis_6_that_is_empty_was_read_by_nobody() -> None:
         (StreamContent([], 0, 0, 0, []), types.STREAM_LISTPACKS_2),
     ],
 )
-def test_contents_are_written_in_the_encoding_that_they_have(content: Content, kind: int) -> None:
+def test_contents_are_written_in_their_current_encoding(content: Content, kind: int) -> None:
     assert encode(content)[0] == kind
 
 
-def test_a_list_is_cut_into_listpacks_of_some_kilobytes() -> None:
+def test_a_list_is_split_into_listpacks_of_a_few_kilobytes() -> None:
     elements = [b"e%d" % number for number in range(5000)] + [b"x" * NODE_BYTES, b"y"]
     body = encode(ListContent(elements))
     count = body[1]
@@ -211,7 +211,7 @@ def test_trailing_bytes_after_a_value_are_ignored() -> None:
 
 
 def read_or_refuse(body: bytes) -> None:
-    """Assert that a body is refused, or read as something that can be written and read again."""
+    """Assert that a body is rejected or decodes to a value that round-trips."""
     try:
         content = decode(body)
     except PayloadError:
@@ -221,13 +221,13 @@ def read_or_refuse(body: bytes) -> None:
 
 @given(damaged_bodies())
 @settings(examples, max_examples=tries(300))
-def test_damage_is_refused_or_reads_as_a_value(body: bytes) -> None:
+def test_corrupt_payloads_decode_or_are_rejected(body: bytes) -> None:
     read_or_refuse(body)
 
 
 @given(st.binary(max_size=60), st.sampled_from([0, 1, 2, 3, 4, 5, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19]))
 @settings(examples, max_examples=tries(300))
-def test_noise_is_refused_or_reads_as_a_value(noise: bytes, kind: int) -> None:
+def test_random_bytes_decode_or_are_rejected(noise: bytes, kind: int) -> None:
     read_or_refuse(bytes((kind,)) + noise)
 
 

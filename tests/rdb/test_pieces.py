@@ -24,7 +24,7 @@ JONES = 0x95AC9329AC4BC9B5
 
 
 def bitwise_crc64(data: bytes) -> int:
-    """The checksum by its definition."""
+    """Reference implementation of the checksum."""
     crc = 0
     for byte in data:
         crc ^= byte
@@ -36,7 +36,7 @@ def bitwise_crc64(data: bytes) -> int:
 # Checksums.
 
 
-def test_the_checksum_is_that_of_redis() -> None:
+def test_the_checksum_matches_redis() -> None:
     assert crc64(b"123456789") == 0xE9C6D914C4B8D9CA
     assert crc64(b"") == 0
 
@@ -56,13 +56,13 @@ def test_the_checksum_of_megabytes_takes_milliseconds() -> None:
 
 
 @pytest.mark.parametrize("edge", [0, 1 << 6, 1 << 14, 1 << 32, (1 << 64) - 2])
-def test_a_length_reads_back(edge: int) -> None:
+def test_a_length_round_trips(edge: int) -> None:
     for number in (edge, edge + 1, max(0, edge - 1)):
         assert Reader(length(number)).length() == number
 
 
 @given(strings)
-def test_a_string_reads_back(data: bytes) -> None:
+def test_a_string_round_trips(data: bytes) -> None:
     reader = Reader(string(data) + b"\x01a")
     assert reader.string() == data
     assert reader.string() == b"a"
@@ -113,7 +113,7 @@ def test_repetitive_data_decompresses() -> None:
         (b"\x05ab", 2),
         (b"\x00a\x20", 4),
         (b"\x00a\xe0\xff", 265),
-        (b"\x00a\x20\x01", 4),  # repeats what is before the beginning
+        (b"\x00a\x20\x01", 4),  # back-reference before the start
         (b"\x20\x00", 3),
         (b"\x00a\xe0\xff\x00", 10),
         (b"\x00a", 1 << 60),
@@ -130,24 +130,24 @@ def test_random_bytes_decompress_to_the_declared_size_or_fail(packed: bytes, siz
         assert len(lzf.decompress(packed, size)) == size
 
 
-# Rows of strings.
+# Packed collections.
 
 
 @given(st.lists(strings, max_size=30))
-def test_a_listpack_reads_back(elements: list[bytes]) -> None:
+def test_a_listpack_round_trips(elements: list[bytes]) -> None:
     assert listpack.read(listpack.write(elements)) == elements
 
 
 @pytest.mark.parametrize(
     "size", [0, 1, 63, 64, 124, 125, 126, 4095, 4096, 16_375, 16_383, 16_390, 2_097_140, 2_097_160]
 )
-def test_a_listpack_of_two_strings_of_any_size_reads_back(size: int) -> None:
+def test_a_listpack_of_two_strings_of_any_size_round_trips(size: int) -> None:
     for around in range(max(0, size - 3), size + 4):
         elements = [b"x" * around, b"y"]
         assert listpack.read(listpack.write(elements)) == elements
 
 
-def test_a_listpack_of_more_elements_than_it_can_count_reads_back() -> None:
+def test_a_listpack_with_an_overflowing_count_round_trips() -> None:
     for count in (65534, 65535, 65536, 70000):
         packed = listpack.write([b"a"] * count)
         assert packed[4:6] == min(count, 65535).to_bytes(2, "little")
@@ -155,20 +155,20 @@ def test_a_listpack_of_more_elements_than_it_can_count_reads_back() -> None:
 
 
 @given(integers)
-def test_an_integer_of_a_listpack_is_as_narrow_as_can_be_and_reads_back(number: int) -> None:
+def test_listpack_integers_use_the_smallest_width_and_round_trip(number: int) -> None:
     packed = listpack.integer(number)
     assert listpack.read(listpack.join([packed])) == [b"%d" % number]
     assert listpack.element(b"%d" % number) == packed
 
 
-def test_a_listpack_is_what_redis_makes() -> None:
+def test_listpack_encoding_matches_redis() -> None:
     elements = [b"", b"a", b"12", b"-1", b"4095", b"70000", b"x" * 64]
     packed = "80018161020c01dfff02cfff02f270110104e040" + "78" * 64 + "42ff"
     assert listpack.write(elements).hex() == (6 + len(packed) // 2).to_bytes(4, "little").hex() + "0700" + packed
 
 
 @given(strings)
-def test_a_stream_counts_the_bytes_that_a_listpack_takes(data: bytes) -> None:
+def test_stream_size_accounting_matches_the_listpack_size(data: bytes) -> None:
     assert _string_bytes(data) == len(listpack.element(data))
 
 
@@ -184,14 +184,14 @@ def test_a_zipmap_is_read(pairs: list[tuple[bytes, bytes]], free: int) -> None:
 
 
 @given(st.lists(integers, min_size=1, unique=True))
-def test_an_intset_reads_back_in_order(numbers: list[int]) -> None:
+def test_an_intset_round_trips_in_order(numbers: list[int]) -> None:
     assert intset.read(intset.write(numbers)) == sorted(numbers)
 
 
 @pytest.mark.parametrize(
     ("numbers", "width"), [([0], 2), ([-32768, 32767], 2), ([32768], 4), ([-32769], 4), ([1 << 31], 8), ([-1 << 63], 8)]
 )
-def test_an_intset_is_as_narrow_as_can_be(numbers: list[int], width: int) -> None:
+def test_an_intset_uses_the_smallest_width(numbers: list[int], width: int) -> None:
     assert intset.write(numbers)[0] == width
 
 
@@ -211,28 +211,28 @@ def test_an_intset_is_as_narrow_as_can_be(numbers: list[int], width: int) -> Non
         b"\x0a\x00\x00\x00\x01\x00\xff\x01\x01\xff",
     ],
 )
-def test_a_damaged_listpack_is_refused(packed: bytes) -> None:
+def test_a_corrupt_listpack_is_rejected(packed: bytes) -> None:
     with pytest.raises(PayloadError):
         listpack.read(packed)
 
 
-# Nodes of streams.
+# Stream nodes.
 
 
-def test_a_node_with_ids_that_wrap_round_reads_back() -> None:
+def test_a_node_with_wrapping_ids_round_trips() -> None:
     top = (1 << 128) - 1
     node = StreamNode(0, top, 0, (b"f",), [(0, (b"f", b"v")), (1 << 127, (b"g", b"v")), (top, (b"f", b"v"))])
     assert stream_node.read(0, stream_node.write(node)) == node
 
 
 @pytest.mark.parametrize("deleted", [1, 2, 5])
-def test_places_of_deleted_entries_are_kept(deleted: int) -> None:
+def test_positions_of_deleted_entries_are_kept(deleted: int) -> None:
     node = StreamNode(5, 9, deleted, (b"f",), [(5, (b"f", b"v")), (7, (b"f", b"w"))])
     assert stream_node.read(5, stream_node.write(node)) == node
 
 
 @given(st.lists(st.lists(strings, min_size=2, max_size=2).map(tuple), min_size=1, max_size=20))
-def test_a_node_takes_the_bytes_that_a_stream_counts(rows: list[tuple[bytes, ...]]) -> None:
+def test_node_size_matches_stream_accounting(rows: list[tuple[bytes, ...]]) -> None:
     node = Node(object(), 1, rows[0])
     for number, fields in enumerate(rows[1:], 2):
         node.add(number, fields)

@@ -1,4 +1,4 @@
-"""An encoded array is taken apart into what its elements were encoded to, and put together again."""
+"""Splitting an encoded array into its encoded elements, and joining them again."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ reply = st.recursive(
 
 
 @given(replies=st.lists(reply, max_size=5), protocol=st.sampled_from([2, 3]))
-def test_an_array_has_the_elements_that_it_was_made_of(replies: list[object], protocol: int) -> None:
+def test_an_array_splits_into_its_original_elements(replies: list[object], protocol: int) -> None:
     parts = [encode(each, protocol) for each in replies]
     data = encode(replies, protocol)
     assert is_array(data)

@@ -1,4 +1,4 @@
-"""Each reply value, as RESP2 and RESP3 have it. The bytes are those of Redis 7.0 (networking.c, addReply*)."""
+"""RESP2 and RESP3 encoding of each reply type. The bytes match Redis 7.0 (networking.c, addReply*)."""
 
 from __future__ import annotations
 
@@ -82,13 +82,13 @@ CASES = [pytest.param(case.values[0], case.values[1], case.values[1], id=case.id
 
 
 @pytest.mark.parametrize(("value", "resp2", "resp3"), CASES)
-def test_a_reply_is_encoded_as_the_protocol_has_it(value: Any, resp2: bytes, resp3: bytes) -> None:
+def test_a_reply_is_encoded_according_to_the_protocol(value: Any, resp2: bytes, resp3: bytes) -> None:
     assert encode(value, 2) == resp2
     assert encode(value, 3) == resp3
 
 
 @pytest.mark.parametrize(("value", "resp2", "resp3"), CASES)
-def test_a_reply_reads_the_same_alone_and_inside_an_array(value: Any, resp2: bytes, resp3: bytes) -> None:
+def test_a_reply_encodes_the_same_alone_and_inside_an_array(value: Any, resp2: bytes, resp3: bytes) -> None:
     assert encode([b"k", value], 2) == b"*2\r\n$1\r\nk\r\n" + resp2
     assert encode([b"k", value], 3) == b"*2\r\n$1\r\nk\r\n" + resp3
 
@@ -98,14 +98,14 @@ def test_a_reply_reads_the_same_alone_and_inside_an_array(value: Any, resp2: byt
     "pattern",
     [[b"abc"], [b""], [b"x" * 1023], [b"x" * 1024], [b"a", b"ab"], [b"\r\n$", b"\r\n*"], [b"abc", 5], [b"abc", None]],
 )
-def test_many_elements_read_as_few_do(pattern: list[Any], count: int) -> None:
+def test_large_arrays_encode_like_small_ones(pattern: list[Any], count: int) -> None:
     elements = (pattern * count)[:count]
     for reply, sign in ((elements, b"*"), (SetReply(elements), b"~")):
         expected = sign + b"%d\r\n" % count + b"".join(encode(element, 3) for element in elements)
         assert encode(reply, 3) == expected
 
 
-def test_replies_appended_to_one_list_follow_each_other() -> None:
+def test_appended_replies_keep_their_order() -> None:
     out: list[bytes] = []
     for value in (OK, b"v", None):
         encode_into(out, value, 3)
@@ -132,7 +132,7 @@ def test_replies_appended_to_one_list_follow_each_other() -> None:
         (float("nan"), b"nan"),
     ],
 )
-def test_a_double_is_shown_as_printf_does_with_17_digits(number: float, text: bytes) -> None:
+def test_a_double_is_formatted_like_printf_with_17_digits(number: float, text: bytes) -> None:
     assert format_double(number) == text
     assert encode(number, 3) == b"," + text + b"\r\n"
 

@@ -1,6 +1,6 @@
-"""Any bytes in any chunks: the request parser gives what the strict one gives for all at once, and never raises.
+"""For any input and chunking, the request parser agrees with the strict parser and never raises.
 
-Hypothesis prints the blob of a failing example; `@reproduce_failure` with it runs that example again.
+Hypothesis prints a blob for a failing example; pass it to `@reproduce_failure` to rerun it.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ PIECES = [
     *(b"+OK\r\n", b"+\r\n", b"-ERR x\r\n", b":5\r\n", b"_\r\n", b"#t\r\n", b",1.5\r\n", b"(123\r\n"),
     *(b"%0\r\n", b"%1\r\n", b"~0\r\n", b"~1\r\n", b">1\r\n", b"|1\r\n", b"=5\r\ntxt:a\r\n", b"=5\r\ntxt:\xff\r\n"),
 ]
-"""What means something to one of the two parsers, whole or in part."""
+"""Whole and partial tokens that are significant to either parser."""
 
 words = st.one_of(st.binary(max_size=12), st.sampled_from(PIECES), st.binary(min_size=50, max_size=70))
 commands = st.lists(words, min_size=1, max_size=12).map(packed)
@@ -65,7 +65,7 @@ cuts = st.lists(st.integers(0, 400), max_size=8)
 
 
 def strictly(data: bytes, authenticated: bool) -> tuple[list[list[bytes]], str | None]:
-    """The commands and the error in `data`, by the strict parser, at once."""
+    """Parse all of `data` with the strict parser and return its commands and error."""
     parser = StrictParser(MAX_BULK_BYTES)
     parser.feed(data)
     found: list[list[bytes]] = []
@@ -89,7 +89,7 @@ def assert_agreement(data: bytes, cuts: list[int], authenticated: bool) -> None:
         if parser.packed is not None:
             assert b"".join(map(packed, completed)) == parser.packed
         found += completed
-        while parser.waiting:  # who is not let in by that goes on under the same limits
+        while parser.waiting:  # the limits still apply if authentication fails
             found += parser.feed(b"")
     assert (found, None if parser.error is None else str(parser.error)) == expected
     for command in found:
@@ -111,7 +111,7 @@ def test_random_bytes(data: bytes, cuts: list[int], authenticated: bool) -> None
 @example(b"*1\r\n%1\r\n*1\r\n", [], True)
 @example(b"*2\r\n+AB\r\n$2\r\n$x\r\n", [], True)
 @example(b"*2\r\n$2\r\n$x\r\n+AB\r\n", [], True)
-def test_pieces_of_the_protocol_in_any_order(data: bytes, cuts: list[int], authenticated: bool) -> None:
+def test_protocol_fragments_in_any_order(data: bytes, cuts: list[int], authenticated: bool) -> None:
     assert_agreement(data, cuts, authenticated)
 
 
@@ -149,7 +149,7 @@ def test_unauthenticated_limits_apply_until_the_auth_command(sent: list[list[byt
     assert found == sent[: next((place for place, each in enumerate(before_auth) if len(each) > 10), len(sent))]
 
 
-def test_a_harmless_pipeline_before_auth_is_taken_as_a_whole() -> None:
+def test_a_harmless_pipeline_before_auth_is_parsed_whole() -> None:
     parser = RequestParser(Limits(authenticated=False))
     data = packed([b"GET", b"a"]) * 3
     assert parser.feed(data) == [[b"GET", b"a"]] * 3

@@ -1,7 +1,7 @@
-"""The request protocol as one table: bytes, the commands in them, and the error that ends them.
+"""Table-driven request parsing tests: input bytes, expected commands and final error.
 
-Each case is fed whole, byte by byte, and with a complete command behind it, to the strict parser, which is Redis's
-rules (networking.c of Redis 7.0), and to the request parser, which must agree with it and is what clients meet.
+Each case is fed whole, byte by byte, and followed by a complete command. The strict parser implements Redis's rules
+(networking.c of Redis 7.0), and the production request parser must agree with it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ TRAILING = b"*2\r\n$4\r\nECHO\r\n$8\r\ntrailing\r\n"
 
 
 class Outcome(NamedTuple):
-    """What a parser made of its bytes."""
+    """A parser's result."""
 
     commands: Commands
     error: str | None
@@ -106,7 +106,7 @@ WHOLE = {
     "a line ends at a zero byte": (b"PING\0 garbage\"\r\n", [PING]),
     "inline, then multibulk": (b"PING\r\n" + packed(b"GET", b"k"), [PING, [b"GET", b"k"]]),
     "multibulk, then inline": (packed(b"GET", b"k") + b"PING\r\n", [[b"GET", b"k"], PING]),
-    # what a reply may be and a request may not
+    # valid in replies but not in requests
     "a simple string is an inline request": (b"+OK\r\n", [[b"+OK"]]),
     "an empty simple string behind a command": (packed(b"PING") + b"+\r\n", [PING, [b"+"]]),
     "an integer behind a command": (packed(b"PING") + b":1\r\n", [PING, [b":1"]]),
@@ -206,7 +206,7 @@ def table(cases: dict[str, tuple[object, ...]]) -> list[object]:
 
 @READERS
 @pytest.mark.parametrize(("data", "commands"), table(WHOLE))
-def test_whole_requests_give_their_commands(read: Callable[..., Outcome], data: bytes, commands: Commands) -> None:
+def test_complete_requests_yield_their_commands(read: Callable[..., Outcome], data: bytes, commands: Commands) -> None:
     assert read([data]) == (commands, None)
     assert read(each_byte(data)) == (commands, None)
     assert read([data + TRAILING]) == ([*commands, [b"ECHO", b"trailing"]], None)
@@ -215,7 +215,7 @@ def test_whole_requests_give_their_commands(read: Callable[..., Outcome], data: 
 
 @READERS
 @pytest.mark.parametrize(("data", "commands"), table(UNFINISHED))
-def test_a_part_of_a_request_gives_nothing_yet(read: Callable[..., Outcome], data: bytes, commands: Commands) -> None:
+def test_a_partial_request_yields_nothing(read: Callable[..., Outcome], data: bytes, commands: Commands) -> None:
     assert read([data]) == (commands, None)
     assert read(each_byte(data)) == (commands, None)
     assert read([TRAILING + data]) == ([[b"ECHO", b"trailing"], *commands], None)
@@ -223,7 +223,7 @@ def test_a_part_of_a_request_gives_nothing_yet(read: Callable[..., Outcome], dat
 
 @READERS
 @pytest.mark.parametrize(("data", "commands", "error"), table(BROKEN))
-def test_a_broken_request_gives_the_commands_before_it_and_the_error(
+def test_a_malformed_request_yields_earlier_commands_and_the_error(
     read: Callable[..., Outcome], data: bytes, commands: Commands, error: str
 ) -> None:
     expected = (commands, f"Protocol error: {error}")
@@ -236,7 +236,7 @@ def test_a_broken_request_gives_the_commands_before_it_and_the_error(
 
 @READERS
 @pytest.mark.parametrize(("data", "commands", "error"), table(UNAUTHENTICATED))
-def test_a_client_without_the_password_may_send_only_little(
+def test_an_unauthenticated_client_has_small_request_limits(
     read: Callable[..., Outcome], data: bytes, commands: Commands, error: str | None
 ) -> None:
     expected = (commands, error and f"Protocol error: {error}")
@@ -246,7 +246,7 @@ def test_a_client_without_the_password_may_send_only_little(
 
 @READERS
 @pytest.mark.parametrize("chunk_bytes", [1000, 65536, 10_000_000])
-def test_a_big_value_comes_through_in_chunks_of_any_size(read: Callable[..., Outcome], chunk_bytes: int) -> None:
+def test_a_large_value_parses_in_chunks_of_any_size(read: Callable[..., Outcome], chunk_bytes: int) -> None:
     value = (EVERY_BYTE * 8000)[:MAX_BULK_BYTES]
     data = packed(b"SET", b"k", value) + packed(b"PING")
     chunks = [data[i : i + chunk_bytes] for i in range(0, len(data), chunk_bytes)]
@@ -254,7 +254,7 @@ def test_a_big_value_comes_through_in_chunks_of_any_size(read: Callable[..., Out
 
 
 @READERS
-def test_an_argument_over_the_limit_is_refused_although_it_is_all_there(read: Callable[..., Outcome]) -> None:
+def test_an_oversized_argument_is_rejected_even_if_complete(read: Callable[..., Outcome]) -> None:
     data = packed(b"PING") + packed(b"SET", b"k", b"x" * (MAX_BULK_BYTES + 1))
     assert read([data]) == ([PING], "Protocol error: invalid bulk length")
 
@@ -283,7 +283,7 @@ def test_a_pipeline_cut_anywhere_gives_the_same_commands(read: Callable[..., Out
         b"*2\r\n$1\r\na\r\n$2000000\r\n",
     ],
 )
-def test_no_memory_is_reserved_for_what_a_header_only_announces(data: bytes) -> None:
+def test_a_length_header_reserves_no_memory(data: bytes) -> None:
     tracemalloc.start()
     try:
         read_requests([data])

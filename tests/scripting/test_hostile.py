@@ -19,7 +19,7 @@ from support.script_host import evaluate
 
 @pytest.fixture(scope="module")
 def answers() -> dict[str, str]:
-    """What each hostile script answered, before one of them ended the process, if one did."""
+    """Return the hostile scripts' replies, up to any that crashed the process."""
     path = os.pathsep.join([str(Path(__file__).parents[1]), str(Path(state.__file__).parents[2])])
     run = subprocess.run(
         [sys.executable, "-m", "support.hostile_scripts"],
@@ -33,7 +33,7 @@ def answers() -> dict[str, str]:
     return dict(line.split(" -> ", 1) for line in run.stdout.splitlines())
 
 
-def test_a_script_that_needs_too_much_memory_is_told_so(answers: dict[str, str]) -> None:
+def test_a_script_that_exceeds_the_memory_limit_gets_an_error(answers: dict[str, str]) -> None:
     assert {answers[name][:21] for name in hostile.GREEDY} == {"ERR not enough memory"}
 
 
@@ -41,7 +41,7 @@ def test_any_script_can_be_killed(answers: dict[str, str]) -> None:
     assert {name: answers[name] for name in hostile.ENDLESS if not answers[name].startswith("ERR ended")} == {}
 
 
-def test_no_call_ends_the_process_when_next_to_no_memory_is_left(answers: dict[str, str]) -> None:
+def test_no_call_crashes_the_process_near_the_memory_limit(answers: dict[str, str]) -> None:
     assert answers["the brink"] == "answered"
 
 
@@ -53,8 +53,8 @@ def test_known_exploits_are_harmless(answers: dict[str, str]) -> None:
     assert {answers[name] for name in hostile.HARMLESS} == {"answered"}
 
 
-def test_nothing_of_python_can_be_reached() -> None:
-    """All that tables and metatables lead to is Lua's; the one userdata is cjson.null."""
+def test_no_python_object_is_reachable() -> None:
+    """Everything reachable through tables and metatables is a Lua value. The only userdata is cjson.null."""
     script = """
         local seen, found = {}, {}
         local function walk(value, path)
@@ -77,7 +77,7 @@ def test_nothing_of_python_can_be_reached() -> None:
     assert evaluate(Interpreter(memory_limit=1 << 25), script) == [0, 1]
 
 
-def test_a_script_leaves_nothing_for_the_next() -> None:
+def test_a_script_leaks_no_state_to_the_next() -> None:
     lua = Interpreter(memory_limit=1 << 25)
     for attempt in [
         "x = 1", "rawset(_G, 'x', 1)", "table.insert(redis, 1)", "setmetatable(_G, {})", "string.x = 1", "KEYS = {}",
@@ -106,8 +106,8 @@ class _Globals(bytecode._Patcher):
         self.found += self.depth > 1 and not operations.isdisjoint({5, 7})
 
 
-def test_no_function_of_ours_uses_a_global_variable() -> None:
-    """They are gone by the time that scripts run."""
+def test_no_built_in_function_uses_a_global_variable() -> None:
+    """Globals are removed before scripts run."""
     dump = lupa.lua51.LuaRuntime(encoding=None).eval("function(text) return string.dump(loadstring(text)) end")
     for name in state.FILES:
         globals_ = _Globals(dump(Path(state.__file__).with_name(f"{name}.lua").read_bytes()), False)
@@ -115,6 +115,6 @@ def test_no_function_of_ours_uses_a_global_variable() -> None:
         assert globals_.found == 0, name
 
 
-def test_every_file_of_lua_says_what_it_is_for() -> None:
+def test_every_lua_file_documents_its_purpose() -> None:
     for name in state.FILES:
         assert re.match(r"-- [A-Z`m]", Path(state.__file__).with_name(f"{name}.lua").read_text()), name

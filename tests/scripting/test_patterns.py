@@ -1,4 +1,4 @@
-"""The matcher that can be interrupted finds what Lua's own does."""
+"""The interruptible pattern matcher agrees with Lua's own."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ texts = st.text("ab(). x1", max_size=12)
 
 @pytest.fixture(scope="module")
 def both() -> tuple[Interpreter, Interpreter]:
-    """One that leaves patterns to Lua, and one that never does when something in them is repeated."""
+    """Two interpreters: one uses Lua's matcher, the other the interruptible one for any pattern with repetition."""
     quick, slow = Interpreter(memory_limit=MEMORY), Interpreter(memory_limit=MEMORY)
     quick.compile(b"")
     with pytest.MonkeyPatch.context() as patch:
@@ -61,7 +61,7 @@ def both() -> tuple[Interpreter, Interpreter]:
     deadline=None,
     suppress_health_check=[HealthCheck.function_scoped_fixture],
 )
-def test_both_matchers_find_the_same(
+def test_both_matchers_agree(
     both: tuple[Interpreter, Interpreter], pattern: str, text: str, start: int, replacement: str
 ) -> None:
     quick, slow = both
@@ -80,7 +80,7 @@ def test_both_matchers_find_the_same(
 
 
 @pytest.mark.parametrize("pattern", [b"($%b{})", b"${(.-)}", b"$+{a}"])
-def test_a_dollar_sign_is_no_anchor_before_the_end_of_a_pattern(
+def test_a_dollar_sign_anchors_only_at_the_end_of_a_pattern(
     both: tuple[Interpreter, Interpreter], pattern: bytes
 ) -> None:
     for interpreter in both:

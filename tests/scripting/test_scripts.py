@@ -41,23 +41,23 @@ def lua() -> Interpreter:
         ("return redis.status_reply('words')", b"+words\r\n"),
     ],
 )
-def test_an_answer_is_converted_as_redis_does(lua: Interpreter, source: str, reply: bytes) -> None:
+def test_reply_conversion_matches_redis(lua: Interpreter, source: str, reply: bytes) -> None:
     assert encode(evaluate(lua, source), 2) == reply
 
 
-def test_a_long_answer_comes_whole(lua: Interpreter) -> None:
+def test_a_long_reply_is_complete(lua: Interpreter) -> None:
     source = "local t = {} for i = 1, 10007 do t[i] = i end return {t, 'end'}"
     assert evaluate(lua, source) == [list(range(1, 10008)), b"end"]
 
 
-def test_keys_and_arguments_arrive_in_order_however_many_they_are(lua: Interpreter) -> None:
+def test_any_number_of_keys_and_arguments_arrive_in_order(lua: Interpreter) -> None:
     for keys, argv in [(0, 0), (1, 0), (0, 1), (1, 1), (3, 2), (199, 1), (199, 2), (250, 1000), (0, 20_000), (9000, 0)]:
         names = [b"k%d" % n for n in range(keys)]
         words = [b"a%d" % n for n in range(argv)]
         assert evaluate(lua, "return {KEYS, ARGV}", *words, keys=names) == [names, words]
 
 
-def test_commands_reach_the_host_with_their_words_in_bytes(lua: Interpreter) -> None:
+def test_the_host_receives_command_arguments_as_bytes(lua: Interpreter) -> None:
     host = DictHost()
     reply = evaluate(lua, "return redis.call('SET', KEYS[1], ARGV[1])", b"\xff\0", keys=[b"k"], host=host)
     assert reply == Status(b"OK")
@@ -73,7 +73,7 @@ def test_numbers_have_seventeen_digits_in_commands(lua: Interpreter) -> None:
     ]  # fmt: skip
 
 
-def test_a_command_of_many_words_is_one_command(lua: Interpreter) -> None:
+def test_a_command_with_many_arguments_is_not_split(lua: Interpreter) -> None:
     host = DictHost()
     host.commands[b"COUNT"] = lambda *words: len(words)
     source = "local t = {} for i = 1, 7000 do t[i] = ('x'):rep(i % 7) end return redis.call('COUNT', unpack(t))"
@@ -106,7 +106,7 @@ def test_an_error_names_the_script_and_its_line(lua: Interpreter) -> None:
     assert error.text == f"ERR user_script:3: no script: {sha1(source.encode())}, on @user_script:3."
 
 
-def test_a_commands_error_ends_the_script_where_it_is_called(lua: Interpreter) -> None:
+def test_a_command_error_aborts_the_script_at_the_call(lua: Interpreter) -> None:
     source = "local x = 1\nreturn redis.call('NOSUCH')"
     error = evaluate(lua, source)
     words = "ERR Unknown Redis command called from script"
@@ -130,7 +130,7 @@ def test_a_host_exception_propagates_and_lua_cannot_catch_it(lua: Interpreter) -
     assert evaluate(lua, "return 1") == 1
 
 
-def test_a_script_is_ended_at_a_step_whatever_it_catches(lua: Interpreter) -> None:
+def test_a_script_cannot_catch_its_termination(lua: Interpreter) -> None:
     def kill() -> None:
         if host.steps > 3:
             raise CommandError("ERR Script killed by user with SCRIPT KILL...")
@@ -149,13 +149,13 @@ def test_a_script_is_ended_at_a_step_whatever_it_catches(lua: Interpreter) -> No
         assert error.text.startswith("ERR Script killed by user with SCRIPT KILL... script: "), source
 
 
-def test_what_a_script_logs_reaches_the_host(lua: Interpreter) -> None:
+def test_script_log_messages_reach_the_host(lua: Interpreter) -> None:
     host = DictHost()
     evaluate(lua, "redis.log(redis.LOG_WARNING, 'a', 1, 'b')", host=host)
     assert host.logged == [(3, b"a 1 b")]
 
 
-def test_flags_are_read_off_the_shebang(lua: Interpreter) -> None:
+def test_flags_are_parsed_from_the_shebang(lua: Interpreter) -> None:
     assert lua.compile(b"return 1").flags is None
     assert lua.compile(b"#!lua\nreturn 1").flags == frozenset()
     assert lua.compile(b"#!lua flags=no-writes,allow-stale\nreturn 1").flags == {"no-writes", "allow-stale"}
@@ -163,7 +163,7 @@ def test_flags_are_read_off_the_shebang(lua: Interpreter) -> None:
         lua.compile(b"#!lua flags=x\nreturn 1")
 
 
-def test_a_script_runs_in_an_interpreter_that_never_saw_it(lua: Interpreter) -> None:
+def test_a_script_runs_in_a_fresh_interpreter(lua: Interpreter) -> None:
     script = lua.compile(b"return ARGV[1]")
     assert Interpreter(memory_limit=1 << 24).run(script, [], [b"x"], DictHost()) == b"x"
 
@@ -186,7 +186,7 @@ def test_functions_of_a_library_share_its_variables(lua: Interpreter) -> None:
     assert lua.call(library, "read", [], [], DictHost()) == 5
 
 
-def test_a_library_is_loaded_where_it_never_was(lua: Interpreter) -> None:
+def test_a_library_loads_in_a_fresh_interpreter(lua: Interpreter) -> None:
     library = lua.load(LIBRARY, DictHost())
     assert Interpreter(memory_limit=1 << 24).call(library, "read", [], [], DictHost()) == 0
 
@@ -198,13 +198,13 @@ def test_a_library_calls_no_commands_while_it_is_loaded(lua: Interpreter) -> Non
     assert host.called == []
 
 
-def test_scripts_that_were_compiled_take_no_memory_from_others() -> None:
+def test_compiled_scripts_do_not_reduce_the_memory_of_others() -> None:
     lua = Interpreter(memory_limit=1 << 22)
     for number in range(60):
         assert evaluate(lua, "local a = 1 " + "a = a + 1 " * 10_000 + f"return a + {number}") == 10_001 + number
 
 
-def test_scripts_see_the_version_that_clients_do(lua: Interpreter) -> None:
+def test_scripts_and_clients_see_the_same_version(lua: Interpreter) -> None:
     major, minor, patch = map(int, REDIS_VERSION.split("."))
     numbers = evaluate(lua, "return {redis.REDIS_VERSION, redis.REDIS_VERSION_NUM}")
     assert numbers == [REDIS_VERSION.encode(), major << 16 | minor << 8 | patch]
@@ -229,10 +229,10 @@ def test_a_new_lua_state_does_not_repeat_earlier_random_numbers() -> None:
         ("string.find, ('a'):rep(1e6), ('a'):rep(1e5), 0 / 0, true", 1),
     ],
 )
-def test_a_number_that_is_no_integer_raises_nothing_in_python(lua: Interpreter, call: str, answer: Any) -> None:
+def test_a_non_integer_raises_no_python_exception(lua: Interpreter, call: str, answer: Any) -> None:
     assert evaluate(lua, f"return (select(2, pcall({call})))") == answer
 
 
-def test_the_format_of_a_verbatim_string_has_three_bytes_whatever_they_are(lua: Interpreter) -> None:
+def test_a_verbatim_string_format_always_has_three_bytes(lua: Interpreter) -> None:
     reply = evaluate(lua, r"return {verbatim_string = {format = '\255ab', string = 'text'}}")
     assert encode(reply, 3) == b"=8\r\n\xffab:text\r\n"

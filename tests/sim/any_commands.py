@@ -38,7 +38,7 @@ LONGEST_BYTES = 600
 """Limit on the total size of a command's arguments."""
 MAX_WORDS = 40
 GREATEST_OFFSET = 100_000
-"""In bits or bytes: what is larger would be a large value."""
+"""Maximum offset, in bits or bytes. A larger one would create a large value."""
 
 key = commands.key
 _PAYLOADS = [
@@ -76,16 +76,16 @@ _TIMEOUTS = (b"0.02", b"0.3", b"1")
 
 
 def any_command(random: Random) -> Command:
-    """One command of any kind."""
+    """Return a random command."""
     while True:
         found: Command = draw(random.choice(_FAMILIES), random)
         if found and _is_allowed(found):
-            # Some generators draw words that are no bytes.
+            # Some strategies generate arguments that are not bytes.
             return _in_free_databases(tuple(map(as_bytes, found)), random)
 
 
 def any_wait(random: Random) -> Command:
-    """One command that may wait, not for long."""
+    """Return a random blocking command with a short timeout."""
     found: Command = draw(blocking_commands.waits, random)
     timeout = random.choice(_TIMEOUTS)
     name = found[0].upper()

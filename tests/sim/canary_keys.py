@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 FEW = 4
 """Canary keys per migration."""
 LAGGING = 0.5
-"""In how many moves the destination's leader gets no entries of the source."""
+"""Fraction of migrations in which the destination's leader receives no entries from the source."""
 LONGEST_LAG_NS = SECOND
 VALUE = "kept"
 
@@ -73,7 +73,7 @@ class CanaryKeys:
         self._maybe_lag(move)
         for _ in range(FEW):
             key = name_in("keepsake", in_ranges(move.slots), self._random)
-            if key not in self._names:  # one slot has few enough names for one to be drawn twice
+            if key not in self._names:  # a slot has few names, so duplicates occur
                 self._names.add(key)
                 SingleRequest(cluster, leader, ("SET", key, VALUE), partial(self._on_written, number, key))
 
@@ -82,7 +82,7 @@ class CanaryKeys:
             self._written[number].append(key)
 
     def _maybe_lag(self, move: SlotMove) -> None:
-        """Have the destination's leader get no entries of the source for a moment."""
+        """Briefly withhold the source's entries from the destination's leader."""
         cluster, machine = self._cluster, self._cluster.leader(move.to)
         is_wanted = is_had("move", is_drawn=True) and self._random.random() < LAGGING
         if not is_wanted or machine is None or cluster.stays_whole or self._chaos.only_loads or cluster.lagging:

@@ -66,7 +66,7 @@ PUT_BACK = frozenset({"betray", "damage", "put_back", "wipe"})
 FIRST_LEADER_NS = 15 * SECOND
 """Deadline for electing a leader in a fault-free cluster."""
 REAL_PPM = 300
-"""By how much a machine's monotonic clock is fast or slow where time is looked at."""
+"""Maximum monotonic clock drift in runs that check expiry times."""
 LAG_STEP_NS = 100 * MS
 COPY_AGAIN_NS = 60 * SECOND
 LULL_NS = 5 * SECOND
@@ -90,7 +90,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         self._random = random
         self._beyond = beyond_drift
         self._beyond_disks = beyond_disks
-        """Whether the power of any machine may fail, although what was acknowledged is not synced."""
+        """Whether any machine may lose power while acknowledged entries are unsynced."""
         self.stopped = False
         self._may_hand_over = True
         """Whether automatic leader balancing can explain a brief leaderless period."""
@@ -121,12 +121,12 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         self._lull_ns = 0
         """Start of the next fault-free interval."""
         self.has_begun = False
-        """Whether faults are injected: where there is only load, not before the leaders are where they should be."""
+        """Whether fault injection has started. Load-only runs first wait for leader balancing."""
         self._changing = False
         self._missed_ns = 0
         self.copied = None
         self._copy_ns = 0
-        """When a copy of a directory may be started beside its node again."""
+        """Earliest time for launching the next clone of a running node."""
         self._wants_copy = False
         self._set_up()
 
@@ -165,16 +165,16 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         if self._beyond and mode in ("few wrong", "wrong"):
             mode = "wall time"
         self.walls_differ = mode != "right"
-        """Whether the machines' wall clocks tell different times."""
+        """Whether the wall clocks disagree."""
         self.checks_time = mode in ("few wrong", "wrong")
-        """Whether monotonic clocks are as good as real ones, and keys must live for as long as they are to."""
+        """Whether clock drift is realistic and expiry times are checked."""
         self.all_clocks_may_be_wrong = mode == "wrong"
         numbers = sorted(machines)
         most = len(numbers) if mode in ("wall time", "wrong") else (len(numbers) - 1) // 2 if self.checks_time else 0
         self.wrong_clocks = frozenset(random.sample(numbers, most))
-        """The machines, of the first ones, whose wall clocks may be wrong."""
+        """The initial machines whose wall clocks may be wrong."""
         for machine in machines.values():
-            # (Versions that do so know one shard only.)
+            # Versions that stamp wall time support only one shard.
             machine.stamps_wall_time = mode == "wall time" and random.random() < 0.8 and self._cluster.stays_whole
         gone = {"expire"} if mode != "wall time" else set()
         if not self.checks_time:
@@ -189,7 +189,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
             self.kinds += chosen(["wall_jump", "wrong_heir", "wrong_heir"])
 
     def leads_by_a_right_clock(self) -> bool:
-        """Whether each leader's wall clock is as good as a majority's, where another node could lead in its place."""
+        """Whether every replaceable leader has a wall clock as accurate as the majority's."""
         if self._cluster.copies == 1:
             return True
         leaders = [self._cluster.leader(group) for group in self._cluster.groups[1:]]
@@ -199,7 +199,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         )
 
     def _have_large_values(self) -> None:
-        """Some values are large: their bytes are few, and take the time of many."""
+        """Simulate large values by raising the time cost per byte."""
         self._clients.large_bytes = 5000
         byte_ns = self._random.choice((500, 5000, 20_000))
         self._cluster.network.byte_ns = byte_ns
@@ -208,7 +208,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
             self._speeds[machine.number] = machine.speeds
 
     def set_clock(self, machine: Machine) -> None:
-        """A rate within the bound: two nodes' clocks drift apart by no more than it within an election's time."""
+        """Draw a clock rate that keeps any two nodes within the drift bound over one election timeout."""
         election_ms, drift_ms = self.min_drift_ms()
         bound = drift_ms * 1_000_000 // (election_ms + drift_ms)
         most = 400_000 if self._beyond else bound * 45 // 100
@@ -230,20 +230,20 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         if self.stopped:
             return
         if self._cluster.leader() is None:
-            is_held_up = any(machine.held_up_ns() for machine in self._cluster.up())  # a successor, by a long command
+            is_held_up = any(machine.held_up_ns() for machine in self._cluster.up())  # a slow command on the successor
             require(self._may_hand_over or is_held_up, "nobody leads, and nothing was done to anybody")
             self._may_hand_over = False
             self._cluster.events.after(SECOND, self._begin_loads)
             return
         self._may_hand_over = True
         if self._leaders_are_spread():
-            self._cluster.invariants.lead_stays = not self._cluster.copies  # else shards are moved meanwhile
+            self._cluster.invariants.lead_stays = not self._cluster.copies  # replica moves change leaders
             self._next()
         else:
             self._cluster.events.after(SECOND, self._begin_loads)
 
     def _leaders_are_spread(self) -> bool:
-        """Whether each shard is led by the node that should lead it, so that no leader hands over."""
+        """Whether every shard has its preferred leader, so that no transfer is pending."""
         leaders = {group: self._cluster.leader(group) for group in self._cluster.groups[1:]}
         return all(
             each is not None and each.node.leader_balancer.preferred_leaders().get(group, each.id) == each.id
@@ -279,7 +279,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
             return
         if len(self._cluster.groups) > 2:
             self._cluster.focus = self._random.choice(self._cluster.groups[1:])
-        if self.kinds:  # there may be none of those that were asked for
+        if self.kinds:  # the requested faults may all be inapplicable
             kind = self._random.choice(self.kinds)
             if getattr(self, f"_do_{kind}")():
                 self.injected[kind] = self.injected.get(kind, 0) + 1
@@ -321,7 +321,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         return [machine for machine in self._cluster.up() if not machine.paused]
 
     def _some(self) -> Machine | None:
-        """A machine that is up: often the leader."""
+        """Pick a running machine, favoring the leader."""
         up = self._up()
         leader = self._cluster.leader()
         if leader in up and self._random.random() < 0.4:
@@ -335,7 +335,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
     # Processes.
 
     def restart_later(self, machine: Machine, longest_ns: int) -> None:
-        """Start a machine within so long, perhaps with a newer version or other settings."""
+        """Restart a machine within `longest_ns`, possibly upgraded or reconfigured."""
         upgrade = self._random.random() < 0.3
         reconfigure = self._random.random() < 0.3
 
@@ -418,7 +418,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         return True
 
     def _do_long_tick(self) -> bool:
-        """A tick, often of a leader, is stopped somewhere in its middle, often for longer than a lease."""
+        """Stall a node, usually a leader, in mid-tick, often for longer than a lease."""
         machine = self._some()
         if machine is None:
             return False
@@ -442,14 +442,13 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
             return False
         self._tell(f"slow disk at m{machine.number}")
         machine.speeds = Speeds((MS, self._random.choice((50 * MS, 2 * SECOND))), (MS, SECOND))
-        # It may be slowed down twice at once, so what it was before is not what it was like at first.
+        # Slowdowns may overlap, so restore the baseline rather than the previous speed.
         first = self._speeds.get(machine.number, Speeds())
         self._for(6 * SECOND, lambda: setattr(machine, "speeds", first))
         return True
 
     def _do_rush(self) -> bool:
-        """All clients ask for one thing after the other while each fsync takes some time: entries are under way always,
-        and many of them are about the same keys."""
+        """Send back-to-back requests while fsync is slow, so that many in-flight entries share keys."""
         self._tell("clients are in a hurry")
         machines = self._up()
 
@@ -498,7 +497,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
             for machine in wiped:
                 self._for(2 * SECOND, machine.unwipe)
 
-        # Long enough for an election, were there one.
+        # Allow enough time for a wrongful election.
         self._for(4 * SECOND, find, min_ns=4 * cluster.settings["election_timeout"] * MS)
         return True
 
@@ -540,7 +539,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         return self._tell(f"wall clock of m{machine.number} jumps to {machine.clock.wall_offset_ms} ms off")
 
     def _do_freeze(self) -> bool:
-        """A machine that does nothing, and whose clock stands (a paused virtual machine)."""
+        """Pause a machine and freeze its clock, like a suspended virtual machine."""
         machine = self._some()
         if machine is None:
             return False
@@ -642,7 +641,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         return self._tell(f"connections of clients with m{machine.number} break")
 
     def _duplicate(self) -> None:
-        """Hand some of Raft's messages to their receiver once more, later."""
+        """Redeliver some Raft messages after a delay."""
         cluster, random = self._cluster, self._random
         part = random.choice((0.02, 0.2))
         events = cluster.events
@@ -681,7 +680,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
     # Targeted scenarios that random faults rarely produce.
 
     def _cut_off(self, machine: Machine, longest_ns: int) -> None:
-        """Cut a machine off all others."""
+        """Isolate a machine from all others."""
         others = [number for number in self._numbers() if number != machine.number]
         self._cut_all(
             [pair for each in others for pair in ((machine.number, each), (each, machine.number))], longest_ns
@@ -706,7 +705,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         return self._tell(f"m{leader.number} is cut off, and {more} who lead next")
 
     def _do_promise(self) -> bool:
-        """A follower that has just answered the leader dies and is back at once, and hears only another candidate."""
+        """Restart a follower right after it grants a lease, and connect it only to another candidate."""
         # Use the metadata group: in a shard, a briefly isolated node falls behind and cannot win.
         leader, numbers = self._cluster.leader(METADATA_GROUP), self._numbers()
         if leader is None or len(numbers) < 3 or leader.number not in numbers:
@@ -729,7 +728,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
             self._kill(follower, power=self._random.random() < 0.2)
             follower.start(at_once=self._random.random() < 0.7)
             for _ in range(5):
-                # It is dialled anew before it is asked; and asked before the lease is over.
+                # The vote request must arrive after reconnection but before the lease expires.
                 events.after(self._random.randint(5 * MS, 700 * MS), campaign)
 
         def campaign(_: object) -> None:
@@ -737,7 +736,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
             if not self.stopped and other.running:
                 self._campaign(other, other.node.config.raft)
 
-        # The other one must be free of its own promise when it campaigns.
+        # The lease that the candidate granted must expire before it campaigns.
         events.after(int(election_ns * self._random.uniform(0.9, 2.0)), restart)
         return self._tell(f"m{leader.number} has only {kept}, of which one will forget")
 
@@ -770,7 +769,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         return self._tell(f"m{leader.number} is cut off until there is another vote")
 
     def _do_doze(self) -> bool:
-        """A leader sleeps from right after a heartbeat until another leads, and reads the answers then, cut off."""
+        """Pause a leader right after a heartbeat. Once replaced, it resumes in isolation and reads the responses."""
         leader = self._cluster.leader()
         if leader is None or not leader.running or len(self._numbers()) < 3:
             return False
@@ -792,7 +791,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         return True
 
     def _do_lag(self) -> bool:
-        """What is sent to the leader comes later and later; then nobody hears it, and it still gets old answers."""
+        """Increasingly delay messages to the leader, then block its output while stale responses still arrive."""
         leader, events = self._cluster.leader(), self._cluster.events
         if leader is None or not leader.running or len(self._numbers()) < 3:
             return False
@@ -803,7 +802,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
             if self.stopped or not leader.running:
                 end()
             elif late_ns < max_ns:
-                # Little by little: a leader that hears nothing for long would step down.
+                # Increase gradually: a long silence would make the leader step down.
                 slow.update({(each, leader.number): late_ns for each in others})
                 events.after(LAG_STEP_NS, lag, late_ns + LAG_STEP_NS)
             else:
@@ -821,7 +820,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
     def _do_late_hand_over(self) -> bool:
         """Deliver a leadership transfer message about when the now isolated leader aborts the transfer."""
         cluster, random = self._cluster, self._random
-        # Of the config group, too: in the shard's there is always something more to send before.
+        # Use the metadata group: a shard always has entries to replicate first.
         leader = cluster.leader(METADATA_GROUP)
         if leader is None or not leader.running:
             return False
@@ -855,7 +854,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         return self._tell(f"m{leader.number} hands over to m{transferee.number}, which does not hear of it yet")
 
     def _do_expire(self) -> bool:
-        """A key falls due by the clock of a leader that has just been cut off; the next leader's clock is behind."""
+        """Expire a key on a newly isolated leader whose successor's clock is behind."""
         leader, random, events = self._cluster.leader(), self._random, self._cluster.events
         if leader is None or not leader.running or len(self._numbers()) < 3:
             return False
@@ -887,7 +886,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         return True
 
     def _do_wrong_heir(self) -> bool:
-        """A key is to live for some seconds; the wall clock of another node jumps, and it is to lead at once."""
+        """Set a key with a short TTL, then step a follower's wall clock and make it the leader."""
         leader, random, events = self._cluster.leader(), self._random, self._cluster.events
         transfer_candidates = [
             machine for machine in self._up() if machine.number in self.wrong_clocks and machine is not leader
@@ -926,14 +925,14 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         return True
 
     def _have_lead(self, leader: Machine, to: NodeId) -> None:
-        """Have a node lead the shard in focus."""
+        """Transfer leadership of the targeted shard."""
         if self._cluster.stays_whole:
             SingleRequest(self._cluster, leader, ("REDRAFT", "TRANSFER", to))
             return
         shard_ctx = next(
             (shard_ctx for shard_ctx in leader.node.shards if shard_ctx.shard.group == self._cluster.focus), None
         )
-        if shard_ctx is not None and to != leader.id:  # it may not have heard of a new shard yet
+        if shard_ctx is not None and to != leader.id:  # the node may not know a new shard yet
             self._cluster.before(leader)
             with suppress(RaftError):
                 shard_ctx.leadership.transfer_leadership(shard_ctx.shard.raft, to)
@@ -960,14 +959,14 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
 
     def _do_flush(self) -> bool:
         machine = self._some()
-        if machine is None or self._cluster.focus - FIRST_SHARD_GROUP >= len(machine.node.shards):  # it has just joined
+        if machine is None or self._cluster.focus - FIRST_SHARD_GROUP >= len(machine.node.shards):  # just joined
             return False
         machine.shard_ctx(self._cluster.focus).flusher.request()
         machine.wake()
         return True
 
     def _do_change_members(self) -> bool:
-        """A node joins and one is removed, or replaced; one change at a time."""
+        """Add, remove or replace a node, one change at a time."""
         cluster, random = self._cluster, self._random
         if self._changing or cluster.events.now_ns < self._missed_ns:
             return False

@@ -58,14 +58,14 @@ THINKS_NS = 2 * SECOND
 CALL = "return redis.call(unpack(ARGV))"
 LOOP = "--[[ takes long ]] for _ = 1, 100000 do end"
 LONG_CALLS = (f"{LOOP} {CALL}", f"local reply = redis.call(unpack(ARGV)) {LOOP} return reply")
-"""A simulated node works on these for about a second (`sim.long_scripts`)."""
+"""Scripts that run for about one simulated second (`sim.long_scripts`)."""
 SCRIPTED = frozenset(
     {
         "DEL", "GET", "HDEL", "HGET", "HINCRBY", "HSET", "INCR", "INCRBY", "LPOP", "LRANGE", "MGET", "RPUSH", "SADD",
         "SET", "SMEMBERS", "SPOP",
     }
 )  # fmt: skip
-"""Commands that clients also have a script call."""
+"""Commands that clients sometimes wrap in a script."""
 MISTAKES: tuple[tuple[Any, ...], ...] = (("NOSUCH", "key"), ("GET",), ("SET", "key"))
 """Invalid commands that clients occasionally mix into pipelines."""
 REFUSALS = ("ERR unknown command 'NOSUCH'", "ERR wrong number of arguments", "BUSY Redis is busy")
@@ -74,7 +74,7 @@ REPEATS_NS = 12 * SECOND
 ACCOUNTS = ("a", "b", "c")
 
 Step = tuple[tuple[Any, ...] | None, list[tuple[Any, ...]]]
-"""The action as its model has it, and the commands; no action: not part of the history."""
+"""A model action and its commands. Steps without an action are not recorded in the history."""
 
 
 MODELS: dict[str, Callable[[], Model]] = {
@@ -89,7 +89,7 @@ MODELS: dict[str, Callable[[], Model]] = {
 
 
 class Waits(Protocol):
-    """A client that may wait for an answer."""
+    """A client that may have a pending request."""
 
     @property
     def waits(self) -> bool:
@@ -107,7 +107,7 @@ class Clients:
         self.silent_until_ns = 0
         """No client sends a request before this time (`sim.idle_periods`)."""
         self.beat_ns = 0
-        """All ask at multiples of this time, if it is not 0, and for the `common_kind` (`sim.lockstep`)."""
+        """If nonzero, all clients send requests of `common_kind` at multiples of this interval (`sim.lockstep`)."""
         self.common_kind = ""
         self.common_machine = 0
         """The machine that all clients use while it is up."""
@@ -121,17 +121,17 @@ class Clients:
         self.stopped = False
         self.values = 0
         self.large_bytes = 0
-        """So long are some values, where there are large ones."""
+        """Maximum padding of large values; 0 disables them."""
         self.kinds = list(MODELS)
         self._deleted = 0
         self._strangers = 0
         self.clients = [Client(self, number + 1) for number in range(count)]
         self.names_deadlines = False
-        """Whether clients, whose clocks are right, say when a key is to expire, and not only how long it is to live."""
+        """Whether clients also use absolute deadlines. Client clocks are accurate."""
         self.splits = not cluster.stays_whole
-        """Whether there are several shards: the keys of one command, transaction or script must lie in one."""
+        """Whether there are several shards, so that a command, transaction or script must keep to one."""
         self.others: list[Waits] = []
-        """Clients of other kinds, which are waited for at the end too."""
+        """Other workloads that must finish before the run ends."""
 
     def start(self) -> None:
         """Start the clients."""
@@ -140,17 +140,17 @@ class Clients:
         self.cluster.events.after(KEY_NS, self._delete_old)
 
     def stop(self) -> None:
-        """No client asks anything more."""
+        """Stop sending new requests."""
         self.stopped = True
 
     def idle(self) -> bool:
-        """Whether none waits for an answer."""
+        """Whether no client has a pending request."""
         return all(client.action is None for client in self.clients) and not any(
             each.waits for each in (*self.clients, *self.others)
         )
 
     def after(self, pause_ns: int, then: Callable[[Any], None]) -> None:
-        """Have a client go on after a pause, and not before a silence is over."""
+        """Schedule a client's next step, `pause_ns` after any current idle period."""
         events = self.cluster.events
         due_ns = max(events.now_ns, self.silent_until_ns) + pause_ns
         if self.beat_ns:
@@ -158,21 +158,21 @@ class Clients:
         events.at(due_ns, then)
 
     def generation(self) -> int:
-        """Which keys are worked on now."""
+        """Return the current key generation."""
         return self.cluster.events.now_ns // KEY_NS
 
     def value(self, random: Random) -> str:
-        """A value that no other operation writes."""
+        """Return a unique value."""
         self.values += 1
         padding = "-" * random.randint(1, self.large_bytes) if self.large_bytes and random.random() < 0.1 else ""
         return f"v{self.values}{padding}"
 
     def account(self, key: str, name: str) -> str:
-        """The key of an account; those that money goes between are of one slot."""
+        """Return an account's key. The accounts of a transfer share a slot."""
         return f"{{{key}}}:{name}" if self.splits else f"{key}:{name}"
 
     def _delete_old(self, _: object) -> None:
-        """Have somebody delete the keys that nobody works on any more."""
+        """Queue the deletion of keys from old generations."""
         if self.stopped:
             return
         old = self.generation() - DELETED_AFTER
@@ -192,7 +192,7 @@ class Clients:
         command: tuple[Any, ...],
         then: Callable[[], None] | None = None,
     ) -> None:
-        """Have a client of its own ask one thing of a machine, which is part of the history; `then`: it was done."""
+        """Send one command from a new client and record it in the history. Calls `then` on success."""
         self._strangers += 1
         number, call_ns = -self._strangers, self.cluster.events.now_ns
 
@@ -210,7 +210,7 @@ class Clients:
         SingleRequest(self.cluster, machine, command, done)
 
     def record(self, operation: Operation) -> None:
-        """An operation has its result. Its key may be deleted by then: what a transaction queues waits for EXEC."""
+        """Record a finished operation. Its key may already be deleted if the command was queued until EXEC."""
         self.history.append(operation)
         generation = operation.key.split(":")[1]
         is_known = operation.return_ns != NEVER_NS and generation.isdigit()
@@ -236,7 +236,7 @@ class Clients:
 
 
 class Client:
-    """One client; it goes to another node when it is not served."""
+    """A client that fails over to another node on errors."""
 
     def __init__(self, clients: Clients, number: int) -> None:
         self._clients = clients
@@ -249,7 +249,7 @@ class Client:
         self._runs: Random = clients.cluster.random(f"runs of client {number}")
         self._typos: Random = clients.cluster.random(f"mistakes of client {number}")
         self._hides_key = False
-        """Whether a script that was sent last uses a key that its call does not name."""
+        """Whether the last request has a script that uses an undeclared key."""
         self._mistakes: deque[bool] = deque()
         """For each pending reply, whether its command is invalid. Empty if none is."""
         self._named: tuple[Any, ...] | None = None
@@ -265,7 +265,7 @@ class Client:
         self.chores: list[list[tuple[Any, ...]]] = []
         self._key = ""
         self._ahead: list[tuple[str, tuple[Any, ...]]] = []
-        """Keys and actions of the commands that stand before `action` in its pipeline."""
+        """Keys and actions of the commands that precede `action` in its pipeline."""
         self._call_ns = 0
         self._wanted = 0
         self._replies: list[Any] = []
@@ -277,11 +277,11 @@ class Client:
         return hiredis.Reader(replyError=ReplyError, notEnoughData=NOTHING)
 
     def rest(self) -> None:
-        """Do nothing for a moment."""
+        """Pause before the next request."""
         pause_ns = int(self._random.expovariate(1.0) * (RUSH_NS if self._clients.is_rushed else self._clients.pause_ns))
         if self._named is None:
             self._clients.after(pause_ns, self._work)
-        else:  # in time, or its key is deleted by then
+        else:  # retry before the key is deleted
             self._cluster.events.after(pause_ns, self._work)
 
     def _work(self, _: object) -> None:
@@ -335,7 +335,7 @@ class Client:
         if self.action[0] in models.READS or (command[0] not in SCRIPTED and command[0] != "EVAL"):
             return False
         if self._clients.splits and command[0] == "EVAL" and not command[2]:
-            return False  # nobody could tell whose receipt it is
+            return False  # without a key, no shard owns the idempotency record
         return self._names.random() < 0.2
 
     def _send(self, commands: list[tuple[Any, ...]]) -> None:
@@ -355,8 +355,8 @@ class Client:
         self._cluster.events.after(PATIENCE_NS, self._give_up, self._asked)
 
     def _perhaps_as_script(self, command: tuple[Any, ...], *, is_alone: bool) -> tuple[Any, ...]:
-        """A command, or a script that calls it and answers the same. If it stands alone, it may be refused: then a key
-        need not be named."""
+        """Sometimes wrap a command in an equivalent script. Only a standalone command may leave its key undeclared,
+        since that can be rejected."""
         if command[0] in SCRIPTED and self._scripts.random() < 0.2:
             script = self._scripts.choice(LONG_CALLS) if self._scripts.random() < 0.02 else CALL
             names_key = self._clients.splits and (not is_alone or self._scripts.random() < 0.7)
@@ -411,7 +411,7 @@ class Client:
                 self._clients.record(Operation(self._number, self._call_ns, NEVER_NS, key, action, UNKNOWN))
 
     def _take_actions(self) -> list[tuple[str, tuple[Any, ...]]]:
-        """What was asked and is part of the history, in order; it counts as answered or lost now."""
+        """Remove and return the pending history actions, in order."""
         if self._is_repeated and self._has_leapt(self._call_ns):
             self._clients.doubted.add(self._key)
         actions = self._ahead if self.action is None else [*self._ahead, (self._key, self.action)]
@@ -426,12 +426,12 @@ class Client:
         error = next((each for each in (reply, *replies) if isinstance(each, ReplyError)), None)
         self._clients.answers += 1
         if isinstance(reply, list) and any(str(each).startswith(("MISCONF", "ERR Script killed")) for each in reply):
-            self._clients.doubted.add(self._key)  # a script has done nothing, and the rest of its transaction is done
+            self._clients.doubted.add(self._key)  # a script failed, but the rest of its transaction ran
         if error is None:
             now_ns = self._cluster.events.now_ns
             actions = self._take_actions()
             named, self._named = self._named, None
-            # Where there are fewer actions than commands, the last replies are those of the actions.
+            # If there are fewer actions than commands, the actions match the last replies.
             for (key, action), each in zip(reversed(actions), reversed(replies), strict=False):
                 if action[0] in models.READS and self._cluster.machines[self._machine].reads_anything:
                     continue
@@ -459,7 +459,7 @@ class Client:
         elif str(error).startswith("UNKNOWN ") or (
             (self._ahead or self._is_repeated) and str(error).startswith(NOT_EXECUTED)
         ):
-            # Of a pipeline, some may have been executed; so may a write with a name that was sent before.
+            # Part of a pipeline, or an earlier attempt of an idempotent write, may have executed.
             self._lost("UNKNOWN")
             if then is not None or len(replies) > 1:
                 self._hang_up("UNKNOWN")
@@ -467,7 +467,7 @@ class Client:
             self._clients.errors[str(error).split(" ", 1)[0]] += 1
             self.action = self._named = None
             if then is not None or len(replies) > 1:
-                # MULTI or WATCH may be in force.
+                # MULTI or WATCH may still be active.
                 self._hang_up("")
             elif self._random.random() < 0.5:
                 self._hang_up("")
@@ -476,7 +476,7 @@ class Client:
         self.rest()
 
     def _go_on(self, connection: Connection | None, following: Step) -> None:
-        """Ask what follows from an answer, after a while; not on another connection."""
+        """Send a delayed follow-up request, unless the connection has changed."""
         if self._connection is connection and not self._clients.stopped:
             self._ask(*following)
         else:
@@ -501,11 +501,11 @@ class Client:
         return self._clients.value(self._random)
 
     def _others(self, key: str) -> list[str]:
-        """One to four keys of the same kind and time, in any order, for a pipeline; `key` may be among them."""
+        """Return one to four random keys of the same kind and generation, possibly including `key`."""
         count = self._runs.randint(1, 4)
         return [f"{key[:-1]}{self._runs.randrange(KEYS_OF_A_KIND)}" for _ in range(count)]
 
-    # Each kind of key.
+    # Operations by key type.
 
     def _register(self, key: str) -> Step:
         value = self._value()

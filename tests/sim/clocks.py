@@ -20,15 +20,15 @@ class SimClock:
     def __init__(self, events: Events, rate_ppm: int, wall_offset_ms: int) -> None:
         self._events = events
         self.rate_ppm = rate_ppm
-        """How much faster than true time it runs, in millionths."""
+        """Drift relative to true time, in parts per million."""
         self.wall_offset_ms = wall_offset_ms
         self._from_ns = events.now_ns
-        """Since when it has run at this rate, in true time."""
+        """True time of the last rate change."""
         self._base_ns = 0
         """The reading at the last rate change."""
         self._last_ns = 0
         self._spent_ns = 0
-        """How long the work of this event has taken so far."""
+        """Time charged during the current event."""
         self.stands = False
         """Whether the clock is frozen."""
 
@@ -50,7 +50,7 @@ class SimClock:
         return max(self._local_ns(), self._last_ns)
 
     def outside_ns(self) -> int:
-        """What another process of the machine sees, while the main thread is ahead or looks again and again."""
+        """Read the clock as another process would, ignoring the main thread's charged time and repeated reads."""
         if self.stands:
             return self._base_ns
         passed = self._events.now_ns - self._from_ns
@@ -68,16 +68,16 @@ class SimClock:
 
     @property
     def spent_ns(self) -> int:
-        """By how much the clock is ahead within the present event."""
+        """Time charged during the current event."""
         return self._spent_ns
 
     def take_spent(self) -> int:
-        """How long the work of this event took; true time is to catch up."""
+        """Return and reset the time charged during this event. The caller must let true time catch up."""
         spent_ns, self._spent_ns = self._spent_ns, 0
         return spent_ns
 
     def set_rate(self, rate_ppm: int) -> None:
-        """Run at another rate from now on."""
+        """Change the drift rate."""
         self._base_ns = self._local_ns()
         self._from_ns = self._events.now_ns
         self.rate_ppm = rate_ppm
@@ -89,11 +89,11 @@ class SimClock:
         self.stands = still
 
     def true_ns(self, local_ns: int) -> int:
-        """When it will show a time, if its rate stays as it is."""
+        """Return the true time at which the clock will read `local_ns` at its current rate."""
         return self._true_ns(local_ns - self._local_ns())
 
     def outside_true_ns(self, pause_ns: int) -> int:
-        """When another process of the machine has waited for so long, however far ahead the main thread is."""
+        """Return the true time at which another process finishes sleeping for `pause_ns`."""
         return self._true_ns(pause_ns)
 
     def _true_ns(self, left_ns: int) -> int:

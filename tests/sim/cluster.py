@@ -48,7 +48,7 @@ RARE_FLUSHES: dict[str, Any] = {"flush_dirty_keys": 1 << 30, "flush_log_bytes": 
 
 
 class Cluster:
-    """Machines 1 to `size`, whose nodes have the same numbers, form a new cluster."""
+    """A new cluster of machines 1 to `size`, with matching node IDs."""
 
     def __init__(
         self,
@@ -64,14 +64,14 @@ class Cluster:
         shards: int = 1,
         copies: int = 0,
     ) -> None:
-        """`copies`: how many nodes hold each shard; 0: all."""
-        # A flush shall take many ticks, with writes between them.
+        """`copies` is the number of replicas per shard; 0 means all nodes."""
+        # Make a flush span many ticks, interleaved with writes.
         flusher.SLICE_UNITS, flusher.SLICE_NS = 8, 0
-        # So shall a move, with a few dozen keys.
+        # Do the same for a migration of a few dozen keys.
         chunks.CHUNK_KEYS, chunks.CHUNK_BYTES = 2, 300
         chunks.QUIET_FACTOR, throttle.BUSY_COMMANDS_PER_SECOND, task.THROTTLED_CHANGES = 2, 20, 4
         task.FEW_CHANGES, slot_moves.CLEARED_KEYS = 1, 5
-        # Some hundred bytes stand for more than a client's commands are parsed of at once.
+        # Make a few hundred bytes exceed the per-client parsing budget.
         scheduler.PIECE_BYTES, scheduler.SLOW_PIECE_BYTES, scheduler.SMALL_CHUNK_BYTES = (
             PIECES if small_pieces else WHOLE
         )
@@ -81,21 +81,21 @@ class Cluster:
         """The initial shards."""
         self.copies = copies
         self.moves_slots = False
-        """Whether slots are moved from one shard to another."""
+        """Whether the run includes slot migrations."""
         self.focus = FIRST_SHARD_GROUP
         """The shard whose leader the next fault targets. It varies if there are several."""
         self.events = Events()
         self.network = Network(self.events, self.random("network"))
         self.settings = {**SETTINGS, **(settings or {})}
         self.rare_flushes = rare_flushes
-        """How likely a machine flushes only when it is asked: its log goes back to the beginning."""
+        """Probability that a machine flushes only on request, and so keeps its whole log."""
         self.raft_options: dict[str, Any] = raft_options or {}
         self.invariants = Invariants(self, thorough=thorough)
         self.trace = trace
         self.long_scripts: LongScripts | None = None
-        """Is told of each script that takes long, where there are clients that send some."""
+        """Notified of each long script, in runs that have them."""
         self.on_frame: Callable[[NodeId, NodeId, bytes], None] | None = None
-        """Sees each frame as it leaves: its sender, its receiver, its bytes."""
+        """Called with the sender, receiver and bytes of each outgoing frame."""
         self.on_leader: Callable[[Machine], None] | None = None
         """Called when a node becomes the shard's leader, while its first messages are in flight."""
         self.on_vote: Callable[[Machine, NodeId], None] | None = None
@@ -106,7 +106,7 @@ class Cluster:
         self.on_each_move: list[Callable[[bytes, int, bool], None]] = []
         """Permanent callbacks for migration commands."""
         self.lagging: tuple[GroupId, NodeId] | None = None
-        """The replica to which all entries are lost for now (`sim.lagging`)."""
+        """The replica whose incoming entries are currently dropped (`sim.lagging`)."""
         self.leaps: list[Leap] = []
         self.machines: dict[int, Machine] = {}
         voters = tuple(NodeId(number) for number in range(1, size + 1))
@@ -135,18 +135,18 @@ class Cluster:
     # Inspection.
 
     def machine_of(self, node: NodeId) -> Machine | None:
-        """The machine that a node is on; of two copies the first that does not stand by."""
+        """Return a node's machine, skipping clones on standby."""
         for machine in self.machines.values():
             if machine.disk.identity is not None and machine.disk.identity.node == node and not machine.stands_by:
                 return machine
         return None
 
     def up(self) -> list[Machine]:
-        """The machines with a process."""
+        """Return the machines whose process is up."""
         return [machine for machine in self.machines.values() if machine.up]
 
     def members(self) -> list[NodeId]:
-        """The nodes of the newest config table that anybody has."""
+        """Return the members according to the newest metadata on any node."""
         tables = [machine.node.config.table for machine in self.up()]
         newest = max(tables, key=lambda table: table.version, default=None)
         if newest is None or not newest.version:
@@ -154,34 +154,34 @@ class Cluster:
         return sorted(newest.nodes)
 
     def has_lost_member(self) -> bool:
-        """Whether a node that never comes back is still a member, by the table or by some node's log."""
+        """Whether the metadata or any Raft configuration still lists a permanently lost node."""
         lost = [each.id for each in self.machines.values() if each.buried]
         confs = [conf for each in self.up() for _, raft in each.rafts() for conf in (raft.conf, raft.applied_conf)]
         return any(node in self.members() or any(conf.has(node) for conf in confs) for node in lost)
 
     def leader(self, group: GroupId | None = None) -> Machine | None:
-        """The machine whose node leads a group, or the shard in focus, in the highest term."""
+        """Return the highest-term leader of a group, by default the targeted shard."""
         found = self.focus if group is None else group
         leading = self.invariants.groups[found].leading.values()
         return max(leading, key=lambda machine: dict(machine.rafts())[found].term, default=None)
 
     def add_group(self, group: GroupId) -> None:
-        """A shard was divided: a node has the first replica of a new one."""
+        """Register a shard created by a split."""
         if group not in self.groups:
             self.groups = (*self.groups, group)
             self.invariants.add_group(group)
 
     @property
     def stays_whole(self) -> bool:
-        """Whether there is one shard, for ever."""
+        """Whether the cluster has a single shard for the whole run."""
         return len(self.first_groups) == 2 and not self.moves_slots
 
     def leaps_of(self, group: GroupId) -> list[Leap]:
-        """The leaps of the time of one shard's state; of all of them where keys move from one to another."""
+        """Return the jumps of a shard's replicated clock, or those of all shards if slots migrate."""
         return [leap for leap in self.leaps if leap.group == group or self.moves_slots]
 
     def group_of(self, key: str) -> GroupId:
-        """The shard that a key is of."""
+        """Return the shard that owns a key."""
         slot = key_slot(key.encode())
         tables = [machine.node.config.table for machine in self.up()]
         newest = max(tables, key=lambda table: table.version, default=None)
@@ -191,18 +191,18 @@ class Cluster:
         return GroupId(FIRST_SHARD_GROUP + slot * (len(self.first_groups) - 1) // SLOT_COUNT)
 
     def in_focus(self, key: str) -> str:
-        """A key like this one, of the shard in focus; any if that has lost its slots."""
+        """Return a variant of `key` in the targeted shard, or `key` itself if none is found."""
         names = (key, *(f"{key}:{number}" for number in range(1, FOCUS_TRIES)))
         return next((name for name in names if self.group_of(name) == self.focus), key)
 
     # Callbacks from machines.
 
     def opened(self, machine: Machine) -> None:
-        """A process has read its disk."""
+        """Called when a process has loaded its data."""
         self.invariants.opened(machine)
 
     def closed(self, machine: Machine) -> None:
-        """A process is gone."""
+        """Called when a process has exited."""
         self.invariants.closed(machine)
         self.tell(machine, machine.why_down)
         self.events.after(0, self._crashed)
@@ -211,19 +211,19 @@ class Cluster:
         self.invariants.crashed()
 
     def before(self, machine: Machine) -> None:
-        """Something is about to happen at a node."""
+        """Called before an event on a node."""
         if self.trace is not None:
             self.trace.before(machine)
 
     def changed(self, machine: Machine) -> None:
-        """Something has happened at a node."""
+        """Called after an event on a node."""
         if machine.up:
             self.invariants.after(machine)
         if self.trace is not None:
             self.trace.after(machine)
 
     def watch_message(self, machine: Machine, group: GroupId, message: AnyMessage) -> None:
-        """One of Raft's messages leaves."""
+        """Called for each outgoing Raft message."""
         self.invariants.message(machine, group, message)
         if self.trace is not None:
             self.trace.message(machine, group, message)
@@ -242,11 +242,11 @@ class Cluster:
     # Time.
 
     def step(self) -> None:
-        """One event."""
+        """Run one event."""
         self.events.step()
 
     def run(self, virtual_ns: int) -> None:
-        """Let so much time pass."""
+        """Advance virtual time by `virtual_ns`."""
         self.events.run(self.events.now_ns + virtual_ns)
 
     def run_until(self, done: Callable[[], bool], within_ns: int, what: str) -> None:
@@ -258,16 +258,16 @@ class Cluster:
                 raise InvariantError(f"after {within_ns / SECOND:.1f} s: {what}")
             self.events.step()
 
-    # Faults that are more than one machine's.
+    # Faults that involve several machines.
 
     def cut(self, first: int, second: int, *, one_way: bool = False) -> None:
-        """Nothing gets from one machine to another, or in either direction."""
+        """Partition two machines, in one or both directions."""
         self.network.block(first, second)
         if not one_way:
             self.network.block(second, first)
 
     def heal(self, first: int, second: int, *, one_way: bool = False) -> None:
-        """End a cut."""
+        """Heal a partition."""
         self.network.open(first, second)
         if not one_way:
             self.network.open(second, first)
@@ -283,7 +283,7 @@ class Cluster:
             if not up:
                 self.events.after(SECOND, attempt)
                 return
-            # People add a node of the newest version that they run.
+            # Operators add nodes of the newest version in use.
             machine.level = max(each.level for each in self.machines.values())
             JoinDial(machine, random.choice(up), incarnation, answered)
 
@@ -303,13 +303,13 @@ class Cluster:
         return machine
 
     def copy(self, machine: Machine) -> Machine:
-        """A new machine whose disk has a copy of another one's, as it is now; it is not started."""
+        """Return a new, stopped machine with a clone of this machine's disk."""
         twin = self._machine()
         machine.disk.copy()(twin.disk)
         twin.level, twin.settings = machine.level, dict(machine.settings)
         return twin
 
-    # The end.
+    # End of a run.
 
     def calm(self) -> None:
         """Undo all faults and restart the stopped machines."""
@@ -328,13 +328,13 @@ class Cluster:
                 machine.start()
 
     def _running_members(self) -> list[Machine]:
-        """The machines of all members; none if one of them does not run."""
+        """Return the machines of all members, or an empty list if any is not running."""
         members = [self.machine_of(node) for node in self.members()]
         there = [machine for machine in members if machine is not None and machine.running]
         return there if len(there) == len(members) else []
 
     def _moves_are_over(self) -> bool:
-        """Whether no slots are on their way, and no member has keys of slots that are not its shard's."""
+        """Whether all migrations have finished and no replica holds keys outside its slots."""
         there = self._running_members()
         return bool(there) and not any(
             machine.node.config.table.moves
@@ -343,7 +343,7 @@ class Cluster:
         )
 
     def takes_writes(self) -> bool:
-        """Whether no member refuses writes for want of room on disks."""
+        """Whether no member rejects writes for lack of disk space."""
         return not any(
             shard_ctx.memory_quota.lacks_disk
             for machine in self._running_members()
@@ -361,7 +361,7 @@ class Cluster:
         )
 
     def has_reaped(self) -> bool:
-        """Whether no leader that is to delete expired keys has one whose time has been over for a second."""
+        """Whether no leader with active expiry holds a key that expired over a second ago."""
         return not any(
             database.has_expired(shard_ctx.clocks.now_ms() - 1000)
             for machine in self._running_members()
@@ -372,7 +372,7 @@ class Cluster:
 
     def settle(self, within_ns: int = 60 * SECOND) -> None:
         """After all faults are healed, wait for the nodes to converge and compare their state."""
-        # What a move leaves behind is deleted a few keys at a time.
+        # Migrated keys are deleted from the source a few at a time.
         self.run_until(self._moves_are_over, MOVES_NS, "a move does not end, or leaves keys behind")
 
         def agree() -> bool:
@@ -387,7 +387,7 @@ class Cluster:
             if not self._moves_are_over():
                 return False
             if not self.copies and not all(shard_ctx.shard.is_held for each in shards for shard_ctx in each):
-                return False  # who has joined last has yet to get a shard
+                return False  # the newest member still lacks a replica
             if self.copies and (
                 next_placement(table) or any(each.leaving or each.left for each in table.shards.values())
             ):
@@ -397,7 +397,7 @@ class Cluster:
                 for each in shards
             )
             served = all(sum(shard_ctx.is_effective_leader() for shard_ctx in each) == 1 for each in shards)
-            # Also who has nothing of a shard must know where to send its clients' commands.
+            # Nodes without a replica must also know the leader, to forward commands.
             known = all(len({shard_ctx.shard.raft.leader_id for shard_ctx in each}) == 1 for each in shards)
             # The metadata group may be idle and quiesced.
             config_leaders = {machine.node.config.raft.leader_id for machine in there}
@@ -420,5 +420,5 @@ class Cluster:
         self.invariants.held_as_the_table_says()
 
     def describe(self) -> str:
-        """All nodes, a line each."""
+        """Return a one-line summary of each node."""
         return "\n".join(f"m{number}: {summary(machine)}" for number, machine in self.machines.items())

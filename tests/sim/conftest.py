@@ -12,12 +12,12 @@ from sim import cluster
 CHANGED = (
     cluster.flusher, cluster.throttle, cluster.chunks, cluster.task, cluster.slot_moves, cluster.scheduler,
 )  # fmt: skip
-"""The modules whose constants `sim.cluster` sets: how much is done at once."""
+"""The modules whose batch sizes `sim.cluster` overrides."""
 
 
 @pytest.fixture(autouse=True)
 def constants() -> Iterator[None]:
-    """Put the constants back."""
+    """Restore the constants after each test."""
     before = [{name: value for name, value in vars(module).items() if name.isupper()} for module in CHANGED]
     yield
     for module, values in zip(CHANGED, before, strict=True):

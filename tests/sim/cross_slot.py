@@ -49,7 +49,7 @@ LISTS, SETS, RENAMED = "lists", "sets", "renamed"
 
 
 class TrackedCommand(NamedTuple):
-    """A command, and what it may do to elements; None for WATCH."""
+    """A command and its possible element transfer (None for WATCH)."""
 
     command: tuple[Any, ...]
     transfer: Transfer | None
@@ -117,17 +117,17 @@ class CrossSlotRound:
         self._cluster, self._random, self._source, self._keys = cluster, random, source, keys
         self.began_ns = cluster.events.now_ns
         self.keys_left = [*keys]
-        """The keys that are not emptied yet."""
+        """The keys not yet drained."""
         self._kind = random.choice((*[LISTS] * 6, SETS, RENAMED))
         self._ledger = Ledger()
         self._pushed: list[Transfer] = []
         self._visits: list[tuple[ShortConnection, list[TrackedCommand]]] = []
         self._pausing: Machine | None = None
         self._is_emptied = False
-        """Whether the emptying has begun: nothing else is sent from then on."""
+        """Whether draining has started, after which no other commands are sent."""
 
     def start(self) -> None:
-        """Have some clients come at once, while the slots are open, and some later."""
+        """Send some commands immediately, before the slots are sealed, and others later."""
         events, random = self._cluster.events, self._random
         self._cluster.tell(None, f"a relay of {self._kind}: {' '.join(self._keys)}")
         leader = self._cluster.leader(self._source)
@@ -138,7 +138,7 @@ class CrossSlotRound:
             )
         if self._kind != LISTS:
             self._send([self._push()])
-        elif self._pausing is not None:  # one waits in the pause for the key that leaves
+        elif self._pausing is not None:  # block on the migrating key during the pause
             pop = TrackedCommand(("BLPOP", self._keys[0], 4), Transfer((self._keys[0],), EXTERNAL))
             events.after(3 * MS, self._send, [pop])
         for within_ns in (3 * MS, 3 * MS, 10 * MS, BUSY_NS):
@@ -146,7 +146,7 @@ class CrossSlotRound:
         events.after(LASTS_NS, self._begin_emptying)
 
     def on_decided(self, _: object) -> None:
-        """The move is done or given up: end the pause, and push elements for those who still wait."""
+        """When the migration commits or aborts, unpause and push elements for the blocked clients."""
         if self._pausing is not None and self._pausing.up:
             SingleRequest(self._cluster, self._pausing, ("CLIENT", "UNPAUSE"))
             self._cluster.invariants.releases_waits = self._pausing
@@ -158,7 +158,8 @@ class CrossSlotRound:
         self._send([self._push(key) for key in self._keys])
 
     def _send_any(self, _: object) -> None:
-        """Send a pipeline with a WATCH, most often into a pause: elsewhere its pushes would end most waits early."""
+        """Send a random request. WATCH pipelines mostly go to paused nodes; elsewhere they would unblock clients too
+        early."""
         random = self._random
         if self._kind != RENAMED and random.random() < (0.15 if self._pausing is None else 0.7):
             writes = [self._push() if random.random() < 0.8 else self._move() for _ in range(random.randint(2, 4))]
@@ -186,7 +187,7 @@ class CrossSlotRound:
     def _wait(self) -> TrackedCommand:
         first, second = self._random.sample(self._keys, 2)
         if self._random.random() < 0.4:
-            first, second = self._keys[1], self._keys[0]  # only the second key leaves
+            first, second = self._keys[1], self._keys[0]  # only the second key migrates
         seconds = self._random.choice((0.3, 2, 4, 4))
         errands = (
             TrackedCommand(("BLMOVE", first, second, "LEFT", "RIGHT", seconds), Transfer((first,), second)),
@@ -197,7 +198,7 @@ class CrossSlotRound:
         return self._random.choice(errands)
 
     def _send(self, errands: list[TrackedCommand]) -> None:
-        """Have a new client send a pipeline."""
+        """Send a pipeline from a new client."""
         running = [machine for machine in self._cluster.up() if machine.running]
         others = [machine for machine in running if machine is not self._cluster.leader(self._source)]
         if running and not self._is_emptied:
@@ -213,7 +214,7 @@ class CrossSlotRound:
             visit.leave()
 
     def _book(self, errand: TrackedCommand, reply: Any) -> None:
-        """Enter into the ledger what a reply tells."""
+        """Record a command's outcome in the ledger."""
         command, transfer = errand.command, errand.transfer
         self._cluster.tell(None, f"a relay's {command} is answered {reply!r}")
         if transfer is None:
@@ -242,7 +243,7 @@ class CrossSlotRound:
             self._empty(key)
 
     def _empty(self, key: str) -> None:
-        """Pop all that a key has, and try again until that is acknowledged. A read would not do: it may be old."""
+        """Pop all elements of a key, retrying until acknowledged. A read could be stale."""
         errand = TrackedCommand(
             ("SPOP" if self._kind == SETS else "LPOP", key, ALL), Transfer((key,), EXTERNAL, most=ALL)
         )

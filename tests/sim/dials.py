@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 SECRET = b"the simulated secret"
 GREETING_NS = 5 * SECOND
 SYN_AGAIN_NS = (SECOND, 3 * SECOND)
-"""When TCP tries to connect once more."""
+"""Times of TCP SYN retransmissions."""
 
 
 class Dial:
@@ -39,7 +39,7 @@ class Dial:
         machine.later(GREETING_NS, self._time_out)
 
     def _connect(self, _: object) -> None:
-        """One more packet to connect has had its chance."""
+        """Handle the arrival of a SYN."""
         machine = self.machine
         if self.over or self.connection is not None or machine.life != self._life:
             return
@@ -67,10 +67,10 @@ class Dial:
         return self.over
 
     def answered(self, reply: Any) -> None:
-        """A reply has come."""
+        """Handle a reply."""
 
     def refused(self, text: str) -> None:
-        """An error was answered."""
+        """Handle an error reply."""
         self.fail(f"it says: {text}")
 
     def failed(self, reason: str) -> None:
@@ -131,7 +131,7 @@ class Dial:
 
 
 class PeerDial(Dial):
-    """A dial to another node, with the greeting of `node.transport.handshake`."""
+    """A peer connection that performs the handshake of `node.transport.handshake`."""
 
     purpose = b"FRAMES"
 
@@ -177,7 +177,7 @@ class PeerDial(Dial):
 
 
 def host_of(address: str) -> int:
-    """The machine that has an address."""
+    """Return the machine number of an address."""
     return int(address.rpartition(":")[0].rpartition(".")[2])
 
 

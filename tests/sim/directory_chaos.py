@@ -29,12 +29,12 @@ if TYPE_CHECKING:
 ASK_AGAIN_NS = 3 * SECOND
 MISSED_NS = 5 * SECOND
 COPY_NS = 8 * SECOND
-"""How long a copy of a directory may run at most, by the ticks of the other nodes,"""
+"""Maximum lifetime of a clone, measured in its peers' ticks."""
 MAX_COPY_NS = 60 * SECOND
-"""and in true time."""
+"""Maximum lifetime of a clone in true time."""
 MAX_NODES = 5
 TIME_SLICE_NS = 60 * SECOND
-"""How long a copy that stands in, or its original, may take to catch up."""
+"""Timeout for an alternating clone or its original to catch up."""
 LOOK_NS = SECOND // 4
 
 
@@ -46,9 +46,9 @@ class DirectoryChaos:
     stopped: bool
     _changing: bool
     _missed_ns: int
-    """When all know that the node is silent whose directory was damaged last."""
+    """Time by which all peers have noticed that the last corrupted node is down."""
     copied: Machine | None
-    """The machine beside which a copy of its directory runs."""
+    """The machine whose clone is running."""
 
     def _some(self) -> Machine | None:
         raise NotImplementedError
@@ -57,13 +57,13 @@ class DirectoryChaos:
         raise NotImplementedError
 
     def _can_be_spared(self, machine: Machine) -> bool:
-        """Whether all other members are there, and a majority of each group has all without this one."""
+        """Whether all other members are healthy and each group has an up-to-date majority without this machine."""
         cluster = self._cluster
         others = [cluster.machine_of(node) for node in cluster.members() if node != machine.id]
         if len(others) < 2 or not all(map(self._is_whole, (machine, *others))):
             return False
         if cluster.copies == 1:
-            return False  # it may be given a shard at any moment, and be the only one to have it
+            return False  # it could become a shard's only replica at any time
         for group in cluster.groups:
             facts = cluster.invariants.groups[group]
             if not facts.committed:
@@ -81,7 +81,7 @@ class DirectoryChaos:
 
     @staticmethod
     def _is_whole(machine: Machine | None) -> bool:
-        """Whether a machine runs with all that it ever had."""
+        """Whether a machine is running and has lost no state."""
         if machine is None or not machine.running:
             return False
         founds = machine.disk.identity is None or machine.disk.identity.founding
@@ -92,7 +92,7 @@ class DirectoryChaos:
         if machine is None or self._changing or not self._can_be_spared(machine):
             return False
         if any(each.node.config.table.leaving() for each in self._cluster.up()):
-            return False  # three voters may be about to become two, of which none can be spared
+            return False  # three voters may be shrinking to two, which tolerate no failure
         node = machine.id
         self._missed_ns = self._cluster.events.now_ns + MISSED_NS
         machine.buried = dict(machine.disk.kept)
@@ -105,21 +105,21 @@ class DirectoryChaos:
         return True
 
     def _start_copy(self, then: Callable[[object], None]) -> bool:
-        """Start a copy of a directory beside its node, and go on with `then` when it has stopped; False: not now."""
+        """Start a clone of a running node and call `then` once it has stopped. Returns False if that is unsafe now."""
         cluster = self._cluster
         members = [cluster.machine_of(node) for node in cluster.members()]
         machine = self._some()
         if machine is None or machine not in members or len(members) < 2 or not all(map(self._is_whole, members)):
             return False
         if any(raft.is_alone for _, raft in machine.rafts()):
-            return False  # of a group whose only voter it is, a copy would lead at once: nobody else has a say
+            return False  # the clone of a sole voter would elect itself immediately
         others = [each for each in members if each is not None and each is not machine]
         if not all(each.node.members.is_reachable(machine.id) for each in others):
-            return False  # what it has sent may still be on its way: then it has no place that a copy could not take
+            return False  # peers that have not heard from the original could accept the clone
         if cluster.events.now_ns < cluster.network.huge_until_ns + 2 * SECOND:
-            return False  # its echoes may wait behind a huge value
+            return False  # its pongs may be queued behind a huge value
         if machine.held_up_ns() > SECOND // 4:
-            return False  # a lull does not take that back, and the copy may take the place of a node that is silent
+            return False  # the stall continues, and a clone may replace a silent node
         twin = cluster.copy(machine)
         self.copied = machine
         cluster.on_leader = cluster.on_vote = None
@@ -129,7 +129,7 @@ class DirectoryChaos:
             self._take_turn(twin, machine, self._random.choice((1, 3)), then)
             return True
 
-        # A node measures in its own ticks how long a copy has run, and one that is held up or crowded has few of those.
+        # Peers measure a clone's lifetime in ticks, and a stalled or overloaded peer ticks less often.
         doors = [(each, each.node.fencing, each.node.fencing.now) for each in others]
         latest_ns = cluster.events.now_ns + MAX_COPY_NS
 
@@ -144,7 +144,7 @@ class DirectoryChaos:
                 return
             self.copied = None
             if twin.up and all(each.outcast for each in others):
-                # All who could have told it have left the cluster meanwhile. It waits for them, and must not lead.
+                # All peers that could fence the clone have left. It keeps waiting for them and must not lead.
                 require(all(raft.leader is None for _, raft in twin.rafts()), f"a copy of node {machine.id} leads")
                 twin.kill(power=False)
             require(not twin.up, f"a copy of the directory of node {machine.id} still runs beside it")
@@ -157,7 +157,7 @@ class DirectoryChaos:
         return True
 
     def _take_turn(self, comes: Machine, goes: Machine, turns_left: int, then: Callable[[object], None]) -> None:
-        """One of two machines with the same node is suspended, or in the last turn switched off, and the other runs."""
+        """Switch between a node and its clone. The outgoing one is suspended, or killed in the last round."""
         cluster = self._cluster
         self._tell(f"m{comes.number} takes the place of m{goes.number}")
         comes.forgotten, comes.stands_by, goes.stands_by = dict(goes.disk.logs), False, True
@@ -176,7 +176,7 @@ class DirectoryChaos:
                 require(not comes.outcast, f"m{comes.number} is told to stop, though its copy is silent")
                 comes.start()
                 if cluster.events.now_ns > ends_ns - TIME_SLICE_NS // 2:
-                    cluster.calm()  # it waits for all voters, and one may have stopped that was asked to long ago
+                    cluster.calm()  # it needs all voters, and a delayed shutdown may have stopped one
                 cluster.events.after(LOOK_NS, look)
             elif turns_left:
                 self._leave_one_behind(comes, lambda: self._take_turn(goes, comes, turns_left - 1, then))
@@ -196,8 +196,8 @@ class DirectoryChaos:
         return all(link is not None and link.run_id == machine.node.fencing.introduction.run_id for link in links)
 
     def _leave_one_behind(self, machine: Machine, then: Callable[[], None]) -> None:
-        """A follower is cut off while a machine goes on acknowledging. `then` comes when it is back, and the leader is
-        away for a while."""
+        """Partition a follower while `machine` acknowledges entries. Then heal it, kill the leader for a while and call
+        `then`."""
         cluster, network = self._cluster, self._cluster.network
         leader = cluster.leader()
         others = [each for each in cluster.up() if each.id != machine.id and each is not leader]
@@ -228,7 +228,7 @@ class DirectoryChaos:
                 return
             asked = [each for each in self._cluster.up() if each.running and each.id in members and each.id != node]
             if asked:
-                # If it was to take another's place, that one leaves first.
+                # If the node was replacing another, remove that one first.
                 places = asked[0].node.config.table.leaving().items()
                 first = next((leaving for leaving, successor in places if successor == node), node)
                 SingleRequest(self._cluster, self._random.choice(asked), ("REDRAFT", "REMOVE", first))

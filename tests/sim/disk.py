@@ -29,7 +29,7 @@ Operation = Callable[[dict[GroupId, MemoryStorage]], None]
 
 
 class Identity(NamedTuple):
-    """What node.json says."""
+    """The contents of node.json."""
 
     node: NodeId
     cluster_id: str
@@ -39,18 +39,18 @@ class Identity(NamedTuple):
     founding: bool = False
     """Whether the node is still waiting for the other initial members."""
     copies: int = 0
-    """How many nodes hold each shard; 0: all."""
+    """Replicas per shard; 0 means all nodes."""
 
 
 class Image(msgspec.Struct, array_like=True):
-    """What the image of a shard holds; also what a snapshot is on its way."""
+    """The contents of a shard's image, or of a snapshot in transit."""
 
     point: FlushPoint | None = None
     records: dict[bytes, bytes] = {}
     group: GroupId = FIRST_SHARD_GROUP
 
     def load(self) -> tuple[Keyspace, AppliedPoint]:
-        """The keyspace as the image has it."""
+        """Load the keyspace from the image."""
         if self.point is None:
             return Keyspace(), AppliedPoint()
         return Keyspace.load(self.point.keyspace, sorted(self.records.items())), self.point.applied
@@ -87,11 +87,11 @@ class Disk:
         self.is_lazy = False
         """Whether entries are acknowledged before they are durable (`appendfsync everysec`)."""
         self.before_write: Callable[[], None] = lambda: None
-        """Called by the process that runs, whose log store may be damaged."""
+        """Hook that lets the running process detect log store corruption."""
         self.before_drop: Callable[[GroupId], None] = lambda group: None
         """Called before the process drops entries of a group."""
         self._is_aside = False
-        """Whether batches go to a copy of a damaged store, which no start would find."""
+        """Whether batches go to a temporary copy of a corrupt store, which a restart would not find."""
 
     # The log.
 
@@ -104,7 +104,7 @@ class Disk:
         self._unsynced.append(operation)
 
     def write(self, updates: Sequence[tuple[GroupId, HardState | None, Sequence[Entry]]]) -> None:
-        """What a tick persists, as one batch. Raises StorageError."""
+        """Write a tick's updates as one batch. Raises StorageError."""
 
         def operation(logs: dict[GroupId, MemoryStorage]) -> None:
             for group, hard_state, entries in updates:
@@ -113,7 +113,7 @@ class Disk:
         self.apply(operation)
 
     def mark(self) -> int:
-        """How many batches are written and not durable."""
+        """Return the number of unsynced batches."""
         return len(self._unsynced)
 
     def sync(self, mark: int | None = None) -> None:
@@ -128,19 +128,19 @@ class Disk:
         del self._unsynced[:mark]
 
     def go_aside(self) -> None:
-        """The store is damaged: it stays as it is, and batches go to a copy."""
-        if not self.fails:  # else the next write ends the process
+        """Leave the corrupt store untouched and redirect batches to a copy."""
+        if not self.fails:  # otherwise the next write stops the process
             self.sync()
         self._is_aside = True
 
     def replace_damaged(self) -> None:
-        """The copy, if there is one, takes the place of the damaged store. Raises StorageError."""
+        """Replace the corrupt store with its copy, if any. Raises StorageError."""
         if self._is_aside:
             self._is_aside = False
             self.sync()
 
     def begin_group(self, group: GroupId) -> None:
-        """Begin a new group's log with its first members (`server.app`)."""
+        """Initialize a new group's log with its initial members, as `server.app` does."""
         log, identity = self.logs[group], self.identity
         assert identity is not None
         conf = first_members(identity.node, identity.first_voters, group, len(self.groups) - 1, identity.copies)
@@ -148,7 +148,7 @@ class Disk:
             self.apply(lambda logs: logs[group].restore(SnapshotMeta(conf=conf)))
 
     def add_group(self, group: GroupId, conf: ConfState) -> None:
-        """Make room for a group that the cluster has got, durably."""
+        """Durably create the log and image of a new group."""
         self.groups = (*self.groups, group)
         for logs in (self.logs, self.durable):
             logs[group] = MemoryStorage()
@@ -163,7 +163,7 @@ class Disk:
     # Crashes.
 
     def killed(self) -> None:
-        """The process is gone; a start finds all that it wrote."""
+        """Simulate a process crash: all written data survives."""
         self.fails = False
         if self._is_aside:
             self.power_lost()
@@ -181,11 +181,11 @@ class Disk:
             self.logs[group] = copy_of(self.durable[group])
 
     def save_boot_history(self, data: bytes) -> None:
-        """A file that is replaced, durably."""
+        """Durably replace the boot history file."""
         self.lives = data
 
     def save_watermarks(self, data: bytes) -> None:
-        """A file that is replaced."""
+        """Replace the watermark file."""
         self.promises = data
 
     def copy(self) -> Callable[[Disk], None]:
@@ -210,8 +210,8 @@ class Disk:
         self.identity = self.identity._replace(founding=False)
 
     def has_durable(self, group: GroupId, entry: Entry) -> bool:
-        """Whether an entry, or a snapshot behind it, would be found after a power cut; on a lazy disk, after the end
-        of a process."""
+        """Whether an entry, or a snapshot covering it, would survive power loss (with deferred fsync: a process
+        crash)."""
         return group in self.kept and has_entry(self.kept[group], entry)
 
 
@@ -231,7 +231,7 @@ def copy_of(log: MemoryStorage) -> MemoryStorage:
 
 
 class SimShardStorage:
-    """A shard's image on a disk; implements `node.ready_loop.flusher.ShardStorage`."""
+    """A shard's simulated image storage; implements `node.replica.flusher.ShardStorage`."""
 
     def __init__(self, disk: Disk, group: GroupId, log: SimGroupLog) -> None:
         self._disk = disk
@@ -245,22 +245,22 @@ class SimShardStorage:
         self._damage_is_found = False
 
     def damage(self, *, stops_flushes: bool) -> None:
-        """Damage the image: where a flush looks, or where only a reader of all of it does."""
+        """Corrupt the image. Unless `stops_flushes` is set, only a full read detects it."""
         self.is_damaged, self._damage_stops_flushes = True, stops_flushes
 
     def verify(self, *, for_flush: bool = False) -> None:
-        """Read the image, or what a flush reads of it. Raises DamagedDataError."""
+        """Check the image, or only the part that a flush reads. Raises CorruptDataError."""
         if self.is_damaged and (self._damage_stops_flushes or not for_flush):
             self._damage_is_found = True
             raise CorruptDataError("a block of the simulated image has a wrong checksum")
 
     def replace(self, image: Image) -> None:
-        """Other files take the place of the image's."""
+        """Replace the image, clearing any corruption."""
         self._disk.images[self._group] = image
         self.is_damaged = self._damage_is_found = False
 
     def load(self) -> tuple[Keyspace, AppliedPoint]:
-        """Read the image. Raises DamagedDataError where log and image do not go together."""
+        """Load the image. Raises CorruptDataError if it does not match the log."""
         log = self._disk.logs[self._group]
         image = self._disk.images[self._group]
         index = image.point.applied.index if image.point else 0
@@ -269,13 +269,13 @@ class SimShardStorage:
         return image.load()
 
     def writer(self) -> SimImageWriter:
-        """Begin to write a flush."""
+        """Start a flush."""
         assert not self._damage_is_found, "a flush enters an image that was found damaged"
         return SimImageWriter(self, self._disk, self._group, is_new=False)
 
     def new_image(self, source: object = None) -> SimImageWriter:
-        """Begin to write an image of all keys, which takes the place of the one that is there. A checkpoint of `source`
-        adds nothing to its records, but it has the damage of that image."""
+        """Start writing a full replacement image. A checkpoint of `source` contributes no records but inherits its
+        corruption."""
         writer = SimImageWriter(self, self._disk, self._group, is_new=True)
         if isinstance(source, SimShardStorage):
             source.verify(for_flush=True)
@@ -316,14 +316,14 @@ class SimShardStorage:
         self._log.on_dropped()
 
     def prepare(self, image: Image, meta: SnapshotMeta) -> None:
-        """Read a snapshot that has arrived."""
+        """Load a received snapshot."""
         loaded = image.load()
         if (loaded[1].index, loaded[1].term) != (meta.index, meta.term):
             raise CorruptDataError(f"a snapshot of entry {loaded[1].index} instead of {meta.index}")
         self.prepared, self._prepared_keyspace = image, loaded
 
     def forget_prepared(self) -> None:
-        """Another snapshot is about to arrive."""
+        """Discard the prepared snapshot."""
         self.prepared = self._prepared_keyspace = None
 
     def install(self, meta: SnapshotMeta) -> tuple[Keyspace, AppliedPoint]:
@@ -334,7 +334,7 @@ class SimShardStorage:
         disk, group = self._disk, self._group
         if disk.logs[group].start.index < meta.index:
             disk.apply(lambda logs: logs[group].restore(meta))
-        disk.replace_damaged()  # where this write has found damage, a real start would refuse the old store
+        disk.replace_damaged()  # if this write found corruption, a real restart would reject the old store
         disk.sync()
         self._log.on_restored()
         self.replace(self.prepared)
@@ -354,7 +354,7 @@ class SimShardStorage:
 
 
 class SimImageWriter(RecordWriter):
-    """A flush in the making; implements `node.ready_loop.flusher.ImageWriter`."""
+    """A flush in progress; implements `node.replica.flusher.ImageWriter`."""
 
     def __init__(self, storage: SimShardStorage, disk: Disk, group: GroupId, *, is_new: bool) -> None:
         self._storage = storage
@@ -366,7 +366,7 @@ class SimImageWriter(RecordWriter):
         self._last = b""
         self._aborted = False
         self.has_damage = False
-        """Whether it began as a checkpoint of a damaged image."""
+        """Whether the flush started from a checkpoint of a corrupt image."""
 
     def put(self, key: bytes, value: bytes) -> None:
         self._add(key, value)
@@ -380,7 +380,7 @@ class SimImageWriter(RecordWriter):
         self._changes[key] = value
 
     def finish(self, point: FlushPoint) -> None:
-        """The log is synced first, then the file becomes part of the image, or all of it. Raises DamagedDataError."""
+        """Sync the log, then update or replace the image. Raises CorruptDataError."""
         disk = self._disk
         disk.sync()
         if self._aborted or disk.images[self._group] is not self._image:

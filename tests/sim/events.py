@@ -16,7 +16,7 @@ MS = 1_000_000
 SECOND = 1_000_000_000
 
 NOTES = 4096
-"""Events whose notes are kept before the digest takes them in: one by one costs ten times as much."""
+"""Events hashed per batch. Hashing them individually is ten times slower."""
 
 
 class Events:
@@ -25,32 +25,32 @@ class Events:
     def __init__(self) -> None:
         self.now_ns = 0
         self.count = 0
-        """Events that have happened."""
+        """Number of events run."""
         self._heap: list[tuple[int, int, Callable[[Any], None], Any]] = []
         self._sequence = 0
         self._digest = blake2b(digest_size=16)
         self._times = array("Q")
         self._notes: list[bytes] = []
         self.note = self._notes.append
-        """Notes bytes of what happens."""
+        """Adds bytes to the digest."""
 
     def at(self, when_ns: int, do: Callable[[Any], None], what: Any = None) -> None:
-        """Have `do(what)` called at an instant, which is now at the earliest."""
+        """Schedule `do(what)` at `when_ns`, or now if that is in the past."""
         self._sequence = sequence = self._sequence + 1
         now_ns = self.now_ns
         heapq.heappush(self._heap, (when_ns if when_ns > now_ns else now_ns, sequence, do, what))
 
     def after(self, delay_ns: int, do: Callable[[Any], None], what: Any = None) -> None:
-        """Have `do(what)` called after a time."""
+        """Schedule `do(what)` after a delay."""
         self._sequence = sequence = self._sequence + 1
         heapq.heappush(self._heap, (self.now_ns + delay_ns, sequence, do, what))
 
     def next_ns(self) -> int | None:
-        """When the next event is; None when there is none."""
+        """Return the time of the next event, or None."""
         return self._heap[0][0] if self._heap else None
 
     def step(self) -> None:
-        """Let the next event happen."""
+        """Run the next event."""
         self.now_ns, sequence, do, what = heapq.heappop(self._heap)
         self._count(sequence)
         do(what)
@@ -83,6 +83,6 @@ class Events:
         self._notes.clear()
 
     def digest(self) -> str:
-        """A digest of all that has happened."""
+        """Return the digest of all events so far."""
         self._take_in()
         return self._digest.hexdigest()

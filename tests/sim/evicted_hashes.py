@@ -87,7 +87,7 @@ class EvictedHashes:
             self._ask("HSET", self._random.choice(keys), *fields)
 
     def _evict(self, what: tuple[GroupId, list[str]]) -> None:
-        """The leader of a shard makes room by one of these keys."""
+        """Make a shard's leader evict one of the keys."""
         group, keys = what
         cluster, machine = self._cluster, self._cluster.leader(group)
         if machine is None or not machine.running or not machine.shard_ctx(group).is_effective_leader():
@@ -108,7 +108,7 @@ class EvictedHashes:
 
 
 def name_in(prefix: str, slots: Collection[int], random: Random) -> str:
-    """A new key in one of these slots."""
+    """Return a random key in one of the slots."""
     name = ""
     while not name or key_slot(name.encode()) not in slots:
         name = f"{prefix}:{random.randrange(10**9)}"

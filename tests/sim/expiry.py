@@ -24,17 +24,17 @@ if TYPE_CHECKING:
 
 SAMPLE_NS = 200 * MS
 REMEMBERED_NS = 20 * SECOND
-"""How long a slow way may have an effect: a node that was started behind it, and leads now."""
+"""How long a slow link can matter: a node that started behind it may later become leader."""
 WRITES = ("setpx", "xdel")
 
 
 class Expiry:
-    """The checker of one run."""
+    """The expiry checker of a run."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._slow: list[tuple[int, int]] = []
-        """When, and how long some way took then beyond what it should."""
+        """Samples of (time, largest extra link delay)."""
         self._look(None)
 
     def _look(self, _: object) -> None:
@@ -46,12 +46,13 @@ class Expiry:
 
     def _allowed_ns(self, since_ns: int, until_ns: int) -> int:
         slow = [slow_ns for at_ns, slow_ns in self._slow if since_ns - REMEMBERED_NS <= at_ns <= until_ns]
-        # A node alone looks at its clock once a tick, and its ticks may be stopped in their middle.
+        # A single node reads its clock once per tick, and ticks may stall.
         alone_ns = 5 * SECOND if len(self._cluster.machines) == 1 else 0
         return SECOND + max(slow, default=0) + alone_ns
 
     def clock_fault(self) -> str:
-        """What is wrong with the state's time, where most machines' clocks were right all along; empty: nothing."""
+        """Describe the replicated clock's error, or return an empty string. Assumes that most wall clocks were always
+        correct."""
         leader, events = self._cluster.leader(), self._cluster.events
         if leader is None or not all(leap.agreed for leap in self._cluster.leaps_of(self._cluster.focus)):
             return ""
@@ -77,7 +78,7 @@ class Expiry:
         ]
 
     def _fault(self, written: Operation, seen: Operation, operations: list[Operation]) -> str:
-        """What is wrong with what a read has seen of a key; empty: nothing."""
+        """Describe how a read violates the key's TTL, or return an empty string."""
         deadline_ns = written.action[3:]
         for leap in self._cluster.leaps_of(self._cluster.group_of(written.key)):
             if written.call_ns <= leap.at_ns <= seen.return_ns:

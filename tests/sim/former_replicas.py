@@ -30,7 +30,7 @@ SHARE = 0.3
 FIRST_SEED = 463_716
 """Earlier seeds are excluded so that the runs used by regression tests do not change."""
 FIRST_SEED_APART = 478_000
-"""Likewise for keeping the machine apart."""
+"""The first seed that also isolates the machine, for the same reason."""
 LOOK_NS = 500 * MS
 WATCH_NS = 15 * SECOND
 """Timeout for a machine to drop its replicas."""
@@ -63,7 +63,7 @@ class FormerReplicas(RecurringEvents):
             if self._is_due(machine, held):
                 self._put_back(machine, copy)
                 return
-            for group in _held(machine) if machine.running else ():  # it may have been given another meanwhile
+            for group in _held(machine) if machine.running else ():  # it may have gained a replica
                 SingleRequest(cluster, machine, ("REDRAFT", "REPLICAS", int(group), *transfer_candidates))
             events.after(LOOK_NS, look)
 
@@ -71,8 +71,8 @@ class FormerReplicas(RecurringEvents):
         return True
 
     def _is_due(self, machine: Machine, held: Set[GroupId]) -> bool:
-        """Whether a machine has let go of a shard that it `held`, the shards that it has can do without it, and it
-        would be the only one that has forgotten something or is gone. (It has to hear all the others.)"""
+        """Whether the machine has dropped a shard in `held`, its remaining shards tolerate its loss, and no other node
+        is amnesiac or lost. Its recovery needs all peers."""
         if not machine.running or self._chaos.copied is not None or held <= _held(machine).keys():
             return False
         if any(len(conf.voters) < 3 or conf.outgoing for conf in _held(machine).values()):
@@ -93,7 +93,7 @@ class FormerReplicas(RecurringEvents):
             self._give_back(machine)
 
     def _keep_apart(self, machine: Machine) -> None:
-        """Cut a machine off, from some for a moment, from the others until it has given up waiting for them."""
+        """Partition a machine briefly from some peers, and from the rest for longer than `node-gone-after`."""
         patience_ns = self._cluster.settings["node_gone_after"] * SECOND
         self._cluster.tell(machine, "CHAOS it finds the others again one by one")
         for other in sorted(self._cluster.machines.keys() - {machine.number}):
@@ -101,7 +101,7 @@ class FormerReplicas(RecurringEvents):
             self._chaos.cut_for([(machine.number, other), (other, machine.number)], lasts_ns)
 
     def _give_back(self, machine: Machine) -> None:
-        """Give a machine the shards that it is about to let go of, while a flush keeps it from that."""
+        """Reassign shards to a machine while a flush delays it from dropping them."""
         cluster, events = self._cluster, self._cluster.events
         until_ns, given = events.now_ns + WATCH_NS, set[GroupId]()
         long_jobs.slow_down_jobs(machine)

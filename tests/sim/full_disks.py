@@ -17,23 +17,23 @@ if TYPE_CHECKING:
 
 DISK_BYTES = 1 << 40
 FEW_BYTES = (0, 50 << 20)
-"""What is free on a disk that is nearly full: too little for a flush, or enough."""
+"""Free space on a nearly full disk: too little for a flush, or just enough."""
 MEAN_NS = 8 * SECOND
 
 
 class DiskSpace(NoProcess):
-    """What the processes of one machine see of its disk."""
+    """The disk space reported to a machine's processes."""
 
     def __init__(self) -> None:
         self.free_bytes = DISK_BYTES
 
     def disk_size(self) -> tuple[int, int]:
-        """How many bytes are free, and how many there are."""
+        """Return the free and total bytes."""
         return self.free_bytes, DISK_BYTES
 
 
 class FullDisks:
-    """Fills the disks of one run, and makes room on them."""
+    """Fills and frees the disks during a run."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster

@@ -24,7 +24,7 @@ PATIENCE_NS = 8 * SECOND
 
 
 class Sender:
-    """Sends some commands on a connection of its own, and looks at no reply."""
+    """Sends commands on a new connection and ignores the replies."""
 
     def __init__(self, cluster: Cluster, machine: Machine, *commands: bytes) -> None:
         self._connection = machine.accept(CLIENTS, self)
@@ -47,7 +47,7 @@ class Sender:
 
 
 class HistoryChaos:
-    """A part of `Chaos`."""
+    """The replica history scenarios of `Chaos`."""
 
     _cluster: Cluster
     _random: Random

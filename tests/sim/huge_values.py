@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 WORDS = 128
 STAGES = 4
-"""The link to the leader, its disk, the links to its followers, their disks."""
+"""A value passes the link to the leader, its disk, the links to the followers, and their disks."""
 
 
 class HugeValues(RecurringEvents):

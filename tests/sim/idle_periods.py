@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 MEAN_NS = 40 * SECOND
 """Gap between idle periods."""
 LONGEST_S = 30
-"""Nodes sleep after some seconds."""
+"""Maximum idle period. Nodes sleep after a few seconds."""
 
 
 class IdlePeriods:

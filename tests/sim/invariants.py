@@ -64,7 +64,7 @@ class InvariantError(Exception):
 
 
 def require(holds: object, text: str) -> None:
-    """Raise InvariantError unless it holds."""
+    """Raise InvariantError if `holds` is false."""
     if not holds:
         raise InvariantError(text)
 
@@ -76,15 +76,15 @@ class GroupFacts:
         self.leaders: dict[Term, NodeId] = {}
         self.votes: dict[tuple[NodeId, Term], NodeId] = {}
         self.entries: dict[tuple[Index, Term], tuple[Entry, Term]] = {}
-        """Every entry that was ever written, with the term of the one before it."""
+        """Every entry ever written, with its predecessor's term."""
         self.committed: list[Entry] = []
-        """The entries that were ever committed, the first one at 0."""
+        """All committed entries; position 0 holds index 1."""
         self.conf = ConfState()
         """The configuration at the end of the log of the node that committed last."""
         self.conf_of_commit = ConfState()
-        """The same as of what it committed: its log may have got a change since, in the same event."""
+        """That node's configuration at its commit index. It may have appended a change later in the same event."""
         self.leading: dict[int, Machine] = {}
-        """The machines whose node leads, by their numbers."""
+        """The current leaders, by machine number."""
 
 
 class Seen:
@@ -100,7 +100,7 @@ class Seen:
         self.time_ms = 0
         """The replicated clock."""
         self.fingerprint: tuple[Any, ...] = ()
-        """Nothing but leases can be wrong while it is the same."""
+        """Summary of the Raft state. While it is unchanged, only leases need checking."""
 
 
 class Invariants:
@@ -111,7 +111,7 @@ class Invariants:
         self._digest_every = 1 if thorough else DIGEST_EVERY
         self._check_every = 1 if thorough else CHECK_EVERY
         self.releases_waits: Machine | None = None
-        """The last machine to end a pause that a move has met. Its waits are looked at after each event."""
+        """The last machine unpaused after a migration. Its blocked clients are checked after every event."""
         self.groups = {group: GroupFacts() for group in cluster.groups}
         self.digests: dict[tuple[GroupId, Index], tuple[str, NodeId]] = {}
         self.traces: dict[tuple[GroupId, Index], tuple[int, NodeId]] = {}
@@ -121,33 +121,33 @@ class Invariants:
         self._count = 0
         self._max_applied = dict.fromkeys(cluster.groups, Index(0))
         self.leases_hold = True
-        """Whether clocks drift by no more than is stated."""
+        """Whether clock drift stays within the configured bound."""
         self.acknowledged_is_durable = True
-        """Whether every node has `appendfsync always`. If not, a power cut loses what was acknowledged, and then only
-        what is said of votes, terms and leaders must hold, and that entries with one index and term are equal."""
+        """Whether every node has `appendfsync always`. Otherwise power loss can drop acknowledged entries, and only
+        election safety and log matching are checked."""
         self.lead_stays = False
         """Whether the run has no faults that justify a leader change."""
 
     def add_group(self, group: GroupId) -> None:
-        """The cluster has a new group."""
+        """Start tracking a new group."""
         self.groups[group] = GroupFacts()
         self._max_applied[group] = Index(0)
 
-    # A process begins and ends.
+    # Process lifecycle.
 
     def opened_group(self, machine: Machine, group: GroupId) -> None:
-        """A process has made room for a new group."""
+        """Called when a process has opened a new group."""
         self._seen[machine.number, group] = Seen(Index(0), Index(0), Index(0))
 
     def opened(self, machine: Machine) -> None:
-        """A process has read its disk."""
+        """Called when a process has loaded its data."""
         for group, raft in machine.rafts():
-            # What lies below the image is compared by its bytes.
+            # Entries covered by the image are checked through the state digest.
             self._seen[machine.number, group] = Seen(Index(0), raft.commit_index, Index(0))
             self._read_log(machine, group)
             known = Index(len(self.groups[group].committed))
             if raft.commit_index > known:
-                # It failed in the event in which it committed.
+                # The node crashed in the same event in which it committed.
                 self._commit(machine, group, raft, known)
 
     def _read_log(self, machine: Machine, group: GroupId) -> None:
@@ -156,20 +156,20 @@ class Invariants:
             self._write(machine, group, log.entries(log.first_index(), Index(log.last_index() + 1), 1 << 60))
 
     def closed(self, machine: Machine) -> None:
-        """A process is gone."""
+        """Called when a process has exited."""
         for facts in self.groups.values():
             facts.leading.pop(machine.number, None)
 
     def crashed(self) -> None:
-        """After a crash: what was committed last is still durable on a majority."""
+        """Check after a crash that the last committed entry is still durable on a majority."""
         for group, facts in self.groups.items():
             if facts.committed and self.acknowledged_is_durable:
                 self._require_majority(group, facts.committed[-1])
 
     def let_go(self, machine: Machine, group: GroupId) -> None:
-        """A node was taken out of a shard's group, and its member begins anew with nothing."""
+        """Check that a node may drop its replica of a shard, and reset the tracked state."""
         record = machine.node.config.table.shards[group]
-        # A node may be given the shard while it waits to let go, as long as it takes no entries.
+        # The shard may be reassigned to the node while the drop is pending, provided it accepts no entries.
         holders = () if machine.shard_ctx(group).ready_loop.ignores_raft else (*record.replicas, *record.leaving)
         require(machine.id not in holders, f"node {machine.id} lets go of shard {group}, which it is to hold")
         conf = self.groups[group].conf_of_commit
@@ -177,7 +177,8 @@ class Invariants:
         self._seen[machine.number, group] = Seen(Index(0), Index(0), Index(0))
 
     def dropped(self, machine: Machine, group: GroupId) -> None:
-        """A node is about to drop entries of a damaged log from its disk, and its commit index has gone back."""
+        """Check that a node recorded its state loss before truncating a corrupt log, and lower its tracked commit
+        index."""
         lives = msgspec.json.decode(machine.disk.lives or b"{}", type=BootHistory)
         require(
             group in lives.forgotten,
@@ -187,8 +188,8 @@ class Invariants:
         seen.commit = min(seen.commit, machine.shard_ctx(group).shard.raft.commit_index)
 
     def held_as_the_table_says(self) -> None:
-        """With all at rest: each shard is on its nodes, as many as there should be, and on no others."""
-        # Who was taken out while it heard nobody has an older table.
+        """Check in a settled cluster that replica placement matches the metadata and the replication factor."""
+        # A node removed while isolated has stale metadata.
         table = max((machine.node.config.table for machine in self._cluster.up()), key=lambda table: table.version)
         machines = [machine for machine in self._cluster.up() if machine.id in table.nodes]
         for group, record in table.shards.items():
@@ -198,8 +199,8 @@ class Invariants:
             require(len(holding) == wanted, f"{len(holding)} nodes hold shard {group}, and not {wanted}")
 
     def put_back(self, machine: Machine) -> None:
-        """A machine has an older disk. It may vote for somebody in a term in which it had voted for itself: whoever
-        gave its old life a vote tells its new one of that term, in which it votes for nobody then."""
+        """Discard the self-votes that a disk rollback lost. The node may vote again in such a term: any peer that voted
+        for it would report the term, and it would then abstain."""
         for group, facts in self.groups.items():
             durable = machine.disk.durable.get(group)
             term = 0 if durable is None else durable.hard_state.term
@@ -210,7 +211,7 @@ class Invariants:
     # Messages.
 
     def message(self, machine: Machine, group: GroupId, message: AnyMessage) -> None:
-        """One of Raft's messages leaves."""
+        """Check an outgoing Raft message."""
         if isinstance(message, AppendReply):
             if (
                 group != METADATA_GROUP
@@ -238,7 +239,7 @@ class Invariants:
             # A node unaware of its state loss may request votes. Peers that know of the loss refuse them.
             return
         hard = machine.disk.durable[group].hard_state
-        # Who has gone to a later term meanwhile, durably, cannot vote in this one again.
+        # A node with a later durable term cannot vote in this term again.
         require(
             hard.term > term or (hard.term, hard.vote) == (term, candidate),
             f"node {machine.id} tells of its vote for {candidate} in term {term}; durable is {hard}",
@@ -249,7 +250,7 @@ class Invariants:
     # Reads.
 
     def read(self, machine: Machine, group: GroupId) -> None:
-        """A node that leads reads from what it has applied, and has asked nobody."""
+        """Check that a leader's lease read is not stale."""
         applied, most = machine.shard_ctx(group).shard.applied.index, self._max_applied[group]
         require(
             applied >= most or not self.leases_hold or not self.acknowledged_is_durable,
@@ -259,7 +260,7 @@ class Invariants:
     # Events.
 
     def after(self, machine: Machine) -> None:
-        """Something has happened at a node."""
+        """Check a node after an event."""
         for group, raft in machine.rafts():
             self._look(machine, group, raft)
         self._count += 1
@@ -268,7 +269,7 @@ class Invariants:
         elif machine is self.releases_waits:
             for shard_ctx in machine.node.shards:
                 shard_ctx.blocking.check()
-        if machine.node.shards[0].is_quiesced:  # the first shard does so seldom, and any client ends that
+        if machine.node.shards[0].is_quiesced:  # rare for the first shard, which any client wakes
             machine.node.quiescence.check()
 
     def _look(self, machine: Machine, group: GroupId, raft: RaftNode) -> None:
@@ -349,12 +350,12 @@ class Invariants:
 
     def _begins_to_lead(self, machine: Machine, group: GroupId, raft: RaftNode) -> None:
         facts = self.groups[group]
-        may_lead = not self.lead_stays or self._cluster.moves_slots  # new shards have leaders spread anew
+        may_lead = not self.lead_stays or self._cluster.moves_slots  # new shards trigger leader balancing
         require(may_lead, f"group {group}: load alone has node {machine.id} lead in term {raft.term}")
         known = facts.leaders.setdefault(raft.term, machine.id)
         require(known == machine.id, f"group {group}: nodes {known} and {machine.id} lead in term {raft.term}")
         if facts.committed and self.acknowledged_is_durable and raft.term == max(facts.leaders):
-            # (One whose election was decided late, when there is a leader of a later term, may lack what that one has.)
+            # A leader elected after a later term has begun may lack that term's commits.
             last = facts.committed[-1]
             has = raft.last_index >= last.index and (
                 last.index < raft._log.first_index or raft._log.matches(last.index, last.term)
@@ -385,7 +386,7 @@ class Invariants:
         require(len(holders) <= 1, f"group {group}: the leases of nodes {holders} overlap")
 
     def _write(self, machine: Machine, group: GroupId, entries: list[Entry]) -> None:
-        """Entries are in a log: they are those that others have, and so are those before them."""
+        """Check log matching for newly written entries."""
         known = self.groups[group].entries
         seen = self._seen[machine.number, group]
         if len(entries) == 1 and (entries[0].index, entries[0].term) in known and seen.written == entries[0].index:
@@ -412,7 +413,7 @@ class Invariants:
         low = max(since + 1, log.first_index)
         entries = self._let_go_unseen(group, raft) if self.acknowledged_is_durable else []
         if low <= min(raft.commit_index, log.stable):
-            # The disk is read past the store, whose damage the node is to find by itself.
+            # Bypass the store, so that this read does not detect corruption on the node's behalf.
             entries += machine.disk.logs[group].entries(Index(low), Index(log.stable + 1), 1 << 60)
         entries += [entry for entry in log._unstable if entry.index >= low]
         for entry in entries:
@@ -440,7 +441,7 @@ class Invariants:
                 self._require_majority(group, entry)
 
     def _let_go_unseen(self, group: GroupId, raft: RaftNode) -> list[Entry]:
-        """The entries that a node has committed and let go of in one event, since it has found its log damaged."""
+        """Return the entries that a node committed and compacted within one event, after detecting log corruption."""
         facts = self.groups[group]
         found: list[Entry] = []
         last = Index(raft.first_index - 1)
@@ -452,7 +453,7 @@ class Invariants:
         return found
 
     def _on_a_disk(self, group: GroupId, index: Index, term: Term) -> tuple[Entry, Term]:
-        """An entry that became durable in the event in which it was written, and the term of the one before it."""
+        """Find an entry that was written and synced within one event. Returns it with its predecessor's term."""
         for machine in self._cluster.machines.values():
             log = machine.disk.logs.get(group)
             if log is not None and log.first_index() <= index <= log.last_index() and log.term(index) == term:
@@ -467,7 +468,7 @@ class Invariants:
         require(not lacking, f"group {group}: entry {entry.index} of term {entry.term} is committed and {lacking}")
 
     def _lacking(self, group: GroupId, entry: Entry, conf: ConfState) -> str:
-        """Who has an entry, where that is no majority; else empty."""
+        """Describe which voters have an entry if they are no majority; otherwise return an empty string."""
         for voters in (conf.voters, conf.outgoing):
             machines = [(node, self._cluster.machine_of(node)) for node in voters]
             having = [node for node, machine in machines if machine is not None and _has(machine, group, entry)]
@@ -478,7 +479,7 @@ class Invariants:
     # State comparison.
 
     def applied(self, machine: Machine, group: GroupId, entry: Entry) -> None:
-        """A node has executed an entry."""
+        """Check the result of an applied entry."""
         if not self.acknowledged_is_durable:
             return
         traces = trace_of(machine, group, entry)
@@ -488,7 +489,7 @@ class Invariants:
         require(not fault, f"group {group}, entry {entry.index}: {fault}")
 
     def digest(self, machine: Machine, group: GroupId = FIRST_SHARD_GROUP) -> str:
-        """Compare a node's state machine with others as of the same index; its digest."""
+        """Return a replica's state digest, checking it against other replicas at the same index."""
         index = machine.shard_ctx(group).shard.applied.index
         digest = digest_of(machine, group)
         if not self.acknowledged_is_durable:
@@ -498,8 +499,8 @@ class Invariants:
         return digest
 
     def agree(self) -> None:
-        """Nodes that follow one leader and have applied the same entries have the same bytes, also where what was
-        acknowledged is lost: who finds that its past is another one has stopped, and says so."""
+        """Check that replicas with the same leader and applied index are identical. This holds even if acknowledged
+        entries were lost, because a diverged node stops with an error."""
         known: dict[tuple[GroupId, Term, Index], tuple[str, NodeId]] = {}
         for machine, shard_ctx in [(each, shard_ctx) for each in self._cluster.up() for shard_ctx in each.node.shards]:
             shard = shard_ctx.shard
@@ -519,15 +520,15 @@ class Invariants:
 
     @staticmethod
     def _require_own_keys(machine: Machine, shard: Shard) -> None:
-        """A shard has no key of another one's slots."""
+        """Check that a shard has no keys in another shard's slots."""
         slots = slots_of(machine, shard) | shard.keyspace.hidden()
         for database in shard.keyspace.databases.values():
             for key in database.keys_from(b""):
                 require(key_slot(key) in slots, f"node {machine.id}: shard {shard.group} has another one's key {key!r}")
 
     def nobody_waits(self) -> bool:
-        """Whether no command waits for a key, as the members have it. When no client is there any more none may: what
-        is pushed would be given to nobody."""
+        """Whether no member has a blocked command. A waiter that outlived its client would consume and lose an
+        element."""
         members = [self._cluster.machine_of(node) for node in self._cluster.members()]
         return all(
             each

@@ -1,4 +1,4 @@
-"""A new node asks the cluster to take it in, as `server.startup.join` does."""
+"""Simulates the join request of `server.startup.join`."""
 
 from __future__ import annotations
 
@@ -17,8 +17,7 @@ PASSING = ("CLUSTERDOWN", "founded", "UNKNOWN", "LOADING", "closes", "nobody")
 
 
 class JoinDial(Dial):
-    """A new node asks the cluster to take it in, as `server.startup.join` does. It has no process yet that could
-    pause."""
+    """A new node's join request. The node has no process yet, so pauses do not affect it."""
 
     def __init__(self, machine: Machine, to: int, incarnation: str, done: Callable[[Identity | str], None]) -> None:
         self._incarnation = incarnation

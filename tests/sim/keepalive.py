@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from sim.machine import Machine
 
 PAUSE_BEATS = 5
-"""From a dial that has failed to the next."""
+"""Keepalive intervals to wait before redialing."""
 
 
 class KeepaliveDial(PeerDial):
@@ -63,7 +63,7 @@ class KeepaliveSupervisor:
                 dial.send(framed(encode_keepalive(pulse)))
 
     def _look(self) -> None:
-        """Dial whoever is not reached."""
+        """Dial the peers that have no connection."""
         machine = self._machine
         wanted = machine.keeper.addresses
         for peer in [peer for peer, dial in self._dials.items() if dial.over or wanted.get(peer) != dial.address]:

@@ -1,8 +1,8 @@
-"""Where elements have gone, by what clients were answered: none is lost, none is doubled, and none moves unasked.
+"""Tracks elements by client replies, to check that none is lost, duplicated or moved spuriously.
 
-Each element is pushed once. A `Transfer` takes it out of a key, or puts it into one, or both. When all keys have been
-emptied, an element has left each key as often as it has entered it. A command of unknown outcome excuses as many
-missing steps as it could have made, at its own keys only. A command that was refused excuses nothing.
+Each element is pushed once. A `Transfer` removes it from a key, adds it to one, or both. Once all keys are drained, an
+element must have left each key as often as it entered. A command with unknown outcome explains as many missing steps as
+it could have performed, on its own keys only. A rejected command explains none.
 """
 
 from __future__ import annotations
@@ -11,44 +11,44 @@ from collections import Counter
 from typing import NamedTuple
 
 EXTERNAL = ""
-"""Stands for the client where a key is expected: pushed elements come from there, and popped ones go there."""
+"""Pseudo-key for the client: the source of pushes and the destination of pops."""
 ANY = ""
-"""Stands for an element that only the reply names."""
+"""Placeholder for an element known only from the reply."""
 
 
 class Transfer(NamedTuple):
-    """What a command may do."""
+    """The element movement that a command may perform."""
 
     sources: tuple[str, ...]
-    """It takes from one of these keys."""
+    """The possible source keys."""
     to: str
     element: str = ANY
     most: int = 1
-    """How many elements it takes at most."""
+    """Maximum number of elements moved."""
 
 
 class Ledger:
-    """The accounts of a few keys."""
+    """Element balances for a few keys."""
 
     def __init__(self) -> None:
         self._balances: Counter[tuple[str, str]] = Counter()
-        """How much more often an element has entered a key than left it, by key and element."""
+        """Insertions minus removals, by key and element."""
         self._delivered: Counter[str] = Counter()
         self._doubts: list[Transfer] = []
 
     def book(self, element: str, source: str, to: str) -> None:
-        """A reply says that an element has gone from one place to another."""
+        """Record an acknowledged element transfer."""
         self._balances[source, element] -= 1
         self._balances[to, element] += 1
         if to == EXTERNAL:
             self._delivered[element] += 1
 
     def doubt(self, transfer: Transfer) -> None:
-        """A command may have been executed, or may still be."""
+        """Record a transfer with unknown outcome."""
         self._doubts.append(transfer)
 
     def maybe_fault(self) -> str:
-        """What cannot be explained once all keys have been emptied; empty: nothing."""
+        """Describe any unexplained imbalance after draining, or return an empty string."""
         for element, count in self._delivered.items():
             if count > 1:
                 return f"{element} is delivered {count} times"
@@ -62,6 +62,6 @@ class Ledger:
 
 
 def _unexcused(steps: Counter[str], doubts: list[Transfer]) -> list[str]:
-    """The elements of steps that no reply has told of, if commands of unknown outcome cannot have made them all."""
+    """Return the elements of unacknowledged steps, unless commands with unknown outcome explain them all."""
     left = sorted((steps - Counter(each.element for each in doubts)).elements())
     return left if len(left) > sum(each.most for each in doubts if each.element == ANY) else []

@@ -24,7 +24,7 @@ LAST_PAUSE_NS = SECOND
 
 
 class Link(PeerDial):
-    """A link that frames are sent over."""
+    """An outbound link for frames."""
 
     def __init__(self, keeper: LinkKeeper, peer: NodeId, to: int) -> None:
         self._keeper = keeper
@@ -38,7 +38,7 @@ class Link(PeerDial):
 
 
 class LinkKeeper:
-    """One process's links to all others, which it dials again when they break; and the snapshots that it sends."""
+    """Maintains a process's outbound links, redials broken ones and sends snapshots."""
 
     def __init__(self, machine: Machine) -> None:
         self.machine = machine
@@ -49,9 +49,9 @@ class LinkKeeper:
         self._seen: tuple[Any, ...] = (None,)
 
     def look(self) -> None:
-        """Look at who the members are."""
+        """Reconcile the links with the current membership."""
         node = self.machine.node
-        # What a node has said of its address counts only while it has a link to here.
+        # A peer's announced address applies only while it has an inbound link.
         heard = (*node.members.announced_addresses.items(), *node.inbound.linked_from())
         seen = (node.config.table, *(raft.conf for _, raft in self.machine.rafts()))
         if self._seen[1:] == seen and self._seen[0] == heard:
@@ -76,13 +76,13 @@ class LinkKeeper:
             self.links[peer] = Link(self, peer, host_of(self.addresses[peer]))
 
     def opened(self, link: Link) -> None:
-        """A node was dialled and has answered."""
+        """Handle a completed handshake."""
         self._pauses[link.peer] = FIRST_PAUSE_NS
         self.machine.node.on_link_opened(link.peer)
         self.machine.cluster.tell(self.machine, f"has a link to node {link.peer}")
 
     def on_lost(self, link: Link, reason: str) -> None:
-        """A link has ended, or a dial has failed."""
+        """Handle a broken link or failed dial."""
         if self.links.get(link.peer) is not link or not self.machine.up:
             return
         del self.links[link.peer]
@@ -96,13 +96,13 @@ class LinkKeeper:
         self.machine.later(pause_ns, lambda: self._dial(link.peer))
 
     def send(self, peer: NodeId, frame: bytes) -> None:
-        """Send a frame over a link that is open."""
+        """Send a frame if the link is open."""
         link = self.links.get(peer)
         if link is not None and link.opened:
             link.send(framed(frame))
 
     def send_snapshot(self, group: GroupId, peer: NodeId, done: Callable[[], None]) -> None:
-        """Bring a snapshot of a shard to a node and have it installed there."""
+        """Send a shard snapshot to a peer for installation."""
         machine = self.machine
         shard_ctx = machine.shard_ctx(group)
 

@@ -41,7 +41,7 @@ class LogChaos(RecurringEvents):
             shard = shard_ctx.shard
             first, applied = shard.raft.first_index, shard.applied.index
             if first <= applied and random.random() < 0.7:
-                # The newest entries are those that others are most likely to lack.
+                # Peers are most likely to lack the newest entries.
                 last = applied if random.random() < 0.5 else random.randint(first, applied)
                 store.logs[shard.group].damage(Index(random.randint(first, last)), Index(last))
                 damaged.append(shard.group)
@@ -53,7 +53,7 @@ class LogChaos(RecurringEvents):
 
 
 class LostEntriesChaos(RecurringEvents):
-    """The damage of one run to entries that are not applied. Few machines have any at a time, so it looks often."""
+    """Corrupts unapplied entries. It polls often, because machines rarely have any."""
 
     def __init__(self, clients: Clients, chaos: Chaos) -> None:
         super().__init__(clients, chaos, "lose_entries", 0.2, 50 * MS)
@@ -67,7 +67,7 @@ class LostEntriesChaos(RecurringEvents):
         if not shards or any(each.forgets() or each.lost for each in cluster.machines.values()):
             return False
         if cluster.has_lost_member():
-            return False  # a forgetful node waits for it, and its removal may need the vote of that node
+            return False  # an amnesiac node would wait for the lost one, whose removal may need its vote
         shard = random.choice(shards)
         applied = shard.applied.index
         last = random.randint(applied + 1, shard.raft.status().stable_index)
@@ -83,14 +83,14 @@ class LostEntriesChaos(RecurringEvents):
 
     @staticmethod
     def _may_lose(machine: Machine, shard: Shard) -> bool:
-        """Whether a shard has unapplied entries on disk, and other voters with them and without."""
+        """Whether a shard has unapplied entries on disk, and other voters both before and after applying them."""
         raft = shard.raft
         has_others = len(raft.conf.voters) > 1 and len(raft.applied_conf.voters) > 1
         is_on_disk = machine.disk.logs[shard.group].start.index <= shard.applied.index and not raft.has_pending_snapshot
         return has_others and is_on_disk and shard.applied.index < raft.status().stable_index
 
     def _crash(self, machine: Machine, life: int) -> None:
-        """End the process within the repair, or just after it, and start it again."""
+        """Crash and restart the process during or just after the repair."""
         if machine.life == life and machine.running and not self._chaos.stopped and self._chaos.copied is None:
             self._cluster.tell(machine, "CHAOS killed")
             machine.kill()

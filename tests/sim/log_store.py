@@ -1,7 +1,7 @@
-"""A disk's logs as one process reads them: they may be damaged (`sim.log_chaos`).
+"""One process's view of a disk's logs, with injectable corruption (`sim.log_chaos`).
 
-It stands for what `storage.log_store` and `storage.group_log` do about damage. The disk keeps the entries of a gap, and
-Raft is not shown them.
+Models the corruption handling of `storage.log_store` and `storage.group_log`. The entries of a gap stay on the disk but
+are hidden from Raft.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ REASON = "a block of the simulated log has a wrong checksum"
 
 
 class Files(Protocol):
-    """The disk that has the logs."""
+    """The disk operations that the log store needs."""
 
     def go_aside(self) -> None: ...
 
@@ -34,15 +34,15 @@ class SimLogStore:
         self._repair = repair
         self.logs: dict[GroupId, SimGroupLog] = {}
         self.refuses_writes = False
-        """Whether RocksDB has met the damage."""
+        """Whether RocksDB has detected the corruption."""
 
     def open(self, group: GroupId, kept: MemoryStorage) -> SimGroupLog:
-        """A group's log, of what the disk keeps."""
+        """Open a group's log over its stored entries."""
         log = self.logs[group] = SimGroupLog(kept, self)
         return log
 
     def before_write(self) -> None:
-        """A batch is about to be written."""
+        """Called before each batch is written."""
         if self.refuses_writes:
             self.renew()
 
@@ -61,13 +61,13 @@ class SimLogStore:
         self.on_cut()
 
     def on_cut(self) -> None:
-        """A log was cut: the copy takes the place of the damaged store if no gap is left."""
+        """After a truncation, replace the corrupt store with its copy if no gap remains."""
         if not self.has_gap():
             self._disk.replace_damaged()
             self._repair().on_replaced()
 
     def has_gap(self) -> bool:
-        """Whether the copy of the store is not whole yet."""
+        """Whether any log in the store's copy still has a gap."""
         return any(log.has_gap() for log in self.logs.values())
 
 
@@ -78,18 +78,18 @@ class SimGroupLog:
         self._kept = kept
         self.store = store
         self._first_damaged = self._last_damaged = Index(0)
-        """The entries that are damaged, until that is found; 0 where there are none."""
+        """Range of corrupt entries not yet detected; 0 if none."""
         self._before_first = Index(0)
-        """The entry behind which Raft's log begins since there was a gap."""
+        """The index after which Raft's log starts because of a gap."""
         self._first_unreadable = self._last_unreadable = Index(0)
-        """The entries of Raft's log that were found damaged, until they are dropped; 0 where there are none."""
+        """Range of entries detected as corrupt but not yet dropped; 0 if none."""
 
     def damage(self, first: Index, last: Index) -> None:
-        """Damage some entries."""
+        """Corrupt a range of entries."""
         self._first_damaged, self._last_damaged = first, last
 
     def take_gap(self) -> Gap | None:
-        """The gap that a copy would have. From now on the damage is known."""
+        """Mark the corruption as detected, and return the gap that it leaves in a copy."""
         kept = self._kept
         first, last = max(self._first_damaged, self.first_index()), min(self._last_damaged, kept.last_index())
         self.damage(Index(0), Index(0))
@@ -98,18 +98,18 @@ class SimGroupLog:
         return Gap(first, last, kept.term(Index(last + 1))) if last < kept.last_index() else Gap(first, last)
 
     def is_damaged_behind(self, index: Index) -> bool:
-        """Whether an entry behind this one is damaged, found or not."""
+        """Whether any entry after `index` is corrupt, detected or not."""
         return max(self._last_damaged, self._last_unreadable) > index
 
     def on_gap(self, gap: Gap, start: Position | None) -> None:
-        """Have the log begin behind `start`, if there is one. What is left of the gap is unreadable."""
+        """Start the log after `start`, if given, and mark the rest of the gap unreadable."""
         if start is not None:
             self._begin_behind(start)
         if gap.last >= self.first_index():
             self._first_unreadable, self._last_unreadable = max(gap.first, self.first_index()), gap.last
 
     def on_dropped(self) -> None:
-        """The disk has dropped entries. Unreadable ones that it still has were applied meanwhile."""
+        """Handle a truncation. Any remaining unreadable entries have been applied by now."""
         last = self.last_index()
         if 0 < self._first_unreadable <= last:
             self._before_first = last
@@ -121,7 +121,7 @@ class SimGroupLog:
         self._before_first = entry.index
 
     def has_gap(self) -> bool:
-        """Whether the log is still to be cut behind a gap, or before it."""
+        """Whether the log still needs compaction or truncation to remove a gap."""
         return self._before_first > self._kept.start.index or self._first_unreadable > 0
 
     def on_restored(self) -> None:
@@ -135,15 +135,15 @@ class SimGroupLog:
         return self._kept.initial_state()
 
     def first_index(self) -> Index:
-        """The first entry that is still there."""
+        """The index of the first available entry."""
         return Index(max(self._before_first, self._kept.start.index) + 1)
 
     def last_index(self) -> Index:
-        """The last entry, or the start's index."""
+        """The index of the last entry, or the start index if the log is empty."""
         return self._kept.last_index()
 
     def first_cached_index(self) -> Index:
-        """The first entry that is in memory: damage does not reach those."""
+        """The index of the first cached entry. Corruption does not affect the cache."""
         return Index(max(self.first_index(), self._last_damaged + 1, self._last_unreadable + 1))
 
     def term(self, index: Index) -> Term:

@@ -22,7 +22,7 @@ FIRST_SEED = 466_800
 """Earlier seeds are excluded so that the runs used by regression tests do not change."""
 JOB_NS = (2 * SECOND, 15 * SECOND)
 LASTS_NS = 5 * SECOND
-"""The jobs are long that begin within this time."""
+"""Jobs that start within this period are slow."""
 
 
 class LongJobs(RecurringEvents):
@@ -38,7 +38,7 @@ class LongJobs(RecurringEvents):
 
 
 def slow_down_jobs(machine: Machine) -> None:
-    """Have the jobs take long that a machine begins soon."""
+    """Slow down the jobs that a machine starts within `LASTS_NS`."""
 
     def undo(_: object) -> None:
         machine.speeds = machine.speeds._replace(job_ns=Speeds().job_ns)
@@ -49,7 +49,7 @@ def slow_down_jobs(machine: Machine) -> None:
 
 
 def flush(machine: Machine) -> None:
-    """Have a running machine flush all its shards."""
+    """Request a flush of all shards on a running machine."""
     for shard_ctx in machine.node.shards:
         shard_ctx.flusher.request()
         shard_ctx.visit()

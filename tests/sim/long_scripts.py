@@ -1,11 +1,11 @@
-"""Scripts that run for longer than `busy-reply-threshold`, and somebody who tries to kill them.
+"""Scripts that exceed `busy-reply-threshold`, and clients that try to kill them.
 
-Such a script loops before its command or behind it, and each of its steps takes time (`sim.watched`). No other machine
-moves while it runs, since that is one event. So its machine is held up just before, and what arrives in that time is
-what the script finds in the sockets: commands that are answered BUSY, and SCRIPT KILL, sent to this node or to another.
+A long script loops before or after its command, and each step takes time (`sim.watched`). It runs as one event, so
+other machines cannot act meanwhile. Instead, its machine stalls just beforehand, and the script finds the accumulated
+input in the sockets: commands that get BUSY, and SCRIPT KILL sent to this or another node.
 
-The history tells whether that was right: a command that was answered BUSY, and a script that was killed, count as not
-executed. Only the clients of `sim.clients` and those who kill are answered BUSY; all others are read when it is over.
+The history check treats BUSY commands and killed scripts as not executed. Only `sim.clients` and the killing clients
+get BUSY; other input is read after the script ends.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 MAX_HELD_UP_NS = 1500 * MS
 KILLING = 0.7
-"""How many of the long scripts somebody tries to kill."""
+"""Fraction of long scripts that a client tries to kill."""
 
 
 class Killer(SingleRequest):
@@ -49,7 +49,7 @@ class LongScripts(RecurringEvents):
         return True
 
     def announce(self, machine: Machine) -> int:
-        """A machine is about to run a long script. Returns for how long it is held up before."""
+        """Called before a machine runs a long script. Returns how long to stall it first."""
         random = self._random
         held_up_ns = random.randint(MS, MAX_HELD_UP_NS)
         if random.random() < KILLING:
@@ -65,5 +65,5 @@ class LongScripts(RecurringEvents):
         self._clients.errors[str(reply).split(" ", 1)[0] if isinstance(reply, ReplyError) else "killed"] += 1
 
     def expects_busy(self, client: object) -> bool:
-        """Whether a client is one that may be answered BUSY."""
+        """Whether a client can handle a BUSY reply."""
         return isinstance(client, Client | Killer)

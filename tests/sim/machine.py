@@ -70,22 +70,22 @@ if TYPE_CHECKING:
     from sim.cluster import Cluster
 
 MOVE_REST_MS = 200
-"""A move of a few dozen keys shall take many ticks."""
+"""Makes a migration of a few dozen keys span many ticks."""
 WAKE_NS = 30_000
 """Delay between a wake-up and its tick."""
 KEEP_PART = 0.05
-"""Interval in Raft ticks at which peer watermarks are saved."""
+"""Probability per Raft tick that peer watermarks are saved."""
 MAX_SLICE_PAUSE_NS = 15 * MS
 REST_TICKS = (1, 8, 40)
 """Idle Raft ticks before a shard quiesces, by machine. Most are small so that it happens often."""
 FIRST_REST_TICKS = (5, 40, 10, 200)
-"""The same for the first shard."""
+"""Idle Raft ticks before the first shard quiesces, by machine."""
 MANY_AWAKE = (64, 1, 64, 64, 2)
-"""How many awake shards are many, by seed and machine: some nodes treat their few as others do a thousand."""
+"""Threshold for many active shards, by seed and machine. Low values exercise the large-cluster behavior."""
 
 
 class Speeds(NamedTuple):
-    """How long the machine's disk and threads take, ns: the least and the most."""
+    """Minimum and maximum durations of a machine's disk operations and jobs, in nanoseconds."""
 
     fsync_ns: tuple[int, int] = (100_000, 2 * MS)
     job_ns: tuple[int, int] = (MS, 20 * MS)
@@ -95,7 +95,7 @@ class Speeds(NamedTuple):
 
 
 class ServerEnd:
-    """A connection that was made to this machine."""
+    """The server side of an inbound connection."""
 
     def __init__(self, machine: Machine, session: Session) -> None:
         self.machine = machine
@@ -114,7 +114,7 @@ class ServerEnd:
         self.machine.wake()
 
     def take(self, data: bytes | None) -> None:
-        """The reactor has read it."""
+        """Process input read by the reactor; None means end of stream."""
         if self.closed:
             return
         if data is None:
@@ -124,7 +124,7 @@ class ServerEnd:
 
 
 class Machine:
-    """A machine, up or down."""
+    """A simulated machine with its disk and at most one process."""
 
     def __init__(self, cluster: Cluster, number: int, address: str, random: Random) -> None:
         self.cluster = cluster
@@ -146,7 +146,7 @@ class Machine:
         self.level = NEWEST
         """The newest feature level that its version knows."""
         self.stamps_wall_time = False
-        """Whether its version is one whose leaders go by their own wall clocks."""
+        """Whether it runs an old version whose leaders stamp entries with wall time."""
         self.wake_ns = WAKE_NS
         self.node: Node
         self.up = False
@@ -159,13 +159,13 @@ class Machine:
         self.inbox: deque[tuple[Any, bytes | None]] = deque()
         self.why_down = ""
         self.forgotten: dict[GroupId, MemoryStorage] = {}
-        """Its disk was put back: of each group the log that it had, until it is an ordinary member again."""
+        """Each group's log from before a disk rollback, kept until the node has recovered."""
         self.outcast = False
         """Whether it was removed from the cluster and is never restarted."""
         self.stands_by = False
-        """It is suspended, and a copy of its directory has its place: nobody but that chaos resumes it."""
+        """Whether it is suspended while its clone runs. Only the clone fault resumes it."""
         self.buried: dict[GroupId, MemoryStorage] = {}
-        """What it had when its directory was damaged for good: who was told of it may still count on it."""
+        """Its logs at the time of permanent corruption. Leaders may still count its acknowledgements."""
         self.inline = False
         self.keeper: LinkKeeper
         self.pulse: KeepaliveSupervisor
@@ -179,15 +179,15 @@ class Machine:
         self._in_tick = False
         self._awaits_fsync = False
         self._sync_waits = False
-        """Whether the tick goes on after the fsync under way."""
+        """Whether an `everysec` fsync is scheduled."""
         self._next: Callable[[], None] | None = None
-        """What the tick does next, when its time has come; until then it works, or is stopped."""
+        """The tick's next step, pending while the process is busy or suspended."""
         self._is_due = False
-        """Whether that time came while the process was paused."""
+        """Whether the next step became due during a pause."""
         self._reading = 0
-        """How many chunks of bytes this tick reads yet."""
+        """Input chunks left to read in this tick."""
         self.stall_part = 0.0
-        """How many of the steps of its ticks take long."""
+        """Probability that a tick step stalls."""
         self.stall_ns = 0
         """Maximum duration of a slow step."""
         self.next_stall_ns = 0
@@ -195,23 +195,23 @@ class Machine:
         self.slow_ns = 0
         """Duration of the next command."""
         self._step_ends_ns = 0
-        """When the last step that took time is over."""
+        """End time of the last slow step."""
         self.command_ns = 0
-        """How long every chunk of commands takes at most."""
+        """Maximum execution time of a chunk of commands."""
         self.with_long_scripts: list[Shard] = []
-        """The shards that were given a long script, for which the machine has not been held up yet."""
+        """The shards with a pending long script for which the machine has not stalled yet."""
         self._had_input = False
         self._next_raft_ns = 0
-        """When Raft's clock ticks next, by this machine's clock."""
+        """Local time of the next Raft tick."""
         self._background_waits = False
         self._timer_ns = 0
         self._sending: set[tuple[GroupId, NodeId]] = set()
         self._rafts: tuple[tuple[GroupId, RaftNode], ...] = ()
         self._put_off: list[tuple[int, Callable[[], None]]] = []
-        """What was due while a tick ran or the process was paused."""
+        """Callbacks deferred during a tick or pause."""
         self._jobs: dict[int, tuple[Job, bool]] = {}
         self.receivers: dict[GroupId, SnapshotReceiver] = {}
-        """Jobs in progress, and whether each has run."""
+        """The latest snapshot receiver of each shard."""
 
     @property
     def id(self) -> NodeId:
@@ -221,15 +221,15 @@ class Machine:
 
     @property
     def running(self) -> bool:
-        """Whether its process does anything."""
+        """Whether the process is up and not paused."""
         return self.up and not self.paused
 
     def held_up_ns(self) -> int:
-        """For how long a step that has begun, and those that are planned to be slow, will hold its process up."""
+        """Return the remaining stall time of the current step and of scheduled slow steps."""
         return max(0, self._step_ends_ns - self.events.now_ns) + self.slow_ns + self.next_stall_ns
 
     def works(self) -> None:
-        """The node executes something: that takes time."""
+        """Charge the clock for executing commands."""
         if self.slow_ns:
             self.clock.spend(self.slow_ns)
             self.slow_ns = 0
@@ -239,7 +239,7 @@ class Machine:
     # Process lifecycle.
 
     def start(self, *, at_once: bool = False) -> None:
-        """Start a process, which loads for a while first."""
+        """Start a process after a simulated loading time."""
         if self.up or self.starting:
             return
         self.starting = True
@@ -248,7 +248,7 @@ class Machine:
         self.events.after(delay_ns, self._open, self.life)
 
     def _open(self, life: int) -> None:
-        """As `server.app` does it."""
+        """Build the node as `server.app` does."""
         if life != self.life:
             return
         self.starting = False
@@ -332,7 +332,7 @@ class Machine:
         except StorageError as error:
             self.fail(error)
             return
-        self._catch_up()  # the start may have executed what takes long
+        self._catch_up()  # startup may have replayed slow commands
         self._next_raft_ns = 0
         self._ask_raft_tick()
         self.keeper.look()
@@ -340,13 +340,13 @@ class Machine:
         self.cluster.changed(self)
 
     def _before_drop(self, group: GroupId) -> None:
-        """The node drops entries that it may have acknowledged."""
+        """Called before the node drops entries that it may have acknowledged."""
         self.forgotten = {group: copy_of(self.disk.logs[group]), **self.forgotten}
         self.cluster.tell(self, f"drops entries of shard {group}")
         self.cluster.invariants.dropped(self, group)
 
     def _open_shard(self, group: GroupId, conf: ConfState) -> tuple[SimGroupLog, Stored]:
-        """The cluster has another shard."""
+        """Create the storage for a new shard."""
         disk = self.disk
         disk.add_group(group, conf)
         self.cluster.add_group(group)
@@ -403,7 +403,7 @@ class Machine:
         self.disk.sync()
 
     def kill(self, *, power: bool = False) -> None:
-        """The process is gone, or the machine's power."""
+        """Kill the process, or with `power` simulate power loss."""
         if not self.up and not self.starting:
             return
         self._down("power lost" if power else "killed", power=power)
@@ -428,8 +428,7 @@ class Machine:
             self.cluster.closed(self)
 
     def fail(self, error: RedraftError, *, told: bool = False) -> None:
-        """The disk refuses, or the node was told not to go on: the process ends. It must not end for anything else,
-        such as what a client has sent."""
+        """Stop the process after a disk failure or fencing. Any other cause, such as client input, is a violation."""
         if isinstance(error, DivergedError) and self.cluster.invariants.acknowledged_is_durable:
             raise AssertionError(f"node {self.id} has a wrong past: {error}") from error
         if isinstance(error, OldCopyError) and self.forgotten:
@@ -437,9 +436,9 @@ class Machine:
         known = [each for each in self.cluster.machines.values() if each.disk.identity is not None]
         for copy in known if self in known else ():
             if copy.id == self.id and copy.level > self.level and f"is at feature level {copy.level}" in str(error):
-                told, self.level = True, copy.level  # a copy of it was upgraded, and now so is it
+                told, self.level = True, copy.level  # its clone was upgraded, so upgrade it too
         if isinstance(error, CorruptDataError) and self.up:
-            # The other voters have left since its log was damaged, perhaps by one of the entries that it has dropped.
+            # The other voters left after the log was corrupted, possibly through one of the dropped entries.
             told = told or any(
                 self.shard_ctx(group).shard.raft.is_alone
                 or self.cluster.invariants.groups[group].conf_of_commit.voters == (self.id,)
@@ -465,7 +464,7 @@ class Machine:
     def _stop_now(self) -> None:
         """Shut down gracefully, after pending requests are durable and answered."""
         node = self.node
-        # What was committed just now may be gone from the log when it has stopped.
+        # Check now: shutdown may compact the newly committed entries.
         self.cluster.changed(self)
         try:
             for job, has_run in self._jobs.values():
@@ -509,7 +508,7 @@ class Machine:
     # Connections.
 
     def accept(self, sender: int, near: Any) -> Connection:
-        """Somebody connects; the process has a session for it."""
+        """Accept a connection and open its session."""
         session = self.node.open_session(f"10.0.0.{sender}:{40_000 + len(self.ends)}", self.address)
         end = ServerEnd(self, session)
         end.connection = self.network.connect(sender, self.number, near, end)
@@ -517,7 +516,7 @@ class Machine:
         return end.connection
 
     def close(self, end: ServerEnd, *, told: bool = False) -> None:
-        """A connection ends, whoever ended it."""
+        """Close a connection and its session. `told` means that the other side closed first."""
         if end.closed:
             return
         end.closed = True
@@ -530,13 +529,13 @@ class Machine:
     # Ticks.
 
     def wake(self) -> None:
-        """Have a tick run soon."""
+        """Schedule a tick."""
         if not self._tick_waits and self.up and not self.paused:
             self._tick_waits = True
             self.events.after(self.wake_ns, self._tick, self.life)
 
     def _tick(self, life: int) -> None:
-        """What the reactor does at a wake-up."""
+        """Run one reactor iteration."""
         if life != self.life:
             return
         self._tick_waits = False
@@ -548,7 +547,7 @@ class Machine:
         self._do(self._begin)
 
     def _do(self, step: Callable[[], None]) -> None:
-        """Do one or more of the steps of a tick."""
+        """Run one or more tick steps."""
         self.cluster.before(self)
         try:
             step()
@@ -559,7 +558,7 @@ class Machine:
             self.wake()
 
     def _takes_time(self, step: Callable[[], None]) -> bool:
-        """Whether the last step took time, or the process was stopped after it: then `step` comes later."""
+        """Defer `step` if the previous step took time or the process stalls. Returns whether it was deferred."""
         spent_ns = self.clock.take_spent()
         if self.stall_part and self.random.random() < self.stall_part:
             spent_ns += int(self.random.random() ** 2 * self.stall_ns)
@@ -573,7 +572,7 @@ class Machine:
         return True
 
     def _catch_up(self) -> None:
-        """What was done between two ticks took time: nothing else is done until that has passed."""
+        """Block the process until the time charged between ticks has passed."""
         spent_ns = self.clock.take_spent()
         if spent_ns and self.up and not self._in_tick:
             self._in_tick = True
@@ -591,7 +590,7 @@ class Machine:
             self.events.after(WAKE_NS, self._do_later, what)
 
     def _proceed(self, life: int) -> None:
-        """The tick goes on."""
+        """Resume the tick with its next step."""
         if life != self.life or self._next is None:
             return
         self._is_due = self.paused
@@ -606,12 +605,12 @@ class Machine:
             self._read()
 
     def _read(self) -> None:
-        """Read what has come; of what comes meanwhile some is read too (a socket's later bytes are read with the
-        earlier ones, and a tick that has something to persist looks again)."""
+        """Read the pending input and some that arrives meanwhile. A real read also returns later bytes, and a tick with
+        writes to persist polls again."""
         self.node.input.expect(self._reading)
         while self.inbox:
             if not self._reading:
-                # Before Raft's clock ticks, all that others have sent is read.
+                # Read all peer input before a Raft tick.
                 if not self._raft_ticks and not self.node.has_writes() and self.random.random() < 0.5:
                     break
                 self._reading = len(self.inbox)
@@ -642,7 +641,7 @@ class Machine:
         self._collect()
 
     def _is_held_up_by_script(self) -> bool:
-        """Whether a long script is tried next, and time passes before that (`sim.long_scripts`)."""
+        """Stall if a long script runs next (`sim.long_scripts`). Returns whether the tick was deferred."""
         long_scripts, waiting = self.cluster.long_scripts, self.with_long_scripts
         self.with_long_scripts = [shard for shard in waiting if shard.has_in_flight()]
         if long_scripts is None or len(waiting) == len(self.with_long_scripts):
@@ -651,8 +650,7 @@ class Machine:
         return self._takes_time(self._collect)
 
     def _serve_while_busy(self) -> None:
-        """What the reactor does while a script takes long: it answers those who can be answered now, also at other
-        nodes."""
+        """Answer local and forwarded requests during a long script, as the reactor does."""
         busy, registry, long_scripts = self.node.busy, self.node.registry, self.cluster.long_scripts
         responder = SelectiveResponder(self)
         for end in [each for each in self.ends.values() if any(each is other for other, _ in self.inbox)]:
@@ -703,7 +701,7 @@ class Machine:
             self._end_tick()
 
     def _sync_each_second(self, life: int) -> None:
-        """What `everysec` has left to the operating system."""
+        """Run the deferred fsync of `everysec`."""
         if life != self.life:
             return
         self._sync_waits = False
@@ -713,7 +711,7 @@ class Machine:
             self.fail(error)
 
     def _fsynced(self, what: tuple[int, int]) -> None:
-        """The fsync under way ends."""
+        """Complete the pending fsync."""
         life, mark = what
         if life != self.life:
             return
@@ -727,7 +725,7 @@ class Machine:
             self._go_on(life)
 
     def _go_on(self, life: int) -> None:
-        """An fsync has ended, and the process runs."""
+        """Resume after an fsync, unless the process is paused."""
         if life != self.life or self.paused:
             return
         if self._awaits_fsync:
@@ -742,7 +740,7 @@ class Machine:
         node = self.node
         node.end_tick(idle=not self._had_input)
         self._send_frames()
-        if self.clock.spent_ns:  # the pulse must not see progress that lies in the future
+        if self.clock.spent_ns:  # keepalives must not report future progress
             self.events.after(self.clock.spent_ns, self._tell_progress, self.life)
         else:
             node.liveness.on_progress()
@@ -773,7 +771,7 @@ class Machine:
             self.events.at(self.clock.true_ns(deadline_ns), self._timer, self.life)
 
     def _tell_progress(self, life: int) -> None:
-        """The tick has ended in true time. If the node has gone to sleep, what it expects then still holds."""
+        """Report progress once the tick has ended in true time, preserving a sleeping node's expected wake-up."""
         if life == self.life and not self.paused:
             liveness, now_ns = self.node.liveness, self.clock.outside_ns()
             expected_ns = liveness.shared_status.keepalive_for(self.id, now_ns).progress
@@ -852,7 +850,7 @@ class Machine:
         self.wake()
 
     def later(self, delay_ns: int, do: Callable[[], None]) -> None:
-        """Have something done after a time of this machine's clock, if its process lives and is not paused then."""
+        """Schedule a callback by the local clock. A pause defers it, and a process exit cancels it."""
         at_ns = self.clock.true_ns(self.clock.monotonic_ns() + delay_ns)
         self.events.at(at_ns, self._do_later, (self.life, do))
 
@@ -867,10 +865,10 @@ class Machine:
         self._catch_up()
         self.wake()
 
-    # Raft's clock.
+    # Raft ticks.
 
     def next_heartbeat_ns(self) -> int:
-        """When Raft's clock ticks next, in true time."""
+        """Return the true time of the next Raft tick."""
         return self.clock.true_ns(self._next_raft_ns)
 
     def _ask_raft_tick(self) -> None:
@@ -882,13 +880,13 @@ class Machine:
             self.events.at(self.clock.true_ns(next_ns), self._raft_tick_is_due, (self.life, next_ns))
 
     def _raft_tick_is_due(self, asked: tuple[int, int]) -> None:
-        """Raft's clock ticks; the node hears of it when it has read what others have sent."""
+        """Mark a Raft tick as due. It runs after pending peer input is read."""
         if asked == (self.life, self._next_raft_ns):
             self._raft_ticks = True
             self.wake()
 
     def _raft_tick(self) -> None:
-        """Raft's clock. After a pause it goes on from there: what was missed is not made up for."""
+        """Run one Raft tick. Ticks missed during a pause are skipped."""
         self._raft_ticks = False
         node = self.node
         node.raft_clock.tick()
@@ -904,7 +902,7 @@ class Machine:
             self._stop_now()
 
     def put_back(self, copy: Callable[[Disk], None]) -> None:
-        """The power fails, and the disk is an older copy of itself then."""
+        """Cut the power and roll the disk back to an older copy."""
         forgotten = dict(self.disk.kept)
         self.kill(power=True)
         self.forgotten = forgotten
@@ -912,18 +910,18 @@ class Machine:
         self.cluster.invariants.put_back(self)
 
     def forgets(self) -> bool:
-        """Whether its disk was put back, or damage costs it entries, and it has not caught up since."""
+        """Whether it lost entries to a rollback or corruption and has not caught up yet."""
         if self.up and self._about_to_drop():
             return True
         if self.forgotten and self.up:
             whole = {group: not raft.amnesiac and self._has_caught_up(group) for group, raft in self.rafts()}
-            # The older disk may be from before a shard was made, of which the node learns by the config group.
+            # The rolled-back disk may predate a shard, which the node rediscovers through the metadata group.
             if all(whole.values()) and whole.keys() >= self.forgotten.keys():
                 self.forgotten = {}
         return bool(self.forgotten)
 
     def _about_to_drop(self) -> list[GroupId]:
-        """The groups of which an unapplied entry is damaged."""
+        """Return the groups with a corrupt unapplied entry."""
         logs, shards = (
             self.log_store.logs,
             [shard_ctx.shard for shard_ctx in self.node.shards if hasattr(shard_ctx, "shard")],
@@ -931,7 +929,7 @@ class Machine:
         return [shard.group for shard in shards if logs[shard.group].is_damaged_behind(shard.applied.index)]
 
     def catches_up(self) -> bool:
-        """Whether it has forgotten something of a group that it is still in."""
+        """Whether it is recovering lost state in a group that it still belongs to."""
         held = [(group, raft) for group, raft in self.rafts() if not raft.conf.is_unknown]
         return self.forgets() and any(raft.amnesiac or not self._has_caught_up(group) for group, raft in held)
 
@@ -940,15 +938,15 @@ class Machine:
             return group not in self.forgotten
         had, has = self.forgotten[group], self.disk.kept[group]
         ends = [(log.term(log.last_index()), log.last_index()) for log in (has, had)]
-        # A term in which it had only asked for votes may never come for the others.
+        # Peers may never reach a term in which this node only campaigned.
         term = min(had.hard_state.term, max(self.cluster.invariants.groups[group].leaders, default=0))
         return has.hard_state.term >= term and ends[0] >= ends[1]
 
     def rafts(self) -> tuple[tuple[GroupId, RaftNode], ...]:
-        """The members of its groups."""
+        """Return the node's Raft instances with their group IDs."""
         if len(self._rafts) <= len(self.node.shards):
             there = [
                 shard_ctx for shard_ctx in self.node.shards if hasattr(shard_ctx, "shard")
-            ]  # one may be in the making
+            ]  # a shard may be under construction
             self._rafts = (self._rafts[0], *((shard_ctx.shard.group, shard_ctx.shard.raft) for shard_ctx in there))
         return self._rafts

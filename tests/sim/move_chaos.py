@@ -20,9 +20,9 @@ if TYPE_CHECKING:
 WORDS = (b"RECEIVE", b"BULK", b"BRING", b"DECLINE", b"CLEAR", b"GIVE", b"UNSEAL", *[b"SEAL"] * 2, *[b"OWN"] * 3)
 """The commands that a migration logs. The deciding one is targeted most often."""
 HERE = (b"SEAL", b"GIVE", b"UNSEAL")
-"""Those that the source's leader puts into its own log."""
+"""The commands that the source's leader appends to its own log."""
 LATE = "_at_move_come_late"
-"""Has an effect on the word itself, and so must come before it has left; it matters for the one that decides."""
+"""The fault that delays the deciding command. It must be injected before that command is sent."""
 LONGEST_NS = 4 * SECOND
 MAX_PLANNED = 3
 """Maximum number of pending faults. A new one replaces the oldest."""
@@ -139,8 +139,8 @@ class MoveChaos:
             machine.wake()
 
     def _at_move_rush(self, number: int, move: SlotMove) -> None:
-        """Clients are in a hurry, fsyncs take long, and both leaders are slow to wake: much comes in one tick, and
-        while a word is on its way into the log."""
+        """Combine high load, slow fsyncs and slow wake-ups on both leaders, so that requests pile up while a migration
+        command is being logged."""
         self._do_rush()
         for machine in {self._leader_to_disturb(group): None for group in (move.source, move.to)}:
             if machine is not None:
@@ -148,14 +148,14 @@ class MoveChaos:
                 self._for(LONGEST_NS, partial(setattr, machine, "wake_ns", WAKE_NS))
 
     def _at_move_lose_answer(self, number: int, move: SlotMove) -> None:
-        """What the two leaders have on the way to each other is lost."""
+        """Drop the in-flight data between the two leaders."""
         source, to = self._leader_to_disturb(move.source), self._leader_to_disturb(move.to)
         if source is not None and to is not None and source is not to:
             for connection in self._cluster.network.between(source.number, to.number):
                 connection.break_()
 
     def _at_move_come_late(self, number: int, move: SlotMove) -> None:
-        """What the source's leader says arrives when another one leads, and has said something else."""
+        """Delay the source leader's command until its successor has sent a conflicting one."""
         source, to = self._leader_to_disturb(move.source), self._leader_to_disturb(move.to)
         if source is not None and to is not None and source is not to:
             way, slow = (source.number, to.number), self._cluster.network.slow
@@ -168,7 +168,7 @@ class MoveChaos:
             self._cluster.events.after(self._random.randint(MS, 100 * MS), lambda _: self._hand_over(move.source))
 
     def _at_move_hear_nothing(self, number: int, move: SlotMove) -> None:
-        """The source's leader does not hear the destination's, which goes on hearing it."""
+        """Block traffic one way, from the destination's leader to the source's."""
         source, to = self._leader_to_disturb(move.source), self._leader_to_disturb(move.to)
         if source is not None and to is not None and source is not to:
             self._cut_all([(to.number, source.number)], LONGEST_NS)

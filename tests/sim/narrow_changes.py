@@ -25,7 +25,7 @@ FIRST_SEED = 462_900
 """Earlier seeds are excluded so that the runs used by regression tests do not change."""
 LOOK_NS = 20 * MS
 WATCH_NS = 15 * SECOND
-"""How long a machine is watched for a group that it leads and that has a learner."""
+"""How long to wait for a machine to lead a group with a learner."""
 
 
 class NarrowChanges(RecurringEvents):
@@ -58,7 +58,7 @@ class NarrowChanges(RecurringEvents):
         return True
 
     def _narrow(self, leader: Machine, conf: ConfState, put_back: Callable[[], bool]) -> None:
-        """Leave as many voters out as a group with one more can do without."""
+        """Partition as many voters as the enlarged group tolerates."""
         others = [node for node in conf.voters if node != leader.id]
         left_out = self._random.sample(others, len(conf.voters) // 2)
         taking_part = [node for node in conf.members() if node != leader.id and node not in left_out]
@@ -82,7 +82,7 @@ class NarrowChanges(RecurringEvents):
 
 
 def _is_about_to_change(raft: RaftNode) -> bool:
-    """Whether a member leads several voters and a learner that has begun to follow: that soon votes, or leaves."""
+    """Whether a node leads several voters and a replicating learner, which will soon be promoted or removed."""
     conf, leader = raft.conf, raft.leader
     if leader is None or len(conf.voters) < 2 or conf != raft.applied_conf:
         return False

@@ -23,17 +23,17 @@ from redraft.commands.table import CommandTable
 ATOMS = (type(None), bool, int, float, str, bytes, bytearray, Enum)
 NAMED_ONLY = (Random, FunctionType, MethodType, BuiltinFunctionType, ModuleType, type, Command, CommandTable, Exception)
 ELSEWHERE = ("sim.cluster", "sim.events", "sim.machine", "sim.wires", "sim.disk", "sim.log_store")
-"""Modules of the simulator whose objects a node's callbacks lead to: not of the node."""
+"""Simulator modules that are reachable through a node's callbacks and excluded from the dump."""
 
 
 def plain(root: Any, name: str = "") -> Any:
-    """An object as what `json.dumps` takes; its own name is what the ways begin with."""
+    """Convert an object for `json.dumps`. `name` is the root of all reference paths."""
     places = {id(root): name}
     kept = []
     queue = deque([(root, name)])
     while queue:
         value, place = queue.popleft()
-        kept.append(value)  # so that no other object gets its id
+        kept.append(value)  # prevent reuse of its id
         for step, _, child in _children(value):
             if _is_single(child):
                 if id(child) in places:
@@ -70,14 +70,14 @@ def _is_only_named(value: Any) -> bool:
 
 
 def _is_single(value: Any) -> bool:
-    """Whether it is one thing, which may be referred to from several places, and not merely a value."""
+    """Whether an object has identity and may be shared, unlike a plain value."""
     if isinstance(value, (*ATOMS, tuple, frozenset)) or _is_only_named(value):
         return False
     return not (isinstance(value, msgspec.Struct) and value.__struct_config__.frozen)
 
 
 def _children(value: Any) -> Iterator[tuple[str, str, Any]]:
-    """What it holds: the step to it, its name and itself."""
+    """Yield the path step, name and value of each child."""
     if isinstance(value, ATOMS) or _is_only_named(value):
         return
     if isinstance(value, Mapping):

@@ -1,8 +1,9 @@
-"""Operators: rare clients that send what streams cannot, since it mutes or ends a connection, or concerns a whole node.
+"""Occasional clients for the commands that `sim.streams` excludes: those that mute or close a connection or affect a
+whole node.
 
-Each sends one pipeline to any node: such a command between two writes, often in a transaction, which a follower passes
-on. The replies must be exactly those that are expected, unless one says that the cluster could not serve. So CONFIG SET
-and CLIENT KILL must act on the node that was asked. Or it is a monitor for a second, and is sent nothing but its lines.
+Each sends one such command between two writes to a random node, often in a transaction that a follower forwards.
+Replies must match exactly unless the cluster is unavailable, so CONFIG SET and CLIENT KILL must act on the receiving
+node. Some clients instead run MONITOR for a second and must receive only monitor lines.
 """
 
 from __future__ import annotations
@@ -26,11 +27,11 @@ if TYPE_CHECKING:
 LAST_WORD = b"that is all"
 MONITOR_LINE = re.compile(r'\d+\.\d{6} \[\d+ [^]]*\] ".*"')
 SETTING = "acllog-max-len"
-"""Nobody else changes it, and each machine is always given the same value of its own."""
+"""A setting that no other workload changes. Each machine always gets its own fixed value."""
 
 
 class Step(NamedTuple):
-    """A command, and a pattern of its reply as `_text` has it; empty where there is no reply."""
+    """A command and a pattern for its reply as formatted by `_text`; empty if no reply is expected."""
 
     command: str
     reply: str = "OK"
@@ -83,7 +84,7 @@ class Operators(RecurringEvents):
                 [Step("CLIENT REPLY SKIP", ""), muted],
                 [Step("CLIENT REPLY OFF", ""), muted, Step("PING", ""), Step("CLIENT REPLY ON")],
             ]
-        # Where keys are evicted no history is checked. Several shards refuse it in a transaction.
+        # Eviction runs check no history. With several shards, FLUSHALL is rejected in a transaction.
         if self._chaos.evicts and (self._cluster.stays_whole or not is_queued):
             choices.append([Step(f"FLUSHALL {random.choice(('SYNC', 'ASYNC'))}")])
         return random.choice(choices)

@@ -31,10 +31,10 @@ class Owners:
 
     def __init__(self) -> None:
         self._owned: dict[GroupId, tuple[Index, frozenset[int]]] = {}
-        """What each shard owns, and as of which entry."""
+        """Each shard's latest applied index and its slots at that index."""
 
     def maybe_fault(self, machine: Machine, group: GroupId, entry: Entry) -> str:
-        """What is wrong with an entry that a node has just applied; empty: nothing."""
+        """Describe an ownership violation in a newly applied entry, or return an empty string."""
         shard = machine.shard_ctx(group).shard
         index, before = self._owned.get(group, (Index(0), first_slots(machine, group)))
         if entry.index <= index:
@@ -54,36 +54,36 @@ class Owners:
 
 
 def _written_elsewhere(table: CommandTable, entry: Entry, before: frozenset[int], now: frozenset[int]) -> str:
-    """Which command of an entry writes a slot that the shard does not own there."""
+    """Describe the first command in an entry that writes to an unowned slot, if any."""
     owned, written = before, [argv for _, argv in commands(entry.data)] if entry.data else []
     left = sum(argv[0] == b"REDRAFT" and argv[1] in CHANGES for argv in written)
     for argv in written:
         if argv[0] == b"REDRAFT":
             if argv[1] in CHANGES:
                 left -= 1
-                owned = before | now if left else now  # which of several has changed what is not looked at
+                owned = before | now if left else now  # intermediate ownership is not tracked
         elif argv[0] not in (b"MULTI", b"EXEC") and (lost := _keys_outside(table, argv, owned)):
             return f"{argv[0]!r} of {lost[0]!r} stands in the log of a shard that does not own its slot"
     return ""
 
 
 def _keys_outside(table: CommandTable, argv: list[bytes], slots: frozenset[int]) -> list[bytes]:
-    """The keys of a logged command that lie in other slots than these."""
+    """Return a logged command's keys that are outside `slots`."""
     try:
         positions = table.lookup_logged(argv).key_positions(argv)
     except CommandError:
-        return []  # it is executed only to be refused
+        return []  # an invalid command touches no keys
     return [argv[each] for each in positions if key_slot(argv[each]) not in slots]
 
 
 def slots_of(machine: Machine, shard: Shard) -> frozenset[int]:
-    """The slots of a shard, as a replica has it."""
+    """Return a shard's slots according to one replica."""
     ownership = shard.keyspace.ownership
     return first_slots(machine, shard.group) if ownership is None else in_ranges(ownership.slots)
 
 
 def first_slots(machine: Machine, group: GroupId) -> frozenset[int]:
-    """The slots that a shard was made with."""
+    """Return a shard's initial slots."""
     first_shards = len(machine.cluster.first_groups) - 1
     place = group - FIRST_SHARD_GROUP
     return in_ranges((slot_ranges(first_shards)[place],)) if place < first_shards else frozenset()

@@ -31,12 +31,12 @@ ROUNDS = 12
 KEYS = 5
 """Keys per client."""
 FIRST_STEP = 1_000_000
-"""The steps of a crowd's keys are so close to each other that no count of one key is a count of another."""
+"""Smallest increment. Increments are large and adjacent, so no two keys reach the same nonzero value."""
 
 
 @dataclass
 class Counter:
-    """A key, and how many times it may have been raised."""
+    """A key with bounds on its number of increments."""
 
     key: str
     step: int
@@ -69,7 +69,7 @@ class PipelineBursts(RecurringEvents):
         return True
 
     def _send_round(self, members: list[Member]) -> None:
-        """Those who are answered send again, and sometimes one goes without its replies."""
+        """Send a pipeline from each idle client. Occasionally one disconnects before its replies arrive."""
         if self._chaos.stopped:
             return
         random, writes = self._random, self._random.random() < 0.6
@@ -90,11 +90,11 @@ class Member:
     def __init__(self, machine: Machine, counters: list[Counter]) -> None:
         self._machine, self._counters = machine, counters
         self._asked: deque[tuple[Counter, bool]] = deque()
-        """The keys of the calls that are not answered yet, and whether each call writes."""
+        """The counter of each pending command, and whether the command writes."""
         self.visit = ShortConnection(machine, self._on_reply)
 
     def maybe_send(self, random: Random, *, writes: bool) -> None:
-        """Send a pipeline, unless replies to the last one are still to come."""
+        """Send a pipeline unless replies are pending."""
         if self._asked:
             return
         counters = random.choices(self._counters, k=random.choice((1, 2, 3, 6)))

@@ -22,11 +22,11 @@ if TYPE_CHECKING:
 CHANNEL = b"talk"
 PAUSE_NS = 300 * MS
 STAY_NS = 8 * SECOND
-"""How long a client keeps a connection, on average."""
+"""Mean connection lifetime."""
 
 
 class PubSubClient:
-    """One client, at one node after the other."""
+    """A pub/sub client that periodically reconnects to a random node."""
 
     def __init__(self, clients: Clients, name: str) -> None:
         self._clients = clients
@@ -39,7 +39,7 @@ class PubSubClient:
         self.machine = 0
 
     def start(self) -> None:
-        """Begin in a moment."""
+        """Connect after a short delay."""
         self._after(PAUSE_NS, self._connect)
 
     def _after(self, mean_ns: int, then: Callable[[object], None]) -> None:
@@ -83,7 +83,7 @@ class PubSubClient:
             self._connection.send(near=True, data=pack(words))
 
     def connected(self) -> None:
-        """There is a new connection."""
+        """Called on each new connection."""
         raise NotImplementedError
 
     def heard(self, reply: Any) -> None:
@@ -122,7 +122,7 @@ class Listener(PubSubClient):
         super().__init__(clients, f"listener {number}")
         self._last: dict[bytes, int] = {}
         self.heard_ns: dict[int, int] = {}
-        """When it has heard something on this connection, by the machine at which that was said."""
+        """Time of the last message on this connection, by the publisher's machine."""
 
     def connected(self) -> None:
         self._last.clear()
@@ -152,7 +152,7 @@ class PubSubWorkload:
             talker.start()
 
     def reaches_all(self, since_ns: int) -> bool:
-        """Whether one of the listeners has heard since then what was said at another node, where there is one."""
+        """Whether a message has crossed nodes since `since_ns`. Always true with fewer than two nodes."""
         if sum(machine.up for machine in self._cluster.machines.values()) < 2:
             return True
         return any(

@@ -18,14 +18,14 @@ if TYPE_CHECKING:
     from sim.machine import Machine
 
 MAX_GROUPS = 6
-"""No shard is divided any more when there are so many groups."""
+"""Group count at which shard splits stop."""
 LOOK_NS = 10 * MS
 LONGEST_NS = 5 * SECOND
 """Timeout for a shard to quiesce, and for its next election."""
 
 
 class QuiescenceChaos:
-    """A part of `Chaos`."""
+    """The quiescence scenarios of `Chaos`."""
 
     _cluster: Cluster
     _clients: Clients
@@ -61,8 +61,8 @@ class QuiescenceChaos:
         raise NotImplementedError
 
     def _do_rest(self) -> bool:
-        """The leader of a shard that has just begun to rest is cut off until another one leads and has written; what
-        wakes it may be a read, also because it has slept."""
+        """Isolate, and sometimes pause, a newly quiesced leader until its successor has written. Then wake it with
+        reads."""
         events = self._cluster.events
         if len(self._numbers()) < 3 or events.now_ns < self._watches_until_ns:
             return False
@@ -118,7 +118,7 @@ class QuiescenceChaos:
         events.after(10 * SECOND, lambda _: close_all(readers))
 
     def _wake_one(self, group: GroupId, leader: Machine) -> None:
-        """A link of a follower is new, say, so that it wakes; and it stands for election if nothing holds it back."""
+        """Wake a follower, as a new link would, and make it campaign if allowed."""
         followers = [each for each in self._cluster.up() if each is not leader and group in dict(each.rafts())]
         if followers and not self.stopped:
             follower = self._random.choice(followers)
@@ -128,8 +128,8 @@ class QuiescenceChaos:
             self._campaign(follower, dict(follower.rafts())[group])
 
     def _do_new_shard(self) -> bool:
-        """A shard is divided. One member of the new one is cut off its leader and lacks what is written; another gets a
-        disk back from before there was the shard, and is asked for its vote while the leader is away."""
+        """Split a shard and partition one new replica so that it misses writes. Roll another back to before the split,
+        so that it is asked to vote while the leader is down."""
         cluster, random, groups = self._cluster, self._random, self._cluster.groups
         up = [each for each in cluster.up() if each.running]
         if not cluster.moves_slots or len(groups) > MAX_GROUPS or len(up) < 3:
@@ -157,7 +157,7 @@ class QuiescenceChaos:
         return True
 
     def _leave_behind(self, leader: Machine, behind: Machine) -> None:
-        """Have something written in the newest shard that one machine does not hear of."""
+        """Write to the newest shard while `behind` is partitioned from its leader."""
         cluster = self._cluster
         cluster.focus = cluster.groups[-1]
         self._cut_all([(leader.number, behind.number), (behind.number, leader.number)], 30 * SECOND)

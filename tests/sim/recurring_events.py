@@ -16,7 +16,7 @@ class RecurringEvents:
     """Schedules one kind of event, except during idle periods or while a cloned node runs."""
 
     def __init__(self, clients: Clients, chaos: Chaos, kind: str, share: float, mean_ns: int) -> None:
-        """`kind` is its name for `--only`; a `share` of the runs have it, every `mean_ns` on average."""
+        """`kind` is the name for `--only`, `share` the fraction of runs, and `mean_ns` the mean interval."""
         self._clients, self._cluster, self._chaos = clients, clients.cluster, chaos
         self._kind, self._mean_ns = kind, mean_ns
         self._random = clients.cluster.random(kind)

@@ -15,7 +15,7 @@ MEAN_NS = 3 * SECOND
 
 
 class ReplicaChaos:
-    """Moves of one run."""
+    """Schedules the replica moves of a run."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster

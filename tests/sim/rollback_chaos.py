@@ -70,8 +70,7 @@ class RollbackChaos:
         return True
 
     def _do_betray(self) -> bool:
-        """A follower lacks what its leader and another one have; that one forgets it, and is asked for its vote by the
-        first while the leader is away."""
+        """Roll back the only up-to-date follower and kill the leader, so that a lagging follower requests its vote."""
         cluster = self._cluster
         leader, machine = cluster.leader(), self._some()
         others = [each for each in cluster.up() if each not in (leader, machine)]
@@ -88,8 +87,8 @@ class RollbackChaos:
         return True
 
     def _do_amnesia(self) -> bool:
-        """One machine has what was acknowledged in its image, and in its log no more, and is away for long; the others
-        lose it with their power, and go on without it."""
+        """Keep one machine down with acknowledged writes only in its image, while the others lose those writes to a
+        power failure and continue."""
         up = [machine for machine in self._cluster.up() if machine.running]
         if not self._beyond_disks or len(up) < 3:
             return False
@@ -109,7 +108,7 @@ class RollbackChaos:
         return self._tell(f"all but m{keeper.number} lose what they acknowledged")
 
     def _prepare(self, machine: Machine, tries: int, then: Callable[[], None]) -> None:
-        """Take a copy of a machine's disk, and put it back when that may be done; `then` do something else."""
+        """Copy a machine's disk, roll back to the copy once that is detectable, and call `then`."""
         disk, put_back = machine.disk, self.maybe_copy(machine)
         if put_back is None:
             return
@@ -123,10 +122,10 @@ class RollbackChaos:
         self._later(lambda: try_it(tries))
 
     def maybe_copy(self, machine: Machine) -> Callable[[], bool] | None:
-        """Take a copy of a machine's disk, unless none may be put back. What is returned puts it back and has the
-        machine start again, if the others would recognise it; it tells whether it did."""
+        """Copy a machine's disk, or return None if a rollback is unsafe. The returned function rolls back and restarts
+        the machine if peers would detect that, and reports whether it did."""
         if any(raft.is_alone for _, raft in machine.rafts()):
-            return None  # by such a copy it would lead at once, and be told later that others have come since
+            return None  # a sole voter's copy would elect itself before learning of newer members
         disk = machine.disk
         copy = disk.copy()
         lives = _lives(machine)
@@ -134,7 +133,7 @@ class RollbackChaos:
         starts = [*lives.starts, Boot("the next", ends, {}, lives.number + 1)]
 
         def put_back() -> bool:
-            # (It has another disk if it was wiped, or if what it had was found again.)
+            # The disk changes when it is wiped or restored.
             if machine.disk is not disk or not self._is_known(machine, starts):
                 return False
             self._tell(f"put the disk of m{machine.number} back")
@@ -154,16 +153,16 @@ class RollbackChaos:
         cluster = self._cluster
         if not machine.running or self.copied or any(each.forgets() or each.lost for each in cluster.machines.values()):
             return False
-        # Who lacks one of its starts may have promised anything in that life, for all that the others know.
+        # Peers must assume that a node acknowledged state in any boot epoch that it has lost.
         lacks_start = _lives(machine).number >= starts[-1].number
         for group, raft in machine.rafts():
             if int(group) not in starts[-1].ends and not raft.is_alone:
-                continue  # it would make the group anew, and not trust itself
+                continue  # it would recreate the group as amnesiac
             if not lacks_start and _end(machine.disk.kept[group]) == starts[-1].ends.get(int(group)):
-                continue  # it would forget nothing here
+                continue  # no state would be lost in this group
             if raft.is_alone or len(cluster.invariants.groups[group].conf_of_commit.voters) == 1:
-                return False  # nobody else's vote is needed, or was when it committed last, so nobody else knows it
-            # One that was taken out and has not heard of that may still be elected with the vote of the copy.
+                return False  # it is or last committed as the sole voter, so no peer can detect the loss
+            # A node unaware of its removal could still be elected with the rolled-back node's vote.
             unaware = [each.id for each in cluster.up() if _takes_itself_for_a_voter(each, group)]
             for node in {*raft.conf.voters, *raft.conf.outgoing, *cluster.members(), *unaware} - {raft.id}:
                 other = cluster.machine_of(node)

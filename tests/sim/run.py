@@ -63,7 +63,7 @@ LEASELESS = 0.08
 FIRST_LEASELESS_SEED = 460_500
 """Earlier seeds are excluded so that the runs used by regression tests do not change."""
 FIRST_FEW_COPIES_SEED = 466_500
-"""From this seed on, a quarter of the runs with several shards keep each on one node or on two."""
+"""From this seed on, a quarter of multi-shard runs use one or two replicas per shard."""
 
 
 class Outcome(NamedTuple):
@@ -86,12 +86,12 @@ class Outcome(NamedTuple):
     faults: dict[str, int]
     errors: dict[str, int]
     undecided: int
-    """Keys whose history took too long to be searched."""
+    """Number of keys whose linearizability check timed out."""
     moves: dict[str, int]
-    """See `SlotChaos.counts`; empty where no slots move."""
+    """See `SlotChaos.counts`; empty in runs without migrations."""
 
     def line(self) -> str:
-        """The run in a line."""
+        """Return a one-line summary."""
         verdict = "ok" if not self.violation else "VIOLATION " + self.violation.splitlines()[0]
         faults = sum(self.faults.values())
         return (
@@ -104,7 +104,7 @@ class Outcome(NamedTuple):
 
 
 class Run:
-    """A cluster under load and chaos, as a seed draws it."""
+    """A cluster with the workloads and faults drawn from a seed."""
 
     def __init__(
         self,
@@ -118,8 +118,7 @@ class Run:
         shards: int = 1,
         copies: int = 0,
     ) -> None:
-        """`talks`: clients publish and subscribe, too, as they do in a share of the runs. `copies`: how many nodes hold
-        each shard; 0: all."""
+        """`talks` forces the pub/sub workload on. `copies` is the number of replicas per shard; 0 means all nodes."""
         random = Random(f"{seed}/run")
         self.seed = seed
         self.beyond_drift = beyond_drift
@@ -139,7 +138,8 @@ class Run:
         is_leaseless = has_no_leases(seed)
         if is_leaseless:
             settings["max_clock_drift"] = election
-        # Without pre-vote, which no real node can turn off, a fast clock has one that cannot win come first for ever.
+        # Without pre-vote (always on in production), an unelectable node with a fast clock could disrupt every
+        # election.
         raft_options: dict[str, Any] = {"pre_vote": random.random() < 0.8 or beyond_drift or is_leaseless}
         if random.random() < 0.3:
             raft_options |= {"max_append_bytes": 200, "max_inflight_appends": 2, "max_committed_bytes_per_ready": 100}
@@ -170,7 +170,7 @@ class Run:
         )  # fmt: skip
         self.clients.names_deadlines = self.chaos.checks_time and not self.chaos.all_clocks_may_be_wrong
         if self.chaos.evicts:
-            # They go by what they have written.
+            # These workloads assume that their writes are not evicted.
             self.streams.clear()
             self.clients.others.clear()
         elif self.cluster.moves_slots and not beyond_disks and Random(f"{seed}/relaying").random() < RELAYING:
@@ -200,7 +200,7 @@ class Run:
         ]
 
     def go(self, virtual_ns: int) -> None:
-        """Run for so long, and then until all is quiet. Raises AssertionError for a violation."""
+        """Run for `virtual_ns`, then let the cluster settle. Raises AssertionError on a violation."""
         cluster, clients, chaos = self.cluster, self.clients, self.chaos
         cluster.start()
         clients.start()
@@ -246,7 +246,7 @@ class Run:
         cluster.run_until(clients.idle, SETTLE_NS, "a client is never answered")
         if chaos.evicts:
             cluster.run_until(cluster.has_evicted, SETTLE_NS, "a leader keeps more keys than maxmemory allows")
-            for machine in cluster.up():  # where memory is full, and nothing may go, slots wait to be moved
+            for machine in cluster.up():  # migrations stall if memory is full and nothing is evictable
                 SingleRequest(cluster, machine, ("CONFIG", "SET", "maxmemory", 0))
         cluster.settle(SETTLE_NS)
         cluster.run_until(cluster.has_reaped, SETTLE_NS, "a leader keeps keys whose time is over")
@@ -282,8 +282,7 @@ def run(
     shards: int = 1,
     copies: int = -1,
 ) -> Outcome:
-    """A run of a seed, on so many shards (0: as many as the seed says), each on so many nodes (0: on all; -1: as the
-    seed says)."""
+    """Run one seed. `shards=0` and `copies=-1` draw those values from the seed; `copies=0` replicates to all nodes."""
     shards = shards or drawn_shards(seed)
     if copies < 0:
         copies = 0 if shards == 1 else drawn_copies(seed)
@@ -292,24 +291,24 @@ def run(
 
 
 def drawn_shards(seed: int) -> int:
-    """How many shards a seed has: one, mostly."""
+    """Return a seed's shard count, usually one."""
     return Random(f"{seed}/shards").choice((1, 1, 1, 1, 1, 2, 3, 4))
 
 
 def drawn_copies(seed: int) -> int:
-    """How many nodes hold each shard where a seed has several; 0: all."""
+    """Return a multi-shard seed's replicas per shard; 0 means all nodes."""
     choices = (0, 3) if seed < FIRST_FEW_COPIES_SEED else (0, 0, 0, 3, 3, 3, 1, 2)
     return Random(f"{seed}/copies").choice(choices)
 
 
 def has_no_leases(seed: int) -> bool:
-    """Whether the nodes of a seed allow for so much drift that no leader has a lease."""
+    """Whether a seed sets `max-clock-drift` high enough to disable leases."""
     return seed >= FIRST_LEASELESS_SEED and Random(f"{seed}/leaseless").random() < LEASELESS
 
 
 @contextmanager
 def _quiet_process() -> Iterator[None]:
-    """Log next to nothing, and collect garbage rarely: nearly all that runs make is freed by counting references."""
+    """Silence logging and collect garbage rarely, since reference counting frees nearly everything."""
     logger = logging.getLogger("redraft")
     level, thresholds = logger.level, gc.get_threshold()
     logger.setLevel(logging.CRITICAL)

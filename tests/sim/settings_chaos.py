@@ -1,7 +1,7 @@
-"""Settings that differ between machines, and change: at a start, and by CONFIG SET while a node runs.
+"""Varies settings between machines, at startup and through CONFIG SET.
 
-Whatever a node's settings are, the promises hold; where a machine may ever read what is old (`read-consistency stale`),
-reads by way of it are left out of the histories.
+The guarantees must hold under all settings. Reads through a machine that ever had `read-consistency stale` are excluded
+from the histories.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ LIVE: dict[str, tuple[str, ...]] = {
     "read-consistency": ("linearizable", "stale"),
     "hz": ("1", "10", "500"),
 }
-"""What CONFIG SET may change, and to what."""
+"""The options and values for CONFIG SET."""
 MEMORY: dict[str, tuple[str, ...]] = {
     "maxmemory": ("0", "500", "1000", "2000", "5000"),
     "maxmemory-policy": (
@@ -47,8 +47,8 @@ MEMORY: dict[str, tuple[str, ...]] = {
     ),
     "maxmemory-samples": ("1", "5"),
 }  # fmt: skip
-"""The same in a run in which keys are evicted. What clients have written may be gone then: their histories say nothing,
-and the replicas must agree."""
+"""Additional options for eviction runs. Any key may disappear, so these runs check replica agreement but no
+histories."""
 TIMES_MS: dict[str, tuple[int, ...]] = {
     "heartbeat_interval": (50, 100, 150),
     "election_timeout": (500, 1000, 1500, 3000),
@@ -60,7 +60,7 @@ DATABASE_COUNTS = (DATABASES, DATABASES + 2, 16, 20)
 
 
 class SettingsChaos:
-    """The part of chaos that is about settings."""
+    """The configuration faults of `Chaos`."""
 
     _cluster: Cluster
     _random: Random
@@ -68,31 +68,31 @@ class SettingsChaos:
     kinds: list[str]
 
     def draw_settings(self) -> None:
-        """What differs in this run."""
+        """Choose which settings vary in this run."""
         random = self._random
         self.settings_differ = random.random() < 0.5
-        # Without pre-vote one that cannot win, and has the shortest timeout, would come first for ever.
+        # Without pre-vote, an unelectable node with the shortest timeout could disrupt every election.
         self.times_differ = random.random() < 0.4 and self._cluster.raft_options.get("pre_vote", True)
         self._times_ms = dict(TIMES_MS)
         if self._cluster.settings["max_clock_drift"] >= self._cluster.settings["election_timeout"]:
-            self._times_ms["max_clock_drift"] = (max(TIMES_MS["election_timeout"]),)  # a run without leases stays so
-        # (Each shard goes by its own leader's setting: where there are several, all nodes must have the same.)
+            self._times_ms["max_clock_drift"] = (max(TIMES_MS["election_timeout"]),)  # keep leases disabled
+        # Each shard uses its leader's setting, so multi-shard clusters need the same value everywhere.
         self.databases_differ = is_had("databases", is_drawn=random.random() < 0.4) and self._cluster.stays_whole
         self.syncs_differ = self._beyond_disks or random.random() < 0.25
         if self.syncs_differ and "bad_disk" in self.kinds:
-            # What the disk did not take would be lost, whether anybody would know it or not.
+            # A failed fsync would lose acknowledged entries, possibly undetectably.
             self.kinds.remove("bad_disk")
         names = [name for name in LIVE if random.random() < 0.5]
         if random.random() < 0.9 and "read-consistency" in names:
             names.remove("read-consistency")
         self.live_names = names or list(LIVE)[:3]
-        """What CONFIG SET changes in this run."""
+        """The options that CONFIG SET changes in this run."""
         self.evicts = self._cluster.random("eviction").random() < EVICTING_RUNS
         if self.evicts:
             self.live_names = [*self.live_names, *3 * list(MEMORY)]
 
     def settings_of_a_start(self, machine: Machine) -> None:
-        """Give a machine settings of its own, from its next start on."""
+        """Draw a machine's setting overrides for its next start."""
         random = self._random
         if self.times_differ:
             for name, values in self._times_ms.items():
@@ -110,7 +110,7 @@ class SettingsChaos:
                     machine.settings[name] = int(random.choice(LIVE[name.replace("_", "-")]))
 
     def min_drift_ms(self) -> tuple[int, int]:
-        """The longest election timeout and the least drift that any machine has: clocks keep within both."""
+        """Return the largest election timeout and smallest drift bound of any machine. All clocks must satisfy both."""
         settings = self._cluster.settings
         every = [settings | machine.settings for machine in self._cluster.machines.values()]
         if self.times_differ:
@@ -124,7 +124,7 @@ class SettingsChaos:
         raise NotImplementedError
 
     def _do_setting(self) -> bool:
-        """CONFIG SET of a few options at one node."""
+        """Change a few options on one node with CONFIG SET."""
         machine, random = self._some(), self._random
         if machine is None:
             return False

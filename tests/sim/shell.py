@@ -1,27 +1,26 @@
-"""A cluster by hand: an action a line, typed (`tools/simulate --interactive`) or from a script with expectations.
+"""Controls a simulated cluster line by line, interactively (`tools/simulate --interactive`) or from a script.
 
-    cluster N [pre-vote=on|off] [option=value …]   a new cluster, started; options are redraft's
-    step [N] | run MS | until CONDITION [MS]       events, time, time until something holds (10 s at most)
-    pause M | hold-up M | resume M                 a machine does nothing; or only its pulse goes on
-    stop M | start M                               start all: those that are down
-    kill M (or crash M) | power M                  what it wrote stays, or only what it had synced; also of all at once
-    cut A [B] | one-way A B | heal [A B]           cut a machine off all others, or two from each other; end all cuts
-    deaf M | mute M                                nothing reaches it; nothing that it sends arrives
-    break A B                                      their connections break, with what is under way
-    propose M WORDS …                              any command, to any machine; its reply (10 s at most)
-    send M WORDS …                                 the same, and nobody waits for it
-    join [NAME]                                    a new machine asks to be taken in; it is $NAME from now on
+    cluster N [pre-vote=on|off] [option=value …]   start a new cluster with the given redraft options
+    step [N] | run MS | until CONDITION [MS]       advance by events, by time, or to a condition (timeout 10 s)
+    pause M | hold-up M | resume M                 suspend a machine; stall it (keepalives continue); resume it
+    stop M | start M                               stop gracefully; start (M may be "all" for start)
+    kill M (or crash M) | power M                  crash; cut the power and lose unsynced data (M may be "all")
+    cut A [B] | one-way A B | heal [A B]           partition A from B or from all; heal one or all partitions
+    deaf M | mute M                                block inbound traffic; block outbound traffic
+    break A B                                      break their connections and drop in-flight data
+    propose M WORDS …                              send a command and print the reply (timeout 10 s)
+    send M WORDS …                                 send a command without waiting
+    join [NAME]                                    add a machine, available as $NAME
     flush M | clock M PPM | disk M bad|good | wipe M
-    bind                                           $L is whoever serves, $F1, $F2 … are the others
-    status | table M | trace [N]                   looking: all machines, the config table, the last moments
-    state M | state M node[.ATTRIBUTE …]           what matters of a node, as JSON; all of it, or of a part
-    help                                           this
-    expect CONDITION                               fails unless it holds
+    bind                                           set $L to the leader and $F1, $F2 … to the followers
+    status | table M | trace [N]                   show all machines, the cluster metadata, or recent events
+    state M | state M node[.ATTRIBUTE …]           show a node as JSON: a summary, or any object in full
+    help                                           show this text
+    expect CONDITION                               fail unless the condition holds
 
-Conditions: `leader` (one serves), `leader M`, `no-leader`, `role M ROLE`, `not-leading M`, `term M N` (at least),
-`same-term`, `equal` (all that are up have applied the same and have the same bytes), `applied M N` (at least),
-`voter M`, `up M`, `down M`, `reply TEXT` (what was answered last begins with it), `reached M` (it has all that is
-committed).
+Conditions: `leader` (exactly one is serving), `leader M`, `no-leader`, `role M ROLE`, `not-leading M`, `term M N` (at
+least), `same-term`, `equal` (all live nodes have the same applied index and state), `applied M N` (at least), `voter
+M`, `up M`, `down M`, `reply TEXT` (prefix of the last reply), `reached M` (M has applied all committed entries).
 """
 
 from __future__ import annotations
@@ -46,7 +45,7 @@ PATIENCE_MS = 10_000
 
 
 class ScriptError(Exception):
-    """A line that cannot be understood, or an expectation that is not met."""
+    """An invalid line or a failed expectation."""
 
 
 class Shell:
@@ -63,7 +62,7 @@ class Shell:
         self.make(3)
 
     def make(self, size: int, **options: Any) -> None:
-        """A new cluster."""
+        """Create and start a new cluster."""
         options = {**options, **self._options}
         raft_options = {"pre_vote": options.pop("pre_vote", True)}
         self.trace = Trace()
@@ -72,10 +71,10 @@ class Shell:
         self.cluster = Cluster(size, self._seed, trace=self.trace, settings=options, raft_options=raft_options)
         self.cluster.start()
 
-    # Lines.
+    # Line parsing.
 
     def line(self, line: str) -> str:
-        """Do what a line says; what is to be printed. Raises ScriptError."""
+        """Execute a line and return its output. Raises ScriptError."""
         line = line.partition("#")[0].strip() if not line.lstrip().startswith(("propose", "send")) else line.strip()
         for name, value in sorted(self.names.items(), reverse=True):
             line = line.replace(f"${name}", value)
@@ -145,7 +144,7 @@ class Shell:
         return (__doc__ or "").partition("\n\n")[2].rstrip()
 
     def _those(self, word: str, *, up: bool) -> list[Machine]:
-        """One machine, or with `all` those that are up, or down."""
+        """Resolve a machine number, or `all` for every machine whose state matches `up`."""
         if word == "all":
             return [machine for machine in self.cluster.machines.values() if machine.up == up]
         return [self._machine(word)]
@@ -192,7 +191,7 @@ class Shell:
         return ""
 
     def _wipe_action(self, words: list[str]) -> str:
-        """It has lost its data; by its old command it is started as a founder again."""
+        """Erase a stopped machine's data. An initial member bootstraps again on restart."""
         machine = self._machine(words[0])
         if machine.up or machine.disk.identity is None:
             raise ScriptError("only a machine that is down, and was a node, can lose its data")
@@ -314,7 +313,7 @@ class Shell:
         ]
 
     def holds(self, words: list[str]) -> bool:
-        """Whether a condition holds. Raises ScriptError for one that is none."""
+        """Evaluate a condition. Raises ScriptError if it is unknown."""
         name, *rest = words
         test: Callable[..., bool] | None = getattr(self, "_is_" + name.replace("-", "_"), None)
         if test is None:
@@ -368,7 +367,7 @@ class Shell:
 
 
 def show_reply(reply: Any) -> str:
-    """A reply in a line."""
+    """Format a reply on one line."""
     if isinstance(reply, ReplyError):
         return f"error {reply}"
     if isinstance(reply, bytes):
@@ -379,7 +378,7 @@ def show_reply(reply: Any) -> str:
 
 
 def run_script(text: str, *, seed: int = 1, size: int = 3, pre_vote: bool = True) -> Shell:
-    """Run a script on a cluster. Raises ScriptError with the number of the line, also for a violated invariant."""
+    """Run a script. Raises ScriptError with the line number on any failure, including an invariant violation."""
     shell = Shell(seed=seed, options={"pre_vote": pre_vote})
     shell.make(size)
     shell.names = {}
@@ -392,7 +391,7 @@ def run_script(text: str, *, seed: int = 1, size: int = 3, pre_vote: bool = True
 
 
 def interact(seed: int, size: int, read: Callable[[str], str]) -> None:
-    """Read lines and do what they say, until they end."""
+    """Execute lines until the end of input."""
     shell = Shell(seed=seed)
     shell.make(size)
     print(__doc__)

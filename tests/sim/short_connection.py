@@ -37,7 +37,7 @@ class ShortConnection:
         self._connection.send(near=True, data=_packed(commands))
 
     def hand_in(self, *commands: Sequence[object]) -> None:
-        """As `send`, but the node has them at once. Nothing that was sent may still be on its way."""
+        """Like `send`, but with immediate delivery. No earlier data may be in flight."""
         if not self._is_over and (end := self._connection.wires[0].end) is not None:
             end.arrived(_packed(commands))
 

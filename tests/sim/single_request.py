@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class SingleRequest:
-    """A connection for one command; `done` is called with its reply, or with an error of UNKNOWN."""
+    """A connection for one command. Calls `done` with the reply or an UNKNOWN error."""
 
     def __init__(
         self, cluster: Cluster, machine: Machine, command: tuple[Any, ...], done: Callable[[Any], None] | None = None

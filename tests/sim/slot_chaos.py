@@ -1,6 +1,5 @@
-"""Slots are moved from shard to shard at any moment, with keys in them mostly; shards are divided, merged and
-rebalanced. Some of the moves are cancelled, and in many something happens between two of their steps
-(`sim.move_chaos`)."""
+"""Randomly migrates slots, mostly populated ones, and splits, merges and rebalances shards. Some migrations are
+cancelled, and `sim.move_chaos` injects faults into many."""
 
 from __future__ import annotations
 
@@ -21,11 +20,11 @@ if TYPE_CHECKING:
 
 MEAN_NS = 2 * SECOND
 MERGING = REBALANCING = 0.1
-"""In how many cases a merge, or a rebalance, takes the place of a plain move."""
+"""Probability that a merge or a rebalance replaces a plain migration."""
 
 
 class SlotChaos:
-    """Moves of one run."""
+    """Schedules the slot migrations of a run."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -33,7 +32,7 @@ class SlotChaos:
         self._kinds = cluster.random("kinds of moves")
         self._stopped = False
         self.asked: Counter[str] = Counter()
-        """How often each kind was asked for."""
+        """Request counts by kind."""
         cluster.moves_slots = True
 
     def start(self) -> None:
@@ -72,7 +71,7 @@ class SlotChaos:
         self.start()
 
     def _maybe_of_whole_shards(self, machine: Machine) -> tuple[str, list[tuple[object, ...]]] | None:
-        """Now and then a merge, or the moves that `redraft rebalance` would ask a node for, all at once."""
+        """Occasionally return a merge, or all the migrations that `redraft rebalance` would request."""
         shards, drawn = machine.node.config.table.shards, self._kinds.random()
         owned = {group: record.slots for group, record in shards.items() if record.slots}
         if len(owned) < 2 or drawn >= MERGING + REBALANCING:
@@ -84,13 +83,13 @@ class SlotChaos:
         return ("rebalance", commands) if commands else None
 
     def counts(self) -> dict[str, int]:
-        """How often each kind was asked for, and how many moves have ended in either way."""
+        """Return the request counts by kind, and the numbers of completed and cancelled migrations."""
         tables = max((machine.node.config.tables for machine in self._cluster.up()), key=len, default=[])
         ends = {each.end.move: each.end.is_done for table in tables for each in table.ended}
         return {**self.asked, "done": sum(ends.values()), "cancelled": len(ends) - sum(ends.values())}
 
     def _slot_in_use(self, machine: Machine) -> int:
-        """The slot of some key that a node has."""
+        """Return the slot of a random key on a node."""
         keyspaces = [
             shard_ctx.shard.keyspace for shard_ctx in machine.node.shards if shard_ctx.shard.keyspace.databases[0].size
         ]

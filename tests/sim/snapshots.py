@@ -1,5 +1,4 @@
-"""Snapshots on their way, as in `server.transfer.snapshots`, but not made of files: the image's records, in a few
-pieces."""
+"""Simulates `server.transfer.snapshots`, sending the image's records in a few chunks instead of files."""
 
 from __future__ import annotations
 
@@ -22,13 +21,13 @@ if TYPE_CHECKING:
 
 ANSWER_NS = 600 * SECOND
 KEEPALIVE_NS = 20 * SECOND
-"""After so long TCP gives up a connection to a machine that is suspended (`server.net.stream`)."""
+"""TCP keepalive timeout for a connection to a suspended machine (`server.net.stream`)."""
 PIECES = 3
 _LENGTH = struct.Struct("<I")
 
 
 class SnapshotDial(PeerDial):
-    """A connection that a snapshot is sent over."""
+    """An outbound snapshot connection."""
 
     purpose = b"SNAPSHOT"
 
@@ -77,7 +76,7 @@ _decode_image = msgspec.msgpack.Decoder(Image).decode
 
 
 class SnapshotReceiver:
-    """Takes a snapshot that another node sends; implements `node.transport.link_state.Link`."""
+    """Receives a peer's snapshot; implements `node.transport.link_state.Link`."""
 
     def __init__(self, machine: Machine, session: Session, peer: NodeId) -> None:
         self.peer = peer
@@ -90,7 +89,7 @@ class SnapshotReceiver:
         self.gave_way = False
 
     def receive(self, data: bytes) -> None:
-        """Bytes have come. Raises FrameError."""
+        """Handle received bytes. Raises FrameError."""
         if self.gave_way:
             raise FrameError("another snapshot has taken its place")
         machine = self._machine
@@ -99,7 +98,7 @@ class SnapshotReceiver:
             self._begun = True
             self._group = GroupId(FIRST_SHARD_GROUP + self._data.pop(0))
             if self._group - FIRST_SHARD_GROUP >= len(machine.node.shards):
-                self.gave_way = True  # there may be more to read that has come already
+                self.gave_way = True  # reject any input that is already buffered
                 raise FrameError(f"a snapshot of shard {self._group}, which is not here")
             self._take_place()
             machine.storages[self._group].forget_prepared()
@@ -117,7 +116,7 @@ class SnapshotReceiver:
         machine.node.jobs.add(lambda: storage.prepare(image, image.meta()), lambda: self._done(image))
 
     def _take_place(self) -> None:
-        """One at a time has the place beside the image. Raises FrameError."""
+        """Claim the shard's single staging area. Raises FrameError."""
         newest = self._machine.receivers.get(self._group)
         if (newest is not None and newest.is_being_read) or self._machine.shard_ctx(
             self._group
@@ -137,4 +136,4 @@ class SnapshotReceiver:
             self._machine.node.registry.outgoing[session] = None
 
     def close(self) -> None:
-        """The connection has ended."""
+        """Handle the loss of the connection."""

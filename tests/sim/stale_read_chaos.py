@@ -26,7 +26,7 @@ READERS = (3, 6)
 
 
 class Reader:
-    """A connection on which a register is read again and again, without waiting for replies."""
+    """A connection that pipelines reads of one register."""
 
     def __init__(self, clients: Clients, machine: Machine, key: str) -> None:
         self._clients = clients
@@ -58,7 +58,7 @@ class Reader:
         self._over = True
 
     def close(self) -> None:
-        """Ask nothing more."""
+        """Close the connection."""
         if not self._over:
             self._over = True
             self._connection.close(near=True)
@@ -96,7 +96,7 @@ class StaleReadChaos:
         return found * MS
 
     def _write_elsewhere(self, leader: Machine, key: str, then: Callable[[], None]) -> None:
-        """Have a register set by way of some other machine."""
+        """Set a register through a machine other than `leader`."""
         others = [machine for machine in self._up() if machine is not leader]
         if others and not self.stopped:
             value = self._clients.value(self._random)
@@ -104,7 +104,8 @@ class StaleReadChaos:
             self._clients.ask_for_chaos(self._random.choice(others), key, ("set", value), command, then)
 
     def _do_late_read(self) -> bool:
-        """A tick of the leader lasts until another one leads and has written; what is read late in it is newer."""
+        """Stall a leader in mid-tick until its successor has written. Reads received late in that tick must see the
+        write."""
         leader, random, events = self._cluster.leader(), self._random, self._cluster.events
         if leader is None or not leader.running or len(self._numbers()) < 3:
             return False
@@ -129,8 +130,8 @@ class StaleReadChaos:
         return self._tell(f"a tick of m{leader.number}, which leads, lasts until another one has written {key}")
 
     def _do_late_index(self) -> bool:
-        """A leader that has overslept its lease asks a majority for a read index, and sleeps with the answers under way
-        until another leads and has written; what is sent behind that read is newer than its index."""
+        """Let a leader's lease expire, then pause it with read index responses in flight until its successor has
+        written. Later reads must not reuse that index."""
         leader, random, events = self._cluster.leader(), self._random, self._cluster.events
         if leader is None or not leader.running or len(self._numbers()) < 3:
             return False
@@ -151,7 +152,7 @@ class StaleReadChaos:
                 leader.resume()
                 return
             leader.resume()
-            # The heartbeat that asks has left then, and the answers are on their way.
+            # By then the read index heartbeat is sent and the responses are in flight.
             events.after(random.choice((200_000, MS, 3 * MS)), asleep)
 
         def asleep(_: object) -> None:
@@ -163,7 +164,7 @@ class StaleReadChaos:
                     events.after(delay_ns, lambda _: self._write_elsewhere(leader, key, ask))
             events.after(int(random.uniform(2.5, 4.0) * election_ns), lambda _: leader.resume())
 
-        # It is read when the leader wakes, after its lease and before others wait no longer.
+        # The leader reads this after its lease expires but before the followers time out.
         ask()
         events.after(int(random.uniform(0.85, 1.1) * election_ns), awake)
         events.after(10 * SECOND, lambda _: close_all(readers))

@@ -24,12 +24,12 @@ if TYPE_CHECKING:
 
 
 def replicated_meta(keyspace: Keyspace) -> KeyspaceMeta:
-    """What every replica has beside the keys."""
+    """Return the replicated keyspace metadata."""
     return msgspec.structs.replace(keyspace.meta(), has_slots=False)
 
 
 def digest_of(machine: Machine, group: GroupId = FIRST_SHARD_GROUP) -> str:
-    """A digest of all that is replicated: as the image would have it, and how collections are held."""
+    """Return a digest of all replicated state: image records and collection encodings."""
     shard = machine.shard_ctx(group).shard
     keyspace = shard.keyspace
     meta = msgspec.msgpack.encode((replicated_meta(keyspace), shard.applied.time_ms))
@@ -47,7 +47,7 @@ def digest_of(machine: Machine, group: GroupId = FIRST_SHARD_GROUP) -> str:
 
 
 def trace_of(machine: Machine, group: GroupId, entry: Entry) -> int:
-    """A hash of what an entry has left, as far as it names keys: cheap enough for every entry."""
+    """Hash the keys that an applied entry names. Cheap enough to run for every entry."""
     if entry.kind is not EntryKind.NORMAL or not entry.data:
         return 0
     shard = machine.shard_ctx(group).shard
@@ -62,7 +62,7 @@ def trace_of(machine: Machine, group: GroupId, entry: Entry) -> int:
                 declared = table.lookup_logged(argv)
                 keys = [argv[position] for position in declared.key_positions(argv)]
             except CommandError:
-                # A mark of a transaction, or a command that was executed only to be refused.
+                # A transaction marker or an invalid command.
                 continue
             for key in keys:
                 value = database.peek(key)
@@ -72,7 +72,7 @@ def trace_of(machine: Machine, group: GroupId, entry: Entry) -> int:
 
 
 def summary(machine: Machine, group: GroupId = FIRST_SHARD_GROUP) -> str:
-    """A node in a few words."""
+    """Return a one-line summary of a node."""
     if not machine.up:
         return "down"
     raft = dict(machine.rafts())[group]
@@ -86,8 +86,8 @@ def summary(machine: Machine, group: GroupId = FIRST_SHARD_GROUP) -> str:
 
 
 def state(machine: Machine) -> dict[str, Any]:
-    """What matters of a node's state, for people: its disk, groups, log, keys, links and clients. The whole of it:
-    `sim.object_dump`."""
+    """Return a readable view of a node's disk, groups, log, keys, links and clients. `sim.object_dump` gives a full
+    dump."""
     facts: dict[str, Any] = {
         "machine": machine.number,
         "up": machine.up,
@@ -141,7 +141,7 @@ def state(machine: Machine) -> dict[str, Any]:
 
 
 def _keys(node: Node) -> dict[str, dict[str, Any]]:
-    """The keys of each database: what type, until when, and what record they would have in an image."""
+    """Return each key's type, deadline and image record, by database."""
     return {
         str(number): {
             plain(key): {
@@ -155,7 +155,7 @@ def _keys(node: Node) -> dict[str, dict[str, Any]]:
 
 
 def _entries(machine: Machine, group: GroupId) -> list[str]:
-    """The entries of a group's log, as it is in the process: index, term and content."""
+    """Return the index, term and content of each entry in a process's log."""
     log = dict(machine.rafts())[group]._log
     entries: list[Entry] = []
     while (first := Index(entries[-1].index + 1) if entries else log.first_index) <= log.last_index:

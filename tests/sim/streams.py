@@ -1,16 +1,15 @@
-"""Clients that send whatever there is, without waiting for replies, and hold each reply against what they know.
+"""Clients that pipeline arbitrary commands and validate every reply.
 
-A stream is one connection. Any command of the table (`sim.any_commands`) goes out among commands on keys that the other
-clients work on too (`sim.clients`), in any database, in and out of transactions, while earlier ones are not answered.
-What must hold of every reply, whatever the command:
+A stream is one connection. It mixes any command (`sim.any_commands`) with operations on the shared keys of
+`sim.clients`, in any database, inside and outside transactions. It checks that:
 
-* there is exactly one, in order: an ECHO is answered by its own word;
-* MULTI queues; EXEC answers one reply for each command that was queued, or nil, or an error;
+* each command gets exactly one reply, in order (verified with ECHO);
+* MULTI queues commands, and EXEC returns one reply for each, nil, or an error;
 * no reply is an internal error;
-* the session is what its commands have made it: its number, its database, its name, its protocol (CLIENT INFO, CLIENT
-  ID, CLIENT GETNAME), the node that it is connected to (CLUSTER MYID), whatever node executes what it sends.
+* the session's ID, database, name, protocol (CLIENT INFO, CLIENT ID, CLIENT GETNAME) and node (CLUSTER MYID) are
+  correct, whichever node executes its commands.
 
-Operations on shared keys are part of the history; each begins when it was sent, whenever it is read.
+Operations on shared keys are recorded in the history, starting at their send time.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ if TYPE_CHECKING:
 PATIENCE_NS = 15 * SECOND
 MAX_UNANSWERED = 40
 AT_ONCE = (b"EXEC", b"DISCARD", b"MULTI", b"WATCH", b"QUIT", b"RESET")
-"""What MULTI does not queue."""
+"""The commands that MULTI does not queue."""
 KINDS = ("register", "register", "counter", "hash", "set", "expiring", "queue")
 """The kinds of keys whose histories are checked."""
 QUEUED = b"QUEUED"
@@ -44,28 +43,27 @@ WORDS_OF_THE_LOG = (b"UNBLOCK", b"DATABASES", b"WAITER")
 
 
 class Sent(NamedTuple):
-    """One command under way."""
+    """A command awaiting its reply."""
 
     argv: tuple[bytes, ...]
     call_ns: int
     key: str = ""
     action: tuple[Any, ...] = ()
-    """Where it is part of the history."""
+    """The model action, if the command is recorded in the history."""
 
 
 class SessionFacts:
-    """What a session is, as its replies say so far."""
+    """The session state implied by the replies so far."""
 
     def __init__(self) -> None:
         self.database = 0
         self.name = b""
         self.protocol = 2
         self.reads_anything = False
-        """READONLY: nothing is demanded of reads."""
+        """Whether READONLY is set, so that reads may be stale."""
         self.queued: list[Sent] | None = None
         self.sure = True
-        """Whether all that is so: a transaction that came to nothing, or nobody knows to what, may have changed it,
-        until RESET."""
+        """Whether this state is certain. A failed or indeterminate transaction makes it uncertain until RESET."""
 
     def tell(self) -> str:
         """Describe the session state."""
@@ -92,16 +90,16 @@ class Stream:
         self._sent: deque[Sent] = deque()
         self._facts = SessionFacts()
         self._identity: dict[bytes, Any] = {}
-        """What CLIENT ID and CLUSTER MYID have answered on this connection."""
+        """The CLIENT ID and CLUSTER MYID replies on this connection."""
         self._in_multi = False
-        """Whether what is sent next is queued, if all goes well."""
+        """Whether the next command is expected to be queued."""
         self._database = 0
-        """Where what is sent next is executed, if all goes well."""
+        """The database in which the next command is expected to run."""
         self._echoes = 0
 
     @property
     def waits(self) -> bool:
-        """Whether something is not answered."""
+        """Whether any reply is pending."""
         return bool(self._sent)
 
     def start(self) -> None:
@@ -143,7 +141,7 @@ class Stream:
         self._sent.extend(commands)
         self._connection.send(near=True, data=b"".join(pack(each.argv) for each in commands))
 
-    # What is sent.
+    # Request generation.
 
     def _step(self) -> list[Sent]:
         random = self._random
@@ -171,7 +169,7 @@ class Stream:
         return [self._plain(*any_command(random))]
 
     def _last_database(self) -> int:
-        """The last database by the settings of this client's node. The leader may have fewer."""
+        """Return the highest database configured on this client's node. The leader may have fewer."""
         return int(self._machine.settings.get("databases", DATABASES)) - 1
 
     def _plain(self, *argv: bytes) -> Sent:
@@ -207,7 +205,7 @@ class Stream:
         return self._plain(*argv)
 
     def _series(self) -> list[Sent]:
-        """Calls of one script in a row, most of them with equally many words."""
+        """Return consecutive calls of one script, mostly with the same argument count."""
         kind = self._random.choice(KINDS)
         calls = sorted([self._modelled(kind) for _ in range(6)], key=lambda each: -len(each.argv))
         return [each._replace(argv=(b"EVAL", CALL.encode(), b"1", each.argv[1], *each.argv)) for each in calls]
@@ -287,7 +285,7 @@ class Stream:
             for each, its_reply in zip(queued, reply, strict=True):
                 self._done(each, its_reply)
         elif isinstance(reply, ReplyError) and str(reply).startswith(("UNKNOWN ", "CLUSTERDOWN ")):
-            # Also where its data were not touched, its session commands may have been executed.
+            # The session commands may have run even if the data commands did not.
             self._facts.sure = False
             for each in queued if str(reply).startswith("UNKNOWN ") else ():
                 self._lost(each)
@@ -295,7 +293,7 @@ class Stream:
             raise self._wrong(sent, reply)
 
     def _done(self, sent: Sent, reply: Any) -> None:
-        """A command was executed, or refused."""
+        """Handle a command's final reply."""
         if sent.action:
             self._record(sent, reply)
         elif not isinstance(reply, ReplyError):
@@ -320,7 +318,7 @@ class Stream:
             self._lost(sent)
 
     def _follow(self, sent: Sent, reply: Any) -> None:
-        """What a reply says of the session, or makes of it."""
+        """Check a reply against the session state, or update that state."""
         facts, words = self._facts, [word.upper() for word in sent.argv]
         match words:
             case [b"ECHO", _]:
@@ -343,7 +341,7 @@ class Stream:
                 self._require(sent, reply, self._is_told(bytes(reply)) or not facts.sure)
 
     def _is_told(self, line: bytes) -> bool:
-        """Whether CLIENT INFO tells the session as it is."""
+        """Whether a CLIENT INFO line matches the expected session state."""
         told = dict(pair.split(b"=", 1) for pair in line.split() if b"=" in pair)
         facts = self._facts
         known = self._identity.setdefault(b"ID", int(told[b"id"]))
@@ -360,5 +358,5 @@ class Stream:
 
 
 def _is_word_of_the_log(argv: tuple[bytes, ...]) -> bool:
-    """Whether it is one that nodes put there by themselves, and no client's."""
+    """Whether this is an internal log command, which clients may not send."""
     return argv[0].upper() == b"REDRAFT" and argv[1].upper() in WORDS_OF_THE_LOG

@@ -14,26 +14,26 @@ _only: set[str] = set()
 
 
 def turn_on(kind: str) -> None:
-    """Have a kind in the runs of this process. Raises KeyError for one that is none."""
+    """Enable a kind for all runs in this process. Raises KeyError if it is unknown."""
     assert OFF[kind]
     _on.add(kind)
 
 
 def only(kinds: Iterable[str]) -> None:
-    """Have no chaos in the runs of this process but of those kinds."""
+    """Restrict all runs in this process to these fault kinds."""
     _only.update(kinds)
 
 
 def chosen(kinds: list[str]) -> list[str]:
-    """Those of the kinds of chaos that `only` has left."""
+    """Return the fault kinds that `only` allows."""
     return [kind for kind in kinds if kind in _only] if _only else kinds
 
 
 def is_had(kind: str, *, is_drawn: bool) -> bool:
-    """Whether a run has a kind of chaos: as it was drawn, unless `only` has named kinds."""
+    """Whether a run includes a fault kind. `only` overrides the random draw."""
     return kind in _only if _only else is_drawn
 
 
 def is_on(kind: str) -> bool:
-    """Whether a kind is part of runs."""
+    """Whether a kind is enabled."""
     return kind not in OFF or kind in _on

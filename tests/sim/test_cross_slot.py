@@ -38,7 +38,7 @@ def test_the_simulator_observes_migration_commands_as_they_are_logged() -> None:
         ([PUSH, POP_A, POP_B], [Transfer(("a",), "b")], "e is delivered 2 times"),
     ],
 )
-def test_only_a_command_of_unknown_outcome_excuses_a_missing_step(
+def test_only_a_command_with_unknown_outcome_explains_a_missing_step(
     steps: list[tuple[str, str]], doubts: list[Transfer], fault: str
 ) -> None:
     ledger = Ledger()

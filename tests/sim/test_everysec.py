@@ -1,5 +1,5 @@
-"""`appendfsync everysec` and `no`: a power cut loses acknowledged writes, but nobody votes twice and no term has two
-leaders."""
+"""With `appendfsync everysec` or `no`, power loss may drop acknowledged writes but preserves votes and election
+safety."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ CUTS = 8
 
 
 def live_through_power_cuts(seed: int, appendfsync: str) -> Cluster:
-    """Three nodes whose power fails again and again, of one or of all at once, mostly while they elect somebody."""
+    """Run three nodes through repeated power failures of one or more machines, mostly during elections."""
     cluster = Cluster(3, seed, settings={"appendfsync": appendfsync})
     cluster.invariants.acknowledged_is_durable = False
     random = cluster.random("power cuts")
@@ -39,7 +39,7 @@ def test_a_term_and_a_vote_survive_every_power_cut(seed: int, appendfsync: str) 
 
 
 def test_a_joined_node_is_still_a_member_after_power_loss() -> None:
-    """Else a node alone would take it for a stranger, and itself for an old copy."""
+    """Otherwise the original node would see an unknown peer and conclude that its own directory is stale."""
     cluster = Cluster(1, settings={"appendfsync": "no", "flush_dirty_keys": 1 << 30, "flush_log_bytes": 1 << 30})
     cluster.start()
     cluster.run(3 * SECOND)

@@ -21,13 +21,13 @@ SLOW = Speeds(fsync_ns=(2 * SECOND, 2 * SECOND))
 
 @pytest.fixture(autouse=True, params=["awake", "resting"])
 def is_quiesced(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> bool:
-    """Each test runs with groups that have heartbeats, and with groups that rest as soon as they can."""
+    """Run each test with active groups and with groups that quiesce quickly."""
     monkeypatch.setattr("sim.machine.FIRST_REST_TICKS", (5 if request.param == "resting" else 1 << 30,))
     return bool(request.param == "resting")
 
 
 class Group:
-    """Three machines of which one leads."""
+    """Three machines with an elected leader."""
 
     def __init__(self, **settings: Any) -> None:
         settings = {"heartbeat_interval": 50, "election_timeout": ELECTION_MS, **settings}
@@ -92,7 +92,7 @@ def test_a_leader_with_stalled_followers_stays_leader_and_rejects_nothing() -> N
 
 @pytest.mark.parametrize("phase_ms", range(0, 150, 30))
 def test_a_stall_right_after_sleep_is_reported_in_time(phase_ms: int) -> None:
-    """Nothing has happened for a while, so all of them sleep through most ticks of Raft's clock."""
+    """The cluster is idle, so all nodes sleep through most Raft ticks."""
     group = Group()
     group.cluster.run(5 * SECOND + phase_ms * MS)
     assert all(machine.node.quiescence.ticks_to_deadline() > 1 for machine in group.cluster.machines.values())
@@ -118,7 +118,7 @@ def test_two_second_fsyncs_cause_no_leader_change(inline: bool) -> None:
     for machine in group.cluster.machines.values():
         machine.inline, machine.speeds = inline, SLOW
     if inline:
-        # Else all of them are held up at once, and nobody's clock ticks.
+        # Otherwise all nodes would stall together and no election timer would advance.
         for machine in group.followers:
             machine.speeds = Speeds()
     for _ in range(3):
@@ -180,7 +180,7 @@ def test_an_isolated_leader_steps_down_despite_intermittent_stalls() -> None:
 
 
 def test_keepalives_alone_do_not_sustain_leadership() -> None:
-    """Its links are deaf and do not break; what it is held up by now and then does not excuse that for ever."""
+    """The leader's links silently drop data. Its intermittent stalls must not postpone the election forever."""
     group = Group()
     for link in group.leader.keeper.links.values():
         assert link.connection is not None
@@ -193,7 +193,7 @@ def test_keepalives_alone_do_not_sustain_leadership() -> None:
 
 
 def test_a_slow_value_transfer_causes_no_leader_change() -> None:
-    """It is on each link for four seconds and on each disk for three, and heartbeats wait behind it."""
+    """The value occupies each link for four seconds and each disk for three, delaying heartbeats."""
     group = Group(max_uncommitted_bytes=1 << 20)
     network = group.cluster.network
     for machine in group.cluster.machines.values():
@@ -210,7 +210,7 @@ def test_a_slow_value_transfer_causes_no_leader_change() -> None:
 
 
 def test_keepalives_keep_their_interval_when_the_main_thread_clock_is_ahead() -> None:
-    """It would beat for ever in one moment."""
+    """Otherwise keepalives would loop forever at one instant."""
     clock = SimClock(Events(), rate_ppm=0, wall_offset_ms=0)
     clock.spend(SECOND)
     assert clock.outside_true_ns(50 * MS) == 50 * MS
@@ -218,7 +218,7 @@ def test_keepalives_keep_their_interval_when_the_main_thread_clock_is_ahead() ->
 
 @pytest.mark.parametrize("senders", [1, 2])
 def test_leadership_is_stable_while_all_live_followers_forward_huge_values(senders: int) -> None:
-    """Their answers to its heartbeats wait behind the values, for three seconds."""
+    """Heartbeat responses are queued behind the values for three seconds."""
     group = Group()
     network = group.cluster.network
     network.huge_word_ns, network.huge_until_ns = 30 * MS, 60 * SECOND
@@ -236,7 +236,7 @@ def test_leadership_is_stable_while_all_live_followers_forward_huge_values(sende
 
 
 def test_a_leader_stalled_at_the_end_of_its_tick_stays_leader(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The simulator told the pulse of the tick's end at once, though that lay five seconds in the future."""
+    """The simulator must not report progress before the five-second tick has ended in true time."""
     group = Group()
     node, spent = group.leader.node, [5 * SECOND]
     end_tick = node.end_tick
@@ -255,7 +255,7 @@ def test_a_leader_stalled_at_the_end_of_its_tick_stays_leader(monkeypatch: pytes
 
 
 def test_sleep_after_a_slow_tick_is_not_reported_as_a_stall(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The simulator told the pulse of the tick's end later, and so took back for how long the node meant to sleep."""
+    """The delayed progress report must preserve the node's planned sleep time."""
     group = Group()
     group.cluster.run(5 * SECOND)
     machine = group.leader
@@ -275,7 +275,7 @@ def test_sleep_after_a_slow_tick_is_not_reported_as_a_stall(monkeypatch: pytest.
 
 
 def test_idle_nodes_synchronize_their_pings(is_quiesced: bool) -> None:
-    """Then each wakes once for all beats. Where groups are awake, beats leave with heartbeats."""
+    """Each node then wakes once for all pings. In active groups, pings are sent with heartbeats."""
     group = Group()
     group.hold_up(group.followers[0], seconds=0.2)
     group.cluster.run(10 * SECOND)
@@ -293,7 +293,7 @@ def test_idle_nodes_synchronize_their_pings(is_quiesced: bool) -> None:
 
 
 def test_a_slow_value_transfer_causes_no_leader_change_in_other_groups() -> None:
-    """The config group has nothing to do with it, and its followers get no whole frame for four seconds."""
+    """The metadata group's followers share the link and receive no complete frame for four seconds."""
     group = Group(max_uncommitted_bytes=1 << 20)
     group.cluster.run(10 * SECOND)
     leader = group.cluster.leader(METADATA_GROUP)

@@ -1,4 +1,4 @@
-"""Simulated scripts take so long that clients are answered BUSY, and some are killed (see `sim.long_scripts`)."""
+"""Long simulated scripts cause BUSY replies, and some are killed (see `sim.long_scripts`)."""
 
 from __future__ import annotations
 

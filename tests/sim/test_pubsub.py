@@ -9,7 +9,7 @@ from sim.run import Run
 
 
 @pytest.mark.parametrize("seed", [1, 2])
-def test_messages_come_once_and_in_order_whatever_fails(seed: int) -> None:
+def test_messages_arrive_at_most_once_and_in_order_under_faults(seed: int) -> None:
     run = Run(seed, talks=True)
     run.go(10 * SECOND)
     assert run.talk is not None

@@ -26,14 +26,14 @@ LONG_JOB_NS = 3 * SECOND
 
 
 def ask(cluster: Cluster, machine: Machine, *command: Any) -> list[Any]:
-    """Ask a node; its reply will be in the list."""
+    """Send a command and return the list that will receive its reply."""
     replies: list[Any] = []
     SingleRequest(cluster, machine, command, replies.append)
     return replies
 
 
 def away(shell: Shell) -> Machine:
-    """A follower that was away for so long that it needs a snapshot."""
+    """Return a restarted follower that needs a snapshot."""
     shell.line("until leader")
     shell.line("bind")
     shell.line("propose $L SET k 0")
@@ -51,11 +51,11 @@ def away(shell: Shell) -> Machine:
 
 
 def test_a_snapshot_is_not_installed_while_a_flush_is_being_finished() -> None:
-    """The flush's file would enter the image that has just been replaced."""
+    """Otherwise the flush's file would be ingested into the replacement image."""
     shell = Shell()
     follower = away(shell)
     follower.speeds = Speeds(job_ns=(LONG_JOB_NS, LONG_JOB_NS))
-    # The snapshot has arrived and is read for as long as a job takes; the flush's job begins a moment before its end.
+    # Start the flush job just before the job that loads the snapshot ends.
     shell.cluster.run_until(lambda: bool(follower._jobs), 10 * SECOND, "no snapshot comes")
     shell.cluster.run(LONG_JOB_NS - 50 * MS)
     follower.node.shards[0].flusher.request()
@@ -70,7 +70,7 @@ def test_a_snapshot_is_not_installed_while_a_flush_is_being_finished() -> None:
 def test_a_copy_from_a_single_node_cluster_stops_on_meeting_later_members(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It led alone, and acknowledged, beside the leader of the others, for ever."""
+    """Otherwise it would acknowledge writes as a second leader indefinitely."""
     cluster = Cluster(1)
     cluster.start()
     shell = Shell()
@@ -88,7 +88,7 @@ def test_a_copy_from_a_single_node_cluster_stops_on_meeting_later_members(
     cluster.run(5 * SECOND)
     leader = cluster.leader()
     assert leader is not None
-    # Until it is told, it leads in a term in which another does.
+    # Until it is fenced, the copy leads in the same term as another node.
     monkeypatch.setattr(Invariants, "_begins_to_lead", lambda *_: None)
     cluster.invariants.acknowledged_is_durable = False
     first.start()
@@ -115,7 +115,7 @@ def test_a_new_node_gets_responses_when_no_initial_member_is_left() -> None:
 
 
 def test_a_returning_node_responds_to_members_it_does_not_know() -> None:
-    """Its table names nobody of them; they tell where they are when they link to it."""
+    """Its metadata lists none of them, so it uses the addresses that they announce when connecting."""
     shell = Shell()
     shell.line("until leader")
     shell.line("run 1000")
@@ -137,7 +137,7 @@ def test_a_returning_node_responds_to_members_it_does_not_know() -> None:
 
 
 def test_a_node_started_from_a_snapshot_tells_a_joiner_the_initial_members() -> None:
-    """The leader's log may have the first entry of all, and the changes since are changes of what it began with."""
+    """The leader may replicate from index 1, and its configuration changes are relative to the initial members."""
     shell = Shell()
     shell.line("cluster 5 flush_dirty_keys=10000 flush_log_bytes=10000000")
     cluster = shell.cluster
@@ -173,7 +173,7 @@ def test_a_node_started_from_a_snapshot_tells_a_joiner_the_initial_members() -> 
 
 
 def test_a_node_whose_link_breaks_before_it_has_answered_a_new_leader_needs_no_snapshot() -> None:
-    """The leader would begin to look for where the logs match at the first entry of all, which is gone."""
+    """The leader must not restart probing at index 1, which is compacted."""
     shell = Shell()
     shell.line("until leader")
     shell.line("bind")
@@ -192,8 +192,8 @@ def test_a_node_whose_link_breaks_before_it_has_answered_a_new_leader_needs_no_s
     assert not [line for line in shell.trace.lines() if "a snapshot of" in line]
 
 
-def test_a_follower_shows_nothing_that_its_leader_has_not_applied() -> None:
-    """A leader that applies in pieces, and waits for its disk between them, told of all that was committed."""
+def test_a_follower_exposes_no_write_that_its_leader_has_not_applied() -> None:
+    """A leader that applies in batches between fsyncs must not advertise its full commit index."""
     cluster = Cluster(3, raft_options={"max_committed_bytes_per_ready": 1})
     for machine in cluster.machines.values():
         machine.speeds = Speeds((MS, 40 * MS))
@@ -206,8 +206,8 @@ def test_a_follower_shows_nothing_that_its_leader_has_not_applied() -> None:
 
 
 def test_an_expired_key_does_not_reappear() -> None:
-    """A leader hid a key that was due by its clock; the next leader, whose clock was behind, showed it again. (That was
-    when leaders went by their wall clocks, and among nodes of several versions one still may.)"""
+    """A leader must not hide a key by its own clock, since a successor with a slower clock would expose it again.
+    Leaders of old versions use wall time, so this affects mixed-version clusters."""
     cluster = Cluster(3)
     for machine in cluster.machines.values():
         machine.stamps_wall_time = True
@@ -244,8 +244,8 @@ def test_an_expired_key_does_not_reappear() -> None:
 
 
 def test_a_blocking_pop_covered_by_a_snapshot_is_not_reported_as_unexecuted() -> None:
-    """The push, and who got its element, were in a part of the log that the client's node never saw; told that its wait
-    had taken nothing, the client lost it."""
+    """The client's node never sees the entries that served the pop. Reporting it as not executed would lose the
+    element."""
     shell = Shell()
     shell.line("until leader")
     shell.line("bind")
@@ -279,7 +279,7 @@ def test_a_blocking_pop_covered_by_a_snapshot_is_not_reported_as_unexecuted() ->
 
 
 def test_a_new_node_does_not_mistake_a_wiped_initial_member_for_the_original() -> None:
-    """It met that one first, and told the real one to stop for good when its volume was mounted again."""
+    """Meeting the wiped node first must not make it fence the original once its volume is remounted."""
     shell = Shell()
     for line in ("until leader", "bind", "run 3000"):
         shell.line(line)
@@ -304,7 +304,7 @@ def test_a_new_node_does_not_mistake_a_wiped_initial_member_for_the_original() -
 
 
 def test_a_returning_node_is_dialed_at_its_announced_address_not_that_of_its_clone() -> None:
-    """A server looks at the addresses all the time. The simulator did not where a node said the same as before."""
+    """Like the server, the simulator must recheck addresses even if a node repeats its earlier announcement."""
     shell = Shell()
     shell.line("until leader")
     shell.line("bind")
@@ -327,7 +327,7 @@ def test_a_returning_node_is_dialed_at_its_announced_address_not_that_of_its_clo
 
 @pytest.mark.parametrize("has_begun", [False, True])
 def test_no_clone_is_started_while_the_original_is_stalled(has_begun: bool) -> None:
-    """The copy would take its place, as it may, while the invariants look at the original's disk (seed 458891)."""
+    """The clone could legitimately take over while the invariants still inspect the original's disk (seed 458891)."""
     shell = Shell()
     shell.line("until leader")
     shell.line("run 2000")

@@ -1,6 +1,6 @@
-"""A bounded set of simulated runs; and that the simulator is the same each time, and fails when it should.
+"""Short simulation runs, and checks that the simulator is deterministic and detects violations.
 
-More seeds, and longer: `tools/simulate`; all seeded bugs: `tools/simulate --mutations`.
+Use `tools/simulate` for more and longer runs, and `tools/simulate --mutations` for all seeded bugs.
 """
 
 from __future__ import annotations
@@ -30,21 +30,21 @@ VIRTUAL_SECONDS = 7.0
 
 
 @pytest.mark.parametrize(("seed", "thorough"), [(6, True), (8, False), (31, False), (33, False), (42, False)])
-def test_nothing_is_violated(seed: int, thorough: bool) -> None:
-    """These seeds, and those of the next two tests, have most kinds of chaos and need little time."""
+def test_invariants_hold(seed: int, thorough: bool) -> None:
+    """The seeds here and in the next two tests run quickly and cover most fault kinds."""
     outcome = run(seed, VIRTUAL_SECONDS, thorough=thorough)
     assert not outcome.violation, f"tools/simulate --seeds {seed} --minutes-virtual {VIRTUAL_SECONDS / 60}: {outcome}"
     assert outcome.operations > 0
 
 
 @pytest.mark.parametrize(("seed", "shards"), [(4, 2), (8, 4)])
-def test_nothing_is_violated_with_several_shards(seed: int, shards: int) -> None:
+def test_invariants_hold_with_several_shards(seed: int, shards: int) -> None:
     outcome = run(seed, VIRTUAL_SECONDS, shards=shards)
     assert not outcome.violation, outcome.violation
     assert outcome.operations > 0
 
 
-def test_nothing_is_violated_while_shards_move_from_node_to_node() -> None:
+def test_invariants_hold_while_replicas_move() -> None:
     outcome = run(8, VIRTUAL_SECONDS, shards=3, copies=3)
     assert not outcome.violation, outcome.violation
     assert outcome.operations > 0
@@ -64,7 +64,7 @@ def test_streams_send_every_command_of_the_table() -> None:
     by_streams = {"readonly", "readwrite", "flushdb"}
     left_out = {"shutdown", "quit", "monitor", "flushall", "auth", "save", "debug", "migrate"}
     left_out |= {"subscribe", "psubscribe", "ssubscribe", "sync", "psync", "replconf"}
-    left_out |= {"restore-asking"}  # is RESTORE
+    left_out |= {"restore-asking"}  # same as RESTORE
     by_clients = {
         "eval",
         "evalsha",
@@ -72,7 +72,7 @@ def test_streams_send_every_command_of_the_table() -> None:
         "evalsha_ro",
         "fcall",
         "fcall_ro",
-    }  # scripts that are some (`sim.clients`)
+    }  # `sim.clients` sends valid scripts
     assert names - drawn == by_streams | left_out | by_clients
 
 
@@ -85,7 +85,7 @@ def test_a_run_is_the_same_under_every_hash_seed() -> None:
     assert runs[0] == runs[1]
 
 
-def test_every_seeded_bug_still_fits_the_source() -> None:
+def test_every_seeded_bug_still_applies_to_the_source() -> None:
     names = [mutation.name for mutation in MUTATIONS]
     assert len(names) == len(set(names)) >= 12
     for mutation in MUTATIONS:
@@ -106,7 +106,7 @@ def test_a_seeded_bug_is_found(name: str, first_seed: int, tmp_path: Path) -> No
     assert violation
 
 
-def test_a_violation_makes_the_tool_fail_and_says_how_to_see_it_again(tmp_path: Path) -> None:
+def test_a_violation_fails_the_tool_and_prints_how_to_reproduce_it(tmp_path: Path) -> None:
     mutate(ROOT, seeded_bug("vote-not-synced"), tmp_path)
     done = simulate(tmp_path, "--seeds", "1", "--minutes-virtual", "0.1")
     assert done.returncode == 1

@@ -22,9 +22,9 @@ class TraceEvent(NamedTuple):
 
     ns: int
     machine: int
-    """0: all of them, or a client."""
+    """Machine number; 0 for a cluster-wide or client event."""
     kind: str
-    """state, send, tell."""
+    """One of "state", "send" and "tell"."""
     text: str
     to: int = 0
     """The receiver, for a message."""
@@ -40,14 +40,14 @@ class Trace:
         self._states: dict[int, str] = {}
         self._now_ns = 0
         self.dropped_until_ns = 0
-        """What was before is not kept any more; 0: everything is."""
+        """Time before which events were discarded; 0 if none were."""
 
     def before(self, machine: Machine) -> None:
-        """A node is about to do something."""
+        """Called before an event on a node."""
         self._now_ns = machine.events.now_ns
 
     def after(self, machine: Machine) -> None:
-        """A node has done something."""
+        """Record a node's state change after an event."""
         found = _state(machine)
         old = self._states.get(machine.number, "down")
         if found != old:
@@ -55,7 +55,7 @@ class Trace:
             self._add(TraceEvent(machine.events.now_ns, machine.number, "state", f"{old}  →  {found}"))
 
     def message(self, machine: Machine, group: GroupId, message: AnyMessage) -> None:
-        """A message leaves."""
+        """Record an outgoing message."""
         if not self._heartbeats and isinstance(message, Heartbeat | HeartbeatReply):
             return
         other = machine.cluster.machine_of(message.to)
@@ -80,12 +80,12 @@ class Trace:
             del self.moments[: self._most]
 
     def cut(self, from_s: float = 0.0, to_s: float | None = None) -> list[TraceEvent]:
-        """What happened between two times, in seconds."""
+        """Return the events between two times, in seconds."""
         from_ns, to_ns = from_s * 1e9, float("inf") if to_s is None else to_s * 1e9
         return [moment for moment in self.moments if from_ns <= moment.ns <= to_ns]
 
     def lines(self, last: int | None = None, from_s: float = 0.0, to_s: float | None = None) -> list[str]:
-        """The diagram, a line each."""
+        """Format the trace, one line per event."""
         moments = self.cut(from_s, to_s)
         found = []
         if self.dropped_until_ns >= from_s * 1e9 and self.dropped_until_ns and not last:
@@ -105,7 +105,7 @@ def _state(machine: Machine) -> str:
 
 
 def show(message: AnyMessage) -> str:
-    """A message in a line."""
+    """Format a message on one line."""
     name = type(message).__name__
     words = [f"t{message.term}"]
     for field, value in msgspec.structs.asdict(message).items():

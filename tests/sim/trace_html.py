@@ -1,5 +1,5 @@
-"""A trace as a page: nodes are lanes, time goes down, messages are arrows, roles and terms are colours. It needs no
-script, and loads nothing from elsewhere."""
+"""Renders a trace as a self-contained HTML sequence diagram without scripts. Nodes are lanes, messages are arrows, and
+colors show roles and terms."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ h1 { font-size: 16px }
 
 
 def write_page(path: Path, trace: Trace, from_s: float, to_s: float, title: str) -> None:
-    """Write what a trace has between two times, in seconds."""
+    """Write the diagram for the events between two times, in seconds."""
     moments = trace.cut(from_s, to_s)
     path.write_text(page(moments, _states_before(trace, from_s), title))
 
@@ -46,7 +46,7 @@ def _states_before(trace: Trace, from_s: float) -> dict[int, str]:
 
 
 def page(moments: list[TraceEvent], states: dict[int, str], title: str) -> str:
-    """The page."""
+    """Render the events as an HTML page."""
     machines = sorted({m.machine for m in moments if m.machine} | {m.to for m in moments if m.to} | set(states)) or [1]
     columns = {machine: MARGIN_PX + LANE_PX // 2 + place * LANE_PX for place, machine in enumerate(machines)}
     width = MARGIN_PX + LANE_PX * max(3, len(machines)) + 20
@@ -101,7 +101,7 @@ def _cut(text: str, most: int) -> str:
 
 
 def _look(state: str) -> tuple[str, int]:
-    """The role and the term in a state, which are what a lane shows."""
+    """Extract the role and term from a state summary."""
     found = re.search(r" t(\d+)", state)
     return state.split(" ", 1)[0], int(found[1]) if found else 0
 

@@ -29,12 +29,12 @@ if TYPE_CHECKING:
     from sim.machine import Machine
 
 TAKES_LONG = b"takes long"
-"""Stands in the source of a script whose steps take time."""
+"""Marker in the source of a script whose steps are slow."""
 MAX_STEP_NS = 150 * MS
 
 
 class WatchedPeers(Outbox):
-    """The node's queues to others; each of Raft's messages is seen as it leaves."""
+    """An outbox that reports each outgoing Raft message."""
 
     def __init__(self, machine: Machine) -> None:
         super().__init__()
@@ -66,28 +66,28 @@ class WatchedForwarding(Forwarder):
             super().answer_if_blocked(request)
 
     def forward(self, request: ForwardedRequest) -> None:
-        """Have the leader execute commands."""
+        """Forward a request to the leader, reporting migration commands."""
         if request.is_internal:
             self._cluster.watch_move(request.commands[0][1], int(request.commands[0][2]), is_logged=False)
         super().forward(request)
 
     def on_read_indexes(self, reads: Iterable[ReadState]) -> None:
-        """Read indexes have come back."""
+        """Handle confirmed read indexes."""
         self.by_majority = True
         super().on_read_indexes(reads)
         self.by_majority = False
 
 
 class WatchedReads(ReadIndexReads):
-    """Reads for which another leader was asked. They are as new as their question, and no newer, even if this node
-    leads by the time that it has applied the index. Nor are those newer of which nothing is demanded."""
+    """Marks read index reads and stale reads, which are exempt from the lease check. A read index read need only be as
+    fresh as its request, even if this node has since become leader."""
 
     def __init__(self, *parts: Any) -> None:
         super().__init__(*parts)
         self.by_index = False
 
     def step(self) -> None:
-        """More was applied, or may be read."""
+        """Run the reads whose index is applied."""
         self.by_index = True
         super().step()
         self.by_index = False
@@ -104,7 +104,7 @@ class Leap(NamedTuple):
 
     at_ns: int
     agreed: bool
-    """Whether the wall clocks that were known agreed."""
+    """Whether the known wall clocks agreed."""
     epoch: int
     group: GroupId
 
@@ -122,7 +122,7 @@ class WatchedClocks(ShardClock):
         self._cluster.leaps.append(Leap(self._cluster.events.now_ns, agreed, self.epoch, self._group))
 
     def lead(self) -> None:
-        """This node leads from now on; by an earlier epoch, where nobody is left who has heard of the last one."""
+        """Become leader. Records a jump if no live node knows the latest clock epoch."""
         leaps = self._cluster.leaps_of(self._group)
         known = {
             shard_ctx.clocks.epoch
@@ -136,7 +136,7 @@ class WatchedClocks(ShardClock):
 
 
 class SlowMigrationManager(MigrationManager):
-    """Moves take time, as if there were many keys: clients change some of them meanwhile."""
+    """Slows migrations as if there were many keys, so that clients write to them concurrently."""
 
     def __init__(self, machine: Machine, *parts: Any) -> None:
         super().__init__(*parts)
@@ -145,7 +145,7 @@ class SlowMigrationManager(MigrationManager):
         self._max_ns = machine.random.choice((50, 400)) * MS
 
     def step(self) -> None:
-        """Go on, some time after the last step."""
+        """Run the next step after a random delay."""
         now_ns = self._machine.cluster.events.now_ns
         if now_ns >= self._next_ns:
             self._next_ns = now_ns + self._machine.random.randint(0, self._max_ns)
@@ -153,14 +153,14 @@ class SlowMigrationManager(MigrationManager):
 
 
 class SlowBusy(BusyScript):
-    """The script that runs; each step of one that says so takes time."""
+    """Charges time for each step of a script marked with `TAKES_LONG`."""
 
     def __init__(self, machine: Machine, *parts: Any) -> None:
         super().__init__(*parts)
         self._machine = machine
 
     def step(self) -> None:
-        """The script is at work."""
+        """Run one script step."""
         if self._has_written is not None and TAKES_LONG in self._call[1]:
             self._machine.clock.spend(self._machine.random.randint(0, MAX_STEP_NS))
         super().step()
@@ -193,14 +193,14 @@ class LegacyShardClock(ShardClock):
 
 
 class WatchedShard(Shard):
-    """The shard; the invariants see each read that a leader executes on the strength of its lease."""
+    """A shard that reports its lease reads to the invariant checker."""
 
     def __init__(self, machine: Machine, *parts: Any) -> None:
         super().__init__(*parts)
         self._machine = machine
 
     def apply_committed(self, ready: Ready) -> list[Outcome]:
-        """Execute committed entries: one by one, since each is compared with what others made of it."""
+        """Apply committed entries one at a time, comparing each result across replicas."""
         outcomes: list[Outcome] = []
         invariants = self._machine.cluster.invariants
         for committed in ready.committed:
@@ -210,7 +210,7 @@ class WatchedShard(Shard):
         return outcomes
 
     def add_writes(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int, packed: bytes) -> Batch:
-        """Put a run of writes into the open batch. The words of moves come this way, one at a time."""
+        """Add a run of writes to the open batch, and report migration commands, which arrive singly."""
         if command.internal and command.level in (MOVES, BULK_MIGRATION):
             self._machine.cluster.watch_move(argvs[0][1], int(argvs[0][2]), is_logged=True)
         return super().add_writes(owner, command, argvs, database, packed)
@@ -221,7 +221,7 @@ class WatchedShard(Shard):
         self._machine.cluster.invariants.let_go(self._machine, self.group)
 
     def add_speculative(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int) -> Batch:
-        """Put scripts into the open batch. Some take long (`sim.long_scripts`)."""
+        """Add scripts to the open batch, noting the long ones (`sim.long_scripts`)."""
         if (
             any(TAKES_LONG in report for argv in argvs for report in argv)
             and self not in self._machine.with_long_scripts

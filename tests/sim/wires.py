@@ -17,9 +17,9 @@ Host = int
 """A machine's number; 0 stands for all clients."""
 CLIENTS: Host = 0
 PIECE_BYTES = 1024
-"""What arrives at once where bytes take time."""
+"""Delivery chunk size when bandwidth is limited."""
 HUGE_WORD = b"<4MB"
-"""Stands for four megabytes of a huge value (`sim.huge_values`)."""
+"""Represents four megabytes of a huge value (`sim.huge_values`)."""
 
 
 class End(Protocol):
@@ -29,17 +29,17 @@ class End(Protocol):
         """Handle received bytes."""
 
     def ended(self) -> None:
-        """No more comes, and nothing that is sent will arrive."""
+        """Handle the loss of the connection."""
 
 
 class Delays:
-    """What the network is like; chaos changes it."""
+    """Network latency parameters, varied by fault injection."""
 
     def __init__(self) -> None:
         self.min_ns = 100_000
         self.spread_ns = 400_000
         self.slow_part = 0.0
-        """How many of the messages take long."""
+        """Fraction of messages with extra delay."""
         self.slow_ns = 300 * MS
 
 
@@ -51,19 +51,19 @@ class Network:
         self.random = random
         self.delays = Delays()
         self.byte_ns = 0
-        """How long each byte takes on each connection; what is large comes in pieces then."""
+        """Transmission time per byte. If nonzero, large messages arrive in chunks."""
         self.huge_word_ns = 0
-        """How long each `HUGE_WORD` takes between two machines, and on a disk."""
+        """Time to transmit or write one `HUGE_WORD`."""
         self.huge_until_ns = 0
-        """From then on it takes no time, and nothing waits behind one."""
+        """Time after which `HUGE_WORD` causes no delay."""
         self.blocked: dict[tuple[Host, Host], int] = {}
-        """How many faults block the way from one host to another."""
+        """Number of active faults blocking each route."""
         self.slow: dict[tuple[Host, Host], int] = {}
-        """How much longer a way takes for now."""
+        """Current extra delay by route."""
         self.connections: dict[Connection, None] = {}
 
     def delay_ns(self, sender: Host, to: Host) -> int:
-        """How long the next message takes."""
+        """Draw the delay of the next message."""
         delays = self.delays
         delay = delays.min_ns + int(self.random.random() * delays.spread_ns)
         if delays.slow_part and self.random.random() < delays.slow_part:
@@ -71,17 +71,17 @@ class Network:
         return delay + self.slow.get((sender, to), 0)
 
     def huge_ns(self, data: bytes, from_ns: int) -> int:
-        """How long the huge values among some bytes take, whose turn comes at `from_ns`."""
+        """Return the transfer time of the huge values in `data`, starting at `from_ns`."""
         if from_ns >= self.huge_until_ns:
             return 0
         return min(data.count(HUGE_WORD) * self.huge_word_ns, self.huge_until_ns - from_ns)
 
     def block(self, sender: Host, to: Host) -> None:
-        """Nothing gets from one host to another from now on."""
+        """Block a route in one direction."""
         self.blocked[sender, to] = self.blocked.get((sender, to), 0) + 1
 
     def open(self, sender: Host, to: Host) -> None:
-        """One of the faults that block a way is over."""
+        """Remove one block from a route."""
         if self.blocked.get((sender, to), 0) > 1:
             self.blocked[sender, to] -= 1
             return
@@ -92,7 +92,7 @@ class Network:
                     wire.release()
 
     def connect(self, sender: Host, to: Host, near: End, far: End) -> Connection:
-        """A connection that has been made."""
+        """Create an established connection."""
         connection = Connection(self, sender, to, near, far)
         self.connections[connection] = None
         return connection
@@ -118,7 +118,7 @@ class Wire:
         self._cut = False
 
     def send(self, data: bytes | None) -> None:
-        """Send bytes, or the end (None)."""
+        """Send bytes, or None for end of stream."""
         if self._cut:
             return
         network = self._network
@@ -174,17 +174,17 @@ class Wire:
             end.arrived(data)
 
     def release(self) -> None:
-        """The way is open again: what was held is sent again, in order."""
+        """Retransmit the held data in order once the route is unblocked."""
         held, self._held = [*self._held], deque()
         if self._under_way:
-            # What left later than the held, and before the way was blocked, cannot be.
+            # In-flight data was sent later and must not overtake the held data.
             held += self._under_way
             self._under_way.clear()
         for data in held:
             self._launch(data)
 
     def lose_tail(self, random: Random) -> None:
-        """Of what is under way only some from the front arrives."""
+        """Drop a random suffix of the in-flight data."""
         kept = random.randint(0, len(self._under_way))
         while len(self._under_way) > kept:
             self._under_way.pop()
@@ -192,13 +192,13 @@ class Wire:
         self._cut = True
 
     def lose_all(self) -> None:
-        """Nothing of what is under way arrives any more."""
+        """Drop all in-flight data."""
         self._under_way.clear()
         self._held.clear()
         self._cut = True
 
     def tell_end(self, delay_ns: int) -> None:
-        """The end hears, behind what arrives yet, that it is over."""
+        """Deliver end of stream after the remaining data."""
         events = self._network.events
         at_ns = max(events.now_ns + delay_ns, self._last_ns)
         self._last_ns = at_ns
@@ -208,7 +208,7 @@ class Wire:
 
 
 class Connection:
-    """Two wires; the near end is the one that dialled."""
+    """A pair of wires. The near end initiated the connection."""
 
     def __init__(self, network: Network, sender: Host, to: Host, near: End, far: End) -> None:
         self._network = network
@@ -219,7 +219,7 @@ class Connection:
         self.wires[0 if near else 1].send(data)
 
     def close(self, *, near: bool) -> None:
-        """One end closes: the other hears of it behind what was sent."""
+        """Close one end. The other sees end of stream after the data already sent."""
         out, back = self.wires if near else self.wires[::-1]
         back.end = None
         back.lose_all()
@@ -227,7 +227,7 @@ class Connection:
         out._cut = True
 
     def crashed(self, *, near: bool, power: bool) -> None:
-        """One end's process is gone; with the power, the other end hears nothing of it for a while."""
+        """Handle a crash at one end. After power loss, the other end notices only after a delay."""
         random = self._network.random
         out, back = self.wires if near else self.wires[::-1]
         back.end = None
@@ -236,7 +236,7 @@ class Connection:
         out.tell_end(random.randint(0, 2 * SECOND) if power else 0)
 
     def break_(self) -> None:
-        """The network breaks it: each end hears of it by itself, and what is under way is lost from some point on."""
+        """Break the connection, dropping a suffix of the in-flight data. Each end notices independently."""
         random = self._network.random
         for wire in self.wires:
             wire.lose_tail(random)

@@ -176,7 +176,7 @@ class Archiver(Reporter):
 
 
 def verified(store: Store) -> list[Coverage]:
-    """What `backup verify` finds, newest first."""
+    """Return the results of `backup verify`, newest first."""
     return list(coverage(store, store.catalog().backups, checksums=True))
 
 

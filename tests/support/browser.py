@@ -60,7 +60,7 @@ class Browser:
         self._ask("POST", f"{self._path}/goog/cdp/execute", command)
 
     def run(self, script: str) -> Any:
-        """What a script in the page returns."""
+        """Run a script in the page and return its result."""
         return self._ask("POST", f"{self._path}/execute/sync", {"script": script, "args": []})
 
     def complaints(self) -> list[str]:

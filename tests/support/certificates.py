@@ -21,7 +21,7 @@ class Authority:
         self._ca.cert_pem.write_to_path(str(self.path))
 
     def issue(self, name: str, *hosts: str, expired: bool = False) -> tuple[Path, Path]:
-        """A certificate, `name`.crt with its chain, and its key, `name`.key."""
+        """Write a certificate chain to `name`.crt and its key to `name`.key."""
         past = datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC)
         leaf = self._ca.issue_cert(*(hosts or (HOST, "localhost")), not_after=past if expired else None)
         certificate, key = self._directory / f"{name}.crt", self._directory / f"{name}.key"

@@ -28,6 +28,6 @@ def _run(words: tuple[object, ...]) -> tuple[int, str, str]:
     with redirect_stdout(out), redirect_stderr(err):
         try:
             status = main([str(word) for word in words])
-        except SystemExit as error:  # argparse's
+        except SystemExit as error:  # raised by argparse
             status = int(error.code or 0)
     return status, out.getvalue(), err.getvalue()

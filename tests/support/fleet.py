@@ -21,7 +21,7 @@ RAFT_TICK_MS = 50
 
 
 class Fleet:
-    """Nodes 1 to `size`; in the midst of a change of members from the `outgoing` ones, if there are any."""
+    """Nodes 1 to `size`. If `outgoing` is given, they start in a joint configuration with those voters."""
 
     def __init__(
         self, size: int = 3, outgoing: tuple[int, ...] = (), world: type[World] = World, **settings: object
@@ -62,7 +62,7 @@ class Fleet:
     # Rounds.
 
     def tick_all(self) -> None:
-        """One tick of everybody, and the frames that they send."""
+        """Deliver pending frames, tick every node and collect the new frames."""
         frames, self.frames = self.frames, []
         for sender, to, data in frames:
             if to not in self.down and (sender, to) not in self.cuts:
@@ -108,7 +108,7 @@ class Fleet:
         raise AssertionError("the nodes never come to rest")
 
     def pass_time(self, milliseconds: int, *, paused: tuple[int, ...] = ()) -> None:
-        """Time passes for all; the Raft clock of those that are not paused ticks."""
+        """Advance all clocks, running Raft ticks on the nodes that are not paused."""
         for _ in range(milliseconds // RAFT_TICK_MS):
             for node, world in self.worlds.items():
                 world.clock.ns += RAFT_TICK_MS * 1_000_000
@@ -145,7 +145,7 @@ class Fleet:
         self.worlds[to].node.peer_input.on_peer_lost(sender)
 
     def heal_between(self, one: int, other: int) -> None:
-        """The links between two nodes that are up are back."""
+        """Restore the links between two live nodes."""
         for sender, to in permutations((NodeId(one), NodeId(other))):
             self.cuts.remove((sender, to))
             self.worlds[sender].node.on_link_opened(to)
@@ -195,6 +195,6 @@ def say(fleet: Fleet, client: Client, *lines: str) -> list[object]:
 
 @contextmanager
 def deaf(raft: RaftNode) -> Iterator[None]:
-    """A member of one group takes no message meanwhile, while its node hears all else."""
+    """Drop the messages to one Raft instance, without affecting the node's other traffic."""
     with mock.patch.object(raft, "step", return_value=None):
         yield

@@ -14,7 +14,8 @@ from support.world import Client, World
 
 
 def greet(caller: World, answerer: World, purpose: bytes = b"FRAMES") -> Client:
-    """Greet, up to the proof; its answer, if it has come, is among the replies. Raises GreetingError, OutcastError."""
+    """Run the handshake through the proof, leaving its reply unread on the client. Raises HandshakeError or
+    FencedError."""
     client = answerer.connect("10.0.0.99:40000")
     call = OutboundHandshake(caller.node.caller, NodeId(answerer.node.id), purpose, b"n" * NONCE_BYTES)
     reply = ask(client, call.hello_command())
@@ -26,7 +27,7 @@ def greet(caller: World, answerer: World, purpose: bytes = b"FRAMES") -> Client:
 
 
 def ask(client: Client, words: list[bytes]) -> object:
-    """Send one command; its reply."""
+    """Send one command and return its reply."""
     client.send(hiredis.pack_command(tuple(words)))
     client.world.settle()
     [reply] = client.replies()

@@ -100,7 +100,7 @@ for _, size in ipairs({100000, 10000, 1000, 100, 0}) do
   while collectgarbage('count') * 1024 + size + 200 < most do t[#t + 1] = ('x'):rep(size) .. #t end
 end
 return tostring(%s)"""
-"""Fills memory to a number of bytes, and then calls what Python answers."""
+"""A script that fills memory to a given size and then calls into Python."""
 CALLS = ["redis.pcall('NOSUCH')", "redis.call('GET', 'a')", "redis.call('LIST')", "redis.sha1hex('')", "loadstring('')"]
 
 

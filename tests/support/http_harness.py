@@ -34,7 +34,7 @@ class Answer(NamedTuple):
 
 
 def fetch(port: int, method: str, path: str, body: bytes | None = None, **headers: str) -> Answer:
-    """One request on a connection of its own; a header's `_` stands for `-`. Blocks."""
+    """Send a blocking request on a new connection. Underscores in header names become hyphens."""
     client = http.client.HTTPConnection("127.0.0.1", port, timeout=REPLY_SECONDS)
     try:
         client.request(method, path, body, {name.replace("_", "-"): value for name, value in headers.items()})
@@ -52,7 +52,7 @@ class MemoryDisk:
     def __init__(self, world: World) -> None:
         self._world = world
 
-    def write(self, persists: list[Persist], wake: Callable[[], None], *, patient: bool = False) -> bool:
+    def write(self, persists: list[Persist], wake: Callable[[], None], *, is_follower: bool = False) -> bool:
         self._world._write(persists)
         return True
 
@@ -61,7 +61,7 @@ class HttpHarness:
     """A reactor and an HTTP port on free ports, and their node."""
 
     def __init__(self, world: World, *, idle_seconds: float = REPLY_SECONDS, **options: object) -> None:
-        """`idle_seconds`: how long a connection may be without a request; by default what a slow machine needs."""
+        """`idle_seconds` is the keep-alive timeout. The default allows for a slow machine."""
         self.world = world
         settings = Settings(port=0, http_port=0, bind="127.0.0.1", **options)
         listeners = bind_listeners(settings)
@@ -71,7 +71,7 @@ class HttpHarness:
         self.http._config.keep_alive_timeout = idle_seconds
 
     async def ask(self, method: str, path: str, body: bytes | None = None, **headers: str) -> Answer:
-        """A request by Python's own HTTP client, while the node runs."""
+        """Send a request with `http.client` while the node runs."""
         return await trio.to_thread.run_sync(lambda: fetch(self.http.port, method, path, body, **headers))
 
     async def until(self, condition: Callable[[], bool]) -> None:

@@ -1,8 +1,8 @@
-"""What keys really take: how far a process grows by them, beside what the keyspace says.
+"""Compares the actual memory use of keys with the keyspace's accounting.
 
     PYTHONPATH=tests python -m support.measure_memory 1000000
 
-prints a line for each kind of keys: what they are, bytes a key by the process, and bytes a key as counted.
+prints the resident and accounted bytes per key for each kind of key.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ KINDS: dict[str, tuple[int, Callable[[bytes, int], list[bytes]]]] = {
     "sorted sets": (16, _members(b"ZADD", lambda n: [b"%d.5" % n, b"member:%06d" % n], 10)),
     "streams": (8, lambda key, number: [b"XADD", key, b"%d-1" % (number + 1), b"field", b"value:%06d" % number]),
 }
-"""By name: one in how many keys it is, and the command that makes one."""
+"""For each kind, the divisor of the key count and a command that creates one key."""
 
 
 def resident_bytes() -> int:
@@ -53,8 +53,8 @@ def resident_bytes() -> int:
 
 
 def measure(name: str, keys: int) -> tuple[float, float]:
-    """Of one kind: bytes a key by the process, which should be a fresh one, and bytes a key as counted. The first third
-    of the keys also pays for what the process takes from the system once."""
+    """Return the resident and accounted bytes per key. Run this in a fresh process. The first third of the keys is
+    excluded as warm-up."""
     share, make = KINDS[name]
     keyspace = Keyspace()
     executor = Executor(keyspace, TABLE, time.monotonic_ns, Random(1))
@@ -66,7 +66,7 @@ def measure(name: str, keys: int) -> tuple[float, float]:
         if first == uncounted:
             before = resident_bytes(), database.memory_bytes()
         argvs = [make(b"key:%012d" % number, number) for number in range(first, min(first + RUN, count))]
-        # Words of their own, as they come from a client.
+        # Copy the arguments, since those from a client share no memory.
         argvs = [[bytes(bytearray(word)) for word in argv] for argv in argvs]
         executor.write(None, TABLE.lookup(argvs[0]), argvs, 0)
         database.dirty.clear()
@@ -78,7 +78,7 @@ def measure(name: str, keys: int) -> tuple[float, float]:
 
 
 def main(keys: int) -> None:
-    """Print a line for each kind, measured in a process of its own."""
+    """Measure each kind in a separate process and print the result."""
     gc.disable()
     for name in KINDS:
         if not (child := os.fork()):

@@ -35,9 +35,9 @@ def shared_table() -> CommandTable:
 
 
 class Member:
-    """One replica that leads: commands in, replies out, and a log that another can be started on.
+    """A single leader replica that executes commands. Another member can be started from its log.
 
-    `seed` stands for all that differs between replicas: the seeds of its entries and of its reads.
+    `seed` controls all replica-local randomness: the seeds of its entries and reads.
     """
 
     def __init__(
@@ -68,7 +68,7 @@ class Member:
         self.shard.speculator.services = self
         self.now_ms = NOW_MS
 
-    # Where there is a node, it is asked this.
+    # Stubs for the services that a node provides.
 
     is_aborting = False
 
@@ -82,19 +82,19 @@ class Member:
         return False
 
     def lead(self) -> Member:
-        """Win the election, which takes in all that the log holds."""
+        """Win an election and apply the existing log."""
         self.raft.campaign()
         self.settle()
         return self
 
-    # Commands in.
+    # Submitting commands.
 
     def lookup(self, words: Sequence[Any]) -> tuple[Command, list[bytes]]:
         argv = [word if isinstance(word, bytes) else str(word).encode() for word in words]
         return self.table.lookup_logged(argv), argv
 
     def add(self, *words: Any, database: int = 0, owner: Any = "client") -> Batch:
-        """Take a command as a node does whose client has something pending: writes are logged, reads stand behind."""
+        """Add a command as if earlier ones were pending: writes are logged, and reads queue behind them."""
         command, argv = self.lookup(words)
         if command.is_speculative:
             return self.shard.add_speculative(owner, command, [argv], database)
@@ -103,7 +103,7 @@ class Member:
         return self.shard.add_unlogged(owner, command, argv, database)
 
     def transaction(self, *lines: str | Sequence[Any], database: int = 0) -> Transaction:
-        """What EXEC would execute; a line may be a string, cut at its spaces."""
+        """Build a transaction. String commands are split on whitespace."""
         steps = []
         for line in lines:
             command, argv = self.lookup(line.split() if isinstance(line, str) else line)
@@ -111,7 +111,7 @@ class Member:
         return Transaction(steps)
 
     def add_exec(self, transaction: Transaction, *, database: int = 0, owner: Any = "client") -> Batch:
-        """Take a transaction: logged when it has a write."""
+        """Add a transaction, which is logged only if it contains a write."""
         kinds = {step.command.kind for step in transaction.steps if step.command is not None}
         add = self.shard.add_transaction if Kind.DATA_WRITE in kinds else self.shard.add_unlogged
         return add(owner, transaction, [b"EXEC"], database)
@@ -129,7 +129,7 @@ class Member:
         return self.shard.propose(self.now_ms)
 
     def persist(self) -> list[Outcome]:
-        """One round: write what is to be written, apply what is committed."""
+        """Process one Ready: persist new entries and apply committed ones."""
         ready = self.raft.ready()
         self.log.write(ready.hard_state, ready.entries)
         outcomes = self.shard.apply_committed(ready)
@@ -151,11 +151,11 @@ class Member:
         raise AssertionError("the member does not come to rest")
 
     def replies(self) -> list[Any]:
-        """Settle; the replies of all commands, in order."""
+        """Run until idle and return all replies in order."""
         return [reply for outcome in self.settle() for replies in outcome.replies for reply in replies]
 
     def __call__(self, *words: Any, database: int = 0) -> Any:
-        """Add one command, settle, and give its reply."""
+        """Run one command and return its reply."""
         self.add(*words, database=database)
         return self.replies()[-1]
 

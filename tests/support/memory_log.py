@@ -1,4 +1,4 @@
-"""A log in memory, for tests and the simulator: the contract of `raft.log.LogStorage`, and nothing durable."""
+"""An in-memory `raft.log.LogStorage` for tests and the simulator."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ class MemoryStorage:
         return self.hard_state, self.start.conf
 
     def first_index(self) -> Index:
-        """The first entry that is still there."""
+        """The index of the first available entry."""
         return Index(self.start.index + 1)
 
     def last_index(self) -> Index:
-        """The last entry, or the start's index."""
+        """The index of the last entry, or the start index if the log is empty."""
         return Index(self.start.index + len(self._entries))
 
     def first_cached_index(self) -> Index:
-        """The first entry: all are in memory."""
+        """The first index, since all entries are in memory."""
         return self.first_index()
 
     def term(self, index: Index) -> Term:
@@ -60,7 +60,7 @@ class MemoryStorage:
         return sum(len(entry.data) for entry in self._entries if after < entry.index <= last)
 
     def write(self, hard_state: HardState | None, entries: Sequence[Entry]) -> None:
-        """Persist what a Ready asks for."""
+        """Persist a Ready's hard state and entries."""
         if hard_state is not None:
             self.hard_state = hard_state
         if entries:

@@ -18,12 +18,12 @@ class UnavailableError(Exception):
 
 
 def python(wanted: Path = PROGRAMS / "requirements.txt", home: Path = INSTALLED / "python") -> Path:
-    """The Python of an environment that has the packages of a requirements.txt. Raises UnavailableError."""
+    """Return the interpreter of a virtual environment with the given requirements. Raises UnavailableError."""
     interpreter = home / "bin" / "python"
     if _is_missing(wanted, home):
         shutil.rmtree(home, ignore_errors=True)
         _run(sys.executable, "-m", "venv", "--without-pip", str(home))
-        # The file names all that there is to install, and so nothing has to be worked out.
+        # The file lists all dependencies, so no resolution is needed.
         _run(sys.executable, "-m", "pip", "--python", str(interpreter), "install", "--requirement", str(wanted),
              "--no-deps", "--no-compile", "--retries", "1", "--quiet", "--disable-pip-version-check")  # fmt: skip
         _note(wanted, home)
@@ -31,7 +31,7 @@ def python(wanted: Path = PROGRAMS / "requirements.txt", home: Path = INSTALLED 
 
 
 def node() -> Path:
-    """A directory in which programs for Node.js find the packages of package.json. Raises UnavailableError."""
+    """Return a directory with the packages of package.json installed. Raises UnavailableError."""
     wanted, home = PROGRAMS / "package.json", INSTALLED / "node"
     for program in ("node", "npm"):
         if shutil.which(program) is None:

@@ -23,7 +23,7 @@ from redraft.rdb.contents import (
 )
 from redraft.rdb.encode import encode
 
-# What redraft never writes.
+# Encodings that redraft reads but never writes.
 
 
 def lzf(data: bytes) -> bytes:
@@ -61,7 +61,7 @@ def lzf(data: bytes) -> bytes:
 
 
 def packed_string(data: bytes) -> bytes:
-    """A string in LZF, as it stands in a payload."""
+    """Encode an LZF-compressed RDB string."""
     packed = lzf(data)
     return b"\xc3" + writer.length(len(packed)) + writer.length(len(data)) + packed
 
@@ -72,7 +72,7 @@ def plain_string(data: bytes) -> bytes:
 
 
 def ziplist(elements: Sequence[bytes]) -> bytes:
-    """A ziplist of some strings, with all its forms of integers."""
+    """Encode a ziplist, using all of its integer encodings."""
     body = b""
     begun = 0
     before = b"\x00"
@@ -102,7 +102,7 @@ def _ziplist_entry(data: bytes) -> bytes:
 
 
 def zipmap(strings: Sequence[bytes], free: int = 0) -> bytes:
-    """A zipmap of fields and values in turn, with some bytes free after each value."""
+    """Encode alternating fields and values as a zipmap, with `free` padding bytes after each value."""
     body = b""
     for position, data in enumerate(strings):
         size = len(data)
@@ -208,21 +208,21 @@ set_contents = st.one_of(
 
 @st.composite
 def hash_contents(draw: st.DrawFn) -> HashContent:
-    """A hash."""
+    """Generate a hash."""
     fields = draw(st.lists(strings, min_size=1, max_size=12, unique=True))
     return HashContent(fields, [draw(strings) for _ in fields], draw(st.booleans()))
 
 
 @st.composite
 def sorted_set_contents(draw: st.DrawFn) -> SortedSetContent:
-    """A sorted set."""
+    """Generate a sorted set."""
     members = draw(st.lists(strings, min_size=1, max_size=12, unique=True))
     return SortedSetContent(sorted((draw(scores), member) for member in members), draw(st.booleans()))
 
 
 @st.composite
 def stream_contents(draw: st.DrawFn) -> StreamContent:
-    """A stream, with what was deleted from it and what its groups know."""
+    """Generate a stream with deleted entries and consumer groups."""
     numbers = sorted(draw(st.lists(_ids, max_size=10, unique=True)))
     nodes: list[StreamNode] = []
     while numbers:
@@ -262,11 +262,11 @@ def _stream_group(draw: st.DrawFn, name: bytes) -> StreamGroup:
 small_contents: st.SearchStrategy[Content] = st.one_of(
     string_contents, list_contents, set_contents, hash_contents(), sorted_set_contents()
 )
-"""All but streams."""
+"""Contents of every type except streams."""
 contents: st.SearchStrategy[Content] = st.one_of(small_contents, stream_contents())
 
 
-# Damage.
+# Corruption.
 
 
 @st.composite

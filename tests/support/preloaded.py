@@ -28,12 +28,12 @@ import trio
 
 REQUEST_BYTES = 1 << 16
 NUMBER = struct.Struct("<i")
-"""A process id, and then its exit status as `subprocess` has it."""
+"""Wire format of a process ID or a `subprocess`-style exit status."""
 PARENTS = 2
 
 
 class Preloaded:
-    """Starts servers by forks of processes that have loaded redraft, which are started when they are needed."""
+    """Starts servers through fork servers, which are launched on demand."""
 
     def __init__(self) -> None:
         self._parents: deque[tuple[socket.socket, subprocess.Popen[bytes]]] = deque()
@@ -52,7 +52,7 @@ class Preloaded:
         return Process(output, status)
 
     def close(self) -> None:
-        """End all that was started."""
+        """Stop the fork servers and their children."""
         for requests, parent in self._parents:
             requests.close()
             parent.wait()
@@ -78,36 +78,36 @@ class Process:
         (self.pid,) = NUMBER.unpack(status.recv(NUMBER.size))
 
     def wait(self, timeout: float | None = None) -> int:
-        """Wait until it ends; its exit status. Raises subprocess.TimeoutExpired."""
+        """Wait for the exit status. Raises subprocess.TimeoutExpired."""
         if not wait([self._status], timeout):
             raise subprocess.TimeoutExpired("redraft", timeout or 0)
         (status,) = NUMBER.unpack(self._status.recv(NUMBER.size, socket.MSG_PEEK))
         return int(status)
 
     def poll(self) -> int | None:
-        """Its exit status; None while it runs."""
+        """Return the exit status, or None if the process is running."""
         return self.wait() if wait([self._status], 0) else None
 
     def send_signal(self, number: int) -> None:
-        """Send it a signal, if it still runs."""
+        """Send a signal if the process is running."""
         if self.poll() is None:
             with suppress(ProcessLookupError):
                 os.kill(self.pid, number)
 
     def terminate(self) -> None:
-        """Ask it to stop."""
+        """Send SIGTERM."""
         self.send_signal(signal.SIGTERM)
 
 
 def _tell(status: int, number: int) -> None:
-    with suppress(OSError):  # The tests may have been killed just now, and what runs is to be killed as well.
+    with suppress(OSError):  # The tests may have died; continue so that the children are killed too.
         os.write(status, NUMBER.pack(number))
 
 
 def forked(requests: socket.socket) -> list[str]:
-    """Fork for each request. It returns in the forks only: what they are to run."""
+    """Fork for each request. Returns only in the child, with its arguments."""
     running: dict[int, int] = {}
-    on_interrupt = signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the tests and the servers.
+    on_interrupt = signal.signal(signal.SIGINT, signal.SIG_IGN)  # Only tests and servers handle Ctrl-C.
     ended, its_end = socket.socketpair()  # One byte arrives per SIGCHLD.
     ended.setblocking(False)
     its_end.setblocking(False)
@@ -152,8 +152,8 @@ if __name__ == "__main__":
     from redraft.server.startup import member_probe
 
     load(["server"])
-    member_probe.LISTEN_SECONDS = 0  # Each cluster that is founded would wait for a second.
-    gc.freeze()  # A collection would have each fork copy the memory that all share.
+    member_probe.LISTEN_SECONDS = 0  # Otherwise each bootstrap waits a second.
+    gc.freeze()  # Garbage collection would trigger copy-on-write in every fork.
     sys.argv[1:] = forked(socket.socket(fileno=int(sys.argv[1])))
-    trio._core._run._r.seed()  # Which of its tasks trio runs first is drawn in each fork anew.
+    trio._core._run._r.seed()  # Give each fork its own trio scheduling order.
     sys.exit(main())

@@ -1,4 +1,4 @@
-"""Real processes: a `redraft server` on a port of its own, in a directory of its own, cleaned up whatever happens."""
+"""Runs real `redraft server` processes, each with its own port and directory, and cleans them up."""
 
 from __future__ import annotations
 
@@ -71,14 +71,14 @@ class Server:
                 self.port = int(plain[1])
             if tls := READY_TLS.search(line):
                 self.tls_port = int(tls[1])
-            self.lines.append(line.rstrip("\n"))  # who has waited for the line finds its port
+            self.lines.append(line.rstrip("\n"))  # last, so that waiters see the port
             if plain or tls:
                 self._ready.set()
         self._ready.set()
 
     @property
     def output(self) -> str:
-        """All that the process has printed."""
+        """The process's output so far."""
         return "\n".join(self.lines)
 
     def wait_printed(self, text: str) -> None:
@@ -89,27 +89,27 @@ class Server:
             time.sleep(0.01)
 
     def wait_ready(self) -> Server:
-        """Wait until it takes connections; fail with its output when it ends instead."""
+        """Wait until the server accepts connections. Fails with its output if it exits."""
         assert self._ready.wait(START_SECONDS), self.output
         assert self.port or self.tls_port, f"the server ended with {self.process.wait()}:\n{self.output}"
         return self
 
     def wait_http_port(self) -> int:
-        """The port that it has chosen for HTTP, once it takes requests there."""
+        """Wait until the server accepts HTTP requests and return that port."""
         self.wait_printed("Ready to accept HTTP")
         match = READY_HTTP.search(self.output)
         assert match is not None, self.output
         return int(match[1])
 
     def client(self, **options: object) -> redis.Redis:
-        """A redis-py client, of the TLS port with `ssl=True`. By itself it would wait five seconds for an answer, and
-        then send its command once more."""
+        """Return a redis-py client; `ssl=True` selects the TLS port. The timeout is raised because redis-py would
+        resend a command after five seconds."""
         port = self.tls_port if options.get("ssl") else self.port
         options.setdefault("socket_timeout", START_SECONDS)
         return redis.Redis(port=port, **options)  # type: ignore[arg-type]
 
     def kill(self) -> None:
-        """kill -9."""
+        """Kill the process with SIGKILL."""
         self.process.send_signal(signal.SIGKILL)
         self.process.wait()
         self._reader.join()
@@ -122,7 +122,7 @@ class Server:
         return status
 
     def wait(self) -> int:
-        """Wait until it ends by itself; its exit status."""
+        """Wait for the process to exit and return its status."""
         status = self.process.wait(START_SECONDS)
         self._reader.join()
         return status
@@ -149,7 +149,7 @@ class RedisServer:
             time.sleep(0.01)
 
     def _answers(self) -> bool:
-        """Whether it answers. It takes connections earlier, and may still end then."""
+        """Whether the server answers PING. It accepts connections earlier, when startup can still fail."""
         try:
             with socket.create_connection(("127.0.0.1", self.port), timeout=START_SECONDS) as connection:
                 connection.sendall(b"PING\r\n")
@@ -202,7 +202,7 @@ class Connection:
         self._reader = hiredis.Reader(replyError=ReplyError, notEnoughData=NOTHING)
 
     def send(self, data: bytes) -> None:
-        """Send bytes as they are."""
+        """Send raw bytes."""
         self._socket.sendall(data)
 
     def read(self) -> Any:
@@ -224,7 +224,7 @@ class Connection:
         return [self.read() for _ in commands]
 
     def closed_by_server(self) -> bool:
-        """Whether the server has closed the connection, or does so now; what it still sends is dropped."""
+        """Discard input until the server closes the connection, then return True."""
         try:
             while self._socket.recv(1 << 16):
                 pass

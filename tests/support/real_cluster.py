@@ -23,7 +23,7 @@ APART_MS = 25
 
 
 class RealCluster:
-    """Nodes 1 to `size`, each a process with a directory of its own; all by TLS where there is an authority."""
+    """Nodes 1 to `size`, each with its own process and directory. Uses TLS if `authority` is given."""
 
     def __init__(self, directory: Path, size: int = 3, authority: Authority | None = None) -> None:
         self.directory = directory
@@ -34,7 +34,7 @@ class RealCluster:
         """Persistent clients for polling the nodes."""
 
     def start(self, node: int, *arguments: str, secret: str = SECRET) -> Server:
-        """Start a node, the first time or again."""
+        """Start or restart a node."""
         members = ",".join(f"{n}=127.0.0.1:{port}" for n, port in self.ports.items())
         server = self.servers[node] = Server(
             self.directory / f"n{node}", *self._ports(node), "--node-id", str(node),
@@ -45,7 +45,7 @@ class RealCluster:
         return server
 
     def start_empty(self, *arguments: str) -> None:
-        """Start those that do not run, wait until the cluster has settled, and take all data away."""
+        """Start any stopped nodes, wait for the cluster to settle, and delete all keys."""
         for node in self.ports:
             server = self.servers.get(node)
             if server is None or server.process.poll() is not None:
@@ -65,20 +65,20 @@ class RealCluster:
         return self.servers[node].client(socket_timeout=PATIENCE_SECONDS, **options)
 
     def ask(self, node: int, *words: object) -> Any:
-        """What a node answers, over a connection that stays."""
+        """Send a command over a node's persistent connection and return the reply."""
         return self._asking[node].execute_command(*words)  # type: ignore[no-untyped-call]
 
     def info(self, node: int, section: str) -> dict[str, Any]:
-        """A section of what a node says in INFO."""
+        """Return one INFO section of a node."""
         found: dict[str, Any] = self._asking[node].info(section)
         return found
 
     def raft(self, node: int) -> dict[str, Any]:
-        """What a node says of its group."""
+        """Return a node's INFO raft section."""
         return self.info(node, "raft")
 
     def leader(self) -> int:
-        """The node that leads, once there is one."""
+        """Wait for a single leader and return its ID."""
         deadline = time.monotonic() + PATIENCE_SECONDS
         while True:
             running = [node for node, server in self.servers.items() if server.process.poll() is None]
@@ -89,12 +89,12 @@ class RealCluster:
             time.sleep(LOOK_SECONDS)
 
     def leaders(self, node: int) -> list[int]:
-        """Who leads each shard, as a node knows it; 0 where it knows nobody."""
+        """Return each shard's leader according to a node; 0 if unknown."""
         return [shard[b"leader-id"] or 0 for shard in self.ask(node, "REDRAFT", "SHARDS")]
 
     def is_settled(self) -> bool:
-        """Whether every node hears all others, takes every command, and knows the same leaders. That one of them leads,
-        or that a write is answered, tells only of a majority."""
+        """Whether all nodes reach each other, have the newest feature level and agree on the leaders. An election or
+        acknowledged write only proves that a majority is ready."""
         known = {tuple(self.leaders(node)) for node in self.ports}
         return (
             len(known) == 1
@@ -108,11 +108,11 @@ class RealCluster:
         eventually(self.is_settled)
 
     def others(self, node: int) -> list[int]:
-        """All nodes but one."""
+        """Return all nodes except `node`."""
         return [each for each in self.ports if each != node]
 
     def stop(self) -> None:
-        """End all processes."""
+        """Kill all processes."""
         for server in self.servers.values():
             if server.process.poll() is None:
                 server.kill()
@@ -138,17 +138,17 @@ def insist(client: redis.Redis, *words: object) -> object:
 
 
 def is_lost_leader_error(error: redis.ResponseError) -> bool:
-    """Whether an error is UNKNOWN or CLUSTERDOWN; redis-py has a class for the latter, and drops the word."""
+    """Whether an error is UNKNOWN or CLUSTERDOWN. redis-py strips the latter prefix and uses an exception class."""
     return isinstance(error, ClusterDownError) or str(error).startswith("UNKNOWN ")
 
 
 def digest(cluster: RealCluster, node: int) -> object:
-    """A checksum of all that a node has."""
+    """Return the digest of a node's data."""
     return cluster.ask(node, "DEBUG", "DIGEST")
 
 
 def now_ms(client: redis.Redis) -> int:
-    """A time of the state between the last write and the next one, in whichever shard these are."""
+    """Return a replicated clock time between the last write and the next, on any shard."""
     seconds, microseconds = client.time()
     before = int(seconds * 1000 + microseconds // 1000)
     while True:

@@ -11,7 +11,7 @@ from support.real_cluster import eventually
 
 
 class RedisCluster:
-    """Two redis-servers that write each command to their disks before they answer."""
+    """Two redis-server processes with `appendfsync always`."""
 
     def __init__(self, directory: Path) -> None:
         options = ("--cluster-enabled", "yes", "--appendonly", "yes", "--appendfsync", "always")
@@ -25,14 +25,14 @@ class RedisCluster:
         eventually(lambda: all(b"cluster_state:ok" in node("CLUSTER", "INFO") for node in self._nodes))
 
     def owners(self) -> dict[int, int]:
-        """The ports at which slots are."""
+        """Return the port that serves each slot."""
         return {
             slot: int(port) for first, last, (_, port, *_), *_ in self._nodes[0]("CLUSTER", "SLOTS")
             for slot in range(first, last + 1)
         }  # fmt: skip
 
     def reshard(self, source: int, to: int, slots: int) -> None:
-        """Have redis-cli move so many slots from one master (0 or 1) to the other, the lowest first."""
+        """Use redis-cli to move the lowest `slots` slots from one master (0 or 1) to the other."""
         names = [node("CLUSTER", "MYID").decode() for node in self._nodes]
         how = ["--cluster-from", names[source], "--cluster-to", names[to], "--cluster-slots", str(slots)]
         command = ["redis-cli", "--cluster", "reshard", f"127.0.0.1:{self.ports[0]}", *how, "--cluster-yes"]

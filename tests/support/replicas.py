@@ -33,9 +33,9 @@ BY_CHANCE = frozenset(
         "object|freq", "object|idletime",
     }
 )  # fmt: skip
-"""Reads that may answer otherwise on another replica."""
+"""Reads whose replies may differ between replicas."""
 LOCAL_TOKENS = 1 << 40
-"""Tokens of waits that are one replica's own."""
+"""First token for replica-local waiters."""
 ACTIONS = [
     *["nothing"] * 6, *["flush", "step", "step", "end flush"] * 2,
     "restart", "install", "settle", "bury", "wait", "watch",
@@ -51,7 +51,7 @@ class Point(NamedTuple):
 
 
 class Changes(RecordWriter):
-    """What a flush has written so far."""
+    """The records written by a flush so far."""
 
     def __init__(self) -> None:
         self.records: dict[bytes, bytes | None] = {}
@@ -64,7 +64,7 @@ class Changes(RecordWriter):
 
 
 class Item(NamedTuple):
-    """A part of an entry: a command, or several as a transaction; one that may wait has a token."""
+    """A command or transaction within an entry. Blocking commands have a token."""
 
     commands: Sequence[tuple[int, list[bytes]]]
     transaction: bool = False
@@ -100,12 +100,12 @@ class Replica:
     # Entries.
 
     def apply(self, data: bytes, batch: Batch | None) -> tuple[list[Any] | None, dict[int, bytes], list[int]]:
-        """Execute an entry, from its batch or as it stands in the log: the replies, where there are some, who was
-        served with what, and in which order those were that waited before."""
+        """Apply an entry from its batch or its logged form. Returns the replies (batch only), the reply to each served
+        waiter, and the order in which earlier waiters were served."""
         header = entry.header(data)
         self.index += 1
         self.time_ms = header.time_ms
-        if self.random.random() < 0.2:  # by whatever policy keys are evicted here
+        if self.random.random() < 0.2:  # vary the local eviction policy
             frequency = self.random.choice([None, Frequency(self.random, 10, 1)])
             self.executor.track_usage(self.random.choice([None, KeyspaceUsage(frequency, self.index)]))
         at_once: dict[int, bytes] = {}
@@ -123,14 +123,14 @@ class Replica:
         return replies, at_once | dict(served), order
 
     def catch_up(self, log: Sequence[bytes]) -> None:
-        """Execute what it lacks of the log."""
+        """Apply the remaining log entries."""
         while self.index < len(log):
             self.apply(log[self.index], None)
 
-    # A history of its own.
+    # Replica-local activity.
 
     def live(self, log: Sequence[bytes], others: Sequence[Replica]) -> None:
-        """Do something that only this replica does."""
+        """Perform a random replica-local action."""
         action = self.random.choice(ACTIONS)
         self.history.append(f"{self.index}: {action}")
         keyspace = self.executor.keyspace
@@ -176,7 +176,7 @@ class Replica:
         self.flush, self.point = None, self._begun
 
     def _wait(self) -> None:
-        """A client of this replica alone waits for streams."""
+        """Block a local client on XREAD."""
         streams = self.random.sample([b"s1", b"s2", b"stream", b"stream2", b"a", b"b", b"list"], 2)
         argv = [b"XREAD", b"BLOCK", b"0", b"STREAMS", *streams, b"$", b"$"]
         self._waits += 1
@@ -184,17 +184,17 @@ class Replica:
         self.executor.read([(None, 1)], self.table.lookup(argv), [argv], self.random.choice([0, 0, 1]))
 
     def everything(self) -> Any:
-        """All that must be the same: the state as it is stored, and what it was last told of time."""
+        """Return the stored state and replicated time, which must match across replicas."""
         self.executor.keyspace.check()
         return state(self.executor.keyspace), self.time_ms
 
     def read(self, command: Command, argv: list[bytes], database: int) -> bytes:
-        """What a read answers."""
+        """Execute a read and return its encoded reply."""
         return shown(self.executor.read([(None, 1)], command, [argv], database)[0])
 
 
 class Replicas:
-    """So many replicas, and the log that they execute."""
+    """A set of replicas and their shared log."""
 
     def __init__(self, seed: int, size: int = 4) -> None:
         self.random = Random(seed)
@@ -252,7 +252,7 @@ class Replicas:
             assert other == first, self._say("the state", [first, other])
 
     def read(self, argv: list[bytes], database: int) -> None:
-        """All answer a read alike."""
+        """Assert that all replicas give the same reply to a read."""
         command = self.table.lookup(argv)
         if command.kind is Kind.DATA_READ and command.name not in BY_CHANCE and not command.blocks(argv):
             replies = [replica.read(command, argv, database) for replica in self.replicas]
@@ -275,7 +275,7 @@ def shown(reply: Any) -> bytes:
 
 
 def is_data(table: CommandTable, argv: list[bytes]) -> bool:
-    """Whether a command gets as far as a shard."""
+    """Whether a command is executed by a shard."""
     try:
         command = table.lookup_logged(argv)
     except CommandError:

@@ -1,4 +1,4 @@
-"""A host for scripts under test: a few commands on a dict, and a record of what was asked."""
+"""A test host for scripts that runs a few commands on a dict and records the calls."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def evaluate(
     keys: list[bytes] | None = None,
     host: DictHost | None = None,
 ) -> Any:
-    """What a script answers. Errors are answered too, those of compiling among them."""
+    """Run a script and return its reply. Errors, including compile errors, are returned as values."""
     text = source if isinstance(source, bytes) else source.encode()
     try:
         script = interpreter.compile(text)

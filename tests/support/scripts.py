@@ -29,7 +29,7 @@ def table_with_try() -> CommandTable:
 
 
 def script(*argvs: tuple[Any, ...]) -> tuple[bytes, ...]:
-    """A call of TRY; `("SELECT", n)` selects a database for what follows."""
+    """Build a TRY call. `("SELECT", n)` sets the database for the following commands."""
     return (b"TRY", *(msgspec.msgpack.encode([_word(word) for word in argv]) for argv in argvs))
 
 
@@ -38,7 +38,7 @@ def _word(word: Any) -> bytes:
 
 
 def call_all(trial: Speculator, argv: list[bytes]) -> list[Any]:
-    """TRY: the replies of the commands that it calls."""
+    """Handle TRY: run its commands and return their replies."""
     replies = []
     for packed in argv[1:]:
         words = msgspec.msgpack.decode(packed, type=list[bytes])

@@ -130,7 +130,7 @@ def fleet_of_two_shards() -> Fleet:
 
 @contextmanager
 def no_move_begins() -> Iterator[None]:
-    """The nodes never finish finding keys by slot. They count as busy, or they would tick for that without a rest."""
+    """Keep slot indexing from finishing. The nodes are marked busy so that they do not tick for it continuously."""
     with (
         mock.patch.object(Keyspace, "prepare_slots", return_value=True),
         mock.patch.object(MigrationThrottle, "is_quiet", return_value=False),

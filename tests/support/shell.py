@@ -1,12 +1,11 @@
-"""Shells for data commands: redraft's handlers on a keyspace in memory, and a real redis-server, behind one interface.
+"""One interface for running data commands on redraft's handlers in memory or on a real redis-server.
 
-A test that takes a shell of either kind states what Redis answers, and redraft's answer is held to the same words.
+A test that runs on both shells verifies its expected replies against Redis. After every command, the redraft shell also
+checks that:
 
-What redraft's shell checks at every command, whatever the test is about:
-
-* the keyspace's invariants;
-* a reply is made of types that the encoder knows, and nothing in it can change afterwards;
-* a read changes nothing, and neither does a command that answers an error (due keys may go).
+* the keyspace invariants hold;
+* the reply contains only immutable types that the encoder supports;
+* reads and failed commands change nothing, except that expired keys may be deleted.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ class FrozenFakeCollection:
 
 
 class FakeCollection:
-    """A collection that no command of the families under test knows: it stands for lists, hashes and the rest."""
+    """A placeholder for any collection type, unknown to the commands under test."""
 
     type_name = b"list"
     tag = 0x1D
@@ -78,25 +77,26 @@ class FakeCollection:
 
 
 class AnyShell(Protocol):
-    """Runs one command after the other, each by itself.
+    """Runs commands one at a time.
 
-    A reply is a value of `redraft.resp.reply`; an error reply is returned, not raised, so that its text can be told.
+    Replies are `redraft.resp.reply` values. Errors are returned rather than raised, so that tests can compare their
+    text.
     """
 
     def __call__(self, *words: Any) -> Any:
-        """Run the command that these words are; anything but bytes is written as its `str`."""
+        """Run a command. Arguments other than bytes are converted with `str`."""
 
     def run(self, line: str) -> Any:
-        """Run the command that `line` is (see `words`)."""
+        """Run a command line (see `words`)."""
 
     def error(self, *words: Any) -> str:
-        """The text of the error that the command answers; an assertion fails when it answers anything else."""
+        """Assert that a command fails and return the error text."""
 
     def select(self, database: int) -> None:
-        """Make `database` the one of the commands that follow."""
+        """Select the database for subsequent commands."""
 
     def put_collection(self, key: bytes) -> None:
-        """Set a key to something that is no string."""
+        """Set a key to a non-string value."""
 
 
 class _Shell:
@@ -113,7 +113,7 @@ class _Shell:
 
 
 class Shell(_Shell):
-    """Redraft's handlers, with time that the test moves."""
+    """Runs redraft's handlers with a test-controlled clock."""
 
     def __init__(self) -> None:
         self.keyspace = Keyspace()
@@ -151,11 +151,11 @@ class Shell(_Shell):
         self.context.db.put(key, FakeCollection([b"a", b"b", b"c"]), keeps_deadline=False)
 
     def in_memory(self) -> list[bytes]:
-        """The keys that the selected database holds in memory, due ones included."""
+        """Return the selected database's keys, including expired ones."""
         return list(self.context.db.keys_from(b""))
 
     def maybe_contents(self) -> Contents | None:
-        """Everything in all databases, due keys included, as it would be on disk; None when that is much."""
+        """Return all keys in their on-disk form, including expired ones, or None if there are over `SMALL_KEYS`."""
         databases = by_number(self.keyspace)
         if sum(map(len, databases)) > SMALL_KEYS:
             return None
@@ -176,7 +176,7 @@ class Shell(_Shell):
 
 
 class RealShell(_Shell):
-    """A real redis-server, emptied first. Its time is the machine's."""
+    """Runs commands on a real redis-server, flushed first, in real time."""
 
     def __init__(self, port: int) -> None:
         self._socket = socket.create_connection(("127.0.0.1", port), timeout=120)
@@ -203,7 +203,7 @@ class RealShell(_Shell):
 
 
 def words(line: str) -> list[str]:
-    """A command's words, cut at its spaces; `""` stands for the empty string."""
+    """Split a command line on whitespace. A pair of double quotes denotes the empty string."""
     return ["" if word == '""' else word for word in line.split()]
 
 
@@ -213,7 +213,7 @@ def as_bytes(word: Any) -> bytes:
 
 
 def read_reply(stream: BinaryIO) -> Any:
-    """The next reply in RESP2, as the value that a handler would return. (hiredis does not tell `+a` from `$1 a`.)"""
+    """Read a RESP2 reply as a handler would return it. hiredis does not distinguish simple from bulk strings."""
     line = stream.readline()
     assert line.endswith(b"\r\n"), "the connection was closed"
     kind, rest = line[:1], line[1:-2]
@@ -230,7 +230,7 @@ def read_reply(stream: BinaryIO) -> Any:
 
 
 def assert_immutable(reply: Any) -> None:
-    """A reply is encoded later: nothing in it may be a live value, nor anything that the encoder does not expect."""
+    """Assert that a reply has no mutable or unsupported values, since it is encoded later."""
     if isinstance(reply, (list, tuple)):
         for element in reply:
             assert_immutable(element)

@@ -38,7 +38,7 @@ FIXTURES = [
 
 
 def drawn(random: Random, command: Command) -> list[bytes]:
-    """A call of a command, as a client may send it: its keys where it has them, and the right number of words."""
+    """Return a random call of a command with valid arity and keys in the key positions."""
     name, _, sub = command.name.upper().encode().partition(b"|")
     argv = [name, *([sub] if sub else [])]
     count = abs(command.arity) + (random.choice([0, 0, 1, 2, 3, 4, 6]) if command.arity < 0 else 0)

@@ -11,11 +11,11 @@ from redraft.commands.table import command
 from redraft.resp.reply import OK
 
 TOGETHER: list[int] = []
-"""How many calls were executed at once, each time that they were."""
+"""The size of each executed run."""
 
 
 def note_run(context: Context, argvs: list[list[bytes]]) -> list[Any]:
-    """Several TEMP.NOTE in a row."""
+    """Execute a run of TEMP.NOTE calls."""
     TOGETHER.append(len(argvs))
     context.db.replace_all([argv[1] for argv in argvs], [argv[2] for argv in argvs])
     return [OK] * len(argvs)

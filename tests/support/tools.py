@@ -1,4 +1,4 @@
-"""The commands in `tools/`, imported as modules: they have no `.py` in their names."""
+"""Imports the scripts in `tools/`, which have no `.py` suffix."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ TOOLS = Path(__file__).parents[2] / "tools"
 
 
 def load(name: str) -> ModuleType:
-    """The module that `tools/NAME` is, without running it."""
+    """Import `tools/NAME` as a module."""
     loader = SourceFileLoader(f"tool_{name}", str(TOOLS / name))
     spec = importlib.util.spec_from_loader(loader.name, loader)
     assert spec is not None

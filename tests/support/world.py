@@ -46,7 +46,7 @@ class FakeClock:
         self.ns = 0
         self.look_ns = 0
         self.wall_ms = START_MS
-        """What the wall clock shows when the monotonic one shows 0: to change it is to set the wall clock."""
+        """Wall time at monotonic time 0. Change it to step the wall clock."""
 
     def now_ms(self) -> int:
         return self.wall_ms + self.ns // 1_000_000
@@ -60,7 +60,7 @@ class FakeClock:
 
 
 class DictStorage:
-    """An image in a dict; implements `node.ready_loop.flusher.ShardStorage`."""
+    """An image in a dict; implements `node.replica.flusher.ShardStorage`."""
 
     def __init__(self, log: MemoryStorage) -> None:
         self.records: dict[bytes, bytes] = {}
@@ -115,14 +115,14 @@ class DictStorage:
         self.log.restore(SnapshotMeta(conf=NON_MEMBER))
 
     def load(self) -> tuple[Keyspace, AppliedPoint]:
-        """The keyspace as the image has it."""
+        """Load the keyspace from the image."""
         if self.point is None:
             return Keyspace(), AppliedPoint()
         return Keyspace.load(self.point.keyspace, sorted(self.records.items())), self.point.applied
 
 
 class DictWriter(RecordWriter):
-    """A flush in the making; implements `node.ready_loop.flusher.ImageWriter`."""
+    """A flush in progress; implements `node.replica.flusher.ImageWriter`."""
 
     def __init__(self, storage: DictStorage, *, is_new: bool = False) -> None:
         self._storage = storage
@@ -159,7 +159,7 @@ class DictWriter(RecordWriter):
 
 
 class Client:
-    """A client of a world: what it sends is taken by the next tick."""
+    """A `World` client. The node reads its input on the next tick."""
 
     def __init__(self, world: World, session: Session) -> None:
         self.world = world
@@ -167,7 +167,7 @@ class Client:
         self.closed = False
         """Whether the node has closed the connection."""
         self.raw = b""
-        """Every byte that came back."""
+        """All bytes received."""
         self._reader = hiredis.Reader(replyError=ReplyError, notEnoughData=NOTHING)
 
     @property
@@ -175,11 +175,11 @@ class Client:
         return self.session.id
 
     def send(self, data: bytes) -> None:
-        """Send bytes as they are."""
+        """Send raw bytes."""
         self.world.inbox.append((self, data))
 
     def ask(self, *commands: str) -> None:
-        """Send commands, each a line of words, in one chunk: `ask("MULTI", "SET key value")`."""
+        """Send command lines in one chunk: `ask("MULTI", "SET key value")`."""
         self.send(b"".join(hiredis.pack_command(tuple(map(as_bytes, line.split()))) for line in commands))
 
     def feed(self, data: bytes) -> None:
@@ -188,7 +188,7 @@ class Client:
         self._reader.feed(data)
 
     def replies(self) -> list[Any]:
-        """The replies that have come since the last call; an error is a `ReplyError`."""
+        """Return the replies received since the last call, with errors as `ReplyError`."""
         found = []
         while (reply := self._reader.gets()) is not NOTHING:
             found.append(reply)
@@ -231,25 +231,25 @@ class World:
         self._is_put_back = False
         self.lives: bytes | None = None
         self.born_ns = 0
-        """When the disk was made, as its file system says; nothing by itself."""
+        """Creation time of the data directory; 0 means unknown."""
         self.promises: bytes | None = None
         self.clients: dict[Session, Client] = {}
         self.inbox: list[tuple[Client, bytes]] = []
         self.jobs: list[Job] = []
-        """Taken from the node and not run yet."""
+        """Jobs taken from the node but not yet run."""
         self.hold = False
-        """Whether an fsync that begins now lasts until `release`."""
+        """Whether new fsyncs block until `release`."""
         self.first_shards = 0
-        """How many shards the cluster was founded with, if it has others by now; else 0."""
+        """The initial shard count if shards were added since; otherwise 0."""
         self.level = NEWEST
-        """The newest feature level that the version knows which is started next."""
+        """The highest feature level supported after the next start."""
         self._persisting: list[Persist] = []
         self._unchecked = 0
-        """Ticks in which something was done since the node's invariants were looked at."""
+        """Active ticks since the last invariant check."""
         self._open()
 
     def _open(self) -> None:
-        """As `server.app` does it: read the image, replay the log after it, serve."""
+        """Load the image, replay the log and start serving, as `server.app` does."""
         self.storages = {FIRST_SHARD_GROUP: self.image}
         self._add_groups(self.storages)
         self.node.state_loss.read(self.lives, self.promises)
@@ -276,7 +276,7 @@ class World:
         )
 
     def _open_shard(self, group: GroupId, conf: ConfState) -> tuple[MemoryStorage, Stored]:
-        """The cluster has another shard."""
+        """Create the storage for a new shard."""
         raise NotImplementedError
 
     def copy(self) -> Callable[[], None]:
@@ -292,7 +292,7 @@ class World:
         return put_back
 
     def restart(self) -> None:
-        """Lose the process and all its memory, and start again from the log and the image."""
+        """Simulate a crash and restart from the log and image."""
         if not self._is_put_back:
             self.promises = self.node.state_loss.peer_watermarks.take_unsaved() or self.promises
         self._is_put_back = False
@@ -306,22 +306,22 @@ class World:
         self._open()
 
     def connect(self, address: str = "", *, unix: bool = False) -> Client:
-        """A client connects."""
+        """Connect a new client."""
         address = address or f"127.0.0.1:{40_000 + len(self.node.registry.clients)}"
         session = self.node.open_session(address, "127.0.0.1:6379", unix=unix)
         client = self.clients[session] = Client(self, session)
         return client
 
     def close(self, client: Client) -> None:
-        """A connection ends, whoever ended it."""
+        """Close a client's connection and session."""
         client.closed = True
         if self.clients.pop(client.session, None) is not None:
             self.node.registry.close(client.session)
 
-    # A tick.
+    # Ticks.
 
     def tick(self) -> None:
-        """What the reactor does at a wake-up."""
+        """Run one reactor iteration."""
         node = self.node
         node.begin_tick()
         inbox, self.inbox = self.inbox, []
@@ -392,12 +392,12 @@ class World:
         self.tick()
 
     def release(self) -> None:
-        """The fsync under way ends, and later ones are instant."""
+        """Complete the pending fsync and stop delaying later ones."""
         self.hold = False
         self.settle()
 
     def run_jobs(self) -> None:
-        """Run the jobs that the node has asked for, to their end."""
+        """Run the pending jobs to completion."""
         jobs, self.jobs = self.jobs, []
         for job in jobs:
             job.run()
@@ -405,11 +405,11 @@ class World:
         self.tick()
 
     def wants_tick(self) -> bool:
-        """Whether another tick would do something, before time passes or a disk that is held lets go."""
+        """Whether another tick has work that needs neither time to pass nor a held fsync."""
         return bool(self.inbox) or (not self._persisting and self.node.wants_tick())
 
     def settle(self) -> None:
-        """Tick until nothing is left to be done before time passes, a disk that is held lets go, or a job runs."""
+        """Tick until the node is idle or waits for time, a held fsync or a job."""
         for _ in range(MAX_TICKS):
             self.tick()
             if not self.wants_tick():

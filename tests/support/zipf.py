@@ -1,9 +1,9 @@
-"""How often a cache has what it is asked for: the same Zipf trace for redraft and for a real redis-server.
+"""Compares the cache hit ratios of redraft and redis-server on the same Zipf trace.
 
     PYTHONPATH=tests python -m support.zipf 1000000
 
-asks each so many times, under each policy that goes by use, and prints the parts of the questions that were answered.
-A key that is not there is set, as a cache is filled. Both have room for the same number of keys, by their own measure.
+sends that many requests under LRU and LFU and prints the hit ratios. A miss sets the key. Each server's memory limit
+fits the same number of keys by its own accounting.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from support.processes import Connection, RedisServer, Server
 KEYS = 20_000
 FITTING_KEYS = 3000
 VALUE = b"x" * 2000
-"""Large, so that it hardly matters what each node needs to find a key: that grows in steps."""
+"""Large enough to dwarf the index overhead, which grows in steps."""
 AT_ONCE = 50
 """Requests per pipeline."""
 POLICIES = ("allkeys-lru", "allkeys-lfu")
 
 
 def trace(requests: int, seed: int) -> Iterator[list[bytes]]:
-    """Keys in pipelines; the n-th most popular is asked for with a probability in proportion to 1/n."""
+    """Yield pipelines of keys. The key of rank n has probability proportional to 1/n."""
     random = Random(seed)
     weights = list(accumulate(1 / rank for rank in range(1, KEYS + 1)))
     for _ in range(requests // AT_ONCE):

@@ -98,7 +98,7 @@ class Upgrade:
         return self._nodes[-1]
 
     def _choose_leaders(self, nodes: list[Node], upgraded: int) -> None:
-        """Have each version lead the other: at once with several shards, in turn with one."""
+        """Make each version lead the other: concurrently with several shards, alternately with one."""
         words = ("balance-leaders",) if self._release.has_shards else ("transfer-leader", 1 if upgraded == 2 else 3)
         wait_for(words[0], lambda: CURRENT.run(*words, "-a", nodes[0].address))
 

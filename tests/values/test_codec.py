@@ -1,4 +1,4 @@
-"""A record in the image reads back as the value and the deadline that it was made of, or is refused."""
+"""Image records round-trip their value and deadline, and invalid ones are rejected."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ VALUES: list[Any] = [*STRINGS, *map(bytearray, STRINGS), Words(), Words(b"one"),
 
 
 @pytest.mark.parametrize("deadline_ms", DEADLINES_MS)
-def test_a_value_and_its_deadline_read_back_with_their_types(deadline_ms: int | None) -> None:
+def test_a_value_and_its_deadline_round_trip(deadline_ms: int | None) -> None:
     for value in VALUES:
         read, deadline = codec.decode(codec.encode(value, deadline_ms))
         assert type(read) is type(value)
@@ -85,14 +85,14 @@ def test_a_value_and_its_deadline_read_back_with_their_types(deadline_ms: int | 
 
 
 @pytest.mark.parametrize("deadline_ms", DEADLINES_MS)
-def test_a_record_made_in_pieces_is_the_record_made_at_once(deadline_ms: int | None) -> None:
+def test_chunked_and_one_shot_encoding_agree(deadline_ms: int | None) -> None:
     for value in VALUES:
         pieces = b"".join(codec.frozen_pieces(codec.freeze(value), deadline_ms))
         assert pieces == codec.encode(value, deadline_ms)
 
 
 def test_the_record_format_is_stable() -> None:
-    """They are on people's disks: a change of any of these is a new format."""
+    """These bytes are the on-disk format. Any change is a format change."""
     at = 0x0102030405060708
     expected: list[tuple[AnyValue, int | None, bytes]] = [
         (b"abc", None, b"\x00abc"),
@@ -109,7 +109,7 @@ def test_the_record_format_is_stable() -> None:
 
 
 @pytest.mark.parametrize("value", [bytearray(b"old"), Words(b"old")], ids=["raw", "collection"])
-def test_a_frozen_value_does_not_follow_the_original(value: Any) -> None:
+def test_a_frozen_value_is_independent_of_the_original(value: Any) -> None:
     frozen = codec.freeze(value)
     before = codec.encode(value, None)
     if isinstance(value, bytearray):
@@ -119,7 +119,7 @@ def test_a_frozen_value_does_not_follow_the_original(value: Any) -> None:
     assert b"".join(codec.frozen_pieces(frozen, None)) == before != codec.encode(value, None)
 
 
-def test_a_type_is_named_as_the_type_command_names_it() -> None:
+def test_type_names_match_the_type_command() -> None:
     assert codec.type_name(b"") == codec.type_name(bytearray()) == b"string"
     assert codec.type_name(Words()) == b"words"
 
@@ -131,13 +131,13 @@ def test_every_registered_type_has_its_tag_and_a_name() -> None:
         assert cls.type_name
 
 
-def test_a_tag_is_given_once() -> None:
+def test_a_tag_cannot_be_registered_twice() -> None:
     with pytest.raises(ValueError, match="taken"):
         codec.register(Words)
 
 
 @pytest.mark.parametrize("tag", [codec.TAG_STRING, codec.TAG_STRING_RAW])
-def test_the_tags_of_strings_are_not_for_collections(tag: int) -> None:
+def test_collections_cannot_use_string_tags(tag: int) -> None:
     with pytest.raises(ValueError, match="taken"):
         codec.register(type("Usurper", (Words,), {"tag": tag}))
 
@@ -154,7 +154,7 @@ def test_an_empty_record_is_refused() -> None:
 
 
 @pytest.mark.parametrize("value", [b"", bytearray(), Words()], ids=["string", "raw", "collection"])
-def test_a_record_that_ends_inside_its_deadline_is_refused(value: Any) -> None:
+def test_a_record_with_a_truncated_deadline_is_rejected(value: Any) -> None:
     record = codec.encode(value, 1)
     for length in range(1, 9):
         with pytest.raises(CorruptDataError, match="truncated expiry time"):

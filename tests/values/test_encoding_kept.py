@@ -1,4 +1,4 @@
-"""A collection that has grown keeps its larger encoding when it shrinks, and through an image too."""
+"""A collection keeps its large encoding after shrinking and after a reload."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def grown_sorted_set() -> SortedSet:
     ],
     ids=["hash", "set", "sorted set"],
 )
-def test_the_encoding_comes_back_from_an_image(grown: Value, small: Value, deadline_ms: int | None) -> None:
+def test_the_encoding_survives_a_reload(grown: Value, small: Value, deadline_ms: int | None) -> None:
     records = [codec.encode(value, deadline_ms) for value in (grown, small)]
     assert records[0] != records[1]
     for value, record in zip((grown, small), records, strict=True):

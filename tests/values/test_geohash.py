@@ -1,4 +1,4 @@
-"""Positions and cells, areas and the cells that cover them."""
+"""Geohash encoding, and the cells that cover a search area."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def test_distances_are_along_great_circles(first: tuple[float, float], second: t
     distance = geohash.distance_m(first, second)
     assert 0 <= distance <= math.pi * EARTH_RADIUS_M * 1.0001
     assert distance == pytest.approx(geohash.distance_m(second, first))
-    # By the angle between two vectors, which is another formula.
+    # Use an independent formula: the angle between two vectors.
     vectors = []
     for longitude, latitude in (first, second):
         x, y = math.radians(longitude), math.radians(latitude)

@@ -1,4 +1,4 @@
-"""The form of HyperLogLogs, against plain registers; and the estimate."""
+"""Tests the HyperLogLog encodings against plain registers, and the cardinality estimate."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from redraft.values.hyperloglog import DENSE, DENSE_BYTES, SPARSE, SPARSE_MAX_BY
 
 
 def planes(ranks: bytes | bytearray) -> Planes:
-    """Of a byte for each register."""
+    """Build bit planes from one rank byte per register."""
     return bit_planes.planes_of(hyperloglog.packed(bytes(ranks)))
 
 
@@ -28,7 +28,7 @@ sparse_places = st.lists(st.tuples(st.integers(0, 80) | st.integers(0, REGISTERS
 
 
 @given(places | sparse_places, st.booleans())
-def test_both_forms_hold_the_highest_rank_of_each_register(raised: list[tuple[int, int]], dense: bool) -> None:
+def test_both_encodings_hold_the_highest_rank_of_each_register(raised: list[tuple[int, int]], dense: bool) -> None:
     value = hyperloglog.empty()
     if dense:
         hyperloglog.make_dense(value)
@@ -49,7 +49,7 @@ def test_both_forms_hold_the_highest_rank_of_each_register(raised: list[tuple[in
 
 
 @given(places | sparse_places, places | sparse_places, st.booleans())
-def test_raising_all_registers_is_raising_one_after_the_other(
+def test_bulk_register_updates_match_individual_ones(
     first: list[tuple[int, int]], second: list[tuple[int, int]], dense: bool
 ) -> None:
     value = hyperloglog.empty()
@@ -69,7 +69,7 @@ def test_raising_all_registers_is_raising_one_after_the_other(
     assert at_once == one_by_one
 
 
-def test_many_registers_are_raised_as_one_after_the_other_up_to_the_longest_sparse_value() -> None:
+def test_batch_updates_match_individual_ones_up_to_the_sparse_size_limit() -> None:
     rng = random.Random(5)
     for count in (500, 1200, 1600, 1900):
         ranks = bytearray(REGISTERS)
@@ -84,9 +84,7 @@ def test_many_registers_are_raised_as_one_after_the_other_up_to_the_longest_spar
 
 
 @given(st.binary(max_size=30), places)
-def test_damaged_opcodes_are_known_by_the_registers_that_they_cover(
-    opcodes: bytes, raised: list[tuple[int, int]]
-) -> None:
+def test_corrupt_opcodes_are_detected_by_their_register_count(opcodes: bytes, raised: list[tuple[int, int]]) -> None:
     value = hyperloglog.empty()
     value[16:] = opcodes
     with pytest.raises(CorruptedError):
@@ -105,7 +103,7 @@ def test_runs_of_equal_ranks_share_an_opcode() -> None:
     assert list(hyperloglog.opcodes(value)) == [(0, 4, False), (2, 4, False), (2, 1, False), (0, REGISTERS - 9, True)]
 
 
-def test_the_last_register_is_reached_in_both_forms() -> None:
+def test_the_last_register_is_reachable_in_both_encodings() -> None:
     for dense in (False, True):
         value = hyperloglog.empty()
         if dense:
@@ -114,7 +112,7 @@ def test_the_last_register_is_reached_in_both_forms() -> None:
         assert hyperloglog.registers(value) == bytes(REGISTERS - 1) + b"\x14"
 
 
-def test_the_higher_of_two_is_taken_register_by_register() -> None:
+def test_merging_takes_the_maximum_of_each_register() -> None:
     rng = random.Random(1)
     first = bytes(rng.choices(range(64), k=REGISTERS))
     second = bytes(rng.choices(range(64), k=REGISTERS))
@@ -147,5 +145,5 @@ def test_unreachable_register_states_still_have_an_estimate() -> None:
     ("element", "register", "rank"),
     [(b"", 5938, 2), (b"a", 12711, 2), (b"abcdefgh", 1383, 1), (b"a longer element of 37 bytes in total", 9240, 2)],
 )
-def test_an_element_has_the_register_and_the_rank_that_redis_gives_it(element: bytes, register: int, rank: int) -> None:
+def test_register_and_rank_match_redis(element: bytes, register: int, rank: int) -> None:
     assert cardinality.register_and_rank(element) == (register, rank)

@@ -1,4 +1,4 @@
-"""A list in blocks is a plain list, whatever is done to it; and it reads back from its pieces."""
+"""A block list behaves like a plain list and round-trips through serialization."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ step = st.one_of(
 
 
 def apply(held: List, model: list[bytes], what: tuple[object, ...]) -> list[bytes]:
-    """Do the same to both; the new model."""
+    """Apply an operation to the list and the model, and return the new model."""
     match what:
         case ("push", list() as pushed, bool() as left):
             held.push(pushed, left=left)
@@ -97,7 +97,7 @@ def test_a_copy_and_a_frozen_list_do_not_change_with_the_list() -> None:
     assert list(List.decode(b"".join(frozen.pieces()))) == expected
 
 
-def test_a_block_that_grows_too_large_is_cut() -> None:
+def test_an_oversized_block_is_split() -> None:
     held = List([b"a", b"b"])
     for _ in range(3 * SPLIT_BLOCK):
         held.insert(1, b"x")
@@ -105,7 +105,7 @@ def test_a_block_that_grows_too_large_is_cut() -> None:
     assert len(held.blocks) > 2
 
 
-def test_release_frees_in_slices() -> None:
+def test_release_frees_incrementally() -> None:
     held = List([b"x"] * 10_000)
     freed = 0
     while len(held):
@@ -113,7 +113,7 @@ def test_release_frees_in_slices() -> None:
     assert freed == 10_000
 
 
-def test_the_estimate_of_memory_is_near_the_truth() -> None:
+def test_the_memory_estimate_is_accurate() -> None:
     held = List([b"%100d" % number for number in range(20_000)])
     truth = 20_000 * (33 + 100 + 8)
     assert truth / 2 < held.memory_bytes() < truth * 2
@@ -129,7 +129,7 @@ def test_corrupt_data_is_rejected(payload: bytes) -> None:
     ("options", "answer"),
     [("a RANK -1", 4 * FULL_BLOCK - 1), ("a RANK -2 COUNT 1", [4 * FULL_BLOCK - 2]), ("b MAXLEN 5", None)],
 )
-def test_lpos_looks_at_no_more_blocks_than_it_must(options: str, answer: object) -> None:
+def test_lpos_reads_only_the_necessary_blocks(options: str, answer: object) -> None:
     compared = []
 
     class Counted(bytes):

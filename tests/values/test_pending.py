@@ -1,4 +1,4 @@
-"""The map of pending entries against a dict, with copies and frozen states that later changes must not reach."""
+"""Tests the pending entries map against a dict. Copies and snapshots must be isolated from later changes."""
 
 from __future__ import annotations
 

@@ -19,14 +19,14 @@ MEMBERS = [b"%d" % (number * 7919 % 3001) for number in range(3000)]
 
 
 def grown(value: Set) -> Set:
-    """It has had a member for which Redis takes the larger encoding."""
+    """The collection once had a member that forces Redis's large encoding."""
     value.add(b"word", DEFAULT)
     value.remove(b"word")
     return value
 
 
 def stream(entries: int) -> Stream:
-    """With two groups, which have delivered some entries to four consumers; some entries were deleted."""
+    """Build a stream with two groups, four consumers with pending entries, and some deleted entries."""
     value = Stream()
     for number in range(1, entries + 1):
         value.append(number << 64, (b"field", b"%d" % number), DEFAULT)

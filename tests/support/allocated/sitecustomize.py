@@ -1,6 +1,6 @@
-"""Has a process of Python write on SIGUSR2 how many bytes its allocators have given out, into the file `ALLOCATED`.
+"""On SIGUSR2, writes the process's allocated bytes to the file named by `ALLOCATED`.
 
-Python loads a module of this name by itself at its start, from a folder that `PYTHONPATH` names.
+Python imports this module at startup if its directory is on `PYTHONPATH`.
 """
 
 import ctypes
@@ -22,7 +22,7 @@ class Mallinfo2(ctypes.Structure):
 
 
 def by_python() -> int:
-    """What Python's own allocator has given out, of objects up to 512 bytes: it prints that to standard error."""
+    """Return the bytes allocated by pymalloc (objects up to 512 bytes), parsed from its report on stderr."""
     with tempfile.TemporaryFile() as file:
         error = os.dup(2)
         os.dup2(file.fileno(), 2)
