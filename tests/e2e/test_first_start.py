@@ -19,7 +19,7 @@ from support.real_cluster import eventually
 LONG_PROBE = f"""
 from redraft.__main__ import main
 from redraft.server.startup import member_probe
-callers.LISTEN_SECONDS = {START_SECONDS}
+member_probe.LISTEN_SECONDS = {START_SECONDS}
 raise SystemExit(main())
 """
 

@@ -23,7 +23,7 @@ PATIENCE_SECONDS = 120
 LISTENS_LONG = f"""
 from redraft.__main__ import main
 from redraft.server.startup import member_probe
-callers.LISTEN_SECONDS = {PATIENCE_SECONDS}
+member_probe.LISTEN_SECONDS = {PATIENCE_SECONDS}
 raise SystemExit(main())
 """
 """Run `redraft`, allowing for nodes that connect late on a loaded machine."""

@@ -286,6 +286,9 @@ class Shell:
             raise ScriptError(f"it begins with 'node', not '{first}'")
         found: Any = self._up_machine(words[0]).node
         for name in names:
+            if isinstance(found, list) and name.isdigit() and int(name) < len(found):
+                found = found[int(name)]
+                continue
             if not hasattr(found, name):
                 raise ScriptError(f"{type(found).__name__} has no {name}")
             found = getattr(found, name)

@@ -178,10 +178,10 @@ def test_a_move_to_a_shard_with_keys_is_flushed_once_when_it_is_over(
     until(node, lambda: flusher.flushes)
     node.flush()
     say(node, [b"REDRAFT", b"MERGE", b"1", b"2"])
-    before, keyspace = node.node.flusher.flushes, node.shard.keyspace
+    before, keyspace = node.node.shards[0].flusher.flushes, node.shard.keyspace
     until(node, lambda: keyspace.databases[0].size == len(KEYS))
-    assert (node.node.flusher.flushes, node.node.flusher.phase) == (before, Phase.IDLE)
-    until(node, lambda: node.node.flusher.flushes > before)
+    assert (node.node.shards[0].flusher.flushes, node.node.shards[0].flusher.phase) == (before, Phase.IDLE)
+    until(node, lambda: node.node.shards[0].flusher.flushes > before)
     node.close()
     assert served(open_node()) == {*KEYS}
 

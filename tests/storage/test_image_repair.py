@@ -49,7 +49,7 @@ def run_until_idle(node: Any) -> list[object]:
     replies = []
     for _ in range(10_000):
         replies += node.tick()
-        if not node.node.flusher.active() and node.node.flusher.phase is Phase.IDLE:
+        if not node.node.shards[0].flusher.active() and node.node.shards[0].flusher.phase is Phase.IDLE:
             return replies
     raise AssertionError("the flush does not end")
 
@@ -77,8 +77,8 @@ def test_a_snapshot_is_verified_before_it_is_sent(
     try:
         node.storage.checkpoint(tmp_path / "sending")
     except CorruptDataError as error:
-        node.node.flusher.on_image_corrupt(error)
-        node.node.flusher.on_image_corrupt(error)
+        node.node.shards[0].flusher.on_image_corrupt(error)
+        node.node.shards[0].flusher.on_image_corrupt(error)
     run_until_idle(node)
     assert node.storage.checkpoint(tmp_path / "sending").index == node.shard.flushed
     assert_made_anew(node, open_node, caplog)
@@ -126,7 +126,7 @@ def test_an_image_corrupted_while_closed_is_rebuilt(
 
 def test_the_log_is_kept_until_an_intact_image_exists(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     first = node.store.group(FIRST_SHARD_GROUP).first_index()
-    flusher = node.node.flusher
+    flusher = node.node.shards[0].flusher
     flusher.request()
     flusher.step()
     assert flusher.phase is Phase.WRITING
@@ -148,7 +148,7 @@ def test_corruption_of_the_rebuilt_image_stops_the_node(node: Any, monkeypatch: 
         raise CorruptDataError("the data is corrupt")
 
     monkeypatch.setattr(shard_storage, "_check_snapshot", damaged)
-    node.node.flusher.on_image_corrupt(CorruptDataError("the data is corrupt"))
+    node.node.shards[0].flusher.on_image_corrupt(CorruptDataError("the data is corrupt"))
     with pytest.raises(CorruptDataError):
         run_until_idle(node)
 
@@ -178,7 +178,7 @@ def test_a_power_failure_while_swapping_in_the_new_image_is_safe(
 
     monkeypatch.setattr(shard_storage, "sync_directory", cut)
     monkeypatch.setattr(shard_storage, "write_file", mark)
-    node.node.flusher.on_image_corrupt(CorruptDataError("the data is corrupt"))
+    node.node.shards[0].flusher.on_image_corrupt(CorruptDataError("the data is corrupt"))
     if steps < 3:
         with pytest.raises(PowerCut):
             run_until_idle(node)

@@ -209,7 +209,7 @@ def test_an_unfinished_migration_leaves_the_keys_at_its_source(case: Case) -> No
     node = case.start(2)
     write(node, KEYS)
     node.execute([b"REDRAFT", b"MERGE", b"1", b"2"])
-    until(node, lambda: (ownership := node.node.shard.keyspace.ownership) and ownership.coming[1].next)
+    until(node, lambda: (ownership := node.node.shards[0].shard.keyspace.ownership) and ownership.coming[1].next)
     assert node.node.config.table.moves
     case.kill()
     case.lose(1, b"RECEIVE")

@@ -103,7 +103,7 @@ def test_a_stream_is_read_by_a_group_once(client: Client) -> None:
     assert first == [[b"s", [[b"1-1", [b"f", b"v"]]]]]
     assert client("REDRAFT ONCE a XREADGROUP GROUP g c STREAMS s >") == first
     assert str(client("REDRAFT ONCE b XREADGROUP GROUP g c BLOCK 1 STREAMS s >")).startswith(
-        "ERR 'xreadgroup' may wait"
+        "ERR 'xreadgroup' may block"
     )
 
 

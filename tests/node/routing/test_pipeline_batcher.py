@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from redraft.ids import SLOT_COUNT
-from redraft.node.forwarding import request_handler
+from redraft.node.replica import proxy_sessions
 from redraft.node.routing import pipeline_batcher
 from redraft.shard.entry import pack_all
 from redraft.shard.executor import Executor
@@ -205,7 +205,7 @@ def test_replies_that_are_too_large_together_are_asked_for_one_by_one(
     few: tuple[Fleet, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fleet, key = few
-    monkeypatch.setattr(request_handler, "MAX_ANSWER_BYTES", 300)
+    monkeypatch.setattr(proxy_sessions, "MAX_ANSWER_BYTES", 300)
     clients = [fleet[1].connect() for _ in range(5)]
     for client in clients:
         client.ask(f"GET {key}")

@@ -63,7 +63,7 @@ class Receiver:
             shard=SimpleNamespace(raft=SimpleNamespace(installs=False), flushed=0, group=FIRST_SHARD_GROUP),
         )  # fmt: skip
         self.node.whole = self.node
-        self.beside = SnapshotStaging(self.node, self.node.shards[0], self.place)  # type: ignore[arg-type]
+        self.beside = SnapshotStaging(self.node, self.node, self.place)  # type: ignore[arg-type]
 
     def accept(self, session: Session, node: NodeId) -> SnapshotReceiver:
         return SnapshotReceiver(self.node, {FIRST_SHARD_GROUP: self.beside}, session, node)  # type: ignore[arg-type]
