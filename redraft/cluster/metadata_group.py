@@ -48,7 +48,7 @@ _decode = msgspec.msgpack.Decoder(Proposal).decode
 
 
 def decode_proposal(data: bytes) -> Proposal:
-    """The proposal in an entry. Raises DamagedDataError."""
+    """The proposal in an entry. Raises CorruptDataError."""
     try:
         return _decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:

@@ -351,7 +351,7 @@ class Keyspace:
         """Load a keyspace from an image's records, which must be sorted by key.
 
         `progress` receives the running key count every `progress_keys` keys. Generations not listed in `meta` are
-        skipped and reported to `on_garbage`. Raises DamagedDataError.
+        skipped and reported to `on_garbage`. Raises CorruptDataError.
         """
         keyspace = cls(len(meta.generations))
         keyspace._next_generation = meta.next_generation

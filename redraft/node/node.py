@@ -235,7 +235,7 @@ class Node(NodeServices[ShardContext]):
         self.raft_timing.refresh()
         shard_ctx.notifications.apply_settings()
         self.state_loss.begin_group(group, shard_ctx.shard.raft)
-        self.peer_input.tell_leader(shard_ctx)
+        self.peer_input.apply_leader_hint(shard_ctx)
         if shard_ctx.shard.raft.is_alone:
             shard_ctx.shard.raft.campaign()
         self.refresh_routing()
@@ -292,7 +292,7 @@ class Node(NodeServices[ShardContext]):
         """Write all shards' memtables into their images; `on_done` is called when all are durable."""
         left = len(self.shards)
 
-        def on_side_flushed() -> None:
+        def on_shard_flushed() -> None:
             nonlocal left
             left -= 1
             if not left and on_done is not None:
@@ -300,7 +300,7 @@ class Node(NodeServices[ShardContext]):
 
         for shard_ctx in self.shards:
             shard_ctx.activate()
-            shard_ctx.flusher.request(None if on_done is None else on_side_flushed)
+            shard_ctx.flusher.request(None if on_done is None else on_shard_flushed)
 
     def clock_word(self) -> ClockReport:
         """Return this node's clock readings for a frame, with the replicated time of each awake shard."""

@@ -17,7 +17,7 @@ def dump(codes: list[bytes]) -> bytes:
 
 
 def load(data: bytes) -> list[bytes]:
-    """Return the library sources in a payload. Raises SealError, or PayloadError for other content."""
+    """Return the library sources in a payload. Raises FooterError, or PayloadError for other content."""
     reader = Reader(payload.unseal(data))
     codes: list[bytes] = []
     while not reader.is_done():

@@ -30,7 +30,7 @@ def dump(content: Content) -> bytes:
 
 
 def load(payload: bytes) -> Content:
-    """Decode a DUMP payload. Raises SealError for a bad footer and PayloadError for a bad value."""
+    """Decode a DUMP payload. Raises FooterError for a bad footer and PayloadError for a bad value."""
     return decode(unseal(payload))
 
 
@@ -41,7 +41,7 @@ def seal(body: bytes) -> bytes:
 
 
 def unseal(payload: bytes, *, any_version: bool = False) -> bytes:
-    """Verify and strip the footer. `any_version` accepts payloads from newer servers. Raises SealError."""
+    """Verify and strip the footer. `any_version` accepts payloads from newer servers. Raises FooterError."""
     if len(payload) < FOOTER_BYTES:
         raise FooterError("payload is shorter than its footer")
     if not any_version and int.from_bytes(payload[-FOOTER_BYTES:-8], "little") > VERSION:

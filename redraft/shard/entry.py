@@ -86,7 +86,7 @@ def encode(time_ms: int, seed: int, fragments: list[bytes], count: int | None = 
 
 
 def header(data: bytes) -> EntryHeader:
-    """The header of an entry's data. Raises DamagedDataError."""
+    """The header of an entry's data. Raises CorruptDataError."""
     if len(data) < HEADER_BYTES:
         raise CorruptDataError(f"a log entry has {len(data)} bytes, less than its header")
     version, time_ms, seed, count = _HEADER.unpack_from(data)
@@ -96,7 +96,7 @@ def header(data: bytes) -> EntryHeader:
 
 
 def commands(data: bytes) -> Iterator[LoggedCommand]:
-    """The writes of an entry in order. Raises DamagedDataError.
+    """The writes of an entry in order. Raises CorruptDataError.
 
     MULTI and EXEC are among them, around the commands of a transaction.
     """
@@ -106,7 +106,7 @@ def commands(data: bytes) -> Iterator[LoggedCommand]:
 
 
 def runs(data: bytes) -> Iterator[LoggedRun]:
-    """As `commands`, in runs. Raises DamagedDataError."""
+    """As `commands`, in runs. Raises CorruptDataError."""
     argvs = unpack(data, header(data).commands, HEADER_BYTES)
     if not argvs:
         return
@@ -129,7 +129,7 @@ def runs(data: bytes) -> Iterator[LoggedRun]:
 
 
 def unpack(data: bytes, count: int, start: int = 0) -> list[list[bytes]]:
-    """Decode the `count` commands in `data[start:]`, as one nested RESP array. Raises DamagedDataError."""
+    """Decode the `count` commands in `data[start:]`, as one nested RESP array. Raises CorruptDataError."""
     reader = hiredis.Reader(notEnoughData=None)
     try:
         reader.feed(b"*%d\r\n" % count)

@@ -156,7 +156,7 @@ class Speculator:
 
     def speculate(self, batch: Batch, time_ms: int, seed: int, *, is_preemptible: bool) -> None:
         """Execute a batch speculatively and fill in its log fragments. `is_preemptible` allows deferring calls to a
-        later batch. Raises GivenUpError."""
+        later batch. Raises SpeculationAbortedError."""
         executor = self._executor
         executor.install_keyspace(self._apply_executor.keyspace)
         executor.read_context.uses = self._apply_executor.uses

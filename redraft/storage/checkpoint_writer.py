@@ -28,11 +28,11 @@ FEW_RANGES = 8
 
 
 class CheckpointWriter(ImageWriter):
-    """Updates a checkpoint to hold exactly the given records. `finish` raises DamagedDataError if the checkpoint is
+    """Updates a checkpoint to hold exactly the given records. `finish` raises CorruptDataError if the checkpoint is
     corrupt."""
 
     def __init__(self, checkpoint: Image) -> None:
-        """Raises StorageError, DamagedDataError."""
+        """Raises StorageError, CorruptDataError."""
         super().__init__(checkpoint)
         self._split = {}
         self._dropped: list[tuple[bytes, bytes]] = []
@@ -102,7 +102,7 @@ class CheckpointWriter(ImageWriter):
         self._found, self._corruption = None, str(storage_error)
 
     def finish(self, meta: ImageMeta) -> None:
-        """Drop what is left, and make the records and `meta` durable. Slow. Raises StorageError, DamagedDataError."""
+        """Drop what is left, and make the records and `meta` durable. Slow. Raises StorageError, CorruptDataError."""
         if self._found is not None:
             try:
                 self._drop_rest(self._found)

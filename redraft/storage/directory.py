@@ -102,7 +102,7 @@ class DataDirectory(LockedDirectory):
             raise
 
     def peer_incarnations(self) -> dict[NodeId, str]:
-        """Return the incarnations of all known peers. Raises DamagedDataError."""
+        """Return the incarnations of all known peers. Raises CorruptDataError."""
         return read_peers(self.path, self.identity)
 
     def save_incarnation(self, node: NodeId, incarnation: str) -> None:
@@ -268,7 +268,7 @@ def joining_incarnation(path: Path) -> str:
 
 
 def _read_json(path: Path, kind: type[T]) -> T | None:
-    """Decode a JSON file, or return None if it is missing. Raises StorageError, DamagedDataError."""
+    """Decode a JSON file, or return None if it is missing. Raises StorageError, CorruptDataError."""
     try:
         if not path.exists():
             return None
@@ -308,13 +308,13 @@ def write_file(path: Path, data: bytes) -> None:
 
 
 def read_peers(directory: Path, identity: NodeIdentity) -> dict[NodeId, str]:
-    """The incarnations of the peers that a directory records. Raises StorageError, DamagedDataError."""
+    """The incarnations of the peers that a directory records. Raises StorageError, CorruptDataError."""
     reported = {NodeId(node): incarnation for node, incarnation in identity.incarnations.items()}
     return reported | (_read_json(directory / "peers.json", dict[NodeId, str]) or {})
 
 
 def read_identity(directory: Path) -> NodeIdentity | None:
-    """Read a directory's identity; None if it is uninitialized. Raises StorageError, DamagedDataError."""
+    """Read a directory's identity; None if it is uninitialized. Raises StorageError, CorruptDataError."""
     first, copy = (directory / name for name in IDENTITY_FILES)
     try:
         identity = _read_json(first, NodeIdentity)

@@ -95,7 +95,7 @@ class Image:
 
     def __init__(self, path: Path, opened: OpenImages | None = None) -> None:
         """Open the image at `path` read-only; it need not exist yet. `opened` tracks the node's open images. Raises
-        StorageError, DamagedDataError."""
+        StorageError, CorruptDataError."""
         self.path = path
         self._opened = OpenImages() if opened is None else opened
         self.epoch = 0
@@ -103,7 +103,7 @@ class Image:
         self.reopen()
 
     def reopen(self) -> None:
-        """Load the image currently at `path`, read-only. Raises StorageError, DamagedDataError."""
+        """Load the image currently at `path`, read-only. Raises StorageError, CorruptDataError."""
         self.epoch += 1
         self._mirror: Mirror | None = None
         self._is_writable = False
@@ -120,7 +120,7 @@ class Image:
         self._split = {} if meta is None else dict(meta.split)
 
     def _has_database(self) -> bool:
-        """Whether there is a database. Raises StorageError, DamagedDataError."""
+        """Whether there is a database. Raises StorageError, CorruptDataError."""
         path = self.path
         with translated(f"opening the image {path}"):
             has_database = (path / "CURRENT").exists()
@@ -130,7 +130,7 @@ class Image:
 
     def open_for_writing(self) -> None:
         """Open the image for flushes, and create it if there is none. The first flush does this too. Raises
-        StorageError, DamagedDataError."""
+        StorageError, CorruptDataError."""
         with self._opened.lock:
             if not self._is_writable:
                 self._open()
@@ -171,7 +171,7 @@ class Image:
 
     def _pin(self) -> _Pin:
         """Open and pin the database, through a mirror if it has only been read. Raises StorageError,
-        DamagedDataError."""
+        CorruptDataError."""
         with self._opened.lock:
             if self._mirror is None and self._is_untouched:
                 self._mirror = Mirror(self.path, "image", "opening")
@@ -192,7 +192,7 @@ class Image:
         return translated(f"reading the image {self.path}") if self._mirror is None else self._mirror.translate_errors()
 
     def meta(self) -> ImageMeta | None:
-        """Return the meta record, or None before the first flush. Raises DamagedDataError."""
+        """Return the meta record, or None before the first flush. Raises CorruptDataError."""
         if not self._exists:
             return None
         with self._pin(), self._read():
@@ -201,7 +201,7 @@ class Image:
 
     def items(self) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over a snapshot of all records in key order, verifying checksums. Any thread may consume the
-        iterator. Raises DamagedDataError."""
+        iterator. Raises CorruptDataError."""
 
         def options() -> ReadOptions:
             options = ReadOptions()

@@ -15,16 +15,16 @@ class ImageReader(Mirror):
     """An image that is open for reading only."""
 
     def __init__(self, path: Path) -> None:
-        """Open the image at `path`. Raises StorageError, DamagedDataError."""
+        """Open the image at `path`. Raises StorageError, CorruptDataError."""
         super().__init__(path, "image")
 
     def meta(self) -> ImageMeta | None:
-        """Return the meta record, or None before the first flush. Raises DamagedDataError."""
+        """Return the meta record, or None before the first flush. Raises CorruptDataError."""
         with self.translate_errors():
             record = self.db.get(META_KEY)
         return None if record is None else decode_meta(self.path, record)
 
     def items(self) -> Iterator[tuple[bytes, bytes]]:
-        """The records in the order of their keys, up to the first that cannot be read. Raises DamagedDataError."""
+        """The records in the order of their keys, up to the first that cannot be read. Raises CorruptDataError."""
         with self.translate_errors():
             yield from records(self.db, ReadOptions)

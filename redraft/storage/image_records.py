@@ -52,7 +52,7 @@ _decoder = msgspec.msgpack.Decoder(ImageMeta)
 
 
 def decode_meta(path: Path, record: bytes) -> ImageMeta:
-    """The meta record of the image at `path`. Raises DamagedDataError."""
+    """The meta record of the image at `path`. Raises CorruptDataError."""
     try:
         meta = _decoder.decode(record)
     except msgspec.MsgspecError as error:
@@ -63,7 +63,7 @@ def decode_meta(path: Path, record: bytes) -> ImageMeta:
 
 
 def records(db: Rdict, options: Callable[[], ReadOptions]) -> Iterator[tuple[bytes, bytes]]:
-    """Iterate over a snapshot of an image's records in key order, reassembling split ones. Raises DamagedDataError for
+    """Iterate over a snapshot of an image's records in key order, reassembling split ones. Raises CorruptDataError for
     a missing part; RocksDB errors are not translated."""
     return _records(db.iter(options()), db.iter(options()))
 
@@ -84,7 +84,7 @@ def _records(iterator: RdictIter, parts: RdictIter) -> Iterator[tuple[bytes, byt
 
 
 def assemble_record(parts: RdictIter, key: bytes, record: bytes) -> bytes:
-    """Return `record`, reassembled through the iterator `parts` if it is split. Raises DamagedDataError; RocksDB errors
+    """Return `record`, reassembled through the iterator `parts` if it is split. Raises CorruptDataError; RocksDB errors
     are not translated."""
     if record[:1] != SPLIT_MARK:
         return record

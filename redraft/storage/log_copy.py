@@ -56,7 +56,7 @@ def copy_log(
     old: CorruptStore, groups: Iterable[GroupLog], path: Path, options: Options, encode_entry: EntryEncoder, reason: str
 ) -> Copy:
     """Copy the groups' logs from `old` to a new store at `path`. `reason` describes the corruption. Raises
-    StorageError, or DamagedDataError if the copy is corrupt too."""
+    StorageError, or CorruptDataError if the copy is corrupt too."""
     action = f"{reason}; rebuilding the log in {path}"
     gaps: dict[GroupId, Gap] = {}
     with translated(action):

@@ -49,7 +49,7 @@ class LogReader(Mirror):
     """A read-only log store. `damage` describes store-level corruption, which prevents a node from starting."""
 
     def __init__(self, path: Path, *, skip_corruption: bool = False, skip_wal: bool = False) -> None:
-        """Open the store at `path`. The flags are those of a Mirror. Raises StorageError, DamagedDataError."""
+        """Open the store at `path`. The flags are those of a Mirror. Raises StorageError, CorruptDataError."""
         super().__init__(path, "log", skip_corruption=skip_corruption, skip_wal=skip_wal)
         self.overwritten: dict[GroupId, set[int]] = {}
         """Entries that `entries` reports as holes although they are readable (see `overwritten`)."""

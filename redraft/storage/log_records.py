@@ -45,7 +45,7 @@ _long_crc = anycrc.Model("CRC32").calc
 
 EntryEncoder = Callable[[bytes, Entry], bytes]
 PointerReader = Callable[[bytes], bytes]
-"""Reads the payload that a sideload pointer refers to. Raises DamagedDataError, StorageError."""
+"""Reads the payload that a sideload pointer refers to. Raises CorruptDataError, StorageError."""
 
 _encode = msgspec.msgpack.Encoder().encode
 State = TypeVar("State", HardState, SnapshotMeta)
@@ -82,7 +82,7 @@ def state_record(group: GroupId, state: HardState | SnapshotMeta) -> tuple[bytes
 
 
 def decode_state(key: bytes, record: bytes, kind: type[State]) -> State:
-    """The hard state or log start stored under `key`. Raises DamagedDataError."""
+    """The hard state or log start stored under `key`. Raises CorruptDataError."""
     prefix = f"group {parse_entry_key(key)[0]}'s record {key[:1].decode()} is corrupt"
     try:
         state = msgspec.msgpack.decode(record, type=kind)
@@ -95,7 +95,7 @@ def decode_state(key: bytes, record: bytes, kind: type[State]) -> State:
 
 
 def check_record(key: bytes, record: bytes) -> None:
-    """Verify the checksum of a record of any type. Raises DamagedDataError."""
+    """Verify the checksum of a record of any type. Raises CorruptDataError."""
     if key[:1] == b"H":
         decode_state(key, record, HardState)
     elif key[:1] == b"S":
@@ -133,7 +133,7 @@ def has_checksum(record: bytes) -> bool:
 
 
 def check_entry(key: bytes, record: bytes, *, needs_checksum: bool = False) -> None:
-    """Compare an entry's record with its checksum, if it has one. Raises DamagedDataError."""
+    """Compare an entry's record with its checksum, if it has one. Raises CorruptDataError."""
     if has_checksum(record):
         checksum = crc32(memoryview(record)[:-CHECKSUM_BYTES], crc32(key))
         if checksum != int.from_bytes(record[-CHECKSUM_BYTES:]):
@@ -143,7 +143,7 @@ def check_entry(key: bytes, record: bytes, *, needs_checksum: bool = False) -> N
 
 
 def decode_entry(key: bytes, record: bytes, read: PointerReader, *, needs_checksum: bool = False) -> Entry:
-    """Verify and decode the entry stored under `key`. Raises DamagedDataError, StorageError."""
+    """Verify and decode the entry stored under `key`. Raises CorruptDataError, StorageError."""
     check_entry(key, record, needs_checksum=needs_checksum)
     try:
         term, kind = ENTRY_HEAD.unpack_from(record)

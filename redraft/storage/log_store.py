@@ -102,7 +102,7 @@ class LogStore:
 
     def __init__(self, path: Path, *, writes_checksums: bool = True, may_sideload: bool = True) -> None:
         """Open and verify the store at `path` read-only; it need not exist yet. Raises StorageError,
-        DamagedDataError."""
+        CorruptDataError."""
         self.path = path
         self._encode_entry: EntryEncoder = encode_entry if writes_checksums else encode_old_entry
         self.may_sideload = may_sideload
@@ -144,7 +144,7 @@ class LogStore:
 
     @classmethod
     def of(cls, directory: DataDirectory) -> LogStore:
-        """Open a data directory's store, using that directory's format. Raises StorageError, DamagedDataError."""
+        """Open a data directory's store, using that directory's format. Raises StorageError, CorruptDataError."""
         return cls(
             directory.log_path, writes_checksums=directory.has_log_checksums, may_sideload=directory.may_sideload
         )
@@ -160,7 +160,7 @@ class LogStore:
             raise CorruptDataError(f"{action}: {error}") from error
 
     def open_for_writing(self) -> None:
-        """Open the store for writing, as the first write also does. Raises StorageError, DamagedDataError,
+        """Open the store for writing, as the first write also does. Raises StorageError, CorruptDataError,
         DirectoryInUseError."""
         if self._synced is not None:
             return
@@ -274,7 +274,7 @@ class LogStore:
         return self._groups[group]
 
     def read(self, group: GroupId, low: Index, high: Index, max_bytes: int) -> list[Entry]:
-        """Read entries from disk. Raises DamagedDataError for a hole, or CompactedError if `low` was lost to
+        """Read entries from disk. Raises CorruptDataError for a hole, or CompactedError if `low` was lost to
         corruption."""
         try:
             return self._read(group, low, high, max_bytes)

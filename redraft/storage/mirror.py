@@ -36,7 +36,7 @@ class Mirror:
         skip_wal: bool = False,
         max_files: int = 0,
     ) -> None:
-        """Open the database at `path`, called `what` in errors. Raises StorageError, DamagedDataError.
+        """Open the database at `path`, called `what` in errors. Raises StorageError, CorruptDataError.
 
         `skip_corruption` skips corrupt WAL records and continues, leaving holes. `skip_wal` ignores the WAL.
         `max_files` overrides the limit on open files.
@@ -77,7 +77,7 @@ class Mirror:
             raise
 
     def count_missing_writes(self, sequence: int) -> int:
-        """Return a lower bound on the missing writes up to `sequence`. Raises StorageError, DamagedDataError.
+        """Return a lower bound on the missing writes up to `sequence`. Raises StorageError, CorruptDataError.
 
         RocksDB silently skips a missing WAL file, zeroed blocks, and an SST file absent from a stale manifest, yet
         reports the right latest sequence number. But every write has a number, and a read-only database holds all

@@ -62,7 +62,7 @@ class OpenImages:
 
     def open_first(self, images: Sequence[Openable]) -> None:
         """Open the first `max_open` images for writing, and close the others. Each gets its directory, since snapshots
-        are received beside it. Raises StorageError, DamagedDataError."""
+        are received beside it. Raises StorageError, CorruptDataError."""
         for image in images[: self.max_open]:
             image.open_for_writing()
         for image in images[self.max_open :]:

@@ -113,7 +113,7 @@ def _replay_wal(path: Path, sequence: int, replays: Mapping[GroupId, _Replay]) -
 
 
 def _records(batch: wal.Batch) -> Iterator[tuple[GroupId, Entry | HardState]]:
-    """The entries, without sideloaded payloads, and the hard states in a batch. Raises DamagedDataError."""
+    """The entries, without sideloaded payloads, and the hard states in a batch. Raises CorruptDataError."""
     for operation, key, value in batch.operations():
         if operation == wal.PUT and key[:1] == b"E":
             yield parse_entry_key(key)[0], decode_entry(key, value, lambda pointer: b"")

@@ -38,7 +38,7 @@ class LostKeys(NamedTuple):
 
 
 def open_log(path: Path, scratch: Path) -> tuple[LogReader, str]:
-    """Open a log store for salvage and return it with any store-level error. Raises StorageError, DamagedDataError.
+    """Open a log store for salvage and return it with any store-level error. Raises StorageError, CorruptDataError.
 
     If the store does not open or lacks synced writes, a copy in `scratch` is read without its broken records. The last
     resort is RocksDB's own repair, which drops everything after the corruption.

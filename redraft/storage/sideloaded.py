@@ -46,7 +46,7 @@ def path_of(directory: Path, number: int) -> Path:
 
 
 def read_sideloaded(directory: Path, pointer: bytes) -> bytes:
-    """Read and verify the payload at `pointer`. Raises DamagedDataError, StorageError."""
+    """Read and verify the payload at `pointer`. Raises CorruptDataError, StorageError."""
     number, offset, length, crc = POINTER.unpack(pointer)
     path = path_of(directory, number)
     with translated(f"reading {path}"):

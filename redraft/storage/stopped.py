@@ -26,7 +26,7 @@ class StoppedDirectory(LockedDirectory):
 
     def __init__(self, path: Path) -> None:
         """Take a shared lock on the directory. Raises UserError if it is not a data directory, DirectoryInUseError,
-        StorageError, DamagedDataError."""
+        StorageError, CorruptDataError."""
         super().__init__(path)
         try:
             if not path.is_dir():
@@ -63,11 +63,11 @@ class StoppedDirectory(LockedDirectory):
         return sorted(GroupId(int(name)) for name in names if name.isdecimal())
 
     def log(self) -> LogReader:
-        """The log store. Raises StorageError, DamagedDataError."""
+        """The log store. Raises StorageError, CorruptDataError."""
         return LogReader(self.path / "log")
 
     def image(self, group: GroupId) -> ImageReader:
-        """Open a shard's image, or its pending replacement. Raises StorageError, DamagedDataError."""
+        """Open a shard's image, or its pending replacement. Raises StorageError, CorruptDataError."""
         is_replaced = self._has(group, NEW_IMAGE_MARKER) and self._has(group, NEW_IMAGE)
         return ImageReader(self.path / f"shard-{group}" / (NEW_IMAGE if is_replaced else "image"))
 

@@ -46,7 +46,7 @@ def record(sequence: int) -> bytes:
 
 
 def read_sync_state(log: Path) -> SyncState:
-    """Read a log's SYNCED files. Raises DamagedDataError if neither is usable, OSError."""
+    """Read a log's SYNCED files. Raises CorruptDataError if neither is usable, OSError."""
     heads = [_head(log / name) for name in FILES]
     decoded = [None if head is None else _number(head) for head in heads]
     numbers = [number for number in decoded if number is not None]

@@ -58,7 +58,7 @@ class Batch(NamedTuple):
         return range(sequence, sequence + count)
 
     def operations(self) -> Iterator[tuple[int, bytes, bytes]]:
-        """Each write as (PUT, key, value) or (DELETE_RANGE, first key, end key). Raises DamagedDataError."""
+        """Each write as (PUT, key, value) or (DELETE_RANGE, first key, end key). Raises CorruptDataError."""
         data, at = b"".join(self.pieces), _BATCH.size
         while at < len(data):
             operation = data[at]

@@ -114,7 +114,7 @@ def maybe_strings(records: list[bytes]) -> list[bytes] | None:
 
 
 def decode(record: bytes) -> tuple[AnyValue, int | None]:
-    """The value and the deadline (ms) of a record. Raises DamagedDataError."""
+    """The value and the deadline (ms) of a record. Raises CorruptDataError."""
     if not record:
         raise CorruptDataError("an image record is empty")
     tag = record[0]

@@ -106,7 +106,7 @@ class Hash(Members):
 
     @classmethod
     def decode(cls, payload: bytes) -> Self:
-        """Decode a hash from its payload. Raises DamagedDataError."""
+        """Decode a hash from its payload. Raises CorruptDataError."""
         fields, values = slices.decode(payload, 2)
         read = cls(fields, values)
         if not read.are_distinct():

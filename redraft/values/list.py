@@ -227,7 +227,7 @@ class List:
 
     @classmethod
     def decode(cls, payload: bytes) -> Self:
-        """Decode a list from its payload. Raises DamagedDataError."""
+        """Decode a list from its payload. Raises CorruptDataError."""
         (elements,) = slices.decode(payload, 1)
         return cls(elements)
 

@@ -21,7 +21,7 @@ def part(value: Any) -> bytes:
 
 
 def parts(payload: bytes, start: int) -> Iterator[memoryview]:
-    """Yield the msgpack body of each part from offset `start`. Raises DamagedDataError."""
+    """Yield the msgpack body of each part from offset `start`. Raises CorruptDataError."""
     view = memoryview(payload)
     while start < len(view):
         if start + _LENGTH.size > len(view):

@@ -81,7 +81,7 @@ class Set(Members):
 
     @classmethod
     def decode(cls, payload: bytes) -> Self:
-        """Decode a set from its payload. Raises DamagedDataError."""
+        """Decode a set from its payload. Raises CorruptDataError."""
         (members,) = slices.decode(payload, 1)
         read = cls(members)
         if not read.are_distinct():

@@ -72,13 +72,13 @@ def slices(items: Sequence[Any], size: int) -> Iterator[bytes]:
 
 
 def decode(payload: bytes, rows: int) -> list[list[bytes]]:
-    """Decode a payload into `rows` parallel lists. Raises DamagedDataError."""
+    """Decode a payload into `rows` parallel lists. Raises CorruptDataError."""
     items = decode_items(payload, _strings, rows)
     return [items] if rows == 1 else [items[number::rows] for number in range(rows)]
 
 
 def decode_items(payload: bytes, decode_slice: Callable[[memoryview], list[Item]], rows: int = 1) -> list[Item]:
-    """The items of all slices, `rows` of them for each member. Raises DamagedDataError."""
+    """The items of all slices, `rows` of them for each member. Raises CorruptDataError."""
     if len(payload) < _HEADER.size:
         raise CorruptDataError("a collection has a truncated header")
     version, count = _HEADER.unpack_from(payload)

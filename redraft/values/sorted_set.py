@@ -322,7 +322,7 @@ class SortedSet(Members):
 
     @classmethod
     def decode(cls, payload: bytes) -> Self:
-        """Decode a sorted set from its payload. Raises DamagedDataError."""
+        """Decode a sorted set from its payload. Raises CorruptDataError."""
         pairs = decode_items(payload, _pairs)
         if not all(map(lt, pairs, islice(pairs, 1, None))) or (pairs and pairs[0][0] != pairs[0][0]):
             raise CorruptDataError("a sorted set is out of order")

@@ -252,7 +252,7 @@ class Stream:
 
     @classmethod
     def decode(cls, payload: bytes) -> Self:
-        """Decode a stream from its payload. Raises DamagedDataError."""
+        """Decode a stream from its payload. Raises CorruptDataError."""
         if payload[:1] != bytes((VERSION,)):
             raise CorruptDataError("a stream has an unknown format version")
         stream = cls()

@@ -46,7 +46,7 @@ class Value(Protocol):
 
     @classmethod
     def decode(cls, payload: bytes) -> Self:
-        """Decode a value from its payload. Raises DamagedDataError if the payload is invalid."""
+        """Decode a value from its payload. Raises CorruptDataError if the payload is invalid."""
 
     def encoding(self) -> bytes:
         """The encoding that Redis would use (OBJECT ENCODING), such as `listpack` or `hashtable`."""

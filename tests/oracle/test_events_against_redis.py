@@ -46,6 +46,8 @@ def events(port: int, commands: Sequence[Command]) -> list[Heard]:
                 break
             if KEYMISS not in (channel[-7:], message) or not _is_left_open(command, reply):
                 heard.append((channel, message))
+        if command[0].upper() == b"XREAD":  # Redis looks each key up twice, and so repeats its keymiss
+            heard = list(dict.fromkeys(heard))
         found.append(heard)
     asker.close()
     listener.close()

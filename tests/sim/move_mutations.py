@@ -14,7 +14,7 @@ MIGRATION_MUTATIONS = (
          "        if False:\n            self._track_change(b"),
     ), shards=3, only="move"),
     Mutation("open-while-sealed", "slots accept commands while their seal is in flight", (
-        ("node/migration/task.py", "self._side.shard.closed |= self._slots", "pass"),
+        ("node/migration/task.py", "self._shard_ctx.shard.closed |= self._slots", "pass"),
     ), shards=3, only="move"),
     Mutation("guests-not-looked-at", "a leader executes forwarded commands without checking slot ownership", (
         ("node/forwarding/request_handler.py", "not (request.is_internal or self._has_slots(request))", "False"),
@@ -51,7 +51,7 @@ MIGRATION_MUTATIONS = (
          "        for chunk in ():\n            last +="),
     ), shards=3, only="move"),
     Mutation("wait-outlives-destination", "BLMOVE stays blocked after its destination key has migrated", (
-        ("node/migration/task.py", "        self._side.blocking.end_straddling(self._slots)\n", ""),
+        ("node/migration/task.py", "        self._shard_ctx.blocking.end_straddling(self._slots)\n", ""),
     ), shards=3, only="move"),
     Mutation("watch-renews-guests-map", "forwarded writes after a delayed WATCH ignore a migration", (
         ("node/routing/shard_router.py", "if is_bound or session.watched", "if session.watched"),

@@ -305,7 +305,7 @@ MUTATIONS = (
         ("node/scripts/busy_script.py", "        if self._has_written():\n", "        if False:\n"),
     ), only="long_script"),
     Mutation("done-again", "a retried idempotent write is executed again", (
-        ("node/commands/once.py", "    if receipt is not None:\n", "    if False:\n"),
+        ("node/commands/once.py", "    if record is not None:\n", "    if False:\n"),
     )),
     Mutation("image-without-receipts", "images and snapshots lose idempotency records", (
         ("keyspace/keyspace.py", "return Flush(parts, writer, ", "return Flush(parts[:-1], writer, "),

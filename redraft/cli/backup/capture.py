@@ -33,7 +33,7 @@ class BackupWriter:
 
     def take(self, progress: Progress, head: Head | None = None) -> Backup:
         """Take a backup. An archiver passes its chain's `head`. Otherwise the backup joins the newest backup's chain if
-        that is being archived, or starts one. Raises UserError, DamagedDataError."""
+        that is being archived, or starts one. Raises UserError, CorruptDataError."""
         try:
             cluster = self._source.cluster()
             newest = self._store.newest(cluster)

@@ -106,7 +106,7 @@ class BackupScheduler:
         self._trouble = ""
 
     def take(self) -> None:
-        """Take one backup and prune. Raises UserError, DamagedDataError."""
+        """Take one backup and prune. Raises UserError, CorruptDataError."""
         self._take(None)
         self._prune()
 

@@ -25,7 +25,7 @@ _CHAIN_FILE = re.compile(r"chains/([0-9a-f]{16})\.(?:head|config-[0-9a-f]{8})")
 
 
 def prune(store: Store, keep: int) -> None:
-    """Keep only the last `keep` backups. The caller holds the lock "take". Raises StoreError, and DamagedDataError if a
+    """Keep only the last `keep` backups. The caller holds the lock "take". Raises StoreError, and CorruptDataError if a
     corrupt manifest leaves it unknown which files are needed."""
     backups, corrupt = store.catalog()
     if corrupt:

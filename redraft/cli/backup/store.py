@@ -170,7 +170,7 @@ class Store:
         self.objects.put(head_key(head.chain), [frame(head)])
 
     def add(self, shard: int, file: File, pieces: Iterable[bytes]) -> None:
-        """Store a backup's file. Raises DamagedDataError, and stores nothing, if its checksum is wrong."""
+        """Store a backup's file. Raises CorruptDataError, and stores nothing, if its checksum is wrong."""
 
         def checked() -> Iterator[bytes]:
             crc = 0

@@ -96,8 +96,8 @@ def _archive(store: Store, orders: ArchiverConfig) -> None:
             time.sleep(ROUND_SECONDS)
 
 
-def _send_status(told: ArchiverReport) -> None:
-    os.write(sys.stdout.fileno(), encode_report(told) + b"\n")  # one write, because two threads report
+def _send_status(report: ArchiverReport) -> None:
+    os.write(sys.stdout.fileno(), encode_report(report) + b"\n")  # one write, because two threads report
 
 
 def _exit_with_server() -> None:

@@ -116,7 +116,7 @@ class _Dump:
             return {}
 
     def _check_current(self, log: GroupState | None, applied: int) -> None:
-        """Warn if the log has later entries than the image. Raises DamagedDataError if there is a gap between them."""
+        """Warn if the log has later entries than the image. Raises CorruptDataError if there is a gap between them."""
         if log is None or self._directory.has_obsolete_log(log.group):
             return
         if applied < log.start.index:

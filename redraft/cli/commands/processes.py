@@ -84,7 +84,7 @@ def run(settings: Settings) -> int:
     ).run()
 
 
-def _probe_for_members(settings: Settings, ports: list[int], founders: Collection[int]) -> None:
+def _probe_for_members(settings: Settings, ports: list[int], initial_members: Collection[int]) -> None:
     """Before bootstrapping from empty directories, listen on the ports for members of an existing cluster, as a single
     node does (`server.startup.member_probe`). Raises UserError, StorageError."""
     if any(read_identity(Path(settings.dir) / f"p{number}") for number in range(1, len(ports) + 1)):
@@ -92,7 +92,7 @@ def _probe_for_members(settings: Settings, ports: list[int], founders: Collectio
     if not settings.initial_cluster:
         check_may_bootstrap(settings)
     with borrowed_ports(settings, ports) as listeners:
-        for listener in probe_for_members(listeners, 0, founders, Certificates(settings)):
+        for listener in probe_for_members(listeners, 0, initial_members, Certificates(settings)):
             for sock, _ in listener.early:
                 sock.close()
 
@@ -167,14 +167,14 @@ def _joins_cluster(settings: Settings) -> bool:
     return bool(settings.join or settings.await_cluster)
 
 
-def _joined(path: Path, founders: list[int]) -> list[int]:
-    """The nodes' ids in the order of the processes; empty if the nodes are new or are these `founders`. Raises
+def _joined(path: Path, initial_members: list[int]) -> list[int]:
+    """The nodes' ids in the order of the processes; empty if the nodes are new or are these `initial_members`. Raises
     UserError, StorageError."""
-    found = [read_identity(path / f"p{number}") for number in range(1, len(founders) + 1)]
+    found = [read_identity(path / f"p{number}") for number in range(1, len(initial_members) + 1)]
     settled = [each if each is not None and not each.founding else None for each in found]
     if all(
         each is None or (each.node_id == initial_member_id and initial_member_id in each.first_voters)
-        for each, initial_member_id in zip(settled, founders, strict=True)
+        for each, initial_member_id in zip(settled, initial_members, strict=True)
     ):
         return []
     if None in settled:

@@ -175,7 +175,7 @@ class Pipeline:
             self.socket = None
 
     def write(self) -> None:
-        """Send as much as possible without blocking. Raises BrokenLaneError."""
+        """Send as much as possible without blocking. Raises BrokenPipelineError."""
         assert self.socket is not None
         try:
             while self._outgoing:
@@ -186,7 +186,7 @@ class Pipeline:
             raise BrokenPipelineError(error.strerror or str(error)) from error
 
     def read(self) -> None:
-        """Process the available replies. Raises BrokenLaneError."""
+        """Process the available replies. Raises BrokenPipelineError."""
         assert self.socket is not None
         while True:
             try:

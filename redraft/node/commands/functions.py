@@ -31,9 +31,9 @@ _call = partial(
 )  # fmt: skip
 
 
-def fcall_run(trial: Speculator, argvs: list[list[bytes]]) -> list[Any] | None:
+def fcall_run(speculation: Speculator, argvs: list[list[bytes]]) -> list[Any] | None:
     """Execute a run of consecutive FCALLs."""
-    return scripts_of(trial).call_series(trial, argvs)
+    return scripts_of(speculation).call_series(speculation, argvs)
 
 
 @_call(
@@ -41,8 +41,8 @@ def fcall_run(trial: Speculator, argvs: list[list[bytes]]) -> list[Any] | None:
     traits="speculative",
     run=fcall_run,
 )  # fmt: skip
-def fcall(trial: Speculator, argv: list[bytes]) -> Any:
-    return scripts_of(trial).call(trial, argv)
+def fcall(speculation: Speculator, argv: list[bytes]) -> Any:
+    return scripts_of(speculation).call(speculation, argv)
 
 
 @_call(
@@ -64,11 +64,11 @@ container(
     complexity="O(1) (considering compilation time is redundant)", syntax="[REPLACE] function-code",
     traits="speculative not_twice",
 )  # fmt: skip
-def function_load(trial: Speculator, argv: list[bytes]) -> Any:
+def function_load(speculation: Speculator, argv: list[bytes]) -> Any:
     for word in argv[2:-1]:
         if word.lower() != b"replace":
             raise CommandError(f"ERR Unknown option given: {errors.printable(word)}")
-    return scripts_of(trial).functions.load(trial, argv[-1], replaces=len(argv) > 3).encode()
+    return scripts_of(speculation).functions.load(speculation, argv[-1], replaces=len(argv) > 3).encode()
 
 
 @_function(
@@ -76,7 +76,7 @@ def function_load(trial: Speculator, argv: list[bytes]) -> Any:
     complexity="O(N) where N is the number of functions on the payload", level=SCRIPTS,
     traits="speculative not_twice", syntax="serialized-value policy=[FLUSH|APPEND|REPLACE]",
 )  # fmt: skip
-def function_restore(trial: Speculator, argv: list[bytes]) -> Any:
+def function_restore(speculation: Speculator, argv: list[bytes]) -> Any:
     if len(argv) > 4:
         raise errors.wrong_subcommand(argv)
     policy = argv[3].lower() if len(argv) == 4 else b"append"
@@ -86,7 +86,9 @@ def function_restore(trial: Speculator, argv: list[bytes]) -> Any:
         codes = payloads.load(argv[2])
     except PayloadError as error:
         raise CommandError("ERR DUMP payload version or checksum are wrong") from error
-    scripts_of(trial).functions.restore(trial, codes, flushes=policy == b"flush", replaces=policy == b"replace")
+    scripts_of(speculation).functions.restore(
+        speculation, codes, flushes=policy == b"flush", replaces=policy == b"replace"
+    )
     return OK
 
 
@@ -94,10 +96,10 @@ def function_restore(trial: Speculator, argv: list[bytes]) -> Any:
     "FUNCTION DELETE", 3, "write noscript", summary="Delete a library", tips=_EVERY_SHARD, syntax="library-name",
     traits="speculative not_twice",
 )  # fmt: skip
-def function_delete(trial: Speculator, argv: list[bytes]) -> Any:
-    if argv[2].decode("latin-1") not in trial.keyspace.library.functions:
+def function_delete(speculation: Speculator, argv: list[bytes]) -> Any:
+    if argv[2].decode("latin-1") not in speculation.keyspace.library.functions:
         raise CommandError("ERR Library not found")
-    trial.record([b"REDRAFT", b"UNLOAD", argv[2]])
+    speculation.record([b"REDRAFT", b"UNLOAD", argv[2]])
     return OK
 
 
@@ -105,13 +107,13 @@ def function_delete(trial: Speculator, argv: list[bytes]) -> Any:
     "FUNCTION FLUSH", -2, "write noscript", summary="Delete all libraries", tips=_EVERY_SHARD, traits="speculative",
     complexity="O(N) where N is the number of functions deleted", syntax="async=[ASYNC|SYNC]",
 )  # fmt: skip
-def function_flush(trial: Speculator, argv: list[bytes]) -> Any:
+def function_flush(speculation: Speculator, argv: list[bytes]) -> Any:
     # Versions without functions logged this command verbatim. No libraries existed then, so replaying it is a no-op.
     if len(argv) > 3:
         raise errors.wrong_subcommand(argv)
     check_flush_mode(argv, "ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
-    if names := list(trial.keyspace.library.functions):
-        trial.record([b"REDRAFT", b"UNLOAD", *(name.encode("latin-1") for name in names)])
+    if names := list(speculation.keyspace.library.functions):
+        speculation.record([b"REDRAFT", b"UNLOAD", *(name.encode("latin-1") for name in names)])
     return OK
 
 

@@ -40,36 +40,36 @@ def find_keys(argv: list[bytes]) -> list[int]:
     syntax="name command [arg...]", find_keys=find_keys, access="RW access update", traits="speculative",
     level=IDEMPOTENT_WRITES,
 )  # fmt: skip
-def once(trial: Speculator, argv: list[bytes]) -> Any:
+def once(speculation: Speculator, argv: list[bytes]) -> Any:
     name, call = argv[2], argv[PREFIX_ARGS:]
-    called = _lookup_write(trial, call)
+    called = _lookup_write(speculation, call)
     positions = called.key_positions(call)
-    shard_index = idempotency.record_key(key_slot(call[positions[0]] if positions else name), name)
-    scripts = scripts_of(trial)
+    record_key = idempotency.record_key(key_slot(call[positions[0]] if positions else name), name)
+    scripts = scripts_of(speculation)
     if not positions and scripts.check_keys is not None:
         scripts.check_keys(called, call)  # rejects commands that span all shards
-    known = trial.keyspace.idempotency_records
-    receipt = known.get(shard_index, trial.time_ms)
-    if receipt is not None:
-        assert isinstance(receipt, bytes)
-        return idempotency.unpack(receipt)
+    known = speculation.keyspace.idempotency_records
+    record = known.get(record_key, speculation.time_ms)
+    if record is not None:
+        assert isinstance(record, bytes)
+        return idempotency.unpack(record)
     if len(known) >= scripts.settings.once_limit:
         raise CommandError(TOO_MANY.format(limit=scripts.settings.once_limit))
     if called.denies_oom and scripts.is_full():
         raise CommandError(scripts.refusal)
-    reply = trial.attempt(called, call) if called.is_speculative else trial.write(called, call)
-    reply = trial.storable(called, reply)
-    if isinstance(reply, CommandError) and not trial.has_written():
+    reply = speculation.attempt(called, call) if called.is_speculative else speculation.write(called, call)
+    reply = speculation.storable(called, reply)
+    if isinstance(reply, CommandError) and not speculation.has_written():
         return reply
-    until_ms = trial.time_ms + scripts.settings.once_window * 1000
+    until_ms = speculation.time_ms + scripts.settings.once_window * 1000
     answer = idempotency.pack(encode(reply, 2), encode(reply, 3))
-    trial.record([b"REDRAFT", b"RECEIPT", shard_index, b"%d" % until_ms, answer])
+    speculation.record([b"REDRAFT", b"RECEIPT", record_key, b"%d" % until_ms, answer])
     return reply
 
 
-def _lookup_write(trial: Speculator, call: list[bytes]) -> Command:
+def _lookup_write(speculation: Speculator, call: list[bytes]) -> Command:
     """Look up the wrapped command. Raises CommandError unless it is a non-blocking write."""
-    called = trial.table.lookup(call)
+    called = speculation.table.lookup(call)
     if called.kind is not Kind.DATA_WRITE or called.name == "redraft|once":
         raise CommandError(NOT_A_WRITE.format(name=called.name))
     if called.blocks(call):

@@ -52,7 +52,7 @@ _admin = partial(
 @_admin("REDRAFT REPLICAS", -4, summary="Set the nodes that hold a shard's replicas")
 def replicas(context: SessionContext, argv: list[bytes]) -> Any:
     shard, *nodes = (parse.integer_in(word, 1, (1 << 63) - 1, _BAD_ID) for word in argv[2:])
-    return context.node.membership.shard_index(context.session, GroupId(shard), tuple(sorted(map(NodeId, nodes))))
+    return context.node.membership.placement(context.session, GroupId(shard), tuple(sorted(map(NodeId, nodes))))
 
 
 @_admin("REDRAFT REBALANCE", -2, summary="Even out replicas across nodes; PLAN only lists the changes")
@@ -63,8 +63,8 @@ def rebalance(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError("ERR usage: REDRAFT REBALANCE [PLAN]")
     table = context.node.config.table
     return [
-        Map([(b"id", shard_index.group), (b"from", list(before)), (b"to", list(shard_index.replicas))])
-        for before, shard_index in plan(table, context.node.reconciler.unreachable())
+        Map([(b"id", placement.group), (b"from", list(before)), (b"to", list(placement.replicas))])
+        for before, placement in plan(table, context.node.reconciler.unreachable())
     ]
 
 

@@ -28,17 +28,17 @@ _call = partial(
 SCRIPT_FLAGS = "noscript stale skip_monitor no_mandatory_keys movablekeys"
 
 
-def eval_run(trial: Speculator, argvs: list[list[bytes]], *, by_sha: bool = False) -> list[Any] | None:
+def eval_run(speculation: Speculator, argvs: list[list[bytes]], *, by_sha: bool = False) -> list[Any] | None:
     """Execute a run of consecutive EVALs or EVALSHAs."""
-    return scripts_of(trial).write_series(trial, argvs, by_sha=by_sha)
+    return scripts_of(speculation).write_series(speculation, argvs, by_sha=by_sha)
 
 
 @_call(
     "EVAL", -3, SCRIPT_FLAGS, since="2.6.0", summary="Run a Lua script", syntax="script numkeys [key...] [arg...]",
     access=f"RW access update:{KEYS}RW and UPDATE", traits="speculative carries_script", run=eval_run,
 )  # fmt: skip
-def eval_(trial: Speculator, argv: list[bytes]) -> Any:
-    return trial.services.write(trial, argv, by_sha=False)
+def eval_(speculation: Speculator, argv: list[bytes]) -> Any:
+    return speculation.services.write(speculation, argv, by_sha=False)
 
 
 @_call(
@@ -46,8 +46,8 @@ def eval_(trial: Speculator, argv: list[bytes]) -> Any:
     syntax="sha1 numkeys [key...] [arg...]", access="RW access update", traits="speculative names_script",
     run=partial(eval_run, by_sha=True),
 )  # fmt: skip
-def evalsha(trial: Speculator, argv: list[bytes]) -> Any:
-    return trial.services.write(trial, argv, by_sha=True)
+def evalsha(speculation: Speculator, argv: list[bytes]) -> Any:
+    return speculation.services.write(speculation, argv, by_sha=True)
 
 
 @_call(
@@ -68,10 +68,10 @@ def evalsha_ro(context: Context, argv: list[bytes]) -> Any:
     return context.scripts.read(context, argv, by_sha=True)
 
 
-def scripts_of(trial: Speculator) -> Scripts:
+def scripts_of(speculation: Speculator) -> Scripts:
     """Return the script runner of a speculative execution."""
-    assert isinstance(trial.services, Scripts)
-    return trial.services
+    assert isinstance(speculation.services, Scripts)
+    return speculation.services
 
 
 container(
@@ -85,9 +85,9 @@ container(
     complexity="O(N) with N being the length in bytes of the script body.", level=SCRIPTS, traits="speculative",
     tips=("request_policy:all_nodes", "response_policy:all_succeeded"),
 )  # fmt: skip
-def script_load(trial: Speculator, argv: list[bytes]) -> Any:
-    script = scripts_of(trial).compile(argv[2])
-    trial.record([b"REDRAFT", b"SCRIPT", argv[2]])
+def script_load(speculation: Speculator, argv: list[bytes]) -> Any:
+    script = scripts_of(speculation).compile(argv[2])
+    speculation.record([b"REDRAFT", b"SCRIPT", argv[2]])
     return script.sha.encode()
 
 
@@ -96,9 +96,9 @@ def script_load(trial: Speculator, argv: list[bytes]) -> Any:
     tips=("request_policy:all_nodes", "response_policy:all_succeeded"), syntax="async=[ASYNC|SYNC]^6.2.0",
     complexity="O(N) with N being the number of scripts in cache",
 )  # fmt: skip
-def script_flush(trial: Speculator, argv: list[bytes]) -> Any:
+def script_flush(speculation: Speculator, argv: list[bytes]) -> Any:
     check_flush_mode(argv, "ERR SCRIPT FLUSH only support SYNC|ASYNC option")
-    trial.record([b"REDRAFT", b"FORGET"])  # even if none was logged: nodes also cache scripts locally
+    speculation.record([b"REDRAFT", b"FORGET"])  # even if none was logged: nodes also cache scripts locally
     return OK
 
 

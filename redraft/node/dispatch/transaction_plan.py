@@ -88,7 +88,7 @@ class TransactionPlan:
         if len(found) != len(self.commands):
             raise ValueError("reply count does not match command count")
         here = iter(local)
-        return array([next(here) if shard_index < 0 else found[shard_index] for shard_index in self._reply_positions])
+        return array([next(here) if position < 0 else found[position] for position in self._reply_positions])
 
 
 def _selected(argv: list[bytes], databases: int, database: int) -> int:

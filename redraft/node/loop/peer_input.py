@@ -75,7 +75,7 @@ class PeerInput:
         """The last announced leader and term of each shard without a local replica, including shards not yet
         created."""
 
-    def tell_leader(self, shard_ctx: ShardContext) -> None:
+    def apply_leader_hint(self, shard_ctx: ShardContext) -> None:
         """Pass the last announced leader to a newly created shard that has no local replica."""
         raft, known = shard_ctx.shard.raft, self._announced_leaders.get(shard_ctx.shard.group)
         if known is not None and raft.conf.is_unknown:
@@ -116,13 +116,13 @@ class PeerInput:
         if self._bootstrap.in_progress and frame.watermarks:
             self._bootstrap.on_removed(frame.watermarks[-1].gone)
         if self._bootstrap.in_progress:
-            self._early_watermarks.update((sender, standing) for standing in frame.watermarks)
+            self._early_watermarks.update((sender, watermark) for watermark in frame.watermarks)
         else:
             # Watermarks must be processed before Raft messages, which do not carry the sender's boot epoch.
             while self._early_watermarks:
                 self._state_loss.on_watermark(*self._early_watermarks.popitem())
-            for standing in frame.watermarks:
-                self._state_loss.on_watermark(sender, standing)
+            for watermark in frame.watermarks:
+                self._state_loss.on_watermark(sender, watermark)
         for group, message in frame.raft:
             if message.sender != sender or message.to != node.id:
                 raise FrameError("Raft message has the wrong sender or recipient")
@@ -196,9 +196,9 @@ class PeerInput:
         for read_index in frame.read_indexes:
             if (shard_ctx := activate_shard(read_index.group)) is not None:
                 shard_ctx.reads.on_read_index(read_index)
-        for told in frame.uses:
-            if (shard_ctx := activate_shard(told.group)) is not None:
-                shard_ctx.evictor.on_uses(told)
+        for report in frame.uses:
+            if (shard_ctx := activate_shard(report.group)) is not None:
+                shard_ctx.evictor.on_uses(report)
 
     def _step_group(self, group: int, message: AnyMessage, table_version: int) -> None:
         node = self._node

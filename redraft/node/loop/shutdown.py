@@ -39,7 +39,7 @@ class GracefulShutdown:
         self._registry = registry
         self._node = node
         self._clock = node.clock
-        self._sides = node.shards
+        self._shards = node.shards
         self._config = node.config.raft
         self._transfer_deadline_ns = 0
         self._linger_until_ns = 0
@@ -47,14 +47,14 @@ class GracefulShutdown:
 
     def may_stop(self) -> bool:
         """Advance the shutdown and return whether the node can stop. Call on every tick once shutdown is requested."""
-        if all(shard_ctx.shard.raft.is_alone for shard_ctx in self._sides):
+        if all(shard_ctx.shard.raft.is_alone for shard_ctx in self._shards):
             return not self._node.is_repairing_log  # replies are held until the repair ends
         now_ns = self._clock.monotonic_ns()
         if not self._transfer_deadline_ns:
             self._transfer_deadline_ns = now_ns + TRANSFER_TIMEOUT_MS * 1_000_000
         if not self._linger_until_ns:
-            groups = [(shard_ctx.leadership, shard_ctx.shard.raft) for shard_ctx in self._sides]
-            groups.append((self._sides[0].leadership, self._config))
+            groups = [(shard_ctx.leadership, shard_ctx.shard.raft) for shard_ctx in self._shards]
+            groups.append((self._shards[0].leadership, self._config))
             transferring = [self._transfer_leadership(leadership, raft) for leadership, raft in groups]
             if any(transferring) and now_ns < self._transfer_deadline_ns:
                 return False
@@ -73,7 +73,7 @@ class GracefulShutdown:
             return False
         for session in pending:
             session.close_when_answered()  # its later commands are not started
-        for shard_ctx in self._sides if pending else ():
+        for shard_ctx in self._shards if pending else ():
             for part in (shard_ctx.ready_loop, shard_ctx.blocking, shard_ctx.forwarder):
                 part.fail_all()
         return True

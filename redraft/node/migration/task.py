@@ -144,8 +144,8 @@ class MigrationTask:
         self._proposals = proposals
         self._slot_map = slot_map
         self._number, self._move, self.progress = number, move, progress
-        self._side = node.shards[shard_index_of(move.source)]
-        self._keyspace = self._side.shard.keyspace
+        self._shard_ctx = node.shards[shard_index_of(move.source)]
+        self._keyspace = self._shard_ctx.shard.keyspace
         self._slots = in_ranges(move.slots)
         self._changed: dict[tuple[bytes, bytes], None] = {}
         """Ordered set of (database, key) pairs changed since they were copied."""
@@ -166,7 +166,7 @@ class MigrationTask:
         """When the last command for the destination was built, by the source's replicated clock."""
         self._last_key = b""
         """Last key of the most recently answered chunk. An oversized key is always last in its chunk."""
-        self.term = self._side.shard.raft.term
+        self.term = self._shard_ctx.shard.raft.term
         self._attempt = 0
         self._begin_attempt()
 
@@ -203,7 +203,7 @@ class MigrationTask:
 
     def _for_destination(self, *words: bytes) -> InternalCommand:
         """A command for the destination's log."""
-        self._sent_ms = self._side.clocks.now_ms()
+        self._sent_ms = self._shard_ctx.clocks.now_ms()
         return InternalCommand(self._move.to, [b"REDRAFT", words[0], b"%d" % self._number, *words[1:]])
 
     def _for_source(self, *words: bytes) -> InternalCommand:
@@ -235,7 +235,7 @@ class MigrationTask:
             f"shard {self._move.to} rejected the chunk ending at key {self._last_key[:80]!r}: {text}"
         )
         log.warning("move %d failed and will be retried: %s", self._number, self.progress.problem)
-        if not is_sealed(self._side, self._number):  # if sealed, unsealing comes first: clients are waiting
+        if not is_sealed(self._shard_ctx, self._number):  # if sealed, unsealing comes first: clients are waiting
             yield from self._receive()
 
     def _resume(self) -> Steps:
@@ -273,15 +273,15 @@ class MigrationTask:
 
     def _seal(self) -> Steps:
         """Freeze the slots in memory and log the seal, which keeps them frozen from then on."""
-        self._side.shard.closed |= self._slots
+        self._shard_ctx.shard.closed |= self._slots
         self._node.slots_changed.emit()
-        self._side.blocking.end_straddling(self._slots)
+        self._shard_ctx.blocking.end_straddling(self._slots)
         try:
             answer = yield self._for_source(
                 b"SEAL", pack_slots(self._move.slots), self._initial_slots(self._move.source)
             )
         finally:
-            self._side.shard.closed -= self._slots
+            self._shard_ctx.shard.closed -= self._slots
             self._node.slots_changed.emit()
         expect(answer)
 
@@ -406,14 +406,14 @@ class MigrationTask:
         progress = self.progress
         stats = progress.keys, progress.size_bytes, progress.pause_us, progress.attempts
         self._proposals.propose(
-            EndMove(self._number, is_done, *stats, progress.began_ms, self._side.clocks.now_ms()), log_failure
+            EndMove(self._number, is_done, *stats, progress.began_ms, self._shard_ctx.clocks.now_ms()), log_failure
         )
 
     # Chunks.
 
     def _bulk(self, recipe: Recipe, found: Bulk) -> InternalCommand:
         """Build the BULK command for a recipe's keys. It is pipelined: later commands do not wait for its reply."""
-        sent_ms, keys, data = self._side.clocks.now_ms(), found.all_keys(), bulk.encode(found)
+        sent_ms, keys, data = self._shard_ctx.clocks.now_ms(), found.all_keys(), bulk.encode(found)
         origin = self._abridging.encode_origin(self._move, recipe, found, data) if self._may_elide() else b""
 
         def handle_reply(answer: bytes) -> None:
@@ -433,7 +433,11 @@ class MigrationTask:
 
     def _uses_to_send(self) -> KeyspaceUsage | None:
         is_needed = self._node.settings.maxmemory_policy.endswith(("-lru", "-lfu"))
-        return self._side.shard.executor.uses if is_needed and self._node.config.table.level >= USAGE_HISTORY else None
+        return (
+            self._shard_ctx.shard.executor.uses
+            if is_needed and self._node.config.table.level >= USAGE_HISTORY
+            else None
+        )
 
     def _send_usage(self, histories: Iterable[bytes]) -> Steps:
         """Send usage history without waiting for the answers. Losing it does not fail the move."""
@@ -447,7 +451,7 @@ class MigrationTask:
 
     def _bring(self, chunk: list[bytes]) -> InternalCommand:
         """Build a pipelined BRING command for a chunk of keys and records."""
-        sent_ms, last_key = self._side.clocks.now_ms(), chunk[-2]
+        sent_ms, last_key = self._shard_ctx.clocks.now_ms(), chunk[-2]
 
         def handle_reply(answer: bytes) -> None:
             self._last_key = last_key
@@ -470,7 +474,7 @@ class MigrationTask:
         if not answer.startswith(b":"):
             raise OperationFailedError(answer)
         time_ms = int(answer[1:])
-        least, most = time_ms - self._side.clocks.now_ms(), time_ms - sent_ms
+        least, most = time_ms - self._shard_ctx.clocks.now_ms(), time_ms - sent_ms
         low, high = max(least, self._ahead_ms[0]), min(most, self._ahead_ms[1])
         self._ahead_ms = (low, high) if low <= high else (least, most)  # reset if a clock jumped
 
@@ -484,12 +488,12 @@ class MigrationTask:
     def _check_not_aborted(self) -> None:
         """Raise FailedError if the attempt was invalidated or the migration cancelled."""
         move = self._node.config.table.moves.get(self._number)
-        is_cancelled = move is None or (move.is_cancelled and not is_sealed(self._side, self._number))
-        if self._is_invalidated or is_cancelled or self._side.shard.keyspace is not self._keyspace:
+        is_cancelled = move is None or (move.is_cancelled and not is_sealed(self._shard_ctx, self._number))
+        if self._is_invalidated or is_cancelled or self._shard_ctx.shard.keyspace is not self._keyspace:
             raise OperationFailedError
 
     def _chunks(self, keys: Iterable[tuple[bytes, bytes]]) -> Iterator[list[bytes]]:
-        splits_values, now_ms = self._node.config.table.level >= CHUNKED_VALUES, self._side.shard.applied.time_ms
+        splits_values, now_ms = self._node.config.table.level >= CHUNKED_VALUES, self._shard_ctx.shard.applied.time_ms
         return record_chunks(
             self._keyspace, keys, self._changed, now_ms, splits_values=splits_values, is_quiet=self._throttle.is_quiet
         )
@@ -502,7 +506,7 @@ class MigrationTask:
 
     def _expired_keys(self) -> Iterator[tuple[bytes, bytes]]:
         """Yield keys that are expired but not yet deleted at the seal; the destination may consider them live."""
-        now_ms = self._side.shard.applied.time_ms
+        now_ms = self._shard_ctx.shard.applied.time_ms
         for number, database in self._keyspace.databases.items():
             for _, key in database.expiry_index.irange(None, (now_ms + 1, b"")):
                 if key_slot(key) in self._slots:

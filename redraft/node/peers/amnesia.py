@@ -99,7 +99,7 @@ class BootHistory(msgspec.Struct):
 
 def without_former_groups(history: bytes) -> bytes:
     """Remove the records of former groups from encoded `BootHistory`. They are irrelevant once the node belongs to a
-    new cluster. Raises DamagedDataError."""
+    new cluster. Raises CorruptDataError."""
     return msgspec.json.encode(structs.replace(_decode_history(history), left={}))
 
 
@@ -144,7 +144,7 @@ class StateLossDetector:
 
     def read(self, history: bytes | None, peer_watermarks: bytes | None) -> None:
         """Load the boot history and the peer watermarks. Corrupt peer watermarks are ignored; a corrupt history raises
-        DamagedDataError."""
+        CorruptDataError."""
         if history is not None:
             self._history = _decode_history(history)
         if peer_watermarks is not None:

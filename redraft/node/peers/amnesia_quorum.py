@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class RecoveryDecision(NamedTuple):
-    """The conditions under which a member resumes (see `RaftNode.recollect`)."""
+    """The conditions under which a member resumes (see `RaftNode.on_recovery_quorum`)."""
 
     min_log: Position
     term: Term

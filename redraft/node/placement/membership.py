@@ -90,9 +90,9 @@ class Membership:
                 return CommandError("ERR the new node was removed from the cluster before it finished joining")
             # Both groups' logs start from the initial members. Read them from the metadata group: the local shard log
             # may be compacted, while the new node may be sent all of it.
-            founders = node.config.raft.first_conf.voters
+            initial_members = node.config.raft.first_conf.voters
             addresses = [word for each in table.nodes for word in (each, self._members.address(each).encode())]
-            fields = [number, node.cluster.id.encode(), [*founders], addresses]
+            fields = [number, node.cluster.id.encode(), [*initial_members], addresses]
             first_shards = table.first_shards or len(node.shards)  # later shards come from the metadata
             if level < INCARNATIONS:  # older versions reject extra fields
                 return fields + [first_shards, table.copies][: 2 if table.copies else first_shards > 1]

@@ -156,13 +156,13 @@ class Reconciler:
 
     def rebalance_step(self, gone: Collection[NodeId] = ()) -> bool:
         """Start the next replica move, subject to the concurrency limit. Returns whether placement is balanced."""
-        shard_index = self._next_replica_move(gone)
+        placement = self._next_replica_move(gone)
         moving = self._moving()
         # A shard moving to a node that has since failed must be retargeted even at the limit.
-        if shard_index is not None and len(moving - {shard_index.group}) < MAX_MOVED and not self._proposals.pending():
-            log.info("%s", describe_change(shard_index))
-            self._proposals.propose(shard_index, self._log_refusal)
-        return shard_index is None and not moving
+        if placement is not None and len(moving - {placement.group}) < MAX_MOVED and not self._proposals.pending():
+            log.info("%s", describe_change(placement))
+            self._proposals.propose(placement, self._log_refusal)
+        return placement is None and not moving
 
     def _next_replica_move(self, gone: Collection[NodeId]) -> Place | None:
         """Return the next replica move. It is cached, because computing it scans all shards."""

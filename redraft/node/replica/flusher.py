@@ -100,14 +100,14 @@ class ShardStorage(Protocol):
     """A shard's disk operations other than Raft's own log access; implemented by the storage layer."""
 
     def load(self) -> tuple[Keyspace, AppliedPoint]:
-        """The keyspace in the image, and the point in the log that it reflects. Raises DamagedDataError."""
+        """The keyspace in the image, and the point in the log that it reflects. Raises CorruptDataError."""
 
     def writer(self) -> ImageWriter:
         """Return a writer for the next flush."""
 
     def new_image(self, source: ShardStorage | None = None) -> ImageWriter:
         """Start writing a complete image, which replaces the current one when finished. It shares files with the image
-        of `source` where the records are identical. Raises DamagedDataError."""
+        of `source` where the records are identical. Raises CorruptDataError."""
 
     def shared_files(self) -> set[tuple[int, int]]:
         """The device and inode of each of the image's files that has another hard link."""

@@ -126,26 +126,26 @@ class Call:
 class WritingCall(Call):
     """An invocation, or a series of invocations, of a script that may write."""
 
-    __slots__ = ("_argvs", "_flags", "_position", "_skips_quota", "_stepped", "_trial")
+    __slots__ = ("_argvs", "_flags", "_position", "_skips_quota", "_speculation", "_stepped")
 
     def __init__(
-        self, scripts: ScriptEnvironment, trial: Speculator, flags: frozenset[str], argvs: list[list[bytes]]
+        self, scripts: ScriptEnvironment, speculation: Speculator, flags: frozenset[str], argvs: list[list[bytes]]
     ) -> None:
         """Start the first invocation in `argvs`."""
         self._scripts = scripts  # calling `super` would double the constructor's cost
         self._time_us = 0
-        self._trial = trial
+        self._speculation = speculation
         self._flags = flags
         self._argvs = argvs
         self._skips_quota = scripts.can_skip_quota_check()
         self._position = self._stepped = 0
         """The position of the running call, and of the last one that was reported to `busy`."""
-        scripts.busy.begin(argvs[0], trial.has_written)
+        scripts.busy.begin(argvs[0], speculation.has_written)
 
     def begin(self, position: int) -> None:
         """Start the next invocation of the series."""
         self._time_us, self._position = 0, position
-        self._trial.begin_call(position)
+        self._speculation.begin_call(position)
 
     def apply_blind_writes(self, position: int, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
         """Execute the plain SETs with which later invocations of the series began (blind writes, `blind.lua`)."""
@@ -153,13 +153,15 @@ class WritingCall(Call):
         assert command is not None
         name = command.name.upper().encode()
         self.begin(position)
-        self._trial.write_each_blindly(command, [[name, key, value] for key, value in zip(keys, values, strict=True)])
+        self._speculation.write_each_blindly(
+            command, [[name, key, value] for key, value in zip(keys, values, strict=True)]
+        )
 
     def step(self) -> None:
         """Periodic hook of the running script."""
         if self._stepped != self._position:
             self._stepped = self._position
-            self._scripts.busy.begin(self._argvs[self._position], self._trial.has_written)
+            self._scripts.busy.begin(self._argvs[self._position], self._speculation.has_written)
         self._scripts.busy.step()
 
     def call(self, argv: list[bytes]) -> Any:
@@ -167,38 +169,38 @@ class WritingCall(Call):
         command = self._scripts.find(argv)
         kind = command.kind
         if kind is READ:
-            return self._trial.read(command, argv)
+            return self._speculation.read(command, argv)
         if kind is WRITE:
             if self._flags and "no-writes" in self._flags:
                 raise CommandError(READ_ONLY)
             if self._skips_quota:
                 if len(argv) == command.blind_argc:
-                    return self._trial.apply_blind_writes(command, argv)
+                    return self._speculation.apply_blind_writes(command, argv)
             elif command.denies_oom and self._scripts.is_full() and self._quota_applies():
                 raise CommandError(self._scripts.refusal)
-            return self._trial.write(command, argv)
+            return self._speculation.write(command, argv)
         if SELECTS in command.traits:
-            self._trial.select(argv[1])
+            self._speculation.select(argv[1])
             return OK
         if PUBLISHES in command.traits:
             if "no-writes" in self._flags:
                 raise CommandError(READ_ONLY)
-            self._trial.defer(command, argv)
+            self._speculation.defer(command, argv)
             return self._scripts.predict_receivers(command, argv)
-        self._trial.flush_blind_writes()
+        self._speculation.flush_blind_writes()
         return self._call_local(command, argv)
 
     def database(self) -> int:
         """Return the selected database."""
-        return self._trial.database
+        return self._speculation.database
 
     def state_ms(self) -> int:
         """Return the replicated clock's time."""
-        return self._trial.time_ms
+        return self._speculation.time_ms
 
     def _quota_applies(self) -> bool:
         """Whether the quota applies: the script lacks `allow-oom` and has not written yet."""
-        return "allow-oom" not in self._flags and not self._trial.has_written()
+        return "allow-oom" not in self._flags and not self._speculation.has_written()
 
 
 class ReadingCall(Call):

@@ -49,19 +49,19 @@ class FunctionLibraries:
             raise CommandError("ERR Function not found")
         return found
 
-    def load(self, trial: Speculator, code: bytes, *, replaces: bool) -> str:
+    def load(self, speculation: Speculator, code: bytes, *, replaces: bool) -> str:
         """Load a library of functions. Returns its name. Raises CommandError."""
         loaded = self._run_source(code)
-        others = {each.name: each for each in self.libraries(trial.keyspace.library)}
+        others = {each.name: each for each in self.libraries(speculation.keyspace.library)}
         if others.pop(loaded.name, None) is not None and not replaces:
             raise CommandError(f"ERR Library '{loaded.name}' already exists")
         _check_names(loaded, others)
-        trial.record([b"REDRAFT", b"FUNCTIONS", loaded.name.encode("latin-1"), code])
+        speculation.record([b"REDRAFT", b"FUNCTIONS", loaded.name.encode("latin-1"), code])
         return loaded.name
 
-    def restore(self, trial: Speculator, codes: list[bytes], *, flushes: bool, replaces: bool) -> None:
+    def restore(self, speculation: Speculator, codes: list[bytes], *, flushes: bool, replaces: bool) -> None:
         """Load several function libraries atomically. Raises CommandError."""
-        held = {} if flushes else {each.name: each for each in self.libraries(trial.keyspace.library)}
+        held = {} if flushes else {each.name: each for each in self.libraries(speculation.keyspace.library)}
         loaded = [self._run_source(code) for code in codes]
         for library in loaded:
             if library.name in held and not replaces:
@@ -69,11 +69,11 @@ class FunctionLibraries:
             held[library.name] = library
         for library in loaded:
             _check_names(library, held)
-        if flushes and trial.keyspace.library.functions:
-            gone = [name.encode("latin-1") for name in trial.keyspace.library.functions]
-            trial.record([b"REDRAFT", b"UNLOAD", *gone])
+        if flushes and speculation.keyspace.library.functions:
+            gone = [name.encode("latin-1") for name in speculation.keyspace.library.functions]
+            speculation.record([b"REDRAFT", b"UNLOAD", *gone])
         for library in loaded:
-            trial.record([b"REDRAFT", b"FUNCTIONS", library.name.encode("latin-1"), library.source])
+            speculation.record([b"REDRAFT", b"FUNCTIONS", library.name.encode("latin-1"), library.source])
 
 
 def _check_names(library: Functions, held: dict[str, Functions]) -> None:

@@ -200,10 +200,12 @@ class Scripts:
 
     # Execution.
 
-    def write(self, trial: Speculator, argv: list[bytes], *, by_sha: bool) -> Any:
+    def write(self, speculation: Speculator, argv: list[bytes], *, by_sha: bool) -> Any:
         """EVAL and EVALSHA."""
         script = (
-            self._known[by_sha].get(argv[1]) if trial.keyspace.library.scripts_version is self._known_version else None
+            self._known[by_sha].get(argv[1])
+            if speculation.keyspace.library.scripts_version is self._known_version
+            else None
         )
         if by_sha and script is None and len(argv[1]) != SHA_BYTES:
             raise CommandError(NO_SCRIPT)
@@ -211,37 +213,37 @@ class Scripts:
         if first > len(argv):
             first = 3 + _count_keys(argv)
         if script is None:
-            script = self._look_up_script(trial, argv[1], by_sha=by_sha)
+            script = self._look_up_script(speculation, argv[1], by_sha=by_sha)
         if script.flags is not None:
             self._admit(script.flags)
-        call = self._begin_writing(trial, argv, script.flags)
+        call = self._begin_writing(speculation, argv, script.flags)
         try:
             return self._interpreter.run(script, argv[3:first], argv[first:], call)
         finally:
             self.busy.end()
 
-    def _look_up_script(self, trial: Speculator, word: bytes, *, by_sha: bool) -> Script:
+    def _look_up_script(self, speculation: Speculator, word: bytes, *, by_sha: bool) -> Script:
         """Look up a script by source or SHA-1, and log its source if the shard lacks it."""
-        library = trial.keyspace.library
+        library = speculation.keyspace.library
         source = self._source(library, word) if by_sha else word
         is_reused = by_sha or source in self._compiled
         script = self.compile(source)
         self._seen_scripts.put(script.sha, source)
         if script.sha not in library.scripts:
             if is_reused or library.script_count() < MANY_SCRIPTS:
-                trial.record([b"REDRAFT", b"SCRIPT", source])
+                speculation.record([b"REDRAFT", b"SCRIPT", source])
             return script
         if library.scripts_version is not self._known_version or len(self._known[by_sha]) >= MAX_COMPILED:
             self._known, self._known_version = ({}, {}), library.scripts_version
         self._known[by_sha][word] = script
         return script
 
-    def call(self, trial: Speculator, argv: list[bytes]) -> Any:
+    def call(self, speculation: Speculator, argv: list[bytes]) -> Any:
         """Execute an FCALL speculatively."""
-        library, function = self.functions.find(trial.keyspace.library, argv[1])
+        library, function = self.functions.find(speculation.keyspace.library, argv[1])
         count = _count_keys(argv, NO_COUNT)
         self._admit(function.flags)
-        call = self._begin_writing(trial, argv, function.flags)
+        call = self._begin_writing(speculation, argv, function.flags)
         try:
             return self._interpreter.call(library, function.name, argv[3 : 3 + count], argv[3 + count :], call)
         finally:
@@ -255,9 +257,9 @@ class Scripts:
         if flags.isdisjoint(QUOTA_EXEMPT_FLAGS) and self.is_full():
             raise CommandError(self.refusal)
 
-    def _begin_writing(self, trial: Speculator, argv: list[bytes], flags: frozenset[str] | None) -> Call:
+    def _begin_writing(self, speculation: Speculator, argv: list[bytes], flags: frozenset[str] | None) -> Call:
         kind = MonitoredWritingCall if self._recorder.monitors else WritingCall
-        call = kind(self, trial, flags or NO_FLAGS, [argv])
+        call = kind(self, speculation, flags or NO_FLAGS, [argv])
         return call if self.check_keys is None else self._with_slot_check(call, flags, [argv])
 
     def _with_slot_check(self, call: Call, flags: frozenset[str] | None, argvs: list[list[bytes]]) -> Call:
@@ -266,31 +268,36 @@ class Scripts:
             return call
         return SingleSlotCall(self, call, argvs) if self.settings.redirect == "moved" else call
 
-    def write_series(self, trial: Speculator, argvs: list[list[bytes]], *, by_sha: bool) -> list[Any] | None:
+    def write_series(self, speculation: Speculator, argvs: list[list[bytes]], *, by_sha: bool) -> list[Any] | None:
         """Run the leading EVALs or EVALSHAs that call the same, already known script as one series."""
-        is_current = trial.keyspace.library.scripts_version is self._known_version
+        is_current = speculation.keyspace.library.scripts_version is self._known_version
         script = self._known[by_sha].get(argvs[0][1]) if is_current else None
-        return None if script is None else self._series(trial, argvs, script.sha, None, script.flags)
+        return None if script is None else self._series(speculation, argvs, script.sha, None, script.flags)
 
-    def call_series(self, trial: Speculator, argvs: list[list[bytes]]) -> list[Any] | None:
+    def call_series(self, speculation: Speculator, argvs: list[list[bytes]]) -> list[Any] | None:
         """Like `write_series`, for FCALLs."""
-        library, function = self.functions.find(trial.keyspace.library, argvs[0][1])
-        return self._series(trial, argvs, library.sha, function.name, function.flags)
+        library, function = self.functions.find(speculation.keyspace.library, argvs[0][1])
+        return self._series(speculation, argvs, library.sha, function.name, function.flags)
 
     def _series(
-        self, trial: Speculator, argvs: list[list[bytes]], sha: str, function: str | None, flags: frozenset[str] | None
+        self,
+        speculation: Speculator,
+        argvs: list[list[bytes]],
+        sha: str,
+        function: str | None,
+        flags: frozenset[str] | None,
     ) -> list[Any] | None:
         if self._recorder.monitors or not self.can_skip_quota_check() or len(calls := _series_prefix(argvs)) < 2:
             return None
         words, blind = list(chain.from_iterable(map(_ARGUMENTS, calls))), None
         if flags:
             self._admit(flags)
-        elif self.blind is not None and self.check_keys is None and not trial.keyspace.waiters:
+        elif self.blind is not None and self.check_keys is None and not speculation.keyspace.waiters:
             blind = self.blind.name.encode()  # nothing can reject these SETs or run between them
         key_count, monotonic_ns = _SMALL_KEY_COUNTS[argvs[0][2]], self._node.clock.monotonic_ns
-        series = Series(len(calls), key_count, words, monotonic_ns, RUN_NS, trial.on_last_call, blind)
+        series = Series(len(calls), key_count, words, monotonic_ns, RUN_NS, speculation.on_last_call, blind)
         try:
-            call = self._with_slot_check(WritingCall(self, trial, flags or NO_FLAGS, argvs), flags, argvs)
+            call = self._with_slot_check(WritingCall(self, speculation, flags or NO_FLAGS, argvs), flags, argvs)
             return self._interpreter.run_series(sha, function, series, call)
         finally:
             self.busy.end()

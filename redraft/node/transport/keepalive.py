@@ -81,7 +81,7 @@ def encode_keepalive(keepalive: Keepalive) -> bytes:
 
 
 def decode_keepalive(data: bytes | memoryview) -> Keepalive:
-    """Decode a keepalive. Raises PulseError."""
+    """Decode a keepalive. Raises KeepaliveError."""
     try:
         return _decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:

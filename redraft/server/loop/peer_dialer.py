@@ -44,7 +44,7 @@ class PeerClosedError(HandshakeError):
 
 
 async def maintain_links(node: Node, reactor: Reactor) -> None:
-    """Maintain a link to every other member until cancelled, following membership changes. Raises OutcastError."""
+    """Maintain a link to every other member until cancelled, following membership changes. Raises FencedError."""
     dialers: dict[NodeId, tuple[str, trio.CancelScope]] = {}
     rejections: list[FencedError] = []
     """Rejections by peers. The first is raised outside the nursery, to avoid an ExceptionGroup."""
@@ -76,7 +76,7 @@ async def _maintain_in_scope(
 
 
 async def maintain_link(reactor: Reactor, node: Node, peer: NodeId, address: str) -> None:
-    """Maintain the link to one peer until cancelled. Raises OutcastError."""
+    """Maintain the link to one peer until cancelled. Raises FencedError."""
     pause = MIN_BACKOFF_SECONDS
     lost_at = trio.current_time()
     logged: set[str] = set()
@@ -104,7 +104,7 @@ async def maintain_link(reactor: Reactor, node: Node, peer: NodeId, address: str
 
 
 async def dial(node: Node, peer: NodeId, address: str, purpose: bytes, context: ssl.SSLContext | None = None) -> Stream:
-    """Connect to a peer and perform the handshake. Raises OSError, HandshakeError, OutcastError."""
+    """Connect to a peer and perform the handshake. Raises OSError, HandshakeError, FencedError."""
     stream = await connect(address, context)
     try:
         call = OutboundHandshake(node.caller, peer, purpose, os.urandom(NONCE_BYTES))

@@ -76,7 +76,7 @@ def missing_shards(directory: DataDirectory, store: LogStore) -> list[GroupId]:
 
 
 def read_survivor(directory: DataDirectory, store: LogStore, images: Sequence[Image]) -> Survivor:
-    """Read the Raft state of the first shard with a local replica. Raises StorageError, DamagedDataError."""
+    """Read the Raft state of the first shard with a local replica. Raises StorageError, CorruptDataError."""
     elsewhere = missing_shards(directory, store)
     shards = zip(shard_groups(directory.identity), images, strict=True)
     group, image = next((each for each in shards if each[0] not in elsewhere), (FIRST_SHARD_GROUP, images[0]))

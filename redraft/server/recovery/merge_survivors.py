@@ -95,7 +95,7 @@ class SurvivorData(NamedTuple):
 
 @contextmanager
 def open_survivor(path: Path) -> Iterator[SurvivorData]:
-    """Open a stopped node's directory. Raises UserError, StorageError, DamagedDataError."""
+    """Open a stopped node's directory. Raises UserError, StorageError, CorruptDataError."""
     directory = DataDirectory(path)
     try:
         store, images = LogStore.of(directory), dict[GroupId, Image]()

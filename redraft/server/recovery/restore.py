@@ -117,7 +117,7 @@ def _image_position(directory: DataDirectory, group: GroupId) -> SnapshotMeta:
 
 
 def table_after(table: ClusterMetadata, entry: Entry) -> ClusterMetadata:
-    """Return the metadata after applying an entry; a rejected proposal changes nothing. Raises DamagedDataError."""
+    """Return the metadata after applying an entry; a rejected proposal changes nothing. Raises CorruptDataError."""
     try:
         return table.after(decode_proposal(entry.data).change)
     except RefusedError:

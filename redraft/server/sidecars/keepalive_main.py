@@ -101,14 +101,14 @@ class KeepaliveSender:
         now_ns, shared_status = SystemClock.monotonic_ns, self._shared_status
         last_ns = 0
         while not self._stopped.wait(max(MIN_INTERVAL_SECONDS, shared_status.pause_ms(now_ns()) / 1000)):
-            pulse = shared_status.keepalive_for(self._peer, now_ns())
-            if pulse.explains_silence or now_ns() - last_ns >= IDLE_INTERVAL_NS:
+            message = shared_status.keepalive_for(self._peer, now_ns())
+            if message.explains_silence or now_ns() - last_ns >= IDLE_INTERVAL_NS:
                 last_ns = now_ns()
-                sock.sendall(framed(encode_keepalive(pulse)))
+                sock.sendall(framed(encode_keepalive(message)))
 
 
 def ask(sock: socket.socket, words: list[bytes]) -> object:
-    """Send a command and read the reply, which may be an error. Raises OSError, GreetingError."""
+    """Send a command and read the reply, which may be an error. Raises OSError, HandshakeError."""
     from redraft.node.transport.handshake import HandshakeError
     from redraft.resp.client import NOTHING, BadReplyError, ReplyReader
     from redraft.shard.entry import pack

@@ -66,7 +66,7 @@ class DiskShardStorage:
     def new_image(self, source: ShardStorage | None = None) -> ImageWriter:
         """Start a replacement image, either empty or from a checkpoint of `source`.
 
-        Raises StorageError, or DamagedDataError if the source image is corrupt.
+        Raises StorageError, or CorruptDataError if the source image is corrupt.
         """
         directory = self._remove_new_image()
         if not isinstance(source, DiskShardStorage) or not self._may_link(source):
@@ -146,7 +146,7 @@ class DiskShardStorage:
     def checkpoint(self, directory: Path) -> SnapshotMeta:
         """Create and verify a hard-link checkpoint in `directory`, and return its metadata. Thread-safe.
 
-        Raises StorageError, or DamagedDataError if the image is corrupt.
+        Raises StorageError, or CorruptDataError if the image is corrupt.
         """
         taken = self.copy_to(directory)
         _check_snapshot(directory, taken, yields=True)
@@ -212,7 +212,7 @@ class DiskShardStorage:
         self._generations = set()
 
     def load(self, progress: Callable[[int], None] | None = None) -> tuple[Keyspace, AppliedPoint]:
-        """Load the keyspace and its applied position. Read-only: the next flush cleans up. Raises DamagedDataError."""
+        """Load the keyspace and its applied position. Read-only: the next flush cleans up. Raises CorruptDataError."""
         meta = self.image.meta()
         log = self._store.group(self._group)
         log.cache_terms_after(Index(0))
@@ -315,7 +315,7 @@ def new_shard(
 
 
 def point_of(path: Path, meta: ImageMeta) -> FlushPoint:
-    """Decode the flush point in an image's meta record. Raises DamagedDataError."""
+    """Decode the flush point in an image's meta record. Raises CorruptDataError."""
     try:
         return _decode_point(meta.state)
     except msgspec.MsgspecError as error:
@@ -353,7 +353,7 @@ def _point_of_snapshot(image: Image, expected: SnapshotMeta) -> FlushPoint:
 
 
 def _check_snapshot(path: Path, expected: SnapshotMeta, *, yields: bool = False) -> None:
-    """Verify a snapshot or image by reading it all; `yields` yields the GIL periodically. Raises DamagedDataError."""
+    """Verify a snapshot or image by reading it all; `yields` yields the GIL periodically. Raises CorruptDataError."""
     image = Image(path)
     try:
         _point_of_snapshot(image, expected)

@@ -115,7 +115,7 @@ class IncomingFiles:
     def write(self, data: memoryview) -> None:
         """Append received bytes to the incomplete files, in order.
 
-        Raises OSError, or DamagedDataError on a CRC mismatch or excess bytes.
+        Raises OSError, or CorruptDataError on a CRC mismatch or excess bytes.
         """
         while data:
             if self._open is None:

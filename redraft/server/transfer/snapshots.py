@@ -100,7 +100,7 @@ async def send_snapshot(
 
 
 def _checkpoint(storage: DiskShardStorage, directory: Path, group: GroupId) -> SnapshotManifest:
-    """Create a verified checkpoint in `directory` and return its manifest. Raises StorageError, DamagedDataError."""
+    """Create a verified checkpoint in `directory` and return its manifest. Raises StorageError, CorruptDataError."""
     meta = storage.checkpoint(directory)
     return SnapshotManifest(meta, list_files(directory), group)
 
@@ -156,7 +156,7 @@ class SnapshotReceiver:
         """Whether a worker thread is processing the files."""
         self._is_superseded = False
         self._node = node
-        self._side: ShardContext
+        self._shard_ctx: ShardContext
         """The snapshot's shard, set when its header arrives."""
         self._stagings = stagings
         self._storage: DiskShardStorage
@@ -207,15 +207,15 @@ class SnapshotReceiver:
             if "/" in file.name or file.name in ("", ".", ".."):
                 raise FrameError(f"invalid snapshot file name {file.name!r}")
         staging.take(self)
-        self._side, self._storage = staging.shard_ctx, staging.storage
+        self._shard_ctx, self._storage = staging.shard_ctx, staging.storage
         self._storage.discard_prepared()
-        self._side.prepared_snapshot = None
+        self._shard_ctx.prepared_snapshot = None
         self._manifest = manifest
         self._in_a_thread(self._scan, self._send_offsets)
 
     def _in_a_thread(self, run: Callable[[], None], done: Callable[[], None]) -> None:
         """Call `run` in a thread, then `done` on the event loop if it succeeded and the connection is still open."""
-        self.is_processing = self._side.reads_snapshot = True
+        self.is_processing = self._shard_ctx.reads_snapshot = True
         self._node.jobs.add(partial(self._run, run), partial(self._on_job_done, done))
 
     def _run(self, run: Callable[[], None]) -> None:
@@ -225,7 +225,7 @@ class SnapshotReceiver:
             self._error = reason_of(error)
 
     def _on_job_done(self, done: Callable[[], None]) -> None:
-        self.is_processing = self._side.reads_snapshot = False
+        self.is_processing = self._shard_ctx.reads_snapshot = False
         session = self._session
         if self._error:
             text = "the snapshot from node %d cannot be used: %s"
@@ -266,7 +266,7 @@ class SnapshotReceiver:
 
     def _on_prepared(self) -> None:
         assert self._manifest is not None
-        self._side.prepared_snapshot = self._manifest.meta.index
+        self._shard_ctx.prepared_snapshot = self._manifest.meta.index
         self._session.answer(OK)
 
     def is_open(self) -> bool:

@@ -260,7 +260,8 @@ def test_an_oversized_shard_is_split_until_all_parts_are_small_enough(fleet: Fle
 
 
 def test_keys_awaiting_cleanup_do_not_trigger_another_split(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("redraft.node.migration.manager.MigrationManager._clear", lambda _: None)  # as if there were very many
+    # as if there were very many
+    monkeypatch.setattr("redraft.node.migration.manager.MigrationManager._clear", lambda _: None)
     say(fleet, fleet[1].connect(), "MSET " + " ".join(f"key-{number} {'v' * 500}" for number in range(400)))
     for world in fleet.worlds.values():
         world.node.settings.auto_split = world.node.shards[0].shard.keyspace.memory_bytes() * 2 // 3

@@ -42,7 +42,7 @@ class Founders:
         self.begin(number, "again")
 
     def greet(self, caller: int, answerer: int) -> None:
-        """One node dials another. Raises OutcastError."""
+        """One node dials another. Raises FencedError."""
         call = OutboundHandshake(self.fleet[caller].node.caller, NodeId(answerer), b"FRAMES", b"n" * NONCE_BYTES)
         client = self.fleet[answerer].connect()
         reply = ask(client, call.on_answered(ask(client, call.hello_command())))

@@ -752,7 +752,7 @@ def test_an_older_node_learns_the_leader_of_a_previously_unknown_shard(
     fleet[4].node.config.raft.campaign()
     fleet[1].node.shards[0].shard.raft.campaign()
     run(fleet, 3000)
-    monkeypatch.setattr(fleet[5].node.peer_input, "tell_leader", lambda shard_ctx: None)
+    monkeypatch.setattr(fleet[5].node.peer_input, "apply_leader_hint", lambda shard_ctx: None)
     fleet.cut_between(4, 5)
     assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
     run(fleet, 3000)
