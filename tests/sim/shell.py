@@ -281,7 +281,7 @@ class Shell:
     def _state_action(self, words: list[str]) -> str:
         if len(words) == 1:
             return json.dumps(state(self._machine(words[0])), indent=1)
-        first, *names = words[1].split(".")
+        first, *names = words[1].replace("[", ".").replace("]", "").split(".")
         if first != "node":
             raise ScriptError(f"it begins with 'node', not '{first}'")
         found: Any = self._up_machine(words[0]).node

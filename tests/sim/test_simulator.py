@@ -154,11 +154,11 @@ def test_a_cluster_can_be_driven_manually() -> None:
     assert state["shard"]["conf"]["voters"] == [1, 2, 3]
     assert state["keyspace"]["keys"]["0"]["k"]["type"] == "string"
     assert any(entry.endswith(": SET k v") for entry in state["log"]["1"])
-    whole = json.loads(shell.line("state $L node"))
+    whole = json.loads(shell.line("state $L node.shards[0]"))
     assert whole["shard"]["raft"]["_log"]["committed"] == state["shard"]["commit"]
-    assert json.loads(shell.line("state $L node.shards.0.shard.applied"))["index"] == state["shard"]["applied"]
+    assert json.loads(shell.line("state $L node.shards[0].shard.applied"))["index"] == state["shard"]["applied"]
     with pytest.raises(ScriptError, match="Shard has no soul"):
-        shell.line("state $L node.shards.0.shard.soul")
+        shell.line("state $L node.shards[0].shard.soul")
     assert "leader" in shell.line("status")
     assert "──▶" in shell.line("trace 200")
     assert shell.line("step 3")

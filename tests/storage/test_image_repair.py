@@ -116,7 +116,7 @@ def test_an_image_corrupted_while_closed_is_rebuilt(
     node: Any, open_node: Callable[..., Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     """A node with many shards closes the images that it does not use."""
-    assert node.image.rest()
+    assert node.image.close_if_unused()
     path = max((node.path / IMAGE).glob("*.sst"), key=lambda path: path.stat().st_size)
     path.write_bytes(path.read_bytes()[:-1])
     node.execute([b"BGSAVE"])

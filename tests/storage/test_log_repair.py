@@ -246,7 +246,7 @@ def append(follower: Any, entries: list[Entry], commit: int) -> None:
     raft = follower.shard.raft
     end = raft.log_end()
     raft.step(Append(NodeId(2), raft.id, Term(3), end.index, end.term, entries, Index(commit), 0))
-    follower.node.activate()
+    follower.node.shards[0].activate()
 
 
 @pytest.fixture

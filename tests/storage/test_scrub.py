@@ -70,7 +70,7 @@ def test_a_corrupt_file_is_repaired_before_a_crash_can_lose_data(
 
 
 def test_a_closed_image_is_scrubbed_without_being_opened(node: Any) -> None:
-    assert node.image.rest()
+    assert node.image.close_if_unused()
     assert (run_pass(node), len(node.image._opened)) == ((0, 0), 0)
     flip(max(node.path.glob(FILES[0])))
     assert run_pass(node) == (1, 1)

@@ -52,7 +52,7 @@ _admin = partial(
 @_admin("REDRAFT REPLICAS", -4, summary="Set the nodes that hold a shard's replicas")
 def replicas(context: SessionContext, argv: list[bytes]) -> Any:
     shard, *nodes = (parse.integer_in(word, 1, (1 << 63) - 1, _BAD_ID) for word in argv[2:])
-    return context.node.membership.placement(context.session, GroupId(shard), tuple(sorted(map(NodeId, nodes))))
+    return context.node.membership.set_replicas(context.session, GroupId(shard), tuple(sorted(map(NodeId, nodes))))
 
 
 @_admin("REDRAFT REBALANCE", -2, summary="Even out replicas across nodes; PLAN only lists the changes")

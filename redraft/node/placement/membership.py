@@ -129,7 +129,7 @@ class Membership:
         ]
         return ", " + SHARD_LEADERLESS.message(shards=", ".join(map(str, stuck))) if stuck else ""
 
-    def shard_index(self, session: Session, group: GroupId, nodes: tuple[NodeId, ...]) -> Reply:
+    def set_replicas(self, session: Session, group: GroupId, nodes: tuple[NodeId, ...]) -> Reply:
         """Set a shard's replicas to exactly `nodes`."""
 
         def is_done() -> bool:

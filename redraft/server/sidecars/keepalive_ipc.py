@@ -16,7 +16,8 @@ if TYPE_CHECKING:
 
 
 class KeepaliveConfig(msgspec.Struct, frozen=True):
-    """The sidecar's identity and peers; each message replaces the last. Implements `node.peers.dialer.DialerIdentity`."""
+    """The sidecar's identity and peers; each message replaces the last. Implements
+    `node.peers.dialer.DialerIdentity`."""
 
     id: NodeId
     cluster_id: str

@@ -115,7 +115,7 @@ def test_a_shard_is_flushed_after_a_short_peak_so_that_a_restart_skips_it() -> N
     shard = world.node.shards[0].shard
     world.connect().pipeline("SETBIT a 80000000 1", "DEL a")
     assert shard.flushed < shard.applied.index
-    flush_if_shrunk(world.node, shard.keyspace.memory_bytes())
+    flush_if_shrunk(world.node.shards[0], shard.keyspace.memory_bytes())
     world.finish()
     assert shard.flushed == shard.applied.index
 
