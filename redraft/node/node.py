@@ -482,8 +482,9 @@ class Node(NodeServices[ShardContext]):
             if self.shard_router is not None:
                 self.shard_router.tick()
                 self.migrations.tick()
-            for follower in (self.fencing, self.state_loss, self.disk_quota, self.liveness, self.raft_timing):
+            for follower in (self.fencing, self.state_loss, self.disk_quota, self.liveness):
                 follower.tick()
+            self.raft_timing.tick(self.awake)
             for shard_ctx in self.ticked:
                 shard_ctx.on_raft_tick()
 

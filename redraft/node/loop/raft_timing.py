@@ -8,11 +8,13 @@ whose settings differ.
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 
 from msgspec import structs
 
 from redraft.config.settings import Settings
 from redraft.ids import NodeId
+from redraft.node.base.state import ShardState
 from redraft.raft.config import RaftConfig
 from redraft.raft.leader import Leader
 from redraft.raft.member import RaftNode
@@ -62,10 +64,11 @@ class RaftTiming:
                 )
             )  # fmt: skip
 
-    def tick(self) -> None:
+    def tick(self, awake: Sequence[ShardState]) -> None:
         """Warn once about each timing mismatch with a follower. Called on each Raft tick."""
         compared: set[NodeId] = set()
-        for raft in self._shards:
+        for shard_ctx in awake:
+            raft = shard_ctx.shard.raft
             # Shards may have different followers. Those of a quiesced shard do not reply, so their reports are stale.
             if raft.leader is not None and not raft.is_quiesced and not compared.issuperset(raft.leader.followers):
                 self._compare(raft, raft.leader, compared)

@@ -88,7 +88,7 @@ def seen(session: Session) -> dict[str, Any]:
     """Return the session state visible to CLIENT INFO and later commands."""
     names = (
         "name", "library_name", "library_version", "user", "authenticated", "database", "protocol", "flags", "monitor",
-        "reply_mode", "multi_failed", "reads_stale", "on_unknown_outcome", "plain", "close_after_reply", "killed",
+        "reply_mode", "multi_failed", "reads_stale", "on_unknown_outcome", "fast_path", "close_after_reply", "killed",
         "closed",
     )  # fmt: skip
     found = {name: getattr(session, name) for name in names}

@@ -168,6 +168,6 @@ def test_tick_duration_counts_towards_the_tick_interval(
     """Otherwise timeouts would stretch on a node with many shards. Half an interval is reserved for clients."""
     clock, node = fleet[2].clock, fleet[2].node
     began_ns = clock.ns
-    monkeypatch.setattr(node, "raft_tick", lambda: setattr(clock, "ns", began_ns + takes_ms * MS))
+    monkeypatch.setattr(node.raft_clock, "_raft_tick", lambda: setattr(clock, "ns", began_ns + takes_ms * MS))
     node.raft_clock.tick()
     assert node.raft_clock.next_ns == began_ns + next_ms * MS

@@ -65,7 +65,8 @@ def move_with(fleet: Fleet, monkeypatch: pytest.MonkeyPatch, meanwhile: Callable
 
         def pause(carrier: MigrationTask) -> Steps:
             paused.setattr(
-                "redraft.node.migration.manager.Moving.step", lambda self: setattr(self, "has_deferred_work", False)
+                "redraft.node.migration.manager.MigrationManager.step",
+                lambda self: setattr(self, "has_deferred_work", False),
             )
             yield carrier._bring([b"0", b"{%b}absent" % MOVED[0].encode(), b""])
             yield from transfer_leadership(carrier)

@@ -60,7 +60,7 @@ def answer_of_a_late_heir(*commands: tuple[bytes, ...]) -> Answer:
     """Return a new leader's response to a stale-epoch request accepted before it applied a seal."""
     fleet = fleet_of_four()
     transferee = fleet[3].node
-    with applying_nothing(transferee):
+    with applying_nothing(transferee.shards[0]):
         fleet[1].node.proposals.propose(MOVE, lambda _: None)
         fleet.pass_time(10 * RAFT_TICK_MS)
         fleet[1].node.shards[0].leadership.transfer_leadership(fleet[1].node.shards[0].shard.raft, transferee.id)
@@ -105,9 +105,9 @@ def test_a_watch_survives_when_a_reverted_seal_unblocks_its_proxy_session(apart:
     """The client's node has no replica of the shard, so its map of slots never changes."""
     client, leader = apart[3].connect(), apart[1].node
     assert say(apart, client, f"WATCH {OTHER}") + say(apart, client, f"BLPOP {KEY} 0") == [b"OK"]
-    put(leader, b"SEAL", b"1", SLOTS, b"0-4095")
+    put(leader.shards[0], b"SEAL", b"1", SLOTS, b"0-4095")
     apart.settle()
-    put(leader, b"UNSEAL", b"1")
+    put(leader.shards[0], b"UNSEAL", b"1")
     apart.pass_time(2 * RAFT_TICK_MS)
     assert say(apart, apart[1].connect(), f"SET {OTHER} changed", f"RPUSH {KEY} element") == [b"OK", 1]
     assert client.replies() == [[KEY.encode(), b"element"]]
@@ -121,7 +121,7 @@ def test_a_source_that_repeats_a_lost_seal_logs_no_write_after_it(apart: Fleet) 
     source.proposals.propose(MOVE, lambda _: None)
     apart.settle()
     client = apart[1].connect()
-    with applying_nothing(source):
+    with applying_nothing(source.shards[0]):
         last_index = source.shards[0].shard.raft._log.last_index
         apart.pass_time(2 * RAFT_TICK_MS)
         assert source.shards[0].shard.raft._log.last_index > last_index
@@ -138,7 +138,7 @@ def test_slots_stay_frozen_until_the_seal_of_an_ended_migration_is_reverted() ->
     fleet.settle()
     source.proposals.propose(EndMove(1, is_done=False), lambda _: None)
     fleet.settle()
-    put(source, b"SEAL", b"1", SLOTS, b"0-4095")
+    put(source.shards[0], b"SEAL", b"1", SLOTS, b"0-4095")
     assert say(fleet, client, f"SET {KEY} v") == [b"OK"]
     assert source.shards[0].shard.keyspace.hidden() == {SLOT}
     client.ask("DBSIZE", f"GET {KEY}")
@@ -293,7 +293,7 @@ def test_a_readonly_client_sees_its_write_that_has_followed_its_key(pipeline: st
     fleet.settle()
     with ExitStack() as lag:
         if not knows_of_move:
-            lag.enter_context(applying_nothing(node))
+            lag.enter_context(applying_nothing(node.shards[0]))
             lag.enter_context(applying_nothing(node.shards[1]))
             lag.enter_context(deaf(node.config.raft))
         fleet[1].node.proposals.propose(MOVE, lambda _: None)
@@ -316,7 +316,7 @@ def test_sort_through_a_node_unaware_of_a_split_does_not_miss_migrated_keys() ->
     client, sorting = fleet[1].connect(), fleet[3].connect()
     far = next(key for key in map(str, range(24)) if key_slot(key.encode()) >= 8192)
     say(fleet, client, f"RPUSH {KEY} {far}", f"SET {far} value")
-    with deaf(fleet[3].node.config.raft), applying_nothing(fleet[3].node):
+    with deaf(fleet[3].node.config.raft), applying_nothing(fleet[3].node.shards[0]):
         say(fleet, client, "REDRAFT SPLIT 1")
         finish_moves(fleet)
         assert say(fleet, sorting, f"SORT {KEY} GET * STORE {OTHER}") == []
@@ -332,12 +332,12 @@ def seal(fleet: Fleet) -> None:
     source = fleet[1].node
     source.shards[0].shard.closed |= {SLOT}
     source.refresh_routing()
-    put(source, b"SEAL", b"1", SLOTS, b"0-4095")
+    put(source.shards[0], b"SEAL", b"1", SLOTS, b"0-4095")
 
 
 def unseal(fleet: Fleet) -> None:
     source = fleet[1].node
-    put(source, b"UNSEAL", b"1")
+    put(source.shards[0], b"UNSEAL", b"1")
     source.shards[0].shard.closed -= {SLOT}
     source.refresh_routing()
     fleet.pass_time(2 * RAFT_TICK_MS)

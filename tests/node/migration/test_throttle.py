@@ -86,7 +86,7 @@ def test_a_sealed_or_cancelled_migration_does_not_wait_for_the_key_count(
     fleet = fleet_of_four()
     monkeypatch.setattr(Keyspace, "count_slots", lambda *_: True)
     # otherwise it never pauses
-    monkeypatch.setattr("redraft.node.migration.throttle.MovePace.is_quiet", lambda _: False)
+    monkeypatch.setattr("redraft.node.migration.throttle.MigrationThrottle.is_quiet", lambda _: False)
     fleet[3].node.proposals.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
     fleet.pass_time(10 * RAFT_TICK_MS)
     assert not fleet[2].node.migrations.progress
