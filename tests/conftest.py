@@ -65,7 +65,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Run slow files first, so that workers finish together."""
-    items.sort(key=lambda item: item.path.parent.name not in LONG)
+    items.sort(key=lambda item: {item.path.parent.name, item.path.parent.parent.name}.isdisjoint(LONG))
 
 
 def pytest_collection_finish() -> None:

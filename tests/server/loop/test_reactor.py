@@ -761,7 +761,7 @@ async def test_peer_links_do_not_count_as_clients(
     house: House, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     house.world.settings.maxclients = 2
-    monkeypatch.setattr(house.world.node.peer_input, "linked_from", lambda: [NodeId(2)])
+    monkeypatch.setattr(house.world.node.inbound, "linked_from", lambda: [NodeId(2)])
     nursery.start_soon(house.reactor.run)
     clients = [await house.connect() for _ in range(3)]
     for client in clients:
