@@ -341,7 +341,7 @@ MUTATIONS = (
         ("node/loop/peer_input.py", "for published in frame.published:", "for published in reversed(frame.published):"),
     )),
     Mutation("messages-twice", "published messages are sent to peers twice", (
-        ("node/transport/outbox.py", "queue.published.append(published)", "queue.published += [published] * 2"),
+        ("node/transport/outbox.py", "queue.published.append(published)", "queue.published.extend([published] * 2)"),
     )),
 )  # fmt: skip
 
