@@ -115,7 +115,7 @@ def test_a_removed_amnesiac_member_is_still_amnesiac_when_readded() -> None:
     change(cluster, ChangeKind.REMOVE, 3)
     third.let_go()
     leader = cluster.members[NodeId(1)].raft
-    leader.release(NodeId(3))
+    leader.drop_peer_watermark(NodeId(3))
     assert not leader.has_amnesiac_peer()
     change(cluster, ChangeKind.ADD_LEARNER, 3)
     change(cluster, ChangeKind.ADD_VOTER, 3)

@@ -155,7 +155,7 @@ async def test_a_closed_connection_is_freed(house: House, nursery: trio.Nursery)
         return sum(isinstance(each, (Connection, Session)) for each in gc.get_objects())
 
     gc.collect()
-    left = []
+    left, before = [], there()
     gc.disable()
     try:
         for number in range(3):
@@ -164,7 +164,7 @@ async def test_a_closed_connection_is_freed(house: House, nursery: trio.Nursery)
             assert await read(stream, 31) == b"+OK\r\n$1\r\n%d\r\n+OK\r\n+OK\r\n+QUEUED\r\n" % number
             await stream.aclose()
             await house.until(lambda: not house.world.node.registry.clients)
-            left.append(there())
+            left.append(there() - before)
         # The node may remember the last one, but not all of them.
         assert left[0] == left[1] == left[2] <= 1
     finally:
@@ -495,7 +495,7 @@ def test_raft_ticks_only_after_all_peer_input_is_read(house: House) -> None:
 
     node.inbound.accept(connection.session, Listening())  # type: ignore[arg-type]
     there.sendall(b"x" * 100_000)
-    node.raft_tick = lambda: heard.append(b"tick")  # type: ignore[method-assign]
+    node.raft_clock._raft_tick = lambda: heard.append(b"tick")  # type: ignore[method-assign]
     house.world.clock.ns = node.raft_clock.next_ns
     house.reactor.tick([])
     assert heard[-1] == b"tick"
@@ -650,7 +650,7 @@ def test_the_next_raft_tick_is_scheduled_from_when_the_last_one_ran(house: House
     """A lease promise is counted in ticks, so two back-to-back ticks after a slow one would shorten it."""
     taken: list[int] = []
     node, clock = house.world.node, house.world.clock
-    node.raft_tick = lambda: taken.append(clock.ns)  # type: ignore[method-assign]
+    node.raft_clock._raft_tick = lambda: taken.append(clock.ns)  # type: ignore[method-assign]
     clock.ns += 10 * node.settings.heartbeat_interval * 1_000_000
     house.reactor.tick([])
     house.reactor.tick([])
@@ -749,7 +749,7 @@ async def test_rejecting_clients_is_logged_once(
     monkeypatch.setattr("redraft.server.net.connection.is_protected_from", lambda settings, host: True)
     for _ in range(3):
         assert (await read(await house.connect(), 7)) == b"-DENIED"
-    assert [record.getMessage() for record in caplog.records if "refused" in record.getMessage()] == [
+    assert [record.getMessage() for record in caplog.records if "reject" in record.getMessage()] == [
         "rejecting new clients: maxclients (0) reached",
         "rejected client 127.0.0.1: protected-mode is on and no password is set",
     ]

@@ -60,7 +60,7 @@ class Receiver:
             prepared_snapshot=None, reads_snapshot=False, registry=SimpleNamespace(outgoing={}),
             shutdown_requested=None,
             jobs=SimpleNamespace(add=lambda run, done: self.jobs.append((run, done))),
-            shard=SimpleNamespace(raft=SimpleNamespace(installs=False), flushed=0, group=FIRST_SHARD_GROUP),
+            shard=SimpleNamespace(raft=SimpleNamespace(has_pending_snapshot=False), flushed=0, group=FIRST_SHARD_GROUP),
         )  # fmt: skip
         self.node.whole = self.node
         self.beside = SnapshotStaging(self.node, self.node, self.place)  # type: ignore[arg-type]
