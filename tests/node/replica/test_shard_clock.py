@@ -325,7 +325,9 @@ def test_a_possibly_stale_message_does_not_initialize_the_clock(settled: Fleet) 
     settled.cut(3)
     node, frame = settled[3].node, Frame(clocks=ClockReport(true_ms(settled), 0, true_ms(settled) + HOUR_MS, epoch=1))
     node.shards[0].clocks.state.is_set = False
-    link = IncomingLink(node.inbound, node.liveness, node.fencing.now, NodeId(1), "a process", 0, node.clock.monotonic_ns() - 7000 * MS)
+    link = IncomingLink(
+        node.inbound, node.liveness, node.fencing.now, NodeId(1), "a process", 0, node.clock.monotonic_ns() - 7000 * MS
+    )
     node.inbound.accept(node.open_session("", ""), link)
     node.peer_input.receive_frame(NodeId(1), frame)
     assert not node.shards[0].clocks.state.is_set

@@ -28,7 +28,7 @@ class Disk:
         self.prepared: list[tuple[int, bytes]] = []
         self.let_go_of: list[tuple[int, bytes]] = []
 
-    def let_go(self) -> None:
+    def discard_prepared(self) -> None:
         self.let_go_of = [*self.prepared]
 
     def set_incoming_aside(self) -> Path | None:
