@@ -65,5 +65,5 @@ def test_the_file_has_every_option_that_is_not_hidden_once() -> None:
 def test_the_file_explains_every_option_that_has_an_effect() -> None:
     prose = " ".join(line[2:] for line in CONF.read_text().split("\n") if line.startswith("# "))
     for option in OPTIONS:
-        assert (option.help or option.inert) in prose, option.name
+        assert (option.hidden and option.inert) or (option.help or option.inert) in prose, option.name
         assert option.inert or option.alias in prose, option.name

@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from redraft.archive_location import ArchiveLocation
 from redraft.config_file import quote, split_line
 from redraft.errors import CommandError
 from redraft.option_kinds import Bool, Enum, Int, Memory, MemoryOrPercent, Octal, Secret, Switch, Text
@@ -130,6 +131,7 @@ def test_rewrite_of_a_file_that_can_no_longer_be_read_changes_nothing(tmp_path: 
 
 
 SAMPLES: dict[type, list[str]] = {
+    ArchiveLocation: ["", "/backups", "s3://bucket/prefix"],
     Bool: ["yes", "no"],
     Switch: ["yes", "no"],
     Memory: ["1mb", "5000000"],

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from redraft.archive_location import ArchiveLocation
 from redraft.option_kinds import (
     Bool,
     Directory,
@@ -43,6 +44,7 @@ def test_settings_annotates_what_the_options_declare() -> None:
         Enum: "str",
         OptionalEnum: "str",
         Text: "str",
+        ArchiveLocation: "str",
         Directory: "str",
         EventClasses: "str",
         Secret: "bytes",

@@ -41,6 +41,7 @@ def shut_down_cleanly(directory: Path, release: str, unlogged: str = "") -> None
 def test_a_directory_is_imported_after_a_clean_shutdown(server: Server, tmp_path: Path, release: str) -> None:
     shut_down_cleanly(tmp_path / "source", release)
     server.client().flushall()
+    server.client().function_flush()
     status, output = redraft("import", tmp_path / "source", "-a", f"127.0.0.1:{server.port}")
     assert (status, "stale" in output, server.client().get("text")) == (0, False, b"ab"), output
 
