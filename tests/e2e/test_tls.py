@@ -309,7 +309,7 @@ def test_invalid_certificate_files_give_a_one_line_error(
         ((*pair, *ca, "--tls-protocols", "SSLv3"), "redraft: tls-protocols: use a combination of"),
         ((*pair, *ca, "--tls-protocols", "TLSv1.1 TLSv1.3"), "not a contiguous range of versions"),
         ((*pair, *ca, "--tls-ciphers", "none"), "redraft: tls-ciphers: OpenSSL finds no cipher in 'none'"),
-        ((*pair, *ca, "--tls-dh-params-file", str(garbage)), f"redraft: tls-dh-params-file: '{garbage}' has no param"),
+        ((*pair, *ca, "--tls-dh-params-file", str(garbage)), f"cannot load parameters from '{garbage}'"),
         ((*pair, *ca, "--tls-cluster", "yes", "--tls-client-cert-file", str(certificate)), "needs a tls-client-key"),
         ((*pair, *ca, "--join", "127.0.0.1:1"), "redraft: with port 0, peers can only connect over TLS"),
         ((*pair, *ca, "--tls-port", "0", "--tls-cluster", "yes"), "redraft: tls-cluster needs a tls-port"),
