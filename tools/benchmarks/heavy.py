@@ -162,7 +162,7 @@ def probe(port: int, pipe: Pipe) -> None:
     client, longest = Connection(port), 0
     client(b"PING")
     pipe.send(0)
-    while not pipe.poll(PROBE_PAUSE_SECONDS):
+    while not longest or not pipe.poll(PROBE_PAUSE_SECONDS):  # at least one sample
         began = time.perf_counter_ns()
         client(b"PING")
         longest = max(longest, time.perf_counter_ns() - began)
