@@ -63,9 +63,9 @@ def test_every_node_serves_http_for_the_whole_cluster(tmp_path: Path) -> None:
             assert [member["id"] for member in fetch(port, "GET", "/status").json["members"]] == [1, 2, 3]
         for node in (2, 3):
             cluster.servers[node].kill()
-        eventually(lambda: b"has no leader" in fetch(ports[0], "GET", "/readyz").body)
+        eventually(lambda: b"no leader" in fetch(ports[0], "GET", "/readyz").body)
         unready = fetch(ports[0], "GET", "/readyz")
-        assert (unready.status, "has no leader" in unready.json["detail"]) == (503, True)
+        assert (unready.status, "no leader" in unready.json["detail"]) == (503, True)
         assert fetch(ports[0], "GET", "/status").json["ready"] is False
         assert fetch(ports[0], "GET", "/metrics").status == 200
         assert fetch(ports[0], "PUT", "/kv/1", b"v").status in (503, 504)
