@@ -40,6 +40,22 @@ def client(port: int, **options: object) -> redis.Redis:
     return redis.Redis(port=port, socket_timeout=PATIENCE_SECONDS, **options)  # type: ignore[arg-type]
 
 
+def test_status_commands_describe_all_shards_at_a_node_without_the_first(start: Boot) -> None:
+    port = free_port(3)
+    start("data", "--port", port, "--processes", 2, "--replicas", 1).wait_printed("ready; try")
+    second, where = client(port + 2), ("-a", f"127.0.0.1:{port + 2}")
+    assert second.mset({"b": 1, "a": 1, "{a}2": 1})
+    shards = told("shards", *where)
+    assert [(shard["replicas"], shard["keys"]) for shard in shards] == [([1], 1), ([2], 2)]
+    assert all(shard["commit-index"] for shard in shards)
+    raft = second.info("raft")
+    assert (raft["raft_role"], raft["raft_leader_id"], raft["raft_shards_held"]) == ("leader", 2, 1)
+    assert raft["raft_applied_index"] >= shards[1]["applied-index"] > 0
+    eventually(lambda: redraft("health", *where) == (0, "well: all 2 shards have a leader, all 2 nodes answer\n"))
+    nodes = told("status", *where)["nodes"]
+    assert [(row["shards-held"], row["shards-led"], row["applied-index"] > 0) for row in nodes] == [(1, 1, True)] * 2
+
+
 def test_processes_share_a_keyspace_and_a_port_and_are_restarted_on_failure(start: Boot) -> None:
     port = free_port(COUNT + 1)
     server = start("data", "--port", port, "--processes", COUNT, "--replicas", 1)

@@ -78,11 +78,11 @@ class RealCluster:
         return self.info(node, "raft")
 
     def leader(self) -> int:
-        """Wait for a single leader and return its ID."""
+        """Wait for a single leader of shard 1 and return its ID."""
         deadline = time.monotonic() + PATIENCE_SECONDS
         while True:
             running = [node for node, server in self.servers.items() if server.process.poll() is None]
-            leaders = [node for node in running if self.raft(node)["raft_role"] == "leader"]
+            leaders = [node for node in running if self.leaders(node)[0] == node]
             if len(leaders) == 1:
                 return leaders[0]
             assert time.monotonic() < deadline, "no leader"

@@ -59,12 +59,12 @@ from redraft.cli.common.health_check import (
     check_cluster,
     check_node,
     members,
+    shard_rows,
 )
 from redraft.cli.common.parser import Parser
 from redraft.cli.common.tables import format_table
 from redraft.cli.common.versions import (
     is_unsupported,
-    read_shards,
     read_table,
     require_sharding,
     upgrade_needed,
@@ -82,7 +82,7 @@ COMMANDS = {
     "health": "Print the cluster's health in one line. Exit status: 0 healthy, 1 degraded, 2 no leader.",
     "members": "List the nodes with their addresses, roles and replication lag.",
     "status": "Show the leader, and each node's term, indexes, lag and snapshot progress.",
-    "shards": "List the shards with their slots and leaders, and the queried node's progress.",
+    "shards": "List the shards with their slots, leaders, log indexes and key counts.",
     "promote": "Promote a learner to voter.",
     "remove": "Remove a node from the cluster, whether or not it is running.",
     "leave": "Remove the queried node from the cluster.",
@@ -273,12 +273,14 @@ def _query(name: str, node: NodeClient, options: argparse.Namespace, tls: Tls | 
     if name == "status":
         seen = _check_cluster(node, tls)
         here = {key: seen.here[key] for key in STATUS_HEADER_FIELDS}
+        if seen.shard_count > 1:  # agree with the node table, whichever node is queried
+            here["leader-id"] = seen.leader() or 0
         forgotten = seen.here.get("forgotten", "")
         here |= {key: seen.here.get(key, 0) for key in ("moves", "last-move-pause-us")}
         return here | {"forgotten": forgotten, "nodes": seen.nodes, "health": seen.state, "wrong": seen.problems}
     if name == "shards":
         require_sharding(node, name)
-        return read_shards(node)
+        return shard_rows(node, _peer_connector(node, tls))
     if name == "table":
         return read_table(node, options.version)
     return list(differences(read_table(node, options.old), read_table(node, options.new)))
@@ -348,14 +350,13 @@ def _health(options: argparse.Namespace, tls: Tls | None) -> int:
         with node:
             seen = check_node(node) if options.here else _check_cluster(node, tls)
         nodes, state, problems, line = seen.nodes, seen.state, seen.problems, seen.status_line()
-        warnings = seen.warnings
+        warnings, leader = seen.warnings, seen.leader()
     except UserError as error:
         if error.exit_code != EXIT_UNREACHABLE:
             raise
         nodes, state, problems = [], NO_LEADER, str(error).replace("redraft: ", "").splitlines()
-        line, warnings = f"{state}: {'; '.join(problems)}", ()
+        line, warnings, leader = f"{state}: {'; '.join(problems)}", (), None
     if options.json:
-        leader = next((row["id"] for row in nodes if row["role"] == "leader"), None)
         answer = len([row for row in nodes if row["answers"]])
         report = {"health": state, "leader-id": leader, "nodes": len(nodes), "answer": answer, "wrong": problems}
         print(json.dumps({**report, "warnings": warnings}))
@@ -386,7 +387,7 @@ def _print_status(answer: dict[str, Any]) -> None:
     for sentence in answer["wrong"]:
         print(f"  {sentence}")
     if any(NO_MAJORITY in sentence for sentence in answer["wrong"]):
-        print("if a majority is permanently lost, run redraft recover on the node with the most complete log")
+        print("if a majority is permanently lost, run redraft recover on the directories of all surviving nodes")
 
 
 def _print_table(rows: list[dict[str, Any]]) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from operator import itemgetter
 from typing import NamedTuple
 
 from redraft.cli.common.client import NodeClient, RefusedError, pairs
@@ -46,6 +47,11 @@ class HealthReport(NamedTuple):
     """Whether only the queried node was checked."""
     warnings: Sequence[str] = ()
     """What needs attention but does not degrade the cluster."""
+    shard_count: int = 1
+
+    def leader(self) -> int | None:
+        """The leader of the Raft group that includes all nodes."""
+        return next((row["id"] for row in self.nodes if row["role"] == "leader"), None)
 
     def status_line(self) -> str:
         """A one-line summary, including warnings."""
@@ -56,11 +62,11 @@ class HealthReport(NamedTuple):
             return f"{self.state}: {'; '.join(self.problems)}"
         if self.is_single_node:
             return f"{self.state}: node {self.nodes[0]['id']} answers"
-        leader = next(row["id"] for row in self.nodes if row["role"] == "leader")
-        count = len(self.nodes)
-        return f"{self.state}: node {leader} leads, " + (
-            f"all {count} nodes answer" if count > 1 else ("single-node cluster")
+        leaders = (
+            f"all {self.shard_count} shards have a leader" if self.shard_count > 1 else f"node {self.leader()} leads"
         )
+        count = len(self.nodes)
+        return f"{self.state}: {leaders}, " + (f"all {count} nodes answer" if count > 1 else "single-node cluster")
 
 
 Connect = Callable[[str], NodeClient]
@@ -72,6 +78,26 @@ def members(node: NodeClient, connect: Connect) -> tuple[list[Row], bool]:
     here = pairs(node("REDRAFT", "STATUS"))
     known = read_view(node, here)
     return _leader_view(known, _probe_all(here, known, connect))
+
+
+def shard_rows(node: NodeClient, connect: Connect) -> list[Row]:
+    """The node's REDRAFT SHARDS, with each shard that it lacks described by the most advanced replica that answers."""
+    shards = read_shards(node)
+    replicas: dict[int, list[Row]] = {shard["id"]: [] for shard in shards if shard["applied-index"] is None}
+    if not replicas:
+        return shards
+    here = pairs(node("REDRAFT", "STATUS"))
+    for probe in _probe_all(here, read_view(node, here), connect, shards):
+        for shard in probe.shards:
+            if shard["id"] in replicas and shard["applied-index"] is not None:
+                replicas[shard["id"]].append(shard)
+
+    def completed(shard: Row) -> Row:
+        unknown = shard | {"commit-index": None}
+        newest = max(replicas[shard["id"]], key=itemgetter("term", "applied-index"), default=unknown)
+        return newest | {"slots": shard["slots"]}  # one slot map for all rows, so that ranges never overlap
+
+    return [completed(shard) if shard["id"] in replicas else shard for shard in shards]
 
 
 class _NodeProbe(NamedTuple):
@@ -107,11 +133,13 @@ def check_cluster(node: NodeClient, connect: Connect) -> HealthReport:
     lags = _lags(probes)
     known = [{**member, "lag": lags.get(member["id"], member["lag"])} for member in leader_view]
     rows, problems = [], []
-    for member, (status, failure, *_) in zip(known, probes, strict=True):
+    for member, probe in zip(known, probes, strict=True):
+        status, failure = probe.status, probe.failure
         mismatch = _identity_mismatch(status, member["id"], here["cluster-id"])
         if mismatch:
             status, failure = {}, f"is missing: the process at that address is {mismatch}"
-        rows.append(_row(member, status, mismatch))
+        row = _row(member, status, mismatch)
+        rows.append(_with_shard_counts(row, probe) if len(shards) > 1 else row)
         problems += _node_problems(member, status, failure, has_leader=has_leader)
     archivers = {each.status.get("archive-status", "off") for each in probes}
     if has_leader and "standby" in archivers and archivers <= {"standby", "off"}:
@@ -120,9 +148,8 @@ def check_cluster(node: NodeClient, connect: Connect) -> HealthReport:
     if not (has_leader or leaderless):
         leaderless = [_no_leader_reason(rows, probes)]
     state = NO_LEADER if leaderless else DEGRADED if problems else HEALTHY
-    return HealthReport(
-        here, rows, state, leaderless + problems, warnings=_warnings([probe.status for probe in probes])
-    )
+    warnings = _warnings([probe.status for probe in probes])
+    return HealthReport(here, rows, state, leaderless + problems, warnings=warnings, shard_count=len(shards) or 1)
 
 
 def _warnings(statuses: list[Row]) -> list[str]:
@@ -134,8 +161,9 @@ def _warnings(statuses: list[Row]) -> list[str]:
 
 
 def _probe_all(here: Row, known: list[Row], connect: Connect, shards: Sequence[Row] = ()) -> list[_NodeProbe]:
-    """Query the other members in parallel; `here` is the first node's status. If there are several `shards`, also fetch
-    each member's view of them."""
+    """Query the other members in parallel; `here` is the first node's status. If there are several `shards`, or the
+    first node lacks the only one, also fetch each member's view of them."""
+    needs_shards = len(shards) > 1 or any(shard["applied-index"] is None for shard in shards)
 
     def probe(member: Row) -> _NodeProbe:
         if member["id"] == here["node-id"]:
@@ -145,7 +173,7 @@ def _probe_all(here: Row, known: list[Row], connect: Connect, shards: Sequence[R
                 status = pairs(other("REDRAFT", "STATUS"))
                 if status["cluster-id"] != here["cluster-id"]:
                     return _NodeProbe(status)  # its leader and shards say nothing about this cluster
-                others = read_shards(other) if len(shards) > 1 else ()
+                others = read_shards(other) if needs_shards else ()
                 return _NodeProbe(status, shards=others, view=read_view(other, status))
         except RefusedError as error:
             return _NodeProbe({}, f"{QUERY_REJECTED} ({str(error).removeprefix('redraft: ')})")
@@ -204,6 +232,14 @@ def _row(member: Row, status: Row, mismatch: str) -> Row:
     row |= {"lag": member["lag"], "state": mismatch or member["state"]}
     row |= {name: member.get(name) for name in ("reachable", "snapshot", "forgetful")}
     return row | {name: status.get(name) for name in ("version", "clock-offset-ms", "disk-free-percent")}
+
+
+def _with_shard_counts(row: Row, probe: _NodeProbe) -> Row:
+    """Extend a node's row for a cluster with several shards."""
+    if not row["answers"]:  # the match index belongs to one group, so it is not comparable with the others' sums
+        return row | dict.fromkeys(("last-index", "shards-held", "shards-led"))
+    held = sum(shard["applied-index"] is not None for shard in probe.shards)
+    return row | {"shards-held": held, "shards-led": len(probe.leads())}
 
 
 def _identity_mismatch(status: Row, node: int, cluster_id: str) -> str:

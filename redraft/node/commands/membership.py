@@ -18,6 +18,7 @@ from redraft.node.clients.session import NO_REPLY, Blocked
 from redraft.node.node import Node, SessionContext
 from redraft.node.replica.flusher import ImageDigest
 from redraft.node.status.members import member_statuses
+from redraft.node.status.raft_summary import raft_summary
 from redraft.node.transport.handshake import join_proof
 from redraft.resp.reply import Map
 
@@ -261,20 +262,20 @@ def digest(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def status(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
-    found = context.shard_ctx.shard.raft.status()
+    found = raft_summary(node)
     return Map(
         [
             (b"cluster-id", node.cluster.id.encode()),
-            (b"node-id", found.id),
-            (b"address", node.members.address(found.id).encode()),
+            (b"node-id", node.id),
+            (b"address", node.members.address(node.id).encode()),
             (b"role", found.role.value.encode()),
             (b"leader-id", found.leader),
             (b"term", found.term),
             (b"commit-index", found.commit_index),
             (b"applied-index", found.applied_index),
             (b"last-index", found.last_index),
-            (b"flushed-index", context.shard_ctx.shard.flushed),
-            (b"serves", int(context.shard_ctx.is_effective_leader())),
+            (b"flushed-index", found.flushed_index),
+            (b"serves", int(found.serves)),
             (b"version", __version__.encode()),
             (b"feature-level", node.config.table.level),
             (b"clock-offset-ms", node.clock_offsets.offset_ms),
@@ -287,6 +288,8 @@ def status(context: SessionContext, argv: list[bytes]) -> Any:
             (b"last-move-pause-us", node.config.table.last_pause_us()),
             (b"corrupt", ", ".join(sorted(node.integrity.unrepaired)).encode()),
             (b"corruptions-repaired", node.integrity.repaired),
+            (b"shards-held", found.shards_held),
+            (b"shards-led", found.shards_led),
         ]
     )
 

@@ -7,25 +7,25 @@ from typing import Any
 from redraft.cluster.descriptions import format_slots
 from redraft.node.node import Node
 from redraft.node.status import totals
+from redraft.node.status.raft_summary import raft_summary
 
 
 def raft(node: Node) -> dict[str, Any]:
-    """Return the `raft` section: clock offsets and shard 1's Raft state.
-
-    Terms and indexes belong to one group, and all nodes must report the same one. The `shards` section has the others.
-    """
-    status = node.shards[0].shard.raft.status()
+    """Return the `raft` section: clock offsets and the combined Raft state of the node's replicas."""
+    status = raft_summary(node)
     return {
         "raft_role": status.role.value,
-        "raft_node_id": status.id,
+        "raft_node_id": node.id,
         "raft_leader_id": status.leader,
         "raft_term": status.term,
         "raft_commit_index": status.commit_index,
         "raft_applied_index": status.applied_index,
         "raft_last_index": status.last_index,
         "raft_stable_index": status.stable_index,
+        "raft_shards_held": status.shards_held,
+        "raft_shards_led": status.shards_led,
         "raft_pulses": len(node.inbound.keepalive_peers()),
-        "raft_forgetful": int(node.state_loss.is_amnesiac(status.id)),
+        "raft_forgetful": int(node.state_loss.is_amnesiac(node.id)),
         "cluster_feature_level": node.config.table.level,
         "clock_offset_ms": node.clock_offsets.offset_ms,
         "clock_is_wrong": int(node.clock_offsets.is_skewed),

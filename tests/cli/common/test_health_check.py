@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from redraft.cli.common.client import EXIT_UNREACHABLE, NodeClient, RefusedError
-from redraft.cli.common.health_check import check_cluster, check_node
+from redraft.cli.common.health_check import check_cluster, check_node, shard_rows
 from redraft.errors import UserError
 
 ADDRESSES = {1: "10.0.0.1:6379", 2: "10.0.0.2:6379", 3: "10.0.0.3:6379"}
@@ -80,7 +80,7 @@ class _Node(NodeClient):
             return [
                 [
                     b"id", shard, b"leader-id", leader, b"replicas", [*ADDRESSES], b"commit-index", found[shard] or 0,
-                    b"applied-index", found[shard],
+                    b"applied-index", found[shard], b"slots", b"",
                 ]
                 for shard, leader in leaders
             ]  # fmt: skip
@@ -116,6 +116,16 @@ def _flat(fields: dict[str, Any]) -> list[Any]:
 @pytest.fixture
 def cluster() -> Cluster:
     return Cluster()
+
+
+def test_figures_that_no_node_reports_are_unknown(cluster: Cluster) -> None:
+    cluster.shards, cluster.held_elsewhere = {1: 1, 2: 3}, {2}
+    cluster.silent[3] = UserError("refused", exit_code=EXIT_UNREACHABLE)
+    by_address = {address: node for node, address in ADDRESSES.items()}
+    access = cluster.node(1), lambda address: cluster.node(by_address[address])
+    assert [shard["commit-index"] for shard in shard_rows(*access)] == [5000, None]
+    rows = check_cluster(*access).nodes
+    assert [(row["last-index"], row["shards-led"]) for row in rows] == [(7, 1), (7, 0), (None, None)]
 
 
 def test_a_healthy_cluster_has_no_findings(cluster: Cluster) -> None:
