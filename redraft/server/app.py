@@ -33,6 +33,7 @@ from msgspec import structs
 
 from redraft.cluster.placement import first_members
 from redraft.common.clock import SystemClock
+from redraft.common.plural import counted
 from redraft.config.scalar_types import OptionError
 from redraft.config.settings import Settings
 from redraft.errors import CORRUPTION_ADVICE, OLD_COPY, CorruptDataError, OldCopyError, RedraftError, UserError
@@ -264,10 +265,11 @@ class App:
         begin_to_serve(node, persistence.write_now)
         store.enable_rebuild(node.log_repair, threading.Lock)
         node.statistics.keys_loaded = sum(shard_ctx.shard.keyspace.statistics()["keys"] for shard_ctx in node.shards)
+        replayed = sum(shard_ctx.shard.applied.index for shard_ctx in node.shards) - sum(loaded_indexes)
         log.info(
-            "loaded %d keys in %.2f s, %d log entries replayed",
-            node.statistics.keys_loaded, time.monotonic() - began,
-            sum(shard_ctx.shard.applied.index for shard_ctx in node.shards) - sum(loaded_indexes),
+            "loaded %s in %.2f s, %s replayed",
+            counted(node.statistics.keys_loaded, "key", grouped=False), time.monotonic() - began,
+            counted(replayed, "log entry", "log entries", grouped=False),
         )  # fmt: skip
         return node
 

@@ -151,12 +151,12 @@ def test_a_resumed_import_remembers_failures(migration: Migration) -> None:
     migration.after(Loader, "load", lambda: migration.source("MOVE", "key", 1))
     migration.after(Replay, "save_position", abort_once_saved, once=False)
     assert migration.run("--db", 0)[0] == 130
-    migration.assert_refused("1 keys or commands failed before the import was resumed", "--db", 0)
+    migration.assert_refused("1 key or command failed before the import was resumed", "--db", 0)
 
 
 def test_a_missing_key_prevents_the_cut_over(migration: Migration) -> None:
     migration.after(Loader, "load", lambda: migration.target("DEL", "key"))
-    migration.assert_refused("lacks 1 keys")
+    migration.assert_refused("lacks 1 key")
 
 
 def test_an_interrupted_cut_over_does_not_report_success(migration: Migration) -> None:
@@ -207,7 +207,7 @@ def test_a_renewal_that_finds_no_key_is_reported(migration: Migration) -> None:
 def test_the_database_of_a_url_is_selected(migration: Migration) -> None:
     migration.source("COPY", "key", "other", "DB", 3)
     status, output = migration.run("--scan", url="REDIS://{}/0")
-    assert (status, "1 keys are not selected" in output, migration.target("KEYS", "*")) == (0, True, [b"key"])
+    assert (status, "1 key is not selected" in output, migration.target("KEYS", "*")) == (0, True, [b"key"])
     assert migration.run("--scan", "--db", "3:0", "--existing", "keep", url="redis://{}/3")[0] == 0
     assert migration.target("GET", "other") == b"value"
 
@@ -265,7 +265,7 @@ def test_a_resumed_import_reports_a_key_that_expired_while_it_was_down(
     if has_expired:
         monkeypatch.setattr("redraft.cli.transfer.early_expiry.CLOCK_SKEW_MS", 10_000_000)
         migration.target("PEXPIREAT", "key", 1)
-        migration.assert_refused("1 keys may have expired")
+        migration.assert_refused("1 key may have expired")
     else:
         assert migration.run("--cut-over", 600)[0] == 0
         assert migration.target("MGET", "key", "old", "new") == [b"valuemore", b"2", b"2"]

@@ -24,6 +24,7 @@ from redraft.cli.common.offline import format_time
 from redraft.cli.common.parser import Parser
 from redraft.cli.common.progress import ProgressLine, bar
 from redraft.cli.common.tables import size
+from redraft.common.plural import counted
 from redraft.errors import UserError
 
 DEFAULT_HOURS = 24
@@ -168,7 +169,7 @@ def _inspect(location: str, *, checksums: bool) -> tuple[list[Coverage], list[st
         backups, corrupt = store.catalog()
         for covered in coverage(store, backups, checksums=checksums):
             found.insert(0, covered)
-            line.show(f"checked {len(found)} of {len(backups)} backups")
+            line.show(f"checked {len(found)} of {counted(len(backups), 'backup', grouped=False)}")
     line.clear()
     for key in corrupt:
         print(f"redraft: the manifest {key} is corrupt", file=sys.stderr)

@@ -27,6 +27,7 @@ from redraft.cli.common.parser import Parser
 from redraft.cli.common.progress import ProgressLine
 from redraft.cluster.invitation import MAX_REPLICAS, SHARED_PORT
 from redraft.common.addresses import is_loopback, split_address
+from redraft.common.plural import counted
 from redraft.errors import UserError
 from redraft.ids import MAX_SHARDS
 
@@ -81,8 +82,9 @@ def run(words: list[str]) -> int:
         placed = len(addresses) if options.shards == 1 else min(replicas, len(addresses))
         print(json.dumps({"nodes": addresses, "shards": options.shards, "replicas": placed}))
     else:
+        nodes = counted(len(addresses), "node", grouped=False)
         parts = "one shard" if options.shards == 1 else f"{options.shards} shards"
-        print(f"created a cluster of {len(addresses)} nodes and {parts}; try: redraft shards -a {addresses[0]}")
+        print(f"created a cluster of {nodes} and {parts}; try: redraft shards -a {addresses[0]}")
     return 0
 
 

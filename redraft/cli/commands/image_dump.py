@@ -26,6 +26,7 @@ from redraft.cli.common.offline import (
 from redraft.cli.common.parser import Parser
 from redraft.commands.dump_contents import content_of
 from redraft.common import glob
+from redraft.common.plural import counted
 from redraft.errors import CorruptDataError, StorageError, UserError
 from redraft.ids import METADATA_GROUP, GroupId
 from redraft.keyspace.image_keys import key_of
@@ -214,7 +215,9 @@ class _Dump:
                 bytes=len(record), **fields,
             )  # fmt: skip
             return
-        print(f"[{number}] {quoted(key)}  {kind}, {len(record)} bytes{self._until(deadline_ms)}")
+        print(
+            f"[{number}] {quoted(key)}  {kind}, {counted(len(record), 'byte', grouped=False)}{self._until(deadline_ms)}"
+        )
         if self._options.values:
             for line in value_format.lines(content_of(value)):
                 print(f"    {line}")

@@ -17,6 +17,7 @@ import msgspec
 
 from redraft.cli.common.argument_types import local_directory
 from redraft.cli.common.parser import Parser
+from redraft.common.plural import counted
 from redraft.config.settings import Settings
 from redraft.errors import StorageError, UserError
 from redraft.server.net.listeners import check_ports
@@ -137,7 +138,10 @@ def make_plan(
     if not 1 <= count <= MAX_NODES:
         raise UserError(f"redraft: --nodes must be from 1 to {MAX_NODES}", exit_code=2)
     if known is not None and len(known.ports) != count:
-        raise UserError(f"redraft: {path.parent} has a cluster of {len(known.ports)} nodes, not {count}", exit_code=2)
+        raise UserError(
+            f"redraft: {path.parent} has a cluster of {counted(len(known.ports), 'node', grouped=False)}, not {count}",
+            exit_code=2,
+        )
     if port is None:
         ports = known.ports if known is not None else _consecutive_ports(FIRST_PORT, count)
     else:

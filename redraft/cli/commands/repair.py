@@ -13,6 +13,7 @@ from pathlib import Path
 
 from redraft.cli.common.offline import confirm, opened
 from redraft.cli.common.parser import Parser
+from redraft.common.plural import counted
 from redraft.errors import OLD_COPY, UserError, reason_of
 from redraft.ids import GroupId
 from redraft.keyspace.image_keys import key_of, slot_of
@@ -149,12 +150,13 @@ def _report(directory: StoppedDirectory, found: RepairResult) -> str:
         which = f"entry {hole.first}" if hole.first == hole.last else f"entries {hole.first} to {hole.last}"
         lines.append(f"lost: group {group}'s {which}: {hole.reason}")
     lines += [
-        f"kept: {image.keys} keys of shard {group} as of entry {image.applied_index}"
+        f"kept: {counted(image.keys, 'key', grouped=False)} of shard {group} as of entry {image.applied_index}"
         for group, image in found.images.items()
         if group not in found.replayed
     ]
     lines += [
-        f"kept: {count} entries of group {group}'s log, which ends with entry {last}"
+        f"kept: {counted(count, 'entry', 'entries', grouped=False)} of group {group}'s log, "
+        f"which ends with entry {last}"
         for group, (count, last) in found.entries.items()
     ]
     lines += ["", "Entries after a lost entry are replayed without its effects."]

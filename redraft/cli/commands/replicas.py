@@ -18,6 +18,7 @@ from redraft.cli.common.client import (
 )
 from redraft.cli.common.progress import ProgressLine, bar
 from redraft.cli.common.tables import format_cell
+from redraft.common.plural import counted
 from redraft.error_codes import ALREADY_VOTER, CHANGE_IN_PROGRESS, CHANGE_TIMED_OUT, NOT_A_MEMBER, SHARD_LEADERLESS
 from redraft.errors import UserError
 
@@ -89,7 +90,7 @@ def _status_line(done: int, count: int, seconds: float) -> str:
     '[#####...............] 1 of 4 shards, 3 a minute, about 60 s left'
     """
     left = f", {done / seconds * 60:.0f} a minute, about {seconds / done * (count - done):.0f} s left" if done else ""
-    return f"{bar(100 * done // max(1, count))} {done} of {count} shards{left}"
+    return f"{bar(100 * done // max(1, count))} {done} of {counted(count, 'shard', grouped=False)}{left}"
 
 
 def remove_node(

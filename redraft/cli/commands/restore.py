@@ -33,6 +33,7 @@ from redraft.cli.transfer.live import LiveImport
 from redraft.cli.transfer.loader import EXIT_INCOMPLETE, add_existing
 from redraft.cli.transfer.selection import Selection, add_selection
 from redraft.cli.transfer.temp_server import temporary_server
+from redraft.common.plural import counted
 from redraft.errors import DirectoryInUseError
 from redraft.ids import GroupId
 from redraft.raft.messages import Entry
@@ -131,8 +132,8 @@ def _restore(options: argparse.Namespace, path: Path, *, dry_run: bool = False) 
         shards = [RestoredShard(GroupId(copy.shard), [*_files(store, copy)], replayed(copy)) for copy in covered.copies]
         lines = [] if backup.chain else [f"backup {backup.name} was {legacy.CAVEAT}: check the times below"]
         if dry_run:
-            count = sum(1 for shard in shards for _ in shard.entries)
-            lines.append(f"backup {backup.name}: {size(backup.size())}, and {count:,} entries of the log after it")
+            entries = counted(sum(1 for shard in shards for _ in shard.entries), "entry", "entries")
+            lines.append(f"backup {backup.name}: {size(backup.size())}, and {entries} of the log after it")
         else:
             with _undone_on_failure(path):
                 restore(path, config.conf, config.entries, shards)

@@ -17,6 +17,7 @@ from redraft.cli.common.slot_weights import LOAD_TOLERANCE, Connect, load_by_slo
 from redraft.cli.common.tables import size
 from redraft.cluster.descriptions import format_slots
 from redraft.cluster.even_slots import SlotPlan, plan
+from redraft.common.plural import counted
 from redraft.error_codes import ALREADY_SPLIT, MOVE_FINISHED, STALE_SPLIT
 from redraft.errors import UserError
 from redraft.ids import GroupId
@@ -177,7 +178,9 @@ def status_line(each: dict[str, Any]) -> str:
 
 def format_completed(each: dict[str, Any]) -> str:
     """Summarize a completed migration."""
-    summary = f"{each['keys']} keys, {size(each['bytes'])} in {each['milliseconds'] / 1000:.1f} s"
+    summary = (
+        f"{counted(each['keys'], 'key', grouped=False)}, {size(each['bytes'])} in {each['milliseconds'] / 1000:.1f} s"
+    )
     pause = f"commands paused for {each['pause-us'] / 1000:.1f} ms"
     return f"slots {each['slots']}: from shard {each['from']} to {each['to']}, {summary}; {pause}"
 
@@ -267,4 +270,5 @@ def rebalance_slots(node: CommandSender, by: str, connector: Connect, *, dry_run
 
 def format_step(step: dict[str, Any]) -> str:
     """Format one step of the plan of `rebalance_slots`."""
-    return f"slots {step['slots']}: from shard {step['from']} to {step['to']}, {step['keys']} keys"
+    keys = counted(step["keys"], "key", grouped=False)
+    return f"slots {step['slots']}: from shard {step['from']} to {step['to']}, {keys}"

@@ -17,6 +17,7 @@ from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.shards import Shards
 from redraft.cli.transfer.target_checks import EvictionWatch, occupied_databases
 from redraft.cli.transfer.translation import translate_change
+from redraft.common.plural import counted
 from redraft.errors import UserError
 
 PROGRESS_CHANGES = 1000
@@ -64,7 +65,7 @@ class FileImport:
                 applier.apply(change)
                 if number % PROGRESS_CHANGES == 0:
                     percent = min(100, 100 * applier.commands // saved.commands)
-                    self._line.show(f"executing {bar(percent)} {percent} %, {applier.commands:,} commands")
+                    self._line.show(f"executing {bar(percent)} {percent} %, {counted(applier.commands, 'command')}")
             applier.finish()
             applier.close()
             self._line.show("restoring TTLs")

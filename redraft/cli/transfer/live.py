@@ -31,6 +31,7 @@ from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.shards import Shards
 from redraft.cli.transfer.source import Source
 from redraft.cli.transfer.target_checks import EVICTED, EvictionWatch, occupied_databases
+from redraft.common.plural import counted
 from redraft.errors import UserError
 
 SHOW_SECONDS = 0.5
@@ -261,7 +262,7 @@ class LiveImport:
             state.replay.run_to(offset)
             self._check_no_failures(state.replay)
             if self._watch.suspects:
-                raise CutOverError(f"{len(self._watch.suspects):,} keys {SUSPECT}")
+                raise CutOverError(f"{counted(len(self._watch.suspects), 'key')} {SUSPECT}")
             if state.applier.commands == applied and time.time() < ends_at:
                 return ends_at
         raise CutOverError("the source accepts writes despite CLIENT PAUSE")
@@ -270,7 +271,9 @@ class LiveImport:
         if self._is_stop_requested:
             raise CutOverError("the import was interrupted")
         if replay.failures:
-            raise CutOverError(f"{replay.failures:,} keys or commands were not imported")
+            raise CutOverError(
+                f"{counted(replay.failures, 'key or command was', 'keys or commands were')} not imported"
+            )
 
     def _check_no_missing_keys(self, state: _Replication) -> None:
         """Compare key counts while neither side expires keys."""
@@ -287,7 +290,7 @@ class LiveImport:
                 expected = count.keys - (count.expiring if state.snapshot is None else state.snapshot.timed_hashes)
                 found = keys_in(target, database) - (state.shards.count if database == 0 else 0)  # less the markers
                 if found < expected:
-                    raise CutOverError(f"database {database} of the target lacks {expected - found:,} keys")
+                    raise CutOverError(f"database {database} of the target lacks {counted(expected - found, 'key')}")
 
     @contextmanager
     def _graceful_interrupt(self) -> Iterator[None]:

@@ -12,6 +12,7 @@ from redraft.cli.transfer.key_writer import DUPLICATE_ERRORS, KeyWriter
 from redraft.cli.transfer.pipeline import FATAL_ERRORS, Batch
 from redraft.cli.transfer.shards import Shards, select_database
 from redraft.cli.transfer.target import Target
+from redraft.common.plural import counted
 from redraft.errors import UserError
 from redraft.rdb.errors import PayloadError
 from redraft.rdb.file import Key, LargeKey, Library
@@ -74,7 +75,7 @@ class Loader:
                     raise UserError(f"redraft: the key {quoted(record.name)} cannot be read: {error}") from error
             self.target.finish()
         except KeyboardInterrupt:
-            self._notify(f"interrupted after {self.keys:,} keys; empty the target before you retry")
+            self._notify(f"interrupted after {counted(self.keys, 'key')}; empty the target before you retry")
             raise
         finally:
             self.target.close()
@@ -94,8 +95,10 @@ class Loader:
         refused = set()
         for name, text in batch.errors:
             if text.startswith(FATAL_ERRORS):
+                written = counted(self.keys, "key", grouped=False)
                 raise UserError(
-                    f"redraft: the target stopped accepting writes after {self.keys} keys: {text}", exit_code=4
+                    f"redraft: the target stopped accepting writes after {written}: {text}",
+                    exit_code=4,
                 )
             if text.startswith(BUSY):
                 self.kept += 1
@@ -121,7 +124,7 @@ class Loader:
         done, part, seconds = self.keys + self.kept + self.refused, self._part(), now - self._began
         left = f", about {seconds * (1 - part) / part:.0f} s left" if 0 < part < 1 else ""
         return (
-            f"{bar(int(100 * part))} {100 * part:.0f} %, {done:,} of {self._total:,} keys,"
+            f"{bar(int(100 * part))} {100 * part:.0f} %, {done:,} of {counted(self._total, 'key')},"
             f" {done / seconds:,.0f} keys/s{left}"
         )
 
@@ -137,7 +140,9 @@ def check_target(connector: Connector, existing: str, databases: Collection[int]
     `can_keep` says whether the message may suggest `--existing keep`."""
     with connector() as node:
         counts = {number: keys_in(node, number) for number in sorted(databases)}
-    found = [f"{count} keys in database {number}" for number, count in counts.items() if count]
+    found = [
+        f"{counted(count, 'key', grouped=False)} in database {number}" for number, count in counts.items() if count
+    ]
     if existing == REFUSE and found:
         or_keep = ", or --existing keep to keep them" if can_keep else ""
         raise UserError(

@@ -13,6 +13,7 @@ from redraft.cli.transfer.command_stream import ChangeBuilder, CommandStream
 from redraft.cli.transfer.replica_link import ReplicaLink
 from redraft.cli.transfer.resume_offset import StreamPosition
 from redraft.cli.transfer.shards import Shards
+from redraft.common.plural import counted
 
 POLL_SECONDS = 0.5
 CAUGHT_UP_BYTES = 1 << 20
@@ -70,7 +71,7 @@ class Replay:
             self._shown_at = now
             lag = size(self._link.offset - self._stream.offset)
             failed = f", {self.failures:,} failed" if self.failures else ""
-            self._line.show(f"following: {self._applier.commands:,} commands executed{failed}, {lag} behind")
+            self._line.show(f"following: {counted(self._applier.commands, 'command')} executed{failed}, {lag} behind")
         if now - self._saved_at > resume_offset.MARKER_INTERVAL_SECONDS and not self._changes.is_in_transaction:
             self.save_position()
 

@@ -13,6 +13,7 @@ from redraft.cli.transfer.file_source import FileSource
 from redraft.cli.transfer.loader import Loader
 from redraft.cli.transfer.rdb_source import SourceSummary
 from redraft.cli.transfer.target_checks import EVICTED
+from redraft.common.plural import counted
 from redraft.resp.quoting import quoted
 
 
@@ -79,49 +80,50 @@ def _lines(report: dict[str, Any]) -> Iterator[str]:
         file = f", {size(report['bytes'])}, checksum {report['checksum']}" if report["bytes"] else ""
         yield f"{source}: {report['written-by']}{file}"
         for number, count in report["databases"].items():
-            yield f"  database {number}: {count:,} keys"
+            yield f"  database {number}: {counted(count, 'key')}"
         kinds = ", ".join(f"{count:,} {kind}" for kind, count in report["types"].items())
         yield f"  {kinds or 'no keys'}; {report['expire']:,} with a TTL"
     if report["over"]:
-        yield f"  {report['over']:,} expired keys skipped"
+        yield f"  {counted(report['over'], 'expired key')} skipped"
     if report["unselected"]:
-        yield f"  {report['unselected']:,} keys are not selected"
+        yield f"  {counted(report['unselected'], 'key is', 'keys are')} not selected"
     if report["skipped-module-metadata"]:
         yield f"  skipped module metadata: {', '.join(report['skipped-module-metadata'])}"
     if report["functions"]:
         yield f"  function libraries: {report['functions']}"
     if report["hashes-with-timed-fields"]:
-        count = report["hashes-with-timed-fields"]
-        yield f"  {count:,} hashes have field TTLs, which redraft does not support; these fields will not expire"
+        hashes_have = counted(report["hashes-with-timed-fields"], "hash has", "hashes have")
+        yield f"  {hashes_have} field TTLs, which redraft does not support; these fields will not expire"
     if report.get("commands"):
-        yield f"{source}: {report['commands']:,} commands"
-    if report.get("left-out-bytes"):
-        yield f"  its last {report['left-out-bytes']:,} bytes are skipped: incomplete command or transaction"
+        yield f"{source}: {counted(report['commands'], 'command')}"
+    if skipped := report.get("left-out-bytes"):
+        yield f"  its last {counted(skipped, 'byte is', 'bytes are')} skipped: incomplete command or transaction"
     if "brought" in report and report["written-by"]:
         rate = report["brought"] / max(report["seconds"], 0.1)
-        yield f"imported {report['brought']:,} keys in {report['seconds']} s, {rate:,.0f} keys/s"
+        yield f"imported {counted(report['brought'], 'key')} in {report['seconds']} s, {rate:,.0f} keys/s"
         if report["kept"]:
-            yield f"{report['kept']:,} existing keys were kept"
-        yield from _named(report["refused"], "keys were refused", report["errors"])
+            yield f"{counted(report['kept'], 'existing key was', 'existing keys were')} kept"
+        yield from _named(report["refused"], "key was refused", "keys were refused", report["errors"])
     if report.get("executed"):
-        yield f"executed {report['executed']:,} commands"
-        if report["split-transactions"]:
-            yield f"{report['split-transactions']:,} changes spanned several shards and were not applied atomically"
+        yield f"executed {counted(report['executed'], 'command')}"
+        if split := report["split-transactions"]:
+            changes = counted(split, "change spanned several shards and was", "changes spanned several shards and were")
+            yield f"{changes} not applied atomically"
     for number, (there, here) in report.get("compared", {}).items():
-        yield f"database {number}: the source has {there:,} keys, the target {here:,}"
+        yield f"database {number}: the source has {counted(there, 'key')}, the target {here:,}"
         if there > here and report.get("cut-over"):
             yield "  a paused source still counts keys that have expired"
-    yield from _named(report.get("undone", 0), "commands failed", report.get("undone-commands", []))
+    yield from _named(report.get("undone", 0), "command failed", "commands failed", report.get("undone-commands", []))
     if report.get("expired-early"):
-        yield f"{report['expired-early']:,} keys {SUSPECT}"
+        yield f"{counted(report['expired-early'], 'key')} {SUSPECT}"
         yield from (f"  {name}" for name in report["expired-early-keys"])
-    if report.get("earlier-failures"):
-        yield f"{report['earlier-failures']:,} keys or commands failed before the import was resumed"
+    if failures := report.get("earlier-failures"):
+        yield f"{counted(failures, 'key or command', 'keys or commands')} failed before the import was resumed"
     if report.get("evicted"):
         yield EVICTED
 
 
-def _named(count: int, what: str, errors: list[str]) -> Iterator[str]:
+def _named(count: int, singular: str, plural: str, errors: list[str]) -> Iterator[str]:
     if count:
-        yield f"{count:,} {what}{', including' if count > len(errors) else ''}:"
+        yield f"{counted(count, singular, plural)}{', including' if count > len(errors) else ''}:"
         yield from (f"  {error}" for error in errors)

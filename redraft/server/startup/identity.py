@@ -16,6 +16,7 @@ import trio
 
 from redraft.cluster.invitation import Invitation, new_cluster_id, read_members
 from redraft.common.addresses import split_address
+from redraft.common.plural import counted
 from redraft.config.settings import Settings
 from redraft.errors import UserError
 from redraft.ids import NodeId
@@ -134,8 +135,8 @@ def open_directory(
         and first is None
         and settings.initial_shards not in (1, default_shards, directory.identity.shards)
     ):
-        text = "initial-shards has no effect: %s belongs to an existing cluster of %d shards"
-        log.warning(text, settings.dir, directory.identity.shards)
+        text = "initial-shards has no effect: %s belongs to an existing cluster of %s"
+        log.warning(text, settings.dir, counted(directory.identity.shards, "shard", grouped=False))
     return directory
 
 
