@@ -16,7 +16,7 @@ from sim.events import MS, SECOND
 from sim.evicted_hashes import name_in
 from sim.invariants import require
 from sim.single_request import SingleRequest
-from sim.switches import is_had
+from sim.switches import is_included
 from support.processes import ReplyError
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from sim.chaos import Chaos
     from sim.clients import Clients
 
-FEW = 4
+CANARIES = 4
 """Canary keys per migration."""
 LAGGING = 0.5
 """Fraction of migrations in which the destination's leader receives no entries from the source."""
@@ -45,20 +45,20 @@ class CanaryKeys:
 
     def start(self) -> None:
         """Start the workload."""
-        self._cluster.on_each_move.append(self._hear)
+        self._cluster.on_each_move.append(self._on_migration_command)
 
     def stop(self) -> None:
         """Stop writing and verifying canaries."""
         self._stopped = True
 
-    def _hear(self, word: bytes, number: int, is_logged: bool) -> None:
+    def _on_migration_command(self, word: bytes, number: int, is_logged: bool) -> None:
         if word == b"RECEIVE":
             self._cluster.events.after(0, self._maybe_write, number)
         elif word == b"GIVE":
-            self._cluster.events.after(self._random.randint(0, 300 * MS), self._take_back, number)
+            self._cluster.events.after(self._random.randint(0, 300 * MS), self._verify, number)
 
     def _is_idle(self) -> bool:
-        return self._stopped or self._cluster.events.now_ns < self._clients.silent_until_ns
+        return self._stopped or self._cluster.events.now_ns < self._clients.idle_until_ns
 
     def _maybe_write(self, number: int) -> None:
         cluster = self._cluster
@@ -71,7 +71,7 @@ class CanaryKeys:
             return
         self._written[number] = []
         self._maybe_lag(move)
-        for _ in range(FEW):
+        for _ in range(CANARIES):
             key = name_in("keepsake", in_ranges(move.slots), self._random)
             if key not in self._names:  # a slot has few names, so duplicates occur
                 self._names.add(key)
@@ -84,8 +84,8 @@ class CanaryKeys:
     def _maybe_lag(self, move: SlotMove) -> None:
         """Briefly withhold the source's entries from the destination's leader."""
         cluster, machine = self._cluster, self._cluster.leader(move.to)
-        is_wanted = is_had("move", is_drawn=True) and self._random.random() < LAGGING
-        if not is_wanted or machine is None or cluster.stays_whole or self._chaos.only_loads or cluster.lagging:
+        is_wanted = is_included("move", is_drawn=True) and self._random.random() < LAGGING
+        if not is_wanted or machine is None or cluster.is_single_shard or self._chaos.only_loads or cluster.lagging:
             return
         lagging = cluster.lagging = (move.source, machine.id)
 
@@ -94,9 +94,9 @@ class CanaryKeys:
                 cluster.lagging = None
 
         cluster.events.after(self._random.randint(MS, LONGEST_LAG_NS), end)
-        cluster.tell(machine, f"CHAOS it gets no entries of group {move.source} for a while")
+        cluster.note_event(machine, f"CHAOS entries of group {move.source} are withheld")
 
-    def _take_back(self, number: int) -> None:
+    def _verify(self, number: int) -> None:
         """Verify each canary of a migration by removing it, since a read could be stale."""
         running, keys = [machine for machine in self._cluster.up() if machine.running], self._written.get(number, [])
         while keys and running and not self._is_idle():
@@ -107,4 +107,7 @@ class CanaryKeys:
 
     @staticmethod
     def _check(number: int, key: str, reply: Any) -> None:
-        require(isinstance(reply, ReplyError) or reply == VALUE.encode(), f"{key} is {reply!r} after move {number}")
+        require(
+            isinstance(reply, ReplyError) or reply == VALUE.encode(),
+            f"canary {key} is {reply!r} after migration {number}",
+        )

@@ -62,14 +62,14 @@ if TYPE_CHECKING:
 
 LOADS = frozenset({"flush", "hold_up", "long_tick", "rush", "slow", "slow_command", "slow_disk"})
 """Disturbances that must not cause a leader change. Some runs inject only these and check that."""
-PUT_BACK = frozenset({"betray", "damage", "put_back", "wipe"})
+ROLLBACKS = frozenset({"betray", "damage", "put_back", "wipe"})
 FIRST_LEADER_NS = 15 * SECOND
 """Deadline for electing a leader in a fault-free cluster."""
 REAL_PPM = 300
 """Maximum monotonic clock drift in runs that check expiry times."""
 LAG_STEP_NS = 100 * MS
 COPY_AGAIN_NS = 60 * SECOND
-LULL_NS = 5 * SECOND
+FAULT_FREE_NS = 5 * SECOND
 """Length of the periodic fault-free intervals. Without them many runs would rarely have a quorum."""
 
 
@@ -92,7 +92,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         self._beyond_disks = beyond_disks
         """Whether any machine may lose power while acknowledged entries are unsynced."""
         self.stopped = False
-        self._may_hand_over = True
+        self._may_transfer = True
         """Whether automatic leader balancing can explain a brief leaderless period."""
         self.injected: dict[str, int] = {}
         self._undo: dict[int, Callable[[], None]] = {}
@@ -107,7 +107,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
             kinds.remove("amnesia")
         self.kinds = chosen([kind for kind in kinds if random.random() < 0.6] or kinds) or chosen(kinds)
         if beyond_disks:
-            self.kinds = [kind for kind in self.kinds if kind not in PUT_BACK]
+            self.kinds = [kind for kind in self.kinds if kind not in ROLLBACKS]
             self.kinds += chosen(["power", "blackout"])
         elif not beyond_drift and random.random() < 0.06:
             self.kinds = chosen(sorted(LOADS)) or self.kinds
@@ -116,9 +116,9 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
             self.kinds += chosen(["move"] * (1 + len(self.kinds) // 3))
         self._draw_clocks()
         self.mean_ns = random.choice((SECOND // 2, 2 * SECOND, 6 * SECOND))
-        self._storm_ns = random.choice((20, 60, 180)) * SECOND
+        self._fault_period_ns = random.choice((20, 60, 180)) * SECOND
         """Time between fault-free intervals."""
-        self._lull_ns = 0
+        self._fault_free_at_ns = 0
         """Start of the next fault-free interval."""
         self.has_begun = False
         """Whether fault injection has started. Load-only runs first wait for leader balancing."""
@@ -136,7 +136,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         cluster.settings["node_stall_timeout"] = random.choice((1000, 5000, 30_000))
         self.draw_settings()
         for machine in cluster.machines.values():
-            self.settings_of_a_start(machine)
+            self.draw_startup_settings(machine)
         delays = cluster.network.delays
         delays.spread_ns = random.choice((200_000, MS, 10 * MS))
         delays.slow_part = random.choice((0, 0, 0.01, 0.05))
@@ -175,7 +175,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         """The initial machines whose wall clocks may be wrong."""
         for machine in machines.values():
             # Versions that stamp wall time support only one shard.
-            machine.stamps_wall_time = mode == "wall time" and random.random() < 0.8 and self._cluster.stays_whole
+            machine.stamps_wall_time = mode == "wall time" and random.random() < 0.8 and self._cluster.is_single_shard
         gone = {"expire"} if mode != "wall time" else set()
         if not self.checks_time:
             gone.add("wrong_heir")
@@ -188,7 +188,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         if self.checks_time and self.wrong_clocks and len(machines) > 1:
             self.kinds += chosen(["wall_jump", "wrong_heir", "wrong_heir"])
 
-    def leads_by_a_right_clock(self) -> bool:
+    def leaders_have_accurate_clocks(self) -> bool:
         """Whether every replaceable leader has a wall clock as accurate as the majority's."""
         if self._cluster.copies == 1:
             return True
@@ -220,7 +220,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
 
     def start(self) -> None:
         """Start injecting faults."""
-        self._lull_ns = self._cluster.events.now_ns + self._storm_ns
+        self._fault_free_at_ns = self._cluster.events.now_ns + self._fault_period_ns
         if self.only_loads:
             self._cluster.events.after(FIRST_LEADER_NS, self._begin_loads)
         else:
@@ -230,19 +230,19 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         if self.stopped:
             return
         if self._cluster.leader() is None:
-            is_held_up = any(machine.held_up_ns() for machine in self._cluster.up())  # a slow command on the successor
-            require(self._may_hand_over or is_held_up, "nobody leads, and nothing was done to anybody")
-            self._may_hand_over = False
+            is_stalled = any(machine.stalled_ns() for machine in self._cluster.up())  # a slow command on the successor
+            require(self._may_transfer or is_stalled, "no leader in a fault-free cluster")
+            self._may_transfer = False
             self._cluster.events.after(SECOND, self._begin_loads)
             return
-        self._may_hand_over = True
-        if self._leaders_are_spread():
-            self._cluster.invariants.lead_stays = not self._cluster.copies  # replica moves change leaders
+        self._may_transfer = True
+        if self._leaders_are_balanced():
+            self._cluster.invariants.expects_stable_leader = not self._cluster.copies  # replica moves change leaders
             self._next()
         else:
             self._cluster.events.after(SECOND, self._begin_loads)
 
-    def _leaders_are_spread(self) -> bool:
+    def _leaders_are_balanced(self) -> bool:
         """Whether every shard has its preferred leader, so that no transfer is pending."""
         leaders = {group: self._cluster.leader(group) for group in self._cluster.groups[1:]}
         return all(
@@ -253,9 +253,9 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
     def stop(self) -> None:
         """Stop injecting faults and undo the active ones."""
         self.stopped = True
-        self._take_back()
+        self._undo_all()
 
-    def _take_back(self) -> None:
+    def _undo_all(self) -> None:
         """Undo the active faults and cancel the pending ones."""
         self._cluster.on_move, self._cluster.on_leader, self._cluster.on_vote = [], None, None
         while self._undo:
@@ -269,13 +269,13 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         if self.stopped:
             return
         events = self._cluster.events
-        if events.now_ns >= self._lull_ns:
-            self._lull_ns = events.now_ns + LULL_NS + self._storm_ns
-            self._take_back()
+        if events.now_ns >= self._fault_free_at_ns:
+            self._fault_free_at_ns = events.now_ns + FAULT_FREE_NS + self._fault_period_ns
+            self._undo_all()
             slow_part = self._cluster.network.delays.slow_part
-            self._cluster.calm()
+            self._cluster.clear_faults()
             self._cluster.network.delays.slow_part = slow_part
-            events.after(LULL_NS, self._end_lull)
+            events.after(FAULT_FREE_NS, self._resume_faults)
             return
         if len(self._cluster.groups) > 2:
             self._cluster.focus = self._random.choice(self._cluster.groups[1:])
@@ -285,7 +285,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
                 self.injected[kind] = self.injected.get(kind, 0) + 1
         self._next()
 
-    def _end_lull(self, _: object) -> None:
+    def _resume_faults(self, _: object) -> None:
         """Resume, possibly starting with a fault that requires a healthy cluster."""
         wants_copy, self._wants_copy = self._wants_copy, False
         if self.stopped or not (wants_copy and self._start_copy(self._inject)):
@@ -297,10 +297,10 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         if now_ns < self._copy_ns or len(self._cluster.members()) < 2:
             return False
         self._copy_ns = now_ns + COPY_AGAIN_NS
-        self._lull_ns, self._wants_copy = now_ns, True
+        self._fault_free_at_ns, self._wants_copy = now_ns, True
         return True
 
-    def _for(self, longest_ns: int, undo: Callable[[], None], min_ns: int = MS) -> None:
+    def _undo_later(self, longest_ns: int, undo: Callable[[], None], min_ns: int = MS) -> None:
         """Undo a fault after a delay."""
         number = self._next_undo = self._next_undo + 1
         self._undo[number] = undo
@@ -313,14 +313,14 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
 
         self._cluster.events.after(duration_ns, end)
 
-    def _tell(self, text: str) -> bool:
-        self._cluster.tell(None, f"CHAOS {text}")
+    def _trace_fault(self, text: str) -> bool:
+        self._cluster.note_event(None, f"CHAOS {text}")
         return True
 
     def _up(self) -> list[Machine]:
         return [machine for machine in self._cluster.up() if not machine.paused]
 
-    def _some(self) -> Machine | None:
+    def _pick_machine(self) -> Machine | None:
         """Pick a running machine, favoring the leader."""
         up = self._up()
         leader = self._cluster.leader()
@@ -340,31 +340,31 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         reconfigure = self._random.random() < 0.3
 
         def again() -> None:
-            if machine.outcast:
+            if machine.is_rejected:
                 return
             if upgrade:
                 machine.level = NEWER
                 machine.stamps_wall_time = machine.stamps_wall_time and self._random.random() < 0.7
             if reconfigure:
-                self.settings_of_a_start(machine)
+                self.draw_startup_settings(machine)
             machine.start()
 
-        self._for(longest_ns, again)
+        self._undo_later(longest_ns, again)
 
     def _do_kill(self) -> bool:
-        machine = self._some()
+        machine = self._pick_machine()
         if machine is None:
             return False
-        self._tell(f"kill m{machine.number}")
+        self._trace_fault(f"kill m{machine.number}")
         machine.kill()
         self.restart_later(machine, 8 * SECOND)
         return True
 
     def _do_power(self) -> bool:
-        machine = self._some()
+        machine = self._pick_machine()
         if machine is None:
             return False
-        self._tell(f"power off m{machine.number}")
+        self._trace_fault(f"power off m{machine.number}")
         self._kill(machine, power=True)
         self.restart_later(machine, 8 * SECOND)
         return True
@@ -373,83 +373,83 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         machines = [machine for machine in self._cluster.machines.values() if machine.up or machine.starting]
         if self._random.random() < 0.5 and machines:
             machines = self._random.sample(machines, self._random.randint(1, len(machines)))
-        self._tell(f"power off {[machine.number for machine in machines]}")
+        self._trace_fault(f"power off {[machine.number for machine in machines]}")
         for machine in machines:
             self._kill(machine, power=self._random.random() < 0.8)
             self.restart_later(machine, 3 * SECOND)
         return True
 
     def _do_stop(self) -> bool:
-        machine = self._some()
+        machine = self._pick_machine()
         if machine is None:
             return False
-        self._tell(f"ask m{machine.number} to stop")
+        self._trace_fault(f"ask m{machine.number} to stop")
         machine.stop()
         self.restart_later(machine, 8 * SECOND)
         return True
 
     def _do_pause(self) -> bool:
-        machine = self._some()
+        machine = self._pick_machine()
         if machine is None:
             return False
-        self._tell(f"pause m{machine.number}")
+        self._trace_fault(f"pause m{machine.number}")
         machine.pause()
-        self._for(self._random.choice((200 * MS, 3 * SECOND, 10 * SECOND)), machine.resume)
+        self._undo_later(self._random.choice((200 * MS, 3 * SECOND, 10 * SECOND)), machine.resume)
         return True
 
     def _do_hold_up(self) -> bool:
         """Stall the main thread of one machine or of all. Keepalives continue."""
-        machine = self._some()
+        machine = self._pick_machine()
         if machine is None:
             return False
         machines = self._up() if self._random.random() < 0.2 else [machine]
-        self._tell(f"hold up {[each.number for each in machines]}")
+        self._trace_fault(f"stall {[each.number for each in machines]}")
         for each in machines:
-            each.hold_up()
-            self._for(self._random.choice((SECOND, 4 * SECOND, 15 * SECOND)), each.resume)
+            each.stall()
+            self._undo_later(self._random.choice((SECOND, 4 * SECOND, 15 * SECOND)), each.resume)
         return True
 
     def _do_slow(self) -> bool:
-        machine = self._some()
+        machine = self._pick_machine()
         if machine is None:
             return False
         machine.wake_ns = self._random.randint(MS, 150 * MS)
-        self._for(5 * SECOND, lambda: setattr(machine, "wake_ns", WAKE_NS))
+        self._undo_later(5 * SECOND, lambda: setattr(machine, "wake_ns", WAKE_NS))
         return True
 
     def _do_long_tick(self) -> bool:
         """Stall a node, usually a leader, in mid-tick, often for longer than a lease."""
-        machine = self._some()
+        machine = self._pick_machine()
         if machine is None:
             return False
         election_ns = self._cluster.settings["election_timeout"] * MS
         machine.next_stall_ns = int(self._random.choice((0.1, 1.0, 4.0)) * self._random.random() * election_ns) + MS
-        return self._tell(f"a tick of m{machine.number} takes {machine.next_stall_ns // MS} ms")
+        return self._trace_fault(f"a tick of m{machine.number} takes {machine.next_stall_ns // MS} ms")
 
     def _do_slow_command(self) -> bool:
         """The next command that a machine executes takes up to ten seconds."""
-        machine = self._some()
+        machine = self._pick_machine()
         if machine is None:
             return False
         machine.slow_ns = int(self._random.choice((0.2, 1.0, 10.0)) * self._random.random() * SECOND) + MS
-        return self._tell(f"a command at m{machine.number} takes {machine.slow_ns // MS} ms")
+        return self._trace_fault(f"a command at m{machine.number} takes {machine.slow_ns // MS} ms")
 
     # Disks.
 
     def _do_slow_disk(self) -> bool:
-        machine = self._some()
+        machine = self._pick_machine()
         if machine is None:
             return False
-        self._tell(f"slow disk at m{machine.number}")
+        self._trace_fault(f"slow disk at m{machine.number}")
         machine.speeds = Speeds((MS, self._random.choice((50 * MS, 2 * SECOND))), (MS, SECOND))
         # Slowdowns may overlap, so restore the baseline rather than the previous speed.
         first = self._speeds.get(machine.number, Speeds())
-        self._for(6 * SECOND, lambda: setattr(machine, "speeds", first))
+        self._undo_later(6 * SECOND, lambda: setattr(machine, "speeds", first))
         return True
 
     def _do_rush(self) -> bool:
         """Send back-to-back requests while fsync is slow, so that many in-flight entries share keys."""
-        self._tell("clients are in a hurry")
+        self._trace_fault("client load spike")
         machines = self._up()
 
         def undo() -> None:
@@ -460,14 +460,14 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         for machine in machines:
             machine.speeds = Speeds((MS, 40 * MS))
         self._clients.is_rushed = True
-        self._for(4 * SECOND, undo, SECOND)
+        self._undo_later(4 * SECOND, undo, SECOND)
         return True
 
     def _do_bad_disk(self) -> bool:
-        machine = self._some()
+        machine = self._pick_machine()
         if machine is None:
             return False
-        self._tell(f"bad disk at m{machine.number}")
+        self._trace_fault(f"bad disk at m{machine.number}")
         machine.disk.fails = True
         self.restart_later(machine, 6 * SECOND)
         return True
@@ -476,12 +476,14 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         """Wipe initial members and restart them in isolation with their old command line, then restore their data."""
         cluster, random = self._cluster, self._random
         machines = cluster.machines.values()
-        founders = [machine for machine in machines if self._is_known_founder(machine)]
-        if len(founders) < 2 or any(machine.lost or machine.forgets() for machine in machines):
+        initial_members = [machine for machine in machines if self._is_known_initial_member(machine)]
+        if len(initial_members) < 2 or any(machine.lost or machine.is_amnesiac() for machine in machines):
             return False
-        wiped = random.sample(founders, random.choice((len(founders) - 1, random.randint(1, len(founders) - 1))))
+        wiped = random.sample(
+            initial_members, random.choice((len(initial_members) - 1, random.randint(1, len(initial_members) - 1)))
+        )
         numbers = [machine.number for machine in wiped]
-        self._tell(f"{numbers} lose their data and are started again")
+        self._trace_fault(f"{numbers} lose their data and are started again")
         others = [number for number in cluster.machines if number not in numbers]
         pairs = [pair for a in numbers for b in others for pair in ((a, b), (b, a))]
         for pair in pairs:
@@ -495,13 +497,13 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
             for pair in pairs:
                 cluster.network.open(*pair)
             for machine in wiped:
-                self._for(2 * SECOND, machine.unwipe)
+                self._undo_later(2 * SECOND, machine.unwipe)
 
         # Allow enough time for a wrongful election.
-        self._for(4 * SECOND, find, min_ns=4 * cluster.settings["election_timeout"] * MS)
+        self._undo_later(4 * SECOND, find, min_ns=4 * cluster.settings["election_timeout"] * MS)
         return True
 
-    def _is_known_founder(self, machine: Machine) -> bool:
+    def _is_known_initial_member(self, machine: Machine) -> bool:
         """Whether the machine runs an initial member that all peers would recognize."""
         identity, leader = machine.disk.identity, self._cluster.leader()
         if identity is None or machine.number not in identity.first_voters or not machine.running or leader is None:
@@ -514,11 +516,11 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
     # Clocks.
 
     def _do_rate(self) -> bool:
-        machine = self._some()
+        machine = self._pick_machine()
         if machine is None:
             return False
         self.set_clock(machine)
-        return self._tell(
+        return self._trace_fault(
             f"clock of m{machine.number}: {machine.clock.rate_ppm} ppm, {machine.clock.wall_offset_ms} ms"
         )
 
@@ -532,18 +534,18 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         if self.checks_time and self.all_clocks_may_be_wrong and self._random.random() < 0.3:
             for each in self._cluster.machines.values():
                 each.clock.wall_offset_ms = jump_ms
-            return self._tell(f"all wall clocks are set to {jump_ms} ms off")
+            return self._trace_fault(f"all wall clocks are set to {jump_ms} ms off")
         machine.clock.wall_offset_ms += jump_ms
         if abs(machine.clock.wall_offset_ms) > 5_000_000:
             machine.clock.wall_offset_ms = 0
-        return self._tell(f"wall clock of m{machine.number} jumps to {machine.clock.wall_offset_ms} ms off")
+        return self._trace_fault(f"wall clock of m{machine.number} jumps to {machine.clock.wall_offset_ms} ms off")
 
     def _do_freeze(self) -> bool:
         """Pause a machine and freeze its clock, like a suspended virtual machine."""
-        machine = self._some()
+        machine = self._pick_machine()
         if machine is None:
             return False
-        self._tell(f"freeze m{machine.number}")
+        self._trace_fault(f"freeze m{machine.number}")
         machine.pause()
         machine.clock.stand(still=True)
 
@@ -551,7 +553,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
             machine.clock.stand(still=False)
             machine.resume()
 
-        self._for(4 * SECOND, end)
+        self._undo_later(4 * SECOND, end)
         return True
 
     # The network.
@@ -569,7 +571,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
             for sender, to in pairs:
                 network.open(sender, to)
 
-        self._for(longest_ns, heal, min_ns)
+        self._undo_later(longest_ns, heal, min_ns)
 
     def _longest(self) -> int:
         return self._random.choice((SECOND, 6 * SECOND, 12 * SECOND))
@@ -582,7 +584,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         middle = self._random.randint(1, len(numbers) - 1)
         pairs = [(a, b) for a in numbers[:middle] for b in numbers[middle:]]
         self._cut_all(pairs + [(b, a) for a, b in pairs], self._longest())
-        return self._tell(f"cut {numbers[:middle]} off {numbers[middle:]}")
+        return self._trace_fault(f"cut {numbers[:middle]} off {numbers[middle:]}")
 
     def _do_one_way(self) -> bool:
         numbers = self._numbers()
@@ -595,7 +597,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         hears = self._random.random() < 0.5
         pairs = [(alone, other) if hears else (other, alone) for other in others]
         self._cut_all(pairs, self._longest())
-        return self._tell(f"cut one way: {pairs}")
+        return self._trace_fault(f"cut one way: {pairs}")
 
     def _do_bridge(self) -> bool:
         numbers = self._numbers()
@@ -605,7 +607,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         middle = (len(numbers) + 1) // 2
         pairs = [(a, b) for a in numbers[1:middle] for b in numbers[middle:]]
         self._cut_all(pairs + [(b, a) for a, b in pairs], self._longest())
-        return self._tell(f"m{numbers[0]} is a bridge between {numbers[1:middle]} and {numbers[middle:]}")
+        return self._trace_fault(f"m{numbers[0]} is a bridge between {numbers[1:middle]} and {numbers[middle:]}")
 
     def _do_stall(self) -> bool:
         numbers = self._numbers()
@@ -618,8 +620,8 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         def end() -> None:
             slow.pop((pair[0], pair[1]), None)
 
-        self._for(6 * SECOND, end)
-        return self._tell(f"the way m{pair[0]} to m{pair[1]} is slow")
+        self._undo_later(6 * SECOND, end)
+        return self._trace_fault(f"the link from m{pair[0]} to m{pair[1]} is slow")
 
     def _do_break(self) -> bool:
         numbers = self._numbers()
@@ -629,16 +631,16 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         for connection in self._cluster.network.between(first, second):
             if self._random.random() < 0.7:
                 connection.break_()
-        return self._tell(f"connections between m{first} and m{second} break")
+        return self._trace_fault(f"connections between m{first} and m{second} break")
 
     def _do_break_clients(self) -> bool:
-        machine = self._some()
+        machine = self._pick_machine()
         if machine is None:
             return False
         for connection in self._cluster.network.between(CLIENTS, machine.number):
             if self._random.random() < 0.5:
                 connection.break_()
-        return self._tell(f"connections of clients with m{machine.number} break")
+        return self._trace_fault(f"connections of clients with m{machine.number} break")
 
     def _duplicate(self) -> None:
         """Redeliver some Raft messages after a delay."""
@@ -647,11 +649,11 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         events = cluster.events
 
         def again(what: tuple[Machine, int, NodeId, int, Frame]) -> None:
-            machine, life, sender, sender_life, frame = what
-            if machine.life != life or not machine.up:
+            machine, boot, sender, sender_boot, frame = what
+            if machine.boot != boot or not machine.up:
                 return
             other = cluster.machine_of(sender)
-            if other is None or other.life != sender_life:
+            if other is None or other.boot != sender_boot:
                 # A message from an earlier process never arrives on a later process's connection.
                 return
             if machine.paused or sender not in machine.node.inbound.linked_from():
@@ -673,13 +675,13 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
             random.shuffle(messages)
             delay_ns = random.randint(0, random.choice((5 * MS, 500 * MS, 5 * SECOND)))
             frame = Frame(raft=messages, is_elided=frame.is_elided)
-            events.after(delay_ns, again, (machine, machine.life, sender, teller.life, frame))
+            events.after(delay_ns, again, (machine, machine.boot, sender, teller.boot, frame))
 
         cluster.on_frame = watch
 
     # Targeted scenarios that random faults rarely produce.
 
-    def _cut_off(self, machine: Machine, longest_ns: int) -> None:
+    def _isolate(self, machine: Machine, longest_ns: int) -> None:
         """Isolate a machine from all others."""
         others = [number for number in self._numbers() if number != machine.number]
         self._cut_all(
@@ -691,18 +693,18 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         leader = self._cluster.leader()
         if leader is None or len(self._numbers()) < 3:
             return False
-        self._cut_off(leader, 4 * SECOND)
+        self._isolate(leader, 4 * SECOND)
         more = self._random.randint(1, 3)
 
         def led(machine: Machine) -> None:
             nonlocal more
             if more and not self.stopped:
                 more -= 1
-                self._tell(f"m{machine.number} leads and is cut off")
-                self._cut_off(machine, 4 * SECOND)
+                self._trace_fault(f"isolate the new leader m{machine.number}")
+                self._isolate(machine, 4 * SECOND)
 
         self._cluster.on_leader = led
-        return self._tell(f"m{leader.number} is cut off, and {more} who lead next")
+        return self._trace_fault(f"isolate m{leader.number} and the next {more} leaders")
 
     def _do_promise(self) -> bool:
         """Restart a follower right after it grants a lease, and connect it only to another candidate."""
@@ -721,7 +723,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         def restart(_: object) -> None:
             if self.stopped or not follower.running:
                 return
-            self._tell(f"m{follower.number} is killed and is back at once")
+            self._trace_fault(f"kill and immediately restart m{follower.number}")
             self._cut_all(
                 [pair for each in kept for pair in ((leader.number, each), (each, leader.number))], 3 * SECOND
             )
@@ -738,14 +740,14 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
 
         # The lease that the candidate granted must expire before it campaigns.
         events.after(int(election_ns * self._random.uniform(0.9, 2.0)), restart)
-        return self._tell(f"m{leader.number} has only {kept}, of which one will forget")
+        return self._trace_fault(f"m{leader.number} reaches only {kept}, one of which will restart")
 
     def _do_revote(self) -> bool:
         """Isolate the leader. A node that votes for its successor restarts at once and reconnects to the old leader."""
         leader = self._cluster.leader()
         if leader is None or len(self._numbers()) < 3:
             return False
-        self._cut_off(leader, 6 * SECOND)
+        self._isolate(leader, 6 * SECOND)
 
         def restart(voter: Machine) -> None:
             if self.stopped or not voter.up:
@@ -761,30 +763,32 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
             chosen = self._cluster.machine_of(candidate)
             if self.stopped or chosen is None or leader in (voter, chosen):
                 return
-            self._tell(f"m{voter.number} votes for m{chosen.number}, dies, and hears m{leader.number} again")
-            self._cut_off(chosen, 4 * SECOND)
+            self._trace_fault(
+                f"m{voter.number} votes for m{chosen.number}, restarts and reconnects to m{leader.number}"
+            )
+            self._isolate(chosen, 4 * SECOND)
             self._cluster.events.after(10_000, restart, voter)
 
         self._cluster.on_vote = voted
-        return self._tell(f"m{leader.number} is cut off until there is another vote")
+        return self._trace_fault(f"isolate m{leader.number} until the next vote")
 
     def _do_doze(self) -> bool:
         """Pause a leader right after a heartbeat. Once replaced, it resumes in isolation and reads the responses."""
         leader = self._cluster.leader()
         if leader is None or not leader.running or len(self._numbers()) < 3:
             return False
-        life, events = leader.life, self._cluster.events
+        boot, events = leader.boot, self._cluster.events
         election_ns = self._cluster.settings["election_timeout"] * MS
 
         def sleep(_: object) -> None:
-            if not self.stopped and leader.running and leader.life == life:
-                self._tell(f"m{leader.number} sleeps with its answers under way")
+            if not self.stopped and leader.running and leader.boot == boot:
+                self._trace_fault(f"pause m{leader.number} with heartbeat responses in flight")
                 leader.pause()
                 events.after(self._random.randint(MS, 20 * MS), cut)
 
         def cut(_: object) -> None:
             if not self.stopped:
-                self._cut_off(leader, 6 * SECOND)
+                self._isolate(leader, 6 * SECOND)
             events.after(int(election_ns * self._random.uniform(1.5, 3.0)), lambda _: leader.resume())
 
         events.at(leader.next_heartbeat_ns() + leader.wake_ns + 20_000, sleep)
@@ -806,16 +810,16 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
                 slow.update({(each, leader.number): late_ns for each in others})
                 events.after(LAG_STEP_NS, lag, late_ns + LAG_STEP_NS)
             else:
-                self._tell(f"nobody hears m{leader.number}, which hears what was sent {late_ns // MS} ms ago")
+                self._trace_fault(f"block the output of m{leader.number}; its input is delayed by {late_ns // MS} ms")
                 self._cut_all([(leader.number, each) for each in others], 6 * SECOND)
-                self._for(6 * SECOND, end)
+                self._undo_later(6 * SECOND, end)
 
         def end() -> None:
             for each in others:
                 slow.pop((each, leader.number), None)
 
         lag(LAG_STEP_NS)
-        return self._tell(f"what is sent to m{leader.number} comes later and later")
+        return self._trace_fault(f"increasingly delay messages to m{leader.number}")
 
     def _do_late_hand_over(self) -> bool:
         """Deliver a leadership transfer message about when the now isolated leader aborts the transfer."""
@@ -844,14 +848,14 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         def late(_: object) -> None:
             others = [number for number in self._numbers() if number != leader.number]
             if not self.stopped:
-                self._tell(f"m{transferee.number} is told late, and m{leader.number} is cut off")
+                self._trace_fault(f"deliver the delayed transfer to m{transferee.number} and isolate m{leader.number}")
                 pairs = [pair for each in others for pair in ((leader.number, each), (each, leader.number))]
                 self._cut_all([pair for pair in pairs if pair != way], 4 * SECOND)
             cluster.network.open(*way)
 
         election_ns = cluster.settings["election_timeout"] * MS
         cluster.events.after(int(election_ns * random.uniform(0.9, 1.2)), late)
-        return self._tell(f"m{leader.number} hands over to m{transferee.number}, which does not hear of it yet")
+        return self._trace_fault(f"delay a leadership transfer from m{leader.number} to m{transferee.number}")
 
     def _do_expire(self) -> bool:
         """Expire a key on a newly isolated leader whose successor's clock is behind."""
@@ -870,18 +874,18 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
                 self._clients.ask_for_chaos(machine, key, action, command, then)
 
         def written() -> None:
-            self._cut_off(leader, 6 * SECOND)
+            self._isolate(leader, 6 * SECOND)
             for _ in range(3):
                 events.after(random.randint(left_ms, 700) * MS, lambda _: ask(leader, ("xget",), "GET", key))
             for _ in range(6):
                 events.after(random.randint(700, 5000) * MS, lambda _: ask_somebody())
 
         def ask_somebody() -> None:
-            machine = self._some()
+            machine = self._pick_machine()
             if machine is not None:
                 ask(machine, ("xget",), "GET", key)
 
-        self._tell(f"a key falls due at m{leader.number}, which is cut off and whose clock is ahead")
+        self._trace_fault(f"a key expires at m{leader.number}, which is isolated and whose clock is ahead")
         ask(leader, ("setpx", "v"), "SET", key, "v", "PX", left_ms, then=written)
         return True
 
@@ -896,8 +900,8 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         transferee = random.choice(transfer_candidates)
         key = self._cluster.in_focus(f"expiring:chaos:{events.count}")
 
-        def look(_: object) -> None:
-            machine = self._some()
+        def poll(_: object) -> None:
+            machine = self._pick_machine()
             if machine is not None and not self.stopped:
                 self._clients.ask_for_chaos(machine, key, ("xget",), ("GET", key))
 
@@ -905,11 +909,11 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
             if self.stopped or not leader.running:
                 return
             transferee.clock.wall_offset_ms = random.choice((-3_600_000, 3_600_000, 5000))
-            self._have_lead(leader, transferee.id)
+            self._make_leader(leader, transferee.id)
             for after_ms in (300, 600, 1000, 1500, 2000, 5500):
-                events.after((after_ms + random.randint(0, 300)) * MS, look)
+                events.after((after_ms + random.randint(0, 300)) * MS, poll)
 
-        self._tell(f"the wall clock of m{transferee.number} jumps, and it is to lead")
+        self._trace_fault(f"step the wall clock of m{transferee.number} and make it the leader")
         self._clients.ask_for_chaos(leader, key, ("setpx", "v", 4000), ("SET", key, "v", "PX", 4000), written)
         return True
 
@@ -920,13 +924,13 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         if leader is None or not leader.running:
             return False
         to = self._random.choice(self._cluster.members())
-        self._tell(f"hand over from node {leader.id} to node {to}")
-        self._have_lead(leader, to)
+        self._trace_fault(f"transfer leadership from node {leader.id} to node {to}")
+        self._make_leader(leader, to)
         return True
 
-    def _have_lead(self, leader: Machine, to: NodeId) -> None:
+    def _make_leader(self, leader: Machine, to: NodeId) -> None:
         """Transfer leadership of the targeted shard."""
-        if self._cluster.stays_whole:
+        if self._cluster.is_single_shard:
             SingleRequest(self._cluster, leader, ("REDRAFT", "TRANSFER", to))
             return
         shard_ctx = next(
@@ -940,7 +944,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
             leader.wake()
 
     def _do_campaign(self) -> bool:
-        machine = self._some()
+        machine = self._pick_machine()
         if machine is None:
             return False
         _, raft = self._random.choice(machine.rafts())
@@ -950,7 +954,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         # A node that granted a lease must not campaign, nor may one that is still bootstrapping.
         if raft._is_refusing_votes() or machine.node.bootstrap.in_progress:
             return False
-        self._tell(f"node {machine.id} campaigns")
+        self._trace_fault(f"node {machine.id} campaigns")
         self._cluster.before(machine)
         raft.campaign()
         self._cluster.changed(machine)
@@ -958,7 +962,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         return True
 
     def _do_flush(self) -> bool:
-        machine = self._some()
+        machine = self._pick_machine()
         if machine is None or self._cluster.focus - FIRST_SHARD_GROUP >= len(machine.node.shards):  # just joined
             return False
         machine.shard_ctx(self._cluster.focus).flusher.request()
@@ -971,7 +975,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         if self._changing or cluster.events.now_ns < self._missed_ns:
             return False
         members = cluster.members()
-        machine = self._some()
+        machine = self._pick_machine()
         if machine is None:
             return False
         what = random.choice(("join", "remove", "replace"))
@@ -979,25 +983,25 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
 
         def done(reply: Any) -> None:
             self._changing = False
-            self._tell(f"the change of members: {reply!r}")
+            self._trace_fault(f"membership change: {reply!r}")
 
         def joined(new: Machine) -> None:
             self.set_clock(new)
-            self.settings_of_a_start(new)
-            asked = self._some()
+            self.draw_startup_settings(new)
+            asked = self._pick_machine()
             if what == "join" or asked is None or len(cluster.members()) < 2:
                 self._changing = False
                 return
             old = random.choice([node for node in cluster.members() if node != new.id])
-            self._tell(f"replace node {old} by node {new.id}")
+            self._trace_fault(f"replace node {old} by node {new.id}")
             SingleRequest(cluster, asked, ("REDRAFT", "REPLACE", old, new.id), done)
 
         if what == "remove" and len(members) > 2:
             node = random.choice(members)
-            self._tell(f"remove node {node}")
+            self._trace_fault(f"remove node {node}")
             SingleRequest(cluster, machine, ("REDRAFT", "REMOVE", node), done)
         elif what == "replace" or len(members) < MAX_NODES:
-            self._tell(f"{what}: a machine joins")
+            self._trace_fault(f"{what}: a machine joins")
             cluster.join(joined)
         else:
             self._changing = False

@@ -44,7 +44,7 @@ KEY_NS = 5 * SECOND
 """Interval at which clients rotate to new keys."""
 DELETED_AFTER = 4
 """Number of rotations after which old keys are deleted."""
-PATIENCE_NS = 8 * SECOND
+TIMEOUT_NS = 8 * SECOND
 """Client timeout. Usually longer than a node defers a command."""
 NOT_LOCAL = "ERR Script attempted to access a non local key"
 NOT_EXECUTED = (
@@ -66,7 +66,7 @@ SCRIPTED = frozenset(
     }
 )  # fmt: skip
 """Commands that clients sometimes wrap in a script."""
-MISTAKES: tuple[tuple[Any, ...], ...] = (("NOSUCH", "key"), ("GET",), ("SET", "key"))
+INVALID_COMMANDS: tuple[tuple[Any, ...], ...] = (("NOSUCH", "key"), ("GET",), ("SET", "key"))
 """Invalid commands that clients occasionally mix into pipelines."""
 REFUSALS = ("ERR unknown command 'NOSUCH'", "ERR wrong number of arguments", "BUSY Redis is busy")
 REPEATS_NS = 12 * SECOND
@@ -104,15 +104,15 @@ class Clients:
         self.pause_ns = pause_ns
         self.is_rushed = False
         """Whether clients pause for `RUSH_NS` only."""
-        self.silent_until_ns = 0
+        self.idle_until_ns = 0
         """No client sends a request before this time (`sim.idle_periods`)."""
-        self.beat_ns = 0
+        self.lockstep_ns = 0
         """If nonzero, all clients send requests of `common_kind` at multiples of this interval (`sim.lockstep`)."""
         self.common_kind = ""
         self.common_machine = 0
         """The machine that all clients use while it is up."""
         self.history: list[Operation] = []
-        self.doubted: set[str] = set()
+        self.uncheckable: set[str] = set()
         """Keys whose history cannot be checked: an idempotent write was retried across a jump of the replicated clock
         and may have run twice, or the key was used after its deletion."""
         self.errors: Counter[str] = Counter()
@@ -124,11 +124,11 @@ class Clients:
         """Maximum padding of large values; 0 disables them."""
         self.kinds = list(MODELS)
         self._deleted = 0
-        self._strangers = 0
+        self._one_off_clients = 0
         self.clients = [Client(self, number + 1) for number in range(count)]
         self.names_deadlines = False
         """Whether clients also use absolute deadlines. Client clocks are accurate."""
-        self.splits = not cluster.stays_whole
+        self.splits = not cluster.is_single_shard
         """Whether there are several shards, so that a command, transaction or script must keep to one."""
         self.others: list[Waits] = []
         """Other workloads that must finish before the run ends."""
@@ -136,7 +136,7 @@ class Clients:
     def start(self) -> None:
         """Start the clients."""
         for client in self.clients:
-            client.rest()
+            client.schedule_next()
         self.cluster.events.after(KEY_NS, self._delete_old)
 
     def stop(self) -> None:
@@ -152,9 +152,9 @@ class Clients:
     def after(self, pause_ns: int, then: Callable[[Any], None]) -> None:
         """Schedule a client's next step, `pause_ns` after any current idle period."""
         events = self.cluster.events
-        due_ns = max(events.now_ns, self.silent_until_ns) + pause_ns
-        if self.beat_ns:
-            due_ns += -due_ns % self.beat_ns
+        due_ns = max(events.now_ns, self.idle_until_ns) + pause_ns
+        if self.lockstep_ns:
+            due_ns += -due_ns % self.lockstep_ns
         events.at(due_ns, then)
 
     def generation(self) -> int:
@@ -180,7 +180,7 @@ class Clients:
             keys = [f"{kind}:{self._deleted}:{number}" for kind in self.kinds for number in range(KEYS_OF_A_KIND)]
             keys += [self.account(key, name) for key in keys if key.startswith("transfers") for name in ACCOUNTS]
             commands = [("DEL", key) for key in keys] if self.splits else [("DEL", *keys)]
-            self.clients[self._deleted % len(self.clients)].chores.append(commands)
+            self.clients[self._deleted % len(self.clients)].cleanups.append(commands)
             self._deleted += 1
         self.cluster.events.after(KEY_NS, self._delete_old)
 
@@ -193,13 +193,13 @@ class Clients:
         then: Callable[[], None] | None = None,
     ) -> None:
         """Send one command from a new client and record it in the history. Calls `then` on success."""
-        self._strangers += 1
-        number, call_ns = -self._strangers, self.cluster.events.now_ns
+        self._one_off_clients += 1
+        number, call_ns = -self._one_off_clients, self.cluster.events.now_ns
 
         def done(reply: Any) -> None:
             if not isinstance(reply, ReplyError):
                 now_ns = self.cluster.events.now_ns
-                if action[0] in models.READS and machine.reads_anything:
+                if action[0] in models.READS and machine.allows_stale_reads:
                     return
                 self.record(Operation(number, call_ns, now_ns, key, action, result_of(action, reply)))
                 if then is not None:
@@ -215,13 +215,13 @@ class Clients:
         generation = operation.key.split(":")[1]
         is_known = operation.return_ns != NEVER_NS and generation.isdigit()
         if is_known and int(generation) <= self.generation() - DELETED_AFTER:
-            self.doubted.add(operation.key)
+            self.uncheckable.add(operation.key)
 
     def violations(self, *, reads_count: bool = True) -> list[Violation]:
         """Return the keys with non-linearizable histories. Searches that time out count as `undecided`."""
         by_key: dict[str, list[Operation]] = {}
         for operation in self.history:
-            if operation.key not in self.doubted and (reads_count or operation.action[0] not in models.READS):
+            if operation.key not in self.uncheckable and (reads_count or operation.action[0] not in models.READS):
                 by_key.setdefault(operation.key, []).append(operation)
         found = []
         for key, operations in sorted(by_key.items()):
@@ -250,19 +250,19 @@ class Client:
         self._typos: Random = clients.cluster.random(f"mistakes of client {number}")
         self._hides_key = False
         """Whether the last request has a script that uses an undeclared key."""
-        self._mistakes: deque[bool] = deque()
+        self._is_invalid: deque[bool] = deque()
         """For each pending reply, whether its command is invalid. Empty if none is."""
-        self._named: tuple[Any, ...] | None = None
+        self._idempotent: tuple[Any, ...] | None = None
         """The unanswered idempotent write."""
         self._is_repeated = False
-        self._answered_names: list[tuple[tuple[Any, ...], Any, int, str]] = []
+        self._idempotent_replies: list[tuple[tuple[Any, ...], Any, int, str]] = []
         """Recent idempotent writes, each with its reply, call time and key."""
         self._machine = 0
         self._connection: Connection | None = None
         self._reader = self._new_reader()
         self.action: tuple[Any, ...] | None = None
         self.waits = False
-        self.chores: list[list[tuple[Any, ...]]] = []
+        self.cleanups: list[list[tuple[Any, ...]]] = []
         self._key = ""
         self._ahead: list[tuple[str, tuple[Any, ...]]] = []
         """Keys and actions of the commands that precede `action` in its pipeline."""
@@ -276,32 +276,32 @@ class Client:
     def _new_reader() -> Any:
         return hiredis.Reader(replyError=ReplyError, notEnoughData=NOTHING)
 
-    def rest(self) -> None:
+    def schedule_next(self) -> None:
         """Pause before the next request."""
         pause_ns = int(self._random.expovariate(1.0) * (RUSH_NS if self._clients.is_rushed else self._clients.pause_ns))
-        if self._named is None:
+        if self._idempotent is None:
             self._clients.after(pause_ns, self._work)
         else:  # retry before the key is deleted
             self._cluster.events.after(pause_ns, self._work)
 
     def _work(self, _: object) -> None:
-        if self._clients.stopped and self._named is None:
+        if self._clients.stopped and self._idempotent is None:
             return
         place = self._clients.common_machine
         if self._connection is not None and place and self._machine != place and self._cluster.machines[place].up:
-            self._hang_up("")
+            self._disconnect("")
         if self._connection is None and not self._connect():
-            self.rest()
+            self.schedule_next()
             return
-        if self._named is not None:
+        if self._idempotent is not None:
             self._is_repeated = True
-            self._send([self._named])
+            self._send([self._idempotent])
             return
-        if self.chores:
-            self._ask(None, self.chores.pop())
+        if self.cleanups:
+            self._ask(None, self.cleanups.pop())
             return
-        if self._answered_names and self._names.random() < 0.1:
-            named, reply, asked_ns, key = self._answered_names.pop(0)
+        if self._idempotent_replies and self._names.random() < 0.1:
+            named, reply, asked_ns, key = self._idempotent_replies.pop(0)
             if self._cluster.events.now_ns - asked_ns < REPEATS_NS:
                 self._then = lambda again: self._is_same(named, key, asked_ns, reply, again)
                 self._ask(None, [named])
@@ -326,11 +326,11 @@ class Client:
         self._is_repeated = False
         self._call_ns = self._cluster.events.now_ns
         commands = [self._perhaps_as_script(command, is_alone=len(commands) == 1) for command in commands]
-        if action is not None and len(commands) == 1 and self._is_to_have_name(commands[0]):
-            self._named = commands[0] = ("REDRAFT", "ONCE", f"{self._number}.{self._asked}", *commands[0])
+        if action is not None and len(commands) == 1 and self._should_be_idempotent(commands[0]):
+            self._idempotent = commands[0] = ("REDRAFT", "ONCE", f"{self._number}.{self._asked}", *commands[0])
         self._send(commands)
 
-    def _is_to_have_name(self, command: tuple[Any, ...]) -> bool:
+    def _should_be_idempotent(self, command: tuple[Any, ...]) -> bool:
         assert self.action is not None
         if self.action[0] in models.READS or (command[0] not in SCRIPTED and command[0] != "EVAL"):
             return False
@@ -345,14 +345,14 @@ class Client:
         self._replies = []
         self._asked += 1
         self._hides_key = any(command[0] == "EVAL" and not command[2] for command in commands)
-        self._mistakes = deque()
+        self._is_invalid = deque()
         if all(command[0] in SCRIPTED for command in commands) and self._typos.random() < 0.1:
-            commands = [each for command in commands for each in (self._typos.choice(MISTAKES), command)]
-            commands.append(self._typos.choice(MISTAKES))
-            self._mistakes.extend([command in MISTAKES for command in commands])
+            commands = [each for command in commands for each in (self._typos.choice(INVALID_COMMANDS), command)]
+            commands.append(self._typos.choice(INVALID_COMMANDS))
+            self._is_invalid.extend([command in INVALID_COMMANDS for command in commands])
         data = b"".join(pack(tuple(map(as_word, command))) for command in commands)
         self._connection.send(near=True, data=data)
-        self._cluster.events.after(PATIENCE_NS, self._give_up, self._asked)
+        self._cluster.events.after(TIMEOUT_NS, self._give_up, self._asked)
 
     def _perhaps_as_script(self, command: tuple[Any, ...], *, is_alone: bool) -> tuple[Any, ...]:
         """Sometimes wrap a command in an equivalent script. Only a standalone command may leave its key undeclared,
@@ -372,25 +372,25 @@ class Client:
         self._reader.feed(data)
         while (reply := self._reader.gets()) is not NOTHING:
             if not self.waits:
-                raise AssertionError(f"client {self._number} is answered {reply!r} to nothing")
-            if not (self._mistakes and self._mistakes.popleft()):
+                raise AssertionError(f"client {self._number} got the unsolicited reply {reply!r}")
+            if not (self._is_invalid and self._is_invalid.popleft()):
                 self._replies.append(reply)
             elif not (isinstance(reply, ReplyError) and str(reply).startswith(REFUSALS)):
-                raise AssertionError(f"client {self._number} is answered {reply!r} to a mistake")
-            if len(self._replies) == self._wanted and not self._mistakes:
+                raise AssertionError(f"client {self._number} got {reply!r} for an invalid command")
+            if len(self._replies) == self._wanted and not self._is_invalid:
                 self._answered()
 
     def ended(self) -> None:
         """Handle the loss of the connection."""
         if self._connection is not None:
             self._connection.wires[1].end = None
-            self._hang_up("connection")
+            self._disconnect("connection")
 
     def _give_up(self, asked: int) -> None:
         if self.waits and asked == self._asked:
-            self._hang_up("time-out")
+            self._disconnect("time-out")
 
-    def _hang_up(self, why: str) -> None:
+    def _disconnect(self, why: str) -> None:
         if self._connection is not None:
             self._connection.close(near=True)
             self._connection = None
@@ -398,22 +398,22 @@ class Client:
         if self.waits:
             self.waits = False
             self._lost(why)
-            self.rest()
+            self.schedule_next()
 
     def _lost(self, why: str) -> None:
         self._clients.errors[why] += 1
-        if self._named is not None:
+        if self._idempotent is not None:
             if self._cluster.events.now_ns - self._call_ns < REPEATS_NS:
                 return
-            self._named = None
+            self._idempotent = None
         for key, action in self._take_actions():
             if action[0] not in models.READS:
                 self._clients.record(Operation(self._number, self._call_ns, NEVER_NS, key, action, UNKNOWN))
 
     def _take_actions(self) -> list[tuple[str, tuple[Any, ...]]]:
         """Remove and return the pending history actions, in order."""
-        if self._is_repeated and self._has_leapt(self._call_ns):
-            self._clients.doubted.add(self._key)
+        if self._is_repeated and self._clock_may_have_jumped(self._call_ns):
+            self._clients.uncheckable.add(self._key)
         actions = self._ahead if self.action is None else [*self._ahead, (self._key, self.action)]
         self._ahead, self.action = [], None
         return actions
@@ -426,14 +426,14 @@ class Client:
         error = next((each for each in (reply, *replies) if isinstance(each, ReplyError)), None)
         self._clients.answers += 1
         if isinstance(reply, list) and any(str(each).startswith(("MISCONF", "ERR Script killed")) for each in reply):
-            self._clients.doubted.add(self._key)  # a script failed, but the rest of its transaction ran
+            self._clients.uncheckable.add(self._key)  # a script failed, but the rest of its transaction ran
         if error is None:
             now_ns = self._cluster.events.now_ns
             actions = self._take_actions()
-            named, self._named = self._named, None
+            named, self._idempotent = self._idempotent, None
             # If there are fewer actions than commands, the actions match the last replies.
             for (key, action), each in zip(reversed(actions), reversed(replies), strict=False):
-                if action[0] in models.READS and self._cluster.machines[self._machine].reads_anything:
+                if action[0] in models.READS and self._cluster.machines[self._machine].allows_stale_reads:
                     continue
                 if not (action[0] == "cas" and each is None):
                     result = result_of(action, each)
@@ -443,7 +443,7 @@ class Client:
                 delay_ns = self._pauses.randint(0, THINKS_NS) if self._pauses.random() < 0.5 else 0
                 if delay_ns:
                     connection = self._connection
-                    self._cluster.events.after(delay_ns, lambda _: self._go_on(connection, following))
+                    self._cluster.events.after(delay_ns, lambda _: self._send_follow_up(connection, following))
                 else:
                     self._ask(*following)
                 return
@@ -453,49 +453,49 @@ class Client:
                 self._ask(None, [named])
                 return
             if named is not None:
-                self._answered_names = [*self._answered_names[-3:], (named, reply, self._call_ns, self._key)]
+                self._idempotent_replies = [*self._idempotent_replies[-3:], (named, reply, self._call_ns, self._key)]
         elif "CROSSSLOT" in str(error) or (str(error).startswith(NOT_LOCAL) and not self._hides_key):
-            raise AssertionError(f"client {self._number} is answered {error!r} for {self._key}, which is of one slot")
+            raise AssertionError(f"client {self._number} got {error!r} for the single-slot key {self._key}")
         elif str(error).startswith("UNKNOWN ") or (
             (self._ahead or self._is_repeated) and str(error).startswith(NOT_EXECUTED)
         ):
             # Part of a pipeline, or an earlier attempt of an idempotent write, may have executed.
             self._lost("UNKNOWN")
             if then is not None or len(replies) > 1:
-                self._hang_up("UNKNOWN")
+                self._disconnect("UNKNOWN")
         elif str(error).startswith(NOT_EXECUTED):
             self._clients.errors[str(error).split(" ", 1)[0]] += 1
-            self.action = self._named = None
+            self.action = self._idempotent = None
             if then is not None or len(replies) > 1:
                 # MULTI or WATCH may still be active.
-                self._hang_up("")
+                self._disconnect("")
             elif self._random.random() < 0.5:
-                self._hang_up("")
+                self._disconnect("")
         else:
-            raise AssertionError(f"client {self._number} is answered {error!r} for {self.action} of {self._key}")
-        self.rest()
+            raise AssertionError(f"client {self._number} got {error!r} for {self.action} of {self._key}")
+        self.schedule_next()
 
-    def _go_on(self, connection: Connection | None, following: Step) -> None:
+    def _send_follow_up(self, connection: Connection | None, following: Step) -> None:
         """Send a delayed follow-up request, unless the connection has changed."""
         if self._connection is connection and not self._clients.stopped:
             self._ask(*following)
         else:
-            self._hang_up("")
-            self.rest()
+            self._disconnect("")
+            self.schedule_next()
 
     def _is_same(self, command: tuple[Any, ...], key: str, asked_ns: int, first: Any, again: Any) -> None:
         """Check the reply to a repeated idempotent write."""
-        if self._has_leapt(asked_ns):
-            self._clients.doubted.add(key)
+        if self._clock_may_have_jumped(asked_ns):
+            self._clients.uncheckable.add(key)
             return
-        assert again == first, f"client {self._number} is answered {again!r} to {command}, and before {first!r}"
+        assert again == first, f"client {self._number} got {again!r} for a retry of {command}, but first {first!r}"
 
-    def _has_leapt(self, since_ns: int) -> bool:
+    def _clock_may_have_jumped(self, since_ns: int) -> bool:
         """Whether the replicated clock may have jumped since then, expiring idempotency records. This cannot be ruled
         out if a node runs the version that stamps wall time."""
         cluster = self._cluster
         stamps = any(machine.stamps_wall_time for machine in cluster.machines.values())
-        return stamps or any(leap.at_ns >= since_ns for leap in cluster.leaps)
+        return stamps or any(jump.at_ns >= since_ns for jump in cluster.clock_jumps)
 
     def _value(self) -> str:
         return self._clients.value(self._random)

@@ -23,7 +23,7 @@ from sim.joining import PASSING, JoinDial
 from sim.machine import Machine
 from sim.state import summary
 from sim.trace import Trace
-from sim.watched import Leap
+from sim.watched import ClockJump
 from sim.wires import Network
 
 if TYPE_CHECKING:
@@ -107,7 +107,7 @@ class Cluster:
         """Permanent callbacks for migration commands."""
         self.lagging: tuple[GroupId, NodeId] | None = None
         """The replica whose incoming entries are currently dropped (`sim.lagging`)."""
-        self.leaps: list[Leap] = []
+        self.clock_jumps: list[ClockJump] = []
         self.machines: dict[int, Machine] = {}
         voters = tuple(NodeId(number) for number in range(1, size + 1))
         addresses = {node: address_of(node) for node in voters}
@@ -155,7 +155,7 @@ class Cluster:
 
     def has_lost_member(self) -> bool:
         """Whether the metadata or any Raft configuration still lists a permanently lost node."""
-        lost = [each.id for each in self.machines.values() if each.buried]
+        lost = [each.id for each in self.machines.values() if each.destroyed_logs]
         confs = [conf for each in self.up() for _, raft in each.rafts() for conf in (raft.conf, raft.applied_conf)]
         return any(node in self.members() or any(conf.has(node) for conf in confs) for node in lost)
 
@@ -172,13 +172,13 @@ class Cluster:
             self.invariants.add_group(group)
 
     @property
-    def stays_whole(self) -> bool:
+    def is_single_shard(self) -> bool:
         """Whether the cluster has a single shard for the whole run."""
         return len(self.first_groups) == 2 and not self.moves_slots
 
-    def leaps_of(self, group: GroupId) -> list[Leap]:
+    def clock_jumps_of(self, group: GroupId) -> list[ClockJump]:
         """Return the jumps of a shard's replicated clock, or those of all shards if slots migrate."""
-        return [leap for leap in self.leaps if leap.group == group or self.moves_slots]
+        return [jump for jump in self.clock_jumps if jump.group == group or self.moves_slots]
 
     def group_of(self, key: str) -> GroupId:
         """Return the shard that owns a key."""
@@ -204,7 +204,7 @@ class Cluster:
     def closed(self, machine: Machine) -> None:
         """Called when a process has exited."""
         self.invariants.closed(machine)
-        self.tell(machine, machine.why_down)
+        self.note_event(machine, machine.why_down)
         self.events.after(0, self._crashed)
 
     def _crashed(self, _: object) -> None:
@@ -230,14 +230,14 @@ class Cluster:
 
     def watch_move(self, word: bytes, number: int, *, is_logged: bool) -> None:
         """Report a slot migration command to the listeners."""
-        for hear in [*self.on_move, *self.on_each_move]:
-            hear(word, number, is_logged)
+        for on_command in [*self.on_move, *self.on_each_move]:
+            on_command(word, number, is_logged)
 
-    def tell(self, machine: Machine | None, text: str) -> None:
+    def note_event(self, machine: Machine | None, text: str) -> None:
         """Add a note to the trace."""
         self.events.note(text.encode())
         if self.trace is not None:
-            self.trace.tell(machine, text)
+            self.trace.note_event(machine, text)
 
     # Time.
 
@@ -289,12 +289,12 @@ class Cluster:
 
         def answered(result: Identity | str) -> None:
             if isinstance(result, str):
-                self.tell(machine, f"is not taken in: {result}")
+                self.note_event(machine, f"failed to join: {result}")
                 if "it" in result or any(word in result for word in PASSING):
                     self.events.after(SECOND // 2, attempt)
                 return
             machine.disk.identity = result
-            self.tell(machine, f"is taken in as node {result.node}")
+            self.note_event(machine, f"joined as node {result.node}")
             machine.start()
             if done is not None:
                 done(machine)
@@ -304,14 +304,14 @@ class Cluster:
 
     def copy(self, machine: Machine) -> Machine:
         """Return a new, stopped machine with a clone of this machine's disk."""
-        twin = self._machine()
-        machine.disk.copy()(twin.disk)
-        twin.level, twin.settings = machine.level, dict(machine.settings)
-        return twin
+        clone = self._machine()
+        machine.disk.copy()(clone.disk)
+        clone.level, clone.settings = machine.level, dict(machine.settings)
+        return clone
 
     # End of a run.
 
-    def calm(self) -> None:
+    def clear_faults(self) -> None:
         """Undo all faults and restart the stopped machines."""
         network = self.network
         self.lagging = None
@@ -324,7 +324,7 @@ class Cluster:
             machine.disk.fails = False
             machine.clock.stand(still=False)
             machine.resume()
-            if not machine.up and machine.disk.identity is not None and not machine.outcast:
+            if not machine.up and machine.disk.identity is not None and not machine.is_rejected:
                 machine.start()
 
     def _running_members(self) -> list[Machine]:
@@ -360,7 +360,7 @@ class Cluster:
             if len(node.shards) == 1 and node.shards[0].shard.raft.leader is not None
         )
 
-    def has_reaped(self) -> bool:
+    def expiry_is_done(self) -> bool:
         """Whether no leader with active expiry holds a key that expired over a second ago."""
         return not any(
             database.has_expired(shard_ctx.clocks.now_ms() - 1000)
@@ -373,7 +373,7 @@ class Cluster:
     def settle(self, within_ns: int = 60 * SECOND) -> None:
         """After all faults are healed, wait for the nodes to converge and compare their state."""
         # Migrated keys are deleted from the source a few at a time.
-        self.run_until(self._moves_are_over, MOVES_NS, "a move does not end, or leaves keys behind")
+        self.run_until(self._moves_are_over, MOVES_NS, "a migration does not finish, or leaves keys behind")
 
         def agree() -> bool:
             there = self._running_members()
@@ -412,12 +412,12 @@ class Cluster:
             )
             return agreed and served and known and len(versions) == 1 and not leaving and not amnesiac
 
-        self.run_until(agree, within_ns, "the nodes are not of one mind")
+        self.run_until(agree, within_ns, "the nodes do not converge")
         for node in self.members():
             machine = self.machine_of(node)
             assert machine is not None
             self.invariants.everything(machine)
-        self.invariants.held_as_the_table_says()
+        self.invariants.check_placement()
 
     def describe(self) -> str:
         """Return a one-line summary of each node."""

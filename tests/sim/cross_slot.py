@@ -40,9 +40,9 @@ LASTS_NS = 6 * SECOND
 """Delay before a round's keys are drained."""
 PAUSING = 0.5
 """Fraction of rounds in which the source's leader pauses clients."""
-MOST = 2
+MAX_ROUNDS = 2
 """Maximum rounds per migration, so that their keys do not keep it from finishing."""
-ALL = 100
+MAX_ELEMENTS = 100
 """Upper bound on the elements in a round."""
 LISTS, SETS, RENAMED = "lists", "sets", "renamed"
 """The key types of a round. The last is a single one-element list, so that RENAME overwrites nothing."""
@@ -61,53 +61,53 @@ class CrossSlotWorkload:
     def __init__(self, clients: Clients) -> None:
         self._clients, self._cluster = clients, clients.cluster
         self._random = clients.cluster.random("relays")
-        self._relays: dict[int, list[CrossSlotRound]] = {}
+        self._rounds: dict[int, list[CrossSlotRound]] = {}
         """The rounds of each migration, by its number."""
         self._stopped = False
 
     @property
     def waits(self) -> bool:
         """Whether any round still has undrained keys."""
-        return any(relay.keys_left for relays in self._relays.values() for relay in relays)
+        return any(round_.keys_left for rounds in self._rounds.values() for round_ in rounds)
 
     def start(self) -> None:
         """Start the workload."""
-        self._cluster.on_each_move.append(self._hear)
+        self._cluster.on_each_move.append(self._on_migration_command)
 
     def stop(self) -> None:
         """Start no more rounds."""
         self._stopped = True
 
-    def _hear(self, word: bytes, number: int, is_logged: bool) -> None:
-        events, relays = self._cluster.events, self._relays.get(number, [])
+    def _on_migration_command(self, word: bytes, number: int, is_logged: bool) -> None:
+        events, rounds = self._cluster.events, self._rounds.get(number, [])
         if word in (b"GIVE", b"UNSEAL"):
-            for relay in relays:
-                events.after(self._random.randint(0, 300 * MS), relay.on_decided)
+            for round_ in rounds:
+                events.after(self._random.randint(0, 300 * MS), round_.on_decided)
         elif word in (b"RECEIVE", b"BULK", b"BRING") and not is_logged:
             events.after(0, self._maybe_begin, number)
 
     def _is_due(self, number: int, source: GroupId) -> bool:
         """Whether a migration has had no round yet, or its last is stale and the seal is near."""
-        relays, leader = self._relays.get(number), self._cluster.leader(source)
-        if not relays:
+        rounds, leader = self._rounds.get(number), self._cluster.leader(source)
+        if not rounds:
             return True
         progress = None if leader is None else leader.node.migrations.progress.get(number)
-        is_stale = self._cluster.events.now_ns - relays[-1].began_ns > BUSY_NS // 2
-        return is_stale and len(relays) < MOST and progress is not None and progress.phase != COPIES
+        is_stale = self._cluster.events.now_ns - rounds[-1].began_ns > BUSY_NS // 2
+        return is_stale and len(rounds) < MAX_ROUNDS and progress is not None and progress.phase != COPIES
 
     def _maybe_begin(self, number: int) -> None:
         cluster, random = self._cluster, self._random
         table = next((each.node.config.table for each in cluster.up() if number in each.node.config.table.moves), None)
-        is_silent = cluster.events.now_ns < self._clients.silent_until_ns
+        is_silent = cluster.events.now_ns < self._clients.idle_until_ns
         if self._stopped or is_silent or table is None or not self._is_due(number, table.moves[number].source):
             return
         move = table.moves[number]
         leaving = in_ranges(move.slots)
         staying = (in_ranges(table.shards[move.source].slots) - leaving) or ALL_SLOTS
         keys = [name_in("relay", slots, random) for slots in (leaving, staying, staying)]
-        relay = CrossSlotRound(cluster, random, move.source, keys)
-        self._relays.setdefault(number, []).append(relay)
-        relay.start()
+        round_ = CrossSlotRound(cluster, random, move.source, keys)
+        self._rounds.setdefault(number, []).append(round_)
+        round_.start()
 
 
 class CrossSlotRound:
@@ -121,7 +121,7 @@ class CrossSlotRound:
         self._kind = random.choice((*[LISTS] * 6, SETS, RENAMED))
         self._ledger = Ledger()
         self._pushed: list[Transfer] = []
-        self._visits: list[tuple[ShortConnection, list[TrackedCommand]]] = []
+        self._connections: list[tuple[ShortConnection, list[TrackedCommand]]] = []
         self._pausing: Machine | None = None
         self._is_emptied = False
         """Whether draining has started, after which no other commands are sent."""
@@ -129,7 +129,7 @@ class CrossSlotRound:
     def start(self) -> None:
         """Send some commands immediately, before the slots are sealed, and others later."""
         events, random = self._cluster.events, self._random
-        self._cluster.tell(None, f"a relay of {self._kind}: {' '.join(self._keys)}")
+        self._cluster.note_event(None, f"cross-slot round ({self._kind}): {' '.join(self._keys)}")
         leader = self._cluster.leader(self._source)
         if leader is not None and leader.running and random.random() < PAUSING:
             self._pausing = leader
@@ -189,34 +189,34 @@ class CrossSlotRound:
         if self._random.random() < 0.4:
             first, second = self._keys[1], self._keys[0]  # only the second key migrates
         seconds = self._random.choice((0.3, 2, 4, 4))
-        errands = (
+        pipeline = (
             TrackedCommand(("BLMOVE", first, second, "LEFT", "RIGHT", seconds), Transfer((first,), second)),
             TrackedCommand(("BRPOPLPUSH", first, second, seconds), Transfer((first,), second)),
             TrackedCommand(("BLPOP", first, second, seconds), Transfer((first, second), EXTERNAL)),
             TrackedCommand(("BLPOP", self._keys[0], seconds), Transfer((self._keys[0],), EXTERNAL)),
         )
-        return self._random.choice(errands)
+        return self._random.choice(pipeline)
 
-    def _send(self, errands: list[TrackedCommand]) -> None:
+    def _send(self, pipeline: list[TrackedCommand]) -> None:
         """Send a pipeline from a new client."""
         running = [machine for machine in self._cluster.up() if machine.running]
         others = [machine for machine in running if machine is not self._cluster.leader(self._source)]
         if running and not self._is_emptied:
             machine = self._random.choice(others if others and self._random.random() < 0.7 else running)
-            self._cluster.tell(machine, f"a relay's client sends {[each.command for each in errands]}")
-            visit = ShortConnection(machine, partial(self._on_reply, errands))
-            visit.send(*[each.command for each in errands])
-            self._visits.append((visit, errands))
+            self._cluster.note_event(machine, f"a cross-slot client sends {[each.command for each in pipeline]}")
+            connection = ShortConnection(machine, partial(self._on_reply, pipeline))
+            connection.send(*[each.command for each in pipeline])
+            self._connections.append((connection, pipeline))
 
-    def _on_reply(self, errands: list[TrackedCommand], visit: ShortConnection) -> None:
-        self._book(errands[len(visit.replies) - 1], visit.replies[-1])
-        if len(visit.replies) == len(errands):
-            visit.leave()
+    def _on_reply(self, pipeline: list[TrackedCommand], connection: ShortConnection) -> None:
+        self._book(pipeline[len(connection.replies) - 1], connection.replies[-1])
+        if len(connection.replies) == len(pipeline):
+            connection.leave()
 
-    def _book(self, errand: TrackedCommand, reply: Any) -> None:
+    def _book(self, tracked: TrackedCommand, reply: Any) -> None:
         """Record a command's outcome in the ledger."""
-        command, transfer = errand.command, errand.transfer
-        self._cluster.tell(None, f"a relay's {command} is answered {reply!r}")
+        command, transfer = tracked.command, tracked.transfer
+        self._cluster.note_event(None, f"cross-slot command {command} returned {reply!r}")
         if transfer is None:
             return
         if isinstance(reply, ReplyError):
@@ -225,7 +225,7 @@ class CrossSlotRound:
                 return
             has_several_keys = len({*transfer.sources, transfer.to} - {EXTERNAL}) > 1
             refusals = (*NOT_EXECUTED, "CROSSSLOT", "ERR no such key") if has_several_keys else NOT_EXECUTED
-            require(str(reply).startswith(refusals), f"a relay's {command} is answered {reply!r}")
+            require(str(reply).startswith(refusals), f"cross-slot command {command} returned {reply!r}")
         elif reply and command[0] == "BLPOP":
             self._ledger.book(reply[1].decode(), reply[0].decode(), transfer.to)
         elif reply:
@@ -234,33 +234,33 @@ class CrossSlotRound:
 
     def _begin_emptying(self, _: object) -> None:
         self._is_emptied = True
-        for visit, errands in self._visits:
-            visit.leave()
-            for errand in errands[len(visit.replies) :]:
-                if errand.transfer is not None:
-                    self._ledger.doubt(errand.transfer)
+        for connection, pipeline in self._connections:
+            connection.leave()
+            for tracked in pipeline[len(connection.replies) :]:
+                if tracked.transfer is not None:
+                    self._ledger.doubt(tracked.transfer)
         for key in self._keys:
             self._empty(key)
 
     def _empty(self, key: str) -> None:
         """Pop all elements of a key, retrying until acknowledged. A read could be stale."""
-        errand = TrackedCommand(
-            ("SPOP" if self._kind == SETS else "LPOP", key, ALL), Transfer((key,), EXTERNAL, most=ALL)
+        tracked = TrackedCommand(
+            ("SPOP" if self._kind == SETS else "LPOP", key, MAX_ELEMENTS), Transfer((key,), EXTERNAL, most=MAX_ELEMENTS)
         )
         running = [machine for machine in self._cluster.up() if machine.running]
         if running:
             SingleRequest(
-                self._cluster, self._random.choice(running), errand.command, partial(self._on_emptied, key, errand)
+                self._cluster, self._random.choice(running), tracked.command, partial(self._on_emptied, key, tracked)
             )
         else:
             self._cluster.events.after(SECOND, self._empty, key)
 
-    def _on_emptied(self, key: str, errand: TrackedCommand, reply: Any) -> None:
-        self._book(errand, reply)
+    def _on_emptied(self, key: str, tracked: TrackedCommand, reply: Any) -> None:
+        self._book(tracked, reply)
         if isinstance(reply, ReplyError):
             self._cluster.events.after(SECOND, self._empty, key)
             return
         self.keys_left.remove(key)
         if not self.keys_left:
             fault = self._ledger.maybe_fault()
-            require(not fault, f"in a relay of {self._kind}, {fault}")
+            require(not fault, f"cross-slot round ({self._kind}): {fault}")

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from sim.machine import Machine
 
 SECRET = b"the simulated secret"
-GREETING_NS = 5 * SECOND
+HANDSHAKE_NS = 5 * SECOND
 SYN_AGAIN_NS = (SECOND, 3 * SECOND)
 """Times of TCP SYN retransmissions."""
 
@@ -31,35 +31,35 @@ class Dial:
         self.connection: Connection | None = None
         self.over = False
         self._reader = ReplyReader()
-        self._life = machine.life
+        self._boot = machine.boot
         events = machine.events
         for wait_ns in (0, *SYN_AGAIN_NS):
             delay_ns = wait_ns + 2 * machine.network.delay_ns(machine.number, to)
             events.after(delay_ns, self._connect)
-        machine.later(GREETING_NS, self._time_out)
+        machine.later(HANDSHAKE_NS, self._time_out)
 
     def _connect(self, _: object) -> None:
         """Handle the arrival of a SYN."""
         machine = self.machine
-        if self.over or self.connection is not None or machine.life != self._life:
+        if self.over or self.connection is not None or machine.boot != self._boot:
             return
         blocked = machine.network.blocked
         other = machine.cluster.machines.get(self.to)
         if (machine.number, self.to) in blocked or (self.to, machine.number) in blocked:
             return
         if other is None or not other.up:
-            machine.later(0, lambda: self.fail("nobody listens there"))
+            machine.later(0, lambda: self.fail("connection refused"))
             return
         self.connection = other.accept(machine.number, self)
-        machine.later(0, self.greet)
+        machine.later(0, self.start_handshake)
 
     def _time_out(self) -> None:
         if not self.is_done():
-            self.fail("it does not answer in time")
+            self.fail("timed out")
 
     # Hooks for subclasses.
 
-    def greet(self) -> None:
+    def start_handshake(self) -> None:
         """Send the first message once connected."""
 
     def is_done(self) -> bool:
@@ -71,7 +71,7 @@ class Dial:
 
     def refused(self, text: str) -> None:
         """Handle an error reply."""
-        self.fail(f"it says: {text}")
+        self.fail(f"rejected: {text}")
 
     def failed(self, reason: str) -> None:
         """Called when the connection fails or closes."""
@@ -89,13 +89,13 @@ class Dial:
 
     def arrived(self, data: bytes) -> None:
         """Handle received bytes."""
-        if self.machine.life == self._life:
+        if self.machine.boot == self._boot:
             self.machine.inbox.append((self, data))
             self.machine.wake()
 
     def ended(self) -> None:
         """Handle the loss of the connection."""
-        if self.machine.life == self._life:
+        if self.machine.boot == self._boot:
             self.machine.inbox.append((self, None))
             self.machine.wake()
 
@@ -106,7 +106,7 @@ class Dial:
         if data is None:
             if self.connection is not None:
                 self.connection.wires[1].end = None
-            self.fail("it closes the connection")
+            self.fail("connection closed by peer")
             return
         self._reader.feed(data)
         while not self.over and (reply := self._reader.next()) is not NOTHING:
@@ -142,7 +142,7 @@ class PeerDial(Dial):
         self._call = OutboundHandshake(machine.node.caller, peer, self.purpose, machine.random.randbytes(NONCE_BYTES))
         super().__init__(machine, to)
 
-    def greet(self) -> None:
+    def start_handshake(self) -> None:
         self.ask(*self._call.hello_command())
 
     def is_done(self) -> bool:
@@ -170,7 +170,7 @@ class PeerDial(Dial):
             self.ask(*self._call.on_refused(text))
         except FencedError as error:
             self.fail(str(error))
-            self.machine.outcast = True
+            self.machine.is_rejected = True
             self.machine.fail(StorageError(str(error)), told=True)
         except HandshakeError as passing:
             self.fail(str(passing))

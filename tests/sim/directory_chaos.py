@@ -50,10 +50,10 @@ class DirectoryChaos:
     copied: Machine | None
     """The machine whose clone is running."""
 
-    def _some(self) -> Machine | None:
+    def _pick_machine(self) -> Machine | None:
         raise NotImplementedError
 
-    def _tell(self, text: str) -> bool:
+    def _trace_fault(self, text: str) -> bool:
         raise NotImplementedError
 
     def _can_be_spared(self, machine: Machine) -> bool:
@@ -84,21 +84,21 @@ class DirectoryChaos:
         """Whether a machine is running and has lost no state."""
         if machine is None or not machine.running:
             return False
-        founds = machine.disk.identity is None or machine.disk.identity.founding
-        return not (founds or machine.outcast or machine.forgets() or machine.lost)
+        bootstraps = machine.disk.identity is None or machine.disk.identity.founding
+        return not (bootstraps or machine.is_rejected or machine.is_amnesiac() or machine.lost)
 
     def _do_damage(self) -> bool:
-        machine = self._some()
+        machine = self._pick_machine()
         if machine is None or self._changing or not self._can_be_spared(machine):
             return False
         if any(each.node.config.table.leaving() for each in self._cluster.up()):
             return False  # three voters may be shrinking to two, which tolerate no failure
         node = machine.id
         self._missed_ns = self._cluster.events.now_ns + MISSED_NS
-        machine.buried = dict(machine.disk.kept)
+        machine.destroyed_logs = dict(machine.disk.kept)
         machine.kill(power=self._random.random() < 0.5)
-        machine.outcast, machine.forgotten = True, {}
-        self._tell(f"the directory of m{machine.number} is damaged: it does not come back")
+        machine.is_rejected, machine.forgotten = True, {}
+        self._trace_fault(f"the directory of m{machine.number} is permanently corrupt")
         self._have_removed(node)
         if len(self._cluster.members()) <= MAX_NODES:
             self._cluster.join()
@@ -108,7 +108,7 @@ class DirectoryChaos:
         """Start a clone of a running node and call `then` once it has stopped. Returns False if that is unsafe now."""
         cluster = self._cluster
         members = [cluster.machine_of(node) for node in cluster.members()]
-        machine = self._some()
+        machine = self._pick_machine()
         if machine is None or machine not in members or len(members) < 2 or not all(map(self._is_whole, members)):
             return False
         if any(raft.is_alone for _, raft in machine.rafts()):
@@ -118,39 +118,39 @@ class DirectoryChaos:
             return False  # peers that have not heard from the original could accept the clone
         if cluster.events.now_ns < cluster.network.huge_until_ns + 2 * SECOND:
             return False  # its pongs may be queued behind a huge value
-        if machine.held_up_ns() > SECOND // 4:
+        if machine.stalled_ns() > SECOND // 4:
             return False  # the stall continues, and a clone may replace a silent node
-        twin = cluster.copy(machine)
+        clone = cluster.copy(machine)
         self.copied = machine
         cluster.on_leader = cluster.on_vote = None
-        self._tell(f"a copy of the directory of m{machine.number} is started on m{twin.number}")
-        twin.start()
+        self._trace_fault(f"a copy of the directory of m{machine.number} is started on m{clone.number}")
+        clone.start()
         if self._random.random() < 0.5 and len(members) > 2 and self._can_be_spared(machine):
-            self._take_turn(twin, machine, self._random.choice((1, 3)), then)
+            self._take_turn(clone, machine, self._random.choice((1, 3)), then)
             return True
 
         # Peers measure a clone's lifetime in ticks, and a stalled or overloaded peer ticks less often.
-        doors = [(each, each.node.fencing, each.node.fencing.now) for each in others]
+        fences = [(each, each.node.fencing, each.node.fencing.now) for each in others]
         latest_ns = cluster.events.now_ns + MAX_COPY_NS
 
         def end(_: object) -> None:
             ticked_ns = [
                 (fencing.now - at) * each.node.settings.heartbeat_interval * MS
-                for each, fencing, at in doors
+                for each, fencing, at in fences
                 if each.up
             ]
-            if twin.up and min(ticked_ns, default=COPY_NS) < COPY_NS and cluster.events.now_ns < latest_ns:
+            if clone.up and min(ticked_ns, default=COPY_NS) < COPY_NS and cluster.events.now_ns < latest_ns:
                 cluster.events.after(SECOND, end)
                 return
             self.copied = None
-            if twin.up and all(each.outcast for each in others):
+            if clone.up and all(each.is_rejected for each in others):
                 # All peers that could fence the clone have left. It keeps waiting for them and must not lead.
-                require(all(raft.leader is None for _, raft in twin.rafts()), f"a copy of node {machine.id} leads")
-                twin.kill(power=False)
-            require(not twin.up, f"a copy of the directory of node {machine.id} still runs beside it")
-            stays = not machine.outcast or machine.id not in cluster.members()
-            require(stays, f"node {machine.id} has given way to a copy of its directory")
-            twin.disk.identity = None
+                require(all(raft.leader is None for _, raft in clone.rafts()), f"a copy of node {machine.id} leads")
+                clone.kill(power=False)
+            require(not clone.up, f"a copy of the directory of node {machine.id} still runs beside it")
+            stays = not machine.is_rejected or machine.id not in cluster.members()
+            require(stays, f"node {machine.id} was displaced by its clone")
+            clone.disk.identity = None
             then(None)
 
         cluster.events.after(COPY_NS, end)
@@ -159,10 +159,10 @@ class DirectoryChaos:
     def _take_turn(self, comes: Machine, goes: Machine, turns_left: int, then: Callable[[object], None]) -> None:
         """Switch between a node and its clone. The outgoing one is suspended, or killed in the last round."""
         cluster = self._cluster
-        self._tell(f"m{comes.number} takes the place of m{goes.number}")
+        self._trace_fault(f"m{comes.number} replaces m{goes.number}")
         comes.forgotten, comes.stands_by, goes.stands_by = dict(goes.disk.logs), False, True
         goes.forgotten = {}
-        cluster.invariants.put_back(comes)
+        cluster.invariants.roll_back(comes)
         goes.pause()
         if not turns_left:
             goes.kill()
@@ -170,23 +170,23 @@ class DirectoryChaos:
         comes.resume()
         ends_ns = cluster.events.now_ns + TIME_SLICE_NS
 
-        def look(_: object) -> None:
-            if comes.id in cluster.members() and not self._has_the_place(comes):
-                require(cluster.events.now_ns < ends_ns, f"m{comes.number} does not catch up in its copy's place")
-                require(not comes.outcast, f"m{comes.number} is told to stop, though its copy is silent")
+        def poll(_: object) -> None:
+            if comes.id in cluster.members() and not self._is_admitted(comes):
+                require(cluster.events.now_ns < ends_ns, f"m{comes.number} does not catch up after replacing its clone")
+                require(not comes.is_rejected, f"m{comes.number} is fenced although its clone is unreachable")
                 comes.start()
                 if cluster.events.now_ns > ends_ns - TIME_SLICE_NS // 2:
-                    cluster.calm()  # it needs all voters, and a delayed shutdown may have stopped one
-                cluster.events.after(LOOK_NS, look)
+                    cluster.clear_faults()  # it needs all voters, and a delayed shutdown may have stopped one
+                cluster.events.after(LOOK_NS, poll)
             elif turns_left:
                 self._leave_one_behind(comes, lambda: self._take_turn(goes, comes, turns_left - 1, then))
             else:
                 self.copied = None
                 then(None)
 
-        cluster.events.after(LOOK_NS, look)
+        cluster.events.after(LOOK_NS, poll)
 
-    def _has_the_place(self, machine: Machine) -> bool:
+    def _is_admitted(self, machine: Machine) -> bool:
         """Whether a machine has caught up and all members have accepted it. One that still awaits acceptance would be
         fenced when its clone returns."""
         if not machine.up or machine.catches_up():

@@ -73,9 +73,9 @@ class Disk:
         """Creation time of the directory. A copy has a later one, which identifies it as a copy."""
         self.identity: Identity | None = None
         self.met: dict[NodeId, str] = {}
-        self.lives: bytes | None = None
+        self.boot_history: bytes | None = None
         """The node's boot epochs. Each change is durable immediately."""
-        self.promises: bytes | None = None
+        self.watermarks: bytes | None = None
         """The durability watermarks of peers."""
         self.logs = {group: MemoryStorage() for group in groups}
         """The logs as the process sees them."""
@@ -98,7 +98,7 @@ class Disk:
     def apply(self, operation: Operation) -> None:
         """Write one batch; not durable yet. Raises StorageError."""
         if self.fails:
-            raise StorageError("the simulated disk takes nothing")
+            raise StorageError("simulated write failure")
         self.before_write()
         operation(self.logs)
         self._unsynced.append(operation)
@@ -119,7 +119,7 @@ class Disk:
     def sync(self, mark: int | None = None) -> None:
         """Make the first `mark` of the unsynced batches durable, or all. Raises StorageError."""
         if self.fails:
-            raise StorageError("the simulated disk takes nothing")
+            raise StorageError("simulated write failure")
         if self._is_aside:
             return
         mark = len(self._unsynced) if mark is None else mark
@@ -127,7 +127,7 @@ class Disk:
             operation(self.durable)
         del self._unsynced[:mark]
 
-    def go_aside(self) -> None:
+    def set_aside(self) -> None:
         """Leave the corrupt store untouched and redirect batches to a copy."""
         if not self.fails:  # otherwise the next write stops the process
             self.sync()
@@ -182,20 +182,20 @@ class Disk:
 
     def save_boot_history(self, data: bytes) -> None:
         """Durably replace the boot history file."""
-        self.lives = data
+        self.boot_history = data
 
     def save_watermarks(self, data: bytes) -> None:
         """Replace the watermark file."""
-        self.promises = data
+        self.watermarks = data
 
     def copy(self) -> Callable[[Disk], None]:
         """Copy the durable state. Returns a function that restores it onto the disk of a stopped machine."""
-        met, lives, promises, images = dict(self.met), self.lives, self.promises, dict(self.images)
+        met, boot_history, watermarks, images = dict(self.met), self.boot_history, self.watermarks, dict(self.images)
         identity, groups = self.identity, self.groups
         logs = {group: copy_of(self.durable[group]) for group in self.groups}
 
         def put(disk: Disk) -> None:
-            disk.identity, disk.met, disk.lives, disk.promises = identity, dict(met), lives, promises
+            disk.identity, disk.met, disk.boot_history, disk.watermarks = identity, dict(met), boot_history, watermarks
             disk.groups, disk.images = groups, dict(images)
             disk.durable = {group: copy_of(log) for group, log in logs.items()}
             disk.logs = {group: copy_of(log) for group, log in logs.items()}
@@ -204,7 +204,7 @@ class Disk:
 
         return put
 
-    def founded(self) -> None:
+    def bootstrapped(self) -> None:
         """Record that all other initial members have accepted the node."""
         assert self.identity is not None
         self.identity = self.identity._replace(founding=False)
@@ -265,12 +265,14 @@ class SimShardStorage:
         image = self._disk.images[self._group]
         index = image.point.applied.index if image.point else 0
         if not log.start.index <= index <= log.last_index():
-            raise CorruptDataError(f"the image is of {index}, the log of {log.first_index()} to {log.last_index()}")
+            raise CorruptDataError(
+                f"the image is at index {index}, but the log covers {log.first_index()} to {log.last_index()}"
+            )
         return image.load()
 
     def writer(self) -> SimImageWriter:
         """Start a flush."""
-        assert not self._damage_is_found, "a flush enters an image that was found damaged"
+        assert not self._damage_is_found, "a flush writes to an image known to be corrupt"
         return SimImageWriter(self, self._disk, self._group, is_new=False)
 
     def new_image(self, source: object = None) -> SimImageWriter:
@@ -297,7 +299,7 @@ class SimShardStorage:
     def compact_log(self, index: Index) -> None:
         """Compact the log through `index`, unless that would leave a gap."""
         group = self._group
-        assert index <= self._disk.images[group].meta().index, "the log lets go of entries that the image lacks"
+        assert index <= self._disk.images[group].meta().index, "log compaction drops entries that the image lacks"
         if self._log.has_gap() and index < self._log.first_index() - 1:
             return
 
@@ -375,7 +377,7 @@ class SimImageWriter(RecordWriter):
         self._add(key, None)
 
     def _add(self, key: bytes, value: bytes | None) -> None:
-        assert key > self._last, "keys come in strictly ascending order"
+        assert key > self._last, "keys must be strictly ascending"
         self._last = key
         self._changes[key] = value
 
@@ -384,7 +386,7 @@ class SimImageWriter(RecordWriter):
         disk = self._disk
         disk.sync()
         if self._aborted or disk.images[self._group] is not self._image:
-            raise StorageError("the file of a flush that was broken off")
+            raise StorageError("the file belongs to an aborted flush")
         if self.has_damage:
             raise CorruptDataError("a block of the simulated checkpoint has a wrong checksum")
         named = point.keyspace.prefixes()

@@ -22,9 +22,9 @@ if TYPE_CHECKING:
     from sim.cluster import Cluster
 
 FIELDS = 9
-MOST = 20
+MAX_HASHES = 20
 """Number of hashes in use at a time."""
-FEW = 3
+HASHES_PER_MIGRATION = 3
 """Number of hashes in the slots of one migration."""
 PAUSE_NS = SECOND
 
@@ -41,7 +41,7 @@ class EvictedHashes:
 
     def start(self) -> None:
         """Start the workload."""
-        self._cluster.on_each_move.append(self._hear)
+        self._cluster.on_each_move.append(self._on_migration_command)
         self._look(None)
 
     def stop(self) -> None:
@@ -65,7 +65,7 @@ class EvictedHashes:
         if command[0] == "HLEN" and not isinstance(reply, ReplyError):
             assert reply in (0, FIELDS), f"{reply} of the {FIELDS} fields of {command[1]} are left"
 
-    def _hear(self, word: bytes, number: int, is_logged: bool) -> None:
+    def _on_migration_command(self, word: bytes, number: int, is_logged: bool) -> None:
         """On a migration command, modify hashes in its slots until the seal and evict them afterwards."""
         if self._stopped or not is_logged or word not in (b"RECEIVE", b"BULK", b"BRING", b"SEAL"):
             return
@@ -75,9 +75,9 @@ class EvictedHashes:
             return
         slots = in_ranges(move.slots)
         keys = [key for key in self._keys if key_slot(key.encode()) in slots]
-        if word == b"RECEIVE" and len(keys) < FEW:
+        if word == b"RECEIVE" and len(keys) < HASHES_PER_MIGRATION:
             keys = [name_in("hoard", slots, self._random)]
-            self._keys = [*self._keys[1 - MOST :], *keys]
+            self._keys = [*self._keys[1 - MAX_HASHES :], *keys]
         if word == b"SEAL":
             for _ in range(3):
                 group = self._random.choice((move.source, move.source, move.to))
@@ -98,7 +98,7 @@ class EvictedHashes:
             return
         command, key = shard_ctx._node.table.find(b"redraft|evict"), self._random.choice(held)
         assert command is not None
-        cluster.tell(machine, f"{key.decode()} has to go")
+        cluster.note_event(machine, f"evict {key.decode()}")
         cluster.before(machine)
         shard_ctx.shard.add_write(None, command, [b"REDRAFT", b"EVICT", b"ANY", key], 0)
         shard_ctx.activate()

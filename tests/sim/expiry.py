@@ -54,11 +54,11 @@ class Expiry:
         """Describe the replicated clock's error, or return an empty string. Assumes that most wall clocks were always
         correct."""
         leader, events = self._cluster.leader(), self._cluster.events
-        if leader is None or not all(leap.agreed for leap in self._cluster.leaps_of(self._cluster.focus)):
+        if leader is None or not all(jump.agreed for jump in self._cluster.clock_jumps_of(self._cluster.focus)):
             return ""
         off_ms = leader.shard_ctx(self._cluster.focus).clocks.now_ms() - START_MS - events.now_ns // MS
         allowed_ms = 1000 + self._allowed_ns(0, events.now_ns) // MS
-        return f"the state's time is {off_ms} ms off" if abs(off_ms) > allowed_ms else ""
+        return f"the replicated clock is off by {off_ms} ms" if abs(off_ms) > allowed_ms else ""
 
     def violations(self, history: list[Operation]) -> list[str]:
         """Return the keys that expired too early or too late."""
@@ -80,10 +80,10 @@ class Expiry:
     def _fault(self, written: Operation, seen: Operation, operations: list[Operation]) -> str:
         """Describe how a read violates the key's TTL, or return an empty string."""
         deadline_ns = written.action[3:]
-        for leap in self._cluster.leaps_of(self._cluster.group_of(written.key)):
-            if written.call_ns <= leap.at_ns <= seen.return_ns:
+        for jump in self._cluster.clock_jumps_of(self._cluster.group_of(written.key)):
+            if written.call_ns <= jump.at_ns <= seen.return_ns:
                 return ""
-            if deadline_ns and leap.at_ns <= seen.return_ns and not leap.agreed:
+            if deadline_ns and jump.at_ns <= seen.return_ns and not jump.agreed:
                 return ""
         allowed_ns = self._allowed_ns(written.call_ns, seen.return_ns)
         found = lifetimes.fault(written, seen, early_ns=SECOND, late_ns=allowed_ns)

@@ -17,7 +17,7 @@ from sim import long_jobs
 from sim.events import MS, SECOND
 from sim.recurring_events import RecurringEvents
 from sim.single_request import SingleRequest
-from sim.switches import is_had
+from sim.switches import is_included
 
 if TYPE_CHECKING:
     from redraft.raft.messages import ConfState
@@ -34,15 +34,15 @@ FIRST_SEED_APART = 478_000
 LOOK_NS = 500 * MS
 WATCH_NS = 15 * SECOND
 """Timeout for a machine to drop its replicas."""
-GLANCE_NS = 20 * MS
+FAST_POLL_NS = 20 * MS
 """Interval for polling whether a machine is about to drop a replica."""
 
 
 class FormerReplicas(RecurringEvents):
     """Schedules these rollbacks, one at a time."""
 
-    def __init__(self, clients: Clients, chaos: Chaos, *, has_them: bool) -> None:
-        share = SHARE if has_them and clients.cluster.seed >= FIRST_SEED else 0.0
+    def __init__(self, clients: Clients, chaos: Chaos, *, enabled: bool) -> None:
+        share = SHARE if enabled and clients.cluster.seed >= FIRST_SEED else 0.0
         super().__init__(clients, chaos, "former_holder", share, 5 * SECOND)
         self._watched_until_ns = 0
 
@@ -57,17 +57,17 @@ class FormerReplicas(RecurringEvents):
         transfer_candidates = sorted(self._random.sample(others, cluster.copies))
         until_ns = self._watched_until_ns = events.now_ns + WATCH_NS
 
-        def look(_: object) -> None:
+        def poll(_: object) -> None:
             if self._chaos.stopped or machine.disk is not disk or events.now_ns >= until_ns:
                 return
             if self._is_due(machine, held):
-                self._put_back(machine, copy)
+                self._roll_back(machine, copy)
                 return
             for group in _held(machine) if machine.running else ():  # it may have gained a replica
                 SingleRequest(cluster, machine, ("REDRAFT", "REPLICAS", int(group), *transfer_candidates))
-            events.after(LOOK_NS, look)
+            events.after(LOOK_NS, poll)
 
-        look(None)
+        poll(None)
         return True
 
     def _is_due(self, machine: Machine, held: Set[GroupId]) -> bool:
@@ -78,15 +78,17 @@ class FormerReplicas(RecurringEvents):
         if any(len(conf.voters) < 3 or conf.outgoing for conf in _held(machine).values()):
             return False
         cluster = self._cluster
-        return not (cluster.has_lost_member() or any(each.forgets() or each.lost for each in cluster.machines.values()))
+        return not (
+            cluster.has_lost_member() or any(each.is_amnesiac() or each.lost for each in cluster.machines.values())
+        )
 
-    def _put_back(self, machine: Machine, copy: Callable[[Disk], None]) -> None:
-        self._cluster.tell(machine, "CHAOS its directory is put back to when it held shards")
-        machine.put_back(copy)
+    def _roll_back(self, machine: Machine, copy: Callable[[Disk], None]) -> None:
+        self._cluster.note_event(machine, "CHAOS disk rolled back to when it held replicas")
+        machine.roll_back(copy)
         machine.disk.born_ns += 1
         self._chaos.injected["is_former_holder"] = self._chaos.injected.get("is_former_holder", 0) + 1
         self._chaos.restart_later(machine, SECOND)
-        is_known = self._cluster.seed >= long_jobs.FIRST_SEED or is_had("long_jobs", is_drawn=False)
+        is_known = self._cluster.seed >= long_jobs.FIRST_SEED or is_included("long_jobs", is_drawn=False)
         if self._cluster.seed >= FIRST_SEED_APART and 0 < self._cluster.settings.get("node_gone_after", 0) < 60:
             self._keep_apart(machine)
         elif is_known and self._random.random() < 0.5:
@@ -94,10 +96,10 @@ class FormerReplicas(RecurringEvents):
 
     def _keep_apart(self, machine: Machine) -> None:
         """Partition a machine briefly from some peers, and from the rest for longer than `node-gone-after`."""
-        patience_ns = self._cluster.settings["node_gone_after"] * SECOND
-        self._cluster.tell(machine, "CHAOS it finds the others again one by one")
+        timeout_ns = self._cluster.settings["node_gone_after"] * SECOND
+        self._cluster.note_event(machine, "CHAOS reconnects to its peers one by one")
         for other in sorted(self._cluster.machines.keys() - {machine.number}):
-            lasts_ns = SECOND if self._random.random() < 0.3 else patience_ns + self._random.randint(3, 15) * SECOND
+            lasts_ns = SECOND if self._random.random() < 0.3 else timeout_ns + self._random.randint(3, 15) * SECOND
             self._chaos.cut_for([(machine.number, other), (other, machine.number)], lasts_ns)
 
     def _give_back(self, machine: Machine) -> None:
@@ -106,7 +108,7 @@ class FormerReplicas(RecurringEvents):
         until_ns, given = events.now_ns + WATCH_NS, set[GroupId]()
         long_jobs.slow_down_jobs(machine)
 
-        def glance(_: object) -> None:
+        def fast_poll(_: object) -> None:
             if self._chaos.stopped or events.now_ns >= until_ns:
                 return
             others = [node for node in cluster.members() if node != machine.id]
@@ -122,9 +124,9 @@ class FormerReplicas(RecurringEvents):
                     given.add(group)
                     nodes = sorted([machine.id, *self._random.sample(others, cluster.copies - 1)])
                     SingleRequest(cluster, machine, ("REDRAFT", "REPLICAS", int(group), *nodes))
-            events.after(GLANCE_NS, glance)
+            events.after(FAST_POLL_NS, fast_poll)
 
-        glance(None)
+        fast_poll(None)
 
 
 def _held(machine: Machine) -> dict[GroupId, ConfState]:

@@ -58,4 +58,4 @@ class FullDisks:
         full = [number for number in self._cluster.machines if self._random.random() < share]
         for number, machine in self._cluster.machines.items():
             machine.space.free_bytes = self._random.choice(FEW_BYTES) if number in full else DISK_BYTES
-        self._cluster.tell(None, f"the disks of {full} are nearly full")
+        self._cluster.note_event(None, f"the disks of {full} are nearly full")

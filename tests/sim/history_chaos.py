@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 HERE, THERE = b"%d" % FIRST_FREE, b"%d" % (FIRST_FREE + 1)
 """Databases whose keys have no checked histories."""
-PATIENCE_NS = 8 * SECOND
+TIMEOUT_NS = 8 * SECOND
 
 
 class Sender:
@@ -30,7 +30,7 @@ class Sender:
         self._connection = machine.accept(CLIENTS, self)
         self._over = False
         self._connection.send(near=True, data=b"".join(pack(tuple(command.split())) for command in commands))
-        cluster.events.after(PATIENCE_NS, self._close)
+        cluster.events.after(TIMEOUT_NS, self._close)
 
     def arrived(self, data: bytes) -> None:
         """Handle received bytes."""
@@ -53,7 +53,7 @@ class HistoryChaos:
     _random: Random
     stopped: bool
 
-    def _tell(self, text: str) -> bool:
+    def _trace_fault(self, text: str) -> bool:
         raise NotImplementedError
 
     def _do_history(self) -> bool:
@@ -90,4 +90,4 @@ class HistoryChaos:
         at(3000, b"MULTI", b"SELECT " + HERE, b"FLUSHDB", b"SET k v", b"DEL k", b"EXEC")
         cluster.events.after(3200 * MS, flush)
         at(4200, b"MULTI", b"SELECT " + HERE, b"FLUSHDB", b"EXEC")
-        return self._tell(f"m{other.number} will have another history than m{leader.number}")
+        return self._trace_fault(f"make the local history of m{other.number} differ from that of m{leader.number}")

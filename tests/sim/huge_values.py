@@ -39,7 +39,7 @@ class HugeValues(RecurringEvents):
         network.huge_word_ns = takes_ns // WORDS
         network.huge_until_ns = cluster.events.now_ns + STAGES * takes_ns
         key = f"huge:{self._random.randrange(4)}"
-        cluster.tell(machine, f"CHAOS is sent a value that takes {takes_ns // MS} ms on each link and disk")
+        cluster.note_event(machine, f"CHAOS is sent a value that takes {takes_ns // MS} ms on each link and disk")
         SingleRequest(cluster, machine, ("SET", key, HUGE_WORD.decode() * WORDS))
         cluster.events.at(network.huge_until_ns, lambda _: self._delete(machine, key))
         return True

@@ -31,6 +31,6 @@ class IdlePeriods:
         if clients.stopped:
             return
         seconds = self._random.randint(5, LONGEST_S)
-        clients.cluster.tell(None, f"nobody asks anything for {seconds} s")
-        clients.silent_until_ns = self._events.now_ns + seconds * SECOND
-        self._events.at(clients.silent_until_ns, lambda _: self.start())
+        clients.cluster.note_event(None, f"clients are idle for {seconds} s")
+        clients.idle_until_ns = self._events.now_ns + seconds * SECOND
+        self._events.at(clients.idle_until_ns, lambda _: self.start())

@@ -35,5 +35,5 @@ class ImageChaos(RecurringEvents):
             return False
         storage = machine.storages[group]
         storage.damage(stops_flushes=storage.is_damaged or self._random.random() < 0.5)
-        self._cluster.tell(machine, f"CHAOS its image of shard {group} is damaged")
+        self._cluster.note_event(machine, f"CHAOS corrupt the image of shard {group}")
         return True

@@ -125,7 +125,7 @@ class Invariants:
         self.acknowledged_is_durable = True
         """Whether every node has `appendfsync always`. Otherwise power loss can drop acknowledged entries, and only
         election safety and log matching are checked."""
-        self.lead_stays = False
+        self.expects_stable_leader = False
         """Whether the run has no faults that justify a leader change."""
 
     def add_group(self, group: GroupId) -> None:
@@ -166,39 +166,39 @@ class Invariants:
             if facts.committed and self.acknowledged_is_durable:
                 self._require_majority(group, facts.committed[-1])
 
-    def let_go(self, machine: Machine, group: GroupId) -> None:
+    def replica_dropped(self, machine: Machine, group: GroupId) -> None:
         """Check that a node may drop its replica of a shard, and reset the tracked state."""
         record = machine.node.config.table.shards[group]
         # The shard may be reassigned to the node while the drop is pending, provided it accepts no entries.
         holders = () if machine.shard_ctx(group).ready_loop.ignores_raft else (*record.replicas, *record.leaving)
-        require(machine.id not in holders, f"node {machine.id} lets go of shard {group}, which it is to hold")
+        require(machine.id not in holders, f"node {machine.id} drops its replica of shard {group} while assigned to it")
         conf = self.groups[group].conf_of_commit
-        require(not conf.is_voter(machine.id), f"node {machine.id} lets go of shard {group}, and votes in its group")
+        require(not conf.is_voter(machine.id), f"node {machine.id} drops its replica of shard {group} while a voter")
         self._seen[machine.number, group] = Seen(Index(0), Index(0), Index(0))
 
     def dropped(self, machine: Machine, group: GroupId) -> None:
         """Check that a node recorded its state loss before truncating a corrupt log, and lower its tracked commit
         index."""
-        lives = msgspec.json.decode(machine.disk.lives or b"{}", type=BootHistory)
+        boot_history = msgspec.json.decode(machine.disk.boot_history or b"{}", type=BootHistory)
         require(
-            group in lives.forgotten,
-            f"node {machine.id} drops entries of shard {group}, and would not know after a crash that it has forgotten",
+            group in boot_history.forgotten,
+            f"node {machine.id} drops entries of shard {group} without durably recording the state loss",
         )
         seen = self._seen[machine.number, group]
         seen.commit = min(seen.commit, machine.shard_ctx(group).shard.raft.commit_index)
 
-    def held_as_the_table_says(self) -> None:
+    def check_placement(self) -> None:
         """Check in a settled cluster that replica placement matches the metadata and the replication factor."""
         # A node removed while isolated has stale metadata.
         table = max((machine.node.config.table for machine in self._cluster.up()), key=lambda table: table.version)
         machines = [machine for machine in self._cluster.up() if machine.id in table.nodes]
         for group, record in table.shards.items():
             holding = {machine.id for machine in machines if machine.shard_ctx(group).shard.is_held}
-            require(holding == {*record.replicas}, f"nodes {holding} hold shard {group}, and {record} says who should")
+            require(holding == {*record.replicas}, f"nodes {holding} hold shard {group}, but the metadata has {record}")
             wanted = min(self._cluster.copies or len(machines), len(machines))
-            require(len(holding) == wanted, f"{len(holding)} nodes hold shard {group}, and not {wanted}")
+            require(len(holding) == wanted, f"{len(holding)} nodes hold shard {group}, expected {wanted}")
 
-    def put_back(self, machine: Machine) -> None:
+    def roll_back(self, machine: Machine) -> None:
         """Discard the self-votes that a disk rollback lost. The node may vote again in such a term: any peer that voted
         for it would report the term, and it would then abstain."""
         for group, facts in self.groups.items():
@@ -219,7 +219,9 @@ class Invariants:
                 and not replica.ignores_raft
             ):
                 record = machine.node.config.table.shards[group]
-                require(machine.id not in record.replicas, f"node {machine.id} takes entries that it will let go of")
+                require(
+                    machine.id not in record.replicas, f"node {machine.id} accepts entries while dropping its replica"
+                )
             if not message.rejected and self.acknowledged_is_durable:
                 durable = machine.disk.kept[group]
                 require(
@@ -235,14 +237,14 @@ class Invariants:
             self._vote(machine, group, message.term, machine.id)
 
     def _vote(self, machine: Machine, group: GroupId, term: Term, candidate: NodeId) -> None:
-        if candidate == machine.id and machine.forgets():
+        if candidate == machine.id and machine.is_amnesiac():
             # A node unaware of its state loss may request votes. Peers that know of the loss refuse them.
             return
         hard = machine.disk.durable[group].hard_state
         # A node with a later durable term cannot vote in this term again.
         require(
             hard.term > term or (hard.term, hard.vote) == (term, candidate),
-            f"node {machine.id} tells of its vote for {candidate} in term {term}; durable is {hard}",
+            f"node {machine.id} sends its vote for {candidate} in term {term}, but the durable state is {hard}",
         )
         known = self.groups[group].votes.setdefault((machine.id, term), candidate)
         require(known == candidate, f"node {machine.id} votes for {known} and for {candidate} in term {term}")
@@ -254,7 +256,7 @@ class Invariants:
         applied, most = machine.shard_ctx(group).shard.applied.index, self._max_applied[group]
         require(
             applied >= most or not self.leases_hold or not self.acknowledged_is_durable,
-            f"node {machine.id} reads what it has applied, {applied}; another has applied {most}",
+            f"node {machine.id} serves a stale read at index {applied}; another node has applied {most}",
         )
 
     # Events.
@@ -306,7 +308,7 @@ class Invariants:
             if group != METADATA_GROUP:
                 self._max_applied[group] = max(self._max_applied[group], applied)
                 time_ms = machine.shard_ctx(group).shard.applied.time_ms
-                require(time_ms >= seen.time_ms, f"node {machine.id}: the state's time goes back to {time_ms}")
+                require(time_ms >= seen.time_ms, f"node {machine.id}: the replicated clock goes back to {time_ms}")
                 seen.time_ms = time_ms
             else:
                 self._require_voters_stay(machine)
@@ -315,7 +317,7 @@ class Invariants:
         if raft.role is Role.LEADER:
             if seen.leads != raft.term:
                 seen.leads = raft.term
-                self._begins_to_lead(machine, group, raft)
+                self._became_leader(machine, group, raft)
             facts.leading[machine.number] = machine
         else:
             seen.leads = Term(0)
@@ -323,15 +325,15 @@ class Invariants:
                 facts.leading.pop(machine.number, None)
         if len(facts.leading) > 1:
             self._compare_leases(group)
-        if _rests(machine, group):
-            self._require_all_there(machine, group, raft)
+        if _is_quiesced(machine, group):
+            self._require_full_log(machine, group, raft)
 
-    def _require_all_there(self, machine: Machine, group: GroupId, raft: RaftNode) -> None:
+    def _require_full_log(self, machine: Machine, group: GroupId, raft: RaftNode) -> None:
         """Check that a quiesced follower has the leader's whole log, since nothing more would be sent. The leader wakes
         when an absent member returns."""
         leading = self._cluster.machine_of(raft.leader_id)
         leader = dict(leading.rafts()).get(group) if leading is not None and leading.up else None
-        if leading is None or leader is None or not _rests(leading, group):
+        if leading is None or leader is None or not _is_quiesced(leading, group):
             return
         if (
             leader.term == raft.term
@@ -339,19 +341,21 @@ class Invariants:
             and not leading.node.quiescence.is_absent(machine.id)
         ):
             ends = [(each.commit_index, each.last_index) for each in (raft, leader)]
-            require(ends[0] == ends[1], f"group {group}: node {machine.id} rests with {ends[0]}, its leader {ends[1]}")
+            require(
+                ends[0] == ends[1], f"group {group}: node {machine.id} quiesced at {ends[0]}, its leader at {ends[1]}"
+            )
 
     def _require_voters_stay(self, machine: Machine) -> None:
         table = machine.node.config.table
         for group, facts in self.groups.items():
             voters = (*facts.conf.voters, *facts.conf.outgoing)
             gone = [node for node in voters if node <= table.last_node and node not in table.nodes]
-            require(not gone, f"group {group}: nodes {gone} are taken out of the table, and vote")
+            require(not gone, f"group {group}: voters {gone} were removed from the metadata")
 
-    def _begins_to_lead(self, machine: Machine, group: GroupId, raft: RaftNode) -> None:
+    def _became_leader(self, machine: Machine, group: GroupId, raft: RaftNode) -> None:
         facts = self.groups[group]
-        may_lead = not self.lead_stays or self._cluster.moves_slots  # new shards trigger leader balancing
-        require(may_lead, f"group {group}: load alone has node {machine.id} lead in term {raft.term}")
+        may_lead = not self.expects_stable_leader or self._cluster.moves_slots  # new shards trigger leader balancing
+        require(may_lead, f"group {group}: load alone made node {machine.id} leader in term {raft.term}")
         known = facts.leaders.setdefault(raft.term, machine.id)
         require(known == machine.id, f"group {group}: nodes {known} and {machine.id} lead in term {raft.term}")
         if facts.committed and self.acknowledged_is_durable and raft.term == max(facts.leaders):
@@ -402,7 +406,7 @@ class Invariants:
             other, other_before = known.setdefault(place, (entry, before))
             require(
                 other == entry and other_before == before,
-                f"group {group}: node {machine.id} has another entry {entry.index} of term {entry.term} than others",
+                f"group {group}: node {machine.id} has a conflicting entry {entry.index} of term {entry.term}",
             )
         seen.written = entries[-1].index
 
@@ -411,7 +415,7 @@ class Invariants:
         committed = facts.committed
         log = raft._log
         low = max(since + 1, log.first_index)
-        entries = self._let_go_unseen(group, raft) if self.acknowledged_is_durable else []
+        entries = self._compacted_unseen(group, raft) if self.acknowledged_is_durable else []
         if low <= min(raft.commit_index, log.stable):
             # Bypass the store, so that this read does not detect corruption on the node's behalf.
             entries += machine.disk.logs[group].entries(Index(low), Index(log.stable + 1), 1 << 60)
@@ -440,7 +444,7 @@ class Invariants:
                 facts.conf_of_commit = known[-1] if known else raft.conf
                 self._require_majority(group, entry)
 
-    def _let_go_unseen(self, group: GroupId, raft: RaftNode) -> list[Entry]:
+    def _compacted_unseen(self, group: GroupId, raft: RaftNode) -> list[Entry]:
         """Return the entries that a node committed and compacted within one event, after detecting log corruption."""
         facts = self.groups[group]
         found: list[Entry] = []
@@ -484,7 +488,7 @@ class Invariants:
             return
         traces = trace_of(machine, group, entry)
         other, node = self.traces.setdefault((group, entry.index), (traces, machine.id))
-        require(other == traces, f"node {machine.id} makes something else of entry {entry.index} than node {node}")
+        require(other == traces, f"node {machine.id} applies entry {entry.index} differently from node {node}")
         fault = self._owners.maybe_fault(machine, group, entry)
         require(not fault, f"group {group}, entry {entry.index}: {fault}")
 
@@ -495,7 +499,7 @@ class Invariants:
         if not self.acknowledged_is_durable:
             return digest
         other, node = self.digests.setdefault((group, index), (digest, machine.id))
-        require(other == digest, f"nodes {node} and {machine.id} have applied {index} and have other bytes")
+        require(other == digest, f"nodes {node} and {machine.id} have different state at index {index}")
         return digest
 
     def agree(self) -> None:
@@ -508,7 +512,7 @@ class Invariants:
                 digest = digest_of(machine, shard.group)
                 place = (shard.group, shard.raft.term, shard.applied.index)
                 other, node = known.setdefault(place, (digest, machine.id))
-                require(other == digest, f"nodes {node} and {machine.id} have other bytes, and neither says so")
+                require(other == digest, f"nodes {node} and {machine.id} diverged silently")
 
     def everything(self, machine: Machine) -> None:
         """Run every check on one node."""
@@ -524,7 +528,9 @@ class Invariants:
         slots = slots_of(machine, shard) | shard.keyspace.hidden()
         for database in shard.keyspace.databases.values():
             for key in database.keys_from(b""):
-                require(key_slot(key) in slots, f"node {machine.id}: shard {shard.group} has another one's key {key!r}")
+                require(
+                    key_slot(key) in slots, f"node {machine.id}: shard {shard.group} has another shard's key {key!r}"
+                )
 
     def nobody_waits(self) -> bool:
         """Whether no member has a blocked command. A waiter that outlived its client would consume and lose an
@@ -543,11 +549,11 @@ def _has(machine: Machine, group: GroupId, entry: Entry) -> bool:
     until it has the entry again. Wiped and permanently corrupt machines do not vote either."""
     if (machine.lost or machine.disk).has_durable(group, entry):
         return True
-    had = machine.buried or (machine.forgotten if machine.forgets() else {})
+    had = machine.destroyed_logs or (machine.forgotten if machine.is_amnesiac() else {})
     return group in had and has_entry(had[group], entry)
 
 
-def _rests(machine: Machine, group: GroupId) -> bool:
+def _is_quiesced(machine: Machine, group: GroupId) -> bool:
     """Whether a group has quiesced on a machine, not just announced it. The metadata group has no shard context."""
     if group == METADATA_GROUP:
         return machine.node.config.raft.is_quiesced

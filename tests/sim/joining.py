@@ -12,7 +12,7 @@ from sim.disk import Identity
 if TYPE_CHECKING:
     from sim.machine import Machine
 
-PASSING = ("CLUSTERDOWN", "founded", "UNKNOWN", "LOADING", "closes", "nobody")
+TRANSIENT_ERRORS = ("CLUSTERDOWN", "founded", "UNKNOWN", "LOADING", "closed by peer", "connection refused")
 """Error fragments after which joining is retried."""
 
 
@@ -24,7 +24,7 @@ class JoinDial(Dial):
         self._done = done
         super().__init__(machine, to)
 
-    def greet(self) -> None:
+    def start_handshake(self) -> None:
         address = self.machine.address
         self.ask(
             b"REDRAFT", b"JOIN", address.encode(), self._incarnation.encode(),

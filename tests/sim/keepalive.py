@@ -16,7 +16,7 @@ from sim.events import MS
 if TYPE_CHECKING:
     from sim.machine import Machine
 
-PAUSE_BEATS = 5
+PAUSE_PINGS = 5
 """Keepalive intervals to wait before redialing."""
 
 
@@ -40,27 +40,27 @@ class KeepaliveSupervisor:
         self._machine = machine
         self._dials: dict[NodeId, KeepaliveDial] = {}
         self._pauses: dict[NodeId, int] = {}
-        self._ask_beat()
+        self._schedule_ping()
 
-    def _ask_beat(self) -> None:
+    def _schedule_ping(self) -> None:
         machine = self._machine
         pause_ns = machine.node.liveness.shared_status.pause_ms(machine.clock.outside_ns()) * MS
-        machine.events.at(machine.clock.outside_true_ns(pause_ns), self._beat, machine.life)
+        machine.events.at(machine.clock.outside_true_ns(pause_ns), self._ping, machine.boot)
 
-    def _beat(self, life: int) -> None:
+    def _ping(self, boot: int) -> None:
         machine = self._machine
-        if life != machine.life:
+        if boot != machine.boot:
             return
-        self._ask_beat()
+        self._schedule_ping()
         if machine.running:
             self._look()
-        if machine.paused and not machine.held_up:
+        if machine.paused and not machine.stalled:
             return
         now_ns = machine.clock.outside_ns()
         for peer, dial in self._dials.items():
-            pulse = machine.node.liveness.shared_status.keepalive_for(peer, now_ns)
-            if dial.opened and not dial.over and pulse.explains_silence:
-                dial.send(framed(encode_keepalive(pulse)))
+            keepalive = machine.node.liveness.shared_status.keepalive_for(peer, now_ns)
+            if dial.opened and not dial.over and keepalive.explains_silence:
+                dial.send(framed(encode_keepalive(keepalive)))
 
     def _look(self) -> None:
         """Dial the peers that have no connection."""
@@ -68,7 +68,7 @@ class KeepaliveSupervisor:
         wanted = machine.keeper.addresses
         for peer in [peer for peer, dial in self._dials.items() if dial.over or wanted.get(peer) != dial.address]:
             self._dials.pop(peer).close()
-            self._pauses[peer] = PAUSE_BEATS
+            self._pauses[peer] = PAUSE_PINGS
         for peer, address in wanted.items():
             if peer not in self._dials:
                 self._pauses[peer] = self._pauses.get(peer, 1) - 1

@@ -29,7 +29,7 @@ class LaggingReplicas(RecurringEvents):
 
     def happen(self, machine: Machine) -> bool:
         cluster, random = self._cluster, self._random
-        if cluster.stays_whole or self._chaos.only_loads or cluster.lagging is not None:
+        if cluster.is_single_shard or self._chaos.only_loads or cluster.lagging is not None:
             return False
         group = METADATA_GROUP if random.random() < 0.7 else random.choice(cluster.groups[1:])
         lagging = cluster.lagging = (group, machine.id)
@@ -39,5 +39,5 @@ class LaggingReplicas(RecurringEvents):
                 cluster.lagging = None
 
         cluster.events.after(random.randint(SECOND, LONGEST_NS), end)
-        cluster.tell(machine, f"CHAOS it gets no entries of group {group} for a while")
+        cluster.note_event(machine, f"CHAOS entries of group {group} are withheld")
         return True

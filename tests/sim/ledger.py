@@ -54,14 +54,14 @@ class Ledger:
                 return f"{element} is delivered {count} times"
         for key in sorted({key for key, _ in self._balances} - {EXTERNAL}):
             balances = Counter({element: count for (each, element), count in self._balances.items() if each == key})
-            if lost := _unexcused(+balances, [each for each in self._doubts if key in each.sources]):
+            if lost := _unexplained(+balances, [each for each in self._doubts if key in each.sources]):
                 return f"{lost} went into {key}, and never came out"
-            if strays := _unexcused(-balances, [each for each in self._doubts if key == each.to]):
+            if strays := _unexplained(-balances, [each for each in self._doubts if key == each.to]):
                 return f"{strays} came out of {key}, and never went in"
         return ""
 
 
-def _unexcused(steps: Counter[str], doubts: list[Transfer]) -> list[str]:
+def _unexplained(steps: Counter[str], doubts: list[Transfer]) -> list[str]:
     """Return the elements of unacknowledged steps, unless commands with unknown outcome explain them all."""
     left = sorted((steps - Counter(each.element for each in doubts)).elements())
     return left if len(left) > sum(each.most for each in doubts if each.element == ANY) else []

@@ -48,7 +48,7 @@ class LinkKeeper:
         self._pauses: dict[NodeId, int] = {}
         self._seen: tuple[Any, ...] = (None,)
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Reconcile the links with the current membership."""
         node = self.machine.node
         # A peer's announced address applies only while it has an inbound link.
@@ -79,7 +79,7 @@ class LinkKeeper:
         """Handle a completed handshake."""
         self._pauses[link.peer] = FIRST_PAUSE_NS
         self.machine.node.on_link_opened(link.peer)
-        self.machine.cluster.tell(self.machine, f"has a link to node {link.peer}")
+        self.machine.cluster.note_event(self.machine, f"has a link to node {link.peer}")
 
     def on_lost(self, link: Link, reason: str) -> None:
         """Handle a broken link or failed dial."""
@@ -89,7 +89,7 @@ class LinkKeeper:
         pause_ns = 0
         if link.opened:
             self.machine.node.on_link_lost(link.peer)
-            self.machine.cluster.tell(self.machine, f"lost the link to node {link.peer}")
+            self.machine.cluster.note_event(self.machine, f"lost the link to node {link.peer}")
         else:
             pause_ns = int(self._pauses[link.peer] * self.machine.random.uniform(0.5, 1.0))
             self._pauses[link.peer] = min(2 * self._pauses[link.peer], LAST_PAUSE_NS)
@@ -109,7 +109,7 @@ class LinkKeeper:
         def take() -> None:
             image = machine.disk.images[group]
             if image.point is None:
-                machine.later(SECOND // 2, lambda: fail("there is nothing in the image"))
+                machine.later(SECOND // 2, lambda: fail("the image is empty"))
                 return
             try:
                 machine.storages[group].verify()
@@ -127,7 +127,7 @@ class LinkKeeper:
             machine.later(SECOND, end)
 
         def fail(reason: str) -> None:
-            machine.cluster.tell(machine, f"the snapshot for node {peer} did not arrive: {reason}")
+            machine.cluster.note_event(machine, f"the snapshot for node {peer} did not arrive: {reason}")
             machine.later(SECOND // 2, give_up)
 
         def give_up() -> None:

@@ -37,16 +37,18 @@ class LockstepPeriods:
         if clients.stopped:
             return
         seconds = self._random.randint(1, LONGEST_S)
-        clients.beat_ns = self._random.choice((20, 50, 200)) * MS
+        clients.lockstep_ns = self._random.choice((20, 50, 200)) * MS
         clients.common_kind = self._random.choice(clients.kinds)
         clients.common_machine = self._random.choice(list(clients.cluster.machines))
         place = f"m{clients.common_machine}"
-        clients.cluster.tell(None, f"clients ask {place} in step for {clients.common_kind} for {seconds} s")
+        clients.cluster.note_event(
+            None, f"clients of {place} send {clients.common_kind} requests in lockstep for {seconds} s"
+        )
         self._set_wake(WAKE_NS, GATHERS_NS)
         self._events.after(seconds * SECOND, self._end)
 
     def _end(self, _: object) -> None:
-        self._clients.beat_ns, self._clients.common_kind, self._clients.common_machine = 0, "", 0
+        self._clients.lockstep_ns, self._clients.common_kind, self._clients.common_machine = 0, "", 0
         self._set_wake(GATHERS_NS, WAKE_NS)
         self.start()
 

@@ -48,7 +48,7 @@ class LogChaos(RecurringEvents):
         if not damaged:
             return False
         store.refuses_writes = store.refuses_writes or random.random() < 0.5
-        self._cluster.tell(machine, f"CHAOS its log is damaged, of shards {damaged}")
+        self._cluster.note_event(machine, f"CHAOS corrupt the log of shards {damaged}")
         return True
 
 
@@ -64,7 +64,7 @@ class LostEntriesChaos(RecurringEvents):
         if self._chaos.only_loads or cluster.events.now_ns < self._not_before_ns or store.has_gap():
             return False
         shards = [shard_ctx.shard for shard_ctx in machine.node.shards if self._may_lose(machine, shard_ctx.shard)]
-        if not shards or any(each.forgets() or each.lost for each in cluster.machines.values()):
+        if not shards or any(each.is_amnesiac() or each.lost for each in cluster.machines.values()):
             return False
         if cluster.has_lost_member():
             return False  # an amnesiac node would wait for the lost one, whose removal may need its vote
@@ -75,10 +75,10 @@ class LostEntriesChaos(RecurringEvents):
         store.logs[shard.group].damage(Index(first), Index(last))
         store.refuses_writes = store.refuses_writes or random.random() < 0.5
         self._not_before_ns = cluster.events.now_ns + random.randint(0, 6 * SECOND)
-        cluster.tell(machine, f"CHAOS entries {first} to {last} of shard {shard.group} are damaged")
+        cluster.note_event(machine, f"CHAOS corrupt entries {first} to {last} of shard {shard.group}")
         if random.random() < 0.3:
-            life = machine.life
-            cluster.events.after(random.randint(0, 100 * MS), lambda _: self._crash(machine, life))
+            boot = machine.boot
+            cluster.events.after(random.randint(0, 100 * MS), lambda _: self._crash(machine, boot))
         return True
 
     @staticmethod
@@ -89,10 +89,10 @@ class LostEntriesChaos(RecurringEvents):
         is_on_disk = machine.disk.logs[shard.group].start.index <= shard.applied.index and not raft.has_pending_snapshot
         return has_others and is_on_disk and shard.applied.index < raft.status().stable_index
 
-    def _crash(self, machine: Machine, life: int) -> None:
+    def _crash(self, machine: Machine, boot: int) -> None:
         """Crash and restart the process during or just after the repair."""
-        if machine.life == life and machine.running and not self._chaos.stopped and self._chaos.copied is None:
-            self._cluster.tell(machine, "CHAOS killed")
+        if machine.boot == boot and machine.running and not self._chaos.stopped and self._chaos.copied is None:
+            self._cluster.note_event(machine, "CHAOS killed")
             machine.kill()
             self._cluster.invariants.crashed()
             machine.start()

@@ -21,7 +21,7 @@ REASON = "a block of the simulated log has a wrong checksum"
 class Files(Protocol):
     """The disk operations that the log store needs."""
 
-    def go_aside(self) -> None: ...
+    def set_aside(self) -> None: ...
 
     def replace_damaged(self) -> None: ...
 
@@ -54,7 +54,7 @@ class SimLogStore:
         """Handle detected corruption by rebuilding the store."""
         self.refuses_writes = False
         gaps = {group: gap for group, log in self.logs.items() if (gap := log.take_gap()) is not None}
-        self._disk.go_aside()
+        self._disk.set_aside()
         starts = self._repair().on_corruption(REASON, gaps)
         for group, gap in gaps.items():
             self.logs[group].on_gap(gap, starts.get(group))

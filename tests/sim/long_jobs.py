@@ -43,7 +43,7 @@ def slow_down_jobs(machine: Machine) -> None:
     def undo(_: object) -> None:
         machine.speeds = machine.speeds._replace(job_ns=Speeds().job_ns)
 
-    machine.cluster.tell(machine, "CHAOS its jobs take long")
+    machine.cluster.note_event(machine, "CHAOS slow background jobs")
     machine.speeds = machine.speeds._replace(job_ns=JOB_NS)
     machine.events.after(LASTS_NS, undo)
 
@@ -52,5 +52,5 @@ def flush(machine: Machine) -> None:
     """Request a flush of all shards on a running machine."""
     for shard_ctx in machine.node.shards:
         shard_ctx.flusher.request()
-        shard_ctx.visit()
+        shard_ctx.connection()
     machine.wake()

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from sim.clients import Clients
     from sim.machine import Machine
 
-MAX_HELD_UP_NS = 1500 * MS
+MAX_STALL_NS = 1500 * MS
 KILLING = 0.7
 """Fraction of long scripts that a client tries to kill."""
 
@@ -51,11 +51,11 @@ class LongScripts(RecurringEvents):
     def announce(self, machine: Machine) -> int:
         """Called before a machine runs a long script. Returns how long to stall it first."""
         random = self._random
-        held_up_ns = random.randint(MS, MAX_HELD_UP_NS)
+        stalled_ns = random.randint(MS, MAX_STALL_NS)
         if random.random() < KILLING:
             asked = machine if random.random() < 0.5 else random.choice(self._cluster.up())
-            self._cluster.events.after(random.randint(0, held_up_ns), self._kill, asked)
-        return held_up_ns
+            self._cluster.events.after(random.randint(0, stalled_ns), self._kill, asked)
+        return stalled_ns
 
     def _kill(self, machine: Machine) -> None:
         if machine.up:

@@ -69,16 +69,16 @@ from support.newer import commands_of
 if TYPE_CHECKING:
     from sim.cluster import Cluster
 
-MOVE_REST_MS = 200
+MIGRATION_PAUSE_MS = 200
 """Makes a migration of a few dozen keys span many ticks."""
 WAKE_NS = 30_000
 """Delay between a wake-up and its tick."""
 KEEP_PART = 0.05
 """Probability per Raft tick that peer watermarks are saved."""
 MAX_SLICE_PAUSE_NS = 15 * MS
-REST_TICKS = (1, 8, 40)
+QUIESCE_TICKS = (1, 8, 40)
 """Idle Raft ticks before a shard quiesces, by machine. Most are small so that it happens often."""
-FIRST_REST_TICKS = (5, 40, 10, 200)
+FIRST_QUIESCE_TICKS = (5, 40, 10, 200)
 """Idle Raft ticks before the first shard quiesces, by machine."""
 MANY_AWAKE = (64, 1, 64, 64, 2)
 """Threshold for many active shards, by seed and machine. Low values exercise the large-cluster behavior."""
@@ -141,7 +141,7 @@ class Machine:
         self.space = DiskSpace()
         self.settings: dict[str, Any] = {}
         """This machine's overrides of the cluster settings."""
-        self.reads_anything = False
+        self.allows_stale_reads = False
         """Whether it was ever configured to allow stale reads."""
         self.level = NEWEST
         """The newest feature level that its version knows."""
@@ -152,23 +152,23 @@ class Machine:
         self.up = False
         self.starting = False
         self.paused = False
-        self.held_up = False
+        self.stalled = False
         """Whether the main thread is stalled while keepalives continue."""
-        self.life = 0
+        self.boot = 0
         """Counts process starts and exits, so that events of an earlier process are ignored."""
         self.inbox: deque[tuple[Any, bytes | None]] = deque()
         self.why_down = ""
         self.forgotten: dict[GroupId, MemoryStorage] = {}
         """Each group's log from before a disk rollback, kept until the node has recovered."""
-        self.outcast = False
+        self.is_rejected = False
         """Whether it was removed from the cluster and is never restarted."""
         self.stands_by = False
         """Whether it is suspended while its clone runs. Only the clone fault resumes it."""
-        self.buried: dict[GroupId, MemoryStorage] = {}
+        self.destroyed_logs: dict[GroupId, MemoryStorage] = {}
         """Its logs at the time of permanent corruption. Leaders may still count its acknowledgements."""
         self.inline = False
         self.keeper: LinkKeeper
-        self.pulse: KeepaliveSupervisor
+        self.keepalive: KeepaliveSupervisor
         self.log_store: SimLogStore
         self.storages: dict[GroupId, SimShardStorage] = {}
         self.ends: dict[Session, ServerEnd] = {}
@@ -207,7 +207,7 @@ class Machine:
         self._timer_ns = 0
         self._sending: set[tuple[GroupId, NodeId]] = set()
         self._rafts: tuple[tuple[GroupId, RaftNode], ...] = ()
-        self._put_off: list[tuple[int, Callable[[], None]]] = []
+        self._deferred: list[tuple[int, Callable[[], None]]] = []
         """Callbacks deferred during a tick or pause."""
         self._jobs: dict[int, tuple[Job, bool]] = {}
         self.receivers: dict[GroupId, SnapshotReceiver] = {}
@@ -224,7 +224,7 @@ class Machine:
         """Whether the process is up and not paused."""
         return self.up and not self.paused
 
-    def held_up_ns(self) -> int:
+    def stalled_ns(self) -> int:
         """Return the remaining stall time of the current step and of scheduled slow steps."""
         return max(0, self._step_ends_ns - self.events.now_ns) + self.slow_ns + self.next_stall_ns
 
@@ -243,18 +243,18 @@ class Machine:
         if self.up or self.starting:
             return
         self.starting = True
-        self.life += 1
+        self.boot += 1
         delay_ns = 0 if at_once else self.random.randint(*self.speeds.start_ns)
-        self.events.after(delay_ns, self._open, self.life)
+        self.events.after(delay_ns, self._open, self.boot)
 
-    def _open(self, life: int) -> None:
+    def _open(self, boot: int) -> None:
         """Build the node as `server.app` does."""
-        if life != self.life:
+        if boot != self.boot:
             return
         self.starting = False
         self.clock.stand(still=False)
         self.clock = SimClock(self.events, self.clock.rate_ppm, self.clock.wall_offset_ms)
-        settings = Settings(**{"move_rest": MOVE_REST_MS, **self.cluster.settings, **self.settings})
+        settings = Settings(**{"move_rest": MIGRATION_PAUSE_MS, **self.cluster.settings, **self.settings})
         identity = self.disk.identity
         assert identity is not None
         disk = self.disk
@@ -286,7 +286,7 @@ class Machine:
             node.busy.poll_sockets = self._serve_while_busy
             self.with_long_scripts = []
             node.cluster = ClusterName(identity.cluster_id, SECRET)
-            node.fencing.introduction = Introduction(f"{self.number}/{self.life}", self.level)
+            node.fencing.introduction = Introduction(f"{self.number}/{self.boot}", self.level)
             members = node.members
             members.initial_addresses = dict(identity.addresses)
             members.own_address = self.address
@@ -295,17 +295,19 @@ class Machine:
             members.incarnations = dict(disk.met)
             members.save_incarnation = disk.met.__setitem__
             node.state_loss.born_ns = disk.born_ns
-            node.state_loss.read(disk.lives, disk.promises)
+            node.state_loss.read(disk.boot_history, disk.watermarks)
             node.state_loss.save_boot_history = disk.save_boot_history
             if identity.founding:
-                node.bootstrap.begin((each for each in identity.first_voters if each != identity.node), disk.founded)
+                node.bootstrap.begin(
+                    (each for each in identity.first_voters if each != identity.node), disk.bootstrapped
+                )
             node.state_loss.peer_watermarks.save = disk.save_watermarks
             node.state_loss.begin()
             node.migrations = SlowMigrationManager(
                 self, node, node.payload_elision, node.proposals, node.registry, node.peers, node.slot_map
             )
-            node.quiescence.idle_threshold_ticks = REST_TICKS[self.number % len(REST_TICKS)]
-            node.quiescence.first_idle_threshold_ticks = FIRST_REST_TICKS[self.number % len(FIRST_REST_TICKS)]
+            node.quiescence.idle_threshold_ticks = QUIESCE_TICKS[self.number % len(QUIESCE_TICKS)]
+            node.quiescence.first_idle_threshold_ticks = FIRST_QUIESCE_TICKS[self.number % len(FIRST_QUIESCE_TICKS)]
             node.quiescence.many_awake = MANY_AWAKE[(self.cluster.seed + self.number) % len(MANY_AWAKE)]
             for shard_ctx in node.shards:
                 shard_ctx.shard.speculator.verifies_replies = True
@@ -326,7 +328,7 @@ class Machine:
             self._background_waits = False
             self.inline = self.random.random() < 0.5
             self.keeper = LinkKeeper(self)
-            self.pulse = KeepaliveSupervisor(self)
+            self.keepalive = KeepaliveSupervisor(self)
             self.cluster.opened(self)
             begin_to_serve(node, self._persist_now)
         except StorageError as error:
@@ -335,14 +337,14 @@ class Machine:
         self._catch_up()  # startup may have replayed slow commands
         self._next_raft_ns = 0
         self._ask_raft_tick()
-        self.keeper.look()
+        self.keeper.poll()
         self.wake()
         self.cluster.changed(self)
 
     def _before_drop(self, group: GroupId) -> None:
         """Called before the node drops entries that it may have acknowledged."""
         self.forgotten = {group: copy_of(self.disk.logs[group]), **self.forgotten}
-        self.cluster.tell(self, f"drops entries of shard {group}")
+        self.cluster.note_event(self, f"drops entries of shard {group}")
         self.cluster.invariants.dropped(self, group)
 
     def _open_shard(self, group: GroupId, conf: ConfState) -> tuple[SimGroupLog, Stored]:
@@ -391,7 +393,7 @@ class Machine:
         """Restore the wiped disk and restart from it."""
         if self.lost is not None:
             self.kill()
-            self.disk, self.lost, self.outcast = self.lost, None, False
+            self.disk, self.lost, self.is_rejected = self.lost, None, False
             self.start()
 
     def _raft_config(self, settings: Settings) -> RaftConfig:
@@ -408,16 +410,16 @@ class Machine:
             return
         self._down("power lost" if power else "killed", power=power)
         if power:
-            forgets = self.disk.is_lazy and self.disk.mark() > 0 and self.cluster.invariants.acknowledged_is_durable
-            if forgets:
+            is_amnesiac = self.disk.is_lazy and self.disk.mark() > 0 and self.cluster.invariants.acknowledged_is_durable
+            if is_amnesiac:
                 self.forgotten = dict(self.disk.logs)
-            self.disk.power_lost(all_is_lost=forgets)
+            self.disk.power_lost(all_is_lost=is_amnesiac)
         else:
             self.disk.killed()
 
     def _down(self, why: str, *, power: bool = False) -> None:
-        self.life += 1
-        was_up, self.up, self.starting, self.paused, self.held_up = self.up, False, False, False, False
+        self.boot += 1
+        was_up, self.up, self.starting, self.paused, self.stalled = self.up, False, False, False, False
         self.why_down = why
         self.inbox.clear()
         if was_up:
@@ -430,9 +432,9 @@ class Machine:
     def fail(self, error: RedraftError, *, told: bool = False) -> None:
         """Stop the process after a disk failure or fencing. Any other cause, such as client input, is a violation."""
         if isinstance(error, DivergedError) and self.cluster.invariants.acknowledged_is_durable:
-            raise AssertionError(f"node {self.id} has a wrong past: {error}") from error
+            raise AssertionError(f"node {self.id} has diverged: {error}") from error
         if isinstance(error, OldCopyError) and self.forgotten:
-            told = self.outcast = True
+            told = self.is_rejected = True
         known = [each for each in self.cluster.machines.values() if each.disk.identity is not None]
         for copy in known if self in known else ():
             if copy.id == self.id and copy.level > self.level and f"is at feature level {copy.level}" in str(error):
@@ -446,8 +448,8 @@ class Machine:
                 for group in self._about_to_drop()
             )
         if not self.disk.fails and not told and not isinstance(error, DivergedError):
-            raise AssertionError(f"node {self.id} stops, and nothing was done to it: {error}") from error
-        self.cluster.tell(self, f"stops: {error}")
+            raise AssertionError(f"node {self.id} stopped without an injected fault: {error}") from error
+        self.cluster.note_event(self, f"stops: {error}")
         failed = self.disk.fails
         self._down(f"stopped: {error}")
         if failed:
@@ -472,7 +474,7 @@ class Machine:
                     job.run()
                 job.done()
             flush_at_stop(node)
-            assert not self.log_store.has_gap(), f"node {self.id} stops in order, and leaves a gap in its log"
+            assert not self.log_store.has_gap(), f"node {self.id} shut down cleanly but left a gap in its log"
             self.disk.sync()
         except StorageError as error:
             self.fail(error)
@@ -484,25 +486,25 @@ class Machine:
         """Suspend the whole machine, including keepalives."""
         self.paused = True
 
-    def hold_up(self) -> None:
+    def stall(self) -> None:
         """Stall the main thread. Keepalives continue."""
-        self.paused = self.held_up = True
+        self.paused = self.stalled = True
 
     def resume(self) -> None:
         """Resume. Buffered input is read before the next Raft tick."""
         if not self.paused or self.stands_by:
             return
-        self.paused = self.held_up = False
+        self.paused = self.stalled = False
         if not self.up:
             return
         self._take_up()
         if self._in_tick:
             if self._awaits_fsync and self._synced:
-                self.events.after(WAKE_NS, self._go_on, self.life)
+                self.events.after(WAKE_NS, self._continue_tick, self.boot)
             elif self._is_due:
-                self.events.after(WAKE_NS, self._proceed, self.life)
+                self.events.after(WAKE_NS, self._proceed, self.boot)
             return
-        self.events.after(WAKE_NS, self._tick, self.life)
+        self.events.after(WAKE_NS, self._tick, self.boot)
         self._tick_waits = True
 
     # Connections.
@@ -532,11 +534,11 @@ class Machine:
         """Schedule a tick."""
         if not self._tick_waits and self.up and not self.paused:
             self._tick_waits = True
-            self.events.after(self.wake_ns, self._tick, self.life)
+            self.events.after(self.wake_ns, self._tick, self.boot)
 
-    def _tick(self, life: int) -> None:
+    def _tick(self, boot: int) -> None:
         """Run one reactor iteration."""
-        if life != self.life:
+        if boot != self.boot:
             return
         self._tick_waits = False
         if self.paused or self._in_tick:
@@ -568,7 +570,7 @@ class Machine:
         if not spent_ns:
             return False
         self._next, self._step_ends_ns = step, self.events.now_ns + spent_ns
-        self.events.after(spent_ns, self._proceed, self.life)
+        self.events.after(spent_ns, self._proceed, self.boot)
         return True
 
     def _catch_up(self) -> None:
@@ -577,7 +579,7 @@ class Machine:
         if spent_ns and self.up and not self._in_tick:
             self._in_tick = True
             self._next, self._step_ends_ns = self._idle, self.events.now_ns + spent_ns
-            self.events.after(spent_ns, self._proceed, self.life)
+            self.events.after(spent_ns, self._proceed, self.boot)
 
     def _idle(self) -> None:
         self._in_tick = False
@@ -585,13 +587,13 @@ class Machine:
 
     def _take_up(self) -> None:
         """Run the deferred work."""
-        put_off, self._put_off = self._put_off, []
-        for what in put_off:
+        deferred, self._deferred = self._deferred, []
+        for what in deferred:
             self.events.after(WAKE_NS, self._do_later, what)
 
-    def _proceed(self, life: int) -> None:
+    def _proceed(self, boot: int) -> None:
         """Resume the tick with its next step."""
-        if life != self.life or self._next is None:
+        if boot != self.boot or self._next is None:
             return
         self._is_due = self.paused
         if not self.paused:
@@ -640,7 +642,7 @@ class Machine:
                 return
         self._collect()
 
-    def _is_held_up_by_script(self) -> bool:
+    def _is_stalled_by_script(self) -> bool:
         """Stall if a long script runs next (`sim.long_scripts`). Returns whether the tick was deferred."""
         long_scripts, waiting = self.cluster.long_scripts, self.with_long_scripts
         self.with_long_scripts = [shard for shard in waiting if shard.has_in_flight()]
@@ -669,7 +671,7 @@ class Machine:
         registry.send_within_tick(self._send_replies)
 
     def _collect(self) -> None:
-        if self.with_long_scripts and self._is_held_up_by_script():
+        if self.with_long_scripts and self._is_stalled_by_script():
             return
         persists = self.node.drive_raft(entries_first=self.inline)
         step = partial(self._write, persists) if persists else self._end_tick
@@ -683,7 +685,7 @@ class Machine:
         if not any(persist.needs_fsync(appendfsync) for persist in persists):
             if appendfsync == "everysec" and not self._sync_waits:
                 self._sync_waits = True
-                self.events.after(self.random.randint(MS, 1000 * MS), self._sync_each_second, self.life)
+                self.events.after(self.random.randint(MS, 1000 * MS), self._sync_each_second, self.boot)
             self.node.on_persisted(persists)
             if not self._takes_time(self._collect):
                 self._collect()
@@ -694,15 +696,15 @@ class Machine:
         if self.events.now_ns < self.network.huge_until_ns:
             written = b"".join(each.data for _, _, ready in persists for each in ready.entries)
             takes_ns += self.network.huge_ns(written, self.events.now_ns)
-        self.events.after(takes_ns, self._fsynced, (self.life, self.disk.mark()))
+        self.events.after(takes_ns, self._fsynced, (self.boot, self.disk.mark()))
         if self.inline:
             self._awaits_fsync = True
         else:
             self._end_tick()
 
-    def _sync_each_second(self, life: int) -> None:
+    def _sync_each_second(self, boot: int) -> None:
         """Run the deferred fsync of `everysec`."""
-        if life != self.life:
+        if boot != self.boot:
             return
         self._sync_waits = False
         try:
@@ -712,8 +714,8 @@ class Machine:
 
     def _fsynced(self, what: tuple[int, int]) -> None:
         """Complete the pending fsync."""
-        life, mark = what
-        if life != self.life:
+        boot, mark = what
+        if boot != self.boot:
             return
         try:
             self.disk.sync(min(mark, self.disk.mark()))
@@ -722,11 +724,11 @@ class Machine:
             self.fail(error)
             return
         if not self.paused:
-            self._go_on(life)
+            self._continue_tick(boot)
 
-    def _go_on(self, life: int) -> None:
+    def _continue_tick(self, boot: int) -> None:
         """Resume after an fsync, unless the process is paused."""
-        if life != self.life or self.paused:
+        if boot != self.boot or self.paused:
             return
         if self._awaits_fsync:
             self._awaits_fsync = False
@@ -741,13 +743,13 @@ class Machine:
         node.end_tick(idle=not self._had_input)
         self._send_frames()
         if self.clock.spent_ns:  # keepalives must not report future progress
-            self.events.after(self.clock.spent_ns, self._tell_progress, self.life)
+            self.events.after(self.clock.spent_ns, self._report_progress, self.boot)
         else:
             node.liveness.on_progress()
         self._send_replies()
         while (job := node.jobs.take()) is not None:
             self._jobs[id(job)] = (job, False)
-            self.events.after(self.random.randint(*self.speeds.job_ns), self._run_job, (self.life, job))
+            self.events.after(self.random.randint(*self.speeds.job_ns), self._run_job, (self.boot, job))
         for shard_ctx in node.shards:
             while shard_ctx.snapshot_requests:
                 sent = (shard_ctx.shard.group, shard_ctx.snapshot_requests.pop())
@@ -764,28 +766,28 @@ class Machine:
         elif node.wants_tick() and not self._background_waits:
             # What is left is a flush: slices of it are far apart, as on a large keyspace, and other ticks come between.
             self._background_waits = True
-            self.events.after(self.random.randint(MS, MAX_SLICE_PAUSE_NS), self._background, self.life)
+            self.events.after(self.random.randint(MS, MAX_SLICE_PAUSE_NS), self._background, self.boot)
         deadline_ns = node.registry.timers.next_ns()
         if deadline_ns is not None and deadline_ns != self._timer_ns:
             self._timer_ns = deadline_ns
-            self.events.at(self.clock.true_ns(deadline_ns), self._timer, self.life)
+            self.events.at(self.clock.true_ns(deadline_ns), self._timer, self.boot)
 
-    def _tell_progress(self, life: int) -> None:
+    def _report_progress(self, boot: int) -> None:
         """Report progress once the tick has ended in true time, preserving a sleeping node's expected wake-up."""
-        if life == self.life and not self.paused:
+        if boot == self.boot and not self.paused:
             liveness, now_ns = self.node.liveness, self.clock.outside_ns()
             expected_ns = liveness.shared_status.keepalive_for(self.id, now_ns).progress
             liveness.on_progress()
             if expected_ns > self.clock.shown_ns():
                 liveness.expect_progress(expected_ns)
 
-    def _background(self, life: int) -> None:
-        if life == self.life:
+    def _background(self, boot: int) -> None:
+        if boot == self.boot:
             self._background_waits = False
             self.wake()
 
-    def _timer(self, life: int) -> None:
-        if life == self.life:
+    def _timer(self, boot: int) -> None:
+        if boot == self.boot:
             self._timer_ns = 0
             self.wake()
 
@@ -820,8 +822,8 @@ class Machine:
     # Jobs.
 
     def _run_job(self, what: tuple[int, Job]) -> None:
-        life, job = what
-        if life != self.life:
+        boot, job = what
+        if boot != self.boot:
             return
         try:
             job.run()
@@ -832,8 +834,8 @@ class Machine:
         self.events.after(self.random.randint(10_000, MS), self._job_done, what)
 
     def _job_done(self, what: tuple[int, Job]) -> None:
-        life, job = what
-        if life != self.life:
+        boot, job = what
+        if boot != self.boot:
             return
         if self.paused or self._in_tick:
             self.events.after(MS, self._job_done, what)
@@ -852,14 +854,14 @@ class Machine:
     def later(self, delay_ns: int, do: Callable[[], None]) -> None:
         """Schedule a callback by the local clock. A pause defers it, and a process exit cancels it."""
         at_ns = self.clock.true_ns(self.clock.monotonic_ns() + delay_ns)
-        self.events.at(at_ns, self._do_later, (self.life, do))
+        self.events.at(at_ns, self._do_later, (self.boot, do))
 
     def _do_later(self, what: tuple[int, Callable[[], None]]) -> None:
-        life, do = what
-        if life != self.life:
+        boot, do = what
+        if boot != self.boot:
             return
         if self.paused or self._in_tick:
-            self._put_off.append(what)
+            self._deferred.append(what)
             return
         do()
         self._catch_up()
@@ -877,11 +879,11 @@ class Machine:
         if next_ns != self._next_raft_ns:
             self._next_raft_ns = next_ns
             self._raft_ticks = False
-            self.events.at(self.clock.true_ns(next_ns), self._raft_tick_is_due, (self.life, next_ns))
+            self.events.at(self.clock.true_ns(next_ns), self._raft_tick_is_due, (self.boot, next_ns))
 
     def _raft_tick_is_due(self, asked: tuple[int, int]) -> None:
         """Mark a Raft tick as due. It runs after pending peer input is read."""
-        if asked == (self.life, self._next_raft_ns):
+        if asked == (self.boot, self._next_raft_ns):
             self._raft_ticks = True
             self.wake()
 
@@ -890,26 +892,26 @@ class Machine:
         self._raft_ticks = False
         node = self.node
         node.raft_clock.tick()
-        self.keeper.look()
+        self.keeper.poll()
         if (
             self.random.random() < KEEP_PART
-            and (promises := node.state_loss.peer_watermarks.take_unsaved()) is not None
+            and (watermarks := node.state_loss.peer_watermarks.take_unsaved()) is not None
         ):
-            self.disk.promises = promises
+            self.disk.watermarks = watermarks
         if node.members.was_removed():
-            self.outcast = True
-            self.cluster.tell(self, "was removed from the cluster: it stops")
+            self.is_rejected = True
+            self.cluster.note_event(self, "was removed from the cluster: it stops")
             self._stop_now()
 
-    def put_back(self, copy: Callable[[Disk], None]) -> None:
+    def roll_back(self, copy: Callable[[Disk], None]) -> None:
         """Cut the power and roll the disk back to an older copy."""
         forgotten = dict(self.disk.kept)
         self.kill(power=True)
         self.forgotten = forgotten
         copy(self.disk)
-        self.cluster.invariants.put_back(self)
+        self.cluster.invariants.roll_back(self)
 
-    def forgets(self) -> bool:
+    def is_amnesiac(self) -> bool:
         """Whether it lost entries to a rollback or corruption and has not caught up yet."""
         if self.up and self._about_to_drop():
             return True
@@ -931,7 +933,7 @@ class Machine:
     def catches_up(self) -> bool:
         """Whether it is recovering lost state in a group that it still belongs to."""
         held = [(group, raft) for group, raft in self.rafts() if not raft.conf.is_unknown]
-        return self.forgets() and any(raft.amnesiac or not self._has_caught_up(group) for group, raft in held)
+        return self.is_amnesiac() and any(raft.amnesiac or not self._has_caught_up(group) for group, raft in held)
 
     def _has_caught_up(self, group: GroupId) -> bool:
         if group not in self.forgotten or group not in self.disk.kept:

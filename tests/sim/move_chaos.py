@@ -17,9 +17,9 @@ if TYPE_CHECKING:
     from redraft.cluster.slot_moves import SlotMove
     from sim.cluster import Cluster
 
-WORDS = (b"RECEIVE", b"BULK", b"BRING", b"DECLINE", b"CLEAR", b"GIVE", b"UNSEAL", *[b"SEAL"] * 2, *[b"OWN"] * 3)
+COMMANDS = (b"RECEIVE", b"BULK", b"BRING", b"DECLINE", b"CLEAR", b"GIVE", b"UNSEAL", *[b"SEAL"] * 2, *[b"OWN"] * 3)
 """The commands that a migration logs. The deciding one is targeted most often."""
-HERE = (b"SEAL", b"GIVE", b"UNSEAL")
+SOURCE_COMMANDS = (b"SEAL", b"GIVE", b"UNSEAL")
 """The commands that the source's leader appends to its own log."""
 LATE = "_at_move_come_late"
 """The fault that delays the deciding command. It must be injected before that command is sent."""
@@ -35,10 +35,10 @@ class MoveChaos:
     _random: Random
     stopped: bool
 
-    def _tell(self, text: str) -> bool:
+    def _trace_fault(self, text: str) -> bool:
         raise NotImplementedError
 
-    def _cut_off(self, machine: Machine, longest_ns: int) -> None:
+    def _isolate(self, machine: Machine, longest_ns: int) -> None:
         raise NotImplementedError
 
     def _do_rush(self) -> bool:
@@ -50,25 +50,25 @@ class MoveChaos:
     def restart_later(self, machine: Machine, longest_ns: int) -> None:
         raise NotImplementedError
 
-    def _for(self, longest_ns: int, undo: Callable[[], None], min_ns: int = MS) -> None:
+    def _undo_later(self, longest_ns: int, undo: Callable[[], None], min_ns: int = MS) -> None:
         raise NotImplementedError
 
     def _do_move(self) -> bool:
         """Inject a fault when a chosen migration command is sent or logged, or shortly after."""
         cluster, random = self._cluster, self._random
-        wanted, is_to_be_logged = random.choice(WORDS), random.random() < 0.5
+        wanted, is_to_be_logged = random.choice(COMMANDS), random.random() < 0.5
         delay_ns = random.choice((0, 300_000, MS, 3 * MS, 20 * MS, 200 * MS))
-        trouble = random.choice([name for name in sorted(dir(self)) if name.startswith("_at_move_")])
-        if trouble == LATE:
+        fault = random.choice([name for name in sorted(dir(self)) if name.startswith("_at_move_")])
+        if fault == LATE:
             wanted, is_to_be_logged = b"OWN", False
         elif random.random() < 0.25:
-            trouble, wanted = "_at_move_rush", b"RECEIVE"  # until the slots are sealed
+            fault, wanted = "_at_move_rush", b"RECEIVE"  # until the slots are sealed
 
-        def hear(word: bytes, number: int, is_logged: bool) -> None:
-            if word != wanted or (is_logged != is_to_be_logged and word not in HERE):
+        def on_command(word: bytes, number: int, is_logged: bool) -> None:
+            if word != wanted or (is_logged != is_to_be_logged and word not in SOURCE_COMMANDS):
                 return
-            cluster.on_move.remove(hear)
-            if trouble == LATE:
+            cluster.on_move.remove(on_command)
+            if fault == LATE:
                 happen(number)
             else:
                 cluster.events.after(int(delay_ns * random.random()), happen, number)
@@ -79,10 +79,10 @@ class MoveChaos:
             moves += [(each.end.move, each.move) for table in tables for each in table.ended]
             move = dict(moves).get(number)
             if not self.stopped and move is not None:
-                self._tell(f"{trouble.removeprefix('_at_move_')} at {wanted.decode()} of move {number}")
-                getattr(self, trouble)(number, move)
+                self._trace_fault(f"{fault.removeprefix('_at_move_')} at {wanted.decode()} of migration {number}")
+                getattr(self, fault)(number, move)
 
-        cluster.on_move = [*cluster.on_move[1 - MAX_PLANNED :], hear]
+        cluster.on_move = [*cluster.on_move[1 - MAX_PLANNED :], on_command]
         return True
 
     def _leader_to_disturb(self, group: GroupId) -> Machine | None:
@@ -99,7 +99,7 @@ class MoveChaos:
         """Isolate the node that drives the migration."""
         machine = self._leader_to_disturb(move.source)
         if machine is not None:
-            self._cut_off(machine, LONGEST_NS)
+            self._isolate(machine, LONGEST_NS)
 
     def _at_move_kill_source(self, number: int, move: SlotMove) -> None:
         """Crash the node that drives the migration."""
@@ -120,17 +120,17 @@ class MoveChaos:
         machine = self._leader_to_disturb(move.source)
         if machine is not None:
             machine.pause()
-            self._for(LONGEST_NS, machine.resume)
+            self._undo_later(LONGEST_NS, machine.resume)
 
     def _at_move_hand_over_source(self, number: int, move: SlotMove) -> None:
         """Transfer leadership of the source shard."""
-        self._hand_over(move.source)
+        self._transfer_leadership(move.source)
 
     def _at_move_hand_over_destination(self, number: int, move: SlotMove) -> None:
         """Transfer leadership of the destination shard."""
-        self._hand_over(move.to)
+        self._transfer_leadership(move.to)
 
-    def _hand_over(self, group: GroupId) -> None:
+    def _transfer_leadership(self, group: GroupId) -> None:
         machine = self._leader_to_disturb(group)
         if machine is not None:
             self._cluster.before(machine)
@@ -145,7 +145,7 @@ class MoveChaos:
         for machine in {self._leader_to_disturb(group): None for group in (move.source, move.to)}:
             if machine is not None:
                 machine.wake_ns = self._random.randint(MS, 60 * MS)
-                self._for(LONGEST_NS, partial(setattr, machine, "wake_ns", WAKE_NS))
+                self._undo_later(LONGEST_NS, partial(setattr, machine, "wake_ns", WAKE_NS))
 
     def _at_move_lose_answer(self, number: int, move: SlotMove) -> None:
         """Drop the in-flight data between the two leaders."""
@@ -161,11 +161,13 @@ class MoveChaos:
             way, slow = (source.number, to.number), self._cluster.network.slow
             slow[way] = self._random.randint(SECOND // 2, 2 * SECOND)
 
-            def be_quick_again() -> None:
+            def end_delay() -> None:
                 slow.pop(way, None)
 
-            self._for(LONGEST_NS, be_quick_again, LONGEST_NS)
-            self._cluster.events.after(self._random.randint(MS, 100 * MS), lambda _: self._hand_over(move.source))
+            self._undo_later(LONGEST_NS, end_delay, LONGEST_NS)
+            self._cluster.events.after(
+                self._random.randint(MS, 100 * MS), lambda _: self._transfer_leadership(move.source)
+            )
 
     def _at_move_hear_nothing(self, number: int, move: SlotMove) -> None:
         """Block traffic one way, from the destination's leader to the source's."""

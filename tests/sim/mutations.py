@@ -47,7 +47,7 @@ MUTATIONS = (
     )),
     Mutation("founders-do-not-wait", "an initial member participates before all the others have accepted it", (
         ("node/peers/bootstrap.py", "return bool(self.awaited)", "return False"),
-    )),
+    ), only="wipe"),
     Mutation("votes-twice", "a member votes for every candidate in a term", (
         ("raft/member.py", "free = self._vote == message.sender or (self._vote == NO_NODE and not watermark)",
          "free = True"),
@@ -74,7 +74,7 @@ MUTATIONS = (
         ("raft/follower.py", "log, commit = self._log, message.commit",
          "log, commit = self._log, min(message.commit, self._log.last_index)"),
         ("raft/follower.py", "not (message.commit_term and log.contradicts(commit, message.commit_term))", "True"),
-    )),
+    ), only="cascade break"),
     Mutation("forgetful-votes", "an amnesiac member votes based on its own log", (
         ("raft/member.py", "if not self._amnesia.may_vote_for(end):", "if False:"),
         ("raft/member.py", "if self.amnesiac and not self._amnesia.can_campaign:", "if False:"),
@@ -105,17 +105,17 @@ MUTATIONS = (
     )),
     Mutation("lease-by-own-settings", "a lease uses the leader's timeout instead of the followers'", (
         ("raft/leader.py", "if message.promise_ms != NOT_REPORTED:", "if False:"),
-    )),
+    ), only="cascade"),
     Mutation("lease-while-handing-over", "a leader keeps its lease during a leadership transfer", (
         ("raft/leader.py", "return -1 if self._timeout_now_sent or self._log.committed",
          "return -1 if self._log.committed"),
-    )),
+    ), only="late_hand_over"),
     Mutation("given-up-hand-over", "a follower still votes in a transfer that it knows was aborted", (
         ("raft/promise.py", "(terms_ahead > 1 or transfer_id >= self._aborted_transfers)", "True"),
     )),
     Mutation("lease-of-answers-before-giving-up", "aborting a transfer restores the lease immediately", (
         ("raft/leader.py", "self._rounds.revoke_leases()", "pass"),
-    )),
+    ), only="late_hand_over"),
     Mutation("acknowledged-while-syncing", "messages that await an fsync are sent while it is in progress", (
         ("raft/member.py",
          "            urgent = [each for each in self._messages if isinstance(each, HeartbeatReply)]\n"
@@ -125,20 +125,20 @@ MUTATIONS = (
     )),
     Mutation("read-without-quorum", "a leader, possibly deposed, serves reads without a lease", (
         ("node/replica/leadership.py", "FOREVER_NS if alone else raft.lease_until_ms * 1_000_000", "FOREVER_NS"),
-    )),
+    ), only="late_read doze"),
     Mutation("lease-of-the-latest-round", "a reply to an old heartbeat renews the lease from the newest round", (
         ("raft/rounds.py", "_began_ms[number % MAX_ROUNDS] if", "_began_ms[self.newest % MAX_ROUNDS] if"),
-    )),
+    ), only="lag"),
     Mutation("restart-forgets-its-promise", "a restarted member ignores its promise not to vote", (
         ("raft/member.py", "VotePromise(hard_state.promise_ms, ticks)", "VotePromise(hard_state.promise_ms, 0)"),
-    )),
+    ), only="promise"),
     Mutation("restart-forgets-its-vote", "a restarted member forgets its vote", (
         ("raft/member.py", "self._vote = hard_state.vote", "self._vote = NO_NODE"),
-    )),
+    ), only="revote"),
     Mutation("previous-entry-not-compared", "a follower appends without checking the previous entry's term", (
         ("raft/log.py", "        if not self.matches(prev_index, prev_term):\n            return None",
          "        if prev_index > self.last_index:\n            return None"),
-    )),
+    ), only="cascade"),
     Mutation("follower-reads-too-early", "a follower reads before it has applied the read index", (
         ("node/forwarding/read_index.py", "if each.index is not None and each.index <= applied]",
          "if each.index is not None]"),
@@ -147,7 +147,7 @@ MUTATIONS = (
         ("node/forwarding/forwarder.py",
          "            elif request.writes or request.token:\n                self._fail(request, UNKNOWN_OUTCOME)",
          "            elif request.writes:\n                self._hold(request)"),
-    )),
+    ), only="break rush"),
     Mutation("watch-does-nothing", "EXEC ignores watched keys", (
         ("node/dispatch/transaction.py", "spoiled = self._watches.must_abort(session, self._state.state_ms)",
          "spoiled = False"),
@@ -161,7 +161,7 @@ MUTATIONS = (
     Mutation("flush-of-now", "a flush writes current values, not those at its index", (
         ("keyspace/flush.py", "            if key not in self.saved:", "            if False:"),
         ("keyspace/flush.py", "            if key not in saved:", "            if False:"),
-    )),
+    ), only="rush flush kill"),
     Mutation("flush-without-sets", "keys written by a batch of SETs are not flushed", (
         ("keyspace/database.py", "        self.dirty_strings.update(zip(keys, values, strict=True))\n", ""),
     )),
@@ -171,10 +171,10 @@ MUTATIONS = (
     Mutation("snapshot-without-meta", "installing a snapshot does not update the applied index and membership", (
         ("shard/shard.py", "        self.applied = applied\n        self._time_ms = max(",
          "        self._time_ms = max("),
-    )),
+    ), only="kill flush"),
     Mutation("snapshot-without-members", "installing a snapshot does not restore Raft's membership", (
         ("raft/follower.py", "self._confs.restore(meta.index, meta.conf)", "pass"),
-    )),
+    ), only="change_members flush"),
     Mutation("waiters-by-history", "the order of a database's blocked clients depends on earlier ones", (
         ("keyspace/waiters.py",
          "        for waiter in sorted(self.by_token.values(), key=lambda waiter: waiter.local):\n"
@@ -214,7 +214,7 @@ MUTATIONS = (
     Mutation("leaps-to-one-clock", "after a full restart, only the first leader's wall clock sets the time", (
         ("node/replica/shard_clock.py", "return self._node.clock.now_ms() * MS if span is None else span.low_ns",
          "return self._node.clock.now_ms() * MS"),
-    )),
+    ), only="blackout wall_jump"),
     Mutation("leaps-with-a-majority", "the replicated clock is stepped to the majority time instead of slewed", (
         ("shard/state_clock.py", "self._offset_ns += min(low_ns - time_ns, max_ns)",
          "self._offset_ns += low_ns - time_ns"),
@@ -229,7 +229,7 @@ MUTATIONS = (
     )),
     Mutation("image-forgets-thresholds", "images and snapshots lose the encoding thresholds", (
         ("keyspace/keyspace.py", "keyspace.thresholds = meta.thresholds", "pass"),
-    )),
+    ), only="setting kill flush"),
     Mutation("encodings-not-kept", "a record omits that its collection uses the larger encoding", (
         ("values/codec.py", "tag = value.tag | HAS_GROWN if", "tag = value.tag if"),
     )),
@@ -296,7 +296,7 @@ MUTATIONS = (
     )),
     Mutation("blind-writes-unseen", "a script does not see an earlier script's blind writes in its batch", (
         ("shard/speculation.py", "        for effect in self._blind:\n", "        for effect in self._blind[:0]:\n"),
-    )),
+    ), only="rush"),
     Mutation("effects-cut-short", "only the first write of a script is logged", (
         ("shard/effects.py", "        for effect in writes:\n", "        for effect in writes[:1]:\n"),
         ("shard/effects.py", "count += len(writes) + 2", "count += 3"),

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 SHARE = 0.3
 FIRST_SEED = 462_900
 """Earlier seeds are excluded so that the runs used by regression tests do not change."""
-LOOK_NS = 20 * MS
+POLL_NS = 20 * MS
 WATCH_NS = 15 * SECOND
 """How long to wait for a machine to lead a group with a learner."""
 
@@ -31,8 +31,8 @@ WATCH_NS = 15 * SECOND
 class NarrowChanges(RecurringEvents):
     """Schedules these scenarios, one at a time per machine."""
 
-    def __init__(self, clients: Clients, chaos: Chaos, *, has_them: bool) -> None:
-        share = SHARE if has_them and clients.cluster.seed >= FIRST_SEED else 0.0
+    def __init__(self, clients: Clients, chaos: Chaos, *, enabled: bool) -> None:
+        share = SHARE if enabled and clients.cluster.seed >= FIRST_SEED else 0.0
         super().__init__(clients, chaos, "narrow_change", share, 2 * SECOND)
         self._watched_until_ns: dict[int, int] = {}
 
@@ -40,34 +40,34 @@ class NarrowChanges(RecurringEvents):
         events = self._cluster.events
         if self._chaos.only_loads or events.now_ns < self._watched_until_ns.get(machine.number, 0):
             return False
-        put_back = self._chaos.maybe_copy(machine)
-        if put_back is None:
+        roll_back = self._chaos.maybe_copy(machine)
+        if roll_back is None:
             return False
         until_ns = self._watched_until_ns[machine.number] = events.now_ns + WATCH_NS
 
-        def look(_: object) -> None:
+        def poll(_: object) -> None:
             if self._chaos.stopped or self._chaos.copied is not None or not machine.up or events.now_ns >= until_ns:
                 return
             for _, raft in machine.rafts():
                 if _is_about_to_change(raft):
-                    self._narrow(machine, raft.conf, put_back)
+                    self._narrow(machine, raft.conf, roll_back)
                     return
-            events.after(LOOK_NS, look)
+            events.after(POLL_NS, poll)
 
-        look(None)
+        poll(None)
         return True
 
-    def _narrow(self, leader: Machine, conf: ConfState, put_back: Callable[[], bool]) -> None:
+    def _narrow(self, leader: Machine, conf: ConfState, roll_back: Callable[[], bool]) -> None:
         """Partition as many voters as the enlarged group tolerates."""
         others = [node for node in conf.voters if node != leader.id]
         left_out = self._random.sample(others, len(conf.voters) // 2)
         taking_part = [node for node in conf.members() if node != leader.id and node not in left_out]
         lasts_ns = self._random.randint(200 * MS, SECOND)
-        self._cluster.tell(leader, f"CHAOS nodes {left_out} do not hear of its next change of members")
+        self._cluster.note_event(leader, f"CHAOS nodes {left_out} miss the next membership change")
         self._cut(left_out, [leader.id, *taking_part], lasts_ns)
 
         def forget(_: object) -> None:
-            if not self._chaos.stopped and put_back():
+            if not self._chaos.stopped and roll_back():
                 self._cut(taking_part, [leader.id, *left_out], self._random.randint(SECOND, 10 * SECOND))
 
         self._cluster.events.after(lasts_ns - 1, forget)

@@ -16,7 +16,7 @@ from sim.clients import NOT_EXECUTED
 from sim.events import SECOND
 from sim.invariants import require
 from sim.recurring_events import RecurringEvents
-from sim.short_connection import PATIENCE_NS, ShortConnection
+from sim.short_connection import TIMEOUT_NS, ShortConnection
 from support.processes import ReplyError
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from sim.clients import Clients
     from sim.machine import Machine
 
-LAST_WORD = b"that is all"
+END_MARKER = b"that is all"
 MONITOR_LINE = re.compile(r'\d+\.\d{6} \[\d+ [^]]*\] ".*"')
 SETTING = "acllog-max-len"
 """A setting that no other workload changes. Each machine always gets its own fixed value."""
@@ -56,16 +56,16 @@ class Operators(RecurringEvents):
             steps = [Step("MULTI"), *[Step(step.command, "QUEUED") for step in steps], executed]
         if drawn[0].command.startswith("CONFIG SET"):
             steps.append(Step(f"CONFIG GET {SETTING}", f"{SETTING},{machine.number}"))
-        self._cluster.tell(machine, f"an operator sends {'; '.join(step.command for step in steps)}")
+        self._cluster.note_event(machine, f"an operator sends {'; '.join(step.command for step in steps)}")
         ShortConnection(machine, partial(_on_reply, steps)).send(
-            *[step.command.split() for step in steps], ["ECHO", LAST_WORD]
+            *[step.command.split() for step in steps], ["ECHO", END_MARKER]
         )
         return True
 
     def _draw(self, machine: Machine, write: Step, *, is_queued: bool) -> list[Step]:
         random = self._random
         if random.random() < 0.1:
-            victim = ShortConnection(machine, ShortConnection.leave, 2 * PATIENCE_NS)
+            victim = ShortConnection(machine, ShortConnection.leave, 2 * TIMEOUT_NS)
             # Chaos may break the victim's connection first.
             count = "[01]" if "break_clients" in self._chaos.kinds else "1"
             return [Step(f"CLIENT KILL ID {victim.session.id}", count)]
@@ -85,28 +85,28 @@ class Operators(RecurringEvents):
                 [Step("CLIENT REPLY OFF", ""), muted, Step("PING", ""), Step("CLIENT REPLY ON")],
             ]
         # Eviction runs check no history. With several shards, FLUSHALL is rejected in a transaction.
-        if self._chaos.evicts and (self._cluster.stays_whole or not is_queued):
+        if self._chaos.evicts and (self._cluster.is_single_shard or not is_queued):
             choices.append([Step(f"FLUSHALL {random.choice(('SYNC', 'ASYNC'))}")])
         return random.choice(choices)
 
 
-def _on_reply(steps: list[Step], visit: ShortConnection) -> None:
-    if _is_not_served(visit.replies[-1]):
-        visit.leave()
+def _on_reply(steps: list[Step], connection: ShortConnection) -> None:
+    if _is_not_served(connection.replies[-1]):
+        connection.leave()
         return
-    expected = [*[step.reply for step in steps if step.reply], LAST_WORD.decode()]
+    expected = [*[step.reply for step in steps if step.reply], END_MARKER.decode()]
     require(
-        re.fullmatch(expected[len(visit.replies) - 1], _text(visit.replies[-1])),
-        f"an operator is answered {visit.replies} to {[step.command for step in steps]}",
+        re.fullmatch(expected[len(connection.replies) - 1], _text(connection.replies[-1])),
+        f"an operator got {connection.replies} for {[step.command for step in steps]}",
     )
-    if len(visit.replies) == len(expected):
-        visit.leave()
+    if len(connection.replies) == len(expected):
+        connection.leave()
 
 
-def _on_monitored(visit: ShortConnection) -> None:
-    reply = visit.replies[-1]
-    if len(visit.replies) == 1:
-        require(reply == b"OK" or _is_not_served(reply), f"MONITOR is answered {reply!r}")
+def _on_monitored(connection: ShortConnection) -> None:
+    reply = connection.replies[-1]
+    if len(connection.replies) == 1:
+        require(reply == b"OK" or _is_not_served(reply), f"MONITOR returned {reply!r}")
     else:
         require(MONITOR_LINE.fullmatch(_text(reply)), f"a monitor is sent {reply!r}")
 

@@ -47,7 +47,7 @@ class Owners:
                     return f"shards {other} and {group} both own slot {min(slots & now)}"
             for waiter in shard.keyspace.waiters.replicated():
                 if lost := _keys_outside(machine.node.table, waiter.argv, now):
-                    return f"{waiter.argv[0]!r} waits with {lost[0]!r}, whose slot shard {group} does not own"
+                    return f"{waiter.argv[0]!r} is blocked on {lost[0]!r}, whose slot shard {group} does not own"
         if shard.keyspace.ownership is None or entry.index != index + 1 or entry.kind is not EntryKind.NORMAL:
             return ""
         return _written_elsewhere(machine.node.table, entry, before, now)
@@ -63,7 +63,7 @@ def _written_elsewhere(table: CommandTable, entry: Entry, before: frozenset[int]
                 left -= 1
                 owned = before | now if left else now  # intermediate ownership is not tracked
         elif argv[0] not in (b"MULTI", b"EXEC") and (lost := _keys_outside(table, argv, owned)):
-            return f"{argv[0]!r} of {lost[0]!r} stands in the log of a shard that does not own its slot"
+            return f"{argv[0]!r} of {lost[0]!r} is logged by a shard that does not own its slot"
     return ""
 
 

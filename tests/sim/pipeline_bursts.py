@@ -45,17 +45,17 @@ class Counter:
 
 
 class PipelineBursts(RecurringEvents):
-    """Schedules the bursts of a run. `has_them` is False if the run may lose keys."""
+    """Schedules the bursts of a run. `enabled` is False if the run may lose keys."""
 
-    def __init__(self, clients: Clients, chaos: Chaos, *, has_them: bool) -> None:
+    def __init__(self, clients: Clients, chaos: Chaos, *, enabled: bool) -> None:
         super().__init__(clients, chaos, "crowd", 0.6, 4 * SECOND)
-        self._has_them = has_them
+        self._enabled = enabled
         self._numbers = count()
 
     def happen(self, machine: Machine) -> bool:
-        if not self._has_them or self._cluster.stays_whole:
+        if not self._enabled or self._cluster.is_single_shard:
             return False
-        self._cluster.tell(machine, "a crowd comes")
+        self._cluster.note_event(machine, "pipeline burst")
         random, steps = self._random, count(FIRST_STEP)
         members = [
             Member(machine, [Counter(f"crowd:{next(self._numbers)}", next(steps)) for _ in range(KEYS)])
@@ -76,12 +76,12 @@ class PipelineBursts(RecurringEvents):
         for member in members:
             member.maybe_send(random, writes=writes)
         if random.random() < 0.05:
-            random.choice(members).visit.leave()
+            random.choice(members).connection.leave()
 
 
 def _leave(members: list[Member]) -> None:
     for member in members:
-        member.visit.leave()
+        member.connection.leave()
 
 
 class Member:
@@ -91,7 +91,7 @@ class Member:
         self._machine, self._counters = machine, counters
         self._asked: deque[tuple[Counter, bool]] = deque()
         """The counter of each pending command, and whether the command writes."""
-        self.visit = ShortConnection(machine, self._on_reply)
+        self.connection = ShortConnection(machine, self._on_reply)
 
     def maybe_send(self, random: Random, *, writes: bool) -> None:
         """Send a pipeline unless replies are pending."""
@@ -99,21 +99,23 @@ class Member:
             return
         counters = random.choices(self._counters, k=random.choice((1, 2, 3, 6)))
         self._asked.extend((counter, writes) for counter in counters)
-        self.visit.hand_in(*[("INCRBY", each.key, each.step) if writes else ("GET", each.key) for each in counters])
+        self.connection.send_immediately(
+            *[("INCRBY", each.key, each.step) if writes else ("GET", each.key) for each in counters]
+        )
 
-    def _on_reply(self, visit: ShortConnection) -> None:
-        reply: Any = visit.replies[-1]
-        require(self._asked, f"a member of a crowd is answered {reply!r} to nothing")
+    def _on_reply(self, connection: ShortConnection) -> None:
+        reply: Any = connection.replies[-1]
+        require(self._asked, f"a burst client got the unsolicited reply {reply!r}")
         counter, writes = self._asked.popleft()
         if isinstance(reply, ReplyError):
-            require(str(reply).startswith(("UNKNOWN ", *NOT_EXECUTED)), f"{counter} is answered {reply!r}")
+            require(str(reply).startswith(("UNKNOWN ", *NOT_EXECUTED)), f"{counter} got {reply!r}")
             counter.most += writes and str(reply).startswith("UNKNOWN ")
             return
         times, rest = divmod(int(reply or 0), counter.step)
-        may_be_old = not writes and self._machine.reads_anything
+        may_be_old = not writes and self._machine.allows_stale_reads
         counter.least += writes
         counter.most += writes
         is_right = not rest and (0 if may_be_old else counter.least) <= times <= counter.most
-        require(is_right, f"in a crowd {'INCRBY' if writes else 'GET'} of {counter} is answered {reply!r}")
+        require(is_right, f"pipeline burst: {'INCRBY' if writes else 'GET'} of {counter} returned {reply!r}")
         if not may_be_old:
             counter.least = times

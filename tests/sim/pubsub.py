@@ -133,7 +133,7 @@ class Listener(PubSubClient):
         if isinstance(reply, ReplyError) or reply[0] != b"message":
             return
         machine, name, number = reply[2].split(b"|")
-        assert int(number) > self._last.get(name, 0), f"{self._name} hears {reply[2]!r} after {self._last[name]}"
+        assert int(number) > self._last.get(name, 0), f"{self._name} received {reply[2]!r} after {self._last[name]}"
         self._last[name] = int(number)
         self.heard_ns[int(machine)] = self._cluster.events.now_ns
 
@@ -148,8 +148,8 @@ class PubSubWorkload:
 
     def start(self) -> None:
         """Start the workload."""
-        for talker in (*self.publishers, *self.listeners):
-            talker.start()
+        for participant in (*self.publishers, *self.listeners):
+            participant.start()
 
     def reaches_all(self, since_ns: int) -> bool:
         """Whether a message has crossed nodes since `since_ns`. Always true with fewer than two nodes."""

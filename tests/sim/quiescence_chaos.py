@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 MAX_GROUPS = 6
 """Group count at which shard splits stop."""
-LOOK_NS = 10 * MS
+POLL_NS = 10 * MS
 LONGEST_NS = 5 * SECOND
 """Timeout for a shard to quiesce, and for its next election."""
 
@@ -33,10 +33,10 @@ class QuiescenceChaos:
     stopped: bool
     _watches_until_ns = 0
 
-    def _tell(self, text: str) -> bool:
+    def _trace_fault(self, text: str) -> bool:
         raise NotImplementedError
 
-    def _cut_off(self, machine: Machine, longest_ns: int) -> None:
+    def _isolate(self, machine: Machine, longest_ns: int) -> None:
         raise NotImplementedError
 
     def _numbers(self) -> list[int]:
@@ -54,7 +54,7 @@ class QuiescenceChaos:
     def _cut_all(self, pairs: list[tuple[int, int]], longest_ns: int) -> None:
         raise NotImplementedError
 
-    def _for(self, longest_ns: int, undo: Callable[[], None], min_ns: int = MS) -> None:
+    def _undo_later(self, longest_ns: int, undo: Callable[[], None], min_ns: int = MS) -> None:
         raise NotImplementedError
 
     def _write_elsewhere(self, leader: Machine, key: str, then: Callable[[], None]) -> None:
@@ -67,19 +67,19 @@ class QuiescenceChaos:
         if len(self._numbers()) < 3 or events.now_ns < self._watches_until_ns:
             return False
         self._watches_until_ns = events.now_ns + LONGEST_NS
-        seen = {(group, each.number) for group, each in self._resting()}
+        seen = {(group, each.number) for group, each in self._quiesced_leaders()}
 
-        def look(left: int) -> None:
-            new = [each for each in self._resting() if (each[0], each[1].number) not in seen]
+        def poll(left: int) -> None:
+            new = [each for each in self._quiesced_leaders() if (each[0], each[1].number) not in seen]
             if new and not self.stopped:
-                self._leave_alone(*self._random.choice(new))
+                self._isolate_quiesced(*self._random.choice(new))
             elif left and not self.stopped:
-                events.after(LOOK_NS, look, left - 1)
+                events.after(POLL_NS, poll, left - 1)
 
-        look(LONGEST_NS // LOOK_NS)
+        poll(LONGEST_NS // POLL_NS)
         return True
 
-    def _resting(self) -> list[tuple[GroupId, Machine]]:
+    def _quiesced_leaders(self) -> list[tuple[GroupId, Machine]]:
         """The quiesced shards and their leaders."""
         groups = self._cluster.groups[1:]
         leaders = [(group, self._cluster.leader(group)) for group in groups]
@@ -89,7 +89,7 @@ class QuiescenceChaos:
             if each is not None and each.running and each.shard_ctx(group).is_quiesced
         ]
 
-    def _leave_alone(self, group: GroupId, leader: Machine) -> None:
+    def _isolate_quiesced(self, group: GroupId, leader: Machine) -> None:
         cluster, events, random = self._cluster, self._cluster.events, self._random
         cluster.focus = group
         key = cluster.in_focus(f"register:chaos:{events.count}")
@@ -97,9 +97,9 @@ class QuiescenceChaos:
         sleeps = random.random() < 0.5
         if sleeps:
             leader.pause()
-            self._for(8 * SECOND, leader.resume, 4 * SECOND)
-        self._cut_off(leader, 8 * SECOND)
-        self._tell(f"shard {group} rests, and m{leader.number}, which leads it, is cut off{' and sleeps' * sleeps}")
+            self._undo_later(8 * SECOND, leader.resume, 4 * SECOND)
+        self._isolate(leader, 8 * SECOND)
+        self._trace_fault(f"shard {group} is quiesced; its leader m{leader.number} is isolated{' and paused' * sleeps}")
 
         if random.random() < 0.5:
             events.after(random.randint(MS, 100 * MS), lambda _: self._wake_one(group, leader))
@@ -134,26 +134,26 @@ class QuiescenceChaos:
         up = [each for each in cluster.up() if each.running]
         if not cluster.moves_slots or len(groups) > MAX_GROUPS or len(up) < 3:
             return False
-        forgets, behind, *_ = random.sample(up, 3)
+        rolled_back, behind, *_ = random.sample(up, 3)
 
         def leader_goes() -> None:
             leader = cluster.leader(cluster.groups[-1])
-            if leader is not None and leader is not forgets and leader.up:
+            if leader is not None and leader is not rolled_back and leader.up:
                 leader.kill()
                 self.restart_later(leader, 8 * SECOND)
 
-        def look(left: int) -> None:
+        def poll(left: int) -> None:
             leader = cluster.leader(cluster.groups[-1])
             if cluster.groups == groups or leader is None:
                 if left and not self.stopped:
-                    cluster.events.after(LOOK_NS, look, left - 1)
-            elif leader not in (forgets, behind) and not self.stopped:
-                self._tell(f"shard {cluster.groups[-1]} is new, and m{behind.number} does not hear its leader")
+                    cluster.events.after(POLL_NS, poll, left - 1)
+            elif leader not in (rolled_back, behind) and not self.stopped:
+                self._trace_fault(f"partition the leader of the new shard {cluster.groups[-1]} from m{behind.number}")
                 self._leave_behind(leader, behind)
 
-        self._prepare(forgets, 6, leader_goes)
+        self._prepare(rolled_back, 6, leader_goes)
         SingleRequest(cluster, random.choice(up), ("REDRAFT", "SPLIT", random.choice(groups[1:]), "AGAIN"))
-        look(LONGEST_NS // LOOK_NS)
+        poll(LONGEST_NS // POLL_NS)
         return True
 
     def _leave_behind(self, leader: Machine, behind: Machine) -> None:

@@ -31,5 +31,5 @@ QUIESCENCE_MUTATIONS = (
     Mutation("config-rests-for-ever", "the quiesced metadata group does not wake when its leader fails", (
         ("node/loop/quiescence.py", "if quiescible.is_quiesced and _follows(raft, (peer,)):",
          "if quiescible.is_quiesced and quiescible is not self.config and _follows(raft, (peer,)):"),
-    )),
+    ), only="halves"),
 )  # fmt: skip

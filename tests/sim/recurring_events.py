@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sim.switches import is_had
+from sim.switches import is_included
 
 if TYPE_CHECKING:
     from sim.chaos import Chaos
@@ -20,11 +20,11 @@ class RecurringEvents:
         self._clients, self._cluster, self._chaos = clients, clients.cluster, chaos
         self._kind, self._mean_ns = kind, mean_ns
         self._random = clients.cluster.random(kind)
-        self._is_had = is_had(kind, is_drawn=self._random.random() < share)
+        self._is_included = is_included(kind, is_drawn=self._random.random() < share)
 
     def start(self) -> None:
         """Schedule the next event, unless fault injection has ended."""
-        if self._is_had:
+        if self._is_included:
             self._clients.after(int(self._random.expovariate(1.0) * self._mean_ns), self._on_due)
 
     def _on_due(self, _: object) -> None:
@@ -32,7 +32,7 @@ class RecurringEvents:
         if chaos.stopped:
             return
         running = [machine for machine in self._cluster.up() if machine.running]
-        may_happen = chaos.copied is None and self._cluster.events.now_ns >= self._clients.silent_until_ns
+        may_happen = chaos.copied is None and self._cluster.events.now_ns >= self._clients.idle_until_ns
         if running and may_happen and self.happen(self._random.choice(running)):
             chaos.injected[self._kind] = chaos.injected.get(self._kind, 0) + 1
         self.start()

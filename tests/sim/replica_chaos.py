@@ -40,8 +40,10 @@ class ReplicaChaos:
         if up and len(members) > cluster.copies:
             shard = random.randrange(len(cluster.groups) - 1) + FIRST_SHARD_GROUP
             nodes = sorted(random.sample(members, cluster.copies))
-            cluster.tell(None, f"shard {shard} is to be held by nodes {nodes}")
+            cluster.note_event(None, f"assign shard {shard} to nodes {nodes}")
             command = ("REDRAFT", "REPLICAS", shard, *nodes) if random.random() < 0.8 else ("REDRAFT", "REBALANCE")
-            SingleRequest(cluster, random.choice(up), command, lambda reply: cluster.tell(None, f"the move: {reply!r}"))
+            SingleRequest(
+                cluster, random.choice(up), command, lambda reply: cluster.note_event(None, f"replica move: {reply!r}")
+            )
             self.moved += 1
         self.start()

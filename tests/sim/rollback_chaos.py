@@ -38,10 +38,10 @@ class RollbackChaos:
     _beyond_disks: bool
     copied: Machine | None
 
-    def _some(self) -> Machine | None:
+    def _pick_machine(self) -> Machine | None:
         raise NotImplementedError
 
-    def _tell(self, text: str) -> bool:
+    def _trace_fault(self, text: str) -> bool:
         raise NotImplementedError
 
     def restart_later(self, machine: Machine, longest_ns: int) -> None:
@@ -58,12 +58,12 @@ class RollbackChaos:
         disk = machine.disk
         if not disk.is_lazy or not disk.mark() or self._beyond_disks:
             return True
-        lives = _lives(machine)
+        boot_history = _boot_history(machine)
         ends = {int(group): _end(disk.durable[group]) for group in disk.groups}
-        return self._is_known(machine, [*lives.starts, Boot("the next", ends, {}, lives.number + 1)])
+        return self._is_known(machine, [*boot_history.starts, Boot("the next", ends, {}, boot_history.number + 1)])
 
     def _do_put_back(self) -> bool:
-        machine = self._some()
+        machine = self._pick_machine()
         if machine is None or len(self._cluster.members()) < 2:
             return False
         self._prepare(machine, self._random.randint(1, 4), lambda: None)
@@ -72,7 +72,7 @@ class RollbackChaos:
     def _do_betray(self) -> bool:
         """Roll back the only up-to-date follower and kill the leader, so that a lagging follower requests its vote."""
         cluster = self._cluster
-        leader, machine = cluster.leader(), self._some()
+        leader, machine = cluster.leader(), self._pick_machine()
         others = [each for each in cluster.up() if each not in (leader, machine)]
         if leader is None or machine is None or machine is leader or not others:
             return False
@@ -105,16 +105,16 @@ class RollbackChaos:
             self._cluster.events.after(AWAY_NS, lambda _: keeper.start())
 
         self._cluster.events.after(self._random.randint(SECOND // 10, SECOND // 2), go)
-        return self._tell(f"all but m{keeper.number} lose what they acknowledged")
+        return self._trace_fault(f"all but m{keeper.number} lose what they acknowledged")
 
     def _prepare(self, machine: Machine, tries: int, then: Callable[[], None]) -> None:
         """Copy a machine's disk, roll back to the copy once that is detectable, and call `then`."""
-        disk, put_back = machine.disk, self.maybe_copy(machine)
-        if put_back is None:
+        disk, roll_back = machine.disk, self.maybe_copy(machine)
+        if roll_back is None:
             return
 
         def try_it(left: int) -> None:
-            if put_back():
+            if roll_back():
                 then()
             elif left and machine.disk is disk:
                 self._later(lambda: try_it(left - 1))
@@ -128,21 +128,21 @@ class RollbackChaos:
             return None  # a sole voter's copy would elect itself before learning of newer members
         disk = machine.disk
         copy = disk.copy()
-        lives = _lives(machine)
+        boot_history = _boot_history(machine)
         ends = {int(group): _end(disk.durable[group]) for group in disk.groups}
-        starts = [*lives.starts, Boot("the next", ends, {}, lives.number + 1)]
+        starts = [*boot_history.starts, Boot("the next", ends, {}, boot_history.number + 1)]
 
-        def put_back() -> bool:
+        def roll_back() -> bool:
             # The disk changes when it is wiped or restored.
             if machine.disk is not disk or not self._is_known(machine, starts):
                 return False
-            self._tell(f"put the disk of m{machine.number} back")
+            self._trace_fault(f"roll back the disk of m{machine.number}")
             self.injected["is_put_back"] = self.injected.get("is_put_back", 0) + 1
-            machine.put_back(copy)
+            machine.roll_back(copy)
             self.restart_later(machine, self._random.choice((SECOND // 10, 3 * SECOND)))
             return True
 
-        return put_back
+        return roll_back
 
     def _later(self, do: Callable[[], None]) -> None:
         delay_ns = int(self._random.random() * self._random.choice((SECOND, 5 * SECOND)))
@@ -151,10 +151,14 @@ class RollbackChaos:
     def _is_known(self, machine: Machine, starts: list[Boot]) -> bool:
         """Whether every other voter would detect the rollback and no other node is amnesiac."""
         cluster = self._cluster
-        if not machine.running or self.copied or any(each.forgets() or each.lost for each in cluster.machines.values()):
+        if (
+            not machine.running
+            or self.copied
+            or any(each.is_amnesiac() or each.lost for each in cluster.machines.values())
+        ):
             return False
         # Peers must assume that a node acknowledged state in any boot epoch that it has lost.
-        lacks_start = _lives(machine).number >= starts[-1].number
+        lacks_start = _boot_history(machine).number >= starts[-1].number
         for group, raft in machine.rafts():
             if int(group) not in starts[-1].ends and not raft.is_alone:
                 continue  # it would recreate the group as amnesiac
@@ -163,7 +167,7 @@ class RollbackChaos:
             if raft.is_alone or len(cluster.invariants.groups[group].conf_of_commit.voters) == 1:
                 return False  # it is or last committed as the sole voter, so no peer can detect the loss
             # A node unaware of its removal could still be elected with the rolled-back node's vote.
-            unaware = [each.id for each in cluster.up() if _takes_itself_for_a_voter(each, group)]
+            unaware = [each.id for each in cluster.up() if _believes_it_votes(each, group)]
             for node in {*raft.conf.voters, *raft.conf.outgoing, *cluster.members(), *unaware} - {raft.id}:
                 other = cluster.machine_of(node)
                 if other is None or not other.running or group not in dict(other.rafts()):
@@ -172,16 +176,16 @@ class RollbackChaos:
                 known = memory.peer_watermarks.known(machine.id, group)
                 if not has_lost_state(starts, int(group), known):
                     return False
-                other.disk.promises = memory.peer_watermarks.take_unsaved() or other.disk.promises
+                other.disk.watermarks = memory.peer_watermarks.take_unsaved() or other.disk.watermarks
         return True
 
 
-def _takes_itself_for_a_voter(machine: Machine, group: GroupId) -> bool:
+def _believes_it_votes(machine: Machine, group: GroupId) -> bool:
     return any(each == group and raft.conf.is_voter(raft.id) for each, raft in machine.rafts())
 
 
-def _lives(machine: Machine) -> BootHistory:
-    return msgspec.json.decode(machine.disk.lives or b"{}", type=BootHistory)
+def _boot_history(machine: Machine) -> BootHistory:
+    return msgspec.json.decode(machine.disk.boot_history or b"{}", type=BootHistory)
 
 
 def _end(log: MemoryStorage) -> Position:

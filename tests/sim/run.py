@@ -12,7 +12,7 @@ from random import Random
 from typing import Any, NamedTuple
 
 from sim.canary_keys import CanaryKeys
-from sim.chaos import LULL_NS, Chaos
+from sim.chaos import FAULT_FREE_NS, Chaos
 from sim.clients import Clients
 from sim.cluster import Cluster
 from sim.cross_slot import CrossSlotWorkload
@@ -44,21 +44,21 @@ from sim.unauthorized_peers import UnauthorizedPeers
 
 SETTLE_NS = 90 * SECOND
 MAX_COPY_NS = 300 * SECOND
-TALKING = 0.2
+PUBSUB_SHARE = 0.2
 """Fraction of runs with pub/sub clients."""
-SILENT = 0.4
+IDLE_SHARE = 0.4
 """Fraction of runs with idle periods."""
-SINGING = 0.6
+LOCKSTEP_SHARE = 0.6
 """Fraction of runs with lockstep periods."""
-FILLING = 0.2
+FULL_DISK_SHARE = 0.2
 """Fraction of runs with nearly full disks."""
-MOVING = 0.85
+MIGRATION_SHARE = 0.85
 """Fraction of multi-shard runs with slot migrations."""
-RELAYING = 0.8
+CROSS_SLOT_SHARE = 0.8
 """Fraction of migration runs with the cross-slot workload."""
-DIVIDING = 0.1
+SPLIT_SHARE = 0.1
 """Fraction of single-shard runs with shard splits."""
-LEASELESS = 0.08
+LEASELESS_SHARE = 0.08
 """Fraction of runs in which `max-clock-drift` disables leases."""
 FIRST_LEASELESS_SEED = 460_500
 """Earlier seeds are excluded so that the runs used by regression tests do not change."""
@@ -114,11 +114,11 @@ class Run:
         beyond_drift: bool = False,
         beyond_disks: bool = False,
         thorough: bool = False,
-        talks: bool = False,
+        with_pubsub: bool = False,
         shards: int = 1,
         copies: int = 0,
     ) -> None:
-        """`talks` forces the pub/sub workload on. `copies` is the number of replicas per shard; 0 means all nodes."""
+        """`with_pubsub` forces pub/sub clients. `copies` is the number of replicas per shard; 0 means all nodes."""
         random = Random(f"{seed}/run")
         self.seed = seed
         self.beyond_drift = beyond_drift
@@ -154,9 +154,9 @@ class Run:
         self.moves: list[ReplicaChaos | SlotChaos | EvictedHashes | CanaryKeys | CrossSlotWorkload | FullDisks] = []
         if copies:
             self.moves.append(ReplicaChaos(self.cluster))
-        if Random(f"{seed}/slots").random() < (MOVING if shards > 1 else DIVIDING):
+        if Random(f"{seed}/slots").random() < (MIGRATION_SHARE if shards > 1 else SPLIT_SHARE):
             self.moves += [SlotChaos(self.cluster), EvictedHashes(self.cluster)]
-        if Random(f"{seed}/filling").random() < FILLING:
+        if Random(f"{seed}/filling").random() < FULL_DISK_SHARE:
             self.moves.append(FullDisks(self.cluster))
         self.cluster.invariants.leases_hold = not beyond_drift
         self.cluster.invariants.acknowledged_is_durable = not beyond_disks
@@ -173,17 +173,19 @@ class Run:
             # These workloads assume that their writes are not evicted.
             self.streams.clear()
             self.clients.others.clear()
-        elif self.cluster.moves_slots and not beyond_disks and Random(f"{seed}/relaying").random() < RELAYING:
-            relays = CrossSlotWorkload(self.clients)
-            self.moves.append(relays)
-            self.clients.others.append(relays)
+        elif self.cluster.moves_slots and not beyond_disks and Random(f"{seed}/relaying").random() < CROSS_SLOT_SHARE:
+            cross_slot = CrossSlotWorkload(self.clients)
+            self.moves.append(cross_slot)
+            self.clients.others.append(cross_slot)
         if self.cluster.moves_slots and not (self.chaos.evicts or beyond_disks):
             self.moves.append(CanaryKeys(self.clients, self.chaos))
         self.expiry = Expiry(self.cluster)
-        self.silences = IdlePeriods(self.clients) if Random(f"{seed}/silences").random() < SILENT else None
-        self.choirs = LockstepPeriods(self.clients) if Random(f"{seed}/choirs").random() < SINGING else None
-        self.talk = PubSubWorkload(self.clients) if talks or Random(f"{seed}/talk").random() < TALKING else None
-        self.occasions: list[RecurringEvents] = [
+        self.idle_periods = IdlePeriods(self.clients) if Random(f"{seed}/silences").random() < IDLE_SHARE else None
+        self.lockstep = LockstepPeriods(self.clients) if Random(f"{seed}/choirs").random() < LOCKSTEP_SHARE else None
+        self.pubsub = (
+            PubSubWorkload(self.clients) if with_pubsub or Random(f"{seed}/talk").random() < PUBSUB_SHARE else None
+        )
+        self.recurring: list[RecurringEvents] = [
             ImageChaos(self.clients, self.chaos),
             LogChaos(self.clients, self.chaos),
             Scrubs(self.clients, self.chaos),
@@ -193,9 +195,9 @@ class Run:
             Operators(self.clients, self.chaos),
             LongScripts(self.clients, self.chaos),
             LaggingReplicas(self.clients, self.chaos),
-            PipelineBursts(self.clients, self.chaos, has_them=not (self.chaos.evicts or beyond_disks)),
-            NarrowChanges(self.clients, self.chaos, has_them=not beyond_disks),
-            FormerReplicas(self.clients, self.chaos, has_them=not beyond_disks),
+            PipelineBursts(self.clients, self.chaos, enabled=not (self.chaos.evicts or beyond_disks)),
+            NarrowChanges(self.clients, self.chaos, enabled=not beyond_disks),
+            FormerReplicas(self.clients, self.chaos, enabled=not beyond_disks),
             LongJobs(self.clients, self.chaos),
         ]
 
@@ -206,41 +208,41 @@ class Run:
         clients.start()
         for stream in self.streams:
             stream.start()
-        if self.talk is not None:
-            self.talk.start()
-        if self.silences is not None:
-            self.silences.start()
-        if self.choirs is not None:
-            self.choirs.start()
-        for occasions in self.occasions:
-            occasions.start()
+        if self.pubsub is not None:
+            self.pubsub.start()
+        if self.idle_periods is not None:
+            self.idle_periods.start()
+        if self.lockstep is not None:
+            self.lockstep.start()
+        for recurring in self.recurring:
+            recurring.start()
         chaos.start()
         for moves in self.moves:
             moves.start()
         cluster.run(virtual_ns)
         chaos.stop()
-        cluster.run_until(lambda: chaos.copied is None, MAX_COPY_NS, "two copies of a directory run for ever")
+        cluster.run_until(lambda: chaos.copied is None, MAX_COPY_NS, "a node and its clone both keep running")
         for moves in self.moves:
             moves.stop()
-        cluster.calm()
+        cluster.clear_faults()
         cluster.run(10 * SECOND)
         cluster.run_until(
             lambda: all(machine.node.shutdown_requested is None for machine in cluster.up()), SETTLE_NS,
-            "a node that was asked to stop does not",
+            "a requested shutdown does not finish",
         )  # fmt: skip
-        cluster.calm()
+        cluster.clear_faults()
         if self.beyond_disks:
             clients.stop()
-            cluster.run(2 * LULL_NS)
+            cluster.run(2 * FAULT_FREE_NS)
             cluster.invariants.agree()
             return
         answers = clients.answers
-        cluster.run_until(lambda: clients.answers > answers, SETTLE_NS, "no client is answered any more")
-        if self.talk is not None:
+        cluster.run_until(lambda: clients.answers > answers, SETTLE_NS, "no client gets a reply")
+        if self.pubsub is not None:
             since_ns = cluster.events.now_ns
             cluster.run_until(
-                lambda: self.talk is None or self.talk.reaches_all(since_ns), SETTLE_NS,
-                "nobody hears what is published at another node",
+                lambda: self.pubsub is None or self.pubsub.reaches_all(since_ns), SETTLE_NS,
+                "published messages do not reach other nodes",
             )  # fmt: skip
         clients.stop()
         cluster.run_until(clients.idle, SETTLE_NS, "a client is never answered")
@@ -249,14 +251,14 @@ class Run:
             for machine in cluster.up():  # migrations stall if memory is full and nothing is evictable
                 SingleRequest(cluster, machine, ("CONFIG", "SET", "maxmemory", 0))
         cluster.settle(SETTLE_NS)
-        cluster.run_until(cluster.has_reaped, SETTLE_NS, "a leader keeps keys whose time is over")
-        cluster.run_until(cluster.takes_writes, SETTLE_NS, "writes are refused though all disks have room")
+        cluster.run_until(cluster.expiry_is_done, SETTLE_NS, "a leader keeps expired keys")
+        cluster.run_until(cluster.takes_writes, SETTLE_NS, "writes are refused although all disks have free space")
         if chaos.checks_time and chaos.wrong_clocks:
-            cluster.run_until(chaos.leads_by_a_right_clock, SETTLE_NS, "a node whose wall clock is wrong leads")
+            cluster.run_until(chaos.leaders_have_accurate_clocks, SETTLE_NS, "a node whose wall clock is wrong leads")
         cluster.run_until(cluster.invariants.nobody_waits, SETTLE_NS, "a wait outlives its client")
         cluster.run_until(
             lambda: not any(machine.log_store.has_gap() for machine in cluster.up()), SETTLE_NS,
-            "a log keeps the gap that damage has left",
+            "a log gap caused by corruption is not repaired",
         )  # fmt: skip
         if chaos.evicts:
             return
@@ -266,9 +268,9 @@ class Run:
             if self.clients.names_deadlines and (fault := self.expiry.clock_fault()):
                 faults.append(fault)
             if faults:
-                raise AssertionError("a key did not live as long as it was to\n" + "\n".join(faults))
+                raise AssertionError("a key expired at the wrong time\n" + "\n".join(faults))
         if violations:
-            raise AssertionError("a history cannot be explained\n" + "\n".join(each.show() for each in violations))
+            raise AssertionError("a history is not linearizable\n" + "\n".join(each.show() for each in violations))
 
 
 def run(
@@ -303,7 +305,7 @@ def drawn_copies(seed: int) -> int:
 
 def has_no_leases(seed: int) -> bool:
     """Whether a seed sets `max-clock-drift` high enough to disable leases."""
-    return seed >= FIRST_LEASELESS_SEED and Random(f"{seed}/leaseless").random() < LEASELESS
+    return seed >= FIRST_LEASELESS_SEED and Random(f"{seed}/leaseless").random() < LEASELESS_SHARE
 
 
 @contextmanager
@@ -340,7 +342,7 @@ def _run(
     except Exception as error:  # noqa: BLE001 - whatever it is, it is what the run has found
         violation = f"{type(error).__name__}: {error}\n{one.cluster.describe()}\n{traceback.format_exc()}"
         if trace is not None:
-            trace.tell(None, violation.splitlines()[0])
+            trace.note_event(None, violation.splitlines()[0])
     cluster = one.cluster
     facts = [cluster.invariants.groups[group] for group in cluster.groups[1:]]
     history = one.clients.history

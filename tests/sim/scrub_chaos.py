@@ -30,7 +30,7 @@ class Scrubs(RecurringEvents):
         rebuilds_log = machine.log_store.has_latent_damage() and not node.is_repairing_log
         if not (shards or rebuilds_log):
             return False
-        self._cluster.tell(machine, "the scrub finds corruption")
+        self._cluster.note_event(machine, "the scrub finds corruption")
         self._cluster.before(machine)
         for shard_ctx in shards:
             try:

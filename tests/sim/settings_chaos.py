@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from sim.any_commands import DATABASES
 from sim.single_request import SingleRequest
-from sim.switches import is_had
+from sim.switches import is_included
 
 if TYPE_CHECKING:
     from sim.cluster import Cluster
@@ -77,7 +77,9 @@ class SettingsChaos:
         if self._cluster.settings["max_clock_drift"] >= self._cluster.settings["election_timeout"]:
             self._times_ms["max_clock_drift"] = (max(TIMES_MS["election_timeout"]),)  # keep leases disabled
         # Each shard uses its leader's setting, so multi-shard clusters need the same value everywhere.
-        self.databases_differ = is_had("databases", is_drawn=random.random() < 0.4) and self._cluster.stays_whole
+        self.databases_differ = (
+            is_included("databases", is_drawn=random.random() < 0.4) and self._cluster.is_single_shard
+        )
         self.syncs_differ = self._beyond_disks or random.random() < 0.25
         if self.syncs_differ and "bad_disk" in self.kinds:
             # A failed fsync would lose acknowledged entries, possibly undetectably.
@@ -91,7 +93,7 @@ class SettingsChaos:
         if self.evicts:
             self.live_names = [*self.live_names, *3 * list(MEMORY)]
 
-    def settings_of_a_start(self, machine: Machine) -> None:
+    def draw_startup_settings(self, machine: Machine) -> None:
         """Draw a machine's setting overrides for its next start."""
         random = self._random
         if self.times_differ:
@@ -117,15 +119,15 @@ class SettingsChaos:
             return max(self._times_ms["election_timeout"]), min(self._times_ms["max_clock_drift"])
         return max(each["election_timeout"] for each in every), min(each["max_clock_drift"] for each in every)
 
-    def _some(self) -> Machine | None:
+    def _pick_machine(self) -> Machine | None:
         raise NotImplementedError
 
-    def _tell(self, text: str) -> bool:
+    def _trace_fault(self, text: str) -> bool:
         raise NotImplementedError
 
     def _do_setting(self) -> bool:
         """Change a few options on one node with CONFIG SET."""
-        machine, random = self._some(), self._random
+        machine, random = self._pick_machine(), self._random
         if machine is None:
             return False
         pairs: dict[str, Any] = {}
@@ -136,6 +138,6 @@ class SettingsChaos:
             name = random.choice(list(self._times_ms))
             pairs[name.replace("_", "-")] = random.choice(self._times_ms[name])
         if pairs.get("read-consistency") == "stale":
-            machine.reads_anything = True
+            machine.allows_stale_reads = True
         SingleRequest(self._cluster, machine, ("CONFIG", "SET", *[word for pair in pairs.items() for word in pair]))
-        return self._tell(f"m{machine.number}: {' '.join(f'{name} {value}' for name, value in pairs.items())}")
+        return self._trace_fault(f"m{machine.number}: {' '.join(f'{name} {value}' for name, value in pairs.items())}")

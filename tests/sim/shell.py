@@ -41,7 +41,7 @@ from sim.state import state
 from sim.trace import Trace
 from support.processes import ReplyError
 
-PATIENCE_MS = 10_000
+TIMEOUT_MS = 10_000
 
 
 class ScriptError(Exception):
@@ -120,7 +120,7 @@ class Shell:
         return ""
 
     def _until_action(self, words: list[str]) -> str:
-        within_ms = PATIENCE_MS
+        within_ms = TIMEOUT_MS
         if len(words) > 1 and words[-1].endswith("ms"):
             within_ms = int(words.pop().removesuffix("ms"))
         self.cluster.run_until(lambda: self.holds(words), within_ms * MS, f"not {' '.join(words)}")
@@ -133,7 +133,7 @@ class Shell:
         return ""
 
     def _hold_up_action(self, words: list[str]) -> str:
-        self._machine(words[0]).hold_up()
+        self._machine(words[0]).stall()
         return ""
 
     def _resume_action(self, words: list[str]) -> str:
@@ -256,7 +256,7 @@ class Shell:
             words, wanted = words[:at], " ".join(words[at + 1 :])
         replies: list[Any] = []
         SingleRequest(self.cluster, self._up_machine(words[0]), tuple(words[1:]), replies.append)
-        self.cluster.run_until(lambda: bool(replies), PATIENCE_MS * MS, f"no reply to {' '.join(words)}")
+        self.cluster.run_until(lambda: bool(replies), TIMEOUT_MS * MS, f"no reply to {' '.join(words)}")
         self.reply = show_reply(replies[0])
         if wanted and not self.reply.startswith(wanted):
             raise ScriptError(f"{' '.join(words)}: answered {self.reply}, expected {wanted}")

@@ -14,14 +14,14 @@ from sim.machine import Machine
 from sim.wires import CLIENTS
 from support.processes import NOTHING, ReplyError
 
-PATIENCE_NS = 20 * SECOND
+TIMEOUT_NS = 20 * SECOND
 
 
 class ShortConnection:
     """A connection that calls `on_reply` after each reply and closes after at most `stay_ns`."""
 
     def __init__(
-        self, machine: Machine, on_reply: Callable[[ShortConnection], None], stay_ns: int = PATIENCE_NS
+        self, machine: Machine, on_reply: Callable[[ShortConnection], None], stay_ns: int = TIMEOUT_NS
     ) -> None:
         self.replies: list[Any] = []
         self._on_reply = on_reply
@@ -36,7 +36,7 @@ class ShortConnection:
         """Send commands in one pipeline."""
         self._connection.send(near=True, data=_packed(commands))
 
-    def hand_in(self, *commands: Sequence[object]) -> None:
+    def send_immediately(self, *commands: Sequence[object]) -> None:
         """Like `send`, but with immediate delivery. No earlier data may be in flight."""
         if not self._is_over and (end := self._connection.wires[0].end) is not None:
             end.arrived(_packed(commands))

@@ -65,8 +65,8 @@ class SlotChaos:
             if kind == "move":
                 kind, commands = self._maybe_of_whole_shards(machine) or (kind, commands)
             for each in commands:
-                cluster.tell(None, " ".join(map(str, each)))
-                SingleRequest(cluster, machine, each, lambda reply: cluster.tell(None, f"the move: {reply!r}"))
+                cluster.note_event(None, " ".join(map(str, each)))
+                SingleRequest(cluster, machine, each, lambda reply: cluster.note_event(None, f"migration: {reply!r}"))
             self.asked[kind] += 1
         self.start()
 

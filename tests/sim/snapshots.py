@@ -47,7 +47,9 @@ class SnapshotDial(PeerDial):
         super().__init__(machine, peer, to)
 
     def open(self) -> None:
-        self.machine.cluster.tell(self.machine, f"sends node {self.peer} a snapshot of {self._image.meta().index}")
+        self.machine.cluster.note_event(
+            self.machine, f"sends node {self.peer} a snapshot of {self._image.meta().index}"
+        )
         place = bytes([self._image.group - FIRST_SHARD_GROUP])
         data = place + framed(msgspec.msgpack.encode(self._image))
         size = len(data) // PIECES + 1
@@ -86,19 +88,19 @@ class SnapshotReceiver:
         self._begun = False
         self._group = FIRST_SHARD_GROUP
         self.is_being_read = False
-        self.gave_way = False
+        self.was_superseded = False
 
     def receive(self, data: bytes) -> None:
         """Handle received bytes. Raises FrameError."""
-        if self.gave_way:
-            raise FrameError("another snapshot has taken its place")
+        if self.was_superseded:
+            raise FrameError("superseded by another snapshot")
         machine = self._machine
         self._data += data
         if not self._begun and self._data:
             self._begun = True
             self._group = GroupId(FIRST_SHARD_GROUP + self._data.pop(0))
             if self._group - FIRST_SHARD_GROUP >= len(machine.node.shards):
-                self.gave_way = True  # reject any input that is already buffered
+                self.was_superseded = True  # reject any input that is already buffered
                 raise FrameError(f"a snapshot of shard {self._group}, which is not here")
             self._take_place()
             machine.storages[self._group].forget_prepared()
@@ -121,10 +123,10 @@ class SnapshotReceiver:
         if (newest is not None and newest.is_being_read) or self._machine.shard_ctx(
             self._group
         ).shard.raft.has_pending_snapshot:
-            self.gave_way = True
+            self.was_superseded = True
             raise FrameError("another snapshot is being read or installed")
         if newest is not None:
-            newest.gave_way = True
+            newest.was_superseded = True
         self._machine.receivers[self._group] = self
 
     def _done(self, image: Image) -> None:

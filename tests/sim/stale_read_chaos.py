@@ -48,7 +48,7 @@ class Reader:
         self._reader.feed(data)
         while not self._over and (reply := self._reader.gets()) is not NOTHING:
             call_ns = self._calls_ns.pop(0)
-            if not isinstance(reply, ReplyError) and not self._machine.reads_anything:
+            if not isinstance(reply, ReplyError) and not self._machine.allows_stale_reads:
                 now_ns, result = self._clients.cluster.events.now_ns, result_of(("get",), reply)
                 self._clients.record(Operation(-call_ns, call_ns, now_ns, self._key, ("get",), result))
 
@@ -81,10 +81,10 @@ class StaleReadChaos:
     def _up(self) -> list[Machine]:
         raise NotImplementedError
 
-    def _tell(self, text: str) -> bool:
+    def _trace_fault(self, text: str) -> bool:
         raise NotImplementedError
 
-    def _cut_off(self, machine: Machine, longest_ns: int) -> None:
+    def _isolate(self, machine: Machine, longest_ns: int) -> None:
         raise NotImplementedError
 
     def _numbers(self) -> list[int]:
@@ -127,7 +127,7 @@ class StaleReadChaos:
                 int(random.uniform(1.2, 2.5) * election_ns), lambda _: self._write_elsewhere(leader, key, written)
             )
         events.after(8 * SECOND, lambda _: close_all(readers))
-        return self._tell(f"a tick of m{leader.number}, which leads, lasts until another one has written {key}")
+        return self._trace_fault(f"stall leader m{leader.number} in mid-tick until its successor has written {key}")
 
     def _do_late_index(self) -> bool:
         """Let a leader's lease expire, then pause it with read index responses in flight until its successor has
@@ -135,10 +135,10 @@ class StaleReadChaos:
         leader, random, events = self._cluster.leader(), self._random, self._cluster.events
         if leader is None or not leader.running or len(self._numbers()) < 3:
             return False
-        key, election_ns, life = (
+        key, election_ns, boot = (
             self._cluster.in_focus(f"register:chaos:{events.count}"),
             self._election_ns(),
-            leader.life,
+            leader.boot,
         )
         readers = [Reader(self._clients, leader, key) for _ in range(random.choice(READERS))]
         leader.pause()
@@ -148,7 +148,7 @@ class StaleReadChaos:
                 reader.read()
 
         def awake(_: object) -> None:
-            if self.stopped or leader.life != life:
+            if self.stopped or leader.boot != boot:
                 leader.resume()
                 return
             leader.resume()
@@ -156,9 +156,9 @@ class StaleReadChaos:
             events.after(random.choice((200_000, MS, 3 * MS)), asleep)
 
         def asleep(_: object) -> None:
-            if not self.stopped and leader.running and leader.life == life:
+            if not self.stopped and leader.running and leader.boot == boot:
                 leader.pause()
-                events.after(random.randint(MS, 20 * MS), lambda _: self._cut_off(leader, 5 * SECOND))
+                events.after(random.randint(MS, 20 * MS), lambda _: self._isolate(leader, 5 * SECOND))
                 for _ in range(2):
                     delay_ns = int(random.uniform(1.2, 2.5) * election_ns)
                     events.after(delay_ns, lambda _: self._write_elsewhere(leader, key, ask))
@@ -168,4 +168,4 @@ class StaleReadChaos:
         ask()
         events.after(int(random.uniform(0.85, 1.1) * election_ns), awake)
         events.after(10 * SECOND, lambda _: close_all(readers))
-        return self._tell(f"m{leader.number} oversleeps its lease, asks for an index, and sleeps again")
+        return self._trace_fault(f"pause m{leader.number} past its lease, and again during a read index round")

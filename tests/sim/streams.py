@@ -32,14 +32,14 @@ if TYPE_CHECKING:
     from sim.clients import Clients
     from sim.machine import Machine
 
-PATIENCE_NS = 15 * SECOND
+TIMEOUT_NS = 15 * SECOND
 MAX_UNANSWERED = 40
 AT_ONCE = (b"EXEC", b"DISCARD", b"MULTI", b"WATCH", b"QUIT", b"RESET")
 """The commands that MULTI does not queue."""
 KINDS = ("register", "register", "counter", "hash", "set", "expiring", "queue")
 """The kinds of keys whose histories are checked."""
 QUEUED = b"QUEUED"
-WORDS_OF_THE_LOG = (b"UNBLOCK", b"DATABASES", b"WAITER")
+INTERNAL_COMMANDS = (b"UNBLOCK", b"DATABASES", b"WAITER")
 
 
 class Sent(NamedTuple):
@@ -59,16 +59,16 @@ class SessionFacts:
         self.database = 0
         self.name = b""
         self.protocol = 2
-        self.reads_anything = False
+        self.allows_stale_reads = False
         """Whether READONLY is set, so that reads may be stale."""
         self.queued: list[Sent] | None = None
         self.sure = True
         """Whether this state is certain. A failed or indeterminate transaction makes it uncertain until RESET."""
 
-    def tell(self) -> str:
+    def describe(self) -> str:
         """Describe the session state."""
         queued = "no transaction" if self.queued is None else f"{len(self.queued)} queued"
-        consistency = "anything" if self.reads_anything else "the newest"
+        consistency = "anything" if self.allows_stale_reads else "the newest"
         doubt = "" if self.sure else ", or not"
         return (
             f"its session: database {self.database}, name {self.name!r}, protocol {self.protocol}, reads {consistency},"
@@ -109,7 +109,7 @@ class Stream:
     def _work(self, _: object) -> None:
         if self._clients.stopped:
             if self._sent and self._is_late():
-                self._hang_up()
+                self._disconnect()
             if self._sent:
                 self._cluster.events.after(SECOND, self._work)
             return
@@ -117,14 +117,14 @@ class Stream:
         if self._connection is None:
             self._connect()
         elif (self._sent and self._is_late()) or random.random() < 0.01:
-            self._hang_up()
+            self._disconnect()
         elif len(self._sent) < MAX_UNANSWERED:
             self._send([each for _ in range(random.randint(1, 4)) for each in self._step()])
         pause_ns = random.choice((MS, self._clients.pause_ns // 4, self._clients.pause_ns))
         self._clients.after(int(random.expovariate(1.0) * pause_ns), self._work)
 
     def _is_late(self) -> bool:
-        return self._cluster.events.now_ns - self._sent[0].call_ns > PATIENCE_NS
+        return self._cluster.events.now_ns - self._sent[0].call_ns > TIMEOUT_NS
 
     def _connect(self) -> None:
         up = [machine.number for machine in self._cluster.machines.values() if machine.up]
@@ -235,16 +235,16 @@ class Stream:
         self._reader.feed(data)
         while (reply := self._reader.gets()) is not NOTHING:
             if not self._sent:
-                raise AssertionError(f"stream {self.number} is answered {reply!r} to nothing")
+                raise AssertionError(f"stream {self.number} got the unsolicited reply {reply!r}")
             self._answered(self._sent.popleft(), reply)
 
     def ended(self) -> None:
         """Handle the loss of the connection."""
         if self._connection is not None:
             self._connection.wires[1].end = None
-            self._hang_up()
+            self._disconnect()
 
-    def _hang_up(self) -> None:
+    def _disconnect(self) -> None:
         if self._connection is not None:
             self._connection.close(near=True)
             self._connection = None
@@ -297,7 +297,7 @@ class Stream:
         if sent.action:
             self._record(sent, reply)
         elif not isinstance(reply, ReplyError):
-            self._require(sent, reply, not _is_word_of_the_log(sent.argv))
+            self._require(sent, reply, not _is_internal_command(sent.argv))
             self._follow(sent, reply)
 
     def _record(self, sent: Sent, reply: Any) -> None:
@@ -309,7 +309,7 @@ class Stream:
             elif not str(reply).startswith(NOT_EXECUTED):
                 raise self._wrong(sent, reply)
         elif facts.sure and facts.database == 0:
-            may_be_old = facts.reads_anything or self._machine.reads_anything
+            may_be_old = facts.allows_stale_reads or self._machine.allows_stale_reads
             if not (may_be_old and name in models.READS):
                 now_ns = self._cluster.events.now_ns
                 result = result_of(sent.action, reply)
@@ -330,9 +330,9 @@ class Stream:
             case [b"HELLO", version, *_]:
                 facts.protocol = int(version)
             case [b"READONLY"]:
-                facts.reads_anything = True
+                facts.allows_stale_reads = True
             case [b"READWRITE"]:
-                facts.reads_anything = False
+                facts.allows_stale_reads = False
             case [b"CLIENT", b"GETNAME"]:
                 self._require(sent, reply, (reply or b"") == facts.name or not facts.sure)
             case [b"CLIENT", b"ID"] | [b"CLUSTER", b"MYID"]:
@@ -354,9 +354,9 @@ class Stream:
             raise self._wrong(sent, reply)
 
     def _wrong(self, sent: Sent, reply: Any) -> AssertionError:
-        return AssertionError(f"stream {self.number} is answered {reply!r} to {sent.argv!r}; {self._facts.tell()}")
+        return AssertionError(f"stream {self.number} got {reply!r} for {sent.argv!r}; {self._facts.describe()}")
 
 
-def _is_word_of_the_log(argv: tuple[bytes, ...]) -> bool:
+def _is_internal_command(argv: tuple[bytes, ...]) -> bool:
     """Whether this is an internal log command, which clients may not send."""
-    return argv[0].upper() == b"REDRAFT" and argv[1].upper() in WORDS_OF_THE_LOG
+    return argv[0].upper() == b"REDRAFT" and argv[1].upper() in INTERNAL_COMMANDS

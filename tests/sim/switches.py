@@ -29,7 +29,7 @@ def chosen(kinds: list[str]) -> list[str]:
     return [kind for kind in kinds if kind in _only] if _only else kinds
 
 
-def is_had(kind: str, *, is_drawn: bool) -> bool:
+def is_included(kind: str, *, is_drawn: bool) -> bool:
     """Whether a run includes a fault kind. `only` overrides the random draw."""
     return kind in _only if _only else is_drawn
 

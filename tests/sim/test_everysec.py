@@ -54,5 +54,5 @@ def test_a_joined_node_is_still_a_member_after_power_loss() -> None:
 
 def test_a_lost_term_or_vote_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Persist, "needs_fsync", lambda persist, appendfsync: appendfsync == "always")
-    with pytest.raises(InvariantError, match="tells of its vote"):
+    with pytest.raises(InvariantError, match="sends its vote"):
         live_through_power_cuts(0, "everysec")

@@ -22,7 +22,7 @@ SLOW = Speeds(fsync_ns=(2 * SECOND, 2 * SECOND))
 @pytest.fixture(autouse=True, params=["awake", "resting"])
 def is_quiesced(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> bool:
     """Run each test with active groups and with groups that quiesce quickly."""
-    monkeypatch.setattr("sim.machine.FIRST_REST_TICKS", (5 if request.param == "resting" else 1 << 30,))
+    monkeypatch.setattr("sim.machine.FIRST_QUIESCE_TICKS", (5 if request.param == "resting" else 1 << 30,))
     return bool(request.param == "resting")
 
 
@@ -51,10 +51,10 @@ class Group:
             self.ask(machine, "SET", "k", "v")
             self.ask(machine, "GET", "k")
 
-    def hold_up(self, *machines: Machine, seconds: float) -> None:
+    def stall(self, *machines: Machine, seconds: float) -> None:
         """Stall the machines for the given time."""
         for machine in machines:
-            machine.hold_up()
+            machine.stall()
         self.cluster.run(int(seconds * SECOND))
         for machine in machines:
             machine.resume()
@@ -68,7 +68,7 @@ class Group:
 def test_a_leader_stalled_for_ten_seconds_stays_leader_and_answers_all_clients() -> None:
     group = Group()
     group.ask_all()
-    group.hold_up(group.leader, seconds=10)
+    group.stall(group.leader, seconds=10)
     group.cluster.run(SECOND)
     assert group.leads_still()
     assert group.replies.count(b"OK") == 3
@@ -80,9 +80,9 @@ def test_a_leader_with_stalled_followers_stays_leader_and_rejects_nothing() -> N
     group = Group()
     group.cluster.run(100 * MS)
     group.ask(group.leader, "SET", "k", "v")
-    group.hold_up(*group.followers, seconds=3)
+    group.stall(*group.followers, seconds=3)
     group.ask_all()
-    group.hold_up(*group.followers, seconds=10)
+    group.stall(*group.followers, seconds=10)
     group.cluster.run(SECOND)
     assert group.leads_still()
     assert group.replies.count(b"OK") == 4
@@ -96,9 +96,9 @@ def test_a_stall_right_after_sleep_is_reported_in_time(phase_ms: int) -> None:
     group = Group()
     group.cluster.run(5 * SECOND + phase_ms * MS)
     assert all(machine.node.quiescence.ticks_to_deadline() > 1 for machine in group.cluster.machines.values())
-    group.hold_up(group.leader, seconds=3)
+    group.stall(group.leader, seconds=3)
     group.cluster.run(5 * SECOND + phase_ms * MS)
-    group.hold_up(*group.followers, seconds=3)
+    group.stall(*group.followers, seconds=3)
     group.cluster.run(SECOND)
     assert group.leads_still()
 
@@ -106,7 +106,7 @@ def test_a_stall_right_after_sleep_is_reported_in_time(phase_ms: int) -> None:
 def test_a_command_that_stalls_all_nodes_causes_no_leader_change() -> None:
     group = Group()
     group.ask_all()
-    group.hold_up(*group.cluster.machines.values(), seconds=12)
+    group.stall(*group.cluster.machines.values(), seconds=12)
     group.cluster.run(SECOND)
     assert group.leads_still()
     assert group.replies.count(b"OK") == 3
@@ -142,7 +142,7 @@ def test_reads_do_not_wait_for_an_fsync_in_a_thread() -> None:
 
 def test_a_leader_stalled_beyond_the_timeout_loses_leadership() -> None:
     group = Group(node_stall_timeout=5000)
-    group.leader.hold_up()
+    group.leader.stall()
     group.cluster.run(4900 * MS)
     assert group.cluster.leader() is group.leader
     group.cluster.run(3 * ELECTION_MS * MS)
@@ -173,7 +173,7 @@ def test_an_isolated_leader_steps_down_despite_intermittent_stalls() -> None:
     for follower in group.followers:
         group.cluster.cut(group.leader.number, follower.number)
     for _ in range(6):
-        group.hold_up(group.leader, seconds=0.2)
+        group.stall(group.leader, seconds=0.2)
         group.cluster.run(300 * MS)
     assert group.leader.node.shards[0].shard.raft.role is not Role.LEADER
     assert group.cluster.leader() in group.followers
@@ -186,7 +186,7 @@ def test_keepalives_alone_do_not_sustain_leadership() -> None:
         assert link.connection is not None
         link.connection.wires[0]._cut = True
     for _ in range(10):
-        group.hold_up(group.leader, seconds=0.4)
+        group.stall(group.leader, seconds=0.4)
         group.cluster.run(60 * MS)
     group.cluster.run(3 * ELECTION_MS * MS)
     assert group.cluster.leader() in group.followers
@@ -277,14 +277,14 @@ def test_sleep_after_a_slow_tick_is_not_reported_as_a_stall(monkeypatch: pytest.
 def test_idle_nodes_synchronize_their_pings(is_quiesced: bool) -> None:
     """Each node then wakes once for all pings. In active groups, pings are sent with heartbeats."""
     group = Group()
-    group.hold_up(group.followers[0], seconds=0.2)
+    group.stall(group.followers[0], seconds=0.2)
     group.cluster.run(10 * SECOND)
-    doors = [machine.node.fencing for machine in group.cluster.machines.values()]
-    beats_ns: list[list[int]] = [[] for _ in doors]
+    fences = [machine.node.fencing for machine in group.cluster.machines.values()]
+    beats_ns: list[list[int]] = [[] for _ in fences]
     for _ in range(400):
-        before = [fencing._pinged_at for fencing in doors]
+        before = [fencing._pinged_at for fencing in fences]
         group.cluster.run(5 * MS)
-        for fencing, at, found in zip(doors, before, beats_ns, strict=True):
+        for fencing, at, found in zip(fences, before, beats_ns, strict=True):
             found += [group.cluster.events.now_ns] * (fencing._pinged_at != at)
     assert all(4 <= len(found) <= 5 for found in beats_ns)
     assert all(

@@ -10,7 +10,7 @@ from sim.run import Run
 
 @pytest.mark.parametrize("seed", [1, 2])
 def test_messages_arrive_at_most_once_and_in_order_under_faults(seed: int) -> None:
-    run = Run(seed, talks=True)
+    run = Run(seed, with_pubsub=True)
     run.go(10 * SECOND)
-    assert run.talk is not None
-    assert any(listener.heard_ns for listener in run.talk.listeners)
+    assert run.pubsub is not None
+    assert any(listener.heard_ns for listener in run.pubsub.listeners)

@@ -84,12 +84,12 @@ def test_a_copy_from_a_single_node_cluster_stops_on_meeting_later_members(
         shell.line(f"until voter ${name}")
     shell.line("propose 1 SET k v -> OK")
     cluster.run(SECOND)
-    first.put_back(copy)
+    first.roll_back(copy)
     cluster.run(5 * SECOND)
     leader = cluster.leader()
     assert leader is not None
     # Until it is fenced, the copy leads in the same term as another node.
-    monkeypatch.setattr(Invariants, "_begins_to_lead", lambda *_: None)
+    monkeypatch.setattr(Invariants, "_became_leader", lambda *_: None)
     cluster.invariants.acknowledged_is_durable = False
     first.start()
     cluster.run(3 * SECOND)
@@ -299,7 +299,7 @@ def test_a_new_node_does_not_mistake_a_wiped_initial_member_for_the_original() -
     founder.unwipe()
     cluster.run(3 * SECOND)
     assert founder.up, founder.why_down
-    cluster.calm()
+    cluster.clear_faults()
     cluster.settle()
 
 

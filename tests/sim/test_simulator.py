@@ -110,7 +110,7 @@ def test_a_violation_fails_the_tool_and_prints_how_to_reproduce_it(tmp_path: Pat
     mutate(ROOT, seeded_bug("vote-not-synced"), tmp_path)
     done = simulate(tmp_path, "--seeds", "1", "--minutes-virtual", "0.1")
     assert done.returncode == 1
-    assert "tells of its vote for" in done.stdout
+    assert "sends its vote for" in done.stdout
     assert "to reproduce: tools/simulate --seeds 1 --minutes-virtual 0.1 --trace" in done.stdout
 
 
@@ -131,7 +131,7 @@ def test_different_state_at_the_same_index_is_a_violation() -> None:
     cluster.run(5 * SECOND)
     cluster.settle()
     cluster.machines[2].node.shards[0].shard.keyspace.databases[0].put(b"k", b"v")
-    with pytest.raises(InvariantError, match="have other bytes"):
+    with pytest.raises(InvariantError, match="have different state"):
         cluster.invariants.digest(cluster.machines[2])
 
 

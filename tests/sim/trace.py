@@ -63,7 +63,7 @@ class Trace:
         where = {FIRST_SHARD_GROUP: "", METADATA_GROUP: "config "}.get(group, f"shard {group} ")
         self._add(TraceEvent(machine.events.now_ns, machine.number, "send", where + show(message), to))
 
-    def tell(self, machine: Machine | None, text: str) -> None:
+    def note_event(self, machine: Machine | None, text: str) -> None:
         """Record a free-form note."""
         if machine is not None:
             self._now_ns = machine.events.now_ns
@@ -89,7 +89,7 @@ class Trace:
         moments = self.cut(from_s, to_s)
         found = []
         if self.dropped_until_ns >= from_s * 1e9 and self.dropped_until_ns and not last:
-            found.append(f"what was before {self.dropped_until_ns / 1e9:.6f} is not kept")
+            found.append(f"events before {self.dropped_until_ns / 1e9:.6f} were discarded")
         for moment in moments[-last:] if last else moments:
             who = f"m{moment.machine}" if moment.machine else "--"
             if moment.kind == "send":

@@ -39,7 +39,7 @@ class UnauthorizedPeers(RecurringEvents):
     def happen(self, machine: Machine) -> bool:
         member = self._random.choice(self._cluster.up())
         secret = self._random.choice(WRONG_SECRETS)
-        self._cluster.tell(machine, "CHAOS a stranger knocks")
+        self._cluster.note_event(machine, "CHAOS an unauthorized peer connects")
         if member is machine:
             proved = join_proof(secret, ADDRESS, "stranger")
             ShortConnection(machine, _require_refusal).send(
@@ -48,23 +48,23 @@ class UnauthorizedPeers(RecurringEvents):
             return True
         caller, nonce = member.node.caller, self._random.randbytes(NONCE_BYTES)
         hello = Hello(member.id, machine.id, nonce, encode_introduction(caller.introduction))
-        visit = ShortConnection(machine, partial(self._on_reply, caller, hello, secret))
-        visit.send(OutboundHandshake(caller, machine.id, b"FRAMES", nonce).hello_command())
+        connection = ShortConnection(machine, partial(self._on_reply, caller, hello, secret))
+        connection.send(OutboundHandshake(caller, machine.id, b"FRAMES", nonce).hello_command())
         return True
 
-    def _on_reply(self, caller: NodeDialer, hello: Hello, secret: bytes, visit: ShortConnection) -> None:
-        reply = visit.replies[-1]
-        if len(visit.replies) > 1 or not isinstance(reply, list):
-            _require_refusal(visit)
+    def _on_reply(self, caller: NodeDialer, hello: Hello, secret: bytes, connection: ShortConnection) -> None:
+        reply = connection.replies[-1]
+        if len(connection.replies) > 1 or not isinstance(reply, list):
+            _require_refusal(connection)
             return
         hello = hello._replace(nonces=hello.nonces + bytes.fromhex(reply[0].decode()))
         forged = proof(caller.cluster._replace(secret=secret), b"dials", caller.incarnation, hello, hello.introduction)
         shown = reply[1:3] if self._random.random() < 0.25 else [caller.incarnation, forged]
-        visit.send(["REDRAFT", "PROOF", *shown, self._random.choice(("FRAMES", "SNAPSHOT", "PULSE")), ADDRESS])
+        connection.send(["REDRAFT", "PROOF", *shown, self._random.choice(("FRAMES", "SNAPSHOT", "PULSE")), ADDRESS])
 
 
-def _require_refusal(visit: ShortConnection) -> None:
-    reply = visit.replies[-1]
+def _require_refusal(connection: ShortConnection) -> None:
+    reply = connection.replies[-1]
     is_refused = isinstance(reply, ReplyError) and "internal error" not in str(reply)
-    require(is_refused and visit.session.link is None, f"a stranger is answered {reply!r}")
-    visit.leave()
+    require(is_refused and connection.session.link is None, f"an unauthorized peer got {reply!r}")
+    connection.leave()

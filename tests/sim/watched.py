@@ -99,7 +99,7 @@ class WatchedReads(ReadIndexReads):
         self.by_index = before
 
 
-class Leap(NamedTuple):
+class ClockJump(NamedTuple):
     """A jump of the replicated clock."""
 
     at_ns: int
@@ -119,19 +119,19 @@ class WatchedClocks(ShardClock):
 
     def _step(self, time_ns: int, now_ns: int, *, agreed: bool) -> None:
         super()._step(time_ns, now_ns, agreed=agreed)
-        self._cluster.leaps.append(Leap(self._cluster.events.now_ns, agreed, self.epoch, self._group))
+        self._cluster.clock_jumps.append(ClockJump(self._cluster.events.now_ns, agreed, self.epoch, self._group))
 
     def lead(self) -> None:
         """Become leader. Records a jump if no live node knows the latest clock epoch."""
-        leaps = self._cluster.leaps_of(self._group)
+        clock_jumps = self._cluster.clock_jumps_of(self._group)
         known = {
             shard_ctx.clocks.epoch
             for machine in self._cluster.up()
             for shard_ctx in machine.node.shards
             if shard_ctx.shard_index == self._group - FIRST_SHARD_GROUP
         }
-        if self.state.is_set and leaps and leaps[-1].epoch not in known:
-            self._cluster.leaps.append(Leap(self._cluster.events.now_ns, True, self.epoch, self._group))
+        if self.state.is_set and clock_jumps and clock_jumps[-1].epoch not in known:
+            self._cluster.clock_jumps.append(ClockJump(self._cluster.events.now_ns, True, self.epoch, self._group))
         super().lead()
 
 
@@ -218,7 +218,7 @@ class WatchedShard(Shard):
     def clear(self) -> None:
         """Drop all state."""
         super().clear()
-        self._machine.cluster.invariants.let_go(self._machine, self.group)
+        self._machine.cluster.invariants.replica_dropped(self._machine, self.group)
 
     def add_speculative(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int) -> Batch:
         """Add scripts to the open batch, noting the long ones (`sim.long_scripts`)."""

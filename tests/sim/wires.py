@@ -114,7 +114,7 @@ class Wire:
         self.end: End | None = end
         self._last_ns = 0
         self._held: deque[bytes | None] = deque()
-        self._under_way: deque[bytes | None] = deque()
+        self._in_flight: deque[bytes | None] = deque()
         self._cut = False
 
     def send(self, data: bytes | None) -> None:
@@ -122,7 +122,7 @@ class Wire:
         if self._cut:
             return
         network = self._network
-        if not self._under_way and (self._held or (network.blocked and (self.sender, self.to) in network.blocked)):
+        if not self._in_flight and (self._held or (network.blocked and (self.sender, self.to) in network.blocked)):
             self._held.append(data)
             return
         if data is not None and network.huge_ns(data, network.events.now_ns):
@@ -148,20 +148,20 @@ class Wire:
         if data is not None and at_ns < network.huge_until_ns and CLIENTS not in (self.sender, self.to):
             takes_ns += network.huge_ns(data, max(at_ns, self._last_ns))
         self._last_ns = at_ns = max(at_ns, self._last_ns + takes_ns)
-        self._under_way.append(data)
+        self._in_flight.append(data)
         network.events.at(at_ns, self._arrive)
 
     def _arrive(self, _: object) -> None:
-        if not self._under_way:
+        if not self._in_flight:
             return
-        data = self._under_way.popleft()
+        data = self._in_flight.popleft()
         network = self._network
         if network.blocked and (self.sender, self.to) in network.blocked:
             self._held.append(data)
         else:
-            self._hand_over(data)
+            self._transfer_leadership(data)
 
-    def _hand_over(self, data: bytes | None) -> None:
+    def _transfer_leadership(self, data: bytes | None) -> None:
         end = self.end
         if end is None:
             return
@@ -176,34 +176,34 @@ class Wire:
     def release(self) -> None:
         """Retransmit the held data in order once the route is unblocked."""
         held, self._held = [*self._held], deque()
-        if self._under_way:
+        if self._in_flight:
             # In-flight data was sent later and must not overtake the held data.
-            held += self._under_way
-            self._under_way.clear()
+            held += self._in_flight
+            self._in_flight.clear()
         for data in held:
             self._launch(data)
 
     def lose_tail(self, random: Random) -> None:
         """Drop a random suffix of the in-flight data."""
-        kept = random.randint(0, len(self._under_way))
-        while len(self._under_way) > kept:
-            self._under_way.pop()
+        kept = random.randint(0, len(self._in_flight))
+        while len(self._in_flight) > kept:
+            self._in_flight.pop()
         self._held.clear()
         self._cut = True
 
     def lose_all(self) -> None:
         """Drop all in-flight data."""
-        self._under_way.clear()
+        self._in_flight.clear()
         self._held.clear()
         self._cut = True
 
-    def tell_end(self, delay_ns: int) -> None:
+    def notify_end(self, delay_ns: int) -> None:
         """Deliver end of stream after the remaining data."""
         events = self._network.events
         at_ns = max(events.now_ns + delay_ns, self._last_ns)
         self._last_ns = at_ns
         self._cut = True
-        self._under_way.append(None)
+        self._in_flight.append(None)
         events.at(at_ns, self._arrive)
 
 
@@ -233,14 +233,14 @@ class Connection:
         back.end = None
         back.lose_all()
         out.lose_tail(random)
-        out.tell_end(random.randint(0, 2 * SECOND) if power else 0)
+        out.notify_end(random.randint(0, 2 * SECOND) if power else 0)
 
     def break_(self) -> None:
         """Break the connection, dropping a suffix of the in-flight data. Each end notices independently."""
         random = self._network.random
         for wire in self.wires:
             wire.lose_tail(random)
-            wire.tell_end(random.randint(0, 100 * MS))
+            wire.notify_end(random.randint(0, 100 * MS))
 
     def is_over(self) -> bool:
         """Whether both ends know that the connection is closed."""
