@@ -47,6 +47,7 @@ from sim.history_chaos import HistoryChaos
 from sim.invariants import require
 from sim.machine import WAKE_NS, Machine, Speeds
 from sim.move_chaos import MoveChaos
+from sim.profiles import parameter
 from sim.quiescence_chaos import QuiescenceChaos
 from sim.rollback_chaos import RollbackChaos
 from sim.settings_chaos import SettingsChaos
@@ -105,7 +106,8 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
             kinds.remove("freeze")
         if not beyond_disks:
             kinds.remove("amnesia")
-        self.kinds = chosen([kind for kind in kinds if random.random() < 0.6] or kinds) or chosen(kinds)
+        share = parameter("fault_share", 0.6)
+        self.kinds = chosen([kind for kind in kinds if random.random() < share] or kinds) or chosen(kinds)
         if beyond_disks:
             self.kinds = [kind for kind in self.kinds if kind not in ROLLBACKS]
             self.kinds += chosen(["power", "blackout"])
@@ -115,7 +117,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         if cluster.moves_slots and not self.only_loads:
             self.kinds += chosen(["move"] * (1 + len(self.kinds) // 3))
         self._draw_clocks()
-        self.mean_ns = random.choice((SECOND // 2, 2 * SECOND, 6 * SECOND))
+        self.mean_ns = parameter("fault_interval_ns", random.choice((SECOND // 2, 2 * SECOND, 6 * SECOND)))
         self._fault_period_ns = random.choice((20, 60, 180)) * SECOND
         """Time between fault-free intervals."""
         self._fault_free_at_ns = 0
@@ -160,6 +162,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         """Draw the clock behavior for this run."""
         random, machines = self._random, self._cluster.machines
         mode = random.choice(("right", "wall time", "wall time", "few wrong", "few wrong", "wrong", "wrong"))
+        mode = parameter("clocks", mode)
         if self.only_loads:
             mode = "right"
         if self._beyond and mode in ("few wrong", "wrong"):

@@ -31,6 +31,7 @@ from linearizability.history import NEVER_NS, UNKNOWN, Operation
 from redraft.shard.entry import pack
 from sim.clocks import START_MS
 from sim.events import MS, SECOND
+from sim.profiles import parameter
 from sim.single_request import SingleRequest
 from sim.wires import CLIENTS, Connection
 from support.processes import NOTHING, ReplyError
@@ -122,7 +123,7 @@ class Clients:
         self.values = 0
         self.large_bytes = 0
         """Maximum padding of large values; 0 disables them."""
-        self.kinds = list(MODELS)
+        self.kinds = list(parameter("key_kinds", tuple(MODELS)))
         self._deleted = 0
         self._one_off_clients = 0
         self.clients = [Client(self, number + 1) for number in range(count)]
@@ -357,7 +358,7 @@ class Client:
     def _perhaps_as_script(self, command: tuple[Any, ...], *, is_alone: bool) -> tuple[Any, ...]:
         """Sometimes wrap a command in an equivalent script. Only a standalone command may leave its key undeclared,
         since that can be rejected."""
-        if command[0] in SCRIPTED and self._scripts.random() < 0.2:
+        if command[0] in SCRIPTED and self._scripts.random() < parameter("script_share", 0.2):
             script = self._scripts.choice(LONG_CALLS) if self._scripts.random() < 0.02 else CALL
             names_key = self._clients.splits and (not is_alone or self._scripts.random() < 0.7)
             return ("EVAL", script, 1, command[1], *command) if names_key else ("EVAL", script, 0, *command)

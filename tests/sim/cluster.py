@@ -19,7 +19,7 @@ from sim.dials import address_of
 from sim.disk import Identity
 from sim.events import SECOND, Events
 from sim.invariants import InvariantError, Invariants
-from sim.joining import PASSING, JoinDial
+from sim.joining import JoinDial
 from sim.machine import Machine
 from sim.state import summary
 from sim.trace import Trace
@@ -290,8 +290,7 @@ class Cluster:
         def answered(result: Identity | str) -> None:
             if isinstance(result, str):
                 self.note_event(machine, f"failed to join: {result}")
-                if "it" in result or any(word in result for word in PASSING):
-                    self.events.after(SECOND // 2, attempt)
+                self.events.after(SECOND // 2, attempt)
                 return
             machine.disk.identity = result
             self.note_event(machine, f"joined as node {result.node}")

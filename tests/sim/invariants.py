@@ -16,6 +16,7 @@ After every event, for each group of the affected node:
 * A quiesced follower has the leader's whole log, unless the leader knows that it is absent.
 * Load alone causes no leader change.
 * No node is removed from the cluster metadata while it is still a voter.
+* The slot map is up to date after a membership change.
 * The Raft core's `check()` passes.
 
 Across shards: no slot has two owners, no log has a client write to a slot that its shard does not own (`owners`), and
@@ -90,12 +91,14 @@ class GroupFacts:
 class Seen:
     """The last observed state of one Raft member in one process."""
 
-    __slots__ = ("applied", "commit", "fingerprint", "leads", "time_ms", "written")
+    __slots__ = ("applied", "commit", "conf", "fingerprint", "leads", "time_ms", "written")
 
     def __init__(self, applied: Index, commit: Index, written: Index) -> None:
         self.applied = applied
         self.commit = commit
         self.written = written
+        self.conf: ConfState | None = None
+        """The applied configuration."""
         self.leads = Term(0)
         self.time_ms = 0
         """The replicated clock."""
@@ -310,6 +313,9 @@ class Invariants:
                 time_ms = machine.shard_ctx(group).shard.applied.time_ms
                 require(time_ms >= seen.time_ms, f"node {machine.id}: the replicated clock goes back to {time_ms}")
                 seen.time_ms = time_ms
+                if raft.applied_conf != seen.conf and not machine.node.loading:
+                    seen.conf = raft.applied_conf
+                    machine.node.slot_map.check()
             else:
                 self._require_voters_stay(machine)
             if group != METADATA_GROUP and applied % self._digest_every == 0:

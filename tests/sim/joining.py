@@ -12,9 +12,6 @@ from sim.disk import Identity
 if TYPE_CHECKING:
     from sim.machine import Machine
 
-TRANSIENT_ERRORS = ("CLUSTERDOWN", "founded", "UNKNOWN", "LOADING", "closed by peer", "connection refused")
-"""Error fragments after which joining is retried."""
-
 
 class JoinDial(Dial):
     """A new node's join request. The node has no process yet, so pauses do not affect it."""

@@ -52,5 +52,5 @@ def flush(machine: Machine) -> None:
     """Request a flush of all shards on a running machine."""
     for shard_ctx in machine.node.shards:
         shard_ctx.flusher.request()
-        shard_ctx.connection()
+        shard_ctx.visit()
     machine.wake()

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from redraft.ids import METADATA_GROUP, GroupId
 from sim.events import MS, SECOND
 from sim.machine import WAKE_NS, Machine
+from sim.profiles import parameter
 from sim.single_request import SingleRequest
 
 if TYPE_CHECKING:
@@ -59,6 +60,7 @@ class MoveChaos:
         wanted, is_to_be_logged = random.choice(COMMANDS), random.random() < 0.5
         delay_ns = random.choice((0, 300_000, MS, 3 * MS, 20 * MS, 200 * MS))
         fault = random.choice([name for name in sorted(dir(self)) if name.startswith("_at_move_")])
+        fault = parameter("migration_fault", fault)
         if fault == LATE:
             wanted, is_to_be_logged = b"OWN", False
         elif random.random() < 0.25:

@@ -8,14 +8,14 @@ MIGRATION_MUTATIONS = (
     Mutation("late-owner", "a delayed command makes a shard own slots that it declined", (
         ("keyspace/ownership.py", "if coming is None or (coming.attempt, coming.next) != (attempt, number):",
          "if coming is None:"),
-    ), shards=3, only="move"),
+    ), shards=3, only="move", profiles="light migrations late-ownership frequent-faults"),
     Mutation("changes-not-brought", "keys changed during the copy are not migrated", (
         ("node/migration/task.py", "        if key_slot(key) in self._slots:\n            self._track_change(b",
          "        if False:\n            self._track_change(b"),
     ), shards=3, only="move"),
     Mutation("open-while-sealed", "slots accept commands while their seal is in flight", (
         ("node/migration/task.py", "self._shard_ctx.shard.closed |= self._slots", "pass"),
-    ), shards=3, only="move"),
+    ), shards=2, only="move", profiles="light migrations busy counters"),
     Mutation("guests-not-looked-at", "a leader executes forwarded commands without checking slot ownership", (
         ("node/forwarding/request_handler.py", "not (request.is_internal or self._has_slots(request))", "False"),
     ), shards=3, only="move"),
@@ -42,26 +42,26 @@ MIGRATION_MUTATIONS = (
     ), shards=3, only="move"),
     Mutation("watched-elsewhere", "a transaction trusts watches on keys that have migrated", (
         ("node/routing/shard_router.py", "if session.map_version != self._slot_map.version:", "if False:"),
-    ), shards=3, only="move"),
+    ), shards=2, only="move", profiles="light migrations busy registers"),
     Mutation("receipts-left-behind", "idempotency records do not migrate with their keys", (
         ("keyspace/keyspace.py", "IDEMPOTENCY_DB: self.idempotency_records", ""),
     ), shards=3, only="move"),
     Mutation("half-a-value-left", "a large value deleted after the seal stays half copied at the destination", (
         ("node/migration/task.py", "        for chunk in self._chunks(self._take_changes()):\n            last +=",
          "        for chunk in ():\n            last +="),
-    ), shards=3, only="move"),
+    ), shards=2, only="move", profiles="light migrations idle"),
     Mutation("wait-outlives-destination", "BLMOVE stays blocked after its destination key has migrated", (
         ("node/migration/task.py", "        self._shard_ctx.blocking.end_straddling(self._slots)\n", ""),
-    ), shards=3, only="move"),
+    ), shards=2, only="move", profiles="light migrations idle"),
     Mutation("watch-renews-guests-map", "forwarded writes after a delayed WATCH ignore a migration", (
         ("node/routing/shard_router.py", "if is_bound or session.watched", "if session.watched"),
-    ), shards=3, only="move"),
+    ), shards=2, only="move", profiles="light migrations idle"),
     Mutation("guests-pop-follows-key", "a forwarded pop blocks in a shard other than the one its origin tracks", (
         ("node/routing/shard_router.py", "if session.wait_token and self._node", "if False and self._node"),
     ), shards=3, only="move"),
     Mutation("map-before-membership", "a new member of a shard still routes as a non-member", (
         ("node/shards/ready_loop.py", " or shard.applied.conf is not self._conf:", ":"),
-    ), shards=3, copies=3, only="move change_members flush lagging_replica"),
+    ), shards=3, copies=3, only="move change_members flush lagging_replica", profiles="light migrations"),
     Mutation("own-keys-are-trusted", "an elided payload is rebuilt without verifying its digest", (
         ("node/migration/payload_elision.py", ".digest() != origin.sha256:", " is None:"),
     ), shards=3, only="move"),
@@ -76,18 +76,18 @@ MIGRATION_MUTATIONS = (
     ), shards=3, only="move"),
     Mutation("walk-of-now", "a flush writes imported keys' current values, not those at its index", (
         ("keyspace/flush.py", "elif self._slots and key not in self.saved and", "elif False and"),
-    ), shards=3, only="move"),
+    ), shards=2, only="move flush kill", profiles="light migrations short-logs"),
     Mutation("checkpoint-of-changes", "an image that starts from a checkpoint gets only the changed keys", (
         ("node/replica/flusher.py", "        self._shard.keyspace.dirty_all()\n", ""),
     ), shards=2, only="move new_shard flush"),
     Mutation("any-epoch-will-do", "a leader accepts requests routed with a stale ownership epoch", (
         ("node/forwarding/request_handler.py", " and not closed and request.epoch >= ownership.epoch:",
          " and not closed:"),
-    ), shards=3, only="move"),
+    ), shards=2, only="lagging_replica", profiles="light migrations", copies=2),
     Mutation("epoch-stays", "a shard's epoch does not advance when it transfers slots", (
         ("keyspace/ownership.py", "epoch=self.epoch + 1, leaving=given", "leaving=given"),
-    ), shards=3, only="move"),
+    ), shards=2, only="lagging_replica", profiles="light migrations", copies=2),
     Mutation("new-log-is-trusted", "a node that lost an added shard's log votes with an empty log", (
         ("node/node.py", "self.state_loss.begin_group(group, shard_ctx.shard.raft)", "pass"),
-    ), shards=2, only="new_shard"),
+    ), shards=2, only="new_shard", profiles="light migrations idle"),
 )  # fmt: skip

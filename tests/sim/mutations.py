@@ -8,6 +8,7 @@ are detected by comparing runs under two hash seeds.
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shutil
@@ -15,6 +16,8 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor, as_completed
+from functools import cache
 from importlib.util import cache_from_source
 from pathlib import Path
 
@@ -24,6 +27,8 @@ from sim.quiescence_mutations import QUIESCENCE_MUTATIONS
 from sim.shard_mutations import SHARD_MUTATIONS
 
 MAX_SEEDS = 150
+SEEDS_FILE = "tests/sim/mutation_seeds.json"
+"""The seed that last detected each bug, where its search starts. An outdated entry only costs time."""
 STALE_NAME_ERRORS = ("AttributeError", "NameError", "UnboundLocalError")
 """Exceptions that indicate a broken mutation rather than a detected bug."""
 COPIED = (
@@ -80,8 +85,8 @@ MUTATIONS = (
         ("raft/member.py", "if self.amnesiac and not self._amnesia.can_campaign:", "if False:"),
     )),
     Mutation("voter-without-witnesses", "one of two voters commits with a third that the other does not know", (
-        ("node/placement/reconciler.py", "if table.level >= JOINT_PROMOTION:", "if False:"),
-    ), only="change_members narrow_change"),
+        ("node/placement/reconciler.py", "change = joint_if_needed(raft.conf, change)", "pass"),
+    ), only="change_members narrow_change", profiles="light idle two-nodes"),
     Mutation("forgetful-is-believed", "state loss is not detected when a node restarts", (
         ("node/peers/peer_watermarks.py", "if report.amnesiac or has_lost_state(watermark.starts, group, known):",
          "if report.amnesiac:"),
@@ -105,7 +110,7 @@ MUTATIONS = (
     )),
     Mutation("lease-by-own-settings", "a lease uses the leader's timeout instead of the followers'", (
         ("raft/leader.py", "if message.promise_ms != NOT_REPORTED:", "if False:"),
-    ), only="cascade"),
+    ), only="cascade", profiles="light mixed-timeouts"),
     Mutation("lease-while-handing-over", "a leader keeps its lease during a leadership transfer", (
         ("raft/leader.py", "return -1 if self._timeout_now_sent or self._log.committed",
          "return -1 if self._log.committed"),
@@ -134,7 +139,7 @@ MUTATIONS = (
     ), only="promise"),
     Mutation("restart-forgets-its-vote", "a restarted member forgets its vote", (
         ("raft/member.py", "self._vote = hard_state.vote", "self._vote = NO_NODE"),
-    ), only="revote"),
+    ), only="revote", profiles="light no-pre-vote"),
     Mutation("previous-entry-not-compared", "a follower appends without checking the previous entry's term", (
         ("raft/log.py", "        if not self.matches(prev_index, prev_term):\n            return None",
          "        if prev_index > self.last_index:\n            return None"),
@@ -171,7 +176,7 @@ MUTATIONS = (
     Mutation("snapshot-without-meta", "installing a snapshot does not update the applied index and membership", (
         ("shard/shard.py", "        self.applied = applied\n        self._time_ms = max(",
          "        self._time_ms = max("),
-    ), only="kill flush"),
+    ), only="change_members", profiles="light short-logs"),
     Mutation("snapshot-without-members", "installing a snapshot does not restore Raft's membership", (
         ("raft/follower.py", "self._confs.restore(meta.index, meta.conf)", "pass"),
     ), only="change_members flush"),
@@ -196,10 +201,10 @@ MUTATIONS = (
     Mutation("reads-hide-by-the-clock", "a leader's reads hide expired keys before the expiry is logged", (
         ("shard/read_clock.py", "        context.clock_ms = max(now_ms, context.now_ms)\n",
          "        context.clock_ms = context.now_ms = max(now_ms, context.now_ms)\n"),
-    ), only="expire"),
+    ), only="expire", profiles="light wall-time"),
     Mutation("time-goes-back", "entry timestamps may decrease", (
         ("shard/shard.py", "if header.time_ms < time_ms:", "if False:"),
-    )),
+    ), profiles="light wall-time", only="transfer wall_jump"),
     Mutation("stamps-its-own-wall-clock", "a leader timestamps entries with its own wall clock", (
         ("node/shards/ready_loop.py", "shard.propose(self._clocks.now_ms(), everything=everything)",
          "shard.propose(self._node.clock.now_ms(), everything=everything)"),
@@ -214,7 +219,7 @@ MUTATIONS = (
     Mutation("leaps-to-one-clock", "after a full restart, only the first leader's wall clock sets the time", (
         ("node/replica/shard_clock.py", "return self._node.clock.now_ms() * MS if span is None else span.low_ns",
          "return self._node.clock.now_ms() * MS"),
-    ), only="blackout wall_jump"),
+    ), only="blackout wall_jump", profiles="light wrong-clocks"),
     Mutation("leaps-with-a-majority", "the replicated clock is stepped to the majority time instead of slewed", (
         ("shard/state_clock.py", "self._offset_ns += min(low_ns - time_ns, max_ns)",
          "self._offset_ns += low_ns - time_ns"),
@@ -229,7 +234,7 @@ MUTATIONS = (
     )),
     Mutation("image-forgets-thresholds", "images and snapshots lose the encoding thresholds", (
         ("keyspace/keyspace.py", "keyspace.thresholds = meta.thresholds", "pass"),
-    ), only="setting kill flush"),
+    ), only="setting kill", profiles="light short-logs frequent-faults"),
     Mutation("encodings-not-kept", "a record omits that its collection uses the larger encoding", (
         ("values/codec.py", "tag = value.tag | HAS_GROWN if", "tag = value.tag if"),
     )),
@@ -250,7 +255,7 @@ MUTATIONS = (
     Mutation("backlog-by-the-index", "a read index also covers commands that arrived after it was requested", (
         ("node/forwarding/forwarder.py", "self._dispatcher.route(session, commands, None, permit)",
          "self._dispatcher.route(session, commands + later, None, permit)\n        later = []"),
-    ), only="late_index"),
+    ), only="late_index", profiles="light idle"),
     Mutation("bytes-left-lying", "a follower ignores a client's input that follows a read", (
         ("node/forwarding/read_index.py", "            if waited:  # else", "            if later:  # else"),
         ("node/clients/registry.py", "if session.backlog or session.unread or session.parser.error is not None:",
@@ -296,7 +301,7 @@ MUTATIONS = (
     )),
     Mutation("blind-writes-unseen", "a script does not see an earlier script's blind writes in its batch", (
         ("shard/speculation.py", "        for effect in self._blind:\n", "        for effect in self._blind[:0]:\n"),
-    ), only="rush"),
+    ), only="rush", profiles="light busy registers scripts"),
     Mutation("effects-cut-short", "only the first write of a script is logged", (
         ("shard/effects.py", "        for effect in writes:\n", "        for effect in writes[:1]:\n"),
         ("shard/effects.py", "count += len(writes) + 2", "count += 3"),
@@ -403,35 +408,73 @@ def find(copy: Path, mutation: Mutation, first_seed: int = 1, max_seeds: int = M
     return len(lines), violation
 
 
-def depends_on_hashes(copy: Path, seeds: int = 10) -> bool:
-    """Whether runs differ between two hash seeds."""
-    digests = []
-    for hash_seed in ("1", "2"):
-        done = simulate(copy, "--seeds", f"1-{seeds}", "--minutes-virtual", "0.5", hash_seed=hash_seed)
-        digests.append(re.findall(r"; ([0-9a-f]{16}) ", done.stdout))
-    return digests[0] != digests[1]
+def depends_on_hashes(copy: Path, mutation: Mutation, seed: int) -> bool:
+    """Whether a seed's run differs between two hash seeds."""
+    runs = [simulate(copy, "--seeds", str(seed), *mutation.arguments, hash_seed=each) for each in ("1", "2")]
+    first, second = (re.findall(r"; ([0-9a-f]{16}) ", each.stdout) for each in runs)
+    return first != second
 
 
-def check_mutations(root: Path, names: list[str], report: Callable[[str], None]) -> int:
-    """Check the named mutations, or all if `names` is empty. Returns the exit status."""
+@cache
+def passes(root: Path, seed: int, arguments: tuple[str, ...]) -> bool:
+    """Whether a seed passes on the unmodified sources. Many mutations share a seed and its arguments."""
+    return simulate(root, "--seeds", str(seed), *arguments).returncode == 0
+
+
+def detect(root: Path, mutation: Mutation, first_seed: int) -> tuple[int, str]:
+    """Return a seed that detects the bug (0 if none), and its violation. Raises MutationError.
+
+    The search starts at `first_seed` and wraps around after `MAX_SEEDS`.
+    """
+    with tempfile.TemporaryDirectory() as directory:
+        copy = Path(directory)
+        mutate(root, mutation, copy)
+        for seeds in filter(None, (range(first_seed, MAX_SEEDS + 1), range(1, first_seed))):
+            if mutation.by_hash:
+                seed = next((each for each in seeds if depends_on_hashes(copy, mutation, each)), 0)
+                violation = "runs differ with the hash seed"
+            else:
+                count, violation = find(copy, mutation, seeds.start, len(seeds))
+                seed = seeds[count - 1] if count else 0
+            if not seed:
+                continue
+            if not passes(root, seed, mutation.arguments) or (
+                mutation.by_hash and depends_on_hashes(root, mutation, seed)
+            ):
+                raise MutationError(f"seed {seed} ends in a violation without {mutation.name}, too")
+            return seed, violation
+    return 0, ""
+
+
+def check_mutations(
+    root: Path, names: list[str], report: Callable[[str], None], *, jobs: int = 1, record: bool = False
+) -> int:
+    """Check the named mutations, or all if `names` is empty. `record` saves their seeds. Returns the exit status."""
     if unknown := sorted(set(names) - {mutation.name for mutation in MUTATIONS}):
         report(f"unknown mutations: {', '.join(unknown)}")
         return 1
+    seeds: dict[str, int] = json.loads((root / SEEDS_FILE).read_text())
     missed = []
     chosen = [mutation for mutation in MUTATIONS if not names or mutation.name in names]
-    for mutation in chosen:
-        with tempfile.TemporaryDirectory() as directory:
-            copy = Path(directory)
-            mutate(root, mutation, copy)
-            count, violation = (0, "") if mutation.by_hash else find(copy, mutation)
-            if count and simulate(root, "--seeds", str(count), *mutation.arguments).returncode:
-                raise MutationError(f"seed {count} ends in a violation without {mutation.name}, too")
-            if count:
-                report(f"{mutation.name:34} found within {count:3} seeds: {violation}")
-            elif mutation.by_hash and depends_on_hashes(copy):
-                report(f"{mutation.name:34} found: runs differ with the hash seed")
-            else:
+    pool = ThreadPoolExecutor(jobs)
+    try:
+        searches = {pool.submit(detect, root, each, seeds.get(each.name, 1)): each for each in chosen}
+        for search in as_completed(searches):
+            mutation = searches[search]
+            try:
+                seed, violation = search.result()
+                failure = f"NOT FOUND within {MAX_SEEDS} seeds: {mutation.description}"
+            except MutationError as error:
+                seed, failure = 0, f"ERROR: {error}"
+            if not seed:
                 missed.append(mutation.name)
-                report(f"{mutation.name:34} NOT FOUND within {MAX_SEEDS} seeds: {mutation.description}")
+                report(f"{mutation.name:34} {failure}")
+                continue
+            report(f"{mutation.name:34} found within {seed:3} seeds: {violation}")
+            if record:
+                seeds[mutation.name] = seed
+                (root / SEEDS_FILE).write_text(json.dumps(seeds, indent=2, sort_keys=True) + "\n")
+    finally:
+        pool.shutdown(cancel_futures=True)
     report(f"{len(chosen) - len(missed)} of {len(chosen)} mutations found" + (f"; not {missed}" if missed else ""))
     return 1 if missed else 0

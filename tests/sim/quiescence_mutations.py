@@ -13,7 +13,7 @@ QUIESCENCE_MUTATIONS = (
     Mutation("lease-at-rest", "a quiesced leader serves reads on an expired lease", (
         ("node/replica/leadership.py", "        if now_ns >= self.lease_until_ns:",
          "        if now_ns >= self.lease_until_ns and not self._state.is_quiesced:"),
-    ), shards=4, only="rest"),
+    ), shards=4, only="rest", profiles="light idle"),
     Mutation("promise-ends-with-rest", "a waking follower forgets its promise not to vote", (
         ("raft/member.py", "        self._promise.tick(ticks)\n        if self.leader",
          "        self._promise.ticks = 0\n        if self.leader"),
@@ -23,7 +23,7 @@ QUIESCENCE_MUTATIONS = (
         ("raft/leader.py", "each.state is ProgressState.REPLICATE and each.match == each.commit_sent == last", "True"),
         ("raft/leader.py", "each.active and each.round >= self._waking_round", "each.active"),
         ("raft/member.py", "self.is_quiesced = has_all and not", "self.is_quiesced = not"),
-    ), shards=4, only="break"),
+    ), shards=4, only="break lagging_replica", profiles="light frequent-faults"),
     Mutation("first-rests-for-ever", "the quiesced first shard does not wake when its leader fails", (
         ("node/loop/quiescence.py", "if quiescible.is_quiesced and _follows(raft, (peer,)):",
          "if quiescible.is_quiesced and quiescible is not self._node.shards[0] and _follows(raft, (peer,)):"),
@@ -31,5 +31,5 @@ QUIESCENCE_MUTATIONS = (
     Mutation("config-rests-for-ever", "the quiesced metadata group does not wake when its leader fails", (
         ("node/loop/quiescence.py", "if quiescible.is_quiesced and _follows(raft, (peer,)):",
          "if quiescible.is_quiesced and quiescible is not self.config and _follows(raft, (peer,)):"),
-    ), only="halves"),
+    ), only="halves", profiles="light idle"),
 )  # fmt: skip

@@ -32,6 +32,7 @@ from sim.long_scripts import LongScripts
 from sim.narrow_changes import NarrowChanges
 from sim.operators import Operators
 from sim.pipeline_bursts import PipelineBursts
+from sim.profiles import parameter
 from sim.pubsub import PubSubWorkload
 from sim.recurring_events import RecurringEvents
 from sim.replica_chaos import ReplicaChaos
@@ -123,15 +124,15 @@ class Run:
         self.seed = seed
         self.beyond_drift = beyond_drift
         self.beyond_disks = beyond_disks
-        size = random.choice((1, 3, 3, 3, 3, 3, 5))
+        size = parameter("nodes", random.choice((1, 3, 3, 3, 3, 3, 5)))
         heartbeat, election = random.choice(((100, 1000), (150, 1000), (50, 500)))
         settings: dict[str, Any] = {
             "heartbeat_interval": heartbeat,
             "election_timeout": election,
             "max_clock_drift": election // 10,
             "flush_dirty_keys": random.choice((5, 12, 40)),
-            "flush_log_bytes": random.choice((500, 2000, 20000)),
-            "log_retain_entries": random.choice((0, 3, 10, 100)),
+            "flush_log_bytes": parameter("flush_log_bytes", random.choice((500, 2000, 20000))),
+            "log_retain_entries": parameter("log_retain_entries", random.choice((0, 3, 10, 100))),
             "log_retain_bytes": Random(f"{seed}/retention").choice((0, 1000, 10_000, 1 << 28, 1 << 28)),
             "busy_reply_threshold": Random(f"{seed}/busy").choice((20, 100, 400)),
         }
@@ -140,7 +141,9 @@ class Run:
             settings["max_clock_drift"] = election
         # Without pre-vote (always on in production), an unelectable node with a fast clock could disrupt every
         # election.
-        raft_options: dict[str, Any] = {"pre_vote": random.random() < 0.8 or beyond_drift or is_leaseless}
+        raft_options: dict[str, Any] = {
+            "pre_vote": parameter("pre_vote", random.random() < 0.8) or beyond_drift or is_leaseless
+        }
         if random.random() < 0.3:
             raft_options |= {"max_append_bytes": 200, "max_inflight_appends": 2, "max_committed_bytes_per_ready": 100}
         if copies:
@@ -148,21 +151,23 @@ class Run:
             settings["node_gone_after"] = random.choice((0, 20, 600))
         self.cluster = Cluster(
             size, seed, trace=trace, settings=settings, raft_options=raft_options, thorough=thorough,
-            rare_flushes=random.choice((0.0, 0.0, 0.5)), small_pieces=random.random() < 0.4,
+            rare_flushes=parameter("rare_flushes", random.choice((0.0, 0.0, 0.5))), small_pieces=random.random() < 0.4,
             shards=shards, copies=copies,
         )  # fmt: skip
         self.moves: list[ReplicaChaos | SlotChaos | EvictedHashes | CanaryKeys | CrossSlotWorkload | FullDisks] = []
         if copies:
             self.moves.append(ReplicaChaos(self.cluster))
-        if Random(f"{seed}/slots").random() < (MIGRATION_SHARE if shards > 1 else SPLIT_SHARE):
+        if parameter("migrations", Random(f"{seed}/slots").random() < (MIGRATION_SHARE if shards > 1 else SPLIT_SHARE)):
             self.moves += [SlotChaos(self.cluster), EvictedHashes(self.cluster)]
-        if Random(f"{seed}/filling").random() < FULL_DISK_SHARE:
+        if parameter("full_disks", Random(f"{seed}/filling").random() < FULL_DISK_SHARE):
             self.moves.append(FullDisks(self.cluster))
         self.cluster.invariants.leases_hold = not beyond_drift
         self.cluster.invariants.acknowledged_is_durable = not beyond_disks
-        pause_ns = random.choice((100, 400, 800)) * MS
-        self.clients = Clients(self.cluster, random.choice((3, 5, 8)), pause_ns)
-        self.streams = [Stream(self.clients, number + 1) for number in range(random.choice((0, 1, 1, 2)))]
+        pause_ns = parameter("client_pause_ns", random.choice((100, 400, 800)) * MS)
+        self.clients = Clients(self.cluster, parameter("clients", random.choice((3, 5, 8))), pause_ns)
+        self.streams = [
+            Stream(self.clients, number + 1) for number in range(parameter("streams", random.choice((0, 1, 1, 2))))
+        ]
         self.clients.others += self.streams
         random = self.cluster.random("chaos")
         self.chaos = Chaos(
@@ -180,10 +185,20 @@ class Run:
         if self.cluster.moves_slots and not (self.chaos.evicts or beyond_disks):
             self.moves.append(CanaryKeys(self.clients, self.chaos))
         self.expiry = Expiry(self.cluster)
-        self.idle_periods = IdlePeriods(self.clients) if Random(f"{seed}/silences").random() < IDLE_SHARE else None
-        self.lockstep = LockstepPeriods(self.clients) if Random(f"{seed}/choirs").random() < LOCKSTEP_SHARE else None
+        self.idle_periods = (
+            IdlePeriods(self.clients)
+            if parameter("idle_periods", Random(f"{seed}/silences").random() < IDLE_SHARE)
+            else None
+        )
+        self.lockstep = (
+            LockstepPeriods(self.clients)
+            if parameter("lockstep", Random(f"{seed}/choirs").random() < LOCKSTEP_SHARE)
+            else None
+        )
         self.pubsub = (
-            PubSubWorkload(self.clients) if with_pubsub or Random(f"{seed}/talk").random() < PUBSUB_SHARE else None
+            PubSubWorkload(self.clients)
+            if with_pubsub or parameter("pubsub", Random(f"{seed}/talk").random() < PUBSUB_SHARE)
+            else None
         )
         self.recurring: list[RecurringEvents] = [
             ImageChaos(self.clients, self.chaos),

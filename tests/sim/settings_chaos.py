@@ -10,6 +10,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 from sim.any_commands import DATABASES
+from sim.profiles import parameter
 from sim.single_request import SingleRequest
 from sim.switches import is_included
 
@@ -72,7 +73,9 @@ class SettingsChaos:
         random = self._random
         self.settings_differ = random.random() < 0.5
         # Without pre-vote, an unelectable node with the shortest timeout could disrupt every election.
-        self.times_differ = random.random() < 0.4 and self._cluster.raft_options.get("pre_vote", True)
+        self.times_differ = parameter("times_differ", random.random() < 0.4) and self._cluster.raft_options.get(
+            "pre_vote", True
+        )
         self._times_ms = dict(TIMES_MS)
         if self._cluster.settings["max_clock_drift"] >= self._cluster.settings["election_timeout"]:
             self._times_ms["max_clock_drift"] = (max(TIMES_MS["election_timeout"]),)  # keep leases disabled
@@ -89,7 +92,7 @@ class SettingsChaos:
             names.remove("read-consistency")
         self.live_names = names or list(LIVE)[:3]
         """The options that CONFIG SET changes in this run."""
-        self.evicts = self._cluster.random("eviction").random() < EVICTING_RUNS
+        self.evicts = parameter("evicts", self._cluster.random("eviction").random() < EVICTING_RUNS)
         if self.evicts:
             self.live_names = [*self.live_names, *3 * list(MEMORY)]
 

@@ -11,7 +11,7 @@ SHARD_MUTATIONS = (
     Mutation("read-index-of-another-shard", "a shard's read index is delivered to the first shard", (
         ("node/loop/peer_input.py", "shard_ctx.reads.on_read_index(read_index)",
          "self._node.shards[0].reads.on_read_index(read_index)"),
-    ), shards=3),
+    ), shards=2, profiles="light busy registers", only="slow_disk stall"),
     Mutation("answer-of-another-shard", "a shard's forwarded reply is delivered to the first shard", (
         ("node/loop/peer_input.py", "shard_ctx.forwarder.on_answer(sender, answer)",
          "self._node.shards[0].forwarder.on_answer(sender, answer)"),
@@ -19,7 +19,7 @@ SHARD_MUTATIONS = (
     Mutation("snapshot-of-another-shard", "snapshot installation checks the first shard's readiness", (
         ("node/loop/peer_input.py", "not _can_install(shard_ctx, message)",
          "not _can_install(node.shards[0], message)"),
-    ), shards=3),
+    ), shards=2, profiles="light short-logs", only="kill"),
     Mutation("keys-of-several-shards", "a single shard executes a multi-shard command", (
         ("node/routing/shard_router.py",
          "return shard_indexes.pop() if len(shard_indexes) == 1 else MULTI_SHARD if shard_indexes else 0",
@@ -28,7 +28,9 @@ SHARD_MUTATIONS = (
     Mutation("let-go-too-early", "a node drops its replica before it has left the group", (
         ("node/placement/reconciler.py", "return self._node.id not in {*record.replicas, *record.leaving}",
          "return self._node.id not in record.replicas"),
-    ), shards=2, copies=3),
+        ("node/placement/reconciler.py", "if self._node.id not in record.left and not raft.is_reported_non_member:",
+         "if self._node.id not in (*record.left, *record.leaving) and not raft.is_reported_non_member:"),
+    ), shards=2, copies=3, profiles="light idle", only="stall lagging_replica"),
     Mutation("let-go-in-words", "a node reports a replica as dropped but keeps it", (
         ("node/placement/reconciler.py", "if self._has_unassigned_replica(shard_ctx, record):", "if False:"),
     ), shards=2, copies=3),

@@ -340,7 +340,7 @@ def test_no_clone_is_started_while_the_original_is_stalled(has_begun: bool) -> N
         ask(cluster, machines[0], "SET", "k", "v")
         cluster.run(SECOND)
         machines = [machine for machine in machines if not machine.slow_ns]
-    with mock.patch.object(chaos, "_some", return_value=machines[0]):
+    with mock.patch.object(chaos, "_pick_machine", return_value=machines[0]):
         assert not chaos._start_copy(lambda _: None)
 
 
@@ -354,7 +354,7 @@ def test_a_clone_may_run_while_the_node_that_would_fence_it_is_stalled() -> None
     chaos = Chaos(cluster, Clients(cluster, 0, SECOND), Random(1))
     copied, other = cluster.up()
     other.next_stall_ns = 9 * SECOND
-    with mock.patch.object(chaos, "_some", return_value=copied):
+    with mock.patch.object(chaos, "_pick_machine", return_value=copied):
         assert chaos._start_copy(ended)
     cluster.run(20 * SECOND)
     assert (ended.call_count, cluster.up()) == (1, [copied, other])

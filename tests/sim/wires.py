@@ -105,7 +105,7 @@ class Network:
 class Wire:
     """One direction of a connection."""
 
-    __slots__ = ("_cut", "_held", "_last_ns", "_network", "_under_way", "end", "sender", "to")
+    __slots__ = ("_cut", "_held", "_in_flight", "_last_ns", "_network", "end", "sender", "to")
 
     def __init__(self, network: Network, sender: Host, to: Host, end: End) -> None:
         self._network = network

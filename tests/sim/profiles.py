@@ -1,0 +1,50 @@
+"""Profiles fix parameters that a seed would otherwise draw, to aim runs at one area (`tools/simulate --profile`).
+
+A fixed parameter is still drawn, so the seed's other draws do not change. Profiles disable no checks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, TypeVar
+
+from sim.events import MS, SECOND
+
+T = TypeVar("T")
+
+PROFILES: dict[str, dict[str, Any]] = {
+    # Three nodes, little load and every requested fault: the cheapest runs.
+    "light": {
+        "nodes": 3, "clients": 3, "client_pause_ns": 800 * MS, "streams": 0, "lockstep": False, "pubsub": False,
+        "idle_periods": False, "full_disks": False, "evicts": False, "migrations": False, "fault_share": 1.0,
+        "fault_interval_ns": 2 * SECOND, "clocks": "right",
+    },
+    "two-nodes": {"nodes": 2},
+    "idle": {"clients": 1, "client_pause_ns": 4 * SECOND},
+    "busy": {"clients": 5, "client_pause_ns": 100 * MS},
+    "frequent-faults": {"fault_interval_ns": SECOND // 2},
+    "migrations": {"migrations": True},
+    "late-ownership": {"migration_fault": "_at_move_come_late"},
+    "registers": {"key_kinds": ("register",)},
+    "scripts": {"script_share": 0.9, "lockstep": True},
+    "counters": {"key_kinds": ("counter",)},
+    "mixed-timeouts": {"pre_vote": True, "times_differ": True},
+    "no-pre-vote": {"pre_vote": False},
+    "wall-time": {"clocks": "wall time"},
+    "wrong-clocks": {"clocks": "few wrong"},
+    "short-logs": {"log_retain_entries": 0, "flush_log_bytes": 500, "rare_flushes": 0.0},
+}  # fmt: skip
+_fixed: dict[str, Any] = {}
+
+
+def use_profiles(names: Iterable[str]) -> None:
+    """Apply these profiles to all runs in this process. Later ones override earlier ones."""
+    _fixed.clear()
+    for name in names:
+        _fixed.update(PROFILES[name])
+
+
+def parameter(name: str, drawn: T) -> T:
+    """Return the value that a profile fixes, or else the drawn one."""
+    value: T = _fixed.get(name, drawn)
+    return value
