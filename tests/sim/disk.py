@@ -22,6 +22,7 @@ from redraft.keyspace.keyspace import Keyspace
 from redraft.node.replica.flusher import ImageDigest
 from redraft.raft.messages import NON_MEMBER, ConfState, Entry, HardState, SnapshotMeta
 from redraft.shard.shard import AppliedPoint, FlushPoint
+from redraft.values import codec
 from sim.log_store import SimGroupLog
 from support.memory_log import MemoryStorage
 
@@ -222,6 +223,16 @@ def has_entry(log: MemoryStorage, entry: Entry) -> bool:
     return entry.index <= log.last_index() and log.term(entry.index) == entry.term
 
 
+def records_of(keyspace: Keyspace) -> dict[tuple[int, bytes], bytes]:
+    """Return the encoded record of each key, by database and key."""
+    return {
+        (number, key): codec.encode(value, database.deadline(key))
+        for number, database in keyspace.databases.items()
+        for key in database.keys_from(b"")
+        if (value := database.peek(key)) is not None
+    }
+
+
 def copy_of(log: MemoryStorage) -> MemoryStorage:
     copy = MemoryStorage()
     copy.hard_state, copy.start = log.hard_state, log.start
@@ -367,6 +378,8 @@ class SimImageWriter(RecordWriter):
         self._changes: dict[bytes, bytes | None] = {}
         self._last = b""
         self._aborted = False
+        self.expected: dict[tuple[int, bytes], bytes] | None = None
+        """The records that the finished image must have, if it is checked."""
         self.has_damage = False
         """Whether the flush started from a checkpoint of a corrupt image."""
 
@@ -398,6 +411,8 @@ class SimImageWriter(RecordWriter):
             elif key[:4] in named:
                 records[key] = value
         image = Image(point, records, self._group)
+        if self.expected is not None:
+            assert records_of(image.load()[0]) == self.expected, "an image differs from the state at its index"
         if self._is_new:
             self._storage.replace(image)
         else:

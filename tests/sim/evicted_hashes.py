@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from redraft.levels import EVICTIONS
 from redraft.slots import in_ranges, key_slot
 from sim.events import MS, SECOND
+from sim.profiles import parameter
 from sim.single_request import SingleRequest
 from support.processes import ReplyError
 
@@ -81,8 +82,10 @@ class EvictedHashes:
         if word == b"SEAL":
             for _ in range(3):
                 group = self._random.choice((move.source, move.source, move.to))
-                self._cluster.events.after(self._random.randint(0, 10 * MS), self._evict, (group, keys))
-        elif keys and self._random.random() < 0.5:
+                self._cluster.events.after(
+                    self._random.randint(0, parameter("eviction_delay_ns", 10 * MS)), self._evict, (group, keys)
+                )
+        elif keys and self._random.random() < parameter("hash_rewrite_share", 0.5):
             fields = [word for number in range(FIELDS) for word in (f"field {number}", self._random.random())]
             self._ask("HSET", self._random.choice(keys), *fields)
 

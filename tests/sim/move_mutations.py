@@ -15,7 +15,7 @@ MIGRATION_MUTATIONS = (
     ), shards=3, only="move"),
     Mutation("open-while-sealed", "slots accept commands while their seal is in flight", (
         ("node/migration/task.py", "self._shard_ctx.shard.closed |= self._slots", "pass"),
-    ), shards=2, only="move", profiles="light migrations busy counters"),
+    ), shards=2, only="cutover", profiles="light migrations idle"),
     Mutation("guests-not-looked-at", "a leader executes forwarded commands without checking slot ownership", (
         ("node/forwarding/request_handler.py", "not (request.is_internal or self._has_slots(request))", "False"),
     ), shards=3, only="move"),
@@ -49,7 +49,7 @@ MIGRATION_MUTATIONS = (
     Mutation("half-a-value-left", "a large value deleted after the seal stays half copied at the destination", (
         ("node/migration/task.py", "        for chunk in self._chunks(self._take_changes()):\n            last +=",
          "        for chunk in ():\n            last +="),
-    ), shards=2, only="move", profiles="light migrations idle"),
+    ), shards=2, only="flush move", profiles="light migrations idle late-evictions"),
     Mutation("wait-outlives-destination", "BLMOVE stays blocked after its destination key has migrated", (
         ("node/migration/task.py", "        self._shard_ctx.blocking.end_straddling(self._slots)\n", ""),
     ), shards=2, only="move", profiles="light migrations idle"),
@@ -76,18 +76,18 @@ MIGRATION_MUTATIONS = (
     ), shards=3, only="move"),
     Mutation("walk-of-now", "a flush writes imported keys' current values, not those at its index", (
         ("keyspace/flush.py", "elif self._slots and key not in self.saved and", "elif False and"),
-    ), shards=2, only="move flush kill", profiles="light migrations short-logs"),
+    ), shards=2, only="cutover", profiles="light migrations idle rare-flushes"),
     Mutation("checkpoint-of-changes", "an image that starts from a checkpoint gets only the changed keys", (
         ("node/replica/flusher.py", "        self._shard.keyspace.dirty_all()\n", ""),
     ), shards=2, only="move new_shard flush"),
     Mutation("any-epoch-will-do", "a leader accepts requests routed with a stale ownership epoch", (
         ("node/forwarding/request_handler.py", " and not closed and request.epoch >= ownership.epoch:",
          " and not closed:"),
-    ), shards=2, only="lagging_replica", profiles="light migrations", copies=2),
+    ), shards=2, only="cutover", profiles="light migrations idle spare-nodes", copies=1),
     Mutation("epoch-stays", "a shard's epoch does not advance when it transfers slots", (
         ("keyspace/ownership.py", "epoch=self.epoch + 1, leaving=given", "leaving=given"),
-    ), shards=2, only="lagging_replica", profiles="light migrations", copies=2),
+    ), shards=2, only="cutover", profiles="light migrations idle spare-nodes", copies=1),
     Mutation("new-log-is-trusted", "a node that lost an added shard's log votes with an empty log", (
         ("node/node.py", "self.state_loss.begin_group(group, shard_ctx.shard.raft)", "pass"),
-    ), shards=2, only="new_shard", profiles="light migrations idle"),
+    ), shards=1, only="new_shard", profiles="light migrations idle frequent-faults"),
 )  # fmt: skip

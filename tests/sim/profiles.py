@@ -20,11 +20,13 @@ PROFILES: dict[str, dict[str, Any]] = {
         "fault_interval_ns": 2 * SECOND, "clocks": "right",
     },
     "two-nodes": {"nodes": 2},
+    "spare-nodes": {"spare_nodes": 3},
     "idle": {"clients": 1, "client_pause_ns": 4 * SECOND},
     "busy": {"clients": 5, "client_pause_ns": 100 * MS},
     "frequent-faults": {"fault_interval_ns": SECOND // 2},
     "migrations": {"migrations": True},
     "late-ownership": {"migration_fault": "_at_move_come_late"},
+    "late-evictions": {"eviction_delay_ns": 300 * MS, "hash_rewrite_share": 1.0},
     "registers": {"key_kinds": ("register",)},
     "scripts": {"script_share": 0.9, "lockstep": True},
     "counters": {"key_kinds": ("counter",)},
@@ -32,6 +34,7 @@ PROFILES: dict[str, dict[str, Any]] = {
     "no-pre-vote": {"pre_vote": False},
     "wall-time": {"clocks": "wall time"},
     "wrong-clocks": {"clocks": "few wrong"},
+    "rare-flushes": {"rare_flushes": 1.0},
     "short-logs": {"log_retain_entries": 0, "flush_log_bytes": 500, "rare_flushes": 0.0},
 }  # fmt: skip
 _fixed: dict[str, Any] = {}

@@ -16,6 +16,7 @@ from sim.chaos import FAULT_FREE_NS, Chaos
 from sim.clients import Clients
 from sim.cluster import Cluster
 from sim.cross_slot import CrossSlotWorkload
+from sim.cutover_races import CutoverRaces
 from sim.events import MS, SECOND
 from sim.evicted_hashes import EvictedHashes
 from sim.expiry import Expiry
@@ -147,14 +148,16 @@ class Run:
         if random.random() < 0.3:
             raft_options |= {"max_append_bytes": 200, "max_inflight_appends": 2, "max_committed_bytes_per_ready": 100}
         if copies:
-            size = copies + 1 + size % 3 // 2
+            size = copies + parameter("spare_nodes", 1 + size % 3 // 2)
             settings["node_gone_after"] = random.choice((0, 20, 600))
         self.cluster = Cluster(
             size, seed, trace=trace, settings=settings, raft_options=raft_options, thorough=thorough,
             rare_flushes=parameter("rare_flushes", random.choice((0.0, 0.0, 0.5))), small_pieces=random.random() < 0.4,
             shards=shards, copies=copies,
         )  # fmt: skip
-        self.moves: list[ReplicaChaos | SlotChaos | EvictedHashes | CanaryKeys | CrossSlotWorkload | FullDisks] = []
+        self.moves: list[
+            ReplicaChaos | SlotChaos | EvictedHashes | CanaryKeys | CrossSlotWorkload | CutoverRaces | FullDisks
+        ] = []
         if copies:
             self.moves.append(ReplicaChaos(self.cluster))
         if parameter("migrations", Random(f"{seed}/slots").random() < (MIGRATION_SHARE if shards > 1 else SPLIT_SHARE)):
@@ -183,7 +186,7 @@ class Run:
             self.moves.append(cross_slot)
             self.clients.others.append(cross_slot)
         if self.cluster.moves_slots and not (self.chaos.evicts or beyond_disks):
-            self.moves.append(CanaryKeys(self.clients, self.chaos))
+            self.moves += [CanaryKeys(self.clients, self.chaos), CutoverRaces(self.clients, self.chaos)]
         self.expiry = Expiry(self.cluster)
         self.idle_periods = (
             IdlePeriods(self.clients)

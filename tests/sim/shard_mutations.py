@@ -11,7 +11,7 @@ SHARD_MUTATIONS = (
     Mutation("read-index-of-another-shard", "a shard's read index is delivered to the first shard", (
         ("node/loop/peer_input.py", "shard_ctx.reads.on_read_index(read_index)",
          "self._node.shards[0].reads.on_read_index(read_index)"),
-    ), shards=2, profiles="light busy registers", only="slow_disk stall"),
+    ), shards=2, profiles="light"),
     Mutation("answer-of-another-shard", "a shard's forwarded reply is delivered to the first shard", (
         ("node/loop/peer_input.py", "shard_ctx.forwarder.on_answer(sender, answer)",
          "self._node.shards[0].forwarder.on_answer(sender, answer)"),

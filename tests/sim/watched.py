@@ -17,12 +17,13 @@ from redraft.node.peers.clock_offsets import ClockOffsets
 from redraft.node.replica.shard_clock import ShardClock
 from redraft.node.scripts.busy_script import BusyScript
 from redraft.node.transport.clock_messages import AnyClockReport, ClockReport, ShardClockReport
-from redraft.node.transport.outbox import Outbox
+from redraft.node.transport.outbox import Outbox, ReadIndex
 from redraft.raft.messages import AnyMessage, Append
 from redraft.raft.ready import ReadState, Ready
 from redraft.shard.batch import Batch, Recipients
 from redraft.shard.shard import Outcome, Shard
 from sim.busy_peers import expects_busy
+from sim.disk import records_of
 from sim.events import MS
 
 if TYPE_CHECKING:
@@ -91,6 +92,11 @@ class WatchedReads(ReadIndexReads):
         self.by_index = True
         super().step()
         self.by_index = False
+
+    def on_read_index(self, answer: ReadIndex) -> None:
+        """Check that a read index belongs to this shard. Request numbers are unique only within a shard."""
+        assert answer.group == self._shard.group, f"shard {self._shard.group} got a read index of shard {answer.group}"
+        super().on_read_index(answer)
 
     def read_now(self, session: Session, commands: list[list[bytes]]) -> None:
         """Execute stale reads, also on a leader without a lease."""
@@ -214,6 +220,12 @@ class WatchedShard(Shard):
         if command.internal and command.level in (MOVES, BULK_MIGRATION):
             self._machine.cluster.watch_move(argvs[0][1], int(argvs[0][2]), is_logged=True)
         return super().add_writes(owner, command, argvs, database, packed)
+
+    def begin_flush(self, writer: Any) -> Any:
+        """Start a flush. If it writes imported keys, have the image checked: few such images are ever loaded."""
+        if any(database.dirty_slots for database in self.keyspace.databases.values()):
+            writer.expected = records_of(self.keyspace)
+        return super().begin_flush(writer)
 
     def clear(self) -> None:
         """Drop all state."""
