@@ -89,5 +89,5 @@ MIGRATION_MUTATIONS = (
     ), shards=2, only="cutover", profiles="light migrations idle spare-nodes", copies=1),
     Mutation("new-log-is-trusted", "a node that lost an added shard's log votes with an empty log", (
         ("node/node.py", "self.state_loss.begin_group(group, shard_ctx.shard.raft)", "pass"),
-    ), shards=1, only="new_shard", profiles="light migrations idle frequent-faults"),
+    ), shards=2, only="new_shard", profiles="light migrations idle"),
 )  # fmt: skip

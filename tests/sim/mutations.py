@@ -470,7 +470,7 @@ def check_mutations(
                 missed.append(mutation.name)
                 report(f"{mutation.name:34} {failure}")
                 continue
-            report(f"{mutation.name:34} found within {seed:3} seeds: {violation}")
+            report(f"{mutation.name:34} found by seed {seed:3}: {violation}")
             if record:
                 seeds[mutation.name] = seed
                 (root / SEEDS_FILE).write_text(json.dumps(seeds, indent=2, sort_keys=True) + "\n")
