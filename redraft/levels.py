@@ -32,6 +32,7 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 19    | Confirmation of eviction after an upgrade                  | node.replica.eviction_hold     |
 | 19    | Migration of LRU and LFU history                           | node.migration.usage_transfer  |
 | 19    | Handshakes report the level, for use at bootstrap          | node.placement.reconciler      |
+| 20    | Transactions across shards                                 | node.transactions              |
 """
 
 FIRST = 1
@@ -60,5 +61,6 @@ SIDELOADING = 18
 EVICTION_HOLD = 19
 USAGE_HISTORY = 19
 HANDSHAKE_LEVELS = 19
-NEWEST = 19
+TRANSACTIONS = 20
+NEWEST = 20
 """The highest level this version supports."""

@@ -30,6 +30,7 @@ from redraft.commands import (
     stream_info,
     streams,
     strings,
+    transaction_log,
 )
 from redraft.commands.growth import declare_growth
 from redraft.commands.table import TABLE
@@ -62,6 +63,7 @@ FAMILIES = (
     stream_info,
     streams,
     strings,
+    transaction_log,
 )
 
 declare_growth(TABLE)

@@ -92,7 +92,7 @@ def evict(context: Context, argv: list[bytes]) -> int:
 
 
 @_internal(
-    "REDRAFT DATABASES", 3,
+    "REDRAFT DATABASES", 3, traits="must_log",
     summary="Set the number of databases (logged by the leader when its configuration differs)",
 )  # fmt: skip
 def databases(context: Context, argv: list[bytes]) -> Status:
@@ -102,7 +102,7 @@ def databases(context: Context, argv: list[bytes]) -> Status:
 
 
 @_internal(
-    "REDRAFT THRESHOLDS", -2 - FIRST_FIELDS, traits="for_clients in_one_shard",
+    "REDRAFT THRESHOLDS", -2 - FIRST_FIELDS, traits="for_clients in_one_shard must_log",
     summary="Set the size limits of the compact encodings (logged by the leader when its configuration differs)",
 )  # fmt: skip
 def thresholds(context: Context, argv: list[bytes]) -> Status:
@@ -158,7 +158,7 @@ def receipt(context: Context, argv: list[bytes]) -> Status:
 
 
 @_internal(
-    "REDRAFT UNBLOCK", -3,
+    "REDRAFT UNBLOCK", -3, traits="must_log",
     summary="Unblock a waiter by token with a timeout or an error, or ALL waiters from before a term",
 )  # fmt: skip
 def unblock(context: Context, argv: list[bytes]) -> int:

@@ -9,6 +9,7 @@ NEEDS_KEYS = "needs_keys"
 AFTER_REPLIES = "after_replies"
 IN_PLACE = "in_place"
 NOT_QUEUED = "not_queued"
+BEGINS_QUEUE = "begins_queue"
 EXECUTES_QUEUE = "executes_queue"
 WATCHES = "watches"
 UNWATCHES = "unwatches"
@@ -25,6 +26,7 @@ WALKS_KEYS = "walks_keys"
 WALKS_VALUES = "walks_values"
 PUBLISHES = "publishes"
 URGENT = "urgent"
+MUST_LOG = "must_log"
 ALONE = "alone"
 NAMES_WAITER = "names_waiter"
 BY_NODE = "by_node"
@@ -65,6 +67,7 @@ TRAITS = {
         "depend on SELECT and HELLO, and later commands on CLIENT SETNAME."
     ),
     NOT_QUEUED: "Runs immediately inside MULTI (server.c, processCommand).",
+    BEGINS_QUEUE: "Starts a transaction.",
     EXECUTES_QUEUE: "Executes the commands queued by MULTI.",
     WATCHES: "Adds to the session's watched keys.",
     UNWATCHES: "Clears the session's watched keys.",
@@ -81,6 +84,7 @@ TRAITS = {
     WALKS_VALUES: "A write that may traverse whole values, so earlier calls do not predict its duration.",
     PUBLISHES: "Publishes to the channel in its first argument.",
     URGENT: "An internal command that clients are waiting on. It is proposed without a batching delay.",
+    MUST_LOG: "An internal command that is issued only once, so it outlasts the rejection of a held-back batch.",
     ALONE: "An internal command with its own log entry, so that `node.migration.payload_elision` can find it.",
     BY_NODE: "A write that runs as a session command. The node issues the actual writes as an internal client.",
     WHILE_SUBSCRIBED: "Allowed in RESP2 subscriber mode, because its replies are distinguishable from messages.",

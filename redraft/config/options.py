@@ -357,6 +357,9 @@ _EFFECTIVE = (
          "Consistency level of reads. linearizable: a read on any node sees every write acknowledged before it "
          "began. stale: any replica answers immediately from local data, though a connection still sees its own "
          "writes. READONLY enables stale reads for one connection."),
+    _row(RAFT, "pipeline-order", Enum(("strict", "relaxed")), "strict",
+         "The order in which a connection's pipelined commands take effect. strict: as sent, like Redis. relaxed: as "
+         "sent within each shard only, which makes bulk loads faster. Each command and transaction stays atomic."),
     _row(RAFT, "redirect", Enum(("proxy", "moved")), "proxy",
          "How to handle keys served by another node. proxy: forward the command when necessary. moved: reply -MOVED "
          "and present the node as a member of a Redis Cluster."),

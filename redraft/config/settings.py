@@ -139,6 +139,7 @@ class Settings:
     protected_mode: bool
     proto_max_bulk_len: int
     read_consistency: str
+    pipeline_order: str
     redirect: str
     rename_command: tuple[tuple[str, str], ...]
     requirepass: bytes

@@ -35,6 +35,7 @@ from redraft.keyspace.ownership import Ownership
 from redraft.keyspace.scan_index import CRC_BITS
 from redraft.keyspace.sizes import MEASURED_PER_QUERY
 from redraft.keyspace.slot_counts import COUNTED_KEYS
+from redraft.keyspace.transactions import EMPTY_LEDGER, Ledger
 from redraft.keyspace.waiters import Waiter, Waiters
 from redraft.slots import SlotRanges
 from redraft.values import codec, thresholds
@@ -60,6 +61,7 @@ class KeyspaceMeta(msgspec.Struct, frozen=True, array_like=True):
     has_slots: bool = False
     """Whether image keys include the slot (see `image_keys`). Not replicated."""
     ownership: Ownership | None = None
+    ledger: Ledger = EMPTY_LEDGER
 
     def image_generations(self) -> set[int]:
         """The on-disk generation numbers of all databases, including the idempotency database."""
@@ -109,6 +111,7 @@ class Keyspace:
         "idempotency_records",
         "imported_bytes",
         "lazy_free",
+        "ledger",
         "library",
         "limit",
         "migrations",
@@ -141,6 +144,8 @@ class Keyspace:
         """Whether image keys include the slot."""
         self.ownership: Ownership | None = None
         """Slot ownership. None until the shard's first migration, while it still owns its initial slots."""
+        self.ledger = EMPTY_LEDGER
+        """The state of cross-shard transactions."""
         self.bulk_cache = BulkCache()
         """Migration payloads built from another shard on this node, for upcoming log entries. Not replicated."""
         self.imported_bytes = 0
@@ -336,7 +341,7 @@ class Keyspace:
         waiters = self.waiters.replicated()
         return KeyspaceMeta(
             generations, self._next_generation, self.limit, waiters, self.thresholds, self.library.snapshot(),
-            self.has_slots, self.ownership,
+            self.has_slots, self.ownership, self.ledger,
         )  # fmt: skip
 
     @classmethod
@@ -360,6 +365,7 @@ class Keyspace:
         keyspace.library = Library(meta.library)
         keyspace.has_slots = meta.has_slots
         keyspace.ownership = meta.ownership
+        keyspace.ledger = meta.ledger
         keyspace.generations = meta.generations.copy()
         keyspace.databases = {0: Database(meta.generations[0], keyspace.lazy_free)}
         numbers, idempotency_prefix = meta.numbers(), prefix_of(idempotency.GENERATION, has_slots=meta.has_slots)

@@ -57,12 +57,15 @@ from redraft.node.placement.auto_split import AutoSplit
 from redraft.node.placement.leader_balancer import LeaderBalancer
 from redraft.node.placement.membership import Membership
 from redraft.node.placement.reconciler import Reconciler
+from redraft.node.routing.cross_shard import CrossShardRequests
 from redraft.node.routing.pipeline_batcher import PipelineBatcher
 from redraft.node.routing.scatter_gather import ScatterGather
 from redraft.node.routing.shard_router import ShardRouter
+from redraft.node.routing.spanning_watches import close_sub_watchers
 from redraft.node.shards.context import ShardContext, Stored
 from redraft.node.shards.ready_loop import Persist
 from redraft.node.shards.services import Factories, NodeServices
+from redraft.node.transactions.service import TransactionService
 from redraft.node.transport.clock_messages import ClockReport
 from redraft.raft.config import RaftConfig
 from redraft.raft.log import LogStorage
@@ -114,6 +117,7 @@ class Node(NodeServices[ShardContext]):
         super().__init__(settings, clock, random, table, config, run_id, self._first_shards, factories)
 
         # Routing between shards.
+        self.transactions = TransactionService(self)
         self.scatter_gather = ScatterGather(self, self.registry, self.limits, self.slot_map)
         self.pipeline_batcher = PipelineBatcher(
             self, self.registry, self.limits, self.recorder, self.slot_map, self.scheduler
@@ -152,10 +156,11 @@ class Node(NodeServices[ShardContext]):
             self.peers,
             self.quiescence,
             self.clock_offsets,
+            self.transactions,
         )
         self.log_repair = LogRepair(self, self.registry, self.state_loss, self.integrity)
         self.disk_quota = DiskQuota(self, self.members, self.state_loss)
-        self.shutdown = GracefulShutdown(self, self.registry)
+        self.shutdown = GracefulShutdown(self, self.registry, self.transactions)
 
         # Set by the server.
         self.migrate_sender: KeyMigrator = NoKeyMigrator()
@@ -217,6 +222,8 @@ class Node(NodeServices[ShardContext]):
         self.shards.append(shard_ctx)
         self.awake.append(shard_ctx)
         self.raft_timing.add(raft)
+        self.transactions.add_shard(shard_ctx)
+        shard_ctx.watches.sub_watches_ended.subscribe(partial(close_sub_watchers, self.registry))
         shard_ctx.woken.subscribe(partial(self.quiescence.wake, shard_ctx))
         shard_ctx.scripts.allows_admin = self.shards[0].scripts.allows_admin
         self._confine_scripts(shard_ctx)
@@ -262,6 +269,7 @@ class Node(NodeServices[ShardContext]):
             self.slot_map,
             self.scatter_gather,
             self.scheduler,
+            CrossShardRequests(self, self.shards[0].admission, self.transactions),
         )
         self.input.route = self.shard_router.route
         for shard_ctx in self.shards:
@@ -368,6 +376,13 @@ class Node(NodeServices[ShardContext]):
                 self.send_urgent()
                 return []
             self.on_persisted(self.log_repair.end())
+        persists = self._drive_groups(entries_first=entries_first)
+        if not persists and self.transactions.is_active:  # act on the entries just applied within the same tick
+            self.transactions.step()
+            persists = self._drive_groups(entries_first=entries_first)
+        return persists
+
+    def _drive_groups(self, *, entries_first: bool) -> list[Persist]:
         persists = []
         if self.config.raft.has_ready() and (ready := self.proposals.drive_raft()) is not None:
             persists.append(Persist(self.config.group, self.config.raft, ready))
@@ -380,6 +395,8 @@ class Node(NodeServices[ShardContext]):
 
     def _dispatch_queued(self) -> None:
         """Dispatch pipeline batches, execute batched reads, and forward batched writes and held requests."""
+        if self.transactions.is_active and not self.loading:
+            self.transactions.step()
         if self.pipeline_batcher.queued:
             self.pipeline_batcher.begin()
         for shard_ctx in self.visited:
@@ -440,6 +457,7 @@ class Node(NodeServices[ShardContext]):
             or self.scheduler.preempted
             or self.incremental.unfinished
             or self.pipeline_batcher.queued
+            or (self.transactions.is_active and self.transactions.has_work())
         )
         return bool(left) or self.migrations.has_deferred_work
 
@@ -447,6 +465,8 @@ class Node(NodeServices[ShardContext]):
         """Whether any writes are ready to be proposed."""
         if self.loading or self.is_repairing_log:
             return False
+        if self.transactions.is_active and self.transactions.coordinator.can_start():
+            return True
         return self.pipeline_batcher.has_writes or True in [shard_ctx.shard.may_propose() for shard_ctx in self.visited]
 
     def wants_tick(self) -> bool:
@@ -527,6 +547,7 @@ class Node(NodeServices[ShardContext]):
         self.quiescence.on_link_lost(peer)
         if not self.loading:
             self.config.raft.on_lost(peer)
+            self.transactions.on_link_lost(peer)
             for shard_ctx in self.shards:
                 shard_ctx.lose_link(peer)
 
@@ -544,6 +565,7 @@ class Node(NodeServices[ShardContext]):
                 self.slot_map,
                 self.scatter_gather,
                 self.pipeline_batcher,
+                self.transactions,
                 self.quiescence,
             ):
                 part.check()

@@ -64,7 +64,7 @@ ABORTED = EffectReplay(lambda: [NIL_ARRAY])
 
 
 class Expiring(NamedTuple):
-    """Locates a non-speculative transaction that watches a key with a TTL, so that it can be dropped."""
+    """Locates a non-speculative transaction that watches keys, so that it can be dropped."""
 
     item: int
     """Index into the batch's items."""
@@ -115,6 +115,7 @@ class Batch:
         "index",
         "inflow_bytes",
         "is_early",
+        "is_exclusive",
         "is_urgent",
         "items",
         "joined",
@@ -126,6 +127,7 @@ class Batch:
         "logged_bytes",
         "owners",
         "relocates",
+        "replies",
         "reserved_bytes",
         "speculation_ns",
         "speculative",
@@ -154,6 +156,9 @@ class Batch:
         self.applied = False
         self.is_urgent = False
         """Whether to propose without waiting for more writes or for the in-flight entry."""
+        self.is_exclusive = False
+        """Whether the batch belongs to the holder of the shard's lock, which collects its `replies`."""
+        self.replies: list[list[Reply]] | None = None
         self.is_early = False
         """Whether the batch was closed before it was full and awaits its first proposal. This is not congestion."""
         self.speculative: list[SpeculativeItem] = []
@@ -212,6 +217,10 @@ class Batch:
         if isinstance(command, Transaction):
             self._track_expiry(command, len(self.fragments), self.logged)
 
+    def add_reads(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int) -> None:
+        """Append a run of reads, which execute in order but are not logged."""
+        self._add(owner, command, argvs, database)
+
     def _add(self, owner: Any, command: Command | Transaction, argvs: list[list[bytes]], database: int) -> None:
         self.joins = None
         if self.items:
@@ -264,8 +273,8 @@ class Batch:
         self._track_expiry(transaction, first, logged)
 
     def _track_expiry(self, transaction: Transaction, first: int, logged: int) -> None:
-        """Track the transaction just added, whose fragments start at `first`, if a watched key can expire."""
-        if transaction.until_ms < NEVER_MS:
+        """Track the transaction just added, whose fragments start at `first`, if it watches keys."""
+        if transaction.watched or transaction.until_ms < NEVER_MS:
             count = len(self.fragments) - first
             self.expiring.append(Expiring(len(self.items) - 1, first, count, self.logged - logged, self.database))
 
@@ -278,6 +287,18 @@ class Batch:
                 if count:
                     self.fragments[first : first + count] = [entry.select(database), *[b""] * (count - 1)]
                     self.logged -= logged - 1
+
+    def has_watchers(self) -> bool:
+        """Whether any of its transactions watches keys."""
+        return any(isinstance(run.command, Transaction) and run.command.watched for run in self.items)
+
+    def abort_watching(self, is_changed: Callable[[bytes], bool]) -> None:
+        """Leave out the transactions that watch a key which was changed ahead of this batch."""
+        for item in [each.item for each in self.expiring] + [each.item for each in self.speculative]:
+            run = self.items[item]
+            if isinstance(run.command, Transaction) and any(is_changed(key) for _, key in run.command.watched):
+                self.items[item] = run._replace(command=run.command._replace(until_ms=0))
+        self.expire(0)
 
     def add_speculative(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int, size: int) -> None:
         """Append a run of speculative commands totaling `size` bytes."""

@@ -25,11 +25,13 @@ from redraft.errors import CommandError
 class ReadClock:
     """The clocks of a shard's reads; all times are Unix ms."""
 
-    __slots__ = ("_context", "_state_ms")
+    __slots__ = ("_context", "_state_ms", "is_stale")
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self._state_ms = 0
+        self.is_stale = False
+        """Whether stale reads are executing (`as_of`)."""
 
     def set_state(self, time_ms: int) -> None:
         """Set the replicated time, and advance the current time to it if needed."""
@@ -58,9 +60,11 @@ class ReadClock:
         """Expire keys by `time_ms` instead of the replicated time within this block. For stale reads only."""
         self._context.now_ms = max(time_ms, self._state_ms)
         self.set_clock(time_ms)
+        self.is_stale = True
         try:
             yield
         finally:
+            self.is_stale = False
             self._context.now_ms = self._state_ms
             self.set_clock(0)
 

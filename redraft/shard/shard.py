@@ -29,6 +29,7 @@ from msgspec import structs
 
 from redraft.commands.command import Command, Reply
 from redraft.commands.table import CommandTable
+from redraft.commands.traits import MUST_LOG
 from redraft.error_codes import NOT_PROPOSED, UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.ids import GroupId, Index, Term
@@ -136,6 +137,8 @@ class Shard:
         """The shard's initial slot ownership; None for a shard created at bootstrap."""
         self.closed: frozenset[int] = frozenset()
         """Slots that accept no new commands because their seal is pending (see `keyspace.ownership`)."""
+        self.is_locked = False
+        """Whether a cross-shard transaction has the exclusive right to propose (`node.transactions.shard_lock`)."""
         self.logged_bytes_since_flush = 0
         self.flushed = applied.index
         """The log index of the image on disk."""
@@ -224,7 +227,7 @@ class Shard:
             return self.batch
         if self._closed:
             return self._closed[-1]
-        return self._in_flight[-1] if self._in_flight else self.batch
+        return self._in_flight[-1] if self._in_flight and not self._in_flight[-1].is_exclusive else self.batch
 
     def read(self, recipients: Recipients, command: Command, argvs: list[list[bytes]], database: int) -> list[Reply]:
         """Execute a run of reads now, for one or more owners."""
@@ -285,6 +288,8 @@ class Shard:
         With no entry in flight, any non-empty batch qualifies. Below the in-flight limit it must be full or urgent and
         contain no script, since a script must see all earlier writes. A batch closed early always qualifies.
         """
+        if not (self.batch.items or self._closed) or self.holds_back():
+            return False
         if self._closed and self._closed[0].is_early:
             return True
         if not self._in_flight:
@@ -292,6 +297,29 @@ class Shard:
         if self.batch.speculative:
             return False
         return len(self._in_flight) < MAX_IN_FLIGHT and (self.batch.logged_bytes >= FULL_BYTES or self.batch.is_urgent)
+
+    def holds_back(self) -> bool:
+        """Whether batches must wait for a cross-shard transaction, which a new leader may yet find in its log."""
+        return self.raft.leader is not None and (
+            self.is_locked or self.executor.keyspace.ledger.prepared is not None or not self.has_applied_earlier_terms()
+        )
+
+    def unproposed(self) -> list[Batch]:
+        """Return the batches that are waiting to be proposed, in order."""
+        return [*self._closed, self.batch] if self.batch.items else [*self._closed]
+
+    def propose_exclusive(self, batch: Batch) -> None:
+        """Propose the lock holder's encoded batch ahead of all others. Its replies are left in `batch.replies`.
+        Raises RaftError."""
+        assert self.is_locked
+        batch.index, batch.term, batch.is_exclusive = self.raft.propose(batch.data), self.raft.term, True
+        self.logged_bytes_since_flush += len(batch.data)
+        self._in_flight.append(batch)
+
+    def read_exclusive(self, batch: Batch) -> None:
+        """Execute the lock holder's batch of reads without a log entry."""
+        batch.is_exclusive = True
+        self._execute(batch, entry.EntryHeader(self.applied.time_ms, 0))
 
     def expects_more(self) -> bool:
         """Whether to delay the open batch briefly for the clients just answered. Never true for a single voter."""
@@ -311,6 +339,8 @@ class Shard:
         Return the immediate outcomes: batches without writes, and rejected batches with the error as every reply.
         """
         outcomes: list[Outcome] = []
+        if self.holds_back():
+            return outcomes
         # Close the open batch only when no other is queued. Otherwise a steady stream of scripts would always keep a
         # batch queued, and every WATCH would fail.
         while self._closed or (self.batch.items and (everything or self.may_propose())):
@@ -360,15 +390,13 @@ class Shard:
         started_ns = self._monotonic_ns()
         self.speculator.speculate(batch, self._time_ms, seed, is_preemptible=is_preemptible)
         self.is_speculation_paused = self._monotonic_ns() - started_ns >= MAX_SPECULATION_NS
-        if batch.logged or self._has_newly_expired():
+        if batch.logged or self.has_expiry_by(self._time_ms):
             batch.data = batch.encode(self._time_ms, seed)
         return batch.data
 
-    def _has_newly_expired(self) -> bool:
-        """Whether any key expires between the replicated time and the next entry's timestamp."""
-        return any(
-            each.expires_between(self.applied.time_ms, self._time_ms) for each in self.keyspace.databases.values()
-        )
+    def has_expiry_by(self, time_ms: int) -> bool:
+        """Whether any key expires between the replicated time and `time_ms`."""
+        return any(each.expires_between(self.applied.time_ms, time_ms) for each in self.keyspace.databases.values())
 
     def apply_committed(self, ready: Ready) -> list[Outcome]:
         """Apply a Ready's committed entries in order and return the outcomes of local batches."""
@@ -403,6 +431,17 @@ class Shard:
         self._closed.clear()
         return outcomes
 
+    def reject_held_back(self, text: str) -> list[Outcome]:
+        """Reject the batches that a stalled transaction holds back, but keep the commands that must be logged."""
+        batches = self.unproposed()
+        self._closed.clear()
+        self.batch = Batch()
+        for command, argvs, database, _ in [run for batch in batches for run in batch.items]:
+            if isinstance(command, Command) and MUST_LOG in command.traits:
+                for argv in argvs:
+                    self.add_write(None, command, argv, database)
+        return [_refused(batch, text) for batch in batches]
+
     def fail_in_flight(self, term: Term) -> list[Outcome]:
         """Time out the batches proposed in `term` or earlier, with an unknown outcome."""
         outcomes: list[Outcome] = []
@@ -417,6 +456,8 @@ class Shard:
     def _execute(self, batch: Batch, header: entry.EntryHeader) -> Outcome:
         self._writes_answered = batch.writes
         replies = self.executor.apply_batch(batch, header)
+        if batch.is_exclusive:
+            batch.replies = replies
         batch.applied = True
         return Outcome(batch, replies)
 

@@ -157,18 +157,9 @@ class Speculator:
     def speculate(self, batch: Batch, time_ms: int, seed: int, *, is_preemptible: bool) -> None:
         """Execute a batch speculatively and fill in its log fragments. `is_preemptible` allows deferring calls to a
         later batch. Raises SpeculationAbortedError."""
-        executor = self._executor
-        executor.install_keyspace(self._apply_executor.keyspace)
-        executor.read_context.uses = self._apply_executor.uses
-        executor.read_context.key_cursors = self._apply_executor.read_context.key_cursors
-        executor.limit_replies(self._apply_executor.read_context.replies)
-        self._meter = SpeculationMeter(self.quota, batch)
         speculative = {each.item: each for each in batch.speculative}
-        self._undo = KeyspaceUndoLog(self._apply_executor.keyspace)
-        self._seed = seed & 0xFFFFFFFF
+        self.begin(batch, time_ms, seed)
         try:
-            self._header = entry.EntryHeader(time_ms, seed)
-            executor.begin(self._header)
             for position in range(batch.speculative[-1].item + 1):
                 run = batch.items[position]
                 command = run.command
@@ -198,14 +189,42 @@ class Speculator:
                     raise SpeculationAbortedError
             self._undo.unexecuted = ((each.database, each.argv[each.command.first_key]) for each in self._blind)
         finally:
-            self._blind, self._spent_ns, self._uncharged_ns = [], {}, 0
-            self._parts = {}
-            self._undo.undo()
-            self._context.served = []
+            self.roll_back()
         batch.speculative = []
         batch.reserved_bytes, batch.expected_bytes = self._meter.total_bytes(), 0
         batch.touched = self._undo
         self.services.on_speculated(batch)
+
+    def begin(self, batch: Batch, time_ms: int, seed: int) -> KeyspaceUndoLog:
+        """Start executing speculatively, with an entry's timestamp and seed. `roll_back` must follow."""
+        executor = self._executor
+        executor.install_keyspace(self._apply_executor.keyspace)
+        executor.read_context.uses = self._apply_executor.uses
+        executor.read_context.key_cursors = self._apply_executor.read_context.key_cursors
+        executor.limit_replies(self._apply_executor.read_context.replies)
+        self._meter = SpeculationMeter(self.quota, batch)
+        self._undo = KeyspaceUndoLog(self._apply_executor.keyspace)
+        self._seed = seed & 0xFFFFFFFF
+        self._header = entry.EntryHeader(time_ms, seed)
+        executor.begin(self._header)
+        return self._undo
+
+    def roll_back(self) -> None:
+        """Undo everything since `begin`."""
+        self._blind, self._spent_ns, self._uncharged_ns = [], {}, 0
+        self._parts, self._effects = {}, []
+        self._undo.undo()
+        self._context.served = []
+        self._context.in_transaction = self._executor.read_context.in_transaction = False
+
+    def next_transaction(self) -> list[Effect]:
+        """Serve the commands that the writes so far unblock, and start a transaction. Returns the list that collects
+        its effects."""
+        self._executor.enter_transaction(inside=False)
+        self._executor.enter_transaction(inside=True)
+        self._meter.begin_call()
+        self._effects = []
+        return self._effects
 
     def _execute_ordinary(self, run: Run) -> None:
         """Execute the writes of an item that is logged verbatim."""

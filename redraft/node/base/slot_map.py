@@ -15,6 +15,7 @@ See `shard_router` for the waiting commands, and `node.migration` for how slots 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from collections.abc import Set as AbstractSet
 
 from redraft.cluster.records import first_slots, slot_ranges
@@ -59,6 +60,10 @@ class SlotMap:
         frozen slots, and the shard count."""
         for shard_index, (first, last) in enumerate(slot_ranges(shards)):
             self.shard_indexes[first : last + 1] = [shard_index] * (last + 1 - first)
+
+    def all_shards(self) -> Sequence[int]:
+        """The indexes of all shards, including any that owns slots but is not created here yet."""
+        return range(max(len(self._node.shards), max(self.owners) + 1 if self.is_any_frozen() else 0))
 
     def ranges(self) -> list[SlotRanges]:
         """The slot ranges of each shard. Cached, because computing them takes milliseconds."""

@@ -163,6 +163,7 @@ class Session:
         "reply_mode",
         "segments",
         "shard_index",
+        "sub_watchers",
         "subscriptions",
         "transport",
         "unix",
@@ -221,6 +222,8 @@ class Session:
         """The total size of the queued commands' arguments."""
         self.multi_failed = False
         self.watched: set[tuple[int, bytes]] = set()
+        self.sub_watchers: tuple[Session, ...] = ()
+        """The sub-sessions that watch its keys in further shards (`node.routing.spanning_watches`)."""
         self.watch_dirty = False
         """A watched key was changed."""
         self.watches_remotely = False

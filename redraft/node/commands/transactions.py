@@ -21,7 +21,7 @@ _FLAGS = "noscript loading stale fast allow_busy"
 
 @command(
     "MULTI", 1, _FLAGS, group="transactions", since="1.2.0", acl="transaction",
-    summary="Start queuing commands for a transaction", traits="not_queued",
+    summary="Start queuing commands for a transaction", traits="not_queued begins_queue",
 )  # fmt: skip
 def multi(context: SessionContext, argv: list[bytes]) -> Any:
     session = context.session

@@ -351,6 +351,8 @@ class Dispatcher:
         elif command.blocks(argv):
             if command.growth and (error := self._quota.admit_blocking(command, argv, session.database)):
                 return self.dispatch_resolved(session, Resolved(Destination.REFUSED, command, error), argv, permit)
+            if command.kind is READ and self._access.defer_blocking_read(session, command, argv):
+                return False
             self._blocking.start(session, command, argv)
         elif command.kind is Kind.DATA_WRITE:
             if not self._write(session, command, argv):

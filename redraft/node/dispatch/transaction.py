@@ -124,10 +124,10 @@ class Transactions:
             elif position in split.forwarded_publishes:
                 replies.append(self._channels.count_receivers(kind_of(command), argv[1]))
             else:
-                replies.append(self._step_reply(session, command, argv))
+                replies.append(self.step_reply(session, command, argv))
         return replies
 
-    def _step_reply(self, session: Session, command: Command, argv: list[bytes]) -> Any:
+    def step_reply(self, session: Session, command: Command, argv: list[bytes]) -> Any:
         """Run a session command that is a step of a transaction. Returns its reply."""
         reply = self._session_commands.execute(session, command, argv, None, in_transaction=True)
         return None if reply is NO_REPLY else self._shard.executor.limited(command, session, reply)
@@ -144,7 +144,7 @@ class Transactions:
             if command.kind is not Kind.SESSION:
                 steps.append(TransactionStep(command, argv, session.database))
             else:
-                answer = partial(self._step_reply, session, command, argv)
+                answer = partial(self.step_reply, session, command, argv)
                 if IN_PLACE not in command.traits:
                     reply = answer()
                     answer = partial(_same, reply)

@@ -57,7 +57,7 @@ class TransactionPlan:
         for position, (command, argv) in enumerate(queued):
             if not command.needs_leader:
                 if SELECTS in command.traits:
-                    database = _selected(argv, databases, database)
+                    database = database_after(argv, databases, database)
                 elif SETS_PROTOCOL in command.traits:
                     protocol = protocol_after(settings, argv, protocol)
                 elif position < last_script and PUBLISHES in command.traits:
@@ -91,7 +91,8 @@ class TransactionPlan:
         return array([next(here) if position < 0 else found[position] for position in self._reply_positions])
 
 
-def _selected(argv: list[bytes], databases: int, database: int) -> int:
+def database_after(argv: list[bytes], databases: int, database: int) -> int:
+    """The selected database after a SELECT, which leaves it at `database` if it fails."""
     try:
         return parse.database_number(argv[1], databases)
     except CommandError:

@@ -36,6 +36,7 @@ from redraft.node.dispatch.dispatcher import Dispatcher
 from redraft.node.dispatch.forward_request import NO_TARGET, ForwardedRequest
 from redraft.node.dispatch.read_batcher import PendingReads, ReadBatcher
 from redraft.node.replica.leadership import Leadership
+from redraft.node.replica.prepared_keys import PreparedKeys
 from redraft.node.replica.shard_clock import ShardClock
 from redraft.node.transport.outbox import Outbox, ReadIndex
 from redraft.raft.messages import AnyMessage, Append, Heartbeat
@@ -82,7 +83,9 @@ class ReadIndexReads:
         dispatcher: Dispatcher,
         slot_map: SlotMap,
         scheduler: Scheduler,
+        prepared: PreparedKeys,
     ) -> None:
+        self._prepared = prepared
         self._node = node
         self._state = state
         self._shard = state.shard
@@ -200,7 +203,7 @@ class ReadIndexReads:
             present: list[PendingReads] = []
             for reading in reads:
                 session, commands, _ = reading
-                if not session.closed and self._has_expired_keys(session, commands):
+                if not session.closed and self._needs_entry(session, commands):
                     self._forward(session, commands, NO_TARGET, blocks_locally=False)
                 else:
                     present.append(reading)
@@ -227,10 +230,12 @@ class ReadIndexReads:
         for session in resumed:
             self._registry.resume(session)
 
-    def _has_expired_keys(self, session: Session, commands: list[list[bytes]]) -> bool:
+    def _needs_entry(self, session: Session, commands: list[list[bytes]]) -> bool:
+        """Whether reads must wait for an entry that expires a key or decides a prepared transaction."""
         return any(
-            self._shard.read_clock.has_newly_expired(self._node.table.lookup_forwarded(argv), [argv], session.database)
-            for argv in commands
+            self._shard.read_clock.has_newly_expired(command, [argv], session.database)
+            or self._prepared.blocks(command, [argv])
+            for argv, command in zip(commands, map(self._node.table.lookup_forwarded, commands), strict=True)
         )
 
     def reroute(self) -> None:

@@ -25,6 +25,7 @@ from redraft.node.peers.inbound import InboundLinks
 from redraft.node.peers.metadata_proposals import MetadataProposals
 from redraft.node.shards.context import ShardContext
 from redraft.node.stats.recorder import StatsRecorder
+from redraft.node.transactions.service import TransactionService
 from redraft.node.transport.clock_messages import ReportsByShard
 from redraft.node.transport.framing import FrameError
 from redraft.node.transport.liveness import Liveness
@@ -55,7 +56,9 @@ class PeerInput:
         peers: Outbox,
         quiescence: Quiescence,
         clock_offsets: ClockOffsets,
+        transactions: TransactionService,
     ) -> None:
+        self._transactions = transactions
         self._node = node
         self._abridging = payload_elision
         self._proposals = proposals
@@ -86,6 +89,7 @@ class PeerInput:
         self._peers.inbound_lost.add(peer)
         self._quiescence.on_link_lost(peer)
         self._liveness.on_drained(peer)
+        self._transactions.on_link_lost(peer)
         self._recorder.remote_slowlog.on_lost(peer)
         for shard_ctx in self._node.shards:
             shard_ctx.request_handler.on_link_lost(peer)
@@ -146,6 +150,8 @@ class PeerInput:
         for word in frame.slow:
             self._recorder.remote_slowlog.on_report(sender, word)
         self._dispatch_to_shards(sender, frame)
+        if frame.transactions:
+            self._transactions.receive(sender, frame.transactions)
         if frame.slow:
             self._recorder.remote_slowlog.finish()
 

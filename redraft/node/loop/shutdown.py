@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from redraft.node.transactions.service import TransactionService
 from redraft.ids import NO_NODE
 from redraft.node.base.state import NodeState
 from redraft.node.clients.registry import SessionRegistry
@@ -33,7 +34,10 @@ DRAIN_TIMEOUT_MS = 1000
 class GracefulShutdown:
     """Runs the phases of a graceful shutdown."""
 
-    def __init__(self, node: NodeState[ShardContext], registry: SessionRegistry) -> None:
+    def __init__(
+        self, node: NodeState[ShardContext], registry: SessionRegistry, transactions: TransactionService
+    ) -> None:
+        self._transactions = transactions
         self.on_last_input: Callable[[], None] = lambda: None
         """Called when the server must stop reading from clients."""
         self._registry = registry
@@ -69,10 +73,12 @@ class GracefulShutdown:
             self.on_last_input()
         pending = [session for session in self._registry.clients.values() if session.has_pending_replies()]
         has_pending_proxies = any(proxy.segments for proxy in self._registry.proxies)
-        if (pending or has_pending_proxies) and now_ns < self._drain_deadline_ns:
+        is_locked = any(shard_ctx.shard.is_locked for shard_ctx in self._shards)
+        if (pending or has_pending_proxies or is_locked) and now_ns < self._drain_deadline_ns:
             return False
         for session in pending:
             session.close_when_answered()  # its later commands are not started
+        self._transactions.coordinator.fail_all()
         for shard_ctx in self._shards if pending else ():
             for part in (shard_ctx.ready_loop, shard_ctx.blocking, shard_ctx.forwarder):
                 part.fail_all()

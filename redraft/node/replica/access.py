@@ -12,6 +12,7 @@ from typing import NamedTuple
 from redraft.commands.command import Command, Kind, Reply
 from redraft.node.clients.session import ReplyMode, Session
 from redraft.node.replica.expiry import ActiveExpiry
+from redraft.node.replica.prepared_keys import PreparedKeys
 from redraft.node.replica.watches import Watches
 from redraft.shard.batch import Recipients, Transaction
 from redraft.shard.shard import Shard
@@ -37,7 +38,9 @@ class LoggedWait(NamedTuple):
 class ShardAccess:
     """Submits client commands to one shard. The caller must hold a read permit."""
 
-    def __init__(self, shard: Shard, expiry: ActiveExpiry, watches: Watches) -> None:
+    def __init__(self, shard: Shard, expiry: ActiveExpiry, watches: Watches, prepared: PreparedKeys) -> None:
+        self._prepared = prepared
+        self._executor = shard.executor
         self._shard = shard
         self._expiry = expiry
         self._watches = watches
@@ -54,19 +57,21 @@ class ShardAccess:
     ) -> list[Reply] | None:
         """Execute a run of reads, or a read-only transaction, and return the replies.
 
-        Returns None if they must wait for a log entry: one that expires a key, or one with earlier writes of
-        `queue_for`. That session's single call is then queued and answered when the entry is applied. Without
-        `queue_for` nothing is queued. A blocking read, identified by `wait_token`, always executes immediately.
+        Returns None if they must wait for a log entry: one that expires a key, decides a prepared transaction, or has
+        earlier writes of `queue_for`. That session's single call is then queued and answered when the entry is applied.
+        Without `queue_for` nothing is queued. A blocking read, identified by `wait_token`, always executes immediately.
         """
         if isinstance(command, Transaction):
             has_expired = self._reads_expired_keys(command)
-            if not (has_expired or (queue_for and queue_for.segments)):
+            if not (has_expired or (queue_for and queue_for.segments) or self._reads_prepared_keys(command)):
                 return [self._shard.executor.transaction(recipients[0][0], command)]
         elif wait_token:
             return [self._shard.read_blocking(wait_token, recipients[0][0], command, argvs[0], database)]
         else:
             has_expired = self._has_newly_expired(command, argvs, database)
-            if not (has_expired or (queue_for and queue_for.segments)):
+            if not (has_expired or (queue_for and queue_for.segments)) and (
+                self._executor.keyspace.ledger.prepared is None or not self._prepared.blocks(command, argvs)
+            ):
                 return self._shard.read(recipients, command, argvs, database)
         if queue_for is not None:
             shard = self._shard
@@ -79,6 +84,18 @@ class ShardAccess:
             )
             shard.add_unlogged(owner, command, argvs[0], database)
         return None
+
+    def defer_blocking_read(self, session: Session, command: Command, argv: list[bytes]) -> bool:
+        """If a blocking read must wait for a prepared transaction, make its session resume after the next entry."""
+        if not self._prepared.blocks(command, [argv]):
+            return False
+        session.segment_for(self._expiry.propose_cycle(session.database))
+        return True
+
+    def _reads_prepared_keys(self, transaction: Transaction) -> bool:
+        return self._prepared.includes_any(key for _, key in transaction.watched) or any(
+            step.command is not None and self._prepared.blocks(step.command, [step.argv]) for step in transaction.steps
+        )
 
     def _reads_expired_keys(self, transaction: Transaction) -> bool:
         return any(

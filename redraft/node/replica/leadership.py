@@ -185,13 +185,17 @@ class Leadership:
         """
         self._has_started_transfer = self._has_started_transfer or raft is self._shard.raft
         self.transferring.emit()
-        if raft is self._shard.raft and self._shard.has_pending_speculation():
+        if raft is self._shard.raft and self._delays_transfer():
             if self._transferee == NO_NODE:
                 self._transfer_deadline_ns = self._node.clock.monotonic_ns() + SCRIPTS_NS
             self._transferee = to
         else:
             raft.transfer_leader(to)
         self.refresh()
+
+    def _delays_transfer(self) -> bool:
+        """Whether a transfer would lose the replies of batched scripts or of a cross-shard transaction."""
+        return self._shard.has_pending_speculation() or self._shard.is_locked
 
     def is_transferring(self) -> bool:
         """Whether a leadership transfer is in progress, so that new commands are left to the next leader."""
@@ -206,7 +210,7 @@ class Leadership:
         self.transferring.emit()
         raft = self._shard.raft
         is_late = self._node.clock.monotonic_ns() >= self._transfer_deadline_ns
-        if raft.leader is None or is_late or not self._shard.has_pending_speculation():
+        if raft.leader is None or is_late or not self._delays_transfer():
             self._transferee = NO_NODE
             if raft.leader is not None:
                 with suppress(RaftError):

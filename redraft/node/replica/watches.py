@@ -29,6 +29,8 @@ from redraft.commands.command import Command, Kind
 from redraft.commands.table import CommandTable
 from redraft.errors import CommandError
 from redraft.keyspace.database import Database
+from redraft.node.base.events import Event
+from redraft.shard import entry
 from redraft.shard.batch import NEVER_MS, Batch, Transaction
 
 if TYPE_CHECKING:
@@ -64,6 +66,10 @@ class Watches:
         self._table = table
         self.watchers: dict[tuple[int, bytes], dict[Session, Watch]] = {}
         """(database, key) → its watchers."""
+        self.sessions: dict[int, Session] = {}
+        """The watchers by id."""
+        self.sub_watches_ended: Event[[Session]] = Event()
+        """A session that has `sub_watchers` stopped watching."""
 
     def attach(self, keyspace: Keyspace) -> None:
         """Switch to a reloaded keyspace."""
@@ -83,6 +89,7 @@ class Watches:
         if not self.watchers:
             self._keyspace.observe(self)
         session.watched.add(db_key)
+        self.sessions[session.id] = session
         self.watchers.setdefault(db_key, {})[session] = Watch(db.generation, state)
         for batch in unapplied:
             # A write that was proposed before and is not applied yet may change the key after the client has read it.
@@ -99,9 +106,12 @@ class Watches:
         if session.watched and not self.watchers:
             self._keyspace.stop_observing(self)
         session.watched.clear()
+        self.sessions.pop(session.id, None)
         session.watches_remotely = False
         session.watch_dirty = False
         session.watch_suspect = None
+        if session.sub_watchers:
+            self.sub_watches_ended.emit(session)
 
     def on_leadership_lost(self) -> None:
         """Invalidate all watches, because this node no longer sees new writes as they are proposed."""
@@ -149,6 +159,18 @@ class Watches:
                 if targets is None or db_key in self._reached(targets):
                     return True
         return False
+
+    def targets_of(self, data: bytes) -> set[bytes] | None:
+        """The keys, in any database, that an entry may change if it is applied next; None means any key."""
+        found: list[DbKey] = []
+        for database, argv in entry.commands(data):
+            command = self._table.lookup_logged(argv)
+            if command.kind is Kind.DATA_WRITE:
+                targets = _target_keys(command, argv, database)
+                if targets is None:
+                    return None
+                found += targets
+        return {key for _, key in self._reached(found)}
 
     def _reached(self, db_keys: list[DbKey]) -> list[DbKey]:
         """These keys, and those that blocked commands may change in turn when these change (a BLMOVE's destination)."""

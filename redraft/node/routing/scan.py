@@ -22,7 +22,7 @@ from redraft.commands import parse
 from redraft.ids import SLOT_COUNT
 from redraft.keyspace.key_cursors import KEY_CURSORS
 from redraft.keyspace.scan_index import CRC_BITS, FIRST_POSITION, POSITIONS
-from redraft.node.routing.scatter_gather import ReplyMerger, SubRequest
+from redraft.node.transactions.splitting import ReplyMerger, SubRequest
 from redraft.resp import elements
 from redraft.resp.encoder import encode
 from redraft.slots import key_slot

@@ -1,19 +1,10 @@
-"""Scatter-gather for commands that span several shards.
+"""Scatter-gather for commands that span several shards without a transaction: SCAN, WATCH, node commands, stale reads,
+the commands of cluster-aware clients, and all commands below feature level 20.
 
 Redis's command tips (`request_policy`, `response_policy`) declare how to split a command and merge its replies. Each
 sub-request runs in an internal sub-session and takes the normal path to its shard's leader, while the client waits.
 Sub-requests run concurrently. Each is atomic, but the command as a whole is not: other clients may see it partly
 applied.
-
-For example, with a and c in one shard and b in another, `MGET a b c` becomes `MGET a c` and `MGET b`.
-
-| policy | split | reply |
-|---|---|---|
-| `multi_shard` | by key | in key order |
-| `all_shards`, `all_nodes` | same command on every shard | concatenated |
-| `agg_sum`, `agg_min`, `agg_logical_and` | | sum, minimum, logical AND |
-| `all_succeeded` | | any one, since all are equal |
-| `one_succeeded` | | any success; otherwise an error, preferably not NOTBUSY |
 
 An all-shard command is repeated if slots moved meanwhile, since the destination may have received keys or function
 libraries that no sub-request covered. If the repeat would be rejected (FUNCTION LOAD), the client gets the first reply.
@@ -32,9 +23,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from redraft.commands import errors
 from redraft.commands.command import Command, Kind
-from redraft.commands.traits import FOR_LEADER, IN_ONE_SHARD, MAY_WAIT, SCANS
 from redraft.error_codes import UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.node.base.slot_map import SlotMap
@@ -45,27 +34,16 @@ from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Blocked, Session, SessionKind
 from redraft.node.clients.unknown_outcome import ends_with_lost_leader, may_contain_lost_leader
 from redraft.node.shards.context import ShardContext
-from redraft.resp import elements
+from redraft.node.transactions.splitting import ERRORS, ReplyMerger, SubRequest, policy_of
 from redraft.resp.budget import TOO_LARGE
 from redraft.resp.encoder import encode
 from redraft.shard.entry import pack_all
 
-ReplyMerger = Callable[[list[bytes]], bytes]
-"""Merges the encoded replies of all sub-requests into one."""
-ERRORS = (b"-", b"!")
 BUSY = b"-BUSY "
 NOT_EXECUTED = (b"-CLUSTERDOWN ", BUSY)
 """Error prefixes of a sub-request that did not execute, for lack of a leader or because of a busy script."""
 NOT_BUSY = b"-NOTBUSY "
 PARTLY_BUSY = b"-UNKNOWN a shard is busy running a script: the write may have been applied to other shards\r\n"
-
-
-class SubRequest(NamedTuple):
-    """The part of a command that one shard executes."""
-
-    shard_index: int
-    """The shard index."""
-    argv: list[bytes]
 
 
 class Repeat(NamedTuple):
@@ -112,7 +90,7 @@ class ScatterGather:
         def reply(replies: list[bytes]) -> bytes:
             done = [each for each in replies if not each.startswith(ERRORS)]
             command.forwarded_calls -= max(0, len(done) - 1)  # count the sub-requests as one call
-            if _policy(command, "response_policy") == "one_succeeded":
+            if policy_of(command, "response_policy") == "one_succeeded":
                 return (done or [each for each in replies if not each.startswith(NOT_BUSY)] or replies)[0]
             error = next((each for each in replies if each.startswith(ERRORS)), None)
             if error is None:
@@ -124,35 +102,42 @@ class ScatterGather:
                 return encode(CommandError(UNKNOWN_OUTCOME), 2)
             return error
 
-        self._begin(
-            session, {sub_request.shard_index: [sub_request.argv] for sub_request in sub_requests}, reply, again
-        )
+        self._begin(session, dict(sub_requests), reply, again)
 
     def _begin(
+        self, session: Session, commands: dict[int, list[bytes]], merge_replies: ReplyMerger, again: Repeat | None
+    ) -> None:
+        calls = {}
+        for shard_index, argv in commands.items():
+            sub_session = self.new_sub_session(session)
+            sub_session.inherit_from(session, shard_index, self._slot_map.version)
+            calls[sub_session] = argv
+        self.dispatch(session, calls, merge_replies, again)
+
+    def new_sub_session(self, session: Session) -> Session:
+        """Create a sub-session that acts for `session`."""
+        origin = session.origin_at(self._node.id)
+        return new_internal_session(self._registry, SessionKind.SUB_REQUEST, origin, self._node.steady_ms)
+
+    def dispatch(
         self,
         session: Session,
-        commands: dict[int, list[list[bytes]]],
+        calls: dict[Session, list[bytes]],
         merge_replies: ReplyMerger,
         again: Repeat | None = None,
     ) -> None:
-        parts = [self._sub_session(session, shard_index) for shard_index in commands]
-        scattered = _ScatteredCommand(session, parts, merge_replies, again, self._slot_map.version)
+        """Execute a command in each sub-session, and block `session` until all have finished. They are then closed,
+        except for its `sub_watchers`."""
+        scattered = _ScatteredCommand(session, list(calls), merge_replies, again, self._slot_map.version)
         self._registry.block(session, Blocked("leader", on_cancel=lambda: self._end(scattered)))
+        self._registry.sub_sessions.update({sub_session.id: sub_session for sub_session in calls})
         self.in_flight.append(scattered)
-        for sub_session, sub_request in zip(scattered.parts, commands.values(), strict=True):
+        for sub_session, argv in calls.items():
             shard_ctx = self._node.shards[sub_session.shard_index]
             shard_ctx.activate()
             permit = shard_ctx.leadership.sole_voter_permit or shard_ctx.leadership.permit()
-            packed = pack_all(sub_request)  # lets writes be batched with other clients'
-            shard_ctx.dispatcher.route(sub_session, sub_request, packed, permit)
-
-    def _sub_session(self, session: Session, shard_index: int) -> Session:
-        registry = self._registry
-        origin = session.origin_at(self._node.id)
-        sub_session = new_internal_session(registry, SessionKind.SUB_REQUEST, origin, self._node.steady_ms)
-        sub_session.inherit_from(session, shard_index, self._slot_map.version)
-        registry.sub_sessions[sub_session.id] = sub_session
-        return sub_session
+            packed = pack_all([argv])  # lets writes be batched with other clients'
+            shard_ctx.dispatcher.route(sub_session, [argv], packed, permit)
 
     def answer_finished(self) -> None:
         """Reply to the sessions whose sub-requests have all finished."""
@@ -190,7 +175,7 @@ class ScatterGather:
         answer = scattered.merge_replies(done or replies)
         self._begin(
             scattered.session,
-            {shard_index: [again.argv] for shard_index in again.shard_indexes(scattered.session)},
+            dict.fromkeys(again.shard_indexes(scattered.session), again.argv),
             lambda _: answer,
             again,
         )
@@ -198,7 +183,12 @@ class ScatterGather:
     def _end(self, scattered: _ScatteredCommand) -> None:
         self.in_flight.remove(scattered)
         for sub_session in scattered.parts:
-            self._registry.close(sub_session)
+            if sub_session in scattered.session.sub_watchers:
+                sub_session.out.clear()
+                self._registry.outgoing.pop(sub_session, None)
+                self._registry.woken.pop(sub_session, None)
+            else:
+                self._registry.close(sub_session)
             del self._registry.sub_sessions[sub_session.id]
 
     def check(self) -> None:
@@ -226,84 +216,3 @@ def join_replies(registry: SessionRegistry, session: Session, replies: list[byte
         return data
     lost = next((number for number, each in enumerate(replies, 1) if ends_with_lost_leader(each)), None)
     return b"".join(replies[:lost])
-
-
-# Reply mergers.
-
-
-def any_of(replies: list[bytes]) -> bytes:
-    """Any of the replies: all are the same."""
-    return replies[0]
-
-
-def total(replies: list[bytes]) -> bytes:
-    """Sum integer replies."""
-    return b":%d\r\n" % sum(int(reply[1:]) for reply in replies)
-
-
-def least(replies: list[bytes]) -> bytes:
-    """Return the minimum of integer replies, element-wise for arrays."""
-    if elements.is_array(replies[0]):
-        columns = zip(*map(elements.elements, replies), strict=True)
-        return elements.array([least(list(column)) for column in columns])
-    return b":%d\r\n" % min(int(reply[1:]) for reply in replies)
-
-
-def concatenated(replies: list[bytes]) -> bytes:
-    """Concatenate array replies."""
-    return elements.array([each for reply in replies for each in elements.elements(reply)])
-
-
-POLICIES: dict[str, ReplyMerger] = {
-    "agg_sum": total, "agg_min": least, "agg_logical_and": least, "all_succeeded": any_of
-}  # fmt: skip
-
-
-def _policy(command: Command, kind: str) -> str:
-    return next((tip.partition(":")[2] for tip in command.tips if tip.startswith(kind)), "")
-
-
-def all_shards_merger(command: Command) -> ReplyMerger | None:
-    """Return the reply merger for a keyless command that every shard must execute; otherwise None."""
-    if command.kind is Kind.SESSION and command.traits.isdisjoint((MAY_WAIT, FOR_LEADER)):
-        return None
-    if _policy(command, "request_policy") not in ("all_shards", "all_nodes"):
-        return None
-    return POLICIES.get(_policy(command, "response_policy"), concatenated)
-
-
-def spans_all_shards(command: Command) -> bool:
-    """Whether a command spans all shards, whether or not it can be split."""
-    return not command.has_keys and (
-        bool(command.traits & {IN_ONE_SHARD, SCANS}) or all_shards_merger(command) is not None
-    )
-
-
-def split_by_keys(
-    command: Command, argv: list[bytes], shard_index_of: Callable[[bytes], int]
-) -> tuple[list[SubRequest], ReplyMerger] | None:
-    """Split a multi-key command by shard. Returns the sub-requests and reply merger, or None if it cannot be split.
-    Raises CommandError for a missing argument, before any shard executes."""
-    policy = _policy(command, "response_policy")
-    if _policy(command, "request_policy") != "multi_shard" or policy not in ("", "agg_sum", "all_succeeded"):
-        return None
-    if (len(argv) - command.first_key) % command.key_step:
-        raise errors.wrong_arity(command.name)
-    sub_requests: dict[int, SubRequest] = {}
-    order: list[int] = []
-    for position in command.key_positions(argv):
-        shard_index = shard_index_of(argv[position])
-        sub_request = sub_requests.setdefault(shard_index, SubRequest(shard_index, [argv[0]]))
-        sub_request.argv.extend(argv[position : position + command.key_step])
-        order.append(shard_index)
-    if policy:
-        return list(sub_requests.values()), POLICIES[policy]
-
-    def in_order(replies: list[bytes]) -> bytes:
-        found = {
-            shard_index: iter(elements.elements(reply))
-            for shard_index, reply in zip(sub_requests, replies, strict=True)
-        }
-        return elements.array([next(found[shard_index]) for shard_index in order])
-
-    return list(sub_requests.values()), in_order

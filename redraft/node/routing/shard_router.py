@@ -3,10 +3,11 @@
 Dispatchers know only their own shard. Consecutive commands for one shard are dispatched together, and the session keeps
 replies in order across shards (`session`). Keyless commands that do not span all shards go to the first dispatcher.
 
-* A command with keys in several shards is split into sub-requests (`scatter_gather`). It fails with CROSSSLOT if it
-  cannot be split, and always with `redirect moved`, where clients route by slot.
-* A transaction's keys must be in one shard. That shard is determined at EXEC, so earlier commands are dispatched first.
-* A session's watched keys must all be in the same shard as its transaction.
+* A command, transaction or pipeline that spans shards goes to the coordinator (`cross_shard`). A transaction's shards
+  are determined at EXEC, so earlier commands are dispatched first.
+* A command waits for the session's pending writes in other shards, unless `pipeline-order` is relaxed.
+* With `redirect moved`, clients route by slot, and keys in several slots fail with CROSSSLOT. Below feature level 20,
+  so does anything that `scatter_gather` cannot split.
 * A proxy session's commands go to its own shard, since the client's node has already routed them. If slots move while
   they wait, they follow their keys, with two exceptions that are refused: an all-shard command, which only the client's
   node can restart, and a blocking write, whose outcome that node reads from this shard's log (`blocking`).
@@ -42,20 +43,22 @@ from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
 from redraft.node.dispatch.resolver import Destination, Resolved
+from redraft.node.routing import spanning_watches
+from redraft.node.routing.cross_shard import CrossShardRequests
 from redraft.node.routing.local_shards import LocalShards
 from redraft.node.routing.pipeline_batcher import PipelineBatcher
 from redraft.node.routing.scan import scan
-from redraft.node.routing.scatter_gather import (
-    Repeat,
+from redraft.node.routing.scatter_gather import Repeat, ScatterGather
+from redraft.node.scripts.script_cache import ReceivedScripts
+from redraft.node.shards.context import ShardContext
+from redraft.node.transactions.splitting import (
     ReplyMerger,
-    ScatterGather,
     SubRequest,
     all_shards_merger,
+    is_splittable,
     spans_all_shards,
     split_by_keys,
 )
-from redraft.node.scripts.script_cache import ReceivedScripts
-from redraft.node.shards.context import ShardContext
 from redraft.resp.encoder import encode
 from redraft.resp.reply import NIL_ARRAY
 from redraft.slots import key_slot, slots_of
@@ -92,7 +95,9 @@ class ShardRouter:
         slot_map: SlotMap,
         scatter_gather: ScatterGather,
         scheduler: Scheduler,
+        cross_shard: CrossShardRequests,
     ) -> None:
+        self._cross_shard = cross_shard
         self._node = node
         self._admission = admission
         self._registry = registry
@@ -133,7 +138,10 @@ class ShardRouter:
             if self._node.shards[shard_index].holds_lease or not self._batch_reads(session, commands, shard_index):
                 self._dispatch(shard_index, session, commands, packed, permit)
             return
-        if known and self._batch_pipeline(session, run, commands, known, len(packed or b"")):
+        if len(commands) > 1 and self._needs_order(session, run):
+            if self._submit_pipeline(session, run, commands, known, len(packed or b"")):
+                return
+        elif known and self._batch_pipeline(session, run, commands, known, len(packed or b"")):
             return
         begin = shard_index = 0
         shard_indexes, key_positions = slot_map.shard_indexes, self._key_positions
@@ -213,6 +221,30 @@ class ShardRouter:
                 break
             keys.append(argv[at])
         return keys
+
+    def _needs_order(self, session: Session, run: Command | None) -> bool:
+        is_stale = run is not None and run.kind is Kind.DATA_READ and self._cross_shard.reads_stale(session)
+        return not is_stale and self._cross_shard.keeps_order(session)
+
+    def _submit_pipeline(
+        self, session: Session, run: Command | None, commands: list[list[bytes]], shard_indexes: list[int], size: int
+    ) -> bool:
+        """Pass the leading commands to the coordinator if they span shards, and the rest to the backlog. Returns
+        whether it did. `shard_indexes` are those of the leading single-key commands."""
+        cross_shard, count = self._cross_shard, 0
+        if run is not None and shard_indexes:
+            if len({*shard_indexes}) == 1:
+                return False
+            count = min(len(shard_indexes), self._scheduler.max_calls(run))
+            if session.segments or cross_shard.submit_run(session, run, commands[:count], shard_indexes[:count], size):
+                session.backlog.extend(commands if session.segments else commands[count:])
+                return True
+        prefix = cross_shard.scan(session, commands[:MAX_AT_ONCE])
+        if prefix.spans_shards:
+            if not session.segments:
+                cross_shard.submit_prefix(session, prefix)
+            session.backlog.extend(commands if session.segments else commands[prefix.length :])
+        return prefix.spans_shards
 
     def _batch_pipeline(
         self, session: Session, run: Command | None, commands: list[list[bytes]], shard_indexes: list[int], size: int
@@ -349,11 +381,21 @@ class ShardRouter:
     ) -> None:
         """Pass commands to a shard's dispatcher."""
         shard_ctx = self._node.shards[shard_index]
+        if session.segments and self._would_overtake(shard_ctx, session, commands):
+            session.backlog.extend(commands)
+            return
         if not shard_ctx.is_visited:
             shard_ctx.refresh_clock()
         if shard_index:
             permit = shard_ctx.leadership.sole_voter_permit or shard_ctx.leadership.permit()
         shard_ctx.dispatcher.route(session, commands, packed, permit)
+
+    def _would_overtake(self, shard_ctx: ShardContext, session: Session, commands: list[list[bytes]]) -> bool:
+        """Whether commands could take effect before the session's pending writes in another shard."""
+        if session.segments[0].batch in shard_ctx.shard.unapplied() or not self._cross_shard.keeps_order(session):
+            return False
+        called = (self._maybe_command(session, argv) for argv in commands)
+        return any(each is not None and (each.needs_leader or EXECUTES_QUEUE in each.traits) for each in called)
 
     def _shard_index(self, session: Session, command: Command, argv: list[bytes]) -> int:
         """Return a command's shard index, or `MULTI_SHARD`, `FROZEN` or `OUTDATED`."""
@@ -379,6 +421,8 @@ class ShardRouter:
         else:
             return MULTI_SHARD if self._is_multi_shard(command) else 0
         if EXECUTES_QUEUE in command.traits or WATCHES in command.traits:
+            if session.sub_watchers:
+                return FROZEN if FROZEN in shard_indexes else MULTI_SHARD
             is_bound = session.is_internal and WATCHES in command.traits  # a proxy watches only in its own shard
             if is_bound or session.watched or session.watches_remotely or session.watch_dirty:
                 if session.map_version != self._slot_map.version:
@@ -456,6 +500,8 @@ class ShardRouter:
             if session.multi is None and not found.command.has_keys and self._slot_map.is_any_frozen():
                 self._await_owner(session, argv)  # keys in frozen slots would be missed
                 return False
+            if self._is_coordinated(session, found.command):
+                return self._coordinate(session, found, argv)
             try:
                 divided = None if session.multi is not None else self._split(session, found.command, argv)
             except CommandError as error:
@@ -476,6 +522,32 @@ class ShardRouter:
             text = errors.CROSS_SLOT if found.command.has_keys or EXECUTES_QUEUE in found.command.traits else NOT_ATOMIC
             found = Resolved(Destination.REFUSED, found.command, CommandError(text.format(name=found.command.name)))
         return shard_ctx.dispatcher.dispatch_resolved(session, found, argv, None)
+
+    def _is_coordinated(self, session: Session, command: Command) -> bool:
+        """Whether a multi-shard command is, or belongs to, a cross-shard transaction."""
+        if not self._cross_shard.serves(session):
+            return False
+        if session.multi is not None or not STATE_DEPENDENT.isdisjoint(command.traits):
+            return True
+        if command.kind is Kind.DATA_READ and self._cross_shard.reads_stale(session) and is_splittable(command):
+            return False
+        return command.kind is not Kind.SESSION and SCANS not in command.traits
+
+    def _coordinate(self, session: Session, found: Resolved, argv: list[bytes]) -> bool:
+        """Queue or submit a command for which `_is_coordinated` holds. Returns False if it must wait."""
+        command = found.command
+        assert command is not None
+        if (session.multi is not None) != (EXECUTES_QUEUE in command.traits):  # it is queued, or is an error
+            return self._node.shards[0].dispatcher.dispatch_resolved(session, found, argv, None)
+        if session.segments:
+            return False
+        if session.multi is not None:
+            self._cross_shard.submit_queue(session)
+        elif WATCHES in command.traits:
+            spanning_watches.watch(self._scatter_gather, self._slot_map, session, argv)
+        else:
+            self._cross_shard.submit_command(session, command, argv)
+        return True
 
     def _split(
         self, session: Session, command: Command, argv: list[bytes]

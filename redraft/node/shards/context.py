@@ -34,6 +34,7 @@ from redraft.node.replica.flusher import Flusher, ShardStorage
 from redraft.node.replica.leadership import Leadership
 from redraft.node.replica.memory_quota import MemoryQuota
 from redraft.node.replica.notifications import Notifications
+from redraft.node.replica.prepared_keys import PreparedKeys
 from redraft.node.replica.proxy_sessions import ProxySessions
 from redraft.node.replica.watches import Watches
 from redraft.node.replica.write_quota import WriteQuota
@@ -74,7 +75,8 @@ class ShardContext(ShardState):
         self.watches = Watches(shard.keyspace, node.table)
         self.proxies = ProxySessions(node, self, node.registry, node.peers)
         self.active_expiry = ActiveExpiry(node, self, node.pause)
-        self.access = ShardAccess(shard, self.active_expiry, self.watches)
+        self.prepared_keys = PreparedKeys(shard, self.watches)
+        self.access = ShardAccess(shard, self.active_expiry, self.watches, self.prepared_keys)
         self.blocking = Blocking(node, self, self.access, node.registry, node.recorder, self.proxies)
         self.durability_waits = DurabilityWaits(node.registry, node.clock, shard.raft)
         self.flusher = Flusher(
@@ -177,6 +179,7 @@ class ShardContext(ShardState):
             self.dispatcher,
             node.slot_map,
             node.scheduler,
+            self.prepared_keys,
         )
         self.write_batcher = WriteBatcher(node, self, node.registry, self.needs_leader)
         self.forwarder = factories.forwarder(

@@ -163,6 +163,11 @@ class ReadyLoop:
             return True
         return self._reaper.is_behind() or self._evictor.is_behind()
 
+    def request_drive(self) -> None:
+        """Make sure that `drive_raft` is called without delay, after Raft was given work outside of it."""
+        self._is_behind = True
+        self._state.activate()
+
     def is_busy(self) -> bool:
         """Whether the next tick must visit this shard even if nothing new happens to it."""
         return self.wants_tick() or self._shard.congested or self._shard.raft.has_ready()
@@ -310,6 +315,8 @@ class ReadyLoop:
         outgoing, group = self._registry.outgoing, self._shard.group
         resumed: list[Session] = []
         for batch, replies, _ in outcomes:
+            if batch.is_exclusive:
+                continue
             if replies and is_lost_leader_error(replies[0][0]):
                 self._disconnect_clients(batch)
             for run, answers in zip(batch.items, replies, strict=True):

@@ -19,6 +19,7 @@ from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index, NodeId, Term
 from redraft.node.transport.clock_messages import ClockReport
 from redraft.node.transport.framing import FrameError
 from redraft.node.transport.slowlog_messages import SlowlogMessage
+from redraft.node.transport.transaction_messages import TransactionMessage
 from redraft.node.transport.watermarks import Watermark
 from redraft.raft.messages import AnyMessage
 
@@ -156,6 +157,7 @@ class Frame(msgspec.Struct, frozen=True, array_like=True):
     """Whether keys were elided from the frame's entries or requests (see `payload_elision`)."""
     busy: str = ""
     """The BUSY error, if the sender made this frame from within a long script (see `busy_responder`)."""
+    transactions: list[TransactionMessage] = []
 
 
 FULL_BYTES = 64 << 20
@@ -312,6 +314,12 @@ class Outbox:
         queue = self._queue(peer, len(answer.data))
         if queue is not None:
             queue.answers.append(answer)
+
+    def send_transaction(self, peer: NodeId, message: TransactionMessage) -> None:
+        """Queue a message of the cross-shard commit protocol. It is dropped without a link."""
+        queue = self._frame(peer)
+        if queue is not None:
+            queue.transactions.append(message)
 
     def send_uses(self, peer: NodeId, uses: KeyUses) -> None:
         """Queue a report of locally read keys for the leader. It is dropped without a link."""

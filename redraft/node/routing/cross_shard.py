@@ -1,0 +1,167 @@
+"""Turns the commands of a client that span shards into operations for the coordinator (`node.transactions`).
+
+A pipeline over several shards becomes one operation too. That keeps its order without a commit for each command.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import chain
+from typing import NamedTuple
+
+from redraft.commands import errors
+from redraft.commands.command import Command, Kind
+from redraft.commands.traits import BEGINS_QUEUE, EXECUTES_QUEUE, SELECTS
+from redraft.errors import CommandError
+from redraft.node.admission.checks import Admission
+from redraft.node.clients.scheduler import TIME_SLICE_NS
+from redraft.node.clients.session import Session
+from redraft.node.dispatch.transaction_plan import database_after
+from redraft.node.routing.scatter_gather import join_replies
+from redraft.node.routing.spanning_watches import watchers_of
+from redraft.node.shards.context import ShardContext
+from redraft.node.shards.services import NodeServices
+from redraft.node.transactions.client_operations import Pipeline, RunPipeline, Step, Unit, needs_speculation
+from redraft.node.transactions.footprint import shards_of
+from redraft.node.transactions.operation import Operation
+from redraft.node.transactions.service import TransactionService
+
+MAX_PIPELINE_BYTES = 1 << 20
+"""The commands of one operation exceed this size only if they are a single unit."""
+
+
+class Prefix(NamedTuple):
+    """The leading commands of a pipeline that could form one operation."""
+
+    length: int
+    units: list[Unit]
+    spans_shards: bool
+
+
+class CrossShardRequests:
+    """Submits operations, and blocks each session until its operation ends. The session must have no pending write."""
+
+    def __init__(self, node: NodeServices[ShardContext], admission: Admission, service: TransactionService) -> None:
+        self._node = node
+        self._registry = node.registry
+        self._slot_map = node.slot_map
+        self._admission = admission
+        self._service = service
+
+    def serves(self, session: Session) -> bool:
+        """Whether a session sees one server. Cluster-aware clients get Redis Cluster's rules instead."""
+        return self._service.is_enabled and (
+            session.is_internal or not self._node.shards[0].redirect.applies_to(session)
+        )
+
+    def keeps_order(self, session: Session) -> bool:
+        """Whether a session's pipelined commands take effect in order across shards."""
+        return self._node.settings.pipeline_order == "strict" and self.serves(session)
+
+    def reads_stale(self, session: Session) -> bool:
+        """Whether a session's reads may use local replicas without coordination."""
+        return session.reads_stale or self._node.settings.read_consistency == "stale"
+
+    # Pipelines.
+
+    def submit_run(
+        self, session: Session, command: Command, argvs: list[list[bytes]], shards: list[int], size: int
+    ) -> bool:
+        """Submit admitted calls of a single-key command, unless they need `scan`. `size` is their bytes, or 0."""
+        size = size or sum(map(len, chain.from_iterable(argvs)))
+        if command.is_unbatched or needs_speculation(command) or size > MAX_PIPELINE_BYTES:
+            return False
+        operation = RunPipeline(session, self._respond, command, argvs, size)
+        operation.route(shards, self._slot_map.version)
+        session.last_command = command
+        self._submit(operation)
+        return True
+
+    def scan(self, session: Session, commands: list[list[bytes]]) -> Prefix:
+        """Admit about one time slice of leading commands with keys, and of complete transactions of such commands."""
+        admit, slot_map, database = self._admission.admit_run, self._slot_map, session.database
+        units: list[Unit] = []
+        steps: list[Step] | None = None
+        shards: set[int] = set()
+        length = size = units_size = cost_ns = 0
+        spans_shards = False
+        for position, argv in enumerate(commands, 1):
+            command = admit(session, [argv])
+            size += sum(map(len, argv))
+            if command is None or size > MAX_PIPELINE_BYTES:
+                break
+            if command.kind is Kind.SESSION:
+                if steps is None and BEGINS_QUEUE in command.traits and not watchers_of(session):
+                    steps = []
+                    continue
+                if not steps or EXECUTES_QUEUE not in command.traits:
+                    break
+                units.append(Unit(steps, size - units_size, True, b"+OK\r\n" + b"+QUEUED\r\n" * len(steps)))
+                steps = None
+            else:
+                if not command.has_keys or command.blocks(argv):
+                    break
+                shards.update(shards_of(slot_map, command, argv))
+                cost_ns += command.nanoseconds // (command.calls or 1)
+                if steps is not None:
+                    steps.append(Step(command, argv, database))
+                    continue
+                if command.kind is Kind.DATA_READ and self.reads_stale(session):
+                    break
+                units.append(Unit([Step(command, argv, database)], size - units_size))
+            length, units_size, spans_shards = position, size, len(shards) > 1
+            if cost_ns >= TIME_SLICE_NS:
+                break
+        return Prefix(length, units, spans_shards)
+
+    def submit_prefix(self, session: Session, prefix: Prefix) -> None:
+        """Submit the commands that `scan` found."""
+        session.last_command = prefix.units[-1].steps[-1].command
+        self._submit(Pipeline(session, self._respond, prefix.units))
+
+    # Commands that the resolver has admitted.
+
+    def submit_command(self, session: Session, command: Command, argv: list[bytes]) -> None:
+        """Submit one data command."""
+        unit = Unit([self._step(session, command, argv, session.database)], sum(map(len, argv)))
+        self._submit(Pipeline(session, self._respond, [unit]))
+
+    def submit_queue(self, session: Session) -> None:
+        """Execute EXEC. Its session commands run on this node after the commit."""
+        queued, has_failed = session.multi, session.multi_failed
+        assert queued is not None
+        session.end_multi()
+        if has_failed:
+            self._registry.unwatching.emit(session)
+            session.reply(CommandError(errors.EXEC_ABORT))
+            return
+        database, steps = session.database, []
+        for command, argv in queued:
+            if SELECTS in command.traits:
+                database = database_after(argv, self._node.shards[0].databases(), database)
+            steps.append(self._step(session, command, argv, database))
+        unit = Unit(steps, sum([sum(map(len, argv)) for _, argv in queued]), is_transaction=True)
+        self._submit(Pipeline(session, self._respond_to_exec, [unit], watchers_of(session)))
+
+    def _step(self, session: Session, command: Command, argv: list[bytes], database: int) -> Step:
+        shard_ctx = self._node.shards[session.shard_index]
+        shard_ctx.dispatcher.feed_monitors(session, command, argv)
+        if command.kind is Kind.SESSION:
+            return Step(command, argv, database, partial(shard_ctx.exec.step_reply, session, command, argv))
+        return Step(command, [bytes(argv[0]), *argv[1:]], database)  # a renamed command's name is a subclass
+
+    def _submit(self, operation: Operation) -> None:
+        self._registry.hold(operation.session)
+        self._service.submit(operation)
+
+    def _respond(self, session: Session, replies: list[bytes]) -> None:
+        if session.closed:
+            return
+        if session.fast_path and not self._registry.should_disconnect(session):
+            self._registry.answer(session, b"".join(replies))
+        else:
+            self._registry.finish(session, join_replies(self._registry, session, replies))
+
+    def _respond_to_exec(self, session: Session, replies: list[bytes]) -> None:
+        self._registry.unwatching.emit(session)
+        self._respond(session, replies)

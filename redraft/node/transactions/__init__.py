@@ -1,0 +1,1 @@
+"""Atomic operations over several shards (docs/commit-protocol.md)."""

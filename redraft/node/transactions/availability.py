@@ -1,0 +1,80 @@
+"""Tracks the shards that a coordinator cannot lock at present, so that only the operations that need them wait."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from redraft.error_codes import IS_MOVING, NO_LEADER
+from redraft.ids import FIRST_SHARD_GROUP, NO_NODE, GroupId, NodeId
+from redraft.node.base.slot_map import SlotMap, shard_index_of
+from redraft.node.base.state import NodeState
+from redraft.node.forwarding.forwarder import HOLD_MS
+from redraft.node.shards.context import ShardContext
+from redraft.node.transactions.messenger import Messenger
+from redraft.node.transport.transaction_messages import Available, Poll
+from redraft.slots import SlotRanges
+
+
+@dataclass(slots=True)
+class _Outage:
+    since_ms: int
+    needed_ms: int
+    """When an operation last waited for the shard."""
+    error: str = NO_LEADER
+    polled: tuple[NodeId, int] | None = None
+    """The leader and slot map version at the last poll."""
+
+
+class Availability:
+    """A shard is unavailable from a failed lock request until its leader answers a poll with the expected slots."""
+
+    def __init__(self, node: NodeState[ShardContext], slot_map: SlotMap, messenger: Messenger) -> None:
+        self._node = node
+        self._slot_map = slot_map
+        self._messenger = messenger
+        self.outages: dict[int, _Outage] = {}
+
+    def leader_of(self, shard: int) -> NodeId:
+        """The node to ask for a shard's lock; NO_NODE if there is none."""
+        if shard >= len(self._node.shards) or self._node.config.table.recovery:
+            return NO_NODE
+        leader = self._messenger.leader_of(shard)
+        return NO_NODE if self._messenger.busy_error(leader) else leader
+
+    def is_routed(self, shard: int, slots: SlotRanges) -> bool:
+        """Whether this node routes exactly these slots to a shard."""
+        return self._slot_map.ranges()[shard] == slots
+
+    def report_failure(self, shard: int) -> None:
+        """Mark a shard as unavailable."""
+        self.outages.setdefault(shard, _Outage(self._node.steady_ms, self._node.steady_ms))
+
+    def on_available(self, message: Available) -> None:
+        """Handle the reply to a poll."""
+        shard = shard_index_of(message.group)
+        if shard in self.outages and self.leader_of(shard) != NO_NODE:
+            if self.is_routed(shard, message.slots):
+                del self.outages[shard]
+            else:
+                self.outages[shard].error = IS_MOVING
+
+    def step(self) -> None:
+        """Poll the unavailable shards whose leader or slots have changed."""
+        for shard, outage in self.outages.items():
+            if outage.polled != (target := (self.leader_of(shard), self._slot_map.version)):
+                outage.polled = target
+                self._messenger.send_to_leader(shard, Poll(GroupId(FIRST_SHARD_GROUP + shard)))
+
+    def tick(self, needed: set[int]) -> dict[int, str]:
+        """Schedule new polls, and return the error for each `needed` shard that is not worth waiting for."""
+        now_ms, errors = self._node.steady_ms, {}
+        for shard, outage in list(self.outages.items()):
+            outage.polled = None
+            if shard in needed:
+                outage.needed_ms = now_ms
+                busy = shard < len(self._node.shards) and self._messenger.busy_error(self._messenger.leader_of(shard))
+                if busy or now_ms - outage.since_ms >= HOLD_MS:
+                    errors[shard] = busy or outage.error
+            elif now_ms - outage.needed_ms >= HOLD_MS:
+                del self.outages[shard]
+        return errors

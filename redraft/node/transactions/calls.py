@@ -1,0 +1,52 @@
+"""The interface through which an operation executes speculatively on the locked shards.
+
+An operation may run several times and only its last run counts, so it must be deterministic and must `defer` every
+side effect. While `is_predicting`, replies may be wrong and of any type; an exception then just ends the run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Protocol
+
+from redraft.commands.command import Command, Reply
+from redraft.commands.table import CommandTable
+
+
+class RunAborted(BaseException):
+    """The run cannot continue and will be repeated. Not an `Exception`, so that no handler turns it into a reply."""
+
+
+class ShardCalls(Protocol):
+    """One speculative run. Shards are identified by index."""
+
+    table: CommandTable
+    time_ms: int
+    """The transaction's timestamp."""
+    seed: int
+    """A random number that is the same in every run of the current unit."""
+    is_predicting: bool
+    """Whether this run has used a predicted reply, and will therefore be repeated."""
+
+    def shard_of(self, key: bytes) -> int:
+        """The shard that owns a key."""
+
+    def all_shards(self) -> Sequence[int]:
+        """All shards of the cluster."""
+
+    def call(self, shard: int, database: int, argv: list[bytes]) -> Reply:
+        """Execute a data command, possibly an internal one, whose keys are all in `shard`. It sees the earlier calls
+        and never blocks. An error is returned as the reply. A write is logged if it changed anything or is internal.
+        Raises RunAborted; if the write does not fit in memory, the whole unit is then refused."""
+
+    def execute(self, command: Command, argv: list[bytes], database: int) -> Reply:
+        """Like `call`, for any data command or script with a valid arity, wherever its keys are."""
+
+    def refusal(self) -> str:
+        """The OOM or disk error of a locked shard that accepts no more data; empty if all do."""
+
+    def effect_count(self) -> int:
+        """A counter that rises with each call that changes a key."""
+
+    def defer(self, action: Callable[[], object]) -> None:
+        """Run `action` after the commit, if this run is the last."""

@@ -1,0 +1,230 @@
+"""The operations of clients: commands, transactions and pipelines of them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import NamedTuple
+
+from redraft.commands import errors as command_errors
+from redraft.commands.command import Basis, Command, Kind, Reply
+from redraft.commands.traits import PICKS
+from redraft.errors import CommandError
+from redraft.node.base.slot_map import SlotMap
+from redraft.node.clients.session import Session
+from redraft.node.clients.unknown_outcome import is_lost_leader_error
+from redraft.node.transactions.execution import MAX_UNIT_BYTES, TOO_LARGE, Execution, MissingLock, UnitState
+from redraft.node.transactions.footprint import is_script, shards_of
+from redraft.node.transactions.operation import Operation
+from redraft.node.transactions.sections import EXEC, MULTI
+from redraft.node.transactions.splitting import ERRORS, ReplyMerger, SubRequest, all_shards_merger, split_by_keys
+from redraft.resp import elements
+from redraft.resp.encoder import encode
+from redraft.resp.reply import NIL_ARRAY
+from redraft.slots import key_slot, slots_of
+
+BYTES_PER_WEIGHT = 1024
+SPECULATIVE_WEIGHT = 20
+
+Respond = Callable[[Session, list[bytes]], None]
+"""Gives a session the encoded replies of its operation."""
+
+
+class Step(NamedTuple):
+    """One command of a unit."""
+
+    command: Command
+    argv: list[bytes]
+    database: int
+    answer: Callable[[], Reply] | None = None
+    """Executes a session command, after the commit."""
+
+
+@dataclass(slots=True)
+class Unit(UnitState):
+    """A single command, or the commands of a MULTI."""
+
+    steps: list[Step]
+    size: int
+    """The bytes of all arguments."""
+    is_transaction: bool = False
+    acknowledgements: bytes = b""
+    """The replies to MULTI and the queued commands, if they were not sent yet."""
+    shards: Sequence[int] = ()
+    """The shards that it is known to use."""
+    layout: Sequence[int | tuple[slice, ReplyMerger]] = ()
+    """In a direct operation, where to find each step's reply among those of `Operation.commands`, from `offset`."""
+    offset: int = 0
+    reply: Reply = None
+
+
+def needs_speculation(command: Command) -> bool:
+    """Whether a data command cannot be logged unseen: it is a script, or may allocate far more than its size."""
+    return is_script(command) or (command.growth is not None and command.growth.basis is not Basis.RELOCATION)
+
+
+class Pipeline(Operation):
+    """One or more consecutive units of a client."""
+
+    def __init__(self, session: Session, respond: Respond, units: list[Unit], watchers: Sequence[Session] = ()) -> None:
+        super().__init__(session)
+        self._respond = respond
+        self._units = units
+        self.watchers = watchers
+
+    def plan(self, slot_map: SlotMap) -> None:
+        self.shards, self.commands, self.targets, self.weight = set(), [], [], 0
+        self.is_read_only, self.is_speculative = True, bool(self.watchers)
+        for unit in self._units:
+            if unit.size > MAX_UNIT_BYTES:
+                unit.refusal = CommandError(TOO_LARGE)
+            if unit.refusal is None:
+                self._plan_unit(slot_map, unit)
+                self.shards.update(unit.shards)
+                self.weight += len(unit.steps) + unit.size // BYTES_PER_WEIGHT
+        if self.is_speculative:
+            self.commands, self.targets = [], []
+            self.weight += SPECULATIVE_WEIGHT * len(self._units)
+
+    def _plan_unit(self, slot_map: SlotMap, unit: Unit) -> None:
+        commands, targets, start = self.commands, self.targets, len(self.commands)
+        used = {watcher.shard_index for watcher in self.watchers}
+        layout: list[int | tuple[slice, ReplyMerger]] = []
+        for command, argv, _, answer in unit.steps:
+            if answer is not None:
+                self.is_speculative = True
+                continue
+            shards = shards_of(slot_map, command, argv) or (min(used, default=slot_map.owners[0]),)
+            used.update(shards)
+            if command.kind is Kind.DATA_WRITE:
+                self.is_read_only = False
+            if self.is_speculative or needs_speculation(command):
+                self.is_speculative = True
+            elif len(shards) == 1:
+                layout.append(len(commands) - start)
+                commands.append(argv)
+                targets.append(shards[0])
+            elif (split := _split(slot_map, command, argv)) is not None:
+                layout.append((slice(len(commands) - start, len(commands) - start + len(split[0])), split[1]))
+                commands += [each.argv for each in split[0]]
+                targets += [each.shard_index for each in split[0]]
+            else:
+                self.is_speculative = True
+        unit.shards, unit.layout, unit.offset = [*used], layout, start
+        if len(commands) - start > len(used):  # blocked commands must not be served between a shard's steps
+            commands[start:] = [*[MULTI] * len(used), *commands[start:], *[EXEC] * len(used)]
+            targets[start:] = [*used, *targets[start:], *used]
+            unit.offset = start + len(used)
+
+    def run(self, execution: Execution) -> None:
+        for unit in self._units:
+            if unit.refusal is None:
+                try:
+                    unit.reply = execution.run_unit(unit, partial(self._run_unit, execution, unit))
+                except MissingLock as missing:
+                    unit.shards = [*unit.shards, missing.args[0]]
+                    raise
+
+    def _run_unit(self, execution: Execution, unit: Unit) -> Reply:
+        if not all(each.map_version == self.map_version and execution.is_watch_intact(each) for each in self.watchers):
+            return NIL_ARRAY
+        replies: list[Reply] = []
+        for command, argv, database, answer in unit.steps:
+            if answer is None:
+                replies.append(execution.execute(command, argv, database))
+            else:
+                execution.defer(partial(_store_answer, replies, len(replies), answer))
+                replies.append(None)
+        return replies if unit.is_transaction else replies[0]
+
+    def refuse(self, errors: Mapping[int, str], *, only_growth: bool) -> None:
+        for unit in self._units:
+            text = next((errors[shard] for shard in unit.shards if shard in errors), None)
+            if text is not None and (not only_growth or any(step.command.denies_oom for step in unit.steps)):
+                unit.refusal = unit.refusal or CommandError(text)
+
+    def complete(self, replies: list[bytes]) -> None:
+        self._respond(self.session, [unit.acknowledgements + self._reply(unit, replies) for unit in self._units])
+
+    def _reply(self, unit: Unit, replies: list[bytes]) -> bytes:
+        if unit.refusal is not None:
+            is_abort = unit.is_transaction and not is_lost_leader_error(unit.refusal)
+            return encode(command_errors.exec_aborted_by(unit.refusal) if is_abort else unit.refusal, 2)
+        if self.is_speculative:
+            return encode(unit.reply, self.session.protocol)
+        found = [
+            replies[unit.offset + at]
+            if isinstance(at, int)
+            else _merge(replies[unit.offset + at[0].start : unit.offset + at[0].stop], at[1])
+            for at in unit.layout
+        ]
+        return elements.array(found) if unit.is_transaction else found[0]
+
+    def fail(self, text: str) -> None:
+        for unit in self._units:
+            unit.refusal = unit.refusal or CommandError(text)
+        self.complete([])
+
+
+class RunPipeline(Pipeline):
+    """A pipeline of one direct single-key command. It builds no units unless some call is refused."""
+
+    def __init__(
+        self, session: Session, respond: Respond, command: Command, argvs: list[list[bytes]], size: int
+    ) -> None:
+        super().__init__(session, respond, [])
+        self._command = command
+        self.commands = argvs
+        self.is_read_only = command.kind is Kind.DATA_READ
+        self.weight = len(argvs) + size // BYTES_PER_WEIGHT
+
+    def route(self, targets: list[int], map_version: int) -> None:
+        """Take the calls' shards from the router, which saves the first `plan`."""
+        self.targets, self.shards, self.map_version = targets, {*targets}, map_version
+
+    def plan(self, slot_map: SlotMap) -> None:
+        if self._units:
+            super().plan(slot_map)
+        else:
+            slots = slots_of([argv[self._command.first_key] for argv in self.commands])
+            self.route([slot_map.owners[slot] for slot in slots], slot_map.version)
+
+    def _build_units(self) -> None:
+        self._units = self._units or [
+            Unit([Step(self._command, argv, self.session.database)], 0, shards=(shard,))
+            for argv, shard in zip(self.commands, self.targets, strict=True)
+        ]
+
+    def refuse(self, errors: Mapping[int, str], *, only_growth: bool) -> None:
+        self._build_units()
+        super().refuse(errors, only_growth=only_growth)
+
+    def complete(self, replies: list[bytes]) -> None:
+        if self._units:
+            super().complete(replies)
+        else:
+            self._respond(self.session, replies)
+
+    def fail(self, text: str) -> None:
+        self._build_units()
+        super().fail(text)
+
+
+def _split(slot_map: SlotMap, command: Command, argv: list[bytes]) -> tuple[list[SubRequest], ReplyMerger] | None:
+    """Divide a command into independent parts, if that is possible."""
+    if command.has_keys:
+        try:
+            return split_by_keys(command, argv, lambda key: slot_map.owners[key_slot(key)])
+        except CommandError:
+            return None
+    merger = None if PICKS in command.traits else all_shards_merger(command)
+    return None if merger is None else ([SubRequest(shard, argv) for shard in slot_map.all_shards()], merger)
+
+
+def _merge(replies: list[bytes], merger: ReplyMerger) -> bytes:
+    return next((each for each in replies if each.startswith(ERRORS)), None) or merger(replies)
+
+
+def _store_answer(replies: list[Reply], position: int, answer: Callable[[], Reply]) -> None:
+    replies[position] = answer()

@@ -1,0 +1,187 @@
+"""One speculative run of a batch's operations on the locked shards. It implements `calls.ShardCalls`."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+
+from redraft.commands.command import Command, Kind, Reply
+from redraft.commands.table import CommandTable
+from redraft.errors import CommandError
+from redraft.node.base.slot_map import SlotMap
+from redraft.node.clients.session import Session
+from redraft.node.transactions.calls import RunAborted, ShardCalls
+from redraft.node.transactions.footprint import is_script, shards_of
+from redraft.node.transactions.multikey.dispatch import execute_spanning
+from redraft.node.transactions.remote_shard import RemoteShard
+from redraft.node.transactions.sections import EXEC, MULTI
+from redraft.node.transport.transaction_messages import Call, Granted, Section
+from redraft.shard.executor import INTERNAL_ERROR, depends_on_machine
+from redraft.shard.trial import END_OF_UNIT, WAS_CHANGED, Trial
+from redraft.slots import key_slot
+
+log = logging.getLogger("redraft.node")
+
+MAX_UNIT_BYTES = 128 << 20
+TOO_LARGE = "ERR a cross-shard transaction may write at most 128 MiB: write less at a time, or use one hash tag"
+MAX_PROBES = 1000
+TOO_MANY_PROBES = f"ERR the script needs over {MAX_PROBES} round trips to other nodes: do less, or use one hash tag"
+
+ScriptRunner = Callable[[ShardCalls, Command, list[bytes], int], Reply]
+
+
+@dataclass(slots=True, kw_only=True)
+class UnitState:
+    """What earlier runs found out about a unit: a command or transaction that is refused or executed as a whole."""
+
+    refusal: CommandError | None = None
+    probes: int = 0
+
+
+class _Refused(RunAborted):
+    """The current unit must leave nothing written. The argument is the error text."""
+
+
+class MissingLock(RunAborted):
+    """The run reached a shard that is not locked. The argument is its index."""
+
+
+class Execution:
+    """Collects the effects of one run. `close` rolls the local replicas back."""
+
+    def __init__(
+        self,
+        table: CommandTable,
+        slot_map: SlotMap,
+        run_script: ScriptRunner,
+        grants: Mapping[int, Granted],
+        open_shard: Callable[[int], Trial | RemoteShard],
+        time_ms: int,
+        seed: int,
+    ) -> None:
+        self.table = table
+        self._slot_map = slot_map
+        self._run_script = run_script
+        self._grants = grants
+        self._open_shard = open_shard
+        self.time_ms = time_ms
+        self.seed = seed
+        self.is_predicting = False
+        self.used: dict[int, Trial | RemoteShard] = {}
+        self.effects: dict[int, list[Section]] = {}
+        self.deferred: list[Callable[[], object]] = []
+        self._unit_effects: dict[int, list[Call]] = {}
+        """The current unit's effects in each shard to which it sent a write."""
+        self._unit_bytes = self._effect_count = 0
+        self._written: set[int] = set()
+
+    def close(self) -> None:
+        """End the run."""
+        for shard in self.used.values():
+            shard.close()
+
+    def run_unit(self, state: UnitState, body: Callable[[], Reply]) -> Reply:
+        """Run a unit and return its reply. Raises RunAborted, after setting `state.refusal` if the unit is refused."""
+        was_predicting, reply = self.is_predicting, None
+        self.seed += 1
+        self._unit_effects, self._unit_bytes = {}, 0
+        try:
+            if state.probes > MAX_PROBES:
+                raise _Refused(TOO_MANY_PROBES)
+            reply = body()
+        except RunAborted as abort:
+            if not self.is_predicting:
+                if isinstance(abort, _Refused):
+                    state.refusal = CommandError(abort.args[0])
+                raise
+        except Exception as error:
+            if depends_on_machine(error):
+                raise
+            if not self.is_predicting:
+                log.exception("a cross-shard operation failed")
+                state.refusal = CommandError(INTERNAL_ERROR)
+                raise RunAborted from error
+        state.probes += self.is_predicting and not was_predicting
+        self._end_unit()
+        return reply
+
+    def _end_unit(self) -> None:
+        for shard, calls in self._unit_effects.items():
+            self.used[shard].call(0, END_OF_UNIT)
+            self._written.add(shard)
+            for database, argv in [(calls[0][0], MULTI), *calls, (calls[-1][0], EXEC)] if len(calls) > 1 else calls:
+                sections = self.effects.setdefault(shard, [])
+                if not sections or sections[-1].database != database:
+                    sections.append(Section(database, 0, []))
+                sections[-1].commands.append(argv)
+
+    def is_watch_intact(self, watcher: Session) -> bool:
+        """Whether a session's watched keys are unchanged, also by the earlier units of this run."""
+        shard = watcher.shard_index
+        self._use(shard)
+        state = self._grants[shard].watches[watcher.id]
+        if watcher.watch_dirty or state.until_ms <= self.time_ms:
+            return False
+        return shard not in self._written or not any(
+            self._call(shard, database, [WAS_CHANGED, key])[0] for database, key in state.keys
+        )
+
+    def _use(self, shard: int) -> Trial | RemoteShard:
+        if shard not in self.used:
+            if shard not in self._grants:
+                raise MissingLock(shard)
+            self.used[shard] = self._open_shard(shard)
+        return self.used[shard]
+
+    def _call(self, shard: int, database: int, argv: list[bytes]) -> tuple[Reply, bool]:
+        target = self._use(shard)
+        result = target.call(database, argv)
+        if isinstance(target, RemoteShard) and target.predictions:
+            self.is_predicting = True
+            if not target.may_predict:
+                raise RunAborted
+        return result
+
+    # `ShardCalls`.
+
+    def shard_of(self, key: bytes) -> int:
+        return self._slot_map.owners[key_slot(key)]
+
+    def all_shards(self) -> Sequence[int]:
+        return self._slot_map.all_shards()
+
+    def call(self, shard: int, database: int, argv: list[bytes]) -> Reply:
+        command = self.table.lookup_logged(argv)
+        reply, is_logged = self._call(shard, database, argv)
+        if command.kind is Kind.DATA_WRITE:
+            effects = self._unit_effects.setdefault(shard, [])
+            if isinstance(reply, CommandError) and reply.text.startswith("OOM"):
+                raise _Refused(reply.text)
+            if is_logged:
+                effects.append((database, argv))
+                self._effect_count += command.has_keys or not command.internal
+                self._unit_bytes += sum(map(len, argv))
+                if self._unit_bytes > MAX_UNIT_BYTES:
+                    raise _Refused(TOO_LARGE)
+        return reply
+
+    def execute(self, command: Command, argv: list[bytes], database: int) -> Reply:
+        try:
+            if is_script(command):
+                return self._run_script(self, command, argv, database)
+            shards = shards_of(self._slot_map, command, argv)
+            if len(shards) > 1:
+                return execute_spanning(self, command, argv, database)
+            return self.call(shards[0] if shards else min(self._grants), database, argv)
+        except CommandError as error:
+            return error.with_traceback(None)
+
+    def refusal(self) -> str:
+        return next((grant.refusal for grant in self._grants.values() if grant.refusal), "")
+
+    def effect_count(self) -> int:
+        return self._effect_count
+
+    def defer(self, action: Callable[[], object]) -> None:
+        self.deferred.append(action)

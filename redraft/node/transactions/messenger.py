@@ -1,0 +1,54 @@
+"""Carries protocol messages to other nodes, and within this one."""
+
+from __future__ import annotations
+
+from collections import deque
+
+from redraft.ids import NO_NODE, NodeId
+from redraft.node.base.state import NodeState
+from redraft.node.shards.context import ShardContext
+from redraft.node.transport.liveness import Liveness
+from redraft.node.transport.outbox import Outbox
+from redraft.node.transport.transaction_messages import ToParticipant, TransactionMessage
+
+
+class Messenger:
+    """Sends messages. Local ones pass through `inbox` like those of peers, so no handler is reentered."""
+
+    def __init__(self, node: NodeState[ShardContext], peers: Outbox, liveness: Liveness) -> None:
+        self._node = node
+        self._peers = peers
+        self._liveness = liveness
+        self.inbox: deque[tuple[NodeId, TransactionMessage]] = deque()
+
+    def send(self, to: NodeId, message: TransactionMessage) -> None:
+        """Send a message. It is lost only if a link is down or breaks."""
+        if to == self._node.id:
+            self.inbox.append((to, message))
+        else:
+            self._peers.send_transaction(to, message)
+
+    def send_to_leader(self, shard_index: int, message: ToParticipant) -> None:
+        """Send a message to a shard's leader, if one is reachable, and wake the shard in case it needs an election."""
+        if shard_index < len(self._node.shards):
+            self._node.shards[shard_index].activate()
+            self.send(self.leader_of(shard_index), message)
+
+    def leader_of(self, shard_index: int) -> NodeId:
+        """A shard's leader; NO_NODE if it is unknown or unreachable."""
+        leader = self._node.shards[shard_index].shard.raft.leader_id
+        return leader if self.reaches(leader) else NO_NODE
+
+    def reaches(self, node: NodeId) -> bool:
+        """Whether messages can be exchanged with a node."""
+        return node == self._node.id or self._peers.can_answer(node)
+
+    def busy_error(self, node: NodeId) -> str:
+        """The BUSY error of a peer that is running a long script; otherwise empty."""
+        return self._peers.busy.get(node, "")
+
+    def has_timed_out(self, node: NodeId, silent_ticks: int) -> bool:
+        """Whether a silent node is presumed to have failed. One that reports a stall is not."""
+        settings = self._node.settings
+        is_late = silent_ticks * settings.heartbeat_interval > 2 * settings.election_timeout
+        return is_late and not self._liveness.is_in_grace(node)

@@ -1,0 +1,57 @@
+"""The unit of work that a coordinator accepts."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
+
+from redraft.node.base.slot_map import SlotMap
+from redraft.node.clients.session import Session
+from redraft.node.transactions.execution import Execution
+
+
+class Operation(ABC):
+    """Work for one session that takes effect at one instant. It ends with either `complete` or `fail`.
+
+    A *direct* operation lists commands that its shards execute independently at the commit. A *speculative* one
+    computes its effects in `run`.
+    """
+
+    def __init__(self, session: Session) -> None:
+        self.session = session
+        self.shards: set[int] = set()
+        """The shards to lock."""
+        self.is_read_only = False
+        self.is_speculative = False
+        self.commands: list[list[bytes]] = []
+        """The commands of a direct operation, in the session's database."""
+        self.targets: list[int] = []
+        """The shard of each of them."""
+        self.watchers: Sequence[Session] = ()
+        """The sessions whose watches `run` checks."""
+        self.weight = 1
+        """The approximate cost, in small commands."""
+        self.map_version = 0
+        """The slot map version at the last `plan`."""
+        self.retries = 0
+
+    @abstractmethod
+    def plan(self, slot_map: SlotMap) -> None:
+        """Set the shards, and the commands if it is direct. Called again whenever slots have moved."""
+
+    @abstractmethod
+    def run(self, execution: Execution) -> None:
+        """Execute speculatively, through `Execution.run_unit`. May be called many times."""
+
+    @abstractmethod
+    def refuse(self, errors: Mapping[int, str], *, only_growth: bool) -> None:
+        """Give up the work that needs one of these shards, each with its error text; with `only_growth`, just the work
+        that needs memory. `plan` is called next, and must leave that work out."""
+
+    @abstractmethod
+    def complete(self, replies: list[bytes]) -> None:
+        """Report success. `replies` has one encoded reply for each of `commands`."""
+
+    @abstractmethod
+    def fail(self, text: str) -> None:
+        """Report an error. Nothing was written unless it is `UNKNOWN_OUTCOME`."""

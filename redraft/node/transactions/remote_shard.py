@@ -1,0 +1,84 @@
+"""Speculative execution for a shard without a local replica.
+
+A script cannot wait for the network. So its calls are answered from the last probe as long as they repeat that probe's
+calls, and by predictions after that. A prediction only decides what the next probe contains; it never reaches a client.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from typing import Any
+
+from redraft.commands.command import Reply
+from redraft.node.transport.transaction_messages import Call
+from redraft.resp.budget import SMALL_REPLY_BYTES, reply_bytes
+from redraft.resp.portable import from_portable
+from redraft.shard.trial import END_OF_UNIT
+
+MAX_REMEMBERED = 4096
+
+
+class ReplyHistory:
+    """Recent small replies by command and key, and by command. Applications tend to get similar ones again."""
+
+    def __init__(self) -> None:
+        self._replies: dict[tuple[bytes, ...], Any] = {}
+
+    def record(self, argv: list[bytes], portable: Any) -> None:
+        """Remember a probed reply."""
+        if len(self._replies) >= MAX_REMEMBERED:
+            self._replies.clear()
+        if reply_bytes([argv[:2], portable], is_regular=False) <= 4 * SMALL_REPLY_BYTES:
+            self._replies[tuple(argv[:2])] = self._replies[argv[0],] = portable
+
+    def predict(self, argv: list[bytes]) -> Any:
+        """A plausible reply."""
+        return self._replies.get(tuple(argv[:2]), self._replies.get((argv[0],)))
+
+
+class RemoteShard:
+    """Stands in for a `Trial` over the runs of one attempt."""
+
+    def __init__(self, history: ReplyHistory) -> None:
+        self._history = history
+        self._probed: list[Call] = []
+        self._results: list[tuple[Any, bool]] = []
+        self.begin_run()
+
+    def begin_run(self) -> None:
+        """Start again from the first call."""
+        self.calls: list[Call] = []
+        self.predictions = 0
+        self._later: dict[tuple[bytes, ...], deque[Any]] | None = None
+        """The unused replies of the last probe, once this run has diverged from it."""
+
+    @property
+    def may_predict(self) -> bool:
+        """Whether the run may go on. The limit ends loops that only a real reply would end."""
+        return self.predictions <= 256 + 2 * len(self._probed)
+
+    def call(self, database: int, argv: list[bytes]) -> tuple[Reply, bool]:
+        """Like `Trial.call`."""
+        position = len(self.calls)
+        self.calls.append((database, argv))
+        if self._later is None:
+            if position < len(self._probed) and self._probed[position] == (database, argv):
+                portable, is_logged = self._results[position]
+                return from_portable(portable), is_logged
+            self._later = defaultdict(deque)
+            for (_, probed), (portable, _) in zip(self._probed[position:], self._results[position:], strict=True):
+                self._later[tuple(probed)].append(portable)
+        if argv is END_OF_UNIT:
+            return None, False
+        self.predictions += 1
+        same = self._later.get(tuple(argv))
+        return from_portable(same.popleft() if same else self._history.predict(argv)), False
+
+    def on_probed(self, results: list[tuple[Any, bool]]) -> None:
+        """Take the real results of the last run's calls."""
+        self._probed, self._results = self.calls, results
+        for (_, argv), (portable, _) in zip(self.calls, results, strict=True):
+            self._history.record(argv, portable)
+
+    def close(self) -> None:
+        """Do nothing: the leader rolls back each probe."""

@@ -1,0 +1,67 @@
+"""Turns a shard's part of a transaction into an ordinary batch, and that batch's replies into RESP."""
+
+from __future__ import annotations
+
+from itertools import groupby
+from operator import itemgetter
+
+from redraft.commands.command import Kind, Reply
+from redraft.commands.table import CommandTable
+from redraft.node.transport.transaction_messages import Section
+from redraft.resp.encoder import encode_each
+from redraft.shard import entry
+from redraft.shard.batch import Batch, Transaction, TransactionStep
+
+MULTI, EXEC = [b"MULTI"], [b"EXEC"]
+_NAME = itemgetter(0)
+
+
+def build_batch(table: CommandTable, sections: list[Section]) -> Batch:
+    """Build the batch that executes the sections in order."""
+    batch = Batch()
+    steps: list[TransactionStep] | None = None
+    for section in sections:
+        database = section.database
+        for _, calls in groupby(section.commands, _NAME):
+            argvs = list(calls)
+            if argvs[0] == MULTI:
+                steps = []
+            elif steps is None:
+                _add_run(batch, table, argvs, database)
+            elif argvs[0] == EXEC:
+                batch.add_transaction(None, Transaction(steps), EXEC, database)
+                steps = None
+            else:
+                steps += [TransactionStep(table.lookup_logged(argv), argv, database) for argv in argvs]
+    return batch
+
+
+def _add_run(batch: Batch, table: CommandTable, argvs: list[list[bytes]], database: int) -> None:
+    common = table.lookup_run(argvs)
+    for command, run in [(common, argvs)] if common else [(table.lookup_logged(argv), [argv]) for argv in argvs]:
+        if command.kind is Kind.DATA_WRITE:
+            batch.add_writes(None, command, run, database, entry.pack_all(run))
+        else:
+            batch.add_reads(None, command, run, database)
+
+
+def batch_of_entry(table: CommandTable, data: bytes) -> Batch:
+    """Rebuild the batch of an encoded entry."""
+    batch = build_batch(table, [Section(database, 0, argvs) for database, argvs in entry.runs(data)])
+    batch.data = data
+    return batch
+
+
+def encode_replies(batch: Batch, sections: list[Section]) -> list[bytes]:
+    """One reply for each command of the sections that want replies. The sections are the end of the executed batch."""
+    assert batch.replies is not None
+    values: list[Reply] = []
+    for run, replies in zip(batch.items, batch.replies, strict=True):
+        values += [None, *replies[0], None] if isinstance(run.command, Transaction) else replies
+    encoded: list[bytes] = []
+    end = len(values) - sum([len(section.commands) for section in sections])
+    for section in sections:
+        start, end = end, end + len(section.commands)
+        if section.protocol:
+            encoded += encode_each(values[start:end], section.protocol)
+    return encoded

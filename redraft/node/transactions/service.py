@@ -1,0 +1,139 @@
+"""Connects a node's coordinator and participants to its event loop. It costs nothing while they are idle."""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import count
+from random import Random
+
+from redraft.ids import NodeId
+from redraft.levels import TRANSACTIONS
+from redraft.node.base.slot_map import shard_index_of
+from redraft.node.shards.context import ShardContext
+from redraft.node.shards.services import NodeServices
+from redraft.node.transactions.attempt import Environment
+from redraft.node.transactions.availability import Availability
+from redraft.node.transactions.coordinator import Coordinator
+from redraft.node.transactions.messenger import Messenger
+from redraft.node.transactions.operation import Operation
+from redraft.node.transactions.participant import Participant
+from redraft.node.transactions.remote_shard import ReplyHistory
+from redraft.node.transactions.scripts import CrossShardScripts
+from redraft.node.transactions.statistics import TransactionStatistics
+from redraft.node.transport.transaction_messages import Available, LockReply, TransactionMessage, Vote
+
+
+class TransactionService:
+    """The entry point for operations and protocol messages."""
+
+    def __init__(self, node: NodeServices[ShardContext]) -> None:
+        self._node = node
+        self.statistics = TransactionStatistics()
+        self._messenger = Messenger(node, node.peers, node.liveness)
+        self._availability = Availability(node, node.slot_map, self._messenger)
+        self.scripts = CrossShardScripts(node)
+        # A random start keeps tickets and transaction ids unique across nodes and restarts.
+        tickets = count(Random(f"{node.id} {node.run_id} {node.started_us}").getrandbits(62) + 1)
+        self.coordinator = Coordinator(
+            Environment(
+                node, node.slot_map, self._messenger, self._availability, self.scripts.run, ReplyHistory(), tickets,
+                self.statistics,
+            )
+        )  # fmt: skip
+        self.participants: list[Participant] = []
+        self._active: dict[Participant, None] = {}
+        self.is_active = False
+        """Whether `step` may have work."""
+        self._has_timer = False
+
+    @property
+    def is_enabled(self) -> bool:
+        """Whether all nodes support cross-shard transactions."""
+        return self._node.table.level >= TRANSACTIONS
+
+    def add_shard(self, shard_ctx: ShardContext) -> None:
+        """Create the participant of the next shard."""
+        participant = Participant(self._node, shard_ctx, self._messenger, self.statistics)
+        self.participants.append(participant)
+        shard_ctx.leadership.lost.subscribe(participant.on_leadership_lost)
+        shard_ctx.leadership.became_ready.subscribe(partial(self._recover, shard_ctx, participant))
+
+    def _recover(self, shard_ctx: ShardContext, participant: Participant) -> None:
+        if shard_ctx.shard.keyspace.ledger.prepared is not None:
+            self._active[participant] = None
+            self.is_active = True
+
+    def submit(self, operation: Operation) -> None:
+        """Queue an operation. It ends in a later call of `step`."""
+        self.coordinator.queue.append(operation)
+        self.is_active = True
+
+    def receive(self, sender: NodeId, messages: list[TransactionMessage]) -> None:
+        """Queue a peer's messages."""
+        self._messenger.inbox.extend([(sender, message) for message in messages])
+        self.is_active = True
+
+    def on_link_lost(self, peer: NodeId) -> None:
+        """End the locks that depend on a peer, after the loss of a link in either direction."""
+        self._deliver()
+        for participant in self._active:
+            participant.lock.revoke_unused(peer)
+        if self.coordinator.attempt is not None:
+            self.coordinator.attempt.locks.on_link_lost(peer)
+
+    def has_work(self) -> bool:
+        """Whether another tick should follow at once."""
+        return bool(self._messenger.inbox) or self.coordinator.can_start()
+
+    def step(self) -> None:
+        """Advance the protocol as far as is possible without Raft or another node."""
+        coordinator = self.coordinator
+        if coordinator.can_start():
+            coordinator.start()
+        for participant in list(self._active):
+            participant.step()
+        while True:
+            self._deliver()
+            coordinator.advance()
+            self._availability.step()
+            if not self._messenger.inbox:
+                break
+        self._active = {each: None for each in self._active if not each.is_idle}
+        self.is_active = bool(self._active or coordinator.queue or coordinator.attempt or self._availability.outages)
+        if self.is_active and not self._has_timer:
+            self._has_timer = True
+            due_ns = self._node.clock.monotonic_ns() + self._node.settings.heartbeat_interval * 1_000_000
+            self._node.registry.timers.at(due_ns, self._tick)
+
+    def _deliver(self) -> None:
+        inbox, attempt = self._messenger.inbox, self.coordinator.attempt
+        while inbox:
+            sender, message = inbox.popleft()
+            if isinstance(message, LockReply):
+                if attempt is not None:
+                    attempt.receive(message)
+            elif isinstance(message, Vote):
+                if attempt is not None:
+                    attempt.on_vote(message)
+                for participant in self._active:
+                    participant.on_vote(message)
+            elif isinstance(message, Available):
+                self._availability.on_available(message)
+            elif 0 <= (shard := shard_index_of(message.group)) < len(self.participants):
+                self._node.shards[shard].activate()
+                participant = self.participants[shard]
+                self._active[participant] = None
+                participant.receive(sender, message)
+                participant.step()
+
+    def _tick(self) -> None:
+        self._has_timer = False
+        self.coordinator.tick()
+        for participant in self._active:
+            participant.tick()
+
+    def check(self) -> None:
+        """Assert the invariants."""
+        for shard_ctx, participant in zip(self._node.shards, self.participants, strict=True):
+            participant.lock.check()
+            assert participant in self._active or (participant.is_idle and not shard_ctx.shard.is_locked)

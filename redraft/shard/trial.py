@@ -1,0 +1,48 @@
+"""Executes one shard's calls of a cross-shard transaction speculatively, on any replica that is up to date."""
+
+from __future__ import annotations
+
+from redraft.commands import errors
+from redraft.commands.command import Kind, Reply
+from redraft.errors import CommandError
+from redraft.shard.batch import Batch
+from redraft.shard.speculation import Speculator
+
+END_OF_UNIT = [b"EXEC"]
+"""The call that ends an atomic unit, after which blocked commands are served."""
+WAS_CHANGED = b"WATCH"
+"""Names the call that returns whether this trial has changed any of the given keys."""
+
+
+class Trial:
+    """A speculative execution in progress. `close` must be called before anything else uses the shard."""
+
+    def __init__(self, speculator: Speculator, time_ms: int, seed: int) -> None:
+        self._speculator = speculator
+        self._undo = speculator.begin(Batch(), time_ms, seed)
+        self._effects = speculator.next_transaction()
+
+    def call(self, database: int, argv: list[bytes]) -> tuple[Reply, bool]:
+        """Execute a call. Returns its reply and whether it must be logged."""
+        speculator = self._speculator
+        if argv == END_OF_UNIT:
+            self._effects = speculator.next_transaction()
+            return None, False
+        if argv[0] == WAS_CHANGED:
+            return int(any(self._undo.has_touched((database, key)) for key in argv[1:])), False
+        if database >= speculator.keyspace.limit:
+            return CommandError(errors.DB_INDEX_OUT_OF_RANGE), False
+        try:
+            command = speculator.table.lookup_logged(argv)
+        except CommandError as error:
+            return error, False
+        speculator.database = database
+        if command.kind is Kind.DATA_READ:
+            return speculator.read(command, argv), False
+        before = len(self._effects)
+        reply = speculator.write(command, argv)
+        return reply, command.internal or len(self._effects) > before
+
+    def close(self) -> None:
+        """Roll back all calls."""
+        self._speculator.roll_back()
