@@ -13,6 +13,7 @@ SUBCOMMANDS = {
     "latency": "latency of one unpipelined client",
     "heavy": "expensive commands on large collections",
     "channels": "Pub/Sub fan-out",
+    "transactions": "cross-shard transactions and ordered pipelines, against their single-shard forms",
     "moves": "slot migration, shard split and merge",
     "idle": "idle CPU and memory; wake-up and failover of quiesced shards",
     "errors": "CPU cost of invalid and inline commands",

@@ -14,12 +14,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from redraft.node.transactions.service import TransactionService
 from redraft.ids import NO_NODE
 from redraft.node.base.state import NodeState
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.replica.leadership import Leadership
 from redraft.node.shards.context import ShardContext
+from redraft.node.transactions.service import TransactionService
 from redraft.raft.errors import RaftError
 from redraft.raft.member import RaftNode
 

@@ -49,6 +49,8 @@ class Attempt:
     def __init__(self, env: Environment, operations: list[Operation]) -> None:
         self._env = env
         self.operations = operations
+        self.is_open = True
+        """Whether more operations may join, because the attempt is still waiting for its first locks."""
         self.locks = LockSet(env.messenger, env.availability, env.tickets, operations)
         self.ballot: Ballot | None = None
         """Set once writes are submitted."""
@@ -91,7 +93,9 @@ class Attempt:
     def steps(self) -> Generator[None, None, list[Operation]]:
         """Run the protocol. Returns the operations to try again; all others have been completed or failed."""
         try:
-            yield from self._lock({shard for each in self.operations for shard in each.shards})
+            yield from self._wait(self._gather)
+            self.is_open = False
+            self._on_locked()
             execution = yield from self._speculate()
             partition = Partition(self.operations)
             self._submit(execution, partition)
@@ -116,9 +120,12 @@ class Attempt:
                 yield
         raise _AbortedError
 
-    def _lock(self, shards: set[int]) -> Iterator[None]:
-        self.locks.want(shards)
-        yield from self._wait(self.locks.acquire)
+    def _gather(self) -> bool:
+        """Request the locks of the operations so far, and return whether all are held."""
+        self.locks.want(set().union(*[each.shards for each in self.operations]))
+        return self.locks.acquire()
+
+    def _on_locked(self) -> None:
         grants = self.locks.grants
         self._time_ms = max([grant.time_ms for grant in grants.values()], default=0)
         self._remote = {}
@@ -173,7 +180,9 @@ class Attempt:
         if needed in availability.outages:
             raise _AbortedError
         others = [each for each in self._env.slot_map.all_shards() if each not in availability.outages]
-        yield from self._lock({needed, *filter(availability.leader_of, others)})
+        self.locks.want({needed, *filter(availability.leader_of, others)})
+        yield from self._wait(self.locks.acquire)
+        self._on_locked()
 
     def _probe(self, execution: Execution) -> Iterator[None]:
         self._env.statistics.probes += 1

@@ -5,7 +5,7 @@ Invariant: there is one attempt at a time. The shards' ledgers rely on this to r
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 
 from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
 from redraft.node.transactions.attempt import Attempt, Environment
@@ -23,6 +23,7 @@ class Coordinator:
     def __init__(self, env: Environment) -> None:
         self._env = env
         self.queue: list[Operation] = []
+        self._weight = 0
         self.attempt: Attempt | None = None
         self._steps: Generator[None, None, list[Operation]] | None = None
 
@@ -30,6 +31,8 @@ class Coordinator:
         """Continue the current attempt."""
         if self._steps is None:
             return
+        if self.queue and self.attempt is not None and self.attempt.is_open:
+            self._fill(self.attempt.operations, self.attempt.locks.suits)
         try:
             next(self._steps)
         except StopIteration as end:
@@ -53,21 +56,25 @@ class Coordinator:
 
     def start(self) -> None:
         """Start an attempt with the oldest operations whose shards are available."""
+        batch: list[Operation] = []
+        self._weight = 0
+        self._fill(batch, lambda _: True)
+        if batch:
+            self.attempt = Attempt(self._env, batch)
+            self._steps = self.attempt.steps()
+
+    def _fill(self, batch: list[Operation], suits: Callable[[Operation], bool]) -> None:
         slot_map, outages = self._env.slot_map, self._env.availability.outages
         queue, self.queue = self.queue, []
-        batch, weight = [], 0
         for operation in queue:
             if operation.map_version != slot_map.version:
                 operation.map_version = slot_map.version
                 operation.plan(slot_map)
-            if weight < MAX_BATCH_WEIGHT and operation.shards.isdisjoint(outages):
+            if self._weight < MAX_BATCH_WEIGHT and operation.shards.isdisjoint(outages) and suits(operation):
                 batch.append(operation)
-                weight += operation.weight
+                self._weight += operation.weight
             else:
                 self.queue.append(operation)
-        if batch:
-            self.attempt = Attempt(self._env, batch)
-            self._steps = self.attempt.steps()
 
     def tick(self) -> None:
         """Enforce timeouts. Called once per heartbeat interval."""

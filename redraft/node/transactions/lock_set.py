@@ -45,6 +45,12 @@ class LockSet:
         self.lost: set[int] = set()
         """The shards whose request failed or whose lock has ended unexpectedly."""
 
+    def suits(self, operation: Operation) -> bool:
+        """Whether a further operation can use locks of the kind already requested."""
+        if operation.is_speculative:
+            return self._is_speculative and not operation.watchers
+        return operation.is_read_only or not self._is_shared
+
     def want(self, shards: Iterable[int]) -> None:
         """Request further locks."""
         for shard in sorted({*shards} - self._wanted):
