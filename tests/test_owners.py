@@ -82,7 +82,10 @@ def test_only_lease_and_read_index_code_creates_a_read_permit() -> None:
 
 
 def test_only_admission_classifies_a_run() -> None:
-    assert files_with(r"\.lookup_run\b|table\.calls\b") == {"node/admission/checks.py"}
+    assert files_with(r"\.lookup_run\b|table\.calls\b") == {
+        "node/admission/checks.py",
+        "node/transactions/sections.py",  # calls that the coordinator's node has admitted
+    }
 
 
 def test_sessions_come_from_the_registry_or_the_internal_factory() -> None:

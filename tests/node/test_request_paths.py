@@ -30,6 +30,8 @@ FILES = sorted(
     if path.parent.name != "commands"
 )
 ALLOWED_NAMES = {
+    "node/transactions/sections.py": "multi exec",
+    "shard/trial.py": "watch exec",
     # Commands that the node composes itself, for the log or for the leader.
     "node/replica/eviction.py": "unlink pexpireat",
     "node/dispatch/transaction.py": "exec",

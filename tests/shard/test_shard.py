@@ -305,6 +305,7 @@ def test_an_entry_that_is_too_large_is_refused_and_the_next_is_not() -> None:
 class FakeRaft:
     """Raft as a shard sees it: proposals get indexes, and the test says what is committed."""
 
+    leader = None
     is_alone = False
 
     def __init__(self) -> None:

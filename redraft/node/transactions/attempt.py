@@ -12,10 +12,11 @@ from redraft.node.base.slot_map import SlotMap, shard_index_of
 from redraft.node.base.state import NodeState
 from redraft.node.forwarding.forwarder import HOLD_MS
 from redraft.node.shards.context import ShardContext
-from redraft.node.transactions.availability import Availability
+from redraft.node.transactions.availability import Availability, logged_slots
 from redraft.node.transactions.ballot import Ballot
 from redraft.node.transactions.calls import RunAborted
 from redraft.node.transactions.execution import Execution, MissingLock, ScriptRunner
+from redraft.node.transactions.local_reads import holds_all_leases, read_locally
 from redraft.node.transactions.lock_set import LockSet
 from redraft.node.transactions.messenger import Messenger
 from redraft.node.transactions.operation import Operation
@@ -92,6 +93,8 @@ class Attempt:
 
     def steps(self) -> Generator[None, None, list[Operation]]:
         """Run the protocol. Returns the operations to try again; all others have been completed or failed."""
+        if self.locks.is_shared and self._read_without_locks():
+            return []
         try:
             yield from self._wait(self._gather)
             self.is_open = False
@@ -110,6 +113,24 @@ class Attempt:
             self.locks.release(self.locks.claims)
             for shard in sorted(self.locks.lost):
                 self._env.availability.report_failure(shard)
+
+    def _read_without_locks(self) -> bool:
+        """Complete a batch of direct reads at once, if this node can."""
+        env = self._env
+        if env.slot_map.is_any_frozen():
+            return False
+        shards = [env.node.shards[shard] for shard in set().union(*[each.shards for each in self.operations])]
+        if not holds_all_leases(shards) or not all(
+            env.availability.is_routed(each.shard_index, logged_slots(env.slot_map, each.shard)) for each in shards
+        ):
+            return False
+        partition = Partition(self.operations)
+        if len(partition.sections) < len(shards) or not read_locally(shards, partition):
+            return False
+        env.statistics.reads += len(self.operations)
+        for operation in self.operations:
+            operation.complete(partition.replies_of(operation))
+        return True
 
     def _wait(self, is_done: Callable[[], bool]) -> Iterator[None]:
         """Wait while no write is submitted. Raises _AbortedError if a lock is lost or slots move."""

@@ -12,7 +12,14 @@ from redraft.node.forwarding.forwarder import HOLD_MS
 from redraft.node.shards.context import ShardContext
 from redraft.node.transactions.messenger import Messenger
 from redraft.node.transport.transaction_messages import Available, Poll
+from redraft.shard.shard import Shard
 from redraft.slots import SlotRanges
+
+
+def logged_slots(slot_map: SlotMap, shard: Shard) -> SlotRanges:
+    """The slots that a shard owns according to its applied log."""
+    ownership = shard.keyspace.ownership
+    return slot_map.initial_slots(shard.group) if ownership is None else ownership.slots
 
 
 @dataclass(slots=True)

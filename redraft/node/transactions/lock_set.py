@@ -37,7 +37,7 @@ class LockSet:
         self._availability = availability
         self._tickets = tickets
         self._is_speculative = any(each.is_speculative for each in operations)
-        self._is_shared = not self._is_speculative and all(each.is_read_only for each in operations)
+        self.is_shared = not self._is_speculative and all(each.is_read_only for each in operations)
         self._watchers = [watcher for each in operations for watcher in each.watchers]
         self._wanted: set[int] = set()
         self.claims: dict[int, Claim] = {}
@@ -49,7 +49,7 @@ class LockSet:
         """Whether a further operation can use locks of the kind already requested."""
         if operation.is_speculative:
             return self._is_speculative and not operation.watchers
-        return operation.is_read_only or not self._is_shared
+        return operation.is_read_only or not self.is_shared
 
     def want(self, shards: Iterable[int]) -> None:
         """Request further locks."""
@@ -64,7 +64,7 @@ class LockSet:
             return
         claim = self.claims[shard] = Claim(leader, GroupId(FIRST_SHARD_GROUP + shard), next(self._tickets))
         watchers = [each.id for each in self._watchers if each.shard_index == shard]
-        self._messenger.send(leader, Lock(claim.group, claim.ticket, self._is_shared, self._is_speculative, watchers))
+        self._messenger.send(leader, Lock(claim.group, claim.ticket, self.is_shared, self._is_speculative, watchers))
 
     def acquire(self) -> bool:
         """Return whether all locks are held. If not, keep the invariant and ask again for locks that were given up."""

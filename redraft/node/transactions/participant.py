@@ -14,6 +14,7 @@ from redraft.keyspace.transactions import Prepared, encode_header
 from redraft.node.forwarding.forwarder import HOLD_MS
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
+from redraft.node.transactions.availability import logged_slots
 from redraft.node.transactions.ballot import Ballot
 from redraft.node.transactions.messenger import Messenger
 from redraft.node.transactions.sections import batch_of_entry, build_batch, encode_replies
@@ -225,8 +226,7 @@ class Participant:
         self._messenger.send(request.sender, grant)
 
     def _slots(self) -> SlotRanges:
-        ownership = self._shard.keyspace.ownership
-        return self._node.slot_map.initial_slots(self._group) if ownership is None else ownership.slots
+        return logged_slots(self._node.slot_map, self._shard)
 
     def _watch_state(self, node: NodeId, number: int, now_ms: int) -> WatchState:
         watches = self._shard_ctx.watches

@@ -145,11 +145,12 @@ def entered(monkeypatch: pytest.MonkeyPatch) -> list[Entered]:
         ("write", ["RPUSH list v", "BLPOP list 0"]),
     ],
 )
-def test_every_data_command_passes_an_entry(
+def test_every_single_shard_command_passes_an_entry(
     guarded: Fleet, entered: list[Entered], entry: str, lines: list[str]
 ) -> None:
     last = next(line for line in reversed(lines) if line != "EXEC")
     for world in guarded.worlds.values():
+        world.connect()("CONFIG SET pipeline-order relaxed")
         entered.clear()
         assert len(say(guarded, world.connect(), *lines)) == len(lines)
         assert {name for name, _, words in entered if words >= {*last.encode().split()}} == {entry}
@@ -163,12 +164,12 @@ def test_a_proxy_session_names_the_client_on_the_other_node(fleet: Fleet, entere
 
 
 def test_a_sub_session_names_its_client_unless_the_batch_is_shared(entered: list[Entered]) -> None:
-    world = FourShardWorld()
+    world = FourShardWorld(pipeline_order="relaxed")
     client = world.connect()
     client.session.user = b"app"
     client("SET a v")
     for lines, origin in (
-        (["MSET a v b v"], Origin(world.id, client.id, b"app")),
+        (["SET a v GET", "SET b v GET"], Origin(world.id, client.id, b"app")),
         (["SET a v", "SET b v"], Origin(world.id)),
     ):
         entered.clear()
