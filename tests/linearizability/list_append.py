@@ -7,7 +7,7 @@ these dependencies:
 * ww: one appended the element just before the other's
 * wr: one read a list whose last element the other appended
 * rw: one read a list that lacks the next element, which the other appended
-* rt: one returned before the other was called
+* rt: one returned before the other was called, or preceded it in a pipeline
 
 An execution is strictly serializable if and only if this graph is acyclic. A cycle is G0 (ww only), G1c (ww and wr),
 G-single (one rw) or G2 (several rw), with the suffix "-realtime" if it needs an rt edge.
@@ -19,7 +19,7 @@ writes), `duplicate` (a repeated element), `incompatible-order` (neither of two 
 A transaction with unknown outcome committed if any of its elements was read. Unread elements follow all read ones, in
 unknown order.
 
-Not covered: predicates, deletes and session order, which real-time order implies.
+Not covered: predicates and deletes.
 """
 
 from __future__ import annotations
@@ -72,6 +72,8 @@ class Transaction(NamedTuple):
     """`NEVER_NS` when the outcome is not known."""
     outcome: Outcome
     steps: tuple[Append | Read, ...]
+    is_ordered: bool = False
+    """Whether it follows its client's completed transactions that are listed before it, even if their times overlap."""
 
     def show(self) -> str:
         """Return a human-readable description."""
@@ -141,6 +143,7 @@ class _History:
         if not any(anomaly.name == "incompatible-order" for anomaly in self._found):
             self._draw_dependencies()
             self._draw_real_time()
+            self._draw_program_order()
             for component in _components([sorted(edges) for edges in self._edges]):
                 self._name_cycle(component)
         return self._found
@@ -286,6 +289,15 @@ class _History:
             else:
                 frontier -= before[number]
                 frontier.add(number)
+
+    def _draw_program_order(self) -> None:
+        """Order pipelined transactions. One with an unknown outcome precedes nothing, as it may take effect late."""
+        last: dict[int, Transaction] = {}
+        for transaction in self._all:
+            if transaction.is_ordered and transaction.client in last:
+                self._draw(last[transaction.client], transaction, "rt", "was sent by the same client before")
+            if transaction.outcome is Outcome.DONE:
+                last[transaction.client] = transaction
 
     # Cycles.
 

@@ -75,6 +75,21 @@ def test_a_cycle_is_reported_once_as_its_most_severe_anomaly(name: str) -> None:
     assert names(*BAD[name]) == [name]
 
 
+@pytest.mark.parametrize(
+    ("pipeline", "other", "expected"),
+    [
+        ([txn(1, 9, "x+1"), txn(1, 9, "y+1")], txn(2, 8, "x=1", "y="), []),
+        ([txn(1, 9, "x+1"), txn(1, 9, "y+1")], txn(2, 8, "x=", "y=1"), ["G-single-realtime"]),
+        ([txn(1, 9, "x=1"), txn(1, 9, "y=")], txn(2, 8, "x+1", "y+1"), ["G-single-realtime"]),
+        ([txn(1, 9, "x+1"), txn(1, 0, "z+1"), txn(1, 0, "y+1")], txn(2, 8, "x=", "y=1"), ["G-single-realtime"]),
+        ([txn(1, 0, "x+1"), txn(1, 9, "x=")], txn(2, 8, "x=1"), []),
+    ],
+)
+def test_a_pipeline_takes_effect_in_order(pipeline: list[Transaction], other: Transaction, expected: list[str]) -> None:
+    assert names(*pipeline, other) == []
+    assert names(*[each._replace(is_ordered=True) for each in pipeline], other) == expected
+
+
 def test_a_lost_update_is_detected_although_its_element_is_never_read() -> None:
     """The acknowledged element 2 is missing from all reads, including a later one."""
     assert names(txn(1, 2, "x+1"), txn(3, 4, "x+2"), txn(5, 6, "x=1")) == ["G-single-realtime"]

@@ -23,6 +23,7 @@
   flush only then.
 * Faults between the steps of a slot migration (`sim.move_chaos`); a destination leader whose source replica lags
   (`sim.canary_keys`).
+* Faults at each step of a cross-shard commit (`sim.transaction_chaos`).
 * Disks that are rolled back (`sim.rollback_chaos`) or permanently corrupted (`sim.directory_chaos`).
 * Replicas whose local history differs from the leader's (`sim.history_chaos`).
 * Settings that differ between machines and change on restart or by CONFIG SET (`sim.settings_chaos`). They include
@@ -354,6 +355,16 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
 
         self._undo_later(longest_ns, again)
 
+    def crash_for(self, machine: Machine, longest_ns: int) -> None:
+        """Kill a process or cut its power, and restart it within `longest_ns`."""
+        self._kill(machine, power=self._random.random() < 0.5)
+        self.restart_later(machine, longest_ns)
+
+    def pause_for(self, machine: Machine, longest_ns: int) -> None:
+        """Pause a machine for up to `longest_ns`."""
+        machine.pause()
+        self._undo_later(longest_ns, machine.resume)
+
     def _do_kill(self) -> bool:
         machine = self._pick_machine()
         if machine is None:
@@ -396,8 +407,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         if machine is None:
             return False
         self._trace_fault(f"pause m{machine.number}")
-        machine.pause()
-        self._undo_later(self._random.choice((200 * MS, 3 * SECOND, 10 * SECOND)), machine.resume)
+        self.pause_for(machine, self._random.choice((200 * MS, 3 * SECOND, 10 * SECOND)))
         return True
 
     def _do_hold_up(self) -> bool:

@@ -119,6 +119,8 @@ class Clients:
         self.errors: Counter[str] = Counter()
         self.undecided = 0
         self.answers = 0
+        self.multi_key_operations = 0
+        """The operations of `sim.transaction_workload`, which keeps its own histories."""
         self.stopped = False
         self.values = 0
         self.large_bytes = 0
@@ -130,7 +132,7 @@ class Clients:
         self.names_deadlines = False
         """Whether clients also use absolute deadlines. Client clocks are accurate."""
         self.splits = not cluster.is_single_shard
-        """Whether there are several shards, so that a command, transaction or script must keep to one."""
+        """Whether there are several shards, so that `redirect moved` and older versions reject keys of several."""
         self.others: list[Waits] = []
         """Other workloads that must finish before the run ends."""
 
@@ -413,7 +415,7 @@ class Client:
 
     def _take_actions(self) -> list[tuple[str, tuple[Any, ...]]]:
         """Remove and return the pending history actions, in order."""
-        if self._is_repeated and self._clock_may_have_jumped(self._call_ns):
+        if self._is_repeated and self._cluster.clock_may_have_jumped(self._call_ns):
             self._clients.uncheckable.add(self._key)
         actions = self._ahead if self.action is None else [*self._ahead, (self._key, self.action)]
         self._ahead, self.action = [], None
@@ -455,7 +457,7 @@ class Client:
                 return
             if named is not None:
                 self._idempotent_replies = [*self._idempotent_replies[-3:], (named, reply, self._call_ns, self._key)]
-        elif "CROSSSLOT" in str(error) or (str(error).startswith(NOT_LOCAL) and not self._hides_key):
+        elif "CROSSSLOT" in str(error) or (str(error).startswith(NOT_LOCAL) and not self._may_be_non_local()):
             raise AssertionError(f"client {self._number} got {error!r} for the single-slot key {self._key}")
         elif str(error).startswith("UNKNOWN ") or (
             (self._ahead or self._is_repeated) and str(error).startswith(NOT_EXECUTED)
@@ -476,6 +478,9 @@ class Client:
             raise AssertionError(f"client {self._number} got {error!r} for {self.action} of {self._key}")
         self.schedule_next()
 
+    def _may_be_non_local(self) -> bool:
+        return self._hides_key and not self._cluster.hides_shards()
+
     def _send_follow_up(self, connection: Connection | None, following: Step) -> None:
         """Send a delayed follow-up request, unless the connection has changed."""
         if self._connection is connection and not self._clients.stopped:
@@ -486,17 +491,10 @@ class Client:
 
     def _is_same(self, command: tuple[Any, ...], key: str, asked_ns: int, first: Any, again: Any) -> None:
         """Check the reply to a repeated idempotent write."""
-        if self._clock_may_have_jumped(asked_ns):
+        if self._cluster.clock_may_have_jumped(asked_ns):
             self._clients.uncheckable.add(key)
             return
         assert again == first, f"client {self._number} got {again!r} for a retry of {command}, but first {first!r}"
-
-    def _clock_may_have_jumped(self, since_ns: int) -> bool:
-        """Whether the replicated clock may have jumped since then, expiring idempotency records. This cannot be ruled
-        out if a node runs the version that stamps wall time."""
-        cluster = self._cluster
-        stamps = any(machine.stamps_wall_time for machine in cluster.machines.values())
-        return stamps or any(jump.at_ns >= since_ns for jump in cluster.clock_jumps)
 
     def _value(self) -> str:
         return self._clients.value(self._random)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from redraft.cluster.plan import next_placement
 from redraft.commands import slot_moves
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, SLOT_COUNT, GroupId, NodeId
+from redraft.levels import NEWEST, TRANSACTIONS
 from redraft.node.clients import scheduler
 from redraft.node.migration import chunks, task, throttle
 from redraft.node.replica import flusher
@@ -23,6 +24,7 @@ from sim.joining import JoinDial
 from sim.machine import Machine
 from sim.state import summary
 from sim.trace import Trace
+from sim.transaction_invariants import is_resolved
 from sim.watched import ClockJump
 from sim.wires import Network
 
@@ -80,6 +82,8 @@ class Cluster:
         self.first_groups = self.groups
         """The initial shards."""
         self.copies = copies
+        self.initial_level = NEWEST
+        """The feature level at bootstrap (`sim.rolling_upgrade`)."""
         self.moves_slots = False
         """Whether the run includes slot migrations."""
         self.focus = FIRST_SHARD_GROUP
@@ -105,6 +109,8 @@ class Cluster:
         logged or only sent to the shard's leader."""
         self.on_each_move: list[Callable[[bytes, int, bool], None]] = []
         """Permanent callbacks for migration commands."""
+        self.on_commit_step: Callable[[str, Machine, Machine | None], None] | None = None
+        """Called with the name, sender and receiver of each commit protocol message. An entry has no receiver."""
         self.lagging: tuple[GroupId, NodeId] | None = None
         """The replica whose incoming entries are currently dropped (`sim.lagging`)."""
         self.clock_jumps: list[ClockJump] = []
@@ -176,9 +182,21 @@ class Cluster:
         """Whether the cluster has a single shard for the whole run."""
         return len(self.first_groups) == 2 and not self.moves_slots
 
+    def hides_shards(self) -> bool:
+        """Whether every node has always had to accept keys of several shards in one command."""
+        return self.initial_level >= TRANSACTIONS and not any(
+            each.relaxes_guarantees for each in self.machines.values()
+        )
+
     def clock_jumps_of(self, group: GroupId) -> list[ClockJump]:
         """Return the jumps of a shard's replicated clock, or those of all shards if slots migrate."""
         return [jump for jump in self.clock_jumps if jump.group == group or self.moves_slots]
+
+    def clock_may_have_jumped(self, since_ns: int) -> bool:
+        """Whether a replicated clock may have jumped since then, expiring idempotency records. This cannot be ruled
+        out if a node runs the version that stamps wall time."""
+        stamps = any(machine.stamps_wall_time for machine in self.machines.values())
+        return stamps or any(jump.at_ns >= since_ns for jump in self.clock_jumps)
 
     def group_of(self, key: str) -> GroupId:
         """Return the shard that owns a key."""
@@ -306,6 +324,7 @@ class Cluster:
         clone = self._machine()
         machine.disk.copy()(clone.disk)
         clone.level, clone.settings = machine.level, dict(machine.settings)
+        clone.relaxes_guarantees = machine.relaxes_guarantees
         return clone
 
     # End of a run.
@@ -341,6 +360,9 @@ class Cluster:
             for machine in there
         )
 
+    def _transactions_are_over(self) -> bool:
+        return all(is_resolved(machine.node) for machine in self._running_members())
+
     def takes_writes(self) -> bool:
         """Whether no member rejects writes for lack of disk space."""
         return not any(
@@ -373,6 +395,7 @@ class Cluster:
         """After all faults are healed, wait for the nodes to converge and compare their state."""
         # Migrated keys are deleted from the source a few at a time.
         self.run_until(self._moves_are_over, MOVES_NS, "a migration does not finish, or leaves keys behind")
+        self.run_until(self._transactions_are_over, within_ns, "a shard stays locked or a transaction undecided")
 
         def agree() -> bool:
             there = self._running_members()
@@ -383,7 +406,7 @@ class Cluster:
             versions = {machine.node.config.table.version for machine in there}
             table = there[0].node.config.table
             shards = [[machine.shard_ctx(group) for machine in there] for group in self.groups[1:]]
-            if not self._moves_are_over():
+            if not (self._moves_are_over() and self._transactions_are_over()):
                 return False
             if not self.copies and not all(shard_ctx.shard.is_held for each in shards for shard_ctx in each):
                 return False  # the newest member still lacks a replica
@@ -416,6 +439,7 @@ class Cluster:
             machine = self.machine_of(node)
             assert machine is not None
             self.invariants.everything(machine)
+            self.invariants.transactions.check_ledgers(machine.node)
         self.invariants.check_placement()
 
     def describe(self) -> str:

@@ -4,7 +4,7 @@ Each round uses three new keys, one of them in the migrating slots. Clients, mos
 leader, push elements, move them (LMOVE, SMOVE, RENAME), block on them (BLMOVE, BRPOPLPUSH, BLPOP) and pipeline writes
 after WATCH. The source's leader often pauses clients, so forwarded commands wait there throughout the migration.
 Finally the keys are drained and every element must be accounted for (`sim.ledger`). A multi-key command may fail with
-CROSSSLOT and then has no effect.
+CROSSSLOT only under `redirect moved` or in a cluster that started with an older version.
 
 Not checked here: element order (see `sim.clients`), and whether every client gets a reply.
 """
@@ -224,7 +224,9 @@ class CrossSlotRound:
                 self._ledger.doubt(transfer)
                 return
             has_several_keys = len({*transfer.sources, transfer.to} - {EXTERNAL}) > 1
-            refusals = (*NOT_EXECUTED, "CROSSSLOT", "ERR no such key") if has_several_keys else NOT_EXECUTED
+            refusals: tuple[str, ...] = (*NOT_EXECUTED, "ERR no such key") if has_several_keys else NOT_EXECUTED
+            if has_several_keys and not self._cluster.hides_shards():
+                refusals += ("CROSSSLOT",)
             require(str(reply).startswith(refusals), f"cross-slot command {command} returned {reply!r}")
         elif reply and command[0] == "BLPOP":
             self._ledger.book(reply[1].decode(), reply[0].decode(), transfer.to)

@@ -21,10 +21,10 @@ After every event, for each group of the affected node:
 * The Raft core's `check()` passes.
 
 Across shards: no slot has two owners, no log has a client write to a slot that its shard does not own (`owners`), and
-at the end no shard has keys in another's slots.
+at the end no shard has keys in another's slots. `transaction_invariants` checks the commit protocol.
 
-At every applied index, all nodes agree on the keys that the entry names, the database generations and the order of
-waiters.
+At every applied index, all nodes agree on the keys that the entry names, the database generations, the order of
+waiters and the transaction ledger.
 
 At every 32nd applied index and at the end, nodes at the same index have identical state (state machine safety). At
 every 256th event and at the end, `Node.check()` runs recursively, down to each value. A `thorough` run does both every
@@ -50,6 +50,7 @@ from redraft.slots import key_slot
 from sim.disk import has_entry
 from sim.owners import Owners, slots_of
 from sim.state import digest_of, trace_of
+from sim.transaction_invariants import TransactionInvariants
 
 if TYPE_CHECKING:
     from sim.cluster import Cluster
@@ -121,6 +122,7 @@ class Invariants:
         self.traces: dict[tuple[GroupId, Index], tuple[int, NodeId]] = {}
         """The result of each entry, and the node that reported it first."""
         self._owners = Owners()
+        self.transactions = TransactionInvariants()
         self._seen: dict[tuple[int, GroupId], Seen] = {}
         self._count = 0
         self._max_applied = dict.fromkeys(cluster.groups, Index(0))
@@ -498,6 +500,7 @@ class Invariants:
         require(other == traces, f"node {machine.id} applies entry {entry.index} differently from node {node}")
         fault = self._owners.maybe_fault(machine, group, entry)
         require(not fault, f"group {group}, entry {entry.index}: {fault}")
+        self.transactions.on_applied(group, entry)
 
     def digest(self, machine: Machine, group: GroupId = FIRST_SHARD_GROUP) -> str:
         """Return a replica's state digest, checking it against other replicas at the same index."""

@@ -143,6 +143,8 @@ class Machine:
         """This machine's overrides of the cluster settings."""
         self.allows_stale_reads = False
         """Whether it was ever configured to allow stale reads."""
+        self.relaxes_guarantees = False
+        """Whether it was ever configured for stale reads, redirects or unordered pipelines."""
         self.level = NEWEST
         """The newest feature level that its version knows."""
         self.stamps_wall_time = False

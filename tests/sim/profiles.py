@@ -17,8 +17,29 @@ PROFILES: dict[str, dict[str, Any]] = {
     "light": {
         "nodes": 3, "clients": 3, "client_pause_ns": 800 * MS, "streams": 0, "lockstep": False, "pubsub": False,
         "idle_periods": False, "full_disks": False, "evicts": False, "migrations": False, "fault_share": 1.0,
-        "fault_interval_ns": 2 * SECOND, "clocks": "right",
+        "fault_interval_ns": 2 * SECOND, "clocks": "right", "transactions": False, "upgrade": False,
+        "relaxed_pipelines": False,
     },
+    # Mainly cross-shard transactions, with common faults and occasional migrations: cheap enough for long soaks.
+    "transactions": {
+        "node_counts": (3, 3, 3, 5), "shard_counts": (2, 3, 3, 4), "copy_counts": (0, 0, 3), "transactions": True,
+        "clients": 1, "client_pause_ns": 4 * SECOND, "streams": 0, "lockstep": False, "pubsub": False,
+        "idle_periods": False, "evicts": False, "relaxed_pipelines": False, "migration_workloads": False,
+        "timings": ((150, 1000),), "times_differ": False, "round_interval_ns": 10 * SECOND,
+        "commit_fault_interval_ns": 8 * SECOND, "fault_interval_ns": 15 * SECOND,
+        "migration_interval_ns": 30 * SECOND, "replica_move_interval_ns": 40 * SECOND,
+        "faults": {
+            "commit_step", "kill", "power", "blackout", "stop", "pause", "halves", "one_way", "break", "transfer",
+            "slow_disk", "move",
+        },
+    },
+    # To follow "light": overlapping rounds of transactions and little else.
+    "contention": {
+        "transactions": True, "clients": 1, "round_interval_ns": SECOND, "commit_fault_interval_ns": 2 * SECOND,
+        "migration_workloads": False,
+    },
+    "upgrade": {"upgrade": True},
+    "relaxed-pipelines": {"relaxed_pipelines": True},
     "two-nodes": {"nodes": 2},
     "spare-nodes": {"spare_nodes": 3},
     "idle": {"clients": 1, "client_pause_ns": 4 * SECOND},

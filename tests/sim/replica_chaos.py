@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from redraft.ids import FIRST_SHARD_GROUP
 from sim.events import SECOND
+from sim.profiles import parameter
 from sim.single_request import SingleRequest
 
 if TYPE_CHECKING:
@@ -25,7 +26,8 @@ class ReplicaChaos:
 
     def start(self) -> None:
         """Start the workload."""
-        self._cluster.events.after(int(self._random.expovariate(1.0) * MEAN_NS), self._move)
+        mean_ns = parameter("replica_move_interval_ns", MEAN_NS)
+        self._cluster.events.after(int(self._random.expovariate(1.0) * mean_ns), self._move)
 
     def stop(self) -> None:
         """Stop the workload."""

@@ -25,6 +25,7 @@ from sim.full_disks import FullDisks
 from sim.huge_values import HugeValues
 from sim.idle_periods import IdlePeriods
 from sim.image_chaos import ImageChaos
+from sim.invariants import InvariantError
 from sim.lagging import LaggingReplicas
 from sim.lockstep import LockstepPeriods
 from sim.log_chaos import LogChaos, LostEntriesChaos
@@ -37,11 +38,14 @@ from sim.profiles import parameter
 from sim.pubsub import PubSubWorkload
 from sim.recurring_events import RecurringEvents
 from sim.replica_chaos import ReplicaChaos
+from sim.rolling_upgrade import RollingUpgrade
 from sim.scrub_chaos import Scrubs
 from sim.single_request import SingleRequest
 from sim.slot_chaos import SlotChaos
 from sim.streams import Stream
 from sim.trace import Trace
+from sim.transaction_chaos import TransactionChaos
+from sim.transaction_workload import TransactionWorkload
 from sim.unauthorized_peers import UnauthorizedPeers
 
 SETTLE_NS = 90 * SECOND
@@ -58,6 +62,10 @@ MIGRATION_SHARE = 0.85
 """Fraction of multi-shard runs with slot migrations."""
 CROSS_SLOT_SHARE = 0.8
 """Fraction of migration runs with the cross-slot workload."""
+TRANSACTION_SHARE = 0.8
+"""Fraction of multi-shard runs with the cross-shard workloads."""
+UPGRADE_SHARE = 0.2
+"""Fraction of multi-shard runs that start before the feature level of cross-shard transactions."""
 SPLIT_SHARE = 0.1
 """Fraction of single-shard runs with shard splits."""
 LEASELESS_SHARE = 0.08
@@ -91,6 +99,8 @@ class Outcome(NamedTuple):
     """Number of keys whose linearizability check timed out."""
     moves: dict[str, int]
     """See `SlotChaos.counts`; empty in runs without migrations."""
+    transactions: dict[str, int]
+    """The numbers of committed and aborted cross-shard transactions, and of the faults at each protocol step."""
 
     def line(self) -> str:
         """Return a one-line summary."""
@@ -102,6 +112,7 @@ class Outcome(NamedTuple):
             f" entries, {self.terms} terms, {self.nodes} nodes, {faults} faults"
             + (f", {self.shards} shards" if self.shards > 1 else "")
             + (f", {self.moves['done']} moves" if self.moves else "")
+            + (f", {self.transactions['committed']} cross-shard commits" if self.transactions["committed"] else "")
         )
 
 
@@ -125,8 +136,8 @@ class Run:
         self.seed = seed
         self.beyond_drift = beyond_drift
         self.beyond_disks = beyond_disks
-        size = parameter("nodes", random.choice((1, 3, 3, 3, 3, 3, 5)))
-        heartbeat, election = random.choice(((100, 1000), (150, 1000), (50, 500)))
+        size = parameter("nodes", random.choice(parameter("node_counts", (1, 3, 3, 3, 3, 3, 5))))
+        heartbeat, election = random.choice(parameter("timings", ((100, 1000), (150, 1000), (50, 500))))
         settings: dict[str, Any] = {
             "heartbeat_interval": heartbeat,
             "election_timeout": election,
@@ -156,12 +167,22 @@ class Run:
             shards=shards, copies=copies,
         )  # fmt: skip
         self.moves: list[
-            ReplicaChaos | SlotChaos | EvictedHashes | CanaryKeys | CrossSlotWorkload | CutoverRaces | FullDisks
+            ReplicaChaos
+            | SlotChaos
+            | EvictedHashes
+            | CanaryKeys
+            | CrossSlotWorkload
+            | CutoverRaces
+            | FullDisks
+            | RollingUpgrade
         ] = []
         if copies:
             self.moves.append(ReplicaChaos(self.cluster))
         if parameter("migrations", Random(f"{seed}/slots").random() < (MIGRATION_SHARE if shards > 1 else SPLIT_SHARE)):
-            self.moves += [SlotChaos(self.cluster), EvictedHashes(self.cluster)]
+            self.moves.append(SlotChaos(self.cluster))
+        has_migration_workloads = self.cluster.moves_slots and parameter("migration_workloads", drawn=True)
+        if has_migration_workloads:
+            self.moves.append(EvictedHashes(self.cluster))
         if parameter("full_disks", Random(f"{seed}/filling").random() < FULL_DISK_SHARE):
             self.moves.append(FullDisks(self.cluster))
         self.cluster.invariants.leases_hold = not beyond_drift
@@ -181,11 +202,11 @@ class Run:
             # These workloads assume that their writes are not evicted.
             self.streams.clear()
             self.clients.others.clear()
-        elif self.cluster.moves_slots and not beyond_disks and Random(f"{seed}/relaying").random() < CROSS_SLOT_SHARE:
+        elif has_migration_workloads and not beyond_disks and Random(f"{seed}/relaying").random() < CROSS_SLOT_SHARE:
             cross_slot = CrossSlotWorkload(self.clients)
             self.moves.append(cross_slot)
             self.clients.others.append(cross_slot)
-        if self.cluster.moves_slots and not (self.chaos.evicts or beyond_disks):
+        if has_migration_workloads and not (self.chaos.evicts or beyond_disks):
             self.moves += [CanaryKeys(self.clients, self.chaos), CutoverRaces(self.clients, self.chaos)]
         self.expiry = Expiry(self.cluster)
         self.idle_periods = (
@@ -218,6 +239,26 @@ class Run:
             FormerReplicas(self.clients, self.chaos, enabled=not beyond_disks),
             LongJobs(self.clients, self.chaos),
         ]
+        self.transactions: TransactionWorkload | None = None
+        if not self.cluster.is_single_shard:
+            self._add_transactions()
+
+    def _add_transactions(self) -> None:
+        random, chaos = self.cluster.random("transaction options"), self.chaos
+        if parameter("upgrade", random.random() < UPGRADE_SHARE) and not chaos.only_loads:
+            self.moves.append(RollingUpgrade(self.cluster, chaos))
+        keeps_guarantees = not (chaos.evicts or self.beyond_disks or self.beyond_drift)
+        if parameter("transactions", random.random() < TRANSACTION_SHARE) and keeps_guarantees:
+            self.transactions = TransactionWorkload(self.clients)
+            self.clients.others.append(self.transactions)
+            self.recurring.append(TransactionChaos(self.clients, chaos, self.transactions))
+
+    def _await_replies(self) -> None:
+        try:
+            self.cluster.run_until(self.clients.idle, SETTLE_NS, "a client is never answered")
+        except InvariantError as error:
+            pending = self.transactions.unanswered() if self.transactions else []
+            raise InvariantError("\n".join([str(error), *pending])) from None
 
     def go(self, virtual_ns: int) -> None:
         """Run for `virtual_ns`, then let the cluster settle. Raises AssertionError on a violation."""
@@ -232,6 +273,8 @@ class Run:
             self.idle_periods.start()
         if self.lockstep is not None:
             self.lockstep.start()
+        if self.transactions is not None:
+            self.transactions.start()
         for recurring in self.recurring:
             recurring.start()
         chaos.start()
@@ -263,7 +306,7 @@ class Run:
                 "published messages do not reach other nodes",
             )  # fmt: skip
         clients.stop()
-        cluster.run_until(clients.idle, SETTLE_NS, "a client is never answered")
+        self._await_replies()
         if chaos.evicts:
             cluster.run_until(cluster.has_evicted, SETTLE_NS, "a leader keeps more keys than maxmemory allows")
             for machine in cluster.up():  # migrations stall if memory is full and nothing is evictable
@@ -312,13 +355,13 @@ def run(
 
 def drawn_shards(seed: int) -> int:
     """Return a seed's shard count, usually one."""
-    return Random(f"{seed}/shards").choice((1, 1, 1, 1, 1, 2, 3, 4))
+    return Random(f"{seed}/shards").choice(parameter("shard_counts", (1, 1, 1, 1, 1, 2, 3, 4)))
 
 
 def drawn_copies(seed: int) -> int:
     """Return a multi-shard seed's replicas per shard; 0 means all nodes."""
     choices = (0, 3) if seed < FIRST_FEW_COPIES_SEED else (0, 0, 0, 3, 3, 3, 1, 2)
-    return Random(f"{seed}/copies").choice(choices)
+    return Random(f"{seed}/copies").choice(parameter("copy_counts", choices))
 
 
 def has_no_leases(seed: int) -> bool:
@@ -364,10 +407,16 @@ def _run(
     cluster = one.cluster
     facts = [cluster.invariants.groups[group] for group in cluster.groups[1:]]
     history = one.clients.history
+    logged = cluster.invariants.transactions
+    transactions = {"committed": len(logged.committed), "aborted": len(logged.aborted)}
+    for recurring in one.recurring:
+        if isinstance(recurring, TransactionChaos):
+            transactions |= {f"faults at {step}": count for step, count in recurring.hits.items()}
     return Outcome(
         seed, violation, cluster.events.digest(), cluster.events.now_ns / SECOND, time.process_time() - began,
-        cluster.events.count, len(history), sum(each.return_ns == 1 << 62 for each in history),
+        cluster.events.count, len(history) + one.clients.multi_key_operations,
+        sum(each.return_ns == 1 << 62 for each in history),
         sum(len(each.committed) for each in facts), max(max(each.leaders, default=0) for each in facts),
         shards, len(cluster.machines), one.chaos.injected, dict(one.clients.errors), one.clients.undecided,
-        next((each.counts() for each in one.moves if isinstance(each, SlotChaos)), {}),
+        next((each.counts() for each in one.moves if isinstance(each, SlotChaos)), {}), transactions,
     )  # fmt: skip

@@ -57,6 +57,8 @@ TIMES_MS: dict[str, tuple[int, ...]] = {
 }
 """The settings that leases depend on."""
 EVICTING_RUNS = 0.15
+RELAXED_SHARE = 0.1
+"""Fraction of machines with `pipeline-order relaxed`."""
 DATABASE_COUNTS = (DATABASES, DATABASES + 2, 16, 20)
 
 
@@ -99,6 +101,8 @@ class SettingsChaos:
     def draw_startup_settings(self, machine: Machine) -> None:
         """Draw a machine's setting overrides for its next start."""
         random = self._random
+        if parameter("relaxed_pipelines", self._cluster.random(f"order of {machine.number}").random() < RELAXED_SHARE):
+            machine.settings["pipeline_order"], machine.relaxes_guarantees = "relaxed", True
         if self.times_differ:
             for name, values in self._times_ms.items():
                 machine.settings[name] = random.choice(values)
@@ -142,5 +146,6 @@ class SettingsChaos:
             pairs[name.replace("_", "-")] = random.choice(self._times_ms[name])
         if pairs.get("read-consistency") == "stale":
             machine.allows_stale_reads = True
+        machine.relaxes_guarantees |= machine.allows_stale_reads or pairs.get("redirect") == "moved"
         SingleRequest(self._cluster, machine, ("CONFIG", "SET", *[word for pair in pairs.items() for word in pair]))
         return self._trace_fault(f"m{machine.number}: {' '.join(f'{name} {value}' for name, value in pairs.items())}")

@@ -43,13 +43,13 @@ SHARD_MUTATIONS = (
     Mutation("pool-out-of-order", "a pipeline batch reorders the calls for one shard", (
         ("node/routing/pipeline_batcher.py", "range(len(shard_indexes)), key=",
          "range(len(shard_indexes))[::-1], key="),
-    ), shards=3, only="crowd"),
+    ), shards=3, only="crowd", profiles="light relaxed-pipelines"),
     Mutation("pool-answers-early", "a batched pipeline is answered once its first key's shard is done", (
         ("node/routing/pipeline_batcher.py", "undone.isdisjoint(batch.shard_indexes[start:end])",
          "undone.isdisjoint(batch.shard_indexes[start:][:1])"),
-    ), shards=3, only="crowd"),
+    ), shards=3, only="crowd", profiles="light relaxed-pipelines"),
     Mutation("pool-by-the-first-client", "all clients of a pipeline batch get the first client's replies", (
         ("node/routing/pipeline_batcher.py", 'b"".join(batch.replies[start:end])',
          'b"".join(batch.replies[: end - start])'),
-    ), shards=3, only="crowd"),
+    ), shards=3, only="crowd", profiles="light relaxed-pipelines"),
 )  # fmt: skip

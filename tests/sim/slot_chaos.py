@@ -11,6 +11,7 @@ from redraft.cluster.even_slots import plan
 from redraft.ids import FIRST_SHARD_GROUP, SLOT_COUNT
 from redraft.slots import key_slot
 from sim.events import SECOND
+from sim.profiles import parameter
 from sim.quiescence_chaos import MAX_GROUPS
 from sim.single_request import SingleRequest
 
@@ -37,7 +38,8 @@ class SlotChaos:
 
     def start(self) -> None:
         """Start the workload."""
-        self._cluster.events.after(int(self._random.expovariate(1.0) * MEAN_NS), self._move)
+        mean_ns = parameter("migration_interval_ns", MEAN_NS)
+        self._cluster.events.after(int(self._random.expovariate(1.0) * mean_ns), self._move)
 
     def stop(self) -> None:
         """Stop the workload."""

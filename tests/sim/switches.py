@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from sim.profiles import parameter
+
 OFF: dict[str, str] = {}
 """Descriptions by name."""
 _on: set[str] = set()
@@ -20,18 +22,22 @@ def turn_on(kind: str) -> None:
 
 
 def only(kinds: Iterable[str]) -> None:
-    """Restrict all runs in this process to these fault kinds."""
+    """Restrict all runs in this process to these fault kinds, instead of those of a profile."""
     _only.update(kinds)
+
+
+def _allowed() -> set[str]:
+    return _only or parameter("faults", _only)
 
 
 def chosen(kinds: list[str]) -> list[str]:
     """Return the fault kinds that `only` allows."""
-    return [kind for kind in kinds if kind in _only] if _only else kinds
+    return [kind for kind in kinds if kind in _allowed()] if _allowed() else kinds
 
 
 def is_included(kind: str, *, is_drawn: bool) -> bool:
     """Whether a run includes a fault kind. `only` overrides the random draw."""
-    return kind in _only if _only else is_drawn
+    return kind in _allowed() if _allowed() else is_drawn
 
 
 def is_on(kind: str) -> bool:

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from redraft.commands.command import Command, Reply
-from redraft.ids import FIRST_SHARD_GROUP, GroupId
+from redraft.ids import FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.levels import BULK_MIGRATION, MOVES
 from redraft.node.clients.session import Session
 from redraft.node.dispatch.forward_request import ForwardedRequest
@@ -18,13 +18,16 @@ from redraft.node.replica.shard_clock import ShardClock
 from redraft.node.scripts.busy_script import BusyScript
 from redraft.node.transport.clock_messages import AnyClockReport, ClockReport, ShardClockReport
 from redraft.node.transport.outbox import Outbox, ReadIndex
+from redraft.node.transport.transaction_messages import TransactionMessage, Vote
 from redraft.raft.messages import AnyMessage, Append
 from redraft.raft.ready import ReadState, Ready
+from redraft.shard import entry
 from redraft.shard.batch import Batch, Recipients
 from redraft.shard.shard import Outcome, Shard
 from sim.busy_peers import expects_busy
 from sim.disk import records_of
 from sim.events import MS
+from sim.transaction_invariants import step_of
 
 if TYPE_CHECKING:
     from sim.machine import Machine
@@ -32,6 +35,8 @@ if TYPE_CHECKING:
 TAKES_LONG = b"takes long"
 """Marker in the source of a script whose steps are slow."""
 MAX_STEP_NS = 150 * MS
+MIN_JUMP_MS = 500
+"""Smaller differences between the clocks of shards are within the tolerance of `sim.expiry`."""
 
 
 class WatchedPeers(Outbox):
@@ -50,6 +55,17 @@ class WatchedPeers(Outbox):
             if queue is not None and not is_lost:
                 self._cluster.watch_message(self._machine, group, message)
                 queue.raft.append((group, message))
+
+    def send_transaction(self, to: NodeId, message: TransactionMessage) -> None:
+        """Send a message of the commit protocol."""
+        cluster = self._cluster
+        if cluster.trace is not None:
+            cluster.trace.note_event(self._machine, f"to node {to}: {message}")
+        if isinstance(message, Vote) and cluster.invariants.acknowledged_is_durable:
+            cluster.invariants.transactions.on_vote(message)
+        if cluster.on_commit_step is not None:
+            cluster.on_commit_step(type(message).__name__, self._machine, cluster.machine_of(to))
+        super().send_transaction(to, message)
 
 
 class WatchedForwarding(Forwarder):
@@ -220,6 +236,16 @@ class WatchedShard(Shard):
         if command.internal and command.level in (MOVES, BULK_MIGRATION):
             self._machine.cluster.watch_move(argvs[0][1], int(argvs[0][2]), is_logged=True)
         return super().add_writes(owner, command, argvs, database, packed)
+
+    def propose_exclusive(self, batch: Batch) -> None:
+        """Propose a transaction's entry. It may pass another shard's clock jump on to this shard."""
+        cluster, clocks = self._machine.cluster, self._machine.shard_ctx(self.group).clocks
+        if entry.header(batch.data).time_ms - clocks.now_ms() > MIN_JUMP_MS:
+            agreed = all(jump.agreed for jump in cluster.clock_jumps)
+            cluster.clock_jumps.append(ClockJump(cluster.events.now_ns, agreed, clocks.epoch, self.group))
+        if cluster.on_commit_step is not None and (step := step_of(batch.data)):
+            cluster.on_commit_step(step[0].decode(), self._machine, None)
+        super().propose_exclusive(batch)
 
     def begin_flush(self, writer: Any) -> Any:
         """Start a flush. If it writes imported keys, have the image checked: few such images are ever loaded."""

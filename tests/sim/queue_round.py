@@ -1,0 +1,99 @@
+"""Moves and pops list elements across shards. None may be lost or taken twice (`sim.ledger`), and no wake-up missed."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from linearizability.list_append import Outcome
+
+from sim.ledger import EXTERNAL, Ledger, Transfer
+from sim.scripted_client import Command, Script, ScriptedClient
+from sim.transaction_round import REFUSALS, TransactionRound
+
+if TYPE_CHECKING:
+    from sim.clients import Clients
+
+MAX_ELEMENTS = 1000
+
+
+class QueueRound(TransactionRound):
+    """A round of pushes, moves and pops, blocking or not."""
+
+    def __init__(self, clients: Clients, number: int) -> None:
+        super().__init__(clients, number)
+        self._ledger = Ledger()
+
+    def _operation(self, client: ScriptedClient) -> Script:
+        random = self._random
+        keys, seconds = self._some_keys(), random.choice((0.01, 0.3, 2))
+        move, pop = Transfer((keys[0],), keys[1]), Transfer(tuple(keys), EXTERNAL)
+        choices: list[tuple[Command, Transfer]] = [
+            (("LMOVE", *keys[:2], "LEFT", "RIGHT"), move),
+            (("BLMOVE", *keys[:2], "LEFT", "RIGHT", seconds), move),
+            (("LMPOP", len(keys), *keys, "LEFT"), pop),
+            (("BLMPOP", seconds, len(keys), *keys, "LEFT"), pop),
+            (("BLPOP", *keys, seconds), pop),
+            (("BLPOP", keys[0], seconds), Transfer((keys[0],), EXTERNAL)),
+        ]
+        return self._push(client) if random.random() < 0.45 else self._call(client, *random.choice(choices))
+
+    def _check(self, client: ScriptedClient) -> Script:
+        for key in self._keys:
+            transfer = Transfer((key,), EXTERNAL, most=MAX_ELEMENTS)
+            drain = partial(self._call, command=("LMPOP", 1, key, "LEFT", "COUNT", MAX_ELEMENTS), transfer=transfer)
+            yield from self._until_done(client, drain)
+        fault = self._ledger.maybe_fault()
+        self._require(not fault, f"a list element is lost or duplicated: {fault}")
+
+    def _push(self, client: ScriptedClient) -> Script:
+        transfer = Transfer((EXTERNAL,), self._random.choice(self._keys), f"e{next(self._elements)}")
+        return self._call(client, ("RPUSH", transfer.to, transfer.element), transfer)
+
+    def _call(self, client: ScriptedClient, command: Command, transfer: Transfer) -> Script:
+        (reply,) = yield [command]
+        outcome = self._outcome(client, reply, (*REFUSALS, "ERR no such key"))
+        if outcome is Outcome.UNKNOWN:
+            self._ledger.doubt(transfer)
+        elif outcome is Outcome.DONE and isinstance(reply, list):
+            key, popped = reply
+            for element in popped if isinstance(popped, list) else [popped]:
+                self._ledger.book(element.decode(), key.decode(), EXTERNAL)
+        elif outcome is Outcome.DONE and reply:
+            self._ledger.book(transfer.element or reply.decode(), transfer.sources[0], transfer.to)
+        return outcome
+
+
+class RenameRound(QueueRound):
+    """A round that renames a single one-element list, so that nothing is overwritten."""
+
+    _has_pushed = False
+
+    def _operation(self, client: ScriptedClient) -> Script:
+        if not self._has_pushed:
+            self._has_pushed = True
+            return self._push(client)
+        source, to = self._random.sample(self._keys, 2)
+        return self._call(
+            client, (self._random.choice(("RENAME", "RENAMENX")), source, to), Transfer((source,), to, "e1")
+        )
+
+
+class WakeupRound(QueueRound):
+    """A round whose consumers block without a timeout. There is an element for each, so all must be answered."""
+
+    def start(self) -> None:
+        for _ in range(self._random.randint(1, 3)):
+            self._spawn(self._consume)
+            self._spawn(self._produce)
+
+    def _consume(self, client: ScriptedClient) -> Script:
+        if self._connect(client):
+            yield from self._call(client, ("BLPOP", *self._keys, 0), Transfer(tuple(self._keys), EXTERNAL))
+
+    def _produce(self, client: ScriptedClient) -> Script:
+        yield self._random.randint(0, 10 * self._pause_ns)
+        yield from self._until_done(client, self._push)
+        if not self._is_checkable:  # no node may be left to accept the push
+            for other in [each for each in self.active if each.pending]:
+                other.ended()

@@ -1,0 +1,106 @@
+"""Checks the commit protocol against the shards' logs and votes, independently of their ledgers.
+
+* The next entry with commands after a PREPARE is the prepared entry or an ABORT.
+* A transaction commits only if all its shards have prepared, and aborts only if they never do.
+* A shard prepares in the term of its lock, votes for a transaction only after accepting it, and never accepts one that
+  it has voted against.
+* All entries of a transaction have its timestamp, which is not behind any of its shards.
+* In the end nothing is locked or prepared, and the ledgers count exactly the logged commits.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from typing import TYPE_CHECKING
+
+from redraft.ids import GroupId
+from redraft.keyspace.transactions import Prepared, TransactionHeader, decode_header
+from redraft.raft.messages import Entry, EntryKind
+from redraft.shard import entry as entries
+
+if TYPE_CHECKING:
+    from redraft.node.node import Node
+    from redraft.node.transport.transaction_messages import Vote
+
+STEPS = (b"PREPARE", b"COMMIT", b"ABORT")
+
+
+def step_of(data: bytes) -> list[bytes]:
+    """Return an entry's protocol step with its arguments; empty for an ordinary entry."""
+    for _, argv in entries.commands(data):
+        return argv[1:] if argv[0] == b"REDRAFT" and argv[1] in STEPS else []
+    return []
+
+
+def is_resolved(node: Node) -> bool:
+    """Whether a node has no lock, prepared transaction or unfinished operation."""
+    service = node.transactions
+    return (
+        not (service.coordinator.attempt or service.coordinator.queue)
+        and not any(each.lock.requests for each in service.participants)
+        and not any(each.shard.is_locked or each.shard.keyspace.ledger.prepared for each in node.shards)
+    )
+
+
+class TransactionInvariants:
+    """Tracks the transactions of one cluster. Its methods raise AssertionError."""
+
+    def __init__(self) -> None:
+        self._applied: dict[GroupId, int] = defaultdict(int)
+        self._time_ms: dict[GroupId, int] = defaultdict(int)
+        self._prepared: dict[GroupId, Prepared] = {}
+        self._accepted: dict[int, set[GroupId]] = defaultdict(set)
+        self._rejected: set[tuple[int, GroupId]] = set()
+        self._shared: dict[GroupId, Counter[GroupId]] = defaultdict(Counter)
+        self.committed: set[int] = set()
+        self.aborted: set[int] = set()
+
+    def on_vote(self, vote: Vote) -> None:
+        """Check an outgoing vote."""
+        if vote.accepts:
+            assert vote.group in self._accepted[vote.transaction_id], f"shard {vote.group} votes before it has prepared"
+        else:
+            self._rejected.add((vote.transaction_id, vote.group))
+
+    def on_applied(self, group: GroupId, entry: Entry) -> None:
+        """Check an entry when the first replica applies it."""
+        if entry.index <= self._applied[group] or entry.kind is not EntryKind.NORMAL or not entry.data:
+            return
+        self._applied[group] = entry.index
+        time_ms = self._time_ms[group] = max(self._time_ms[group], entries.header(entry.data).time_ms)
+        step, prepared = step_of(entry.data), self._prepared.pop(group, None)
+        if prepared is not None:
+            header = prepared.header
+            is_outcome = step == [b"ABORT"] or entry.data == prepared.entry
+            assert is_outcome, f"shard {group} logs entry {entry.index} between a PREPARE and its outcome"
+        elif not step:
+            return
+        else:
+            assert step != [b"ABORT"], f"shard {group} aborts without a prepared transaction"
+            header = decode_header(step[1])
+            assert step[0] == b"PREPARE" or len(header.terms) == 1, f"shard {group} commits without a PREPARE"
+            self._accept(group, entry, header)
+        assert time_ms == header.time_ms, f"shard {group} is {time_ms - header.time_ms} ms off its transaction's time"
+        is_unanimous = self._accepted[header.id] == set(header.terms)
+        if step[0] == b"PREPARE":
+            self._prepared[group] = Prepared(header, step[2])
+        elif step[0] == b"ABORT":
+            self.aborted.add(header.id)
+        else:
+            assert is_unanimous, f"shard {group} commits before all have prepared: {header}"
+            self.committed.add(header.id)
+            self._shared[group].update(list(header.terms))
+        assert not (is_unanimous and header.id in self.aborted), f"all shards prepared, but one aborts: {header}"
+
+    def _accept(self, group: GroupId, entry: Entry, header: TransactionHeader) -> None:
+        assert entry.term == header.terms[group], f"shard {group} uses the lock of an earlier term: {header}"
+        assert (header.id, group) not in self._rejected, f"shard {group} accepts after voting against: {header}"
+        assert group not in self._accepted[header.id], f"shard {group} accepts twice: {header}"
+        self._accepted[header.id].add(group)
+
+    def check_ledgers(self, node: Node) -> None:
+        """Check on a settled node that its ledgers match the logs, and that each pair of shards agrees."""
+        for shard in [each.shard for each in node.shards if each.shard.is_held]:
+            counts = {other: count for other, (_, count) in shard.keyspace.ledger.shared.items()}
+            mirrored = {other: each[shard.group] for other, each in self._shared.items() if each[shard.group]}
+            assert counts == mirrored, f"shard {shard.group} counts the commits {counts}, its partners {mirrored}"
