@@ -61,6 +61,8 @@ HOLD_NS = 3_000_000
 """The maximum delay in sending the commit index to followers while more entries are expected."""
 
 
+LOCKED_HOLD_NS = 20_000_000
+"""The same during a cross-shard transaction, whose entries are further apart."""
 AGAIN_NS = 5_000_000_000
 """The initial backoff between leadership transfers. It doubles each time, because a failed attempt disrupts writes."""
 MAX_AGAIN_NS = 32 * AGAIN_NS
@@ -167,11 +169,12 @@ class Leadership:
         return self._leader_and_term[0] == self._node.id and self._shard.raft.leader is None
 
     def defer_commit_broadcast(self) -> None:
-        """Delay the commit index until the next entry, for at most `HOLD_NS`, because more writes are expected."""
+        """Delay the commit index until the next entry or a timeout, because more writes are expected."""
         raft = self._shard.raft
         raft.defer_commit_broadcast()
         self._commit_timer.cancel()
-        self._commit_timer = self._registry.timers.at(self._node.clock.monotonic_ns() + HOLD_NS, self._send_commit)
+        hold_ns = LOCKED_HOLD_NS if self._shard.is_locked else HOLD_NS
+        self._commit_timer = self._registry.timers.at(self._node.clock.monotonic_ns() + hold_ns, self._send_commit)
 
     def _send_commit(self) -> None:
         self._shard.raft.broadcast_commit()
