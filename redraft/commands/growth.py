@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from itertools import pairwise
 
-from redraft.commands import bitfields, bits, parse, sort, sorted_set_ranges
+from redraft.commands import bitfields, bits, parse, sort, sorted_set_ranges, store_record
 from redraft.commands.command import Basis, Growth
 from redraft.commands.context import Context
 from redraft.commands.stream_arguments import NEW, parse_read
@@ -103,6 +103,7 @@ GROWTH = {
     "pfdebug": Growth(Basis.TARGET, lambda context, argv: _extension(context, argv[2], DENSE_HYPERLOGLOG_BYTES)),
     "restore restore-asking": Growth(Basis.TARGET, lambda _, argv: expanded_bytes(argv[3])),
     "xreadgroup": Growth(Basis.TARGET, _xreadgroup),
+    "redraft|store": Growth(Basis.TARGET, store_record.stored_bytes),
     "copy": Growth(Basis.SOURCES, _sources(sum, 1, 2)),
     "bitop": Growth(Basis.SOURCES, _sources(max, 3)),
     "sunionstore": Growth(Basis.SOURCES, _sources(sum, 2)),
@@ -127,4 +128,6 @@ def declare_growth(table: CommandTable) -> None:
     """Attach the estimates to their commands."""
     for names, growth in GROWTH.items():
         for name in names.split():
-            table.by_name[name.encode()].growth = growth
+            command = table.find(name.encode())
+            assert command is not None
+            command.growth = growth

@@ -210,12 +210,17 @@ def pop_events(call: Call) -> None:
         call.emit("l lpop" if left else "l rpop", key)
 
 
+def move_ends(argv: list[bytes]) -> tuple[bool, bool]:
+    """Whether a valid LMOVE, RPOPLPUSH or blocking form pops on the left, and whether it pushes on the left."""
+    return (is_left(argv[3]), is_left(argv[4])) if len(argv) > 4 else (False, True)
+
+
 def move_events(call: Call) -> None:
     """The events of LMOVE, RPOPLPUSH and their blocking forms."""
-    directions = call.argv[3:5] if len(call.argv) > 4 else (b"RIGHT", b"LEFT")
+    from_left, to_left = move_ends(call.argv)
     if call.changed:
-        call.emit("l lpush" if is_left(directions[1]) else "l rpush", call.argv[2])
-        call.emit("l lpop" if is_left(directions[0]) else "l rpop", call.argv[1])
+        call.emit("l lpush" if to_left else "l rpush", call.argv[2])
+        call.emit("l lpop" if from_left else "l rpop", call.argv[1])
 
 
 @_list(

@@ -1,0 +1,84 @@
+"""Commands of which each shard executes its own part: MSET, DEL, KEYS, SCAN, SWAPDB and the like."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import chain
+
+from redraft.commands import errors, parse
+from redraft.commands.command import Command, Reply
+from redraft.errors import CommandError
+from redraft.keyspace.scan_index import FIRST_POSITION, POSITIONS, scan_position
+from redraft.node.transactions.calls import ShardCalls
+from redraft.node.transactions.splitting import policy_of, split_by_keys
+
+
+def checked(calls: ShardCalls, replies: list[Reply]) -> list[Reply]:
+    """Return the replies, or raise the first error among them unless it may be a prediction."""
+    for reply in replies:
+        if isinstance(reply, CommandError) and not calls.is_predicting:
+            raise reply
+    return replies
+
+
+def keys_by_shard(calls: ShardCalls, keys: Iterable[bytes]) -> dict[int, list[bytes]]:
+    """Group the distinct keys by shard, in order."""
+    groups: dict[int, list[bytes]] = {}
+    for key in dict.fromkeys(keys):
+        groups.setdefault(calls.shard_of(key), []).append(key)
+    return groups
+
+
+def split(calls: ShardCalls, command: Command, argv: list[bytes], database: int) -> Reply:
+    """Execute a command whose keys are independent of each other."""
+    divided = split_by_keys(command, argv, calls.shard_of)
+    assert divided is not None
+    replies = checked(calls, [calls.call(shard, database, part) for shard, part in divided[0]])
+    if policy_of(command, "response_policy"):
+        return _combine(command, replies)
+    values = {part.shard_index: iter(reply) for part, reply in zip(divided[0], replies, strict=True)}
+    return [next(values[calls.shard_of(argv[at])], None) for at in command.key_positions(argv)]
+
+
+def msetnx(calls: ShardCalls, command: Command, argv: list[bytes], database: int) -> Reply:
+    """Execute MSETNX as EXISTS and MSET."""
+    if len(argv) % 2 == 0:
+        raise errors.wrong_arity(command.name)
+    exists, mset = [b"EXISTS", *argv[1::2]], [b"MSET", *argv[1:]]
+    if split(calls, calls.table.lookup_logged(exists), exists, database):
+        return 0
+    split(calls, calls.table.lookup_logged(mset), mset, database)
+    return 1
+
+
+def broadcast(calls: ShardCalls, command: Command, argv: list[bytes], database: int) -> Reply:
+    """Execute a keyless command on every shard."""
+    return _combine(command, _call_all(calls, argv, database))
+
+
+def scan(calls: ShardCalls, command: Command, argv: list[bytes], database: int) -> Reply:
+    """Scan every shard from the cursor, and return the keys below the lowest position reached. Cursors are scan
+    positions, as outside a transaction."""
+    cursor = parse.cursor(argv[1])
+    start = cursor if FIRST_POSITION <= cursor < POSITIONS else FIRST_POSITION
+    pages = _call_all(calls, [argv[0], b"%d" % start, *argv[2:]], database)
+    end = min(int(reached) or POSITIONS for reached, _ in pages)
+    return [b"%d" % (end % POSITIONS), sorted(key for _, keys in pages for key in keys if scan_position(key) < end)]
+
+
+def random_key(calls: ShardCalls, command: Command, argv: list[bytes], database: int) -> Reply:
+    """Choose among the shards' random keys, weighted by the shards' sizes."""
+    drawn = zip(_call_all(calls, argv, database), _call_all(calls, [b"DBSIZE"], database), strict=True)
+    weights = {key: size for key, size in drawn if key is not None}
+    random = calls.new_random()
+    return random.choices([*weights], [*weights.values()])[0] if weights else None
+
+
+def _call_all(calls: ShardCalls, argv: list[bytes], database: int) -> list[Reply]:
+    return checked(calls, [calls.call(shard, database, argv) for shard in calls.all_shards()])
+
+
+def _combine(command: Command, replies: list[Reply]) -> Reply:
+    if policy_of(command, "response_policy") == "agg_sum":
+        return sum(replies)
+    return sorted(chain.from_iterable(replies)) if isinstance(replies[0], list) else replies[0]

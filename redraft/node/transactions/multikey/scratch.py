@@ -1,0 +1,75 @@
+"""Runs a command's own handler on a temporary keyspace, to learn its reply, changes and events."""
+
+from __future__ import annotations
+
+from redraft.commands import errors
+from redraft.commands.command import Command, Reply
+from redraft.commands.context import Context
+from redraft.commands.events import Event
+from redraft.errors import CommandError
+from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.waiters import DbKey
+from redraft.shard.event_emitter import EventEmitter
+from redraft.values.value import AnyValue
+
+
+def reply_without_keys(command: Command, argv: list[bytes]) -> Reply:
+    """A call's reply if none of its keys exist. Raises CommandError for invalid arguments."""
+    assert command.handler is not None
+    return command.handler(Context(Keyspace()), argv)
+
+
+class ScratchContext(Context):
+    """An initially empty keyspace with the time and settings of a real one. It runs one command."""
+
+    __slots__ = ("_loaded", "events", "unknown_keys")
+
+    def __init__(self, real: Context) -> None:
+        super().__init__(Keyspace(real.keyspace.limit))
+        self.keyspace.thresholds = real.keyspace.thresholds
+        self.replies = real.replies
+        self.begin(real.now_ms, real.seed)
+        self.select(real.database)
+        self._loaded: set[bytes] = set()
+        self.unknown_keys: dict[bytes, None] = {}
+        """Keys that the command read but that were not loaded. If there are any, its result is invalid."""
+        self.events: list[Event] = []
+
+    def load(self, key: bytes, value: AnyValue | None, deadline_ms: int | None) -> None:
+        """Provide a key of the selected database. A value of None means that it does not exist."""
+        self._loaded.add(key)
+        if value is not None:
+            self.db.put(key, value)
+            if deadline_ms is not None:
+                self.db.set_deadline(key, deadline_ms)
+
+    def load_placeholder(self, database: int, key: bytes) -> None:
+        """Provide an existing key whose value the command only overwrites. A later `load` replaces it."""
+        if (found := self.keyspace.maybe_database(database)) is not None:
+            found.put(key, b"")
+
+    def get(self, key: bytes) -> AnyValue | None:
+        if key not in self._loaded:
+            self.unknown_keys[key] = None
+        return super().get(key)
+
+    def run(self, command: Command, argv: list[bytes]) -> Reply:
+        """Return the command's reply or error. Raises CommandError if its result would not fit in memory."""
+        if command.growth is not None and self.replies.exceeds_limit(command.growth.bytes_for(self, argv)):
+            raise CommandError(errors.OUT_OF_MEMORY)
+        for database in self.keyspace.databases.values():
+            database.dirty.clear()
+        emitter = EventEmitter(self.keyspace, self.events.extend, emits_misses=False)
+        handler = emitter.maybe_handler(command) or command.handler
+        assert handler is not None
+        try:
+            return handler(self, argv)
+        except CommandError as error:
+            return error.with_traceback(None)
+        finally:
+            emitter.leave()
+
+    def written_keys(self) -> list[DbKey]:
+        """The keys that `run` changed or deleted."""
+        databases = self.keyspace.databases.items()
+        return sorted((number, key) for number, each in databases for key in each.dirty.union(each.dirty_strings))
