@@ -518,6 +518,7 @@ class Speculator:
             self.flush_blind_writes()
         context, undo, database = self._context, self._undo, self.database
         touches, draws = undo.touches, context.draws
+        was_reshaped = not command.first_key and undo.is_reshaped  # a second SWAPDB can restore the shape
         context.database = database
         context.db = self._apply_executor.keyspace.database(database)
         size = 0
@@ -532,7 +533,7 @@ class Speculator:
             reply = command.handler(context, argv)  # type: ignore[misc]
         except Exception as error:  # noqa: BLE001 - see the module `shard.executor`
             reply = self._executor.failed(command, argv, error)
-        if touches != undo.touches or draws != context.draws or undo.is_reshaped:
+        if touches != undo.touches or draws != context.draws or was_reshaped or undo.is_reshaped:
             answer = encode(reply, 3) if self.verifies_replies else b""
             self._effects.append(Effect(command, argv, database, answer))
         else:

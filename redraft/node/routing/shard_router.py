@@ -25,6 +25,7 @@ from redraft.commands import errors
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import (
     AWAITS_LEADER,
+    BY_NODE,
     EXECUTES_QUEUE,
     NOT_TWICE,
     PICKS,
@@ -502,6 +503,8 @@ class ShardRouter:
                 return False
             if self._is_coordinated(session, found.command):
                 return self._coordinate(session, found, argv)
+            if BY_NODE in found.command.traits and self._cross_shard.serves(session):  # its own requests are routed
+                return shard_ctx.dispatcher.dispatch_resolved(session, found, argv, None)
             try:
                 divided = None if session.multi is not None else self._split(session, found.command, argv)
             except CommandError as error:
