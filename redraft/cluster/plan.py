@@ -33,6 +33,8 @@ def next_placement(
         replicas = _with_gone(table, group, planner.replicas(group), gone)
         if replicas and replicas != shard.replicas:
             return Place(group, replicas)
+    if table.retired():  # their replicas are no load, and moving one gains nothing
+        return next_placement(structs.replace(table, shards=table.listed_shards()), gone, silent)
     moved = planner.improve()
     return None if moved is None else Place(moved, _with_gone(table, moved, planner.replicas(moved), gone))
 

@@ -53,7 +53,7 @@ from redraft.cluster.slot_moves import (
 )  # fmt: skip
 from redraft.error_codes import CHANGE_IN_PROGRESS, MOVE_FINISHED, NOT_A_MEMBER, NOT_BOOTSTRAPPED, STALE_SPLIT
 from redraft.ids import FIRST_SHARD_GROUP, MAX_SHARDS, NO_NODE, GroupId, NodeId
-from redraft.levels import EVICTION_HOLD, EVICTIONS, FIRST, FRESH_PLANS, MOVES, REPLICAS, SHARDS
+from redraft.levels import EVICTION_HOLD, EVICTIONS, FIRST, FRESH_PLANS, MOVES, REPLICAS, SHARDS, TRANSACTIONS
 from redraft.slots import SlotRanges, in_ranges, ranges_of
 
 MAX_ENDED = 16
@@ -404,6 +404,16 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
     def initial_slots(self, group: GroupId) -> SlotRanges:
         """Return the slots a shard owned when it was created."""
         return first_slots(group, self.first_shards or len(self.shards))
+
+    def retired(self) -> list[GroupId]:
+        """Return the shards that have no slots and are in no migration (`node.migration.retirement`). There are none
+        below level `TRANSACTIONS`, because older nodes send commands to every shard."""
+        return slot_moves.idle(self.moves, self._owned()) if self.level >= TRANSACTIONS else []
+
+    def listed_shards(self) -> dict[GroupId, ShardRecord]:
+        """Return the shards that are not retired."""
+        retired = {*self.retired()}
+        return {group: shard for group, shard in self.shards.items() if group not in retired}
 
     def common_level(self) -> int:
         """Return the highest feature level that all nodes have announced support for."""

@@ -51,7 +51,7 @@ USAGES = {
     "REMOVE": "<node-id>",
     "REPLACE": "<old-node-id> <new-node-id>",
     "REPLICAS": "<shard-id> <node-id> [<node-id> ...]",
-    "SHARDS": "",
+    "SHARDS": "[ALL]",
     "SLOT-BYTES": "<first-slot> <last-slot>",
     "SLOT-KEYS": "<first-slot> <last-slot>",
     "SPLIT": "<shard-id> [AT <slot>|INTO <parts>] [AGAIN] [AFTER <move>]",

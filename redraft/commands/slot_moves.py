@@ -4,6 +4,7 @@
 * The destination logs RECEIVE to start an attempt, BULK for each range of keys, BRING for keys changed since, and OWN
   for the last keys and the ownership transfer. DECLINE aborts.
 * Both log CLEAR to delete the leftover keys of a finished migration.
+* CLEAR-LIBRARY is logged by a shard without slots, when it has given up its last and before it owns any again.
 * SETTLE is logged only after a recovery.
 * GENERATIONS precedes the keys of a split, so that the new shard's image can start as a checkpoint of the source's
   (`node.ready_loop.flusher`).
@@ -30,7 +31,7 @@ from redraft.keyspace.bulk import CONTINUATION_SUFFIX, IDEMPOTENCY_DB
 from redraft.keyspace.database import Database
 from redraft.keyspace.ownership import ALL_SLOTS, Ownership
 from redraft.keyspace.usage import decode_history
-from redraft.levels import BULK_MIGRATION, CHECKPOINTS, MOVES, SLOT_RECOVERY, USAGE_HISTORY
+from redraft.levels import BULK_MIGRATION, CHECKPOINTS, MOVES, SLOT_RECOVERY, TRANSACTIONS, USAGE_HISTORY
 from redraft.resp.reply import OK, Status
 from redraft.slots import SlotRanges, in_ranges, key_slot
 from redraft.values import codec
@@ -297,6 +298,17 @@ def clear(context: Context, argv: list[bytes]) -> Reply:
     if _delete_some(context, move, ownership.leftover_slots(move)):
         return MORE
     context.keyspace.ownership = ownership.forget(move)
+    return OK
+
+
+@_internal(
+    "REDRAFT CLEAR-LIBRARY", 2, level=TRANSACTIONS,
+    summary="Delete the scripts and functions if the shard has no slots, since it then misses their changes",
+)  # fmt: skip
+def clear_library(context: Context, argv: list[bytes]) -> Reply:
+    ownership = _require_ownership(context)
+    if not ownership.slots and all(each.is_transferred for each in ownership.leaving.values()):
+        context.keyspace.library.clear()
     return OK
 
 

@@ -66,8 +66,7 @@ ACTIONS = {
     ),
     "split": Action(
         "Split shard {}",
-        "Half of the shard's slots migrate to a new shard. Their keys stay available, but transactions, scripts and "
-        "multi-key commands get CROSSSLOT if their keys end up in different shards.",
+        "Half of the shard's slots migrate to a new shard. Their keys stay available.",
         (b"REDRAFT", b"SPLIT"),
     ),
     "rebalance": Action(

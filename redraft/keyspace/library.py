@@ -109,6 +109,11 @@ class Library:
         """Remove function libraries."""
         self.functions = {name: code for name, code in self.functions.items() if name not in names}
 
+    def clear(self) -> None:
+        """Remove all scripts and functions. This does not count as a SCRIPT FLUSH."""
+        self._replace_scripts({})
+        self.functions = {}
+
     def merge(self, other: LibrarySnapshot) -> None:
         """Add the scripts and functions of another shard. Existing function libraries take precedence."""
         self._replace_scripts({**other.scripts, **self.scripts})

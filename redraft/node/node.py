@@ -280,7 +280,7 @@ class Node(NodeServices[ShardContext]):
             shard_ctx.scripts.check_keys = partial(self.shard_router.check_keys, shard_ctx.shard_index)
 
     def _scans_in_key_order(self) -> bool:
-        return self.settings.scan_order == "key" and self.shard_router is None
+        return self.settings.scan_order == "key" and not self.is_sharded()
 
     def drop_idle_shards(self) -> None:
         """Remove idle shards from `visited`."""

@@ -136,3 +136,12 @@ def no_move_begins() -> Iterator[None]:
         mock.patch.object(MigrationThrottle, "is_quiet", return_value=False),
     ):
         yield
+
+
+def run_with_jobs(fleet: Fleet, milliseconds: int) -> None:
+    """Advance time and run background jobs."""
+    for _ in range(milliseconds // RAFT_TICK_MS):
+        fleet.pass_time(RAFT_TICK_MS)
+        for node, world in fleet.worlds.items():
+            if node not in fleet.down and world.jobs:
+                world.run_jobs()

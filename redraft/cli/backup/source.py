@@ -13,6 +13,7 @@ import msgspec
 
 from redraft.cli.backup.records import Checkpoint, MetadataLog, Position, ShardCopy
 from redraft.cli.common.client import EXIT_UNREACHABLE, Connector, NodeClient, RefusedError, maps, pairs
+from redraft.cli.common.versions import read_all_shards
 from redraft.errors import UserError
 from redraft.raft.messages import ConfState, Entry
 from redraft.server.store.snapshot_files import File
@@ -136,6 +137,8 @@ class Source:
             if not has_read and 2 * len(agreeing & voters) <= len(voters):
                 return None
             if state["leader-id"] in agreeing:
+                if not views[state["leader-id"]][shard].get("ready", True):  # no read reaches a shard without slots
+                    return None
                 indexes[shard] = views[state["leader-id"]][shard]["commit-index"]
             elif not has_read:
                 return None
@@ -259,7 +262,7 @@ class Source:
 
 
 def _view(node: NodeClient) -> View:
-    return {each["id"]: each for each in maps(node("REDRAFT", "SHARDS"))}
+    return {each["id"]: each for each in read_all_shards(node)}
 
 
 def _unavailable(reason: str) -> UserError:

@@ -92,11 +92,12 @@ def run(arguments: list[str]) -> int:
 def _connect_to_replica(connector: Connector, shard: int) -> NodeClient:
     """Connect to a node that holds the shard, preferring the one that was named. Raises UserError."""
     node = connector()
-    if shard_status(node, shard)["applied-index"] is not None:
+    status = shard_status(node, shard)
+    if status["applied-index"] is not None:
         return node
     with node:
         table = pairs(node("REDRAFT", "TABLE"))
-    replicas = [replica for row in maps(table["shards"]) if row["id"] == shard for replica in row["replicas"]]
+    replicas = next((row for row in maps(table["shards"]) if row["id"] == shard), status)["replicas"]
     return connector(",".join(row["address"] for row in maps(table["nodes"]) if row["id"] in replicas))
 
 

@@ -29,15 +29,17 @@ MEASURES = ("keys", "bytes", "load", "slots")
 """The metrics that `rebalance` can balance."""
 NO_LEADER = ("CLUSTERDOWN", "UNKNOWN")
 """The error codes of a cluster that has no leader for the moment."""
-CROSSSLOT_WARNING = (
-    "redraft: warning: after a split, transactions, scripts and multi-key commands such as RENAME, LMOVE or BLPOP get"
-    " CROSSSLOT if their keys are in different shards; give keys that are used together one hash tag"
-)
+OUTCOME_POLLS = 5
+"""Extra polls for the outcome of a merge, which another shard's leader reports once it learns that it has ended."""
 
 
 def moves(node: CommandSender) -> list[dict[str, Any]]:
     """The active and recently finished migrations, in order of id."""
-    return sorted(maps(node("REDRAFT", "MOVES")), key=lambda each: int(each["id"]))
+    found: dict[int, dict[str, Any]] = {}
+    for each in maps(node("REDRAFT", "MOVES")):  # as a merge ends, two leaders may report it
+        if each["id"] not in found or each["state"] in FINAL_STATES:
+            found[each["id"]] = each
+    return [found[number] for number in sorted(found)]
 
 
 def move(node: CommandSender, slots: str, shard: int, *, waits: bool) -> list[dict[str, Any]]:
@@ -55,7 +57,6 @@ def move(node: CommandSender, slots: str, shard: int, *, waits: bool) -> list[di
 
 def split(node: CommandSender, shard: int, *how: str) -> list[dict[str, Any]]:
     """Split a shard and return the migrations; none if it was already split this way. Raises UserError."""
-    print(CROSSSLOT_WARNING, file=sys.stderr)
     last = pairs(node("REDRAFT", "TABLE")).get("last-move")
     after = () if last is None else ("AFTER", str(last))  # on an older release, a retry may split twice
     words = ("REDRAFT", "SPLIT", str(shard), *how, *after)
@@ -100,7 +101,7 @@ def _with_outcomes(node: CommandSender, finished: list[dict[str, Any]]) -> list[
     owned = {each["id"]: bits_of(read_ranges(each["slots"])) for each in shards}
 
     def outcome(each: dict[str, Any]) -> str:
-        return "cancelled" if bits_of(read_ranges([each["slots"].encode()])) & owned[each["from"]] else "done"
+        return "cancelled" if bits_of(read_ranges([each["slots"].encode()])) & owned.get(each["from"], 0) else "done"
 
     return [each if each["state"] in FINAL_STATES else each | {"state": outcome(each)} for each in finished]
 
@@ -124,6 +125,7 @@ def wait(node: CommandSender, numbers: Collection[int]) -> list[dict[str, Any]]:
     """Wait for migrations to finish, showing their progress, and return their outcomes. Raises UserError."""
     line = ProgressLine()
     known: dict[int, dict[str, Any]] = {}
+    polls_left = OUTCOME_POLLS
     try:
         while numbers:
             try:
@@ -137,7 +139,9 @@ def wait(node: CommandSender, numbers: Collection[int]) -> list[dict[str, Any]]:
                 left = [each for each in known.values() if each["state"] not in FINAL_STATES and each["id"] in found]
                 line.show("; ".join(map(status_line, left)))
                 if not left and in_flight.isdisjoint(numbers):
-                    break
+                    if max(numbers) in found or not polls_left:
+                        break
+                    polls_left -= 1
             time.sleep(POLL_SECONDS)
     except KeyboardInterrupt:
         line.clear()

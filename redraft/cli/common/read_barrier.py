@@ -12,7 +12,7 @@ from itertools import count
 from typing import Any
 
 from redraft.cli.common.client import Connector, NodeClient, maps, pairs, read_ranges
-from redraft.cli.common.versions import read_shards, upgrade_needed
+from redraft.cli.common.versions import read_all_shards, upgrade_needed
 from redraft.errors import UserError
 from redraft.slots import in_ranges, key_slot
 
@@ -22,7 +22,7 @@ POLL_SECONDS = 0.05
 
 def shard_status(node: NodeClient, shard: int) -> dict[str, Any]:
     """A shard's row of REDRAFT SHARDS. Raises UserError."""
-    rows = {row["id"]: row for row in read_shards(node)}
+    rows = {row["id"]: row for row in read_all_shards(node)}
     if not rows:
         raise upgrade_needed(node, f"redraft: the version at {node.address} does not support changes")
     if shard not in rows:

@@ -42,6 +42,16 @@ def read_shards(node: CommandSender) -> list[Row]:
     return _read_if_supported(node, "SHARDS") or []
 
 
+def read_all_shards(node: CommandSender) -> list[Row]:
+    """Like `read_shards`, but including retired shards, whose logs can still be read. Raises UserError."""
+    try:
+        return maps(node("REDRAFT", "SHARDS", "ALL"))
+    except RefusedError as error:
+        if "wrong number of arguments" not in str(error) and not is_unsupported(error):
+            raise
+        return read_shards(node)  # an older release retires none
+
+
 def read_view(node: CommandSender, status: Row) -> list[Row]:
     """The members as the node knows them, given its REDRAFT STATUS. Needs no leader. Raises UserError."""
     view = _read_if_supported(node, "VIEW")

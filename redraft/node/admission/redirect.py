@@ -60,7 +60,7 @@ class Redirect:
 
 def server_mode(node: NodeState[ShardState]) -> str:
     """Return `cluster` if the node redirects clients or has several shards, else `standalone`."""
-    return "cluster" if node.settings.redirect == "moved" or len(node.shards) > 1 else "standalone"
+    return "cluster" if node.settings.redirect == "moved" or node.is_sharded() else "standalone"
 
 
 def host_and_port(address: str) -> tuple[str, int]:

@@ -21,6 +21,7 @@ from collections.abc import Set as AbstractSet
 from redraft.cluster.records import first_slots, slot_ranges
 from redraft.ids import FIRST_SHARD_GROUP, SLOT_COUNT, GroupId
 from redraft.keyspace.ownership import Ownership
+from redraft.levels import TRANSACTIONS
 from redraft.node.base.state import NodeState, ShardState
 from redraft.shard.shard import Shard
 from redraft.slots import SlotRanges, bits_of, in_ranges, ranges_in, ranges_of
@@ -47,6 +48,10 @@ class SlotMap:
         """The shard index of each slot, or `FROZEN`."""
         self.owners = self.shard_indexes
         """Like `shard_indexes`, but with the last owner instead of `FROZEN`."""
+        self._owning: Sequence[int] = tuple(range(shards))
+        """The distinct `owners`, in order."""
+        self._first_serving = 0
+        """The first shard with a slot that is not frozen, or else the first owner."""
         self._ranges: list[SlotRanges] = []
         self._ranges_key = (0, 0)
         """The map version and shard count for which the ranges were cached."""
@@ -62,8 +67,12 @@ class SlotMap:
             self.shard_indexes[first : last + 1] = [shard_index] * (last + 1 - first)
 
     def all_shards(self) -> Sequence[int]:
-        """The indexes of all shards, including any that owns slots but is not created here yet."""
-        return range(max(len(self._node.shards), max(self.owners) + 1 if self.is_any_frozen() else 0))
+        """The sorted indexes of the shards that an all-shard command must reach; one may not be created here yet.
+
+        From level `TRANSACTIONS` these are the owners of slots. The first migration to any other shard brings its
+        functions and scripts, and restarts if the source flushes or swaps a database.
+        """
+        return self._owning if self._node.config.table.level >= TRANSACTIONS else range(len(self._node.shards))
 
     def ranges(self) -> list[SlotRanges]:
         """The slot ranges of each shard. Cached, because computing them takes milliseconds."""
@@ -101,10 +110,18 @@ class SlotMap:
         """Update the map after a change to the metadata, a shard's slots, or the set of local replicas. Returns whether
         the version changed, in which case waiting commands must be routed again."""
         has_changed = self._refresh_indexes()
+        self._refresh_listing()
         if self._have_led_slots_changed() and not has_changed:
             self.version += 1
             return True
         return has_changed
+
+    def _refresh_listing(self) -> None:
+        node, table = self._node, self._node.config.table
+        if table.level >= TRANSACTIONS:
+            created = range(len(node.shards))
+            node.default_index = self._first_serving if self._first_serving in created else 0
+            node.retired = frozenset(map(shard_index_of, table.retired())).intersection(created) - {node.default_index}
 
     def _have_led_slots_changed(self) -> bool:
         """Whether a locally led shard has applied a slot change since the last call. The map may already reflect it,
@@ -176,6 +193,9 @@ class SlotMap:
         if shard_indexes == self.shard_indexes:
             return False
         self.shard_indexes, self.owners = shard_indexes, owners
+        self._owning = tuple(sorted({*owners}))
+        serving = {*shard_indexes} - {FROZEN} if self.is_any_frozen() else self._owning
+        self._first_serving = min(serving or self._owning)
         self.version += 1
         return True
 

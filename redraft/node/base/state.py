@@ -67,6 +67,10 @@ class NodeState(Generic[S_co]):
 
         self.shards: list[S_co] = []
         """All shards of the cluster in group order, including those without a replica on this node."""
+        self.retired: frozenset[int] = frozenset()
+        """The indexes of the retired shards (`node.migration.retirement`). Set by the slot map."""
+        self.default_index = 0
+        """The index of the shard that executes commands without keys: the first with slots. Set by the slot map."""
         self.visited: list[S_co] = []
         """The shards with pending work. A tick visits only these."""
         self.awake: list[S_co] = []
@@ -80,6 +84,19 @@ class NodeState(Generic[S_co]):
         """A shard applied committed entries."""
         self.group_waking: Event[[]] = Event()
         """A quiesced Raft group is about to wake."""
+
+    @property
+    def default_shard(self) -> S_co:
+        """The shard that executes commands without keys."""
+        return self.shards[self.default_index]
+
+    def listed_shards(self) -> list[S_co]:
+        """Return the shards that clients and operators see, which are those not retired. Never empty."""
+        return [each for each in self.shards if each.shard_index not in self.retired] if self.retired else self.shards
+
+    def is_sharded(self) -> bool:
+        """Whether more than one shard is listed."""
+        return len(self.shards) - len(self.retired) > 1
 
     def monotonic_ms(self) -> int:
         """Return the current time of the clock that leases use."""

@@ -68,7 +68,7 @@ def _members(node: Node, shard_ctx: ShardContext) -> list[NodeId]:
     as an error.
     """
     leader = shard_ctx.redirect.reachable_leader()
-    masters = {each.shard.raft.leader_id for each in node.shards} - {leader} if leader != NO_NODE else set()
+    masters = {each.shard.raft.leader_id for each in node.listed_shards()} - {leader} if leader != NO_NODE else set()
     members = {*node.members.of_shard(shard_ctx.shard), leader} - masters - {NO_NODE}
     known = filter(node.members.address, members)
     return sorted(known, key=lambda member: (member != leader, not _is_online(node, member), member))
@@ -76,7 +76,7 @@ def _members(node: Node, shard_ctx: ShardContext) -> list[NodeId]:
 
 def _all_members(node: Node) -> list[NodeId]:
     """Return the members of all shards that have a known address, starting with the first shard's leader."""
-    return list(dict.fromkeys(member for shard_ctx in node.shards for member in _members(node, shard_ctx)))
+    return list(dict.fromkeys(member for shard_ctx in node.listed_shards() for member in _members(node, shard_ctx)))
 
 
 def _led_ranges(node: Node, member: NodeId) -> list[tuple[int, int]]:
@@ -112,7 +112,7 @@ def myid(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def myshardid(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
-    led = [shard_ctx.shard.group for shard_ctx in node.shards if shard_ctx.shard.raft.leader_id == node.id]
+    led = [shard_ctx.shard.group for shard_ctx in node.listed_shards() if shard_ctx.shard.raft.leader_id == node.id]
     group = led[0] if led else followed_shard(node, node.id).shard.group
     return hashlib.sha1(f"{node.cluster.id} shard {group}".encode()).hexdigest().encode()
 
@@ -146,9 +146,9 @@ def links(context: SessionContext, argv: list[bytes]) -> Any:
 @_user_command("CLUSTER INFO", 2, since="3.0.0", summary="Report cluster state", tips=("nondeterministic_output",))
 def info(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
-    leaders = [shard_ctx.redirect.leader() for shard_ctx in node.shards]
+    leaders = [shard_ctx.redirect.leader() for shard_ctx in node.listed_shards()]
     served = sum(
-        last + 1 - first for shard_ctx, (first, last) in _ranges(node) if leaders[shard_ctx.shard_index] != NO_NODE
+        last + 1 - first for shard_ctx, (first, last) in _ranges(node) if shard_ctx.redirect.leader() != NO_NODE
     )
     wanted = SLOT_COUNT if node.settings.cluster_require_full_coverage else 1
     epoch = _epoch(node)
@@ -203,6 +203,7 @@ def shards(context: SessionContext, argv: list[bytes]) -> Any:
             ]
         )
         for shard_ctx, slots in zip(node.shards, node.slot_map.ranges(), strict=True)
+        if shard_ctx.shard_index not in node.retired
     ]
 
 
@@ -254,7 +255,7 @@ def _replicas(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError(f"ERR Unknown node {argv[2].decode('latin-1')}")
     if not _led_ranges(node, by_name[argv[2]]):
         raise CommandError("ERR The specified node is not a master")
-    led = [shard_ctx for shard_ctx in node.shards if shard_ctx.shard.raft.leader_id == by_name[argv[2]]]
+    led = [shard_ctx for shard_ctx in node.listed_shards() if shard_ctx.shard.raft.leader_id == by_name[argv[2]]]
     members = dict.fromkeys(member for shard_ctx in led for member in _members(node, shard_ctx))
     return [_line(node, member).encode() for member in members if not _led_ranges(node, member)]
 
@@ -291,7 +292,7 @@ def failover(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError(errors.NOT_IN_MULTI)
     if len(argv) > 2:
         raise CommandError("ERR forced failover is not supported: a new leader is elected automatically")
-    if len(node.shards) > 1:
+    if node.is_sharded():
         raise CommandError(LEADERS_ARE_BALANCED)
     if context.shard_ctx.shard.raft.leader is not None:
         raise CommandError("ERR You should send CLUSTER FAILOVER to a replica")

@@ -98,7 +98,8 @@ def _import(context: SessionContext, argv: list[bytes]) -> Any:
             raise CommandError(f"ERR Slot {min(twice)} specified multiple times")
         slots.update(range(first, last + 1))
     node = context.node
-    to = next((shard_ctx.shard.group for shard_ctx in node.shards if shard_ctx.shard.raft.leader is not None), None)
+    candidates = (*node.listed_shards(), *node.shards)  # a node that leads only a retired shard reuses it
+    to = next((shard_ctx.shard.group for shard_ctx in candidates if shard_ctx.shard.raft.leader is not None), None)
     if to is None:
         raise CommandError("ERR this node leads no shard: connect to a leader, or use REDRAFT MOVE")
 

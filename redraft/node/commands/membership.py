@@ -99,7 +99,7 @@ def table(context: SessionContext, argv: list[bytes]) -> Any:
                 (b"left", list(shard.left)),
             ]
         )
-        for group, shard in found.shards.items()
+        for group, shard in found.listed_shards().items()
     ]
     return Map(
         [
@@ -114,13 +114,17 @@ def table(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 @command(
-    "REDRAFT SHARDS", 2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
-    summary="List shards with their slots, leaders and local replication progress",
+    "REDRAFT SHARDS", -2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
+    summary="List shards with their slots, leaders and local replication progress; ALL includes retired shards",
 )  # fmt: skip
 def shards(context: SessionContext, argv: list[bytes]) -> Any:
+    """ALL is for readers of the logs. It adds `ready`: whether this node leads and has applied all earlier terms."""
+    lists_all = len(argv) > 2
+    if lists_all and [word.lower() for word in argv[2:]] != [b"all"]:
+        raise CommandError("ERR usage: REDRAFT SHARDS [ALL]")
     found = []
-    for shard_ctx, slots in zip(context.node.shards, context.node.slot_map.ranges(), strict=True):
-        raft = shard_ctx.shard.raft.status()
+    for shard_ctx in context.node.shards if lists_all else context.node.listed_shards():
+        raft, slots = shard_ctx.shard.raft.status(), context.node.slot_map.ranges()[shard_ctx.shard_index]
         found.append(
             Map(
                 [
@@ -133,6 +137,7 @@ def shards(context: SessionContext, argv: list[bytes]) -> Any:
                     (b"keys", _visible_keys(shard_ctx.shard.keyspace) if shard_ctx.shard.is_held else None),
                     (b"replicas", list(context.node.members.of_shard(shard_ctx.shard))),
                     (b"learners", list(shard_ctx.shard.raft.conf.learners)),
+                    *([(b"ready", int(shard_ctx.shard.has_applied_earlier_terms()))] if lists_all else []),
                 ]
             )
         )
@@ -146,7 +151,7 @@ def shards(context: SessionContext, argv: list[bytes]) -> Any:
 def leaders(context: SessionContext, argv: list[bytes]) -> Any:
     changes = [
         (each, shard_ctx.shard.group)
-        for shard_ctx in context.node.shards
+        for shard_ctx in context.node.listed_shards()
         for each in shard_ctx.leadership.changes.recent
     ]
     return [
@@ -233,7 +238,7 @@ def leave(context: SessionContext, argv: list[bytes]) -> Any:
 def digest(context: SessionContext, argv: list[bytes]) -> Any:
     """Flush, then hash the image, so that the digest covers what a restart would load."""
     node, session = context.node, context.session
-    shard_ctx = node.shards[0]
+    shard_ctx = node.default_shard
     if len(argv) > 2:
         shards = len(node.shards)
         shard_ctx = node.shards[parse.integer_in(argv[2], 1, shards, f"ERR shard must be between 1 and {shards}") - 1]

@@ -89,10 +89,16 @@ def cancel(context: SessionContext, argv: list[bytes]) -> Any:
     tips=("request_policy:all_shards", "nondeterministic_output"), traits="for_leader",
 )  # fmt: skip
 def moves(context: SessionContext, argv: list[bytes]) -> Any:
-    """Each shard's leader reports the moves out of its shard, since it knows their progress."""
+    """Each shard's leader reports the moves out of its shard, since it knows their progress. The first listed
+    shard also reports those out of retired shards."""
     node = context.node
     table, here = node.config.table, context.shard_ctx.shard.group
-    found = [_finished_row(each) for each in table.ended if each.move.source == here]
+    listed = table.listed_shards()
+    found = [
+        _finished_row(each)
+        for each in table.ended
+        if (each.move.source if each.move.source in listed else min(listed)) == here
+    ]
     for number, each in table.moves.items():
         if each.source == here:
             found.append(_running_row(number, each, node.migrations, node.clock.monotonic_ns()))

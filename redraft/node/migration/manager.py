@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from redraft.cluster.slot_moves import Moves, active
 from redraft.commands.slot_moves import MORE, pack_slots
 from redraft.ids import GroupId
+from redraft.levels import TRANSACTIONS
 from redraft.node.base.round_robin import RoundRobin
 from redraft.node.base.slot_map import SlotMap, shard_index_of
 from redraft.node.base.state import NodeState
@@ -21,6 +22,7 @@ from redraft.node.clients.registry import SessionRegistry
 from redraft.node.migration.internal_client import InternalCommand, Operation, Steps, leads
 from redraft.node.migration.pause_stats import PauseStats
 from redraft.node.migration.payload_elision import PREPARED_KEYS, PayloadElision
+from redraft.node.migration.retirement import RetiredShardCleaner
 from redraft.node.migration.task import FINAL_ATTEMPT, MigrationTask, Progress, is_sealed
 from redraft.node.migration.throttle import MAX_URGENCY, MigrationThrottle
 from redraft.node.peers.metadata_proposals import MetadataProposals
@@ -37,6 +39,8 @@ PAUSE_TICKS = 5
 """Raft ticks before a failed attempt is retried."""
 STUCK_TICKS = 100
 """Raft ticks before a retry after a persistent error."""
+STALLED_TICKS = 10
+"""Raft ticks after which a prepared transaction counts as stalled."""
 QUIET_KEYS = 2048
 """Keys indexed by slot per step on a lightly loaded node, which runs a step in every tick."""
 TICK_BUDGET_MS = 4
@@ -70,6 +74,7 @@ class MigrationManager:
         """Raft ticks until the next attempt of a move."""
         self._clearing: dict[GroupId, Operation] = {}
         self._throttle = MigrationThrottle(node.settings)
+        self._retired_cleaner = RetiredShardCleaner(node)
         self._pauses = PauseStats()
         self._round_robin = RoundRobin()
         self._stepped_ms = -1
@@ -97,10 +102,26 @@ class MigrationManager:
                 node.steady_ms, max([0, *[each for each in urgencies if each < MAX_URGENCY]])
             )
             for number, operation in list(self._operations.items()):
-                if may_step or self.progress[number].urgency >= MAX_URGENCY:
+                if (may_step or self.progress[number].urgency >= MAX_URGENCY) and not self._is_suspended(number):
                     operation.step()
             for operation in list(self._clearing.values()) if may_step and not node.config.table.recovery else ():
                 operation.step()
+
+    def _is_suspended(self, number: int) -> bool:
+        """Whether an unsealed migration must wait, because a local replica of one of its shards has a stalled
+        transaction. Its cut-over would freeze the slots without being able to finish."""
+        node = self._node
+        move = node.config.table.moves.get(number)
+        if move is None or move.is_cancelled:
+            return False
+        source, destination = node.shards[shard_index_of(move.source)], node.shards[shard_index_of(move.to)]
+        if source.shard.closed or is_sealed(source, number):
+            return False
+        return any(
+            (prepared := each.shard.keyspace.ledger.prepared) is not None
+            and each.clocks.now_ms() - prepared.header.time_ms >= STALLED_TICKS * node.settings.heartbeat_interval
+            for each in (source, destination)
+        )
 
     def tick(self) -> None:
         """Start ready migrations, and abandon those whose source has a new leader. Called on each Raft tick."""
@@ -153,6 +174,7 @@ class MigrationManager:
             )
             self._operations[number] = Operation(self._node, self._registry, task.steps(), task.term)
         self._clear()
+        self._retired_cleaner.tick()
         self.step()
 
     def _is_frozen(self, shard_ctx: ShardContext, number: int) -> bool:
@@ -190,16 +212,18 @@ class MigrationManager:
             if over:
                 shard_ctx.activate()
             if over and shard_ctx.is_ready_leader:
-                steps = _clear_steps(shard_ctx.shard.group, over[0], ownership)
+                steps = _clear_steps(shard_ctx.shard.group, over[0], ownership, table.level)
                 self._clearing[shard_ctx.shard.group] = Operation(
                     self._node, self._registry, steps, shard_ctx.shard.raft.term
                 )
 
 
-def _clear_steps(group: GroupId, number: int, ownership: Ownership) -> Steps:
+def _clear_steps(group: GroupId, number: int, ownership: Ownership, level: int) -> Steps:
     if number in ownership.leaving:  # this tells a recovery that the keys are no longer complete
         slots = pack_slots(ownership.leaving[number].slots)
         yield InternalCommand(group, [b"REDRAFT", b"DECLINE", b"%d" % number, b"%d" % FINAL_ATTEMPT, slots, b""])
     answer = encode(MORE, 2)
     while answer == encode(MORE, 2):
         answer = yield InternalCommand(group, [b"REDRAFT", b"CLEAR", b"%d" % number])
+    if level >= TRANSACTIONS and not ownership.slots:
+        yield InternalCommand(group, [b"REDRAFT", b"CLEAR-LIBRARY"])

@@ -8,7 +8,7 @@ suspended and nothing is deleted:
 1. Once this node leads all shards and has applied their logs, it chooses the owners (`owners`) and records them in the
    cluster metadata (`RecoverSlots`).
 2. Each shard logs the slots that it owns (SETTLE); its other keys are deleted later, like migration leftovers. Function
-   libraries found in any shard are loaded in all.
+   libraries found in any listed shard are loaded in all.
 3. The metadata records completion (`SlotsRecovered`).
 
 The decision is stored in the metadata, so every step can be repeated after a crash. No keys are copied between shards.
@@ -98,9 +98,10 @@ class SlotRecovery:
             answer = yield InternalCommand(group, [b"REDRAFT", b"SETTLE", *words])
             expect(answer)
         functions: dict[str, bytes] = {}
-        for shard_ctx in self._node.shards:
+        listed = self._node.listed_shards()  # a retired shard may have libraries that were deleted since
+        for shard_ctx in listed:
             functions = {**shard_ctx.shard.keyspace.library.functions, **functions}
-        for shard_ctx in self._node.shards:
+        for shard_ctx in listed:
             known = shard_ctx.shard.keyspace.library.functions
             for name, code in functions.items():
                 if known.get(name) != code:

@@ -9,6 +9,7 @@ ownership. Clients never see a key in two places or in none, and pause for two c
 |---|---|---|
 | start an attempt | destination | RECEIVE |
 | copy the keys | destination | BULK |
+| delete stale functions and scripts | destination, if it has no slots | CLEAR-LIBRARY |
 | copy changed keys | destination | BRING |
 | copy LRU or LFU history (`usage_transfer`) | destination | USAGE |
 | freeze the slots | source | SEAL |
@@ -23,6 +24,10 @@ Cancellation works the same way. The destination's log alone decides the outcome
 
 Only the leader that has tracked changes since the attempt began knows what remains to be copied. So it must propose the
 source's commands itself, in its own term, or abandon the attempt; they are never forwarded to a later leader.
+
+All steps are ordinary log entries, so they wait for a cross-shard transaction that has locked or prepared their shard.
+Its writes therefore precede the seal and are copied as changes. After the seal, no transaction can use the source until
+the slots have an owner. A flush or swap of a source database restarts the attempt.
 
 See `manager` for scheduling, `chunks` for chunk contents, and `payload_elision` for nodes that host both shards.
 """
@@ -42,7 +47,7 @@ from redraft.keyspace import bulk, library
 from redraft.keyspace.bulk import CONTINUATION_SUFFIX, IDEMPOTENCY_DB, Bulk, Recipe
 from redraft.keyspace.database import Database
 from redraft.keyspace.usage import KeyspaceUsage
-from redraft.levels import BULK_MIGRATION, CHECKPOINTS, CHUNKED_VALUES, USAGE_HISTORY
+from redraft.levels import BULK_MIGRATION, CHECKPOINTS, CHUNKED_VALUES, TRANSACTIONS, USAGE_HISTORY
 from redraft.node.base.slot_map import SlotMap, shard_index_of
 from redraft.node.base.state import NodeState
 from redraft.node.migration.chunks import InitialCopy, record_chunks
@@ -312,6 +317,7 @@ class MigrationTask:
         keyspace.idempotency_records.on_change = self._on_idempotency_record
         try:
             yield from self._copy_all()
+            yield from self._clear_stale_library()
             yield from self._copy_changes()
             yield from self._cut_over()
             yield from self._send_usage(self._usage.outdated())  # last, so that it does not prolong the pause
@@ -330,6 +336,12 @@ class MigrationTask:
                 self._move.to, [b"REDRAFT", b"GENERATIONS", *(b"%d" % each for each in generations)]
             )
             expect(answer)
+
+    def _clear_stale_library(self) -> Steps:
+        """Make sure that a destination without slots ends up with exactly the library that OWN brings."""
+        table = self._node.config.table
+        if table.level >= TRANSACTIONS and not table.shards[self._move.to].slots:
+            expect((yield InternalCommand(self._move.to, [b"REDRAFT", b"CLEAR-LIBRARY"])))
 
     def _copy_all(self) -> Steps:
         progress = self.progress

@@ -86,12 +86,11 @@ class Members:
         )
 
     def status_group(self) -> tuple[GroupId, RaftNode]:
-        """The group that determines node status: the first shard if every node holds it, else the metadata group."""
+        """The group that determines node status: the default shard if all nodes hold it, else the metadata group."""
         node = self._node
         copies = node.config.table.copies if node.config.table.nodes else self.initial_replicas
-        return (
-            (node.config.group, node.config.raft) if copies else (node.shards[0].shard.group, node.shards[0].shard.raft)
-        )
+        source = node.config if copies else node.default_shard.shard
+        return source.group, source.raft
 
     def is_reachable(self, node: NodeId) -> bool:
         """Whether a peer has an outbound link and is not silent on its inbound link. True for this node itself."""

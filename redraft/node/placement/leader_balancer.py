@@ -57,13 +57,13 @@ class LeaderBalancer:
             self._preferred_leaders = table.version, {}
         if without not in self._preferred_leaders[1]:
             staying = [node for node, record in table.nodes.items() if not record.leaving and node != without]
-            self._preferred_leaders[1][without] = preferred_leaders(table.shards, staying)
+            self._preferred_leaders[1][without] = preferred_leaders(table.listed_shards(), staying)
         return self._preferred_leaders[1][without]
 
     def tick(self) -> None:
         """Transfer the shards whose preferred leader is another node. Called on each Raft tick."""
         self._ticks = (self._ticks + 1) % CHECK_INTERVAL_TICKS
-        if self._ticks or len(self._node.shards) == 1:
+        if self._ticks or not self._node.is_sharded():
             return
         now_ns = self._node.clock.monotonic_ns()
         moving = {group for move in self._node.config.table.moves.values() for group in (move.source, move.to)}

@@ -187,12 +187,12 @@ class Membership:
             raise CommandError(f"ERR {ALREADY_VOTER.message(number)}")
         try:
             change = ConfChange((MemberChange(ChangeKind.ADD_VOTER, number),))
-            index = self._placing.change_members(self._node.shards[0], raft, change)
+            index = self._placing.change_members(self._node.default_shard, raft, change)
         except NotLeaderError as error:
             raise CommandError(f"CLUSTERDOWN {error}") from error
         except RaftError as error:
             raise CommandError(f"ERR {error}") from error
-        shard = self._node.shards[0].shard
+        shard = self._node.default_shard.shard
         return self._block_until(
             session,
             lambda: shard.applied.index >= index and not shard.applied.conf.outgoing,
@@ -202,19 +202,19 @@ class Membership:
 
     def transfer(self, number: NodeId) -> Reply:
         """Start a leadership transfer without waiting for it to finish. Raises CommandError."""
-        if len(self._node.shards) > 1:
+        if self._node.is_sharded():
             raise CommandError(LEADERS_ARE_BALANCED)
         raft = self._leading()
         if number == raft.id:
             return OK
         try:
-            self._node.shards[0].leadership.transfer_leadership(raft, number)
+            self._node.default_shard.leadership.transfer_leadership(raft, number)
         except RaftError as error:
             raise CommandError(f"ERR {error}") from error
         return OK
 
     def _leading(self) -> RaftNode:
-        raft = self._node.shards[0].shard.raft
+        raft = self._node.default_shard.shard.raft
         if raft.leader is None:
             raise CommandError("CLUSTERDOWN this node is not the leader")
         return raft

@@ -193,6 +193,8 @@ class Flusher:
         """The index up to which the log must be compacted to remove a corrupt gap (`log_repair`); otherwise 0."""
         self._is_rebuilding = False
         """Whether the current flush is rebuilding a corrupt image."""
+        self._wants_rewrite = self._is_rewriting = False
+        """Whether the next flush, and the current one, replace an intact image."""
         self._next_source: Flusher | None = None
         """The shard that this one was split off, if the next flush is to begin with a checkpoint of its image."""
         self._source: Flusher | None = None
@@ -209,6 +211,17 @@ class Flusher:
         if on_done is not None:
             (self._after_flush if self.phase is Phase.IDLE else self._after_next_flush).append(on_done)
         self._wanted = True
+
+    def request_rewrite(self) -> None:
+        """Request a flush into a new image, which frees the space of deleted keys at once."""
+        self._wants_rewrite = True
+        self._flush_early()
+
+    def discard_log(self, before: Index) -> None:
+        """Compact the flushed entries before an index, except those that a snapshot in transit needs."""
+        end = min(before - 1, self._shard.flushed, *self.snapshot_pins.values())
+        if end >= self._shard.raft.first_index and self.has_stable_image():
+            self._storage.compact_log(Index(end))
 
     def _flush_early(self) -> None:
         self.request()
@@ -381,7 +394,10 @@ class Flusher:
         self._started_ns = self._node.clock.monotonic_ns()
         self._retention.set_unflushed(self._log, 0)
         self._is_rebuilding = self.needs_rebuild
-        if self._is_rebuilding:
+        self._is_rewriting, self._wants_rewrite = self._wants_rewrite, False
+        if self._is_rewriting:
+            self._shard.keyspace.dirty_all()
+        if self._is_rebuilding or self._is_rewriting:
             self._source, self.writer = None, self._storage.new_image()
         else:
             try:
@@ -422,7 +438,7 @@ class Flusher:
         while not flush.step(SLICE_UNITS):
             if monotonic_ns() >= end_ns:
                 return
-        if (self._is_rebuilding or self._source) and self._digests and waits_for_digests:
+        if (self._is_rebuilding or self._is_rewriting or self._source) and self._digests and waits_for_digests:
             # Do not replace files while a digest job is reading them.
             return
         self.phase = Phase.FINISHING

@@ -56,25 +56,28 @@ class LocalShards:
         """Return the indexes of the shards to cover. Leaderless shards are included and waited for, so that none is
         missed during a leadership transfer."""
         shards = self._node.shards
-        is_admin = "admin" in command.flags  # an operator asks one node about the cluster (REDRAFT MOVES)
-        if self._node.shards[0].redirect.applies_to(session) and not is_admin:
-            led = [shard_index for shard_index in range(len(shards)) if self._leads(shard_index)]
+        if "admin" in command.flags:  # an operator asks one node about the cluster (REDRAFT MOVES)
+            return [shard_ctx.shard_index for shard_ctx in self._node.listed_shards()]
+        everything = self._all_created()
+        if self._node.shards[0].redirect.applies_to(session):
+            led = [shard_index for shard_index in everything if self._leads(shard_index)]
             if led and not (
                 _allows_duplicates(command) and self._node.steady_ms <= self._changed_ms() + STALE_TOPOLOGY_MS
             ):
-                leaderless = [
-                    shard_index
-                    for shard_index, shard_ctx in enumerate(shards)
-                    if shard_ctx.shard.raft.leader_id == NO_NODE
-                ]
+                leaderless = [each for each in everything if shards[each].shard.raft.leader_id == NO_NODE]
                 return led + leaderless + (self._formerly_led(session) if _allows_duplicates(command) else [])
-        return list(range(len(shards)))
+        return everything
+
+    def _all_created(self) -> list[int]:
+        return [shard_index for shard_index in self._slot_map.all_shards() if shard_index < len(self._node.shards)]
 
     def has_stale_topology(self, session: Session, command: Command) -> bool:
         """Whether a client may have a stale topology and must be disconnected to force a refresh."""
         if command.has_keys or command.kind is Kind.SESSION or session.is_internal or _allows_duplicates(command):
             return False
-        return len(self.shard_indexes(command, session)) < len(self._node.shards) and bool(self._formerly_led(session))
+        return len(self.shard_indexes(command, session)) < len(self._all_created()) and bool(
+            self._formerly_led(session)
+        )
 
     def _leads(self, shard_index: int) -> bool:
         return shard_index < len(self._node.shards) and self._node.shards[shard_index].shard.raft.leader is not None
@@ -86,8 +89,8 @@ class LocalShards:
         """Return the indexes of remotely led shards with slots that the client may still attribute to this node."""
         return [
             shard_index
-            for shard_index, shard_ctx in enumerate(self._node.shards)
-            if shard_ctx.shard.raft.leader_id != NO_NODE
+            for shard_index in self._all_created()
+            if self._node.shards[shard_index].shard.raft.leader_id != NO_NODE
             and not self._leads(shard_index)
             and self._may_be_stale(
                 session, max(self._lost_ms(shard_index), self._received_slots_ms.get(shard_index, -1))
@@ -102,7 +105,9 @@ class LocalShards:
         return session.connected_ms <= (until_ms + STALE_TOPOLOGY_MS if is_past_window else until_ms)
 
     def _changed_ms(self) -> int:
-        return max(self._moved_ms, *[shard_ctx.leadership.changes.changed_ms for shard_ctx in self._node.shards])
+        return max(
+            self._moved_ms, *[shard_ctx.leadership.changes.changed_ms for shard_ctx in self._node.listed_shards()]
+        )
 
 
 def _changes(before: list[int], after: list[int]) -> set[tuple[int, int]]:

@@ -57,7 +57,7 @@ def scan(
     slot = cursor >> CRC_BITS
     begin = next((each for each in range(slot, SLOT_COUNT) if owners[each] in covered), SLOT_COUNT)
     if begin == SLOT_COUNT:
-        return [SubRequest(0, [argv[0], b"0", *argv[2:]])], lambda _: elements.array([LAST, elements.array([])])
+        return [SubRequest(owners[0], [argv[0], b"0", *argv[2:]])], lambda _: elements.array([LAST, elements.array([])])
     shard_index = owners[begin]
     end = next((each for each in range(begin, SLOT_COUNT) if owners[each] != shard_index), SLOT_COUNT)
     following = next((each for each in range(end, SLOT_COUNT) if owners[each] in covered), 0) << CRC_BITS

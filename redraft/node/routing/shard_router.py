@@ -1,7 +1,7 @@
 """Routes each command to the dispatcher of the shard that owns its keys.
 
 Dispatchers know only their own shard. Consecutive commands for one shard are dispatched together, and the session keeps
-replies in order across shards (`session`). Keyless commands that do not span all shards go to the first dispatcher.
+replies in order across shards (`session`). Keyless commands that do not span all shards go to the default shard.
 
 * A command, transaction or pipeline that spans shards goes to the coordinator (`cross_shard`). A transaction's shards
   are determined at EXEC, so earlier commands are dispatched first.
@@ -370,7 +370,7 @@ class ShardRouter:
 
     def _all_have_leaders(self) -> bool:
         """Whether every shard has a known, reachable leader."""
-        return all(shard_ctx.redirect.leader() != NO_NODE for shard_ctx in self._node.shards)
+        return all(shard_ctx.redirect.leader() != NO_NODE for shard_ctx in self._node.listed_shards())
 
     def _dispatch(
         self,
@@ -416,11 +416,11 @@ class ShardRouter:
             if self._is_single_key(command) and argv[0] in self._node.table.by_name:
                 self._key_positions[argv[0]] = command.first_key
         elif UNWATCHES in command.traits:
-            return session.shard_index
+            return self._watching_shard(session)
         elif AWAITS_LEADER in command.traits:
-            return 0 if session.multi is not None or self._all_have_leaders() else FROZEN
+            return self._node.default_index if session.multi is not None or self._all_have_leaders() else FROZEN
         else:
-            return MULTI_SHARD if self._is_multi_shard(command) else 0
+            return MULTI_SHARD if self._is_multi_shard(command) else self._node.default_index
         if EXECUTES_QUEUE in command.traits or WATCHES in command.traits:
             if session.sub_watchers:
                 return FROZEN if FROZEN in shard_indexes else MULTI_SHARD
@@ -428,7 +428,7 @@ class ShardRouter:
             if is_bound or session.watched or session.watches_remotely or session.watch_dirty:
                 if session.map_version != self._slot_map.version:
                     session.watch_dirty = True  # its watched keys may have moved to another shard
-                    return session.shard_index
+                    return self._watching_shard(session)
                 if not self._is_cluster_aware(session) or all(
                     self._is_led_here(shard_index) for shard_index in shard_indexes
                 ):
@@ -438,11 +438,21 @@ class ShardRouter:
                 session.map_version = self._slot_map.version
         if FROZEN in shard_indexes:
             return FROZEN
-        return shard_indexes.pop() if len(shard_indexes) == 1 else MULTI_SHARD if shard_indexes else 0
+        if len(shard_indexes) == 1:
+            return shard_indexes.pop()
+        return MULTI_SHARD if shard_indexes else self._node.default_index
+
+    def _watching_shard(self, session: Session) -> int:
+        """Return the shard that keeps a session's watches. Those in a retired shard are ended, and count as broken."""
+        if session.shard_index in self._node.retired and not session.is_internal:
+            is_broken = bool(session.watched or session.watches_remotely or session.watch_dirty or session.sub_watchers)
+            self._registry.unwatching.emit(session)
+            session.shard_index, session.watch_dirty = self._node.default_index, is_broken
+        return session.shard_index
 
     def _is_multi_shard(self, command: Command) -> bool:
-        """Whether a command spans all shards and there is more than one. A recovery may have left only one."""
-        return spans_all_shards(command) and (len(self._node.shards) > 1 or self._slot_map.is_any_frozen())
+        """Whether a command spans all shards and there is more than one. A merge or recovery may leave only one."""
+        return spans_all_shards(command) and (self._node.is_sharded() or self._slot_map.is_any_frozen())
 
     @staticmethod
     def _is_single_key(command: Command) -> bool:
@@ -562,9 +572,8 @@ class ShardRouter:
             shard_indexes = self._slot_map.shard_indexes
             return split_by_keys(command, argv, lambda key: shard_indexes[key_slot(key)])
         if SCANS in command.traits:
-            return scan(
-                self._slot_map, len(self._node.shards), set(self._local_shards.shard_indexes(command, session)), argv
-            )
+            covered = set(self._local_shards.shard_indexes(command, session))
+            return scan(self._slot_map, len(self._slot_map.all_shards()), covered, argv)
         merge_replies = self._pick if PICKS in command.traits else all_shards_merger(command)
         if merge_replies is None:
             return None

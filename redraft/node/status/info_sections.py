@@ -36,8 +36,8 @@ def raft(node: Node) -> dict[str, Any]:
 def shards(node: Node) -> dict[str, Any]:
     """Return the `shards` section: migration statistics and one line per shard."""
     lines: dict[str, Any] = {
-        "shards": len(node.shards),
-        "shards_at_rest": sum([shard_ctx.is_quiesced for shard_ctx in node.shards]),
+        "shards": len(node.listed_shards()),
+        "shards_at_rest": sum([shard_ctx.is_quiesced for shard_ctx in node.listed_shards()]),
     }
     table = node.config.table
     lines["slot_moves"] = len(table.moves)
@@ -45,7 +45,8 @@ def shards(node: Node) -> dict[str, Any]:
     lines["slot_move_longest_pause_usec"] = max(table.pauses_us(), default=0)
     lines["slot_move_spared_bytes"] = node.payload_elision.elided_bytes
     lines["slot_move_misses"] = node.payload_elision.misses
-    for shard_ctx, slots in zip(node.shards, node.slot_map.ranges(), strict=True):
+    for shard_ctx in node.listed_shards():
+        slots = node.slot_map.ranges()[shard_ctx.shard_index]
         statistics = shard_ctx.shard.statistics()
         fields = ",".join(f"{name}={value}" for name, value in statistics.items() if name != "group")
         lines[f"shard{statistics['group']}"] = f"slots={format_slots(slots).replace(',', '+')},{fields}"

@@ -72,7 +72,7 @@ def _shard_lags(local: Node, peer: NodeId) -> Iterator[int]:
     a live peer, so it counts only while the peer is unreachable.
     """
     is_reachable = local.members.is_reachable(peer)
-    for shard_ctx in local.shards:
+    for shard_ctx in local.listed_shards():
         shard, raft = shard_ctx.shard, shard_ctx.shard.raft
         watermark = local.state_loss.peer_watermarks.known(peer, shard.group).position.index
         if raft.leader is not None and peer in raft.leader.followers:
@@ -82,5 +82,5 @@ def _shard_lags(local: Node, peer: NodeId) -> Iterator[int]:
 
 
 def _snapshot_progress(local: Node, peer: NodeId) -> str:
-    transfers = [each.sending_snapshots[peer] for each in local.shards if peer in each.sending_snapshots]
+    transfers = [each.sending_snapshots[peer] for each in local.listed_shards() if peer in each.sending_snapshots]
     return f"{sum(sent for sent, _ in transfers)}/{sum(total for _, total in transfers)}" if transfers else ""

@@ -169,7 +169,7 @@ def scrape(node: Node) -> Iterator[Family | None]:
     rows: list[tuple[float, ...]] = []
     names: list[tuple[str, ...]] = []
     lags: list[tuple[tuple[str, ...], float]] = []
-    slots, shards = Counter(node.slot_map.owners), iter(list(node.shards))
+    slots, shards = Counter(node.slot_map.owners), iter(list(node.listed_shards()))
     while piece := list(islice(shards, SHARDS_PER_CHUNK)):
         for shard_ctx in piece:
             names.append((str(shard_ctx.shard.group),))

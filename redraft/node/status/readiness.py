@@ -29,13 +29,13 @@ def why_not_ready(node: Node) -> str:
         return "the node is waiting for the other initial members"
     if node.state_loss.is_amnesiac(node.id):
         return "the node lost acknowledged Raft state and is catching up"
-    leaderless = [each.shard.group for each in node.shards if each.redirect.reachable_leader() == NO_NODE]
+    leaderless = [each.shard.group for each in node.listed_shards() if each.redirect.reachable_leader() == NO_NODE]
     if len(leaderless) > 1:
         return f"shards {format_slots(ranges_of(leaderless))} have no leader that this node can reach"
     return next(
         (
             f"{group_name(shard_ctx.shard.group)} {why}"
-            for shard_ctx in node.shards
+            for shard_ctx in node.listed_shards()
             if (why := _shard_problem(shard_ctx))
         ),
         "",

@@ -35,20 +35,20 @@ class Master(NamedTuple):
 def server_role(node: Node) -> str:
     """Return the node's role in Redis's terms. A forwarding node reports master, because it accepts writes and clients
     would not send them to a replica."""
-    leads = node.loading or any(shard_ctx.shard.raft.leader is not None for shard_ctx in node.shards)
+    leads = node.loading or any(shard_ctx.shard.raft.leader is not None for shard_ctx in node.listed_shards())
     return "master" if leads or node.settings.redirect == "proxy" else "slave"
 
 
 def offset(node: Node) -> int:
     """Return the node's replication offset."""
-    return sum(shard_ctx.shard.applied.index for shard_ctx in node.shards)
+    return sum(shard_ctx.shard.applied.index for shard_ctx in node.listed_shards())
 
 
 def followers(node: Node) -> dict[NodeId, Follower]:
     """Return the followers of all shards that this node leads, in id order."""
     caught_up = Follower(offset(node), needs_snapshot=False)
     found: dict[NodeId, Follower] = {}
-    for shard_ctx in node.shards:
+    for shard_ctx in node.listed_shards():
         if (leader := shard_ctx.shard.raft.leader) is None:
             continue
         for peer, progress in leader.followers.items():

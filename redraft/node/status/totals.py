@@ -28,7 +28,8 @@ class Flushes(NamedTuple):
 
 def local_replicas(node: Node) -> list[ShardContext]:
     """Return the shards that the node holds, or all shards while it holds none, so that the list is never empty."""
-    return [shard_ctx for shard_ctx in node.shards if shard_ctx.shard.is_held] or node.shards
+    listed = node.listed_shards()
+    return [shard_ctx for shard_ctx in listed if shard_ctx.shard.is_held] or listed
 
 
 def flushes(node: Node) -> Flushes:
@@ -51,7 +52,7 @@ def key_bytes(node: Node) -> int:
 
 def function_libraries(node: Node) -> list[Library]:
     """Return the function libraries. Every shard stores all of them, except a new one that has not received slots."""
-    for shard_ctx in node.shards:
+    for shard_ctx in node.listed_shards():
         if (library := shard_ctx.shard.keyspace.library).functions:
             return shard_ctx.scripts.functions.libraries(library)
     return []

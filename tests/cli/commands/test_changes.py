@@ -20,7 +20,7 @@ class Node:
         self.found = list(found)
 
     def __call__(self, *words: str) -> Any:
-        if words == ("REDRAFT", "SHARDS"):
+        if words[:2] == ("REDRAFT", "SHARDS"):
             return [[b"id", 1, b"applied-index", 2, b"commit-index", 2]]
         _, verb, _, _, first, *options = words
         assert verb == "CHANGES"

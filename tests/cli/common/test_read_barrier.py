@@ -50,7 +50,7 @@ def test_stale_reads_do_not_hide_that_a_node_is_isolated(
 
 def replica(commit_index: int, consistency: bytes = b"linearizable") -> MagicMock:
     replies = {
-        "SHARDS": [[b"id", 1, b"slots", b"0-16383", b"leader-id", 1, b"commit-index", commit_index]],
+        "ALL": [[b"id", 1, b"slots", b"0-16383", b"leader-id", 1, b"commit-index", commit_index]],
         "STATUS": [b"node-id", 2, b"cluster-id", b"c"],
         "TABLE": [b"nodes", [[b"id", 1, b"address", b"db1:1"]]],
         "read-consistency": [b"read-consistency", consistency],

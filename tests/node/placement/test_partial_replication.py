@@ -37,6 +37,7 @@ from support.shards import (
     know_each_other,
     shard_index_of,
 )
+from support.shards import run_with_jobs as run
 from support.world import Client
 
 KEYS = [f"key-{number}" for number in range(24)]
@@ -54,15 +55,6 @@ def fleet() -> Fleet:
     run(fleet, 10 * RAFT_TICK_MS)
     assert [shard.replicas for shard in fleet[4].node.config.table.shards.values()] == [(1, 2), (3, 4)] * 2
     return fleet
-
-
-def run(fleet: Fleet, milliseconds: int) -> None:
-    """Advance time and run background jobs."""
-    for _ in range(milliseconds // RAFT_TICK_MS):
-        fleet.pass_time(RAFT_TICK_MS)
-        for node, world in fleet.worlds.items():
-            if node not in fleet.down and world.jobs:
-                world.run_jobs()
 
 
 def test_the_slot_map_is_returned_even_if_a_shard_stays_leaderless(fleet: Fleet) -> None:
