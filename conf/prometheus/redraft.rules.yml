@@ -96,3 +96,10 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has refused {{ $value }} connections within 5 minutes"
+
+      - alert: RedraftTransactionUndecided
+        expr: redraft_cross_shard_oldest_undecided_seconds > 10
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "a cross-shard transaction on {{ $labels.instance }} has been undecided for {{ $value | humanizeDuration }}"

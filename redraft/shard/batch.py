@@ -109,6 +109,7 @@ class Batch:
         "applied",
         "data",
         "database",
+        "defers_counts",
         "expected_bytes",
         "expiring",
         "fragments",
@@ -158,6 +159,8 @@ class Batch:
         """Whether to propose without waiting for more writes or for the in-flight entry."""
         self.is_exclusive = False
         """Whether the batch belongs to the holder of the shard's lock, which collects its `replies`."""
+        self.defers_counts = False
+        """Whether this node is the batch's coordinator and counts its commands itself (`deferred_counts`)."""
         self.replies: list[list[Reply]] | None = None
         self.is_early = False
         """Whether the batch was closed before it was full and awaits its first proposal. This is not congestion."""

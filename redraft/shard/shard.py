@@ -44,6 +44,7 @@ from redraft.raft.messages import NON_MEMBER, ConfState, Entry, EntryKind
 from redraft.raft.ready import Ready
 from redraft.shard import entry
 from redraft.shard.batch import Batch, Recipients, Transaction
+from redraft.shard.deferred_counts import DeferredCounts
 from redraft.shard.executor import Executor
 from redraft.shard.speculation import SpeculationAbortedError, Speculator
 
@@ -455,7 +456,11 @@ class Shard:
 
     def _execute(self, batch: Batch, header: entry.EntryHeader) -> Outcome:
         self._writes_answered = batch.writes
-        replies = self.executor.apply_batch(batch, header)
+        if batch.defers_counts:
+            with DeferredCounts(self.executor, batch):
+                replies = self.executor.apply_batch(batch, header)
+        else:
+            replies = self.executor.apply_batch(batch, header)
         if batch.is_exclusive:
             batch.replies = replies
         batch.applied = True

@@ -18,6 +18,7 @@ from redraft.cli.common.tables import format_cell
 from redraft.cli.common.versions import Row, read_shards, read_view
 from redraft.errors import UserError
 from redraft.node.status.readiness import FREE_PERCENT, MAX_LAG_ENTRIES
+from redraft.node.status.transactions import MAX_UNDECIDED_MS
 
 MAX_CLOCK_OFFSET_MS = 1000
 """A larger clock offset prevents a node from being leader."""
@@ -153,11 +154,18 @@ def check_cluster(node: NodeClient, connect: Connect) -> HealthReport:
 
 
 def _warnings(statuses: list[Row]) -> list[str]:
-    return [
+    repaired = [
         f"node {status['node-id']} has repaired corrupt files ({count} since its start): check its disk"
         for status in statuses
         if (count := status.get("corruptions-repaired"))
     ]
+    undecided = [
+        f"node {status['node-id']} has had a cross-shard transaction undecided for {age_ms // 1000} s: "
+        "its shards refuse writes until each has a reachable leader"
+        for status in statuses
+        if (age_ms := status.get("oldest-undecided-ms", 0)) > MAX_UNDECIDED_MS
+    ]
+    return repaired + undecided
 
 
 def _probe_all(here: Row, known: list[Row], connect: Connect, shards: Sequence[Row] = ()) -> list[_NodeProbe]:

@@ -24,6 +24,7 @@ from redraft.node.shards.context import ShardContext
 from redraft.node.stats.command_stats import commandstats, latencystats
 from redraft.node.stats.counters import TICK_BUCKETS
 from redraft.node.status import info_sections, replication, totals
+from redraft.node.status.transactions import transactions_section
 from redraft.resp.reply import Verbatim
 from redraft.shard.lookups import Lookups
 
@@ -400,4 +401,5 @@ SECTIONS: dict[str, tuple[str, Callable[[Node], Lines]]] = {
     "raft": ("Raft", info_sections.raft),
     "shards": ("Shards", info_sections.shards),
     "storage": ("Storage", info_sections.storage),
+    "transactions": ("Transactions", transactions_section),
 }

@@ -19,6 +19,7 @@ from redraft.node.node import Node, SessionContext
 from redraft.node.replica.flusher import ImageDigest
 from redraft.node.status.members import member_statuses
 from redraft.node.status.raft_summary import raft_summary
+from redraft.node.status.transactions import oldest_undecided_ms
 from redraft.node.transport.handshake import join_proof
 from redraft.resp.reply import Map
 
@@ -295,6 +296,7 @@ def status(context: SessionContext, argv: list[bytes]) -> Any:
             (b"corruptions-repaired", node.integrity.repaired),
             (b"shards-held", found.shards_held),
             (b"shards-led", found.shards_led),
+            (b"oldest-undecided-ms", oldest_undecided_ms(node)),
         ]
     )
 

@@ -71,7 +71,7 @@ class CrossShardRequests:
         size = size or sum(map(len, chain.from_iterable(argvs)))
         if command.is_unbatched or needs_speculation(command) or size > MAX_PIPELINE_BYTES:
             return False
-        operation = RunPipeline(session, self._respond, command, argvs, size)
+        operation = RunPipeline(session, self._respond, self._node.recorder, command, argvs, size)
         operation.route(shards, self._slot_map.version)
         session.last_command = command
         self._submit(operation)
@@ -117,14 +117,14 @@ class CrossShardRequests:
     def submit_prefix(self, session: Session, prefix: Prefix) -> None:
         """Submit the commands that `scan` found."""
         session.last_command = prefix.units[-1].steps[-1].command
-        self._submit(Pipeline(session, self._respond, prefix.units))
+        self._submit(Pipeline(session, self._respond, self._node.recorder, prefix.units))
 
     # Commands that the resolver has admitted.
 
     def submit_command(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Submit one data command."""
         unit = Unit([self._step(session, command, argv, session.database)], sum(map(len, argv)))
-        self._submit(Pipeline(session, self._respond, [unit]))
+        self._submit(Pipeline(session, self._respond, self._node.recorder, [unit]))
 
     def submit_queue(self, session: Session) -> None:
         """Execute EXEC. Its session commands run on this node after the commit."""
@@ -133,6 +133,7 @@ class CrossShardRequests:
         session.end_multi()
         if has_failed:
             self._registry.unwatching.emit(session)
+            self._node.recorder.record_exec((), b"-%b\r\n" % errors.EXEC_ABORT.encode(), with_multi=False)
             session.reply(CommandError(errors.EXEC_ABORT))
             return
         database, steps = session.database, []
@@ -141,7 +142,7 @@ class CrossShardRequests:
                 database = database_after(argv, self._node.shards[0].databases(), database)
             steps.append(self._step(session, command, argv, database))
         unit = Unit(steps, sum([sum(map(len, argv)) for _, argv in queued]), is_transaction=True)
-        self._submit(Pipeline(session, self._respond_to_exec, [unit], watchers_of(session)))
+        self._submit(Pipeline(session, self._respond_to_exec, self._node.recorder, [unit], watchers_of(session)))
 
     def _step(self, session: Session, command: Command, argv: list[bytes], database: int) -> Step:
         shard_ctx = self._node.shards[session.shard_index]

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from operator import itemgetter
 
 from redraft.commands.command import LATENCY_BUCKETS, Command
 from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.migrate_request import MIGRATE_CLIENT_ADDRESS
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Session, SessionKind
+from redraft.node.clients.session import Origin, Session, SessionKind
 from redraft.node.stats.acl_log import AclLog
 from redraft.node.stats.command_stats import public
 from redraft.node.stats.counters import NodeStatistics
@@ -18,10 +19,12 @@ from redraft.node.stats.remote_slowlog import RemoteSlowlog
 from redraft.node.stats.slowlog import SlowLog, shortened
 from redraft.node.transport.outbox import Outbox
 from redraft.node.transport.slowlog_messages import NOT_LOGGED
-from redraft.resp.elements import replies
+from redraft.resp.elements import is_array, replies
 from redraft.shard.slot_figures import SlotStats
 
 NEVER_NS = 1 << 62
+_ERROR = ord("-")
+_FIRST_BYTE = itemgetter(0)
 
 
 class StatsRecorder:
@@ -102,22 +105,60 @@ class StatsRecorder:
         shard_ctx.shard.executor.slots = SlotStats() if self._node.settings.cluster_slot_stats_enabled else None
 
     def on_slow(self, owner: object, command: Command, argv: list[bytes], took_ns: int) -> None:
-        """Record a command that took at least `slow_ns`."""
+        """Record a command that took at least `slow_ns`. In a cross-shard batch, `owner` is (node id, session id)."""
         settings = self._node.settings
         if settings.latency_monitor_threshold and took_ns >= settings.latency_monitor_threshold * 1_000_000:
             name = "fast-command" if "fast" in command.flags else "command"
             self.latency.add(name, self._node.now_ms, took_ns // 1_000_000)
-        session = owner if isinstance(owner, Session) else getattr(owner, "session", None)
-        if session is None or "skip_slowlog" in command.flags or command.internal:
+        session, origin = self._client_of(owner)
+        if (session is None and origin is None) or "skip_slowlog" in command.flags or command.internal:
             return  # a command without a client came from the log
-        if session.address == MIGRATE_CLIENT_ADDRESS:
+        if session is not None and session.address == MIGRATE_CLIENT_ADDRESS:
             return
         words, took_us, number = shortened(command.redacted(argv)), took_ns // 1000, NOT_LOGGED
         if 0 <= settings.slowlog_log_slower_than <= took_us:
-            client = self.remote_slowlog.originating_client(session, words)
+            client = session and self.remote_slowlog.originating_client(session, words)
             number = self.slowlog.add(self._node.now_ms, took_us, words, client, settings.slowlog_max_len)
-        if session.kind is SessionKind.PROXY:
-            self.remote_slowlog.on_executed(session, words, took_us, number)
+        if origin is not None and origin.node != self._node.id:
+            self.remote_slowlog.on_executed(origin, words, took_us, number)
+
+    def _client_of(self, owner: object) -> tuple[Session | None, Origin | None]:
+        """The local session of a reply's owner, and its origin if the command was forwarded or coordinated."""
+        if type(owner) is tuple:
+            origin = Origin(*owner)
+            return self._registry.clients.get(origin.client) if origin.node == self._node.id else None, origin
+        session = owner if isinstance(owner, Session) else getattr(owner, "session", None)
+        if session is not None and session.kind is SessionKind.PROXY and not session.closed:
+            return session, session.origin
+        return session, None
+
+    def record_speculated(self, session: Session, command: Command, argv: list[bytes], took_ns: int) -> None:
+        """Record the duration of a command that the coordinator executed, without counting it again."""
+        command.forwarded_calls -= 1
+        command.calls += 1
+        command.nanoseconds += took_ns
+        command.latency_buckets[took_ns.bit_length()] += 1
+        if took_ns >= self.slow_ns:
+            self.on_slow(session, command, argv, took_ns)
+
+    def record_replies(self, command: Command, encoded: Sequence[bytes]) -> None:
+        """Count calls that went through the coordinator, and the errors among their replies."""
+        command.forwarded_calls += len(encoded)
+        if _ERROR in map(_FIRST_BYTE, encoded):
+            self._count_errors([command] * len(encoded), b"".join(encoded), 0)
+
+    def record_exec(self, queued: Sequence[Command | None], reply: bytes, *, with_multi: bool) -> None:
+        """Count an EXEC that went through the coordinator, and its data commands if they were executed."""
+        lookup = self._node.table.lookup_logged
+        lookup([b"MULTI"]).forwarded_calls += with_multi
+        self.record_replies(lookup([b"EXEC"]), [reply])
+        if is_array(reply):
+            self.record_forwarded(queued, reply, reply.index(b"\r\n") + 2)
+
+    def record_rejected(self, command: Command, text: str) -> None:
+        """Count a call that the coordinator refused."""
+        command.rejected_calls += 1
+        self._statistics.errors.count(text)
 
     def took(self, event: str, took_ns: int) -> None:
         """Record the duration of a LATENCY event (`fsync`, `tick`) if it reaches the threshold."""

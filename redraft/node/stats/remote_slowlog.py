@@ -17,7 +17,7 @@ from redraft.commands.command import Command
 from redraft.ids import NodeId
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Session
+from redraft.node.clients.session import Origin, Session
 from redraft.node.stats.slowlog import SlowLog, client_of, shortened
 from redraft.node.transport.outbox import Outbox
 from redraft.node.transport.slowlog_messages import NOT_LOGGED, SlowClient, SlowCommand, SlowlogMessage, SlowThreshold
@@ -62,11 +62,8 @@ class RemoteSlowlog:
         if self._thresholds_us.pop(peer, None) is not None:
             self._refresh()
 
-    def on_executed(self, proxy: Session, words: list[bytes], took_us: int, number: int) -> None:
+    def on_executed(self, origin: Origin, words: list[bytes], took_us: int, number: int) -> None:
         """Report a slow forwarded command to its origin. `number` is the local SLOWLOG id, or NOT_LOGGED."""
-        origin = None if proxy.closed else proxy.origin
-        if origin is None:
-            return
         peer, session = origin.node, origin.client
         if number != NOT_LOGGED or 0 <= self._thresholds_us.get(peer, -1) <= took_us:
             self._peers.send_slowlog(peer, SlowCommand(session, words, took_us, number))

@@ -20,6 +20,7 @@ from redraft.node.stats.command_stats import called, public
 from redraft.node.status import totals
 from redraft.node.status.readiness import why_not_ready
 from redraft.node.status.shard_metrics import FOLLOWER_LAG, SHARD_METRICS, follower_lags, shard_values
+from redraft.node.status.transactions import oldest_undecided_ms
 from redraft.shard.lookups import Lookups
 
 SHARDS_PER_CHUNK = 25
@@ -155,6 +156,23 @@ NODE_METRICS: tuple[tuple[Metric, Callable[[Node], Samples]], ...] = (
     _scalar("redraft_slot_moves", GAUGE, "Slot migrations in progress.", lambda node: len(node.config.table.moves)),
     _scalar("redraft_slot_move_pause_seconds", GAUGE, "How long the last migration paused access to its slots.",
         _last_pause_seconds),
+
+    _scalar("redraft_cross_shard_commits_total", COUNTER, "Operations that this node coordinated in writing batches.",
+        lambda node: node.transactions.statistics.commits),
+    _scalar("redraft_cross_shard_reads_total", COUNTER, "Operations that this node coordinated in read-only batches.",
+        lambda node: node.transactions.statistics.reads),
+    _scalar("redraft_cross_shard_retries_total", COUNTER, "Operations restarted after a failover or migration.",
+        lambda node: node.transactions.statistics.retries),
+    _scalar("redraft_cross_shard_probes_total", COUNTER, "Round trips to execute on shards without a local replica.",
+        lambda node: node.transactions.statistics.probes),
+    _scalar("redraft_cross_shard_lock_waits_total", COUNTER, "Shard lock requests that had to wait at this node.",
+        lambda node: node.transactions.statistics.lock_waits),
+    _scalar("redraft_cross_shard_lock_wait_seconds_total", COUNTER, "Time that granted shard lock requests waited.",
+        lambda node: node.transactions.statistics.lock_wait_ns / 1e9),
+    _scalar("redraft_cross_shard_recoveries_total", COUNTER, "Transactions decided without their coordinator.",
+        lambda node: node.transactions.statistics.recoveries),
+    _scalar("redraft_cross_shard_oldest_undecided_seconds", GAUGE, "Age of the oldest undecided transaction, or 0.",
+        lambda node: oldest_undecided_ms(node) / 1000),
 )  # fmt: skip
 """The node-level metrics, each with its reader."""
 

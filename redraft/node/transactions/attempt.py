@@ -22,6 +22,7 @@ from redraft.node.transactions.messenger import Messenger
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.partition import Partition
 from redraft.node.transactions.remote_shard import RemoteShard, ReplyHistory
+from redraft.node.transactions.reply_limits import ReplyLimit
 from redraft.node.transactions.statistics import TransactionStatistics
 from redraft.node.transport.transaction_messages import Decide, Done, LockReply, Mode, Probe, Probed, Submit, Vote
 from redraft.shard.trial import Trial
@@ -38,6 +39,7 @@ class Environment(NamedTuple):
     history: ReplyHistory
     tickets: Iterator[int]
     statistics: TransactionStatistics
+    new_reply_limit: Callable[[], ReplyLimit]
 
 
 class _AbortedError(Exception):
@@ -60,6 +62,7 @@ class Attempt:
         self._time_ms = 0
         self._remote: dict[int, RemoteShard] = {}
         self._probing: set[int] = set()
+        self._partition: Partition
         self._done: dict[int, Done] = {}
         self._inquired: set[int] = set()
         self._doubt_ms = 0
@@ -71,9 +74,10 @@ class Attempt:
             return
         shard = shard_index_of(message.group)
         if isinstance(message, Probed):
-            self._remote[shard].on_probed(message.results)
+            self._remote[shard].on_probed(message)
             self._probing.discard(shard)
         elif isinstance(message, Done):
+            self._partition.store(shard, message.replies)
             self._done[shard] = message
             del self.locks.claims[shard]
             if self.ballot is not None:
@@ -100,7 +104,7 @@ class Attempt:
             self.is_open = False
             self._on_locked()
             execution = yield from self._speculate()
-            partition = Partition(self.operations)
+            partition = self._partition = Partition(self.operations, execution.reply_limit)
             self._submit(execution, partition)
             if self.ballot is None:
                 yield from self._wait(lambda: not self.locks.claims)
@@ -124,7 +128,7 @@ class Attempt:
             env.availability.is_routed(each.shard_index, logged_slots(env.slot_map, each.shard)) for each in shards
         ):
             return False
-        partition = Partition(self.operations)
+        partition = Partition(self.operations, env.new_reply_limit())
         if len(partition.sections) < len(shards) or not read_locally(shards, partition):
             return False
         env.statistics.reads += len(self.operations)
@@ -165,8 +169,9 @@ class Attempt:
             if speculative:
                 yield from self._wait(self._has_applied_commits)
             execution = Execution(
-                env.node.table, env.slot_map, env.run_script, self.locks.grants, self._open, self._time_ms, self._seed
-            )
+                env.node.table, env.slot_map, env.run_script, self.locks.grants, self._open, self._time_ms, self._seed,
+                env.new_reply_limit(), env.node.clock.monotonic_ns,
+            )  # fmt: skip
             try:
                 with closing(execution):
                     for operation in speculative:
@@ -253,8 +258,6 @@ class Attempt:
     def _report(self, execution: Execution, partition: Partition) -> list[Operation]:
         """Complete the operations whose replies are known. Returns the read-only ones among the others."""
         is_committed, statistics = self.ballot is None or self.ballot.commits, self._env.statistics
-        for shard, done in self._done.items():
-            partition.store(shard, done.replies)
         written = {} if self.ballot is None else {done.group: done.index for done in self._done.values()}
         if is_committed:
             statistics.batches += 1

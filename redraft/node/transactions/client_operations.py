@@ -14,6 +14,7 @@ from redraft.errors import CommandError
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.clients.session import Session
 from redraft.node.clients.unknown_outcome import is_lost_leader_error
+from redraft.node.stats.recorder import StatsRecorder
 from redraft.node.transactions.execution import MAX_UNIT_BYTES, TOO_LARGE, Execution, MissingLock, UnitState
 from redraft.node.transactions.footprint import is_script, shards_of
 from redraft.node.transactions.operation import Operation
@@ -67,8 +68,16 @@ def needs_speculation(command: Command) -> bool:
 class Pipeline(Operation):
     """One or more consecutive units of a client."""
 
-    def __init__(self, session: Session, respond: Respond, units: list[Unit], watchers: Sequence[Session] = ()) -> None:
+    def __init__(
+        self,
+        session: Session,
+        respond: Respond,
+        recorder: StatsRecorder,
+        units: list[Unit],
+        watchers: Sequence[Session] = (),
+    ) -> None:
         super().__init__(session)
+        self._recorder = recorder
         self._respond = respond
         self._units = units
         self.watchers = watchers
@@ -132,7 +141,9 @@ class Pipeline(Operation):
         replies: list[Reply] = []
         for command, argv, database, answer in unit.steps:
             if answer is None:
-                replies.append(execution.execute(command, argv, database))
+                reply, took_ns = execution.run_step(self.session, command, argv, database)
+                replies.append(reply)
+                execution.defer(partial(self._recorder.record_speculated, self.session, command, argv, took_ns))
             else:
                 execution.defer(partial(_store_answer, replies, len(replies), answer))
                 replies.append(None)
@@ -145,7 +156,18 @@ class Pipeline(Operation):
                 unit.refusal = unit.refusal or CommandError(text)
 
     def complete(self, replies: list[bytes]) -> None:
-        self._respond(self.session, [unit.acknowledgements + self._reply(unit, replies) for unit in self._units])
+        encoded, recorder = [], self._recorder
+        for unit in self._units:
+            reply = self._reply(unit, replies)
+            encoded.append(unit.acknowledgements + reply)
+            if unit.is_transaction:
+                queued = [None if step.answer else step.command for step in unit.steps]
+                recorder.record_exec(queued, reply, with_multi=bool(unit.acknowledgements))
+            elif unit.refusal is None:
+                recorder.record_replies(unit.steps[0].command, (reply,))
+            else:
+                recorder.record_rejected(unit.steps[0].command, unit.refusal.text)
+        self._respond(self.session, encoded)
 
     def _reply(self, unit: Unit, replies: list[bytes]) -> bytes:
         if unit.refusal is not None:
@@ -171,9 +193,15 @@ class RunPipeline(Pipeline):
     """A pipeline of one direct single-key command. It builds no units unless some call is refused."""
 
     def __init__(
-        self, session: Session, respond: Respond, command: Command, argvs: list[list[bytes]], size: int
+        self,
+        session: Session,
+        respond: Respond,
+        recorder: StatsRecorder,
+        command: Command,
+        argvs: list[list[bytes]],
+        size: int,
     ) -> None:
-        super().__init__(session, respond, [])
+        super().__init__(session, respond, recorder, [])
         self._command = command
         self.commands = argvs
         self.is_read_only = command.kind is Kind.DATA_READ
@@ -204,6 +232,7 @@ class RunPipeline(Pipeline):
         if self._units:
             super().complete(replies)
         else:
+            self._recorder.record_replies(self._command, replies)
             self._respond(self.session, replies)
 
     def fail(self, text: str) -> None:

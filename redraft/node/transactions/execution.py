@@ -10,6 +10,7 @@ from typing import NoReturn
 
 from redraft.commands.command import Command, Kind, Reply
 from redraft.commands.table import CommandTable
+from redraft.error_codes import REPLY_TOO_LARGE
 from redraft.errors import CommandError
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.clients.session import Session
@@ -17,6 +18,7 @@ from redraft.node.transactions.calls import RunAborted, ShardCalls
 from redraft.node.transactions.footprint import is_script, shards_of
 from redraft.node.transactions.multikey.dispatch import execute_spanning
 from redraft.node.transactions.remote_shard import RemoteShard
+from redraft.node.transactions.reply_limits import ReplyLimit
 from redraft.node.transactions.sections import EXEC, MULTI
 from redraft.node.transport.transaction_messages import Call, Granted, Section
 from redraft.shard.executor import INTERNAL_ERROR, depends_on_machine
@@ -61,7 +63,14 @@ class Execution:
         open_shard: Callable[[int], Trial | RemoteShard],
         time_ms: int,
         seed: int,
+        reply_limit: ReplyLimit,
+        monotonic_ns: Callable[[], int],
     ) -> None:
+        self.reply_limit = reply_limit
+        self._monotonic_ns = monotonic_ns
+        self._remote_ns = 0
+        self._passes_reply = False
+        """Whether the next call's reply goes to the client unread, so that it may be omitted for its size."""
         self.table = table
         self._slot_map = slot_map
         self._run_script = run_script
@@ -108,6 +117,16 @@ class Execution:
         self._end_unit()
         return reply
 
+    def run_step(self, session: Session, command: Command, argv: list[bytes], database: int) -> tuple[Reply, int]:
+        """Execute a client's command. Returns its reply, within the limit, and its duration on all nodes in ns."""
+        self._remote_ns, started_ns = 0, self._monotonic_ns()
+        self._passes_reply = not is_script(command) and len(shards_of(self._slot_map, command, argv)) == 1
+        try:
+            reply = self.execute(command, argv, database)
+        finally:
+            self._passes_reply = False
+        return self.reply_limit.fit(session.id, command, reply), self._monotonic_ns() - started_ns + self._remote_ns
+
     def _end_unit(self) -> None:
         for shard, calls in self._unit_effects.items():
             self.used[shard].call(0, END_OF_UNIT)
@@ -143,6 +162,11 @@ class Execution:
             self.is_predicting = True
             if not target.may_predict:
                 raise RunAborted
+        elif isinstance(target, RemoteShard):
+            took_ns, is_omitted = target.last_call()
+            self._remote_ns += took_ns
+            if is_omitted and not self._passes_reply:
+                raise _Refused(REPLY_TOO_LARGE)
         return result
 
     # `ShardCalls`.

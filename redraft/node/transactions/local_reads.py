@@ -8,6 +8,7 @@ from redraft.node.shards.context import ShardContext
 from redraft.node.transactions.partition import Partition
 from redraft.node.transactions.sections import build_batch, encode_replies
 from redraft.shard.batch import EffectReplay
+from redraft.shard.deferred_counts import DeferredCounts
 
 
 def holds_all_leases(shards: Sequence[ShardContext]) -> bool:
@@ -20,15 +21,17 @@ def read_locally(shards: Sequence[ShardContext], partition: Partition) -> bool:
     time_ms = max([each.clocks.now_ms() for each in shards], default=0)
     for shard_ctx in shards:
         sections, read_clock = partition.sections[shard_ctx.shard_index], shard_ctx.shard.read_clock
-        batch, clock_ms = build_batch(shard_ctx.shard.speculator.table, sections), read_clock.clock_ms
+        batch = build_batch(shard_ctx.shard.speculator.table, sections, shard_ctx.shard.raft.id)
+        clock_ms = read_clock.clock_ms
         batch.replies = []
         read_clock.set_clock(time_ms)
         try:
-            for command, argvs, database, recipients in batch.items:
-                assert not isinstance(command, EffectReplay)
-                if (replies := shard_ctx.access.read(recipients, command, argvs, database)) is None:
-                    return False
-                batch.replies.append(replies)
+            with DeferredCounts(shard_ctx.shard.executor, batch):
+                for command, argvs, database, recipients in batch.items:
+                    assert not isinstance(command, EffectReplay)
+                    if (replies := shard_ctx.access.read(recipients, command, argvs, database)) is None:
+                        return False
+                    batch.replies.append(replies)
         finally:
             read_clock.set_clock(clock_ms)
         partition.store(shard_ctx.shard_index, encode_replies(batch, sections))

@@ -5,18 +5,21 @@ Everything here is lost with leadership. The next leader finds a prepared transa
 
 from __future__ import annotations
 
-from contextlib import closing, suppress
+from contextlib import suppress
 
 from redraft.commands.command import Command
 from redraft.error_codes import NO_LEADER
-from redraft.ids import NodeId
+from redraft.ids import NO_NODE, NodeId
 from redraft.keyspace.transactions import Prepared, encode_header
 from redraft.node.forwarding.forwarder import HOLD_MS
+from redraft.node.replica.proxy_sessions import MAX_ANSWER_BYTES
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.availability import logged_slots
 from redraft.node.transactions.ballot import Ballot
 from redraft.node.transactions.messenger import Messenger
+from redraft.node.transactions.probes import run_probe
+from redraft.node.transactions.reply_limits import ReplyLimit
 from redraft.node.transactions.sections import batch_of_entry, build_batch, encode_replies
 from redraft.node.transactions.shard_lock import LockRequest, ShardLock
 from redraft.node.transactions.statistics import TransactionStatistics
@@ -30,7 +33,6 @@ from redraft.node.transport.transaction_messages import (
     Mode,
     Poll,
     Probe,
-    Probed,
     Release,
     Renew,
     Renewed,
@@ -42,9 +44,7 @@ from redraft.node.transport.transaction_messages import (
     WatchState,
 )
 from redraft.raft.errors import RaftError
-from redraft.resp.portable import to_portable
 from redraft.shard.batch import Batch
-from redraft.shard.trial import Trial
 from redraft.slots import SlotRanges
 
 
@@ -118,14 +118,15 @@ class Participant:
         if isinstance(message, Submit):
             self._on_submit(request, message)
         elif isinstance(message, Probe):
-            with closing(Trial(self._shard.speculator, message.time_ms, message.seed)) as trial:
-                results = (trial.call(*call) for call in message.calls)
-                portable = [(to_portable(reply), is_logged) for reply, is_logged in results]
-            self._messenger.send(sender, Probed(self._group, message.ticket, portable))
+            probed = run_probe(self._shard.speculator, message, self._reply_limit_bytes, self._node.clock.monotonic_ns)
+            self._messenger.send(sender, probed)
         elif isinstance(message, Renew):
             self._messenger.send(sender, Renewed(self._group, message.ticket))
         elif request.submit is None:
             self.lock.remove(request)
+
+    def _reply_limit_bytes(self) -> int:
+        return min(self._node.limits.replies.limit_bytes(), MAX_ANSWER_BYTES)
 
     def _on_inquiry(self, sender: NodeId, inquiry: Inquire) -> None:
         """Vote, unless an unapplied entry may still accept the transaction. The sender asks again."""
@@ -279,18 +280,25 @@ class Participant:
     def _on_submit(self, request: LockRequest, submit: Submit) -> None:
         request.submit = submit
         if submit.mode is Mode.READ:
-            request.batch = build_batch(self._node.table, submit.sections)
+            request.batch = self._batch(submit.sections, request.sender)
             return
         header, time_ms = encode_header(submit.header), submit.header.time_ms
-        batch = request.batch = self._entry([b"COMMIT", header], time_ms, submit.seed, submit.sections)
+        batch = request.batch = self._entry([b"COMMIT", header], time_ms, submit.seed, submit.sections, request.sender)
         if submit.mode is Mode.PREPARE:
             batch = self._entry([b"PREPARE", header, batch.data], time_ms, 0, [])
         self._log(batch)
         if self._logging is None:
             self.lock.revoke([request])
 
-    def _entry(self, step: list[bytes], time_ms: int, seed: int, sections: list[Section]) -> Batch:
-        batch = build_batch(self._node.table, [Section(0, 0, [[b"REDRAFT", *step]]), *sections])
+    def _batch(self, sections: list[Section], coordinator: NodeId) -> Batch:
+        batch = build_batch(self._node.table, sections, coordinator)
+        batch.defers_counts = coordinator == self._node.id
+        return batch
+
+    def _entry(
+        self, step: list[bytes], time_ms: int, seed: int, sections: list[Section], coordinator: NodeId = NO_NODE
+    ) -> Batch:
+        batch = self._batch([Section(0, 0, [[b"REDRAFT", *step]]), *sections], coordinator)
         batch.data = batch.encode(time_ms, seed)
         batch.fragments.clear()
         return batch
@@ -338,6 +346,8 @@ class Participant:
             return
         self.lock.remove(holder)
         replies = encode_replies(holder.batch, holder.submit.sections)
+        if holder.sender != self._node.id and sum(map(len, replies)) > MAX_ANSWER_BYTES:
+            ReplyLimit(self._node.table, self._reply_limit_bytes).fit_encoded(holder.submit.sections, replies)
         self._messenger.send(holder.sender, Done(self._group, holder.lock.ticket, replies, self._shard.applied.index))
 
     # Resolving.

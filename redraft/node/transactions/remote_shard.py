@@ -10,7 +10,7 @@ from collections import defaultdict, deque
 from typing import Any
 
 from redraft.commands.command import Reply
-from redraft.node.transport.transaction_messages import Call
+from redraft.node.transport.transaction_messages import Call, Probed
 from redraft.resp.budget import SMALL_REPLY_BYTES, reply_bytes
 from redraft.resp.portable import from_portable
 from redraft.shard.trial import END_OF_UNIT
@@ -43,6 +43,8 @@ class RemoteShard:
         self._history = history
         self._probed: list[Call] = []
         self._results: list[tuple[Any, bool]] = []
+        self._durations_ns: list[int] = []
+        self._omitted: set[int] = set()
         self.begin_run()
 
     def begin_run(self) -> None:
@@ -74,8 +76,14 @@ class RemoteShard:
         same = self._later.get(tuple(argv))
         return from_portable(same.popleft() if same else self._history.predict(argv)), False
 
-    def on_probed(self, results: list[tuple[Any, bool]]) -> None:
+    def last_call(self) -> tuple[int, bool]:
+        """How long the last call took at the leader, and whether its reply was omitted. It must not be predicted."""
+        position = len(self.calls) - 1
+        return self._durations_ns[position], position in self._omitted
+
+    def on_probed(self, probed: Probed) -> None:
         """Take the real results of the last run's calls."""
+        results, self._durations_ns, self._omitted = probed.results, probed.durations_ns, probed.omitted
         self._probed, self._results = self.calls, results
         for (_, argv), (portable, _) in zip(self.calls, results, strict=True):
             self._history.record(argv, portable)

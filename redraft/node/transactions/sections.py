@@ -2,47 +2,52 @@
 
 from __future__ import annotations
 
-from itertools import groupby
+from itertools import groupby, islice, repeat
 from operator import itemgetter
 
 from redraft.commands.command import Kind, Reply
 from redraft.commands.table import CommandTable
+from redraft.ids import NO_NODE, NodeId
 from redraft.node.transport.transaction_messages import Section
 from redraft.resp.encoder import encode_each
 from redraft.shard import entry
-from redraft.shard.batch import Batch, Transaction, TransactionStep
+from redraft.shard.batch import Batch, Recipients, Transaction, TransactionStep
 
 MULTI, EXEC = [b"MULTI"], [b"EXEC"]
 _NAME = itemgetter(0)
 
 
-def build_batch(table: CommandTable, sections: list[Section]) -> Batch:
-    """Build the batch that executes the sections in order."""
+def build_batch(table: CommandTable, sections: list[Section], coordinator: NodeId = NO_NODE) -> Batch:
+    """Build the batch that executes the sections in order. A reply's owner is (coordinator, session id)."""
     batch = Batch()
     steps: list[TransactionStep] | None = None
     for section in sections:
         database = section.database
+        owners = zip(zip(repeat(coordinator), section.clients) if section.clients else repeat(None), repeat(1))
         for _, calls in groupby(section.commands, _NAME):
             argvs = list(calls)
+            recipients: Recipients = list(islice(owners, len(argvs)))
             if argvs[0] == MULTI:
                 steps = []
             elif steps is None:
-                _add_run(batch, table, argvs, database)
+                _add_run(batch, table, argvs, database, recipients)
             elif argvs[0] == EXEC:
-                batch.add_transaction(None, Transaction(steps), EXEC, database)
+                batch.add_transaction(recipients[0][0], Transaction(steps), EXEC, database)
                 steps = None
             else:
                 steps += [TransactionStep(table.lookup_logged(argv), argv, database) for argv in argvs]
     return batch
 
 
-def _add_run(batch: Batch, table: CommandTable, argvs: list[list[bytes]], database: int) -> None:
+def _add_run(batch: Batch, table: CommandTable, argvs: list[list[bytes]], database: int, owners: Recipients) -> None:
     common = table.lookup_run(argvs)
-    for command, run in [(common, argvs)] if common else [(table.lookup_logged(argv), [argv]) for argv in argvs]:
+    runs = [(common, argvs)] if common else [(table.lookup_logged(argv), [argv]) for argv in argvs]
+    for position, (command, run) in enumerate(runs):
         if command.kind is Kind.DATA_WRITE:
             batch.add_writes(None, command, run, database, entry.pack_all(run))
         else:
             batch.add_reads(None, command, run, database)
+        batch.items[-1].recipients[-1:] = owners if common else [owners[position]]
 
 
 def batch_of_entry(table: CommandTable, data: bytes) -> Batch:

@@ -18,6 +18,7 @@ from redraft.node.transactions.messenger import Messenger
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.participant import Participant
 from redraft.node.transactions.remote_shard import ReplyHistory
+from redraft.node.transactions.reply_limits import ReplyLimit
 from redraft.node.transactions.scripts import CrossShardScripts
 from redraft.node.transactions.statistics import TransactionStatistics
 from redraft.node.transport.transaction_messages import Available, LockReply, TransactionMessage, Vote
@@ -29,6 +30,7 @@ class TransactionService:
     def __init__(self, node: NodeServices[ShardContext]) -> None:
         self._node = node
         self.statistics = TransactionStatistics()
+        node.recorder.was_reset.subscribe(self.statistics.reset)
         self._messenger = Messenger(node, node.peers, node.liveness)
         self._availability = Availability(node, node.slot_map, self._messenger)
         self.scripts = CrossShardScripts(node)
@@ -37,7 +39,7 @@ class TransactionService:
         self.coordinator = Coordinator(
             Environment(
                 node, node.slot_map, self._messenger, self._availability, self.scripts.run, ReplyHistory(), tickets,
-                self.statistics,
+                self.statistics, partial(ReplyLimit, node.table, node.limits.replies.limit_bytes),
             )
         )  # fmt: skip
         self.participants: list[Participant] = []

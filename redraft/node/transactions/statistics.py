@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 @dataclass
 class TransactionStatistics:
-    """Totals since the start."""
+    """Totals since the start or the last CONFIG RESETSTAT."""
 
     commits: int = 0
     """Operations that this node coordinated in batches that wrote."""
@@ -22,3 +22,7 @@ class TransactionStatistics:
     lock_wait_ns: int = 0
     recoveries: int = 0
     """Prepared transactions that a locally led shard decided without their coordinator."""
+
+    def reset(self) -> None:
+        """Set all counters to zero."""
+        vars(self).update(vars(TransactionStatistics()))

@@ -22,6 +22,8 @@ class Section(msgspec.Struct, frozen=True, array_like=True):
     protocol: int
     """The RESP version of the replies; 0 if none are wanted."""
     commands: list[list[bytes]]
+    clients: list[int] = []
+    """If replies are wanted, the id of each command's session on the coordinator."""
 
 
 class WatchState(msgspec.Struct, frozen=True, array_like=True):
@@ -139,6 +141,9 @@ class Probed(_LockMessage, frozen=True):
     """For each call of a `Probe`, its reply (`resp.portable`) and whether it must be logged."""
 
     results: list[tuple[Any, bool]]
+    durations_ns: list[int] = []
+    omitted: set[int] = set()
+    """The positions of the replies that were replaced by an error because of their size."""
 
 
 class Done(_LockMessage, frozen=True):

@@ -170,6 +170,13 @@ def test_a_single_node_can_be_checked(cluster: Cluster) -> None:
     )
 
 
+def test_only_a_long_undecided_transaction_is_a_warning(cluster: Cluster) -> None:
+    cluster.says[2]["oldest-undecided-ms"] = 2000
+    assert not check_node(cluster.node(2)).warnings
+    cluster.says[2]["oldest-undecided-ms"] = 12_000
+    assert "warning: node 2 has had a cross-shard transaction undecided" in check_node(cluster.node(2)).status_line()
+
+
 def test_an_unresponsive_node_is_reported(cluster: Cluster) -> None:
     cluster.silent[3] = UserError("redraft: no node answers at 10.0.0.3:6379: Connection refused", EXIT_UNREACHABLE)
     assert cluster.look() == ("degraded", ["node 3 at 10.0.0.3:6379 does not answer (Connection refused)"])

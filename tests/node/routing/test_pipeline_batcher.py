@@ -1,4 +1,4 @@
-"""Multi-shard pipelines reply as with one shard, and are batched across clients (`node.routing.pipeline_batcher`)."""
+"""With `pipeline-order relaxed`, multi-shard pipelines reply as with one shard and are batched across clients."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ OK = [b"OK"]
 @pytest.fixture
 def world() -> FourShardWorld:
     """A single node with four shards."""
-    return FourShardWorld()
+    return FourShardWorld(pipeline_order="relaxed")
 
 
 @pytest.fixture
@@ -47,6 +47,13 @@ def runs(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     return found
 
 
+def relaxed_fleet() -> Fleet:
+    fleet = fleet_of_four()
+    for world in fleet.worlds.values():
+        assert say(fleet, world.connect(), "CONFIG SET pipeline-order relaxed") == OK
+    return fleet
+
+
 def introduce(world: World, settle: Callable[[], None], *commands: str) -> None:
     """Warm a node's cache of key positions for the given commands."""
     client = world.connect()
@@ -62,10 +69,11 @@ def key_of(place: int, number: int = 0) -> str:
     return [key for key in keys if key_slot(key.encode()) * 4 // SLOT_COUNT == place][number]
 
 
-@pytest.mark.parametrize("seed", range(4))
-def test_replies_match_those_of_a_single_shard(world: FourShardWorld, seed: int) -> None:
+@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("order", ["strict", "relaxed"])
+def test_replies_match_those_of_a_single_shard(order: str, seed: int) -> None:
     random = Random(seed)
-    worlds = (World(), world)
+    worlds = (World(), FourShardWorld(pipeline_order=order))
     pairs = [[each.connect() for each in worlds] for _ in range(4)]
     for number, pair in enumerate(pairs):
         for client in pair:
@@ -107,7 +115,7 @@ def test_large_writes_are_not_batched_with_others(world: FourShardWorld, monkeyp
 
 
 def test_a_client_does_not_wait_for_a_shard_that_only_others_have_asked_for() -> None:
-    fleet = fleet_of_four()
+    fleet = relaxed_fleet()
     introduce(fleet[2], fleet.settle, "SET {} v")
     lucky, other = fleet[2].connect(), fleet[2].connect()
     fleet.kill(1)
@@ -121,7 +129,7 @@ def test_a_client_does_not_wait_for_a_shard_that_only_others_have_asked_for() ->
 
 
 def test_a_lost_leader_affects_only_the_clients_of_its_shard() -> None:
-    fleet = fleet_of_four()
+    fleet = relaxed_fleet()
     introduce(fleet[2], fleet.settle, "SET {} v")
     lucky, told, cut_off = [fleet[2].connect() for _ in range(3)]
     assert say(fleet, cut_off, "CLIENT ON-UNKNOWN-OUTCOME close") == OK
@@ -257,7 +265,7 @@ def test_no_op_writes_are_not_logged(world: FourShardWorld) -> None:
 
 
 def test_commands_waiting_for_a_leader_are_dropped_on_disconnect() -> None:
-    fleet = fleet_of_four()
+    fleet = relaxed_fleet()
     introduce(fleet[2], fleet.settle, "INCR {}", "DECR {}")
     killed, other, operator = [fleet[2].connect() for _ in range(3)]
     fleet.kill(1)
@@ -276,14 +284,14 @@ def test_commands_waiting_for_a_leader_are_dropped_on_disconnect() -> None:
     [
         (["SET {0} v", "SET {1} v"], ["CLUSTER", "b'OK'"]),
         (["GET {0}", "SET {1} v"], ["CLUSTER", "b'OK'"]),
-        (["MSET {0} v {1} v"], ["UNKNOWN"]),
+        (["MSET {0} v {1} v"], ["CLUSTER"]),
     ],
 )
 def test_a_stopping_node_reports_completed_writes_even_if_a_shard_has_no_leader(
     commands: list[str], expected: list[str]
 ) -> None:
     """A client that is disconnected without a reply assumes that nothing was executed."""
-    fleet = fleet_of_four()
+    fleet = relaxed_fleet()
     introduce(fleet[3], fleet.settle, "SET {} v", "GET {}")
     client = fleet[3].connect()
     fleet.kill(1)
