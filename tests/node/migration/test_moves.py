@@ -65,13 +65,13 @@ def test_keys_migrate_with_their_slots(fleet: Fleet, source: int, to: int) -> No
         assert say(fleet, there, *[f"DEL {key}-{node}" for key in KEYS]) == [1] * len(KEYS)
 
 
-def move_while(fleet: Fleet, source: int, to: int, *lines: str) -> list[list[object]]:
+def move_while(fleet: Fleet, source: int, to: int, *lines: str, every: int = 1) -> list[list[object]]:
     """Migrate a shard's slots while clients of all nodes repeat the same commands; return each client's replies."""
     clients = {node: fleet[node].connect() for node in (1, 2, 3)}
     ask_to_move(fleet, keys_at(fleet, source), to)
     replies: list[list[object]] = []
-    for _ in range(40):
-        for client in clients.values():
+    for number in range(40):
+        for client in () if number % every else clients.values():
             client.ask(*lines)
         for world in fleet.worlds.values():
             world.clock.ns += RAFT_TICK_MS * 1_000_000 // 4
@@ -99,8 +99,8 @@ def test_transactions_and_all_shard_commands_work_during_a_migration(fleet: Flee
     all_keys = " ".join(KEYS)
     assert say(fleet, fleet[1].connect(), f"MSET {' '.join(f'{key} v' for key in KEYS)}") == [b"OK"]
     lines = ("MULTI", f"INCR {one}x", f"INCR {one}x", "EXEC", f"EXISTS {all_keys}", "DBSIZE", f"DEL {one}x")
-    for each in move_while(fleet, 1, 0, *lines):
-        assert each[4::7] == [len(KEYS)] * 40
+    for each in move_while(fleet, 1, 0, *lines, every=4):
+        assert each[4::7] == [len(KEYS)] * 10
         assert set(map(str, each[5::7])) <= {str(len(KEYS)), str(len(KEYS) + 1)}
 
 

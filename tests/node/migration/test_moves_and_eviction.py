@@ -82,6 +82,7 @@ def move_with(fleet: Fleet, monkeypatch: pytest.MonkeyPatch, meanwhile: Callable
 @pytest.mark.parametrize("change", CHANGES)
 def test_a_nearly_full_cache_keeps_all_keys_and_their_frequencies(fleet: Fleet, change: str) -> None:
     fill(fleet, "allkeys-lfu")
+    configure(fleet, "pipeline-order relaxed")  # so that the replica that answers OBJECT FREQ executes the reads
     ask(fleet, *[f"TOUCH {key}" for number, key in enumerate(KEYS) for _ in range(number % 4)])
     fleet.pass_time(2 * RAFT_TICK_MS)
     before = ask(fleet, *[f"OBJECT FREQ {key}" for key in KEYS])

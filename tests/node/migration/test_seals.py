@@ -89,7 +89,7 @@ def test_an_all_slots_command_fails_if_earlier_commands_of_its_request_have_run(
     assert (first, error.split()[0], last) == (b":1", b"-CLUSTERDOWN", b":2")
 
 
-def test_a_transaction_does_not_flush_one_half_of_a_shard_that_was_split_before_its_exec() -> None:
+def test_a_transaction_flushes_both_halves_of_a_shard_that_was_split_before_its_exec() -> None:
     fleet = Fleet(world=OneShardWorld)
     fleet.elect()
     know_each_other(fleet)
@@ -97,8 +97,8 @@ def test_a_transaction_does_not_flush_one_half_of_a_shard_that_was_split_before_
     assert say(fleet, client, f"SET {KEY} v", "MULTI", "FLUSHALL") == [b"OK", b"OK", b"QUEUED"]
     say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1")
     finish_moves(fleet)
-    error, value = say(fleet, client, "EXEC", f"GET {KEY}")
-    assert (str(error).split()[0], value) == ("CROSSSLOT", b"v")
+    assert say(fleet, fleet[1].connect(), "MSET a 1 b 2") == [b"OK"]  # one in each half
+    assert say(fleet, client, "EXEC", "DBSIZE") == [[b"OK"], 0]
 
 
 def test_a_watch_survives_when_a_reverted_seal_unblocks_its_proxy_session(apart: Fleet) -> None:
@@ -178,7 +178,7 @@ def test_a_proxy_session_stays_on_its_shard_when_it_watches_a_migrated_key() -> 
     ("pipeline", "outcome", "value"),
     [
         (f"MULTI,INCR {KEY},EXEC", "[1]", b"1"),
-        (f"MULTI,INCR {KEY},INCR {OTHER},EXEC", "CROSSSLOT", None),
+        (f"MULTI,INCR {KEY},INCR {OTHER},EXEC", "[1, 1]", b"1"),
     ],
 )
 def test_a_paused_proxied_transaction_follows_its_keys(pipeline: str, outcome: str, value: bytes | None) -> None:

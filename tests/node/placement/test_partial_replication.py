@@ -624,7 +624,8 @@ def test_leadership_is_not_transferred_to_a_departing_member(fleet: Fleet) -> No
     assert node.shards[0].leadership.transfer_candidates(node.shards[0].shard.raft) == []
 
 
-def test_a_pipeline_is_sent_to_all_its_shards_in_one_tick(fleet: Fleet) -> None:
+def test_a_relaxed_pipeline_is_sent_to_all_its_shards_in_one_tick(fleet: Fleet) -> None:
+    fleet[1].settings.pipeline_order = "relaxed"
     client = fleet[1].connect()
     assert say(fleet, client, "SET first 1", "GET first") == [
         b"OK",
