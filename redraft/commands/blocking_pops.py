@@ -6,30 +6,19 @@ only that key (blocked.c, handleClientsBlockedOnKeys).
 
 from __future__ import annotations
 
-import math
 from functools import partial
 from typing import Any
 
-from redraft.commands import errors, lists, parse, sorted_set_pops
+from redraft.commands import lists, parse, sorted_set_pops
+from redraft.commands.blocking_calls import timeout_ms
 from redraft.commands.context import Context
 from redraft.commands.key_finders import numkeys_at
 from redraft.commands.options import block_time_at
+from redraft.commands.reservations import must_queue
 from redraft.commands.table import command
-from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
 from redraft.values.list import List
 from redraft.values.sorted_set import SortedSet
-
-
-def timeout_ms(word: bytes) -> int:
-    """Parse a timeout in fractional seconds; 0 means none (timeout.c, getTimeoutFromObjectOrReply)."""
-    seconds = parse.maybe_strtod(word)
-    if seconds is None:
-        raise CommandError(errors.TIMEOUT_NOT_A_FLOAT)
-    milliseconds = seconds * 1000
-    if not -1 < milliseconds < INT64_MAX:  # in Redis, a time that overflows comes out as negative
-        raise CommandError(errors.TIMEOUT_NEGATIVE)
-    return math.ceil(milliseconds)
 
 
 def with_remaining_timeout(argv: list[bytes], passed_ms: int) -> list[bytes]:
@@ -52,8 +41,12 @@ def with_remaining_timeout(argv: list[bytes], passed_ms: int) -> list[bytes]:
     return [*argv[:at], left, *argv[at + 1 :]]
 
 
-def _keys_to_try(context: Context, keys: list[bytes]) -> list[bytes]:
-    return keys if context.serving is None else [context.serving]
+def _keys_to_try(context: Context, keys: list[bytes], argv: list[bytes]) -> list[bytes]:
+    if context.serving is not None:
+        return [context.serving]
+    if context.keyspace.waiters.placeholders:
+        return [key for key in keys if not must_queue(context, key, argv)]
+    return keys
 
 
 # Lists.
@@ -65,7 +58,7 @@ _list = partial(command, group="list", acl="list")
 def _pop(context: Context, argv: list[bytes], *, left: bool) -> Any:
     timeout = timeout_ms(argv[-1])
     keys = argv[1:-1]
-    for key in _keys_to_try(context, keys):
+    for key in _keys_to_try(context, keys, argv):
         if taken := lists.take(context, key, 1, left=left):
             return [key, taken[0]]
     return context.wait(keys, argv, List.type_name, timeout)
@@ -93,9 +86,10 @@ def brpop(context: Context, argv: list[bytes]) -> Any:
 
 def _move(context: Context, argv: list[bytes], *, from_left: bool, to_left: bool) -> Any:
     timeout = timeout_ms(argv[-1])
-    moved = lists.move(context, argv[1], argv[2], from_left=from_left, to_left=to_left)
-    if moved is not None:
-        return moved
+    if not must_queue(context, argv[1], argv):
+        moved = lists.move(context, argv[1], argv[2], from_left=from_left, to_left=to_left)
+        if moved is not None:
+            return moved
     return context.wait([argv[1]], argv, List.type_name, timeout, instead=None)
 
 
@@ -127,7 +121,7 @@ def brpoplpush(context: Context, argv: list[bytes]) -> Any:
 def blmpop(context: Context, argv: list[bytes]) -> Any:
     keys, count, left = lists.parse_mpop(argv, 2)
     timeout = timeout_ms(argv[1])
-    for key in _keys_to_try(context, keys):
+    for key in _keys_to_try(context, keys, argv):
         if taken := lists.take(context, key, count, left=left):
             return [key, taken]
     return context.wait(keys, argv, List.type_name, timeout)
@@ -142,7 +136,7 @@ _PER_MEMBER = "O(log(N)) where N is the number of members."
 def _zpop(context: Context, argv: list[bytes], *, highest: bool) -> Any:
     timeout = timeout_ms(argv[-1])
     keys = argv[1:-1]
-    found = sorted_set_pops.pop_first(context, _keys_to_try(context, keys), 1, highest=highest)
+    found = sorted_set_pops.pop_first(context, _keys_to_try(context, keys, argv), 1, highest=highest)
     if found is None:
         return context.wait(keys, argv, SortedSet.type_name, timeout)
     key, [(member, score)] = found
@@ -178,7 +172,7 @@ def bzpopmax(context: Context, argv: list[bytes]) -> Any:
 def bzmpop(context: Context, argv: list[bytes]) -> Any:
     keys, count, highest = sorted_set_pops.parse_mpop(argv, 2)
     timeout = timeout_ms(argv[1])
-    found = sorted_set_pops.pop_first(context, _keys_to_try(context, keys), count, highest=highest)
+    found = sorted_set_pops.pop_first(context, _keys_to_try(context, keys, argv), count, highest=highest)
     if found is None:
         return context.wait(keys, argv, SortedSet.type_name, timeout)
     return sorted_set_pops.mpop_reply(found)

@@ -193,8 +193,20 @@ class ReadRequest(NamedTuple):
     """The command with `$` resolved to concrete ids, for retrying after it blocks."""
 
 
-def parse_read(context: Context, argv: list[bytes], *, in_group: bool) -> ReadRequest:
-    """Parse XREAD or XREADGROUP and resolve `$`. Errors are checked in the same order as in Redis."""
+class ReadOptions(NamedTuple):
+    """The part of a `ReadRequest` that does not depend on the data."""
+
+    first_key: int
+    keys: list[bytes]
+    max_count: int
+    block_ms: int | None
+    group: bytes | None
+    consumer: bytes
+    no_acknowledgement: bool
+
+
+def parse_read_options(argv: list[bytes], *, in_group: bool) -> ReadOptions:
+    """Parse XREAD or XREADGROUP up to the ids."""
     count = 0
     block_ms: int | None = None
     group: bytes | None = None
@@ -233,8 +245,15 @@ def parse_read(context: Context, argv: list[bytes], *, in_group: bool) -> ReadRe
         raise CommandError(errors.SYNTAX)
     if in_group and group is None:
         raise CommandError("ERR Missing GROUP option for XREADGROUP")
-    half = (len(argv) - first) // 2
-    keys, ids = argv[first : first + half], argv[first + half :]
+    keys = argv[first : (first + len(argv)) // 2]
+    return ReadOptions(first, keys, count, block_ms, group, consumer, no_acknowledgement)
+
+
+def parse_read(context: Context, argv: list[bytes], *, in_group: bool) -> ReadRequest:
+    """Parse XREAD or XREADGROUP and resolve `$`. Errors are checked in the same order as in Redis."""
+    first, keys, count, block_ms, group, consumer, no_acknowledgement = parse_read_options(argv, in_group=in_group)
+    half = len(keys)
+    ids = argv[first + half :]
     if context.serving is not None:  # a retry reads only the served key, with its first id
         served = keys.index(context.serving)
         keys, ids = keys[served : served + 1], ids[served : served + 1]

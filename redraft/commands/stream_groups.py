@@ -10,6 +10,7 @@ from redraft.commands import errors, parse
 from redraft.commands.context import Context
 from redraft.commands.events import for_written_keys
 from redraft.commands.key_finders import StreamsFinder
+from redraft.commands.reservations import must_queue
 from redraft.commands.stream_arguments import (
     BLOCKED_COUNT,
     NEW,
@@ -32,7 +33,7 @@ _NO_KEY = (
     "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option"
     " to create an empty stream automatically."
 )
-_GROUP_GONE = "NOGROUP the consumer group this client was blocked on no longer exists"
+GROUP_GONE = "NOGROUP the consumer group this client was blocked on no longer exists"
 _RANDOM = ("nondeterministic_output",)
 _PER_ENTRY = "O(log(N)) for each entry, where N is the number of pending entries of the group."
 
@@ -192,9 +193,9 @@ def xreadgroup(context: Context, argv: list[bytes]) -> Any:
             continue
         group = stream.groups.get(request.group)
         if group is None:
-            raise CommandError(_GROUP_GONE)
+            raise CommandError(GROUP_GONE)
         has_new = stream.top_id > group.last_id
-        if after == NEW and not has_new:
+        if after == NEW and (not has_new or must_queue(context, key, argv)):
             continue
         stream, group = mutable_group(context, key, request.group)
         touch_consumer(context, key, group, request.consumer)

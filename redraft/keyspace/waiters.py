@@ -7,6 +7,9 @@ leader picks the waiter's token in advance, so it can cancel a wait whose entry 
 A blocked XREAD consumes nothing, so it is a *local* waiter: it is not logged and exists on one node only, in the same
 queue as the others.
 
+A command whose keys span shards has a *placeholder* in each of them. It holds the command's queue position, but the
+shard never executes it: the client's node does (`node.transactions.blocking`).
+
 While there are waiters, the keyspace reports each key before it changes (`touch`), and that key's waiters are retried
 after the command. Without waiters this costs nothing.
 
@@ -15,7 +18,7 @@ After a failover, the command is retried on the new leader with its original sta
 Invariants (`check`): `by_token` is ordered by `began_ms`, then by arrival; `by_key` indexes exactly the keys of those
 waiters, in the same order.
 
-`shard.executor` serves waiters, and `node.ready_loop.blocking` manages their clients.
+`shard.executor` serves waiters, and `node.replica.blocking` manages their clients.
 """
 
 from __future__ import annotations
@@ -44,16 +47,20 @@ class Waiter(msgspec.Struct, array_like=True):
     local: bool = False
     began_ms: int = 0
     """The time on the replicated clock when the client started waiting."""
+    node: int = 0
+    """For a placeholder, the client's node; otherwise 0."""
 
 
 class Waiters:
     """The waiters of one shard."""
 
-    __slots__ = ("_touched", "by_key", "by_token")
+    __slots__ = ("_touched", "by_key", "by_token", "placeholders")
 
     def __init__(self) -> None:
         self.by_token: dict[int, Waiter] = {}
         self.by_key: dict[DbKey, dict[int, Waiter]] = {}
+        self.placeholders: dict[int, Waiter] = {}
+        """The placeholders by token, in no particular order."""
         self._touched: dict[DbKey, None] = {}
 
     def __len__(self) -> int:
@@ -63,6 +70,8 @@ class Waiters:
         """Queue a waiter behind all that have waited at least as long. Its token must be new."""
         is_last = not self.by_token or next(reversed(self.by_token.values())).began_ms <= waiter.began_ms
         self.by_token[waiter.token] = waiter
+        if waiter.node:
+            self.placeholders[waiter.token] = waiter
         if not is_last:
             self.by_token = _in_order(self.by_token)
         for key in waiter.keys:
@@ -77,12 +86,16 @@ class Waiters:
         waiter = self.by_token.pop(token, None)
         if waiter is None:
             return None
+        self.placeholders.pop(token, None)
         for key in dict.fromkeys(waiter.keys):
             db_key = (waiter.database, key)
             others = self.by_key[db_key]
             del others[token]
             if not others:
                 del self.by_key[db_key]
+                self._touched.pop(db_key, None)
+            elif waiter.node:
+                self._touched[db_key] = None  # the waiters behind it may be next
         return waiter
 
     def copy(self) -> Waiters:
@@ -90,6 +103,7 @@ class Waiters:
         clone = Waiters()
         if self.by_token:
             clone.by_token = self.by_token.copy()
+            clone.placeholders = self.placeholders.copy()
             clone.by_key = {db_key: waiters.copy() for db_key, waiters in self.by_key.items()}
         return clone
 
@@ -128,6 +142,7 @@ class Waiters:
                 db_keys.setdefault((waiter.database, key), {})[waiter.token] = waiter
         began = [waiter.began_ms for waiter in self.by_token.values()]
         assert began == sorted(began)
+        assert self.placeholders == {token: waiter for token, waiter in self.by_token.items() if waiter.node}
         assert db_keys == self.by_key
         assert [list(each) for each in db_keys.values()] == [list(self.by_key[db_key]) for db_key in db_keys]
 

@@ -13,7 +13,7 @@ generator and cannot affect later writes.
 
 Blocked commands (`keyspace.waiters`) are retried immediately after the command or transaction that touched their key.
 Keys are processed in the order touched and waiters in arrival order, including the keys that served waiters touch. The
-result depends only on the log.
+result depends only on the log. A placeholder is reported instead of retried (`commands.reservations`).
 """
 
 from __future__ import annotations
@@ -29,12 +29,13 @@ from redraft.commands import errors
 from redraft.commands.command import Basis, Command, Kind, Reply
 from redraft.commands.context import STILL_WAITING, Context
 from redraft.commands.events import Event
+from redraft.commands.reservations import Action, QueueScan, value_of_type
 from redraft.commands.table import CommandTable
 from redraft.commands.traits import NAMES_WAITER
 from redraft.errors import CommandError, StorageError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.usage import KeyspaceUsage
-from redraft.keyspace.waiters import DbKey, Waiter
+from redraft.keyspace.waiters import Waiter
 from redraft.resp.budget import TOO_LARGE, TOO_LARGE_AFTER_WRITE, ReplyBudget, reply_bytes
 from redraft.resp.reply import OK
 from redraft.shard.batch import Batch, Recipients, Transaction
@@ -45,7 +46,6 @@ from redraft.shard.lookups import Lookups
 from redraft.shard.read_clock import ReadClock
 from redraft.shard.slot_figures import SlotStats
 from redraft.shard.used_keys import note
-from redraft.values import codec
 
 log = logging.getLogger("redraft.shard")
 
@@ -364,20 +364,23 @@ class Executor:
         places = deque(waiters.take_touched())
         while places:
             place = places.popleft()
+            self.write_context.select(place[0])
+            scan = QueueScan(self.write_context, place[1]) if waiters.placeholders else None
             for waiter in waiters.at(place):
-                reply = self._retry(waiter, place)
+                if scan is not None and (action := scan.action_for(waiter)) is not Action.RETRY:
+                    if action is Action.WAKE:
+                        self.write_context.served.append((waiter.token, waiter))
+                    continue
+                reply = self._retry(waiter, place[1])
                 touched = waiters.take_touched()
                 if reply is not STILL_WAITING:
                     self.keyspace.remove_waiter(waiter.token)
                     self.write_context.served.append((waiter.token, reply))
                     places += touched
 
-    def _retry(self, waiter: Waiter, place: DbKey) -> Reply:
+    def _retry(self, waiter: Waiter, key: bytes) -> Reply:
         context = self.write_context
-        context.select(place[0])
-        key = place[1]
-        value = context.get(key)
-        if value is None or codec.type_name(value) != waiter.type_name:
+        if value_of_type(context, key, waiter.type_name) is None:
             return CommandError(errors.STREAM_GONE) if waiter.needs_key else STILL_WAITING
         command = self._table.lookup_logged(waiter.argv)
         handler = (self.event_emitter and self.event_emitter.maybe_handler(command)) or command.handler

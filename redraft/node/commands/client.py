@@ -163,7 +163,9 @@ def _kill(context: SessionContext, victims: list[Session]) -> None:
     for session in victims:
         if session is context.session:
             session.close_when_answered()
-        elif any(shard_ctx.forwarder.is_blocked_remotely(session) for shard_ctx in context.node.shards):
+        elif context.node.transactions.waits.is_popping(session) or any(
+            shard_ctx.forwarder.is_blocked_remotely(session) for shard_ctx in context.node.shards
+        ):
             # Finish its blocking command first: the reply may hold a popped element that would otherwise be lost.
             context.node.registry.end_wait(session)
             session.close_when_answered()
@@ -336,7 +338,7 @@ def client_unblock(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
     node = context.node
     session = node.registry.clients.get(parse.integer(argv[2]))
-    if session is None:
+    if session is None or node.transactions.waits.is_popping(session):
         return 0
     if not context.in_transaction and any(
         shard_ctx.blocking.unblock_and_reply(session, context.session, by_error=by_error) for shard_ctx in node.shards

@@ -449,6 +449,7 @@ class Forwarder:
             return
         if answer.refused:
             request.refused_by = (sender, request.term, request.epoch)
+            request.began_ms = answer.began_ms or request.began_ms
             self._on_refused(request)
             return
         written = request.session.written

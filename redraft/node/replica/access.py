@@ -46,6 +46,10 @@ class ShardAccess:
         self._watches = watches
         self._has_newly_expired = shard.read_clock.has_newly_expired
 
+    def reads_prepared(self, command: Command, argv: list[bytes]) -> bool:
+        """Whether a blocking read must not start before the prepared transaction is decided."""
+        return self._prepared.blocks(command, [argv])
+
     def read(
         self,
         recipients: Recipients,

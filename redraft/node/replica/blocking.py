@@ -17,6 +17,8 @@ former leader follows the log for the proxy session, and either answers the requ
 next leader. The client gets an unknown-outcome error if the log gives no result in time, or a snapshot skips the
 entries that may contain it.
 
+Commands whose keys span shards are handled by `node.transactions.blocking`, which subscribes to the events here.
+
 Invariant: a session is in `_sessions` exactly while this module blocks it; those that follow the log are also in
 `_following`.
 """
@@ -31,12 +33,14 @@ from redraft.commands import errors
 from redraft.commands.blocking_pops import with_remaining_timeout
 from redraft.commands.command import Command, Kind
 from redraft.commands.internal import ALL_WAITS
+from redraft.commands.placeholders import REGISTERED
 from redraft.commands.table import CommandTable
-from redraft.error_codes import NOT_PROPOSED, UNKNOWN_OUTCOME
+from redraft.error_codes import NO_LEADER, NOT_PROPOSED, UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, Term
 from redraft.keyspace.waiters import Waiter
-from redraft.levels import WAITER_ORDER
+from redraft.levels import TRANSACTIONS, WAITER_ORDER
+from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.base.timers import Timer
 from redraft.node.clients.registry import SessionRegistry
@@ -61,7 +65,7 @@ class BlockedCall(NamedTuple):
     since_ns: int
     """When the timeout in `argv` began, on the monotonic clock."""
     began_ms: int
-    """When the wait began under an earlier leader, on the replicated clock; 0 if it began under this one."""
+    """When the wait began, on the replicated clock; 0 if it has not blocked yet."""
     ends: Any = NO_REPLY
     """The reply that ends the wait, if the client was unblocked while no leader could end it."""
 
@@ -97,6 +101,14 @@ class Blocking:
         """The term of each wait that began under a lost leader, by token."""
         self._forwarded: dict[int, Any] = {}
         """Forwarded waits by token, each with its reply if the local log produced it before the leader responded."""
+        self._deferred_reads: dict[int, int] = {}
+        """For each read that has not started, by token, the id of the prepared transaction that it waits for."""
+        self.placeholder_woken: Event[[Waiter]] = Event()
+        """A placeholder is first in line for data, or was removed although its client may still be waiting."""
+        self.placeholder_registered: Event[[int]] = Event()
+        """The command of the placeholder with this token has found no data."""
+        self.sealing: Event[[AbstractSet[int]]] = Event()
+        """These slots are about to be sealed."""
         self._waiter_command = _declared(node.table, b"redraft|waiter")
         self._unblock_command = _declared(node.table, b"redraft|unblock")
 
@@ -122,12 +134,42 @@ class Blocking:
         )
         receiver = WaitReceiver(session, token)
         if command.kind is Kind.DATA_WRITE:
+            if not self._keeps_positions:
+                self._enable_positions()
             named = [b"REDRAFT", b"WAITER", b"%d" % token]
             if began_ms and self._keeps_positions:
                 named.append(b"%d" % began_ms)
             self._access.write(session, command, [argv], wait=LoggedWait(receiver, (self._waiter_command, named)))
-        elif replies := self._access.read([(receiver, 1)], command, [argv], session.database, wait_token=token):
+        elif self._access.reads_prepared(command, argv):
+            self._deferred_reads[token] = self._prepared_id()
+            self._fail_later(token, NO_LEADER)
+        else:
+            self._read(token)
+
+    def _read(self, token: int) -> None:
+        session, (command, argv, *_) = self._sessions[token], self._calls[token]
+        assert command is not None
+        receiver = WaitReceiver(session, token)
+        if replies := self._access.read([(receiver, 1)], command, [argv], session.database, wait_token=token):
             self.on_reply(receiver, replies[0])
+
+    def _prepared_id(self) -> int:
+        prepared = self._shard.keyspace.ledger.prepared
+        return 0 if prepared is None else prepared.header.id
+
+    def _start_deferred_reads(self) -> None:
+        for token in [token for token, awaited in self._deferred_reads.items() if awaited != self._prepared_id()]:
+            del self._deferred_reads[token]
+            self._timers.pop(token).cancel()
+            self._read(token)
+
+    def _enable_positions(self) -> None:
+        """Keep queue positions in a term that began at a lower feature level. Existing waits are restarted, because a
+        replica that loaded them from an old image lacks their start times."""
+        if self._node.table.level >= TRANSACTIONS and self._shard.raft.leader is not None:
+            self._keeps_positions = True
+            if any(not waiter.node for waiter in self._shard.keyspace.waiters.replicated()):
+                self.clear()
 
     def on_reply(self, receiver: WaitReceiver, reply: Any) -> None:
         """Handle the result of a blocking command: its reply, or the Waiter if it blocked."""
@@ -140,9 +182,12 @@ class Blocking:
         elif not isinstance(reply, Waiter):
             self._calls.pop(token, None)  # it did not block, so SLOWLOG has already seen it
             self._finish(token, reply)
-        elif token in self._sessions and token not in self._following and reply.timeout_ms:
-            deadline_ns = self._node.clock.monotonic_ns() + reply.timeout_ms * 1_000_000
-            self._timers[token] = self._registry.timers.at(deadline_ns, lambda: self._end(token, b"TIMEOUT"))
+        elif token in self._sessions and token not in self._following:
+            command, argv, since_ns, _, ends = self._calls[token]
+            self._calls[token] = BlockedCall(command, argv, since_ns, reply.began_ms, ends)
+            if reply.timeout_ms:
+                deadline_ns = self._node.clock.monotonic_ns() + reply.timeout_ms * 1_000_000
+                self._timers[token] = self._registry.timers.at(deadline_ns, lambda: self._end(token, b"TIMEOUT"))
 
     def on_served(self, ended: list[tuple[int, Any]]) -> None:
         """Handle completed waits, given as (token, reply). A Waiter as the reply means that a new leader ended it."""
@@ -151,12 +196,20 @@ class Blocking:
                 self._end_following(before=reply)
             elif token in self._forwarded:
                 self._forwarded[token] = reply
+            elif reply is REGISTERED:
+                self.placeholder_registered.emit(token)
+            elif isinstance(reply, Waiter) and reply.node:
+                self.placeholder_woken.emit(reply)
             elif isinstance(reply, Waiter):
                 self._retry(token, reply)
             elif self._was_straddling(token, reply):
                 self._retry(token)
             else:
                 self._finish(token, reply)
+        if self._deferred_reads:
+            self._start_deferred_reads()
+        if not self._keeps_positions and self._state.is_ready_leader:
+            self._enable_positions()
 
     def end_straddling(self, slots: AbstractSet[int]) -> None:
         """Before sealing slots, end and reroute blocked writes with keys both inside and outside them. The seal itself
@@ -166,6 +219,7 @@ class Blocking:
                 continue
             if len({slot in slots for slot in _slots(call)}) > 1:
                 self._log_end(token, b"CHANGE")
+        self.sealing.emit(slots)
 
     def _was_straddling(self, token: int, reply: Any) -> bool:
         """Whether `end_straddling` ended a local wait. The same log command is used for disconnected clients."""
@@ -194,6 +248,9 @@ class Blocking:
         """Retry blocked reads, which are not logged: those whose keys `have_moved`, or all of them after a loss of
         leadership or a replacement of the keyspace."""
         keyspace = self._shard.keyspace
+        for token in list(self._deferred_reads):
+            if have_moved is None or have_moved(_keys(self._calls[token])):
+                self._retry(token, has_moved=have_moved is not None)
         for token in list(self._sessions):
             waiter = keyspace.waiters.by_token.get(token)
             if waiter is not None and waiter.local and (have_moved is None or have_moved(waiter.keys)):
@@ -217,7 +274,9 @@ class Blocking:
         started. `has_moved` marks a read whose slots have migrated."""
         call = self._calls.get(token)
         session = self._forget(token)
-        if session is None or ((waiter is None or not waiter.local) and self._proxies.refuse(session)):
+        began_ms = waiter.began_ms if waiter is not None else call.began_ms if call is not None else 0
+        is_local_read = waiter.local if waiter is not None else has_moved
+        if session is None or (not is_local_read and self._proxies.refuse(session, began_ms)):
             return
         if call is not None and call.ends is not NO_REPLY:
             self._registry.unblock(session, call.ends)
@@ -228,7 +287,7 @@ class Blocking:
             self._registry.unblock(session, CommandError(errors.UNBLOCKED_BY_CHANGE))
             return
         passed_ms = (self._node.clock.monotonic_ns() - call.since_ns) // 1_000_000
-        session.wait_began_ms = call.began_ms if waiter is None else waiter.began_ms
+        session.wait_began_ms = 0 if is_local_read else began_ms
         session.backlog.appendleft(with_remaining_timeout(call.argv if waiter is None else waiter.argv, passed_ms))
         self._registry.unblock(session, NO_REPLY)
 
@@ -258,10 +317,11 @@ class Blocking:
                 on_cancel=lambda: self._abandon(token),
             ),
         )
+        self._fail_later(token, UNKNOWN_OUTCOME)
+
+    def _fail_later(self, token: int, text: str) -> None:
         deadline_ns = self._node.clock.monotonic_ns() + FOLLOW_MS * 1_000_000
-        self._timers[token] = self._registry.timers.at(
-            deadline_ns, lambda: self._finish(token, CommandError(UNKNOWN_OUTCOME))
-        )
+        self._timers[token] = self._registry.timers.at(deadline_ns, lambda: self._finish(token, CommandError(text)))
 
     def _end_later(self, token: int, reply: Any) -> None:
         """Set the reply to use if the log ends the wait without serving it."""
@@ -295,21 +355,25 @@ class Blocking:
         if timer is not None:
             timer.cancel()
         self._following.pop(token, None)
+        self._deferred_reads.pop(token, None)
         self._calls.pop(token, None)
         return self._sessions.pop(token, None)
 
     def _end(self, token: int, reason: bytes) -> None:
         """End a wait early, unless it is served first. `reason` is TIMEOUT, ERROR or CHANGE."""
         keyspace = self._shard.keyspace
-        waiter = keyspace.waiters.by_token.get(token)
         reply = CommandError(errors.UNBLOCKED) if reason == b"ERROR" else NIL_ARRAY
-        if waiter is not None and waiter.local:
+        if self._is_unlogged(token):
             keyspace.remove_waiter(token)
             self._finish(token, reply)
             return
         if token in self._calls:
             self._end_later(token, reply)  # in case this node loses leadership before the UNBLOCK is logged
         self._log_end(token, reason)
+
+    def _is_unlogged(self, token: int) -> bool:
+        waiter = self._shard.keyspace.waiters.by_token.get(token)
+        return token in self._deferred_reads or (waiter is not None and waiter.local)
 
     def _log_end(self, token: int, reason: bytes) -> None:
         self._shard.add_write(None, self._unblock_command, [b"REDRAFT", b"UNBLOCK", b"%d" % token, reason], 0)
@@ -320,10 +384,9 @@ class Blocking:
         came first. Returns False if no entry from this node can end the wait."""
         token = next((token for token, each in self._sessions.items() if each is session), 0)
         shard = self._shard
-        waiter = shard.keyspace.waiters.by_token.get(token)
         leader = shard.raft.leader
         can_propose = leader is not None and leader.transferee == NO_NODE  # else the entry would be refused
-        if token == 0 or not can_propose or token in self._following or (waiter is not None and waiter.local):
+        if token == 0 or not can_propose or token in self._following or self._is_unlogged(token):
             return False
         if shard.closed and not shard.closed.isdisjoint(_slots(self._calls.get(token))):
             return False  # a pending seal will end the wait first
@@ -343,13 +406,15 @@ class Blocking:
 
     def _cancel(self, token: int) -> None:
         """End a wait because its client, or the client's node, has disconnected."""
+        has_started = token not in self._deferred_reads
         self._forget(token)
-        self._end(token, b"CHANGE")
+        if has_started:
+            self._end(token, b"CHANGE")
 
     def check(self) -> None:
         """Assert the invariants."""
         assert self._following.keys() <= self._sessions.keys()
-        assert self._timers.keys() <= self._sessions.keys()
+        assert self._deferred_reads.keys() <= self._timers.keys() <= self._sessions.keys()
         assert self._calls.keys() <= self._sessions.keys()
         for token, session in self._sessions.items():
             assert session.blocked is not None
@@ -373,13 +438,17 @@ def end_early(registry: SessionRegistry, session: Session, *, by_error: bool) ->
 
 
 def _slots(call: BlockedCall | None) -> set[int]:
-    """The slots of the keys that a command names, if it was executed here."""
+    return set(map(key_slot, _keys(call)))
+
+
+def _keys(call: BlockedCall | None) -> list[bytes]:
+    """The keys that a command names, if it was executed here."""
     if call is None or call.command is None:
-        return set()
+        return []
     try:
-        return {key_slot(call.argv[each]) for each in call.command.key_positions(call.argv)}
+        return [call.argv[each] for each in call.command.key_positions(call.argv)]
     except CommandError:
-        return set()  # the command will be rejected
+        return []  # the command will be rejected
 
 
 def _declared(table: CommandTable, name: bytes) -> Command:

@@ -53,13 +53,13 @@ class ProxySessions:
             self._registry.proxies[proxy] = self._send_answer
         return proxy
 
-    def refuse(self, proxy: Session) -> bool:
+    def refuse(self, proxy: Session, began_ms: int = 0) -> bool:
         """Refuse a request that has had no effect, so that its sender retries. Returns False unless the session is a
-        proxy with an outstanding request."""
+        proxy with an outstanding request. `began_ms` is the start of its wait, if it had blocked."""
         if proxy not in self.unanswered:
             return False
         sender, request = self.unanswered[proxy]
-        self._peers.send_answer(sender, refusal(request))
+        self._peers.send_answer(sender, refusal(request, began_ms))
         self._registry.release(proxy)
         has_watches = bool(proxy.watched) or proxy.watch_dirty
         self.close(sender, request.session)

@@ -123,8 +123,11 @@ class CrossShardRequests:
 
     def submit_command(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Submit one data command."""
-        unit = Unit([self._step(session, command, argv, session.database)], sum(map(len, argv)))
-        self._submit(Pipeline(session, self._respond, self._node.recorder, [unit]))
+        step = self._step(session, command, argv, session.database)
+        if command.blocks(argv):
+            self._service.waits.start(session, command, step.argv)
+        else:
+            self._submit(Pipeline(session, self._respond, self._node.recorder, [Unit([step], sum(map(len, argv)))]))
 
     def submit_queue(self, session: Session) -> None:
         """Execute EXEC. Its session commands run on this node after the commit."""

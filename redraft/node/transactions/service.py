@@ -13,6 +13,8 @@ from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.attempt import Environment
 from redraft.node.transactions.availability import Availability
+from redraft.node.transactions.blocking.notifier import Notifier
+from redraft.node.transactions.blocking.waits import CrossShardWaits
 from redraft.node.transactions.coordinator import Coordinator
 from redraft.node.transactions.messenger import Messenger
 from redraft.node.transactions.operation import Operation
@@ -21,7 +23,7 @@ from redraft.node.transactions.remote_shard import ReplyHistory
 from redraft.node.transactions.reply_limits import ReplyLimit
 from redraft.node.transactions.scripts import CrossShardScripts
 from redraft.node.transactions.statistics import TransactionStatistics
-from redraft.node.transport.transaction_messages import Available, LockReply, TransactionMessage, Vote
+from redraft.node.transport.transaction_messages import Available, LockReply, TransactionMessage, Vote, Wake, Withdraw
 
 
 class TransactionService:
@@ -42,6 +44,8 @@ class TransactionService:
                 self.statistics, partial(ReplyLimit, node.table, node.limits.replies.limit_bytes),
             )
         )  # fmt: skip
+        self.waits = CrossShardWaits(node, self.submit, self._send)
+        self._notifiers: list[Notifier] = []
         self.participants: list[Participant] = []
         self._active: dict[Participant, None] = {}
         self.is_active = False
@@ -57,6 +61,8 @@ class TransactionService:
         """Create the participant of the next shard."""
         participant = Participant(self._node, shard_ctx, self._messenger, self.statistics)
         self.participants.append(participant)
+        self._notifiers.append(Notifier(self._node, shard_ctx, self._send))
+        self.waits.add_shard(shard_ctx)
         shard_ctx.leadership.lost.subscribe(participant.on_leadership_lost)
         shard_ctx.leadership.became_ready.subscribe(partial(self._recover, shard_ctx, participant))
 
@@ -68,6 +74,11 @@ class TransactionService:
     def submit(self, operation: Operation) -> None:
         """Queue an operation. It ends in a later call of `step`."""
         self.coordinator.queue.append(operation)
+        self.is_active = True
+
+    def _send(self, to: NodeId, message: TransactionMessage) -> None:
+        """Send a message from outside `step`."""
+        self._messenger.send(to, message)
         self.is_active = True
 
     def receive(self, sender: NodeId, messages: list[TransactionMessage]) -> None:
@@ -82,6 +93,9 @@ class TransactionService:
             participant.lock.revoke_unused(peer)
         if self.coordinator.attempt is not None:
             self.coordinator.attempt.locks.on_link_lost(peer)
+        for notifier in self._notifiers:
+            notifier.evict(peer)
+        self.waits.on_link_lost(peer)
 
     def has_work(self) -> bool:
         """Whether another tick should follow at once."""
@@ -121,6 +135,11 @@ class TransactionService:
                     participant.on_vote(message)
             elif isinstance(message, Available):
                 self._availability.on_available(message)
+            elif isinstance(message, Wake):
+                self.waits.on_wake(message)
+            elif isinstance(message, Withdraw):
+                if 0 <= (shard := shard_index_of(message.group)) < len(self._notifiers):
+                    self._notifiers[shard].withdraw(message.token)
             elif 0 <= (shard := shard_index_of(message.group)) < len(self.participants):
                 self._node.shards[shard].activate()
                 participant = self.participants[shard]
@@ -136,6 +155,7 @@ class TransactionService:
 
     def check(self) -> None:
         """Assert the invariants."""
+        self.waits.check()
         for shard_ctx, participant in zip(self._node.shards, self.participants, strict=True):
             participant.lock.check()
             assert participant in self._active or (participant.is_idle and not shard_ctx.shard.is_locked)

@@ -65,11 +65,13 @@ class Answer(msgspec.Struct, frozen=True, array_like=True):
     group: GroupId = FIRST_SHARD_GROUP
     other_write_indexes: tuple[tuple[GroupId, int], ...] = ()
     """The last write index in each other shard that executed a write of the request because its key had migrated."""
+    began_ms: int = 0
+    """When a refused blocking command began to wait, so that its retry keeps the queue position; otherwise 0."""
 
 
-def refusal(request: Request) -> Answer:
+def refusal(request: Request, began_ms: int = 0) -> Answer:
     """Build the response that rejects a request without executing it."""
-    return Answer(request.session, request.number, b"", refused=True, group=request.group)
+    return Answer(request.session, request.number, b"", refused=True, group=request.group, began_ms=began_ms)
 
 
 class Interrupt(msgspec.Struct, frozen=True, array_like=True):

@@ -166,6 +166,21 @@ class Available(_Message, frozen=True):
     slots: SlotRanges
 
 
+# Blocking commands (`node.transactions.blocking`).
+
+
+class Wake(_Message, frozen=True):
+    """Tells a client's node to try a blocking command again."""
+
+    token: int
+
+
+class Withdraw(_Message, frozen=True):
+    """Tells a shard's leader to remove the placeholder of a wait that has ended."""
+
+    token: int
+
+
 ToParticipant = Lock | Renew | Release | Probe | Submit | Decide | Inquire | Poll
 LockReply = Granted | Contended | Renewed | Revoked | Probed | Done
-TransactionMessage = ToParticipant | LockReply | Vote | Available
+TransactionMessage = ToParticipant | LockReply | Vote | Available | Wake | Withdraw

@@ -1,0 +1,92 @@
+"""Describes what a blocking command waits for, and rewrites it for a subset of its keys."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from redraft.commands import errors, lists, parse, sorted_set_pops
+from redraft.commands.stream_arguments import BLOCKED_COUNT, parse_read_options
+from redraft.common.integers import INT64_MAX
+from redraft.errors import CommandError
+from redraft.values.list import List
+from redraft.values.sorted_set import SortedSet
+from redraft.values.stream import Stream
+
+UNLIMITED = INT64_MAX
+
+
+class BlockingCall(NamedTuple):
+    """A parsed blocking command."""
+
+    argv: list[bytes]
+    first_key: int
+    keys: list[bytes]
+    """The awaited keys, in order of priority. They exclude a destination."""
+    type_name: bytes
+    timeout_ms: int
+    demand: int = 1
+    """The maximum number of elements that it returns from one key."""
+    group: bytes | None = None
+    has_numkeys: bool = False
+    has_destination: bool = False
+
+    @property
+    def reads_streams(self) -> bool:
+        """Whether it is XREAD or XREADGROUP."""
+        return self.type_name == Stream.type_name
+
+    @property
+    def consumes(self) -> bool:
+        """Whether other clients cannot get the same elements. Only XREAD does not consume."""
+        return self.group is not None or not self.reads_streams
+
+    def id_position(self, index: int) -> int:
+        """The position in `argv` of the stream id for `keys[index]`."""
+        return self.first_key + len(self.keys) + index
+
+    def restricted_to(self, indexes: Sequence[int]) -> list[bytes]:
+        """The same command for only these of its `keys`."""
+        head, tail = self.argv[: self.first_key], self.argv[self.first_key + len(self.keys) :]
+        if self.has_numkeys:
+            head[-1] = b"%d" % len(indexes)
+        if self.reads_streams:
+            tail = [tail[index] for index in indexes]
+        return [*head, *[self.keys[index] for index in indexes], *tail]
+
+    def as_blocked(self) -> BlockingCall:
+        """The call after it has blocked, when a stream read has a default COUNT."""
+        if not self.reads_streams or self.demand != UNLIMITED:
+            return self
+        at = self.first_key - 1
+        return parse_blocking([*self.argv[:at], b"COUNT", b"%d" % BLOCKED_COUNT, *self.argv[at:]])
+
+
+def parse_blocking(argv: list[bytes]) -> BlockingCall:
+    """Parse a blocking command with a valid arity, except for its stream ids. Raises CommandError like its handler."""
+    name = argv[0].lower()
+    if name.startswith(b"x"):
+        read = parse_read_options(argv, in_group=name == b"xreadgroup")
+        demand = read.max_count or UNLIMITED
+        return BlockingCall(argv, read.first_key, read.keys, Stream.type_name, read.block_ms or 0, demand, read.group)
+    type_name = SortedSet.type_name if name.startswith(b"bz") else List.type_name
+    if name.endswith(b"mpop"):
+        keys, count, _ = lists.parse_mpop(argv, 2) if name == b"blmpop" else sorted_set_pops.parse_mpop(argv, 2)
+        return BlockingCall(argv, 3, keys, type_name, timeout_ms(argv[1]), count, has_numkeys=True)
+    if name in (b"blmove", b"brpoplpush"):
+        for direction in argv[3:-1]:
+            lists.is_left(direction)
+        return BlockingCall(argv, 1, argv[1:2], type_name, timeout_ms(argv[-1]), has_destination=True)
+    return BlockingCall(argv, 1, argv[1:-1], type_name, timeout_ms(argv[-1]))
+
+
+def timeout_ms(word: bytes) -> int:
+    """Parse a timeout in fractional seconds; 0 means none (timeout.c, getTimeoutFromObjectOrReply)."""
+    seconds = parse.maybe_strtod(word)
+    if seconds is None:
+        raise CommandError(errors.TIMEOUT_NOT_A_FLOAT)
+    milliseconds = seconds * 1000
+    if not -1 < milliseconds < INT64_MAX:  # in Redis, a time that overflows comes out as negative
+        raise CommandError(errors.TIMEOUT_NEGATIVE)
+    return math.ceil(milliseconds)

@@ -1,0 +1,84 @@
+"""Internal commands for the placeholders of cross-shard blocking commands (`node.transactions.blocking`).
+
+They report to the shard's leader through `Context.served`. There, a placeholder's `Waiter` means that its node must
+retry the command, and `REGISTERED` that it has done so and waits again.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from redraft.commands import errors, parse
+from redraft.commands.blocking_calls import parse_blocking
+from redraft.commands.context import Context
+from redraft.commands.reservations import is_reserved, value_of_type
+from redraft.commands.stream_arguments import parse_read
+from redraft.commands.stream_groups import GROUP_GONE
+from redraft.commands.table import command
+from redraft.errors import CommandError
+from redraft.keyspace.waiters import Waiter
+from redraft.levels import TRANSACTIONS
+from redraft.resp.reply import OK, Status
+from redraft.values.stream import Stream
+
+REGISTERED = Status(b"REGISTERED")
+
+_internal = partial(command, group="server", since="7.0.0", internal=True, level=TRANSACTIONS)
+
+
+@_internal(
+    "REDRAFT WAIT-SKIPS", -7, "readonly admin",
+    summary="Tell whether a blocking command must ignore its key: <token> <began-ms or 0> <command>",
+)  # fmt: skip
+def wait_skips(context: Context, argv: list[bytes]) -> int:
+    token, began_ms, call = parse.positive(argv[2]), parse.positive(argv[3]), parse_blocking(argv[4:])
+    key = call.keys[0]
+    if began_ms:  # once a command has blocked, a key of the wrong type counts as missing
+        value = value_of_type(context, key, call.type_name)
+        if call.group is None:
+            if value is None and context.exists(key):
+                return 1
+        elif not isinstance(value, Stream):
+            raise CommandError(errors.STREAM_GONE)
+        elif call.group not in value.groups:
+            raise CommandError(GROUP_GONE)
+    return int(call.consumes and is_reserved(context, key, call, token, began_ms))
+
+
+@_internal(
+    "REDRAFT WAIT-ADD", -8, "write admin",
+    summary="Add a placeholder unless it exists, and return its stream ids: <token> <began-ms or 0> <node> <command>",
+)  # fmt: skip
+def wait_add(context: Context, argv: list[bytes]) -> list[bytes]:
+    token, began_ms, node = map(parse.positive, argv[2:5])
+    call = parse_blocking(argv[5:])
+    in_group, resolved = call.group is not None, call.argv
+    if call.reads_streams and not began_ms:
+        resolved = parse_read(context, call.argv, in_group=in_group).argv
+    keyspace = context.keyspace
+    existing = keyspace.waiters.by_token.get(token)
+    if existing is None or existing.keys != call.keys:  # a migration may have brought more of its keys here
+        keyspace.remove_waiter(token)
+        began_ms = min(began_ms or context.now_ms, context.now_ms)
+        keyspace.add_waiter(
+            Waiter(token, context.database, call.keys, resolved, call.type_name, 0, in_group, False, began_ms, node)
+        )
+    context.served.append((token, REGISTERED))
+    return resolved[call.id_position(0) :] if call.reads_streams else []
+
+
+# It declares the keys for WATCH and for reads, because the waiters behind the placeholder may now pop from them.
+@_internal(
+    "REDRAFT WAIT-REMOVE", -5, "write admin", keys=(4, -1, 1), access="RW delete",
+    summary="Remove a placeholder: <token> <DONE | RETRY> <key> ...",
+)  # fmt: skip
+def wait_remove(context: Context, argv: list[bytes]) -> Status:
+    waiter = context.keyspace.remove_waiter(parse.positive(argv[2]))
+    if waiter is not None and argv[3] == b"RETRY":
+        context.served.append((waiter.token, waiter))
+    return OK
+
+
+def removal(token: int, keys: list[bytes], *, retries: bool) -> list[bytes]:
+    """The command that removes a placeholder. With `retries`, its node is told to register it again."""
+    return [b"REDRAFT", b"WAIT-REMOVE", b"%d" % token, b"RETRY" if retries else b"DONE", *keys]

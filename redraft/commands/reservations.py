@@ -1,0 +1,121 @@
+"""Keeps waiters in order on a key whose queue contains placeholders (`keyspace.waiters`).
+
+A placeholder's element stays in the key until its node has popped it. Meanwhile:
+
+* The waiters behind it are not served, so elements go to waiters in queue order. Consecutive placeholders of one node
+  are woken together, as far as there are elements, because that node executes them in order.
+* The elements that the queue will take are *reserved*: a new blocking command ignores the key unless there is a
+  surplus. If it always had to queue, busy consumers would never let the queue drain, and each pop would cost a round.
+
+Each consumer group of a stream has its own order. XREAD neither delays others nor is delayed.
+"""
+
+from __future__ import annotations
+
+import enum
+from itertools import islice
+
+from redraft.commands.blocking_calls import BlockingCall, parse_blocking
+from redraft.commands.context import Context
+from redraft.commands.stream_arguments import strict_id
+from redraft.keyspace.waiters import Waiter
+from redraft.values import codec
+from redraft.values.list import List
+from redraft.values.sorted_set import SortedSet
+from redraft.values.stream import Stream
+from redraft.values.stream_node import MAX_ID
+from redraft.values.value import AnyValue
+
+
+class Action(enum.Enum):
+    """What to do with a waiter whose key has changed."""
+
+    RETRY = enum.auto()
+    WAKE = enum.auto()
+    SKIP = enum.auto()
+
+
+class QueueScan:
+    """One pass over the waiters of a key, in order. The context must have the key's database selected."""
+
+    def __init__(self, context: Context, key: bytes) -> None:
+        self._context = context
+        self._key = key
+        self._woken: dict[bytes | None, tuple[int, int]] = {}
+        """The node and total demand of the woken placeholders, by consumer group (None for pops)."""
+        self._stopped: set[bytes | None] = set()
+        """The groups whose remaining waiters must keep waiting."""
+
+    def action_for(self, waiter: Waiter) -> Action:
+        """Decide about the next waiter."""
+        if not waiter.node and not self._woken:
+            return Action.RETRY
+        if None in self._stopped and not waiter.needs_key:
+            return Action.SKIP
+        proceed = Action.WAKE if waiter.node else Action.RETRY
+        value = value_of_type(self._context, self._key, waiter.type_name)
+        if value is None:
+            return proceed if waiter.needs_key else Action.SKIP
+        call = parse_blocking(waiter.argv)
+        if isinstance(value, Stream):
+            if call.group is None:
+                return proceed if value.top_id > strict_id(_id_for(call, self._key)) else Action.SKIP
+            if call.group not in value.groups:
+                return proceed
+        node, reserved = self._woken.get(call.group, (waiter.node, 0))
+        if call.group in self._stopped or node != waiter.node or not _can_supply(value, call, reserved):
+            self._stopped.add(call.group)
+            return Action.SKIP
+        if waiter.node:
+            self._woken[call.group] = node, reserved + call.demand
+        return proceed
+
+
+def must_queue(context: Context, key: bytes, argv: list[bytes]) -> bool:
+    """Whether the executing command is able to block, and must treat a key as empty because it is reserved."""
+    token = context.waiter_token
+    if not context.keyspace.waiters.placeholders or token is None or context.in_transaction:
+        return False
+    return context.serving is None and is_reserved(context, key, parse_blocking(argv), token, context.waiter_began_ms)
+
+
+def is_reserved(context: Context, key: bytes, call: BlockingCall, token: int, began_ms: int) -> bool:
+    """Whether a consuming call must leave a key to the waiters ahead of it. `began_ms` is 0 for a new call."""
+    queue = context.keyspace.waiters.by_key.get((context.database, key))
+    if not queue or (value := value_of_type(context, key, call.type_name)) is None:
+        return False
+    if isinstance(value, Stream) and (call.group not in value.groups or _id_for(call, key) != b">"):
+        return False
+    reserved = 0
+    for waiter in queue.values():
+        if waiter.token == token or 0 < began_ms < waiter.began_ms:
+            break
+        if (waiter.node or reserved) and waiter.type_name == call.type_name:
+            ahead = parse_blocking(waiter.argv)
+            reserved += ahead.demand if ahead.group == call.group else 0
+            if reserved and not _can_supply(value, call, reserved):
+                return True
+    return False
+
+
+def value_of_type(context: Context, key: bytes, type_name: bytes) -> AnyValue | None:
+    """A key's value; None if it is missing or has another type."""
+    value = context.get(key)
+    return value if value is not None and codec.type_name(value) == type_name else None
+
+
+def _id_for(call: BlockingCall, key: bytes) -> bytes:
+    return call.argv[call.id_position(call.keys.index(key))]
+
+
+def _can_supply(value: AnyValue, call: BlockingCall, reserved: int) -> bool:
+    """Whether a call would get something, and leave at least `reserved` elements."""
+    assert isinstance(value, List | SortedSet | Stream)
+    needed = reserved + call.demand if reserved else 1
+    if len(value) < needed:
+        return False
+    if not isinstance(value, Stream):
+        return True
+    assert call.group is not None
+    last_id = value.groups[call.group].last_id
+    return value.top_id > last_id and any(islice(value.walk(last_id + 1, MAX_ID), needed - 1, needed))

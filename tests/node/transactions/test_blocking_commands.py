@@ -1,0 +1,244 @@
+"""Blocking commands behave as on one shard when their keys span several."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from redraft.slots import key_slot
+from support.cross_shard import LAYOUTS, A, B, C, D, key_in, sharded_fleet
+from support.fleet import RAFT_TICK_MS, Fleet, say
+from support.shards import finish_moves
+
+B2 = key_in(1, "other")
+
+
+@pytest.fixture(params=LAYOUTS)
+def fleet(request):
+    return sharded_fleet(request.param)
+
+
+def connect(fleet, node=1):
+    return fleet[(node - 1) % len(fleet.worlds) + 1].connect()
+
+
+def run(fleet, *lines):
+    return say(fleet, connect(fleet), *lines)
+
+
+def block(fleet, line, node=1):
+    client = connect(fleet, node)
+    assert say(fleet, client, line) == []
+    for world in fleet.worlds.values():
+        world.advance(2)  # distinct start times
+    return client
+
+
+def shards(fleet):
+    return [each.shard for world in fleet.worlds.values() for each in world.node.shards]
+
+
+def has_waiters(fleet):
+    fleet.pass_time(RAFT_TICK_MS)  # followers learn the last commit
+    return any(shard.keyspace.waiters for shard in shards(fleet))
+
+
+def elements(clients):
+    return [reply[1] for client in clients for reply in client.replies()]
+
+
+def tick(fleet, count):
+    for _ in range(count):
+        fleet.tick_all()
+
+
+GROUPS = f"XGROUP CREATE {B} g $ MKSTREAM; XGROUP CREATE {C} g $ MKSTREAM"
+READ_GROUP = f"XREADGROUP GROUP g c COUNT 1 BLOCK 0 STREAMS {B} {C} > >"
+SCENARIOS = [
+    f"RPUSH {B} 1 2; RPUSH {C} 3; SET {D} x; BRPOP {A} {C} {B} 0; BLPOP {C} {B} {D} 0; BLPOP {A} {D} {B} 0",
+    f"BLPOP {A} {B} {A} 0; SET {A} x; RPUSH {B} 1 2; LRANGE {B} 0 -1",
+    f"BLPOP {A} {B} 0; MULTI, RPUSH {B} 1, DEL {B}, EXEC; SELECT 1, RPUSH {B} 2; SWAPDB 0 1",
+    f"BLPOP {A} {B} 0, PING; RPUSH {B} 1, BLPOP {B} 0; RPUSH {B} 2",
+    f"BLPOP {A} {B} 0; BLPOP {B} {A} 0; BLPOP {B} 0; MULTI, RPUSH {A} 1, RPUSH {B} 2 3, EXEC",
+    f"BLMPOP 0 2 {A} {B} RIGHT COUNT 2; BLMPOP 0 2 {C} {B} LEFT COUNT 5; RPUSH {B} 1 2 3 4",
+    f"BZPOPMIN {A} {B} 0; BLPOP {B} {C} 0; BZPOPMAX {C} {B} 0; BZMPOP 0 2 {D} {B} MIN; ZADD {B} 1 a 2 b 3 c",
+    f"BLMOVE {A} {B} LEFT LEFT 0; BRPOPLPUSH {B} {C} 0; BLPOP {C} 0; RPUSH {A} 1; DBSIZE",
+    f"BRPOPLPUSH {A} {B} 0; BLPOP {A} 0; SET {B} x; RPUSH {A} 1",
+    f"XADD {B} 1 f v; XREAD BLOCK 0 STREAMS {B} {C} $ $; XREAD BLOCK 0 STREAMS {A} {B} 0 2; SET {A} x;"
+    f"XADD {B} 2 f v; XADD {B} 3 f v; XADD {C} 1 f v; XREAD COUNT 1 BLOCK 0 STREAMS {C} {B} 0 0",
+    f"{GROUPS}; {READ_GROUP}; XREADGROUP GROUP g d COUNT 1 BLOCK 0 STREAMS {B} >; {READ_GROUP};"
+    f"XREAD BLOCK 0 STREAMS {B} $; MULTI, XADD {B} 1 f v, XADD {B} 2 f v, EXEC; XADD {C} 1 f v; XPENDING {B} g",
+    f"{GROUPS}; {READ_GROUP}; XADD {B} 1 f v, XREADGROUP GROUP g d BLOCK 0 STREAMS {B} >",
+    f"{GROUPS}; {READ_GROUP}; XGROUP DESTROY {B} g; {READ_GROUP}; {GROUPS}; {READ_GROUP}; DEL {C}",
+    f"BLPOP {A} {B} -1; BZPOPMIN {A} {B} x; BLMOVE {A} {B} UP LEFT x; BLMPOP x 2 {A} {B} LEFT COUNT 0;"
+    f"XREAD BLOCK 0 STREAMS {A} {B} 0 x; XREAD BLOCK -1 STREAMS {A} {B} 0 0; XREAD BLOCK 0 STREAMS {A} {B} > >",
+]
+"""Semicolons separate clients, and commas the commands of a pipeline."""
+
+
+def play(fleet, scenario):
+    clients, history = [], []
+    for node, pipeline in enumerate(scenario.split(";"), 1):
+        clients.append(connect(fleet, node))
+        clients[-1].ask(*map(str.strip, pipeline.split(",")))
+        fleet.settle()
+        history.append([repr(client.replies()) for client in clients])
+    for client in clients:
+        client.hang_up()
+    run(fleet, "FLUSHALL")
+    return history
+
+
+def test_replies_equal_those_of_one_shard(fleet):
+    reference = Fleet(1)
+    for scenario in SCENARIOS:
+        assert play(fleet, scenario) == play(reference, scenario), scenario
+        assert not has_waiters(fleet)
+
+
+def mixed_waiters(fleet):
+    keys = [f"{A} {B}", B, f"{B2} {B}", f"{B} {C}", B, f"{D} {B}", B]
+    return [block(fleet, f"BLPOP {each} 0", node) for node, each in enumerate(keys, 2)]
+
+
+def assert_served_in_order(fleet, waiters):
+    run(fleet, f"RPUSH {B} 0 1 2 3 4 5 6")
+    assert b"".join(elements(waiters)) == b"0123456"
+    assert not has_waiters(fleet)
+
+
+def test_waiters_keep_their_order_through_a_migration(fleet):
+    waiters = mixed_waiters(fleet)
+    run(fleet, f"REDRAFT MOVE {key_slot(B.encode())} 1")
+    finish_moves(fleet)
+    assert len(fleet[1].node.shards[0].shard.keyspace.waiters) == len(waiters)
+    assert_served_in_order(fleet, waiters)
+
+
+def test_waiters_keep_their_order_through_a_leader_change():
+    fleet = sharded_fleet()
+    waiters = mixed_waiters(fleet)
+    shard_ctx = fleet[2].node.shards[1]
+    shard_ctx.leadership.transfer_leadership(shard_ctx.shard.raft, 3)
+    fleet.pass_time(300)
+    assert shard_ctx.shard.raft.leader_id == 3
+    assert_served_in_order(fleet, waiters)
+
+
+def test_reads_and_moves_continue_when_a_migration_separates_their_keys(fleet):
+    readers = [block(fleet, f"XREAD BLOCK 0 STREAMS {B} {{{B2}}}s $ $", node) for node in (1, 2)]
+    mover = block(fleet, f"BRPOPLPUSH {B2} {{{B}}}l 0")
+    block(fleet, f"BLPOP {B2} 0")
+    run(fleet, f"REDRAFT MOVE {key_slot(B.encode())} 3")
+    finish_moves(fleet)
+    run(fleet, f"XADD {B} 1 f v", f"RPUSH {B2} x")
+    assert [each.replies() for each in readers] == [[[[B.encode(), [[b"1-0", [b"f", b"v"]]]]]]] * 2
+    assert mover.replies() == [b"x"]
+
+
+def test_a_wait_ends_by_timeout_unblock_or_disconnect(fleet):
+    timed, unblocked, failed, gone = [block(fleet, f"BLPOP {B} {C} {timeout}") for timeout in (0.2, 0, 0, 0)]
+    assert b"blocked_clients:4" in run(fleet, "INFO clients")[0]
+    assert run(fleet, f"CLIENT UNBLOCK {unblocked.id}", f"CLIENT UNBLOCK {failed.id} ERROR") == [1, 1]
+    gone.hang_up()
+    fleet.pass_time(300)
+    assert timed.replies() == unblocked.replies() == [None]
+    assert str(failed.replies()[0]).startswith("UNBLOCKED")
+    assert not has_waiters(fleet)
+
+
+@pytest.mark.parametrize("ending", ["UNBLOCK", "KILL ID"])
+def test_ending_a_wait_at_any_step_loses_no_element(ending):
+    fleet, outcomes = sharded_fleet("remote"), set()
+    for delay in range(12):
+        waiter = block(fleet, f"BLPOP {B} {C} 0")
+        connect(fleet, 3).ask(f"RPUSH {C} x")
+        tick(fleet, delay)
+        (ended,) = run(fleet, f"CLIENT {ending} {waiter.id}")
+        (left,) = run(fleet, f"DEL {C}")
+        assert any(waiter.replies()) != left
+        assert ended == (left if ending == "UNBLOCK" else 1)
+        outcomes.add(left)
+    assert outcomes == {0, 1}
+    assert not has_waiters(fleet)
+
+
+def test_idle_waiters_log_nothing_and_one_element_wakes_one():
+    fleet = sharded_fleet("one node")
+    waiters = [block(fleet, f"BLPOP {B} {C} 0") for _ in range(5)]
+    statistics = fleet[1].node.transactions.statistics
+    fleet.pass_time(3000)
+    run(fleet, f"RPUSH {C} 1")
+    assert (statistics.commits, statistics.batches) == (6, 6)
+    run(fleet, f"RPUSH {C} 2 3 4")
+    assert (statistics.commits, statistics.batches) == (9, 7)
+    assert elements(waiters) == [b"1", b"2", b"3", b"4"]
+
+
+def test_a_wait_survives_the_loss_of_its_element_to_a_plain_pop(fleet):
+    waiters = [block(fleet, f"BLPOP {A} {B} 0", node) for node in (2, 3)]
+    assert run(fleet, f"RPUSH {A} 0", f"LPOP {A}") == [1, b"0"]
+    run(fleet, f"RPUSH {A} 1 2")
+    assert elements(waiters) == [b"1", b"2"]
+
+
+def test_a_partitioned_node_delays_nobody_and_its_waiters_resume():
+    fleet = sharded_fleet("remote")
+    first, second, third = block(fleet, f"BLPOP {A} {B} 0", 3), *[block(fleet, f"BLPOP {A} 0") for _ in range(2)]
+    fleet.cut(3)
+    run(fleet, f"RPUSH {A} 1")
+    assert elements([second]) == [b"1"]
+    fleet.heal()
+    fleet.pass_time(500)
+    run(fleet, f"RPUSH {A} 2 3")
+    assert elements([first, third]) == [b"2", b"3"]
+
+
+def test_a_node_that_ignores_a_wake_up_is_evicted(monkeypatch):
+    fleet = sharded_fleet("remote")
+    block(fleet, f"BLPOP {A} {B} 0", 3)
+    second = block(fleet, f"BLPOP {A} 0")
+    monkeypatch.setattr(fleet[3].node.transactions.waits, "on_wake", lambda message: None)
+    run(fleet, f"RPUSH {A} 1")
+    assert second.replies() == []
+    fleet.pass_time(2 * fleet[1].node.settings.election_timeout)
+    assert elements([second]) == [b"1"]
+
+
+def test_exec_aborts_if_removing_a_placeholder_serves_a_watched_key(monkeypatch):
+    fleet = sharded_fleet()
+    monkeypatch.setattr(fleet[1].node.transactions.waits, "on_wake", lambda message: None)
+    first, second, watcher = block(fleet, f"BLPOP {A} {B} 0"), block(fleet, f"BLPOP {A} 0"), connect(fleet)
+    say(fleet, watcher, f"RPUSH {A} 1")
+    say(fleet, watcher, f"WATCH {A}", "MULTI", f"LPOP {A}")
+    first.hang_up()
+    tick(fleet, 1)
+    assert say(fleet, watcher, "EXEC") == [None]
+    assert elements([second]) == [b"1"]
+
+
+def test_a_blocking_read_waits_for_a_prepared_transaction():
+    fleet = sharded_fleet()
+    run(fleet, f"XADD {B} 1 f v")
+    connect(fleet).ask("MULTI", f"XADD {B} 2 f v", f"SET {C} x", "EXEC")
+    for _ in range(20):
+        if fleet[2].node.shards[1].shard.keyspace.ledger.prepared is None:
+            fleet.tick_all()
+    [[[_, entries]]] = say(fleet, connect(fleet, 2), f"XREAD BLOCK 0 STREAMS {B} 0")
+    assert len(entries) == 2
+
+
+def test_racing_consumers_take_every_element_once(fleet):
+    random = Random(1)
+    consumers = {
+        connect(fleet, node): f"BLPOP {keys} 0"
+        for node, keys in enumerate([f"{A} {B}", f"{B} {A} {C}", B, f"{C} {B}", C, f"{C} {A}"], 1)
+    }
+    for client, line in consumers.items():
+        client.ask(*[line] * 41)
+    for number in range(40):
+        connect(fleet, random.randint(1, 3)).ask(f"RPUSH {random.choice([A, B, C])} {number}")
+        tick(fleet, random.randrange(8))
+    fleet.settle()
+    assert sorted(map(int, elements(consumers))) == list(range(40))
