@@ -557,7 +557,7 @@ class ShardRouter:
         if session.multi is not None:
             self._cross_shard.submit_queue(session)
         elif WATCHES in command.traits:
-            spanning_watches.watch(self._scatter_gather, self._slot_map, session, argv)
+            spanning_watches.watch(self._scatter_gather, self._slot_map, session, command, argv)
         else:
             self._cross_shard.submit_command(session, command, argv)
         return True

@@ -6,6 +6,9 @@ that shard's leader. The leaders report on these watches when they grant their l
 
 from __future__ import annotations
 
+from functools import partial
+
+from redraft.commands.command import Command
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
@@ -15,7 +18,9 @@ from redraft.resp.reply import OK
 from redraft.slots import key_slot
 
 
-def watch(scatter_gather: ScatterGather, slot_map: SlotMap, session: Session, argv: list[bytes]) -> None:
+def watch(
+    scatter_gather: ScatterGather, slot_map: SlotMap, session: Session, command: Command, argv: list[bytes]
+) -> None:
     """Execute a WATCH, and block the session meanwhile. No slot of its keys may be frozen."""
     watchers = {each.shard_index: each for each in session.sub_watchers}
     if any(each.map_version != slot_map.version for each in session.sub_watchers):
@@ -29,10 +34,11 @@ def watch(scatter_gather: ScatterGather, slot_map: SlotMap, session: Session, ar
         watchers[shard_index].inherit_from(session, shard_index, slot_map.version)
         calls.setdefault(watchers[shard_index], [argv[0]]).append(key)
     session.sub_watchers = tuple(watchers.values())
-    scatter_gather.dispatch(session, calls, _first_error)
+    scatter_gather.dispatch(session, calls, partial(_merge_replies, command))
 
 
-def _first_error(replies: list[bytes]) -> bytes:
+def _merge_replies(command: Command, replies: list[bytes]) -> bytes:
+    command.forwarded_calls -= max(0, sum([not each.startswith(ERRORS) for each in replies]) - 1)  # count one call
     return next((each for each in replies if each.startswith(ERRORS)), replies[0])
 
 
