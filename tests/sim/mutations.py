@@ -25,6 +25,7 @@ from sim.move_mutations import MIGRATION_MUTATIONS
 from sim.mutation import Mutation
 from sim.quiescence_mutations import QUIESCENCE_MUTATIONS
 from sim.shard_mutations import SHARD_MUTATIONS
+from sim.transaction_mutations import TRANSACTION_MUTATIONS
 
 MAX_SEEDS = 150
 SEEDS_FILE = "tests/sim/mutation_seeds.json"
@@ -45,6 +46,7 @@ MUTATIONS = (
     *SHARD_MUTATIONS,
     *MIGRATION_MUTATIONS,
     *QUIESCENCE_MUTATIONS,
+    *TRANSACTION_MUTATIONS,
     Mutation("vote-not-synced", "a vote is sent before it is durable", (
         ("raft/member.py", "must_sync = bool(entries) or changes_vote or snapshot is not None",
          "must_sync = bool(entries) or snapshot is not None"),

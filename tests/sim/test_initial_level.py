@@ -7,6 +7,7 @@ import pytest
 from redraft.levels import FIRST, HANDSHAKE_LEVELS, NEWEST
 from sim.cluster import Cluster
 from sim.events import SECOND
+from sim.short_connection import ShortConnection
 from sim.single_request import SingleRequest
 from support.newer import NEWER
 
@@ -30,6 +31,17 @@ def test_eval_succeeds_as_the_first_command(size: int, shards: int, copies: int)
     cluster = Cluster(size, shards=shards, copies=copies)
     start(cluster)
     assert eval_everywhere(cluster) == [1] * size
+
+
+@pytest.mark.parametrize("copies", [0, 1])
+def test_a_cross_shard_transaction_succeeds_as_the_first_request(copies: int) -> None:
+    cluster = Cluster(3, shards=2, copies=copies)
+    start(cluster)
+    assert cluster.group_of("a") != cluster.group_of("b")
+    client = ShortConnection(cluster.machines[1], lambda _: None)
+    client.send(("MULTI",), ("INCR", "a"), ("INCR", "b"), ("EXEC",))
+    cluster.run_until(lambda: len(client.replies) == 4, 10 * SECOND, "EXEC got no reply")
+    assert client.replies[-1] == [1, 1]
 
 
 def test_a_member_that_fails_after_its_handshakes_does_not_lower_the_level() -> None:

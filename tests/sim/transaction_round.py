@@ -92,7 +92,7 @@ class TransactionRound:
         return bool(suitable)
 
     def _has_transactions(self, machine: Machine) -> bool:
-        return self._cluster.initial_level >= TRANSACTIONS or machine.node.transactions.is_enabled
+        return max(self._cluster.initial_level, machine.node.table.level) >= TRANSACTIONS
 
     def _until_done(self, client: ScriptedClient, attempt: Callable[[ScriptedClient], Script]) -> Script:
         """Repeat an attempt until it returns `Outcome.DONE`."""

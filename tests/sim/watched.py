@@ -247,6 +247,16 @@ class WatchedShard(Shard):
             cluster.on_commit_step(step[0].decode(), self._machine, None)
         super().propose_exclusive(batch)
 
+    def read_exclusive(self, batch: Batch) -> None:
+        """Execute a lock holder's reads, which need a lease unless a quorum has confirmed the leadership for them."""
+        shard_ctx = self._machine.shard_ctx(self.group)
+        lock = self._machine.node.transactions.participants[shard_ctx.shard_index].lock
+        if not any(
+            each.batch is batch and 0 < each.arrival <= shard_ctx.reads.confirmed_as_of for each in lock.holders
+        ):
+            self._machine.cluster.invariants.read(self._machine, self.group)
+        super().read_exclusive(batch)
+
     def begin_flush(self, writer: Any) -> Any:
         """Start a flush. If it writes imported keys, have the image checked: few such images are ever loaded."""
         if any(database.dirty_slots for database in self.keyspace.databases.values()):

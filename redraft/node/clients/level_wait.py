@@ -34,12 +34,16 @@ class LevelWait:
         self._timed_out_at: tuple[int, int] | None = None
         """The `_progress` at the last timeout. Commands fail immediately until it changes."""
 
+    def may_have(self, level: int) -> bool:
+        """Whether the cluster's feature level is still unknown, and may turn out to be `level`."""
+        table = self._config.table
+        # `BootstrapCluster` sets at most `REPLICAS`; any higher level was agreed on by the members.
+        return table.level <= REPLICAS and table.can_raise_level_to(level)
+
     def check_may_wait(self, command: Command, level: int) -> None:
         """Raise CommandError unless a command above the local feature `level` should wait."""
         table = self._config.table
-        # `BootstrapCluster` sets at most `REPLICAS`; any higher level was agreed on by the members.
-        may_rise = table.level <= REPLICAS and table.can_raise_level_to(command.level)
-        if not may_rise or self._timed_out_at == self._progress():
+        if not self.may_have(command.level) or self._timed_out_at == self._progress():
             raise errors.newer_command(command.name, command.level, level) if table.version else CommandError(NO_LEADER)
 
     def defer(self, session: Session) -> None:

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from redraft.error_codes import IS_MOVING, NO_LEADER
 from redraft.ids import FIRST_SHARD_GROUP, NO_NODE, GroupId, NodeId
+from redraft.levels import TRANSACTIONS
 from redraft.node.base.slot_map import SlotMap, shard_index_of
 from redraft.node.base.state import NodeState
 from redraft.node.forwarding.forwarder import HOLD_MS
@@ -43,7 +44,7 @@ class Availability:
 
     def leader_of(self, shard: int) -> NodeId:
         """The node to ask for a shard's lock; NO_NODE if there is none."""
-        if shard >= len(self._node.shards) or self._node.config.table.recovery:
+        if shard >= len(self._node.shards) or self._node.config.table.recovery or self._node.table.level < TRANSACTIONS:
             return NO_NODE
         leader = self._messenger.leader_of(shard)
         return NO_NODE if self._messenger.busy_error(leader) else leader
@@ -67,6 +68,8 @@ class Availability:
 
     def step(self) -> None:
         """Poll the unavailable shards whose leader or slots have changed."""
+        if self._node.table.level < TRANSACTIONS:
+            return
         for shard, outage in self.outages.items():
             if outage.polled != (target := (self.leader_of(shard), self._slot_map.version)):
                 outage.polled = target

@@ -9,6 +9,7 @@ import pytest
 
 from redraft.ids import NO_NODE, NodeId
 from redraft.keyspace.library import sha1
+from redraft.levels import TRANSACTIONS
 from redraft.node.placement import leader_balancer
 from redraft.node.routing.local_shards import STALE_TOPOLOGY_MS
 from redraft.node.routing.shard_router import LEADERS_MS
@@ -28,7 +29,10 @@ def led_by_two(world: type[ShardedWorld], **settings: object) -> Fleet:
         shard_ctx.shard.raft.campaign()
         shard_ctx.activate()
     fleet.settle()
-    fleet.pass_time(RAFT_TICK_MS)
+    for _ in range(30):
+        fleet.pass_time(RAFT_TICK_MS)
+        if all(each.node.config.table.level == each.level for each in fleet.worlds.values()):
+            break
     assert [shard_ctx.holds_lease for shard_ctx in fleet[2].node.shards] == [False] + [True] * (world.shards - 1)
     return fleet
 
@@ -36,6 +40,17 @@ def led_by_two(world: type[ShardedWorld], **settings: object) -> Fleet:
 @pytest.fixture(params=[ShardedWorld, FourShardWorld], ids=["two shards", "four shards"])
 def fleet(request: pytest.FixtureRequest) -> Fleet:
     return led_by_two(request.param)
+
+
+class WorldWithoutTransactions(FourShardWorld):
+    """A node of the last version without cross-shard transactions."""
+
+    def _open(self) -> None:
+        self.level = TRANSACTIONS - 1
+        super()._open()
+
+
+before_transactions = pytest.mark.parametrize("fleet", [WorldWithoutTransactions], indirect=True)
 
 
 def place(fleet: Fleet, key: str) -> int:
@@ -76,7 +91,8 @@ def test_other_shards_stay_available_when_one_loses_its_leader(fleet: Fleet) -> 
     first, other = (next(key for key in KEYS if place(fleet, key) == number) for number in (0, 1))
     assert say(fleet, client, f"SET {first} 1", f"SET {other} 1") == [b"OK", b"OK"]
     fleet.kill(2)
-    assert say(fleet, client, f"INCR {first}", f"INCR {other}") == [2]
+    assert say(fleet, client, f"INCR {other}") == []
+    assert say(fleet, fleet[3].connect(), f"INCR {first}") == [2]
     fleet.pass_time(60 * RAFT_TICK_MS)  # whichever node campaigns first
     assert client.replies() == [2]
 
@@ -100,6 +116,7 @@ def test_a_transaction_and_its_watches_can_use_any_single_shard(fleet: Fleet, as
         assert say(fleet, client, "MULTI", f"SET {key} 3", "EXEC", f"GET {key}") == [b"OK", b"QUEUED", None, b"2"]
 
 
+@before_transactions
 def test_atomic_cross_shard_commands_are_rejected(fleet: Fleet) -> None:
     client = fleet[3].connect()
     (here, _), (there, _) = two_of(fleet, 0), two_of(fleet, 1)
@@ -115,6 +132,7 @@ def test_atomic_cross_shard_commands_are_rejected(fleet: Fleet) -> None:
 
 
 @pytest.mark.parametrize("asked", [1, 2, 3])
+@before_transactions
 def test_sort_rejects_patterns_that_may_refer_to_other_shards(fleet: Fleet, asked: int) -> None:
     client = fleet[asked].connect()
     assert say(fleet, client, "RPUSH {t}l 1 2", "MSET {t}w-1 b {t}w-2 a") == [2, b"OK"]
@@ -141,6 +159,7 @@ def test_sort_with_an_invalid_argument_is_not_logged_on_another_shard(fleet: Fle
 
 
 @pytest.mark.parametrize("words", ["SORT {key} STORE store ALPHA", "GEORADIUS {key} 1 1 9 m STORE store ASC"])
+@before_transactions
 def test_a_destination_key_named_like_an_option_is_routed_correctly(fleet: Fleet, words: str) -> None:
     client = fleet[3].connect()
     for key in KEYS:
@@ -153,6 +172,7 @@ def test_a_destination_key_named_like_an_option_is_routed_correctly(fleet: Fleet
 
 
 @pytest.mark.parametrize("call", ["FLUSHALL", "FLUSHDB", "SWAPDB 0 1", "DBSIZE", "KEYS *", "SCAN 0"])
+@before_transactions
 def test_a_script_cannot_run_an_all_shard_command_on_one_shard(fleet: Fleet, call: str) -> None:
     client, words = fleet[3].connect(), call.split()
     assert say(fleet, client, f"MSET {' v '.join(KEYS)} v") == [b"OK"]
@@ -265,6 +285,7 @@ def test_a_scan_goes_from_shard_to_shard_by_its_cursor_on_any_node(fleet: Fleet)
     assert sorted(found) == sorted(name.encode() for name in names)
 
 
+@before_transactions
 def test_atomic_all_shard_commands_are_rejected_with_a_reason(fleet: Fleet) -> None:
     client = fleet[1].connect()
     swapped, multi, queued, answer = say(fleet, client, "SWAPDB 0 1", "MULTI", "DBSIZE", "EXEC")
