@@ -70,7 +70,7 @@ def wait_add(context: Context, argv: list[bytes]) -> list[bytes]:
 # It declares the keys for WATCH and for reads, because the waiters behind the placeholder may now pop from them.
 @_internal(
     "REDRAFT WAIT-REMOVE", -5, "write admin", keys=(4, -1, 1), access="RW delete",
-    summary="Remove a placeholder: <token> <DONE | RETRY> <key> ...",
+    summary="Remove a placeholder: <token> <DONE | RETRY> <keys>",
 )  # fmt: skip
 def wait_remove(context: Context, argv: list[bytes]) -> Status:
     waiter = context.keyspace.remove_waiter(parse.positive(argv[2]))

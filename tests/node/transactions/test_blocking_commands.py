@@ -242,3 +242,23 @@ def test_racing_consumers_take_every_element_once(fleet):
         tick(fleet, random.randrange(8))
     fleet.settle()
     assert sorted(map(int, elements(consumers))) == list(range(40))
+
+
+def test_a_command_is_counted_once_however_often_it_is_tried(fleet):
+    block(fleet, f"BLPOP {A} {B} 0")
+    run(fleet, f"RPUSH {A} 1")
+    assert b"cmdstat_blpop:calls=1," in run(fleet, "INFO commandstats")[0]
+
+
+def test_a_wait_can_be_ended_while_a_shard_is_unavailable():
+    fleet = sharded_fleet("remote")
+    timed = block(fleet, f"BLPOP {A} {C} 0.2")
+    fleet.cut(3)
+    unblocked = block(fleet, f"BLPOP {A} {C} 0")
+    assert run(fleet, f"RPUSH {A} 1", f"CLIENT UNBLOCK {unblocked.id}") == [1, 1]
+    fleet.pass_time(300)
+    assert timed.replies() == unblocked.replies() == [None]
+    fleet.heal()
+    fleet.pass_time(500)
+    assert run(fleet, f"LLEN {A}") == [1]
+    assert not has_waiters(fleet)

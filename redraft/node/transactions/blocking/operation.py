@@ -30,7 +30,9 @@ class Wait:
     session: Session
     database: int
     command: Command
+    argv: list[bytes]
     call: BlockingCall
+    """What each try executes. Unlike in `argv`, `$` is resolved once it has blocked."""
     token: int
     began_ms: int
     """When it first blocked, on the replicated clock; 0 before that."""
@@ -42,12 +44,17 @@ class Wait:
     """Whether it was woken during that try."""
     early_reply: Reply = NO_REPLY
     """The reply after a timeout or CLIENT UNBLOCK, unless that try returns data."""
+    is_interrupted: bool = False
+    """Whether it was ended by CLIENT UNBLOCK, the end of the client's input, or shutdown."""
     timer: Timer | None = None
+    took_ns: int = 0
+    """The execution time of the last try."""
 
     @property
     def is_cancelled(self) -> bool:
         """Whether nothing may be popped for it any more. However short its timeout, a command gets one try."""
-        return self.session.closed or self.session.killed or (self.began_ms > 0 and self.early_reply is not NO_REPLY)
+        has_timed_out = self.began_ms > 0 and self.early_reply is not NO_REPLY
+        return has_timed_out or self.is_interrupted or self.session.closed or self.session.killed
 
 
 class TryOperation(Operation):
@@ -83,7 +90,7 @@ class TryOperation(Operation):
             reply = execution.run_unit(self._state, partial(self._try, execution))
             self._reply = NO_REPLY if execution.is_predicting else reply
 
-    def _try(self, calls: ShardCalls) -> Reply:
+    def _try(self, calls: Execution) -> Reply:
         wait = self._wait
         by_shard: dict[int, list[int]] = {}
         for index, key in enumerate(wait.call.keys):
@@ -100,12 +107,16 @@ class TryOperation(Operation):
                 calls.call(shard, wait.database, removal(wait.token, keys, retries=False))
         return reply
 
-    def _take(self, calls: ShardCalls) -> Reply:
+    def _take(self, calls: Execution) -> Reply:
         """Pop from the first key that has data, or read all streams. Returns NO_REPLY if there is nothing."""
         wait, call = self._wait, self._wait.call
+        wait.took_ns = 0
         usable = (index for index in range(len(call.keys)) if not self._skips(calls, index))
         for indexes in [list(usable)] if call.reads_streams else ([index] for index in usable):
-            reply = calls.execute(wait.command, call.restricted_to(indexes), wait.database) if indexes else None
+            if not indexes:
+                break
+            reply, took_ns = calls.run_step(wait.session, wait.command, call.restricted_to(indexes), wait.database)
+            wait.took_ns += took_ns
             if reply is not None and reply is not NIL_ARRAY:
                 return reply
         return NO_REPLY

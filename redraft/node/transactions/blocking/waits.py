@@ -26,6 +26,7 @@ from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.blocking.operation import TryOperation, Wait
 from redraft.node.transactions.operation import Operation
 from redraft.node.transport.transaction_messages import TransactionMessage, Wake, Withdraw
+from redraft.resp.encoder import encode
 from redraft.resp.reply import NIL_ARRAY
 
 
@@ -56,23 +57,23 @@ class CrossShardWaits:
         try:
             call = parse_blocking(argv)
         except CommandError as error:
-            session.reply(self._node.shards[0].dispatcher.refuse(session, argv, error))
+            self._count(command, error)
+            session.reply(error)
             return
         if not call.consumes:
             began_ms = 0  # XREAD needs no queue position, and its first try resolves `$`
         token = self._node.random.getrandbits(TOKEN_BITS) | 1
-        wait = self._waits[token] = Wait(session, session.database, command, call, token, began_ms)
-        time_out = partial(self._end_early, wait, NIL_ARRAY)
+        wait = self._waits[token] = Wait(session, session.database, command, argv, call, token, began_ms)
         blocked = Blocked(
             "leader",
-            on_timeout=time_out,
-            on_error=partial(self._end_early, wait, CommandError(errors.UNBLOCKED)),
+            on_timeout=partial(self._interrupt, wait, NIL_ARRAY),
+            on_error=partial(self._interrupt, wait, CommandError(errors.UNBLOCKED)),
             on_cancel=partial(self._finish, wait, NO_REPLY),
         )
         self._registry.block(session, blocked)
         if call.timeout_ms:
             deadline_ns = self._node.clock.monotonic_ns() + call.timeout_ms * 1_000_000
-            wait.timer = self._registry.timers.at(deadline_ns, time_out)
+            wait.timer = self._registry.timers.at(deadline_ns, partial(self._end_early, wait, NIL_ARRAY))
         self._try(wait)
 
     def is_popping(self, session: Session) -> bool:
@@ -113,6 +114,10 @@ class CrossShardWaits:
         elif wait.needs_retry:
             self._try(wait)
 
+    def _interrupt(self, wait: Wait, reply: Reply) -> None:
+        wait.is_interrupted = True
+        self._end_early(wait, reply)
+
     def _end_early(self, wait: Wait, reply: Reply) -> None:
         if wait.early_reply is NO_REPLY:
             wait.early_reply = reply
@@ -127,7 +132,13 @@ class CrossShardWaits:
             wait.timer.cancel()
             wait.timer = None
         if self._waits.pop(wait.token, None) is not None:
+            self._count(wait.command, reply)
+            self._node.recorder.record_speculated(wait.session, wait.command, wait.argv, wait.took_ns)
             self._registry.unblock(wait.session, reply)
+
+    def _count(self, command: Command, reply: Reply) -> None:
+        """Count a call. Only an error needs to be encoded for that."""
+        self._node.recorder.record_replies(command, [encode(reply if isinstance(reply, CommandError) else None, 2)])
 
     def _withdraw(self, shard_index: int, token: int) -> None:
         shard = self._node.shards[shard_index].shard
