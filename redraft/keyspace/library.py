@@ -1,8 +1,8 @@
 """The replicated sources of scripts and functions.
 
 Clients call a script by its SHA-1 once a server has seen it. Any replica may become the leader, so the sources are part
-of the shard's state. Scripts are a cache: the oldest are evicted, and clients resend them after NOSCRIPT. Functions are
-data and are never evicted.
+of the shard's state. Scripts are a cache: the oldest are evicted, and clients resend them after NOSCRIPT. Those from
+SCRIPT LOAD are *pinned*: they have a larger cache of their own. Functions are data and are never evicted.
 
 The eviction rule is part of the log format, since replicas of all versions must evict the same scripts.
 """
@@ -18,14 +18,18 @@ import msgspec
 
 MAX_SCRIPT_BYTES = 4 * 1024 * 1024
 """The limit for all sources of one cache. Each flush writes all scripts of its shard."""
+MAX_PINNED_BYTES = 32 * 1024 * 1024
 
 
 class ScriptCache:
     """Script sources by SHA-1, evicted in insertion order."""
 
-    __slots__ = ("_max_count", "_size_bytes", "sources")
+    __slots__ = ("_max_bytes", "_max_count", "_size_bytes", "sources")
 
-    def __init__(self, sources: Mapping[str, bytes], max_count: int = sys.maxsize) -> None:
+    def __init__(
+        self, sources: Mapping[str, bytes], max_count: int = sys.maxsize, max_bytes: int = MAX_SCRIPT_BYTES
+    ) -> None:
+        self._max_bytes = max_bytes
         self.sources = OrderedDict(sources)  # a dict scans its deleted entries to find the first live one
         self._size_bytes = sum(map(len, sources.values()))
         self._max_count = max_count
@@ -36,7 +40,7 @@ class ScriptCache:
         self._size_bytes += len(source) - len(sources.pop(sha, b""))
         sources[sha] = source
         count = len(sources)
-        while (self._size_bytes > MAX_SCRIPT_BYTES and len(sources) > 1) or len(sources) > self._max_count:
+        while (self._size_bytes > self._max_bytes and len(sources) > 1) or len(sources) > self._max_count:
             self._size_bytes -= len(sources.popitem(last=False)[1])
         return len(sources) < count
 
@@ -48,6 +52,7 @@ class LibrarySnapshot(msgspec.Struct, frozen=True, array_like=True):
     """Oldest first."""
     flushes: int = 0
     functions: dict[str, bytes] = {}
+    pinned: dict[str, bytes] = {}
 
 
 EMPTY = LibrarySnapshot()
@@ -58,11 +63,12 @@ decode = msgspec.msgpack.Decoder(LibrarySnapshot).decode
 class Library:
     """The scripts and function libraries of one shard."""
 
-    __slots__ = ("_base", "_cache", "flushes", "functions", "scripts_version")
+    __slots__ = ("_base", "_cache", "_pinned", "flushes", "functions", "scripts_version")
 
     def __init__(self, snapshot: LibrarySnapshot = EMPTY) -> None:
         self._cache = ScriptCache(snapshot.scripts)
-        self._base: dict[str, bytes] = {}
+        self._pinned = ScriptCache(snapshot.pinned, max_bytes=MAX_PINNED_BYTES)
+        self._base: tuple[dict[str, bytes], ...] = ()
         """In an overlay, the scripts of the underlying library."""
         self.scripts_version = object()
         """A token that is replaced whenever the scripts change."""
@@ -73,32 +79,40 @@ class Library:
 
     @property
     def scripts(self) -> Mapping[str, bytes]:
-        """The sources by SHA-1, oldest first."""
-        return ChainMap(self._cache.sources, self._base) if self._base else self._cache.sources
+        """The sources by SHA-1."""
+        if self._base or self._pinned.sources:
+            return ChainMap(self._cache.sources, self._pinned.sources, *self._base)
+        return self._cache.sources
 
     def script_count(self) -> int:
-        """The number of scripts, in O(1). An overlay counts a reloaded script twice."""
-        return len(self._cache.sources) + len(self._base)
+        """The number of scripts, in O(1). A reloaded script may count twice."""
+        return len(self._cache.sources) + len(self._pinned.sources) + sum(map(len, self._base))
 
     def overlay(self) -> Library:
         """A view for speculative execution, in O(1). Changing it neither changes this library nor evicts from it."""
         overlay = Library()
-        overlay._base, overlay.scripts_version = self._cache.sources, self.scripts_version
+        overlay._base, overlay.scripts_version = (self._cache.sources, self._pinned.sources), self.scripts_version
         overlay.flushes, overlay.functions = self.flushes, self.functions
         return overlay
 
     def snapshot(self) -> LibrarySnapshot:
-        """An immutable copy, in O(number of scripts)."""
-        return LibrarySnapshot(dict(self.scripts), self.flushes, self.functions)
+        """An immutable copy of a library that is not an overlay, in O(number of scripts)."""
+        return LibrarySnapshot(dict(self._cache.sources), self.flushes, self.functions, dict(self._pinned.sources))
 
     def add_script(self, source: bytes) -> None:
         """Add a script, evicting the oldest ones if necessary."""
         self._cache.add(sha1(source), source)
         self.scripts_version = object()
 
+    def pin_script(self, source: bytes) -> None:
+        """Add a script that only other pinned scripts can evict."""
+        self._pinned.add(sha1(source), source)
+        self.scripts_version = object()
+
     def flush_scripts(self) -> None:
         """Remove all scripts."""
-        self._replace_scripts({})
+        self._replace_scripts({}, {})
+        self._base = ()
         self.flushes += 1
 
     def add_functions(self, name: str, code: bytes) -> None:
@@ -116,11 +130,12 @@ class Library:
 
     def merge(self, other: LibrarySnapshot) -> None:
         """Add the scripts and functions of another shard. Existing function libraries take precedence."""
-        self._replace_scripts({**other.scripts, **self.scripts})
+        self._replace_scripts({**other.scripts, **self._cache.sources}, {**other.pinned, **self._pinned.sources})
         self.functions = {**other.functions, **self.functions}
 
-    def _replace_scripts(self, sources: Mapping[str, bytes]) -> None:
-        self._cache, self._base, self.scripts_version = ScriptCache(sources), {}, object()
+    def _replace_scripts(self, sources: Mapping[str, bytes], pinned: Mapping[str, bytes]) -> None:
+        self._cache, self._pinned = ScriptCache(sources), ScriptCache(pinned, max_bytes=MAX_PINNED_BYTES)
+        self.scripts_version = object()
 
 
 def sha1(source: bytes) -> str:

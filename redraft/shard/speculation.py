@@ -37,6 +37,7 @@ import msgspec
 from redraft.commands import errors, parse
 from redraft.commands.command import Command, Kind, Reply
 from redraft.commands.context import Context
+from redraft.commands.script_state import find_receipt
 from redraft.commands.table import CommandTable
 from redraft.errors import CommandError
 from redraft.keyspace.keyspace import Keyspace
@@ -449,7 +450,7 @@ class Speculator:
             for effect, reply in zip(effects, replies, strict=True):
                 assert encode(reply, 3) == effect.reply, (effect, reply)
 
-    # Interface for script handlers.
+    # `script_context.ScriptContext`.
 
     @property
     def time_ms(self) -> int:
@@ -461,6 +462,19 @@ class Speculator:
         """The speculative keyspace, excluding blind writes since the last `flush_blind_writes`."""
         return self._apply_executor.keyspace
 
+    @property
+    def scripts_version(self) -> object:
+        """A token that is replaced whenever the logged scripts change."""
+        return self._apply_executor.keyspace.library.scripts_version
+
+    def function_sources(self) -> dict[str, bytes]:
+        """The code of each function library, by name."""
+        return self._apply_executor.keyspace.library.functions
+
+    def find_receipt(self, key: bytes) -> tuple[bytes | None, int]:
+        """An idempotency record, if it exists, and the number of records."""
+        return find_receipt(self._context, key)
+
     def has_written(self) -> bool:
         """Whether the script has written something."""
         return any(effect.command.kind is Kind.DATA_WRITE and not effect.command.internal for effect in self._effects)
@@ -469,7 +483,7 @@ class Speculator:
         """Select the database for the script's following commands. Raises CommandError."""
         self.database = parse.database_number(number, self.keyspace.limit)
 
-    def record(self, argv: list[bytes]) -> None:
+    def record(self, argv: list[bytes], key: bytes | None = None) -> None:
         """Execute an internal command (REDRAFT SCRIPT, for example), and log it with what the script writes."""
         self.flush_blind_writes()
         command = self.table.lookup_logged(argv)

@@ -9,15 +9,16 @@ from redraft.commands import errors
 from redraft.commands.context import Context
 from redraft.commands.key_finders import numkeys_at
 from redraft.commands.table import command, container
-from redraft.common.glob import matcher
 from redraft.errors import CommandError
 from redraft.levels import SCRIPTS
 from redraft.node.commands.scripting import KEYS, SCRIPT_FLAGS, check_flush_mode, kill_script, scripts_of
 from redraft.node.node import SessionContext
+from redraft.node.scripts import queries
 from redraft.node.status import totals
 from redraft.rdb import functions as payloads
 from redraft.rdb.errors import PayloadError
-from redraft.resp.reply import OK, Map, SetReply, Status
+from redraft.resp.reply import OK, Map
+from redraft.shard.script_context import ScriptContext
 from redraft.shard.speculation import Speculator
 
 _EVERY_SHARD = ("request_policy:all_shards", "response_policy:all_succeeded")
@@ -41,7 +42,7 @@ def fcall_run(speculation: Speculator, argvs: list[list[bytes]]) -> list[Any] | 
     traits="speculative",
     run=fcall_run,
 )  # fmt: skip
-def fcall(speculation: Speculator, argv: list[bytes]) -> Any:
+def fcall(speculation: ScriptContext, argv: list[bytes]) -> Any:
     return scripts_of(speculation).call(speculation, argv)
 
 
@@ -64,7 +65,7 @@ container(
     complexity="O(1) (considering compilation time is redundant)", syntax="[REPLACE] function-code",
     traits="speculative not_twice",
 )  # fmt: skip
-def function_load(speculation: Speculator, argv: list[bytes]) -> Any:
+def function_load(speculation: ScriptContext, argv: list[bytes]) -> Any:
     for word in argv[2:-1]:
         if word.lower() != b"replace":
             raise CommandError(f"ERR Unknown option given: {errors.printable(word)}")
@@ -76,7 +77,7 @@ def function_load(speculation: Speculator, argv: list[bytes]) -> Any:
     complexity="O(N) where N is the number of functions on the payload", level=SCRIPTS,
     traits="speculative not_twice", syntax="serialized-value policy=[FLUSH|APPEND|REPLACE]",
 )  # fmt: skip
-def function_restore(speculation: Speculator, argv: list[bytes]) -> Any:
+def function_restore(speculation: ScriptContext, argv: list[bytes]) -> Any:
     if len(argv) > 4:
         raise errors.wrong_subcommand(argv)
     policy = argv[3].lower() if len(argv) == 4 else b"append"
@@ -96,8 +97,8 @@ def function_restore(speculation: Speculator, argv: list[bytes]) -> Any:
     "FUNCTION DELETE", 3, "write noscript", summary="Delete a library", tips=_EVERY_SHARD, syntax="library-name",
     traits="speculative not_twice",
 )  # fmt: skip
-def function_delete(speculation: Speculator, argv: list[bytes]) -> Any:
-    if argv[2].decode("latin-1") not in speculation.keyspace.library.functions:
+def function_delete(speculation: ScriptContext, argv: list[bytes]) -> Any:
+    if argv[2].decode("latin-1") not in speculation.function_sources():
         raise CommandError("ERR Library not found")
     speculation.record([b"REDRAFT", b"UNLOAD", argv[2]])
     return OK
@@ -107,12 +108,12 @@ def function_delete(speculation: Speculator, argv: list[bytes]) -> Any:
     "FUNCTION FLUSH", -2, "write noscript", summary="Delete all libraries", tips=_EVERY_SHARD, traits="speculative",
     complexity="O(N) where N is the number of functions deleted", syntax="async=[ASYNC|SYNC]",
 )  # fmt: skip
-def function_flush(speculation: Speculator, argv: list[bytes]) -> Any:
+def function_flush(speculation: ScriptContext, argv: list[bytes]) -> Any:
     # Versions without functions logged this command verbatim. No libraries existed then, so replaying it is a no-op.
     if len(argv) > 3:
         raise errors.wrong_subcommand(argv)
     check_flush_mode(argv, "ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
-    if names := list(speculation.keyspace.library.functions):
+    if names := list(speculation.function_sources()):
         speculation.record([b"REDRAFT", b"UNLOAD", *(name.encode("latin-1") for name in names)])
     return OK
 
@@ -123,34 +124,7 @@ def function_flush(speculation: Speculator, argv: list[bytes]) -> Any:
     traits="for_leader",
 )  # fmt: skip
 def function_list(context: SessionContext, argv: list[bytes]) -> Any:
-    with_code, matches = False, None
-    words = iter(argv[2:])
-    for word in words:
-        if word.lower() == b"withcode" and not with_code:
-            with_code = True
-        elif word.lower() == b"libraryname" and matches is None:
-            pattern = next(words, None)
-            if pattern is None:
-                raise CommandError("ERR library name argument was not given")
-            matches = matcher(pattern.lower())
-        else:
-            raise CommandError(f"ERR Unknown argument {errors.printable(word)}")
-    found = []
-    for library in context.shard_ctx.scripts.functions.libraries(context.shard_ctx.shard.keyspace.library):
-        name = library.name.encode("latin-1")
-        if matches is not None and not matches(name.lower()):
-            continue
-        functions = [
-            Map([
-                (b"name", each.name.encode("latin-1")),
-                (b"description", None if each.description is None else each.description.encode("latin-1")),
-                (b"flags", SetReply([Status(flag.encode()) for flag in sorted(each.flags)])),
-            ])
-            for each in library.functions
-        ]  # fmt: skip
-        fields = [(b"library_name", name), (b"engine", b"LUA"), (b"functions", functions)]
-        found.append(Map([*fields, (b"library_code", library.source)] if with_code else fields))
-    return found
+    return queries.function_list(context.shard_ctx.scripts, argv)
 
 
 @_function(
@@ -158,7 +132,7 @@ def function_list(context: SessionContext, argv: list[bytes]) -> Any:
     complexity="O(N) where N is the number of functions",
 )  # fmt: skip
 def function_dump(context: SessionContext, argv: list[bytes]) -> Any:
-    return payloads.dump(list(context.shard_ctx.shard.keyspace.library.functions.values()))
+    return queries.function_dump(context.shard_ctx.scripts, argv)
 
 
 @_function(

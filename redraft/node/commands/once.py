@@ -18,7 +18,7 @@ from redraft.keyspace import idempotency
 from redraft.levels import IDEMPOTENT_WRITES
 from redraft.node.commands.scripting import scripts_of
 from redraft.resp.encoder import encode
-from redraft.shard.speculation import Speculator
+from redraft.shard.script_context import ScriptContext
 from redraft.slots import key_slot
 
 PREFIX_ARGS = 3
@@ -40,7 +40,7 @@ def find_keys(argv: list[bytes]) -> list[int]:
     syntax="name command [arg...]", find_keys=find_keys, access="RW access update", traits="speculative",
     level=IDEMPOTENT_WRITES,
 )  # fmt: skip
-def once(speculation: Speculator, argv: list[bytes]) -> Any:
+def once(speculation: ScriptContext, argv: list[bytes]) -> Any:
     name, call = argv[2], argv[PREFIX_ARGS:]
     called = _lookup_write(speculation, call)
     positions = called.key_positions(call)
@@ -48,12 +48,10 @@ def once(speculation: Speculator, argv: list[bytes]) -> Any:
     scripts = scripts_of(speculation)
     if not positions and scripts.check_keys is not None:
         scripts.check_keys(called, call)  # rejects commands that span all shards
-    known = speculation.keyspace.idempotency_records
-    record = known.get(record_key, speculation.time_ms)
+    record, count = speculation.find_receipt(record_key)
     if record is not None:
-        assert isinstance(record, bytes)
         return idempotency.unpack(record)
-    if len(known) >= scripts.settings.once_limit:
+    if count >= scripts.settings.once_limit:
         raise CommandError(TOO_MANY.format(limit=scripts.settings.once_limit))
     if called.denies_oom and scripts.is_full():
         raise CommandError(scripts.refusal)
@@ -63,11 +61,11 @@ def once(speculation: Speculator, argv: list[bytes]) -> Any:
         return reply
     until_ms = speculation.time_ms + scripts.settings.once_window * 1000
     answer = idempotency.pack(encode(reply, 2), encode(reply, 3))
-    speculation.record([b"REDRAFT", b"RECEIPT", record_key, b"%d" % until_ms, answer])
+    speculation.record([b"REDRAFT", b"RECEIPT", record_key, b"%d" % until_ms, answer], record_key)
     return reply
 
 
-def _lookup_write(speculation: Speculator, call: list[bytes]) -> Command:
+def _lookup_write(speculation: ScriptContext, call: list[bytes]) -> Command:
     """Look up the wrapped command. Raises CommandError unless it is a non-blocking write."""
     called = speculation.table.lookup(call)
     if called.kind is not Kind.DATA_WRITE or called.name == "redraft|once":

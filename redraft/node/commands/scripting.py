@@ -9,11 +9,13 @@ from redraft.commands.context import Context
 from redraft.commands.key_finders import numkeys_at
 from redraft.commands.table import command, container
 from redraft.errors import CommandError
-from redraft.levels import SCRIPTS
+from redraft.levels import SCRIPTS, TRANSACTIONS
 from redraft.node.clients.session import NO_REPLY
 from redraft.node.node import SessionContext
+from redraft.node.scripts import queries
 from redraft.node.scripts.runner import Scripts
 from redraft.resp.reply import OK
+from redraft.shard.script_context import ScriptContext
 from redraft.shard.speculation import Speculator
 
 _ONE_SUCCEEDS = ("request_policy:all_shards", "response_policy:one_succeeded")
@@ -37,7 +39,7 @@ def eval_run(speculation: Speculator, argvs: list[list[bytes]], *, by_sha: bool 
     "EVAL", -3, SCRIPT_FLAGS, since="2.6.0", summary="Run a Lua script", syntax="script numkeys [key...] [arg...]",
     access=f"RW access update:{KEYS}RW and UPDATE", traits="speculative carries_script", run=eval_run,
 )  # fmt: skip
-def eval_(speculation: Speculator, argv: list[bytes]) -> Any:
+def eval_(speculation: ScriptContext, argv: list[bytes]) -> Any:
     return speculation.services.write(speculation, argv, by_sha=False)
 
 
@@ -46,7 +48,7 @@ def eval_(speculation: Speculator, argv: list[bytes]) -> Any:
     syntax="sha1 numkeys [key...] [arg...]", access="RW access update", traits="speculative names_script",
     run=partial(eval_run, by_sha=True),
 )  # fmt: skip
-def evalsha(speculation: Speculator, argv: list[bytes]) -> Any:
+def evalsha(speculation: ScriptContext, argv: list[bytes]) -> Any:
     return speculation.services.write(speculation, argv, by_sha=True)
 
 
@@ -68,7 +70,7 @@ def evalsha_ro(context: Context, argv: list[bytes]) -> Any:
     return context.scripts.read(context, argv, by_sha=True)
 
 
-def scripts_of(speculation: Speculator) -> Scripts:
+def scripts_of(speculation: ScriptContext) -> Scripts:
     """Return the script runner of a speculative execution."""
     assert isinstance(speculation.services, Scripts)
     return speculation.services
@@ -85,9 +87,9 @@ container(
     complexity="O(N) with N being the length in bytes of the script body.", level=SCRIPTS, traits="speculative",
     tips=("request_policy:all_nodes", "response_policy:all_succeeded"),
 )  # fmt: skip
-def script_load(speculation: Speculator, argv: list[bytes]) -> Any:
+def script_load(speculation: ScriptContext, argv: list[bytes]) -> Any:
     script = scripts_of(speculation).compile(argv[2])
-    speculation.record([b"REDRAFT", b"SCRIPT", argv[2]])
+    speculation.record([b"REDRAFT", b"PIN-SCRIPT" if speculation.table.level >= TRANSACTIONS else b"SCRIPT", argv[2]])
     return script.sha.encode()
 
 
@@ -96,7 +98,7 @@ def script_load(speculation: Speculator, argv: list[bytes]) -> Any:
     tips=("request_policy:all_nodes", "response_policy:all_succeeded"), syntax="async=[ASYNC|SYNC]^6.2.0",
     complexity="O(N) with N being the number of scripts in cache",
 )  # fmt: skip
-def script_flush(speculation: Speculator, argv: list[bytes]) -> Any:
+def script_flush(speculation: ScriptContext, argv: list[bytes]) -> Any:
     check_flush_mode(argv, "ERR SCRIPT FLUSH only support SYNC|ASYNC option")
     speculation.record([b"REDRAFT", b"FORGET"])  # even if none was logged: nodes also cache scripts locally
     return OK
@@ -108,7 +110,7 @@ def script_flush(speculation: Speculator, argv: list[bytes]) -> Any:
     tips=("request_policy:all_shards", "response_policy:agg_logical_and"), syntax="sha1...",
 )  # fmt: skip
 def script_exists(context: SessionContext, argv: list[bytes]) -> Any:
-    return [int(context.shard_ctx.scripts.knows(name)) for name in argv[2:]]
+    return queries.script_exists(context.shard_ctx.scripts, argv)
 
 
 @_script(

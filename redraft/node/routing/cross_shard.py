@@ -19,6 +19,7 @@ from redraft.node.clients.session import Session
 from redraft.node.dispatch.transaction_plan import database_after
 from redraft.node.routing.scatter_gather import join_replies
 from redraft.node.routing.spanning_watches import watchers_of
+from redraft.node.scripts.queries import QUERIES
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.client_operations import Pipeline, RunPipeline, Step, Unit, needs_speculation
@@ -150,7 +151,7 @@ class CrossShardRequests:
     def _step(self, session: Session, command: Command, argv: list[bytes], database: int) -> Step:
         shard_ctx = self._node.shards[session.shard_index]
         shard_ctx.dispatcher.feed_monitors(session, command, argv)
-        if command.kind is Kind.SESSION:
+        if command.kind is Kind.SESSION and command.name not in QUERIES:
             return Step(command, argv, database, partial(shard_ctx.exec.step_reply, session, command, argv))
         return Step(command, [bytes(argv[0]), *argv[1:]], database)  # a renamed command's name is a subclass
 

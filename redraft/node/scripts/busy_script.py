@@ -71,6 +71,12 @@ class BusyScript:
         self.is_aborting = False
         """Whether shutdown is aborting scripts. A script that finishes after this is set must have no effect."""
         self._began_ns = self._next_poll_ns = self._progressed_ns = 0
+        self._last_us = 0
+
+    def unique_us(self, now_us: int) -> int:
+        """Return a time for the running script that no earlier script on this node has seen."""
+        self._last_us = max(self._last_us + 1, now_us)
+        return self._last_us
 
     def begin(self, call: list[bytes], has_written: Callable[[], bool] | None = None) -> None:
         """Record the start of the script invoked by `call`. `has_written` is None for a read-only script."""

@@ -6,7 +6,6 @@ script runs like any read, and a script running without a leader has no access t
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -20,11 +19,8 @@ if TYPE_CHECKING:
     from redraft.commands.context import Context
     from redraft.node.scripts.busy_script import BusyScript
     from redraft.shard.lookups import Lookups
+    from redraft.shard.script_context import ScriptContext
     from redraft.shard.speculation import Speculator
-
-log = logging.getLogger("redraft.scripts")
-LEVELS = (logging.DEBUG, logging.DEBUG, logging.INFO, logging.WARNING)
-"""Python log levels, indexed by `redis.log` level."""
 
 READ, WRITE = Kind.DATA_READ, Kind.DATA_WRITE  # an enum member lookup costs as much as a call
 
@@ -67,6 +63,12 @@ class ScriptEnvironment(Protocol):
 
     def feed_monitors(self, database: int, argv: list[bytes]) -> None:
         """Feed a command called by a script to MONITOR clients."""
+
+    def log(self, level: int, text: bytes) -> None:
+        """`redis.log`."""
+
+    def step(self) -> None:
+        """Periodic hook of the running script. Raises to abort it."""
 
 
 class Call:
@@ -116,20 +118,20 @@ class Call:
 
     def log(self, level: int, text: bytes) -> None:
         """`redis.log`."""
-        log.log(LEVELS[level], "%s", text.decode("utf-8", "backslashreplace"))
+        self._scripts.log(level, text)
 
     def step(self) -> None:
         """Periodic hook of the running script."""
-        self._scripts.busy.step()
+        self._scripts.step()
 
 
 class WritingCall(Call):
-    """An invocation, or a series of invocations, of a script that may write."""
+    """An invocation of a script that may write."""
 
     __slots__ = ("_argvs", "_flags", "_position", "_skips_quota", "_speculation", "_stepped")
 
     def __init__(
-        self, scripts: ScriptEnvironment, speculation: Speculator, flags: frozenset[str], argvs: list[list[bytes]]
+        self, scripts: ScriptEnvironment, speculation: ScriptContext, flags: frozenset[str], argvs: list[list[bytes]]
     ) -> None:
         """Start the first invocation in `argvs`."""
         self._scripts = scripts  # calling `super` would double the constructor's cost
@@ -141,28 +143,6 @@ class WritingCall(Call):
         self._position = self._stepped = 0
         """The position of the running call, and of the last one that was reported to `busy`."""
         scripts.busy.begin(argvs[0], speculation.has_written)
-
-    def begin(self, position: int) -> None:
-        """Start the next invocation of the series."""
-        self._time_us, self._position = 0, position
-        self._speculation.begin_call(position)
-
-    def apply_blind_writes(self, position: int, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """Execute the plain SETs with which later invocations of the series began (blind writes, `blind.lua`)."""
-        command = self._scripts.blind
-        assert command is not None
-        name = command.name.upper().encode()
-        self.begin(position)
-        self._speculation.write_each_blindly(
-            command, [[name, key, value] for key, value in zip(keys, values, strict=True)]
-        )
-
-    def step(self) -> None:
-        """Periodic hook of the running script."""
-        if self._stepped != self._position:
-            self._stepped = self._position
-            self._scripts.busy.begin(self._argvs[self._position], self._speculation.has_written)
-        self._scripts.busy.step()
 
     def call(self, argv: list[bytes]) -> Any:
         """`redis.call`."""
@@ -201,6 +181,35 @@ class WritingCall(Call):
     def _quota_applies(self) -> bool:
         """Whether the quota applies: the script lacks `allow-oom` and has not written yet."""
         return "allow-oom" not in self._flags and not self._speculation.has_written()
+
+
+class SeriesCall(WritingCall):
+    """Consecutive invocations of one script in one shard."""
+
+    __slots__ = ()
+    _speculation: Speculator
+
+    def begin(self, position: int) -> None:
+        """Start the next invocation of the series."""
+        self._time_us, self._position = 0, position
+        self._speculation.begin_call(position)
+
+    def apply_blind_writes(self, position: int, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
+        """Execute the plain SETs with which later invocations of the series began (blind writes, `blind.lua`)."""
+        command = self._scripts.blind
+        assert command is not None
+        name = command.name.upper().encode()
+        self.begin(position)
+        self._speculation.write_each_blindly(
+            command, [[name, key, value] for key, value in zip(keys, values, strict=True)]
+        )
+
+    def step(self) -> None:
+        """Periodic hook of the running script."""
+        if self._stepped != self._position:
+            self._stepped = self._position
+            self._scripts.busy.begin(self._argvs[self._position], self._speculation.has_written)
+        self._scripts.step()
 
 
 class ReadingCall(Call):

@@ -12,7 +12,7 @@ from redraft.errors import CommandError
 from redraft.keyspace.library import Library
 from redraft.scripting.library import Function
 from redraft.scripting.library import Library as Functions
-from redraft.shard.speculation import Speculator
+from redraft.shard.script_context import ScriptContext
 
 
 class FunctionLibraries:
@@ -28,40 +28,44 @@ class FunctionLibraries:
 
     def libraries(self, library: Library) -> list[Functions]:
         """Return the function libraries, sorted by name."""
-        if self._loaded_sources is not library.functions:
+        return self.loaded(library.functions)
+
+    def loaded(self, sources: dict[str, bytes]) -> list[Functions]:
+        """Like `libraries`, for the code of each library by name."""
+        if self._loaded_sources is not sources:
             known = {each.source: each for each in self._libraries.values()}
             self._libraries = {
-                name: known.get(code) or self._run_source(code) for name, code in sorted(library.functions.items())
+                name: known.get(code) or self._run_source(code) for name, code in sorted(sources.items())
             }
             exact = {
                 function.name: (each, function) for each in self._libraries.values() for function in each.functions
             }
             # Older versions accepted names that differ only in case, so an exact match takes precedence.
             self._functions = {name.lower(): found for name, found in exact.items()} | exact
-            self._loaded_sources = library.functions
+            self._loaded_sources = sources
         return list(self._libraries.values())
 
-    def find(self, library: Library, name: bytes) -> tuple[Functions, Function]:
+    def find(self, sources: dict[str, bytes], name: bytes) -> tuple[Functions, Function]:
         """Return the library and the function for a function name. Raises CommandError."""
-        self.libraries(library)
+        self.loaded(sources)
         found = self._functions.get(name.decode("latin-1")) or self._functions.get(name.lower().decode("latin-1"))
         if found is None:
             raise CommandError("ERR Function not found")
         return found
 
-    def load(self, speculation: Speculator, code: bytes, *, replaces: bool) -> str:
+    def load(self, speculation: ScriptContext, code: bytes, *, replaces: bool) -> str:
         """Load a library of functions. Returns its name. Raises CommandError."""
         loaded = self._run_source(code)
-        others = {each.name: each for each in self.libraries(speculation.keyspace.library)}
+        others = {each.name: each for each in self.loaded(speculation.function_sources())}
         if others.pop(loaded.name, None) is not None and not replaces:
             raise CommandError(f"ERR Library '{loaded.name}' already exists")
         _check_names(loaded, others)
         speculation.record([b"REDRAFT", b"FUNCTIONS", loaded.name.encode("latin-1"), code])
         return loaded.name
 
-    def restore(self, speculation: Speculator, codes: list[bytes], *, flushes: bool, replaces: bool) -> None:
+    def restore(self, speculation: ScriptContext, codes: list[bytes], *, flushes: bool, replaces: bool) -> None:
         """Load several function libraries atomically. Raises CommandError."""
-        held = {} if flushes else {each.name: each for each in self.libraries(speculation.keyspace.library)}
+        held = {} if flushes else {each.name: each for each in self.loaded(speculation.function_sources())}
         loaded = [self._run_source(code) for code in codes]
         for library in loaded:
             if library.name in held and not replaces:
@@ -69,8 +73,8 @@ class FunctionLibraries:
             held[library.name] = library
         for library in loaded:
             _check_names(library, held)
-        if flushes and speculation.keyspace.library.functions:
-            gone = [name.encode("latin-1") for name in speculation.keyspace.library.functions]
+        if flushes and speculation.function_sources():
+            gone = [name.encode("latin-1") for name in speculation.function_sources()]
             speculation.record([b"REDRAFT", b"UNLOAD", *gone])
         for library in loaded:
             speculation.record([b"REDRAFT", b"FUNCTIONS", library.name.encode("latin-1"), library.source])

@@ -14,6 +14,7 @@ unique id.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from functools import partial
 from itertools import chain, groupby, islice
@@ -25,7 +26,7 @@ from redraft.commands.command import Command
 from redraft.commands.context import Context
 from redraft.commands.traits import BLOCKS_BY_OPTION, CARRIES_SCRIPT, NAMES_SCRIPT
 from redraft.errors import CommandError
-from redraft.keyspace.library import MAX_SCRIPT_BYTES, Library
+from redraft.keyspace.library import MAX_SCRIPT_BYTES
 from redraft.node.admission.redirect import Redirect
 from redraft.node.admission.session_commands import CallContext, SessionCommands
 from redraft.node.base.state import NodeState, ShardState
@@ -45,6 +46,7 @@ from redraft.node.scripts.calls import (
     MonitoredStaleCall,
     MonitoredWritingCall,
     ReadingCall,
+    SeriesCall,
     StaleCall,
     WritingCall,
 )
@@ -58,8 +60,13 @@ from redraft.scripting.script import Script
 from redraft.scripting.state import VALUES_PER_CALL, Series
 from redraft.shard.batch import Batch
 from redraft.shard.executor import RUN_NS
+from redraft.shard.script_context import ScriptContext
 from redraft.shard.shard import Shard
 from redraft.shard.speculation import Speculator
+
+log = logging.getLogger("redraft.scripts")
+LEVELS = (logging.DEBUG, logging.DEBUG, logging.INFO, logging.WARNING)
+"""Python log levels, indexed by `redis.log` level."""
 
 SHA_BYTES = 40
 """Length of a hex SHA-1; an argument of any other length cannot identify a script."""
@@ -125,7 +132,6 @@ class Scripts:
         self.functions = FunctionLibraries(self._run_source)
         self.blind = next((each for each in node.table.by_name.values() if each.blind_argc == 3), None)
         """The command for blind key-value writes (SET); None if it was renamed."""
-        self._last_us = 0
         self.check_keys: Callable[[Command, list[bytes]], None] | None = None
         """Rejects keys of other shards. None with a single shard."""
         self.allows_admin = False
@@ -186,27 +192,28 @@ class Scripts:
 
     def knows(self, sha: bytes) -> bool:
         """Whether a script can be called by its SHA-1."""
-        return self._maybe_source(self._shard.keyspace.library, sha) is not None
+        return self._maybe_source(sha) is not None
 
-    def _maybe_source(self, library: Library, sha: bytes) -> bytes | None:
+    def function_sources(self) -> dict[str, bytes]:
+        """The code of each function library, by name."""
+        return self._shard.keyspace.library.functions
+
+    def _maybe_source(self, sha: bytes) -> bytes | None:
         name = sha.lower().decode("latin-1")
-        return library.scripts.get(name) or self._seen_scripts.maybe_get(name)
+        source = self._shard.keyspace.library.scripts.get(name)
+        return self._seen_scripts.maybe_get(name) if source is None else source
 
-    def _source(self, library: Library, sha: bytes) -> bytes:
-        source = self._maybe_source(library, sha)
+    def _source(self, sha: bytes) -> bytes:
+        source = self._maybe_source(sha)
         if source is None:
             raise CommandError(NO_SCRIPT)
         return source
 
     # Execution.
 
-    def write(self, speculation: Speculator, argv: list[bytes], *, by_sha: bool) -> Any:
+    def write(self, speculation: ScriptContext, argv: list[bytes], *, by_sha: bool) -> Any:
         """EVAL and EVALSHA."""
-        script = (
-            self._known[by_sha].get(argv[1])
-            if speculation.keyspace.library.scripts_version is self._known_version
-            else None
-        )
+        script = self._known[by_sha].get(argv[1]) if speculation.scripts_version is self._known_version else None
         if by_sha and script is None and len(argv[1]) != SHA_BYTES:
             raise CommandError(NO_SCRIPT)
         first = 3 + _SMALL_KEY_COUNTS.get(argv[2], MANY)
@@ -222,10 +229,10 @@ class Scripts:
         finally:
             self.busy.end()
 
-    def _look_up_script(self, speculation: Speculator, word: bytes, *, by_sha: bool) -> Script:
+    def _look_up_script(self, speculation: ScriptContext, word: bytes, *, by_sha: bool) -> Script:
         """Look up a script by source or SHA-1, and log its source if the shard lacks it."""
-        library = speculation.keyspace.library
-        source = self._source(library, word) if by_sha else word
+        library = self._shard.keyspace.library
+        source = self._source(word) if by_sha else word
         is_reused = by_sha or source in self._compiled
         script = self.compile(source)
         self._seen_scripts.put(script.sha, source)
@@ -238,9 +245,9 @@ class Scripts:
         self._known[by_sha][word] = script
         return script
 
-    def call(self, speculation: Speculator, argv: list[bytes]) -> Any:
+    def call(self, speculation: ScriptContext, argv: list[bytes]) -> Any:
         """Execute an FCALL speculatively."""
-        library, function = self.functions.find(speculation.keyspace.library, argv[1])
+        library, function = self.functions.find(speculation.function_sources(), argv[1])
         count = _count_keys(argv, NO_COUNT)
         self._admit(function.flags)
         call = self._begin_writing(speculation, argv, function.flags)
@@ -257,7 +264,7 @@ class Scripts:
         if flags.isdisjoint(QUOTA_EXEMPT_FLAGS) and self.is_full():
             raise CommandError(self.refusal)
 
-    def _begin_writing(self, speculation: Speculator, argv: list[bytes], flags: frozenset[str] | None) -> Call:
+    def _begin_writing(self, speculation: ScriptContext, argv: list[bytes], flags: frozenset[str] | None) -> Call:
         kind = MonitoredWritingCall if self._recorder.monitors else WritingCall
         call = kind(self, speculation, flags or NO_FLAGS, [argv])
         return call if self.check_keys is None else self._with_slot_check(call, flags, [argv])
@@ -270,13 +277,13 @@ class Scripts:
 
     def write_series(self, speculation: Speculator, argvs: list[list[bytes]], *, by_sha: bool) -> list[Any] | None:
         """Run the leading EVALs or EVALSHAs that call the same, already known script as one series."""
-        is_current = speculation.keyspace.library.scripts_version is self._known_version
+        is_current = speculation.scripts_version is self._known_version
         script = self._known[by_sha].get(argvs[0][1]) if is_current else None
         return None if script is None else self._series(speculation, argvs, script.sha, None, script.flags)
 
     def call_series(self, speculation: Speculator, argvs: list[list[bytes]]) -> list[Any] | None:
         """Like `write_series`, for FCALLs."""
-        library, function = self.functions.find(speculation.keyspace.library, argvs[0][1])
+        library, function = self.functions.find(speculation.function_sources(), argvs[0][1])
         return self._series(speculation, argvs, library.sha, function.name, function.flags)
 
     def _series(
@@ -297,7 +304,7 @@ class Scripts:
         key_count, monotonic_ns = _SMALL_KEY_COUNTS[argvs[0][2]], self._node.clock.monotonic_ns
         series = Series(len(calls), key_count, words, monotonic_ns, RUN_NS, speculation.on_last_call, blind)
         try:
-            call = self._with_slot_check(WritingCall(self, speculation, flags or NO_FLAGS, argvs), flags, argvs)
+            call = self._with_slot_check(SeriesCall(self, speculation, flags or NO_FLAGS, argvs), flags, argvs)
             return self._interpreter.run_series(sha, function, series, call)
         finally:
             self.busy.end()
@@ -307,7 +314,7 @@ class Scripts:
         if by_sha and len(argv[1]) != SHA_BYTES:
             raise CommandError(NO_SCRIPT)
         count = _count_keys(argv)
-        source = self._source(context.keyspace.library, argv[1]) if by_sha else argv[1]
+        source = self._source(argv[1]) if by_sha else argv[1]
         script = self.compile(source)
         if not by_sha:
             self._seen_scripts.put(script.sha, source)
@@ -320,7 +327,7 @@ class Scripts:
 
     def call_reading(self, context: Context, argv: list[bytes]) -> Any:
         """Run the function that an FCALL_RO names."""
-        library, function = self.functions.find(context.keyspace.library, argv[1])
+        library, function = self.functions.find(self.function_sources(), argv[1])
         count = _count_keys(argv, NO_COUNT)
         self._admit(function.flags)
         if "no-writes" not in function.flags:
@@ -366,12 +373,12 @@ class Scripts:
 
     def _look_up_locally(self, command: Command, argv: list[bytes]) -> tuple[frozenset[str], Callable[[Call], Any]]:
         """Look up a script or function locally; return its flags and a callable that runs it. Raises CommandError."""
-        library, first = self._shard.keyspace.library, 3 + _count_keys(argv)
+        first = 3 + _count_keys(argv)
         keys, arguments = argv[3:first], argv[first:]
         if command.traits.isdisjoint((CARRIES_SCRIPT, NAMES_SCRIPT)):
-            functions, function = self.functions.find(library, argv[1])
+            functions, function = self.functions.find(self.function_sources(), argv[1])
             return function.flags, partial(self._interpreter.call, functions, function.name, keys, arguments)
-        script = self.compile(self._source(library, argv[1]) if NAMES_SCRIPT in command.traits else argv[1])
+        script = self.compile(self._source(argv[1]) if NAMES_SCRIPT in command.traits else argv[1])
         return script.flags or NO_FLAGS, partial(self._interpreter.run, script, keys, arguments)
 
     # Commands called by scripts.
@@ -410,12 +417,19 @@ class Scripts:
 
     def next_us(self, state_ms: int) -> int:
         """Return a unique timestamp for a script, no earlier than the replicated clock."""
-        self._last_us = max(self._last_us + 1, self._clocks.now_us(), state_ms * 1000)
-        return self._last_us
+        return self.busy.unique_us(max(self._clocks.now_us(), state_ms * 1000))
 
     def feed_monitors(self, database: int, argv: list[bytes]) -> None:
         """Feed a command called by a script to MONITOR clients."""
         self._recorder.feed_monitors_of_script(database, argv)
+
+    def log(self, level: int, text: bytes) -> None:
+        """`redis.log`."""
+        log.log(LEVELS[level], "%s", text.decode("utf-8", "backslashreplace"))
+
+    def step(self) -> None:
+        """Periodic hook of the running script. Raises CommandError to abort it."""
+        self.busy.step()
 
     def can_skip_quota_check(self) -> bool:
         """Whether `is_full` checks can be skipped during this speculative execution."""

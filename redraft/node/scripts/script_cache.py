@@ -52,6 +52,10 @@ class ReceivedScripts:
         self._clear_if_flushed()
         return self._cache.sources.get(sha)
 
+    def sees_flushes(self) -> bool:
+        """Whether SCRIPT FLUSH reaches this cache, which it does only through a local replica."""
+        return any(shard_ctx.shard.is_held for shard_ctx in self._node.shards)
+
     def for_forwarding(self, shard: Shard, command: Command, argv: list[bytes]) -> list[bytes]:
         """The command to forward to a shard's leader: EVALSHA becomes EVAL if the leader may lack the script."""
         if NAMES_SCRIPT not in command.traits:

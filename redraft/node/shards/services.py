@@ -42,6 +42,7 @@ from redraft.node.replica.memory_quota import MemoryQuota
 from redraft.node.replica.shard_clock import ShardClock
 from redraft.node.scripts.busy_script import BusyScript
 from redraft.node.scripts.script_cache import ReceivedScripts
+from redraft.node.scripts.spanning import SpanningScripts
 from redraft.node.stats.counters import NodeStatistics
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.node.transport.liveness import Liveness
@@ -95,6 +96,7 @@ class NodeServices(NodeState[S_co]):
         self.recorder = StatsRecorder(self, self.registry, self.peers, self.statistics, self.on_mode_changed)
         self.busy = factories.busy(self, self.liveness)
         self.script_cache = ReceivedScripts(self)
+        self.spanning_scripts = SpanningScripts()
         self.unpaused: Event[[]] = Event()
         """CLIENT PAUSE ended."""
 

@@ -54,6 +54,8 @@ class Unit(UnitState):
     """The replies to MULTI and the queued commands, if they were not sent yet."""
     shards: Sequence[int] = ()
     """The shards that it is known to use."""
+    expected_shards: Sequence[int] = ()
+    """Further shards that its scripts are likely to use. Only the first plan includes them."""
     layout: Sequence[int | tuple[slice, ReplyMerger]] = ()
     """In a direct operation, where to find each step's reply among those of `Operation.commands`, from `offset`."""
     offset: int = 0
@@ -90,7 +92,8 @@ class Pipeline(Operation):
                 unit.refusal = CommandError(TOO_LARGE)
             if unit.refusal is None:
                 self._plan_unit(slot_map, unit)
-                self.shards.update(unit.shards)
+                self.shards.update(unit.shards, unit.expected_shards)
+                unit.expected_shards = ()
                 self.weight += len(unit.steps) + unit.size // BYTES_PER_WEIGHT
         if self.is_speculative:
             self.commands, self.targets = [], []
@@ -104,7 +107,7 @@ class Pipeline(Operation):
             if answer is not None:
                 self.is_speculative = True
                 continue
-            shards = shards_of(slot_map, command, argv) or (min(used, default=slot_map.owners[0]),)
+            shards = shards_of(slot_map, command, argv) or (min(used, default=slot_map.all_shards()[0]),)
             used.update(shards)
             if command.kind is Kind.DATA_WRITE:
                 self.is_read_only = False
@@ -127,6 +130,7 @@ class Pipeline(Operation):
             unit.offset = start + len(used)
 
     def run(self, execution: Execution) -> None:
+        execution.session = self.session
         for unit in self._units:
             if unit.refusal is None:
                 try:

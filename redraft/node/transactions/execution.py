@@ -78,6 +78,8 @@ class Execution:
         self._open_shard = open_shard
         self.time_ms = time_ms
         self.seed = seed
+        self._seeds_taken = 0
+        self.session: Session | None = None
         self.is_predicting = False
         self.used: dict[int, Trial | RemoteShard] = {}
         self.effects: dict[int, list[Section]] = {}
@@ -96,6 +98,7 @@ class Execution:
         """Run a unit and return its reply. Raises RunAborted, after setting `state.refusal` if the unit is refused."""
         was_predicting, reply = self.is_predicting, None
         self.seed += 1
+        self._seeds_taken = 0
         self._unit_effects, self._unit_bytes = {}, 0
         try:
             if state.probes > MAX_PROBES:
@@ -170,6 +173,14 @@ class Execution:
         return result
 
     # `ShardCalls`.
+
+    def next_seed(self) -> int:
+        self._seeds_taken += 1
+        return self.seed + (self._seeds_taken << 64)
+
+    def cancel_unit(self, text: str) -> NoReturn:
+        self.is_predicting = False
+        raise _Refused(text)
 
     def shard_of(self, key: bytes) -> int:
         return self._slot_map.owners[key_slot(key)]

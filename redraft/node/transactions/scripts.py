@@ -1,21 +1,77 @@
-"""Runs scripts, functions and REDRAFT ONCE over several shards."""
+"""Runs scripts, functions and REDRAFT ONCE over several shards, with the handlers that a single shard uses."""
 
 from __future__ import annotations
 
-from redraft.commands import errors
+from collections.abc import Sequence
+from functools import partial
+from zlib import crc32
+
 from redraft.commands.command import Command, Reply
 from redraft.errors import CommandError
+from redraft.node.clients.session import Session
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
+from redraft.node.transactions.availability import Availability
 from redraft.node.transactions.calls import ShardCalls
+from redraft.node.transactions.footprint import shards_of
+from redraft.node.transactions.script_context import CrossShardContext, FunctionCache
+from redraft.node.transactions.script_runner import CoordinatorRunner
 
 
 class CrossShardScripts:
-    """The coordinator's script runner."""
+    """The coordinator's entry point for scripts."""
 
-    def __init__(self, node: NodeServices[ShardContext]) -> None:
+    def __init__(self, node: NodeServices[ShardContext], availability: Availability) -> None:
         self._node = node
+        self._availability = availability
+        self._runner: CoordinatorRunner | None = None
+        self._functions = FunctionCache()
+        self._time_ms = 0
+        self._times_us: dict[int, int] = {}
+        """The TIME of each call, by its seed, in the transaction whose timestamp is `_time_ms`."""
+
+    def memory_bytes(self) -> int:
+        """Return the bytes allocated by Lua."""
+        return 0 if self._runner is None else self._runner.memory_bytes()
+
+    def expected_shards(self, command: Command, argv: list[bytes]) -> Sequence[int]:
+        """The undeclared shards to lock for a call."""
+        expected = self._node.spanning_scripts.expected_shards(command, argv)
+        return [shard for shard in self._available_shards() if shard in expected] if expected else ()
+
+    def _available_shards(self) -> Sequence[int]:
+        outages, leader_of = self._availability.outages, self._availability.leader_of
+        return [shard for shard in self._node.slot_map.all_shards() if shard not in outages and leader_of(shard)]
 
     def run(self, calls: ShardCalls, command: Command, argv: list[bytes], database: int) -> Reply:
-        """Execute a command for which `footprint.is_script` holds. An error is returned or raised."""
-        raise CommandError(errors.CROSS_SLOT)
+        """Execute a command for which `footprint.is_script` holds, and return its reply or error."""
+        node, slot_map = self._node, self._node.slot_map
+        runner = self._runner = self._runner or CoordinatorRunner(node, self._available_shards)
+        declared = shards_of(slot_map, command, argv) or calls.all_shards()[:1]
+        home = node.shards[min(declared)]
+        if runner.allows_admin != home.scripts.allows_admin:
+            runner.allow_admin(yes=home.scripts.allows_admin)
+        context = CrossShardContext(
+            calls, runner, slot_map, self._functions, home.shard_index, database, home.databases()
+        )
+        seed, started_ns = calls.next_seed(), node.clock.monotonic_ns()
+        reply = runner.run(context, command, argv, self._time_us(calls, home, seed), crc32(b"%d" % seed))
+        calls.defer(partial(self._count, calls.session, command, argv, reply, node.clock.monotonic_ns() - started_ns))
+        calls.defer(partial(node.spanning_scripts.record, command, argv, context.shards.difference(declared)))
+        return reply if calls.is_predicting else home.shard.executor.limited(command, calls.session, reply)
+
+    def _time_us(self, calls: ShardCalls, home: ShardContext, seed: int) -> int:
+        if calls.time_ms != self._time_ms:
+            self._time_ms, self._times_us = calls.time_ms, {}
+        if seed not in self._times_us:
+            self._times_us[seed] = home.scripts.next_us(calls.time_ms)
+        return self._times_us[seed]
+
+    def _count(self, session: Session | None, command: Command, argv: list[bytes], reply: Reply, took_ns: int) -> None:
+        command.calls += 1
+        command.nanoseconds += took_ns
+        command.latency_buckets[took_ns.bit_length()] += 1
+        if isinstance(reply, CommandError):
+            self._node.shards[0].shard.executor.count_failure(command, reply)
+        if took_ns >= self._node.recorder.slow_ns:
+            self._node.recorder.on_slow(session, command, argv, took_ns)

@@ -35,7 +35,7 @@ class TransactionService:
         node.recorder.was_reset.subscribe(self.statistics.reset)
         self._messenger = Messenger(node, node.peers, node.liveness)
         self._availability = Availability(node, node.slot_map, self._messenger)
-        self.scripts = CrossShardScripts(node)
+        self.scripts = CrossShardScripts(node, self._availability)
         # A random start keeps tickets and transaction ids unique across nodes and restarts.
         tickets = count(Random(f"{node.id} {node.run_id} {node.started_us}").getrandbits(62) + 1)
         self.coordinator = Coordinator(

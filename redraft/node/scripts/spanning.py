@@ -1,0 +1,61 @@
+"""Remembers which scripts use shards beyond those of their declared keys.
+
+Their later calls go straight to the coordinator, which locks those shards at once. This is only a prediction: a wrong
+one costs time. A script returns to the single-shard path once it has stopped leaving its shard.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass, field
+
+from redraft.commands.command import Command
+from redraft.keyspace.library import sha1
+
+MAX_REMEMBERED = 1000
+FORGET_AFTER_CALLS = 64
+"""A script is forgotten after this many consecutive calls that used no undeclared shard."""
+
+
+@dataclass(slots=True)
+class _History:
+    shards: set[int] = field(default_factory=set)
+    declared_calls: int = 0
+
+
+class SpanningScripts:
+    """The undeclared shards of recently called scripts and functions."""
+
+    def __init__(self) -> None:
+        self._by_name: dict[bytes, _History] = {}
+
+    def expected_shards(self, command: Command, argv: list[bytes]) -> Collection[int]:
+        """The undeclared shards that a call of any command is likely to use."""
+        history = self._by_name.get(_name(command, argv)) if self._by_name else None
+        return () if history is None else history.shards
+
+    def record(self, command: Command, argv: list[bytes], undeclared: Collection[int]) -> None:
+        """Record the undeclared shards that a call has used."""
+        name = _name(command, argv)
+        if name and undeclared:
+            history = self._by_name[name] = self._by_name.pop(name, None) or _History()
+            history.shards.update(undeclared)
+            history.declared_calls = 0
+            if len(self._by_name) > MAX_REMEMBERED:
+                del self._by_name[next(iter(self._by_name))]
+        elif name in self._by_name:
+            self._by_name[name].declared_calls += 1
+            if self._by_name[name].declared_calls >= FORGET_AFTER_CALLS:
+                del self._by_name[name]
+
+
+def _name(command: Command, argv: list[bytes]) -> bytes:
+    """The SHA-1 or function name of a call; empty if it runs no script."""
+    if command.name == "redraft|once":
+        argv = argv[3:]
+    elif command.group != "scripting":
+        return b""
+    called = argv[0].lower() if len(argv) > 1 else b""
+    if called.startswith((b"evalsha", b"fcall")):
+        return argv[1].lower()
+    return sha1(argv[1]).encode() if called.startswith(b"eval") else b""

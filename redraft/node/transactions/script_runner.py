@@ -1,0 +1,116 @@
+"""The coordinator's script runner: a shard's runner, adapted to calls that are run repeatedly.
+
+Each run of a call gets the same TIME and random seed, and side effects wait for the commit. A predicted reply may send
+a script into a loop that the real one would not, so a predicting script has a step limit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+from redraft.commands.command import Command, Reply
+from redraft.commands.context import Context
+from redraft.errors import CommandError
+from redraft.node.scripts.calls import Call
+from redraft.node.scripts.queries import QUERIES
+from redraft.node.scripts.runner import Scripts
+from redraft.node.shards.context import ShardContext
+from redraft.node.shards.services import NodeServices
+from redraft.node.transactions.calls import RunAborted
+from redraft.node.transactions.script_context import CrossShardContext
+from redraft.scripting.script import Script
+from redraft.shard.script_context import ScriptContext
+
+PREDICTED_STEPS = 50
+"""A script may take this many steps (about 5 ms) after its first predicted reply, plus as many as it took before."""
+NO_WRITES = frozenset({"no-writes"})
+
+
+class CoordinatorRunner(Scripts):
+    """Runs one call at a time, in a Lua state of its own."""
+
+    def __init__(self, node: NodeServices[ShardContext], available_shards: Callable[[], Sequence[int]]) -> None:
+        first = node.shards[0]
+        super().__init__(
+            node, first, node.registry, node.channels, first.clocks, node.recorder, first.redirect, first.memory_quota,
+            node.script_cache, first.session_commands, node.scheduler, first.watches, node.busy,
+        )  # fmt: skip
+        self._available_shards = available_shards
+        self._context: CrossShardContext
+        self._seed: int | None = None
+        self._time_us = self._steps_left = 0
+
+    def run(self, context: CrossShardContext, command: Command, argv: list[bytes], time_us: int, seed: int) -> Reply:
+        """Execute a call and return its reply or error. Raises RunAborted."""
+        self._context, self._time_us, self._seed, self._steps_left = context, time_us, seed, PREDICTED_STEPS
+        try:
+            query = QUERIES.get(command.name)
+            return context.attempt(command, argv) if query is None else query(self, argv)
+        except CommandError as error:
+            return error.with_traceback(None)
+        finally:
+            del self._context
+
+    # Sources.
+
+    def function_sources(self) -> dict[str, bytes]:
+        return self._context.function_sources()
+
+    def _maybe_source(self, sha: bytes) -> bytes | None:
+        context, cache, sha = self._context, self._seen_scripts, sha.lower()
+        source = cache.maybe_get(sha.decode("latin-1"))
+        if source is not None and (context.has_script(sha) or cache.sees_flushes()):
+            return source
+        return context.find_script(sha, dict.fromkeys([context.home, *self._available_shards()]))
+
+    def _look_up_script(self, speculation: ScriptContext, word: bytes, *, by_sha: bool) -> Script:
+        script = self.compile(self._source(word) if by_sha else word)
+        if not self._context.has_script(script.sha.encode()):
+            self._context.add_script(script.source)
+        self._seen_scripts.put(script.sha, script.source)
+        return script
+
+    # Execution.
+
+    def _run_read_only(
+        self, context: Context, argv: list[bytes], flags: frozenset[str] | None, run: Callable[[Call], Any]
+    ) -> Any:
+        try:
+            return run(self._begin_writing(self._context, argv, NO_WRITES))
+        finally:
+            self.busy.end()
+
+    def step(self) -> None:
+        calls = self._context.calls
+        self._steps_left += -1 if calls.is_predicting else 1
+        if self._steps_left < 0:
+            raise RunAborted
+        try:
+            super().step()
+        except CommandError as error:  # killed, or the node is shutting down
+            calls.cancel_unit(error.text)
+
+    def _take_seed(self) -> int | None:
+        seed, self._seed = self._seed, None
+        return seed
+
+    def next_us(self, state_ms: int) -> int:
+        return self._time_us
+
+    def feed_monitors(self, database: int, argv: list[bytes]) -> None:
+        self._context.calls.defer(partial(super().feed_monitors, database, argv))
+
+    def log(self, level: int, text: bytes) -> None:
+        self._context.calls.defer(partial(super().log, level, text))
+
+    def can_skip_quota_check(self) -> bool:
+        return not self.refusal
+
+    def is_full(self) -> bool:
+        return bool(self.refusal)
+
+    @property
+    def refusal(self) -> str:
+        return self._context.calls.refusal()
