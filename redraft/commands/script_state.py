@@ -41,7 +41,14 @@ def get_functions(context: Context, argv: list[bytes]) -> Reply:
     return [*chain.from_iterable((name.encode("latin-1"), code) for name, code in functions.items())]
 
 
-@_read("REDRAFT GET-RECEIPT", 3, summary="Get an idempotency record and the number of records")
+@_read(
+    "REDRAFT GET-RECEIPT",
+    3,
+    keys=(2, 2, 1),
+    access="RO access",
+    traits="no_lookup no_touch no_keymiss",
+    summary="Get an idempotency record and the number of records",
+)
 def get_receipt(context: Context, argv: list[bytes]) -> Reply:
     return [*find_receipt(context, argv[2])]
 

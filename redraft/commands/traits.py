@@ -46,6 +46,8 @@ REPORTS_DATA = "reports_data"
 NULL_IS_MISS = "null_is_miss"
 CARRIES_SCRIPT = "carries_script"
 NAMES_SCRIPT = "names_script"
+READS_LIBRARY = "reads_library"
+IN_ANY_SHARD = "in_any_shard"
 SAVES_FIRST = "saves_first"
 RETURNS_TIME = "returns_time"
 BLOCKS_BY_OPTION = "blocks_by_option"
@@ -107,6 +109,8 @@ TRAITS = {
     NAMES_WAITER: "An internal command that sets the waiter token of the next command.",
     CARRIES_SCRIPT: "Its first argument is the source of a script.",
     NAMES_SCRIPT: "Its first argument is the SHA-1 of a script.",
+    READS_LIBRARY: "A session command that reports on scripts or functions, so a coordinator runs it like a script.",
+    IN_ANY_SHARD: "Tests whether things exist. For clients that see one server, it is enough that one shard has them.",
     SAVES_FIRST: "It saves unless it has the option NOSAVE, so only that form is allowed while a script is busy.",
     RETURNS_TIME: "Returns the time, which is frozen while a script runs.",
     BLOCKS_BY_OPTION: "It blocks only with the option BLOCK, which scripts may not use.",

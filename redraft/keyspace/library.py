@@ -27,9 +27,9 @@ class ScriptCache:
     __slots__ = ("_max_bytes", "_max_count", "_size_bytes", "sources")
 
     def __init__(
-        self, sources: Mapping[str, bytes], max_count: int = sys.maxsize, max_bytes: int = MAX_SCRIPT_BYTES
+        self, sources: Mapping[str, bytes], max_count: int = sys.maxsize, max_bytes: int | None = None
     ) -> None:
-        self._max_bytes = max_bytes
+        self._max_bytes = max_bytes or MAX_SCRIPT_BYTES
         self.sources = OrderedDict(sources)  # a dict scans its deleted entries to find the first live one
         self._size_bytes = sum(map(len, sources.values()))
         self._max_count = max_count

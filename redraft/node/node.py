@@ -58,6 +58,7 @@ from redraft.node.placement.leader_balancer import LeaderBalancer
 from redraft.node.placement.membership import Membership
 from redraft.node.placement.reconciler import Reconciler
 from redraft.node.routing.cross_shard import CrossShardRequests
+from redraft.node.routing.handed_over import submit_handed_over
 from redraft.node.routing.pipeline_batcher import PipelineBatcher
 from redraft.node.routing.scatter_gather import ScatterGather
 from redraft.node.routing.shard_router import ShardRouter
@@ -278,6 +279,7 @@ class Node(NodeServices[ShardContext]):
     def _confine_scripts(self, shard_ctx: ShardContext) -> None:
         if self.shard_router is not None:
             shard_ctx.scripts.check_keys = partial(self.shard_router.check_keys, shard_ctx.shard_index)
+            shard_ctx.handover.submit = partial(submit_handed_over, self, self.transactions)
 
     def _scans_in_key_order(self) -> bool:
         return self.settings.scan_order == "key" and not self.is_sharded()

@@ -50,6 +50,8 @@ class Transaction(NamedTuple):
     is_metered: bool = False
     """Whether the writes might exceed the memory limit. If so, they run speculatively and are all discarded on
     excess."""
+    may_leave_shard: bool = False
+    """Whether it has a read-only script that may need other shards. It is speculated to find that out."""
 
 
 class EffectReplay(NamedTuple):
@@ -100,6 +102,15 @@ class Run(NamedTuple):
     argvs: list[list[bytes]]
     database: int
     recipients: Recipients
+
+
+class WithdrawnCall(NamedTuple):
+    """A call or transaction that was removed from its batch unexecuted."""
+
+    owner: Any
+    command: Command | Transaction | EffectReplay
+    argv: list[bytes]
+    database: int
 
 
 class Batch:
@@ -258,14 +269,17 @@ class Batch:
     def add_transaction(self, owner: Any, transaction: Transaction, argv: list[bytes], database: int) -> None:
         """Append a transaction. Its writes are logged between MULTI and EXEC."""
         self._add(owner, transaction, [argv], database)
-        writes = [s for s in transaction.steps if s.command is not None and s.command.kind is Kind.DATA_WRITE]
+        writes = _writes_of(transaction)
         is_after_scripts = bool(self.speculative and transaction.watched)
         has_scripts = any(step.command is not None and step.command.is_speculative for step in writes)
-        if is_after_scripts or has_scripts or transaction.is_metered:
+        if is_after_scripts or has_scripts or transaction.is_metered or transaction.may_leave_shard:
             self._speculate_last()
             self.logged_bytes += sum(len(word) for step in writes for word in step.argv)
-            self.writes += len(writes)
-            return
+            self.writes += len(writes) + transaction.may_leave_shard
+        else:
+            self._log_transaction(transaction, writes)
+
+    def _log_transaction(self, transaction: Transaction, writes: list[TransactionStep]) -> None:
         first, logged = len(self.fragments), self.logged
         if writes:
             self.fragments.append(entry.MULTI)
@@ -332,6 +346,41 @@ class Batch:
                 self.items[at] = Run(ABORTED, [[]], run.database, [(None, 1)])
         return taken
 
+    def withdraw(self, is_selected: Callable[[Any], bool], item: int = 0, position: int = 0) -> list[WithdrawnCall]:
+        """Remove and return all calls of the selected owners from `position` in `item` onward, logged or not. The batch
+        must not be encoded yet. O(size of the batch)."""
+        calls: list[WithdrawnCall] = []
+        for at, run in enumerate(self.items[item:], item):
+            owners = [owner for owner, count in run.recipients for _ in range(count)]
+            taken = {each for each in range(position if at == item else 0, len(owners)) if is_selected(owners[each])}
+            if taken:
+                calls += [WithdrawnCall(owners[i], run.command, run.argvs[i], run.database) for i in sorted(taken)]
+                run.argvs[:] = [argv for each, argv in enumerate(run.argvs) if each not in taken]
+                run.recipients[:] = [(owner, 1) for each, owner in enumerate(owners) if each not in taken]
+                if not run.argvs:
+                    self.items[at] = Run(ABORTED, [[]], run.database, [(None, 1)])
+        if calls:
+            self._rebuild_fragments()
+        return calls
+
+    def _rebuild_fragments(self) -> None:
+        """Encode the items again. The size estimates stay as they are."""
+        items, speculative = self.items, {each.item for each in self.speculative}
+        estimates = self.writes, self.logged_bytes
+        self.items, self.fragments, self.speculative, self.expiring = [], [], [], []
+        self.joined = self.joins = None
+        self.logged = self.database = 0
+        for at, run in enumerate(items):
+            self.items.append(run)
+            if at in speculative:
+                self._speculate_last()
+            elif isinstance(run.command, Transaction):
+                self._log_transaction(run.command, _writes_of(run.command))
+            elif isinstance(run.command, Command) and run.command.kind is Kind.DATA_WRITE:
+                for argv in run.argvs:
+                    self._log(argv, run.database)
+        self.writes, self.logged_bytes = estimates
+
     def _speculate_last(self) -> None:
         self.relocates = True
         self.speculative.append(SpeculativeItem(len(self.items) - 1, len(self.fragments), self.database))
@@ -367,6 +416,10 @@ class Batch:
         self.database = database
         self.fragments.append(entry.select(database))
         self.logged += 1
+
+
+def _writes_of(transaction: Transaction) -> list[TransactionStep]:
+    return [step for step in transaction.steps if step.command is not None and step.command.kind is Kind.DATA_WRITE]
 
 
 def _take_out(run: Run, owner: Any, position: int) -> list[list[bytes]]:

@@ -19,6 +19,8 @@ needs no entry.
   slice (`node.clients.scheduler`).
 * Writes are sized before execution and rejected if they do not fit in memory (`speculation_meter`). An ordinary write
   or transaction that might not fit is speculated for this reason alone, and is called *metered*.
+* A script that needs another shard raises `LeftShard`. It is rolled back, with its transaction if it is in one, and the
+  node withdraws it from the batch (`node.scripts.handover`).
 * Shutdown may abort a long script. Its whole batch is then discarded, so an interrupted script has no effect.
 
 This module knows nothing about Lua. A speculative command's handler receives the `Speculator` as its context.
@@ -49,6 +51,7 @@ from redraft.shard import entry
 from redraft.shard.batch import ABORTED, Batch, EffectReplay, Run, Transaction, TransactionStep
 from redraft.shard.effects import Effect, Part, logged, parts_of
 from redraft.shard.executor import RUN_NS, Executor, recipient_at
+from redraft.shard.script_context import LeftShard
 from redraft.shard.speculation_meter import Quota, SpeculationMeter
 from redraft.shard.used_keys import note
 
@@ -73,6 +76,9 @@ class NodeServices(Protocol):
     def on_speculated(self, batch: Batch) -> None:
         """Called after speculation, when the keys that `batch` will change are known."""
 
+    def hand_over(self, batch: Batch, item: int, position: int) -> None:
+        """Withdraw the call at `position` in `item`, which has left the shard, and its client's later calls."""
+
     def charge_time_slice(self, owner: object, spent_ns: int, take_out: Callable[[], list[list[bytes]]]) -> bool:
         """Charge `spent_ns` of script time to `owner` and return whether its time slice is used up.
 
@@ -94,6 +100,10 @@ class SpeculationContext(Context):
         """The entry's random generator, identical on every replica. Each access counts as a use."""
         self.draws += 1
         return super().random
+
+
+def _no_owner() -> None:
+    return None
 
 
 class _SpeculativeRun(msgspec.Struct):
@@ -147,6 +157,8 @@ class Speculator:
         """Script time not yet charged to an owner."""
         self._seed: int | None = None
         """This batch's seed for `math.random`, until a script takes it."""
+        self.current_owner: Callable[[], object] = _no_owner
+        """Returns the owner of the script that is being speculated, if any."""
 
     def take_seed(self) -> int | None:
         """Return 32 bits of the entry's seed for its scripts, or None if already taken."""
@@ -158,13 +170,14 @@ class Speculator:
     def speculate(self, batch: Batch, time_ms: int, seed: int, *, is_preemptible: bool) -> None:
         """Execute a batch speculatively and fill in its log fragments. `is_preemptible` allows deferring calls to a
         later batch. Raises SpeculationAbortedError."""
-        speculative = {each.item: each for each in batch.speculative}
+        speculative = {each.item for each in batch.speculative}
         self.begin(batch, time_ms, seed)
         try:
             for position in range(batch.speculative[-1].item + 1):
                 run = batch.items[position]
                 command = run.command
                 self.flush_blind_writes()
+                self.current_owner = _no_owner
                 if position in speculative:
                     if isinstance(command, Transaction) and self._is_watch_broken(command, time_ms):
                         parts = []
@@ -173,21 +186,22 @@ class Speculator:
                         parts = self._transaction_parts(command, batch, position)
                     elif isinstance(command, EffectReplay):
                         parts = []  # all its calls were deferred
-                    elif not command.is_speculative:
+                    elif command.kind is Kind.DATA_WRITE and not command.is_speculative:
                         parts = self._metered(command, batch, position)
                     else:
                         scripts, replies = self._scripts(command, batch, position, is_preemptible=is_preemptible)
                         parts = parts_of(scripts)
-                        repeat = partial(self._apply_parts, parts, replies)
-                        batch.items[position] = run._replace(command=EffectReplay(repeat))
-                    _, fragment, selected = speculative[position]
-                    batch.fragments[fragment], count = logged(parts, selected)
-                    batch.logged += count
+                        if replies:  # otherwise all its calls were withdrawn
+                            repeat = partial(self._apply_parts, parts, replies)
+                            batch.items[position] = run._replace(command=EffectReplay(repeat))
                     self._parts[position] = parts
                 else:
                     self._execute_ordinary(run)
                 if self.services.is_aborting:
                     raise SpeculationAbortedError
+            for item, fragment, selected in batch.speculative:
+                batch.fragments[fragment], count = logged(self._parts[item], selected)
+                batch.logged += count
             self._undo.unexecuted = ((each.database, each.argv[each.command.first_key]) for each in self._blind)
         finally:
             self.roll_back()
@@ -200,6 +214,7 @@ class Speculator:
         """Start executing speculatively, with an entry's timestamp and seed. `roll_back` must follow."""
         executor = self._executor
         executor.install_keyspace(self._apply_executor.keyspace)
+        executor.read_context.scripts = self.services
         executor.read_context.uses = self._apply_executor.uses
         executor.read_context.key_cursors = self._apply_executor.read_context.key_cursors
         executor.limit_replies(self._apply_executor.read_context.replies)
@@ -213,7 +228,7 @@ class Speculator:
     def roll_back(self) -> None:
         """Undo everything since `begin`."""
         self._blind, self._spent_ns, self._uncharged_ns = [], {}, 0
-        self._parts, self._effects = {}, []
+        self._parts, self._effects, self.current_owner = {}, [], _no_owner
         self._undo.undo()
         self._context.served = []
         self._context.in_transaction = self._executor.read_context.in_transaction = False
@@ -239,6 +254,7 @@ class Speculator:
         """Discard an item's writes by rolling back the whole batch and replaying the earlier items."""
         executor = self._executor
         executor.enter_transaction(inside=False)
+        self._blind = []
         self._undo.undo()
         self._undo = KeyspaceUndoLog(self.keyspace)
         executor.begin(self._header)
@@ -270,8 +286,15 @@ class Speculator:
         """Speculate a transaction and return the effects to log: none if it is metered and does not fit."""
         self._meter.begin_call()
         meter = copy(self._meter)
+        owner = batch.items[item].recipients[0][0]
+        self.current_owner = lambda: owner
         try:
-            return [Part(self._transaction(transaction, batch.items[item].recipients[0][0]), is_run=False)]
+            return [Part(self._transaction(transaction, owner), is_run=False)]
+        except LeftShard:
+            self._meter = meter
+            self._roll_back_to(batch, item)
+            self.services.hand_over(batch, item, 0)
+            return []
         except CommandError as error:
             self._meter = meter
             self._roll_back_to(batch, item)
@@ -300,17 +323,24 @@ class Speculator:
         first_ns = self._monotonic_ns()
         run = self._run = _SpeculativeRun(database, self.keyspace.waiters.by_key, first_ns)
         replies = run.replies
+        self.current_owner = lambda: recipient_at(recipients, run.position)
         is_in_bulk = command.run is not None and self._apply_executor.slow_ns >= RUN_NS
         self._executor.enter_transaction(inside=True)
         while (done := len(replies)) < len(argvs):
             self.begin_call(0)
             began_ns = run.started_ns
             some = self._attempt_some(command, argvs[done : done + BULK]) if is_in_bulk else None
-            for reply in some or [self.attempt(command, argvs[done])]:
+            for reply in some or self._attempt_one(command, argvs[done]):
                 if type(reply) is not int and reply is not OK and reply is not None:
+                    if type(reply) is LeftShard:
+                        self._hand_over_call(batch, item)
+                        break
                     reply = self._executor.limited(command, recipient_at(recipients, len(replies)), reply)
                 replies.append(reply)
             now_ns, last = self._monotonic_ns(), len(replies) - 1
+            if type(reply) is LeftShard:
+                run.started_ns = now_ns
+                continue
             if now_ns - run.started_ns >= self._apply_executor.slow_ns:
                 self._report_slow(recipient_at(recipients, last), command, argvs[last], now_ns - run.started_ns)
             run.started_ns = now_ns
@@ -320,9 +350,25 @@ class Speculator:
         self.begin_call(0)
         self._executor.enter_transaction(inside=False)
         del self._run
-        self._record_usage(command, argvs, database)
-        self._count(command, argvs, replies, run.started_ns - first_ns)
+        if argvs:
+            self._record_usage(command, argvs, database)
+            self._count(command, argvs, replies, run.started_ns - first_ns)
         return run.effects, replies
+
+    def _attempt_one(self, command: Command, argv: list[bytes]) -> list[Reply]:
+        try:
+            return [self.attempt(command, argv)]
+        except LeftShard:
+            return [LeftShard()]
+
+    def _hand_over_call(self, batch: Batch, item: int) -> None:
+        """Undo the current call of a run, which has left the shard, and pass it to the node."""
+        run = self._run
+        if run.effects.pop():
+            self._parts[item] = parts_of(run.effects)
+            self._roll_back_to(batch, item + 1)
+            self._executor.enter_transaction(inside=True)
+        self.services.hand_over(batch, item, len(run.replies))
 
     def _charge(self, owner: object, batch: Batch, item: int, position: int) -> None:
         """Charge about the last millisecond to the owner of the latest call; `item` and `position` locate the next
@@ -341,7 +387,7 @@ class Speculator:
         except Exception as error:  # noqa: BLE001 - see the module `shard.executor`
             begun = self._run.position + 1 - len(self._run.replies)  # never rerun a call that had effects
             return [self._executor.failed(command, argvs[0], error)] * begun
-        if replies and isinstance(replies[-1], BaseException):
+        if replies and isinstance(replies[-1], BaseException) and type(replies[-1]) is not LeftShard:
             if not isinstance(replies[-1], Exception):
                 raise replies[-1]
             replies[-1] = self._executor.failed(command, argvs[len(replies) - 1], replies[-1])
@@ -384,13 +430,13 @@ class Speculator:
 
     def _transaction(self, transaction: Transaction, owner: object) -> list[Effect]:
         """Speculate a transaction, replace its script steps with their effects, and return all its writes."""
-        executor, steps = self._executor, transaction.steps
+        executor, steps = self._executor, [*transaction.steps]
         effects: list[Effect] = []
         executor.enter_transaction(inside=True)
         for position, (command, argv, database, _) in enumerate(steps):
-            if command is None or command.kind is not Kind.DATA_WRITE:
+            if command is None or not (command.kind is Kind.DATA_WRITE or command.group == "scripting"):
                 continue
-            if not command.is_speculative:
+            if command.kind is Kind.DATA_WRITE and not command.is_speculative:
                 if transaction.is_metered:
                     self._charge_growth(command, argv, database)
                 executor.write(None, command, [argv], database)
@@ -410,6 +456,7 @@ class Speculator:
             answer = partial(self._apply_effects, self._effects, reply)
             steps[position] = TransactionStep(None, argv, database, answer)
         executor.enter_transaction(inside=False)
+        transaction.steps[:] = steps
         return effects
 
     def _record_usage(self, command: Command, argvs: list[list[bytes]], database: int) -> None:
@@ -491,10 +538,13 @@ class Speculator:
         self._effects.append(Effect(command, argv, self.database, encode(reply, 3)))
 
     def attempt(self, command: Command, argv: list[bytes]) -> Reply:
-        """Execute a speculative command and return its reply or error."""
+        """Execute a speculative command or a read-only script, and return its reply or error."""
         assert command.handler is not None
         try:
-            return command.handler(self, argv)
+            if command.is_speculative:
+                return command.handler(self, argv)
+            self._executor.read_context.select(self.database)
+            return command.handler(self._executor.read_context, argv)
         except Exception as error:  # noqa: BLE001 - see the module `shard.executor`
             return self._executor.failed(command, argv, error)
 

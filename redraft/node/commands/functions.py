@@ -9,15 +9,15 @@ from redraft.commands import errors
 from redraft.commands.context import Context
 from redraft.commands.key_finders import numkeys_at
 from redraft.commands.table import command, container
+from redraft.common.glob import matcher
 from redraft.errors import CommandError
 from redraft.levels import SCRIPTS
-from redraft.node.commands.scripting import KEYS, SCRIPT_FLAGS, check_flush_mode, kill_script, scripts_of
+from redraft.node.commands.scripting import KEYS, SCRIPT_FLAGS, check_flush_mode, kill_script, runner_of, scripts_of
 from redraft.node.node import SessionContext
-from redraft.node.scripts import queries
 from redraft.node.status import totals
 from redraft.rdb import functions as payloads
 from redraft.rdb.errors import PayloadError
-from redraft.resp.reply import OK, Map
+from redraft.resp.reply import OK, Map, SetReply, Status
 from redraft.shard.script_context import ScriptContext
 from redraft.shard.speculation import Speculator
 
@@ -121,18 +121,45 @@ def function_flush(speculation: ScriptContext, argv: list[bytes]) -> Any:
 @_function(
     "FUNCTION LIST", -2, "noscript", summary="List the libraries", tips=("nondeterministic_output_order",),
     complexity="O(N) where N is the number of functions", syntax="[LIBRARYNAME library-name-pattern] [WITHCODE]",
-    traits="for_leader",
+    traits="for_leader reads_library",
 )  # fmt: skip
 def function_list(context: SessionContext, argv: list[bytes]) -> Any:
-    return queries.function_list(context.shard_ctx.scripts, argv)
+    with_code, matches = False, None
+    words = iter(argv[2:])
+    for word in words:
+        if word.lower() == b"withcode" and not with_code:
+            with_code = True
+        elif word.lower() == b"libraryname" and matches is None:
+            pattern = next(words, None)
+            if pattern is None:
+                raise CommandError("ERR library name argument was not given")
+            matches = matcher(pattern.lower())
+        else:
+            raise CommandError(f"ERR Unknown argument {errors.printable(word)}")
+    scripts, found = runner_of(context), []
+    for library in scripts.functions.loaded(scripts.function_sources()):
+        name = library.name.encode("latin-1")
+        if matches is not None and not matches(name.lower()):
+            continue
+        functions = [
+            Map([
+                (b"name", each.name.encode("latin-1")),
+                (b"description", None if each.description is None else each.description.encode("latin-1")),
+                (b"flags", SetReply([Status(flag.encode()) for flag in sorted(each.flags)])),
+            ])
+            for each in library.functions
+        ]  # fmt: skip
+        fields = [(b"library_name", name), (b"engine", b"LUA"), (b"functions", functions)]
+        found.append(Map([*fields, (b"library_code", library.source)] if with_code else fields))
+    return found
 
 
 @_function(
-    "FUNCTION DUMP", 2, "noscript", summary="Serialize all libraries", traits="for_leader",
+    "FUNCTION DUMP", 2, "noscript", summary="Serialize all libraries", traits="for_leader reads_library",
     complexity="O(N) where N is the number of functions",
 )  # fmt: skip
 def function_dump(context: SessionContext, argv: list[bytes]) -> Any:
-    return queries.function_dump(context.shard_ctx.scripts, argv)
+    return payloads.dump(list(runner_of(context).function_sources().values()))
 
 
 @_function(

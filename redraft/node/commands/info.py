@@ -68,7 +68,7 @@ def human(size: float) -> str:
 
 def _script_memory(node: Node) -> dict[str, object]:
     """Return the Lua memory fields. Scripts and functions share one VM per shard, which is reported as the EVAL VM."""
-    lua = sum(shard_ctx.scripts.memory_bytes() for shard_ctx in node.shards)
+    lua = sum(shard_ctx.scripts.memory_bytes() for shard_ctx in node.shards) + node.transactions.scripts.memory_bytes()
     libraries = totals.function_libraries(node)
     scripts: dict[str, bytes] = {}
     for shard_ctx in node.shards:

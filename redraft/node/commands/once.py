@@ -46,8 +46,10 @@ def once(speculation: ScriptContext, argv: list[bytes]) -> Any:
     positions = called.key_positions(call)
     record_key = idempotency.record_key(key_slot(call[positions[0]] if positions else name), name)
     scripts = scripts_of(speculation)
-    if not positions and scripts.check_keys is not None:
-        scripts.check_keys(called, call)  # rejects commands that span all shards
+    if not positions:
+        scripts.confine_record(record_key)
+    if not positions or called.may_cross_slots is not None:
+        scripts.confine(called, call)
     record, count = speculation.find_receipt(record_key)
     if record is not None:
         return idempotency.unpack(record)

@@ -12,8 +12,8 @@ from redraft.errors import CommandError
 from redraft.levels import SCRIPTS, TRANSACTIONS
 from redraft.node.clients.session import NO_REPLY
 from redraft.node.node import SessionContext
-from redraft.node.scripts import queries
 from redraft.node.scripts.runner import Scripts
+from redraft.node.transactions.script_context import CrossShardContext
 from redraft.resp.reply import OK
 from redraft.shard.script_context import ScriptContext
 from redraft.shard.speculation import Speculator
@@ -76,6 +76,11 @@ def scripts_of(speculation: ScriptContext) -> Scripts:
     return speculation.services
 
 
+def runner_of(context: SessionContext | CrossShardContext) -> Scripts:
+    """Return the script runner for a command with the trait `reads_library`."""
+    return scripts_of(context) if isinstance(context, CrossShardContext) else context.shard_ctx.scripts
+
+
 container(
     "SCRIPT", -2, group="scripting", since="2.6.0", summary="Manage the script cache",
     help_acl="scripting",
@@ -105,12 +110,13 @@ def script_flush(speculation: ScriptContext, argv: list[bytes]) -> Any:
 
 
 @_script(
-    "SCRIPT EXISTS", -3, "noscript", summary="Check which SHA-1s are in the script cache", traits="for_leader",
+    "SCRIPT EXISTS", -3, "noscript", summary="Check which SHA-1s are in the script cache",
+    traits="for_leader reads_library in_any_shard",
     complexity="O(N) where N is the number of scripts asked for.",
     tips=("request_policy:all_shards", "response_policy:agg_logical_and"), syntax="sha1...",
 )  # fmt: skip
 def script_exists(context: SessionContext, argv: list[bytes]) -> Any:
-    return queries.script_exists(context.shard_ctx.scripts, argv)
+    return [int(runner_of(context).knows(name)) for name in argv[2:]]
 
 
 @_script(

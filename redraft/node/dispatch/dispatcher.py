@@ -346,7 +346,10 @@ class Dispatcher:
             self._read_batcher.execute()  # a script may take long
             self._busy.caller = session.id  # other clients' commands may just have been dispatched
             self.feed_monitors(session, command, argv)  # before the commands that the script calls
-            (self._write if command.kind is Kind.DATA_WRITE else self._read)(session, command, argv)
+            if command.kind is READ and self._scripts.handover.serves(session):
+                session.reply(self._scripts.handover.read(session, command, argv))
+            else:
+                (self._write if command.kind is Kind.DATA_WRITE else self._read)(session, command, argv)
             return True
         elif command.blocks(argv):
             if command.growth and (error := self._quota.admit_blocking(command, argv, session.database)):

@@ -7,7 +7,7 @@ the client's node (`transaction_plan`).
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
 from redraft.commands import errors
@@ -29,6 +29,7 @@ from redraft.node.dispatch.transaction_plan import Queued, TransactionPlan
 from redraft.node.replica.access import ShardAccess
 from redraft.node.replica.watches import Watches
 from redraft.node.replica.write_quota import Verdict, WriteQuota
+from redraft.node.scripts.runner import Scripts
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.resp.reply import NIL_ARRAY
 from redraft.shard.batch import NEVER_MS, Transaction, TransactionStep
@@ -52,7 +53,9 @@ class Transactions:
         dispatcher: Dispatcher,
         session_commands: SessionCommands,
         watches: Watches,
+        scripts: Scripts,
     ) -> None:
+        self._scripts = scripts
         self._node = node
         self._state = state
         self._shard = state.shard
@@ -106,6 +109,8 @@ class Transactions:
         split = TransactionPlan(
             queued, session.database, self._state.databases(), session.protocol, self._node.settings
         )
+        if any(command.group == "scripting" for command, _ in queued):
+            split.commands = [*map(self._scripts.for_forwarding, split.commands)]
         request = ForwardedRequest(session, split.commands)
         request.split, request.watches = split, session.watches_remotely
         request.writes = any(command.kind is Kind.DATA_WRITE for command, _ in queued)
@@ -140,9 +145,12 @@ class Transactions:
         until_ms: int = NEVER_MS,
     ) -> Any:
         steps: list[TransactionStep] = []
+        may_leave_shard = False
         for command, argv in queued:
             if command.kind is not Kind.SESSION:
                 steps.append(TransactionStep(command, argv, session.database))
+                if command.group == "scripting" and not command.is_speculative:
+                    may_leave_shard = self._scripts.handover.serves(session)
             else:
                 answer = partial(self.step_reply, session, command, argv)
                 if IN_PLACE not in command.traits:
@@ -154,13 +162,16 @@ class Transactions:
         if any(command.growth for command, _ in queued):
             calls = [(step.command, step.argv, step.database) for step in steps if step.command is not None]
             is_metered = self._quota.admit(calls, may_wait=False) is Verdict.TRY
-        transaction = Transaction(steps, watched, until_ms, is_metered)
+        transaction = Transaction(steps, watched, until_ms, is_metered, may_leave_shard)
         shard = self._shard
         if (watched and shard.batch.speculative) or any(
             step.command is not None and step.command.kind is Kind.DATA_WRITE for step in steps
         ):
             self._access.write(session, transaction, [[b"EXEC"]])
             return NO_REPLY
+        if may_leave_shard:  # its steps may run twice, but its session commands must not
+            steps[:] = [step._replace(answer=cache(step.answer)) for step in steps]
+            return self._scripts.handover.read(session, transaction, [b"EXEC"])
         replies = self._access.read([(session, 1)], transaction, [[b"EXEC"]], session.database, session)
         return NO_REPLY if replies is None else replies[0]
 

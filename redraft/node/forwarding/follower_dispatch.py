@@ -72,6 +72,9 @@ class FollowerDispatch:
     def route(self, session: Session, commands: list[list[bytes]], packed: bytes | None) -> None:
         """Dispatch a session's commands in order; those that must wait go to its backlog. See `Dispatcher.route` for
         `packed`."""
+        if session.segments and self._shard.has_pending_speculation():
+            session.backlog.extend(commands)  # a request could overtake a script that is yet to leave the shard
+            return
         run = self._admission.admit_run(session, commands)
         if run is not None and not run.is_unbatched and self._route_run(session, run, commands, packed):
             return

@@ -36,6 +36,7 @@ from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId, Term
 from redraft.node.admission.redirect import Redirect
+from redraft.node.base.events import Event
 from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, ShardState
@@ -121,6 +122,8 @@ class Forwarder:
         """Unanswered requests, by session id."""
         self.held: dict[int, ForwardedRequest] = {}
         """The unsent requests, waiting for a leader."""
+        self.script_spans: Event[[bytes, list[int]]] = Event()
+        """The leader reported the name of a script that left the shard, and the shards that it used."""
         self._next_number = 1
         self._unapplied_indexes: deque[ReadState] = deque()
         """Confirmed read indexes that are not yet applied locally."""
@@ -374,7 +377,7 @@ class Forwarder:
                 session.protocol if request.split is None else request.split.protocol, packed,
                 request.split is not None,
                 session.written.get(group, 0), request.token, term if request.token or request.watches else 0,
-                group, request.began_ms, epoch, request.is_internal,
+                group, request.began_ms, epoch, request.is_internal, self._redirect.applies_to(session),
             ),
         )  # fmt: skip
 
@@ -452,6 +455,9 @@ class Forwarder:
             request.began_ms = answer.began_ms or request.began_ms
             self._on_refused(request)
             return
+        if answer.spanning_scripts:
+            for name, shards in answer.spanning_scripts.items():
+                self.script_spans.emit(name, shards)
         written = request.session.written
         written[answer.group] = max(written.get(answer.group, 0), answer.write_index)
         for group, index in answer.other_write_indexes:

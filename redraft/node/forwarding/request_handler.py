@@ -120,6 +120,7 @@ class RequestHandler:
         proxy.arrival = next(self._registry.sequence)
         proxy.map_version = self._slot_map.version
         proxy.database = request.database
+        proxy.redirect = "moved" if request.is_cluster_aware else "proxy"
         if proxy.protocol != request.protocol:
             proxy.set_protocol(request.protocol)
         proxy.written[request.group] = max(proxy.written.get(request.group, 0), request.write_index)

@@ -39,6 +39,12 @@ class ProxySessions:
         self.sessions: dict[tuple[NodeId, int], Session] = {}
         self.unanswered: dict[Session, tuple[NodeId, Request]] = {}
         """Proxy sessions with an outstanding request."""
+        self._spanning: dict[Session, dict[bytes, list[int]]] = {}
+
+    def report_spanning(self, session: Session, scripts: dict[bytes, list[int]]) -> None:
+        """If a session is a proxy, name these scripts in its response (`Answer.spanning_scripts`)."""
+        if session in self.unanswered:
+            self._spanning.setdefault(session, {}).update(scripts)
 
     def __len__(self) -> int:
         return len(self.sessions)
@@ -73,6 +79,7 @@ class ProxySessions:
         if proxy is not None:
             del self._registry.proxies[proxy]
             self.unanswered.pop(proxy, None)
+            self._spanning.pop(proxy, None)
             self._registry.close(proxy)
 
     @staticmethod
@@ -99,7 +106,10 @@ class ProxySessions:
         if len(written) > 1:
             elsewhere = tuple((other, written.pop(other)) for other in sorted(written) if other != group)
             written[group] = max(written[group], self._shard.applied.index)
-        return Answer(request.session, request.number, data, False, written[group], group, elsewhere)
+        spanning = self._spanning.pop(proxy, None)
+        return Answer(
+            request.session, request.number, data, False, written[group], group, elsewhere, spanning_scripts=spanning
+        )
 
     def check(self) -> None:
         """Assert the invariants."""

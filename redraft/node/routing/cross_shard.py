@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from redraft.commands import errors
 from redraft.commands.command import Command, Kind
-from redraft.commands.traits import BEGINS_QUEUE, EXECUTES_QUEUE, SELECTS
+from redraft.commands.traits import BEGINS_QUEUE, EXECUTES_QUEUE, READS_LIBRARY, SELECTS
 from redraft.errors import CommandError
 from redraft.node.admission.checks import Admission
 from redraft.node.clients.scheduler import TIME_SLICE_NS
@@ -19,11 +19,10 @@ from redraft.node.clients.session import Session
 from redraft.node.dispatch.transaction_plan import database_after
 from redraft.node.routing.scatter_gather import join_replies
 from redraft.node.routing.spanning_watches import watchers_of
-from redraft.node.scripts.queries import QUERIES
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.client_operations import Pipeline, RunPipeline, Step, Unit, needs_speculation
-from redraft.node.transactions.footprint import shards_of
+from redraft.node.transactions.footprint import is_script, shards_of
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.service import TransactionService
 
@@ -62,6 +61,26 @@ class CrossShardRequests:
     def reads_stale(self, session: Session) -> bool:
         """Whether a session's reads may use local replicas without coordination."""
         return session.reads_stale or self._node.settings.read_consistency == "stale"
+
+    def expects_other_shards(self, session: Session, command: Command, argv: list[bytes]) -> bool:
+        """Whether a client's script, or EXEC with scripts, should go to the coordinator whatever keys it declares: it
+        has left its shard before, or it depends on watches, which would not survive a handover."""
+        if EXECUTES_QUEUE not in command.traits:
+            is_expected = bool(self._node.spanning_scripts.expected_shards(command, argv))
+        else:
+            is_expected = any(
+                watchers_of(session) or self._node.spanning_scripts.expected_shards(*call)
+                for call in session.multi or ()
+                if is_script(call[0])
+            )
+        return is_expected and not session.is_internal and self.serves(session)
+
+    def _predict_shards(self, units: list[Unit]) -> list[Unit]:
+        for unit in units:
+            for command, argv, _, _ in unit.steps:
+                if command.is_unbatched and (shards := self._service.scripts.expected_shards(command, argv)):
+                    unit.expected_shards = [*unit.expected_shards, *shards]
+        return units
 
     # Pipelines.
 
@@ -103,6 +122,8 @@ class CrossShardRequests:
                 if not command.has_keys or command.blocks(argv):
                     break
                 shards.update(shards_of(slot_map, command, argv))
+                if command.is_unbatched:
+                    shards.update(self._node.spanning_scripts.expected_shards(command, argv))
                 cost_ns += command.nanoseconds // (command.calls or 1)
                 if steps is not None:
                     steps.append(Step(command, argv, database))
@@ -118,7 +139,7 @@ class CrossShardRequests:
     def submit_prefix(self, session: Session, prefix: Prefix) -> None:
         """Submit the commands that `scan` found."""
         session.last_command = prefix.units[-1].steps[-1].command
-        self._submit(Pipeline(session, self._respond, self._node.recorder, prefix.units))
+        self._submit(Pipeline(session, self._respond, self._node.recorder, self._predict_shards(prefix.units)))
 
     # Commands that the resolver has admitted.
 
@@ -128,7 +149,8 @@ class CrossShardRequests:
         if command.blocks(argv):
             self._service.waits.start(session, command, step.argv)
         else:
-            self._submit(Pipeline(session, self._respond, self._node.recorder, [Unit([step], sum(map(len, argv)))]))
+            units = self._predict_shards([Unit([step], sum(map(len, argv)))])
+            self._submit(Pipeline(session, self._respond, self._node.recorder, units))
 
     def submit_queue(self, session: Session) -> None:
         """Execute EXEC. Its session commands run on this node after the commit."""
@@ -146,12 +168,13 @@ class CrossShardRequests:
                 database = database_after(argv, self._node.shards[0].databases(), database)
             steps.append(self._step(session, command, argv, database))
         unit = Unit(steps, sum([sum(map(len, argv)) for _, argv in queued]), is_transaction=True)
+        self._predict_shards([unit])
         self._submit(Pipeline(session, self._respond_to_exec, self._node.recorder, [unit], watchers_of(session)))
 
     def _step(self, session: Session, command: Command, argv: list[bytes], database: int) -> Step:
         shard_ctx = self._node.shards[session.shard_index]
         shard_ctx.dispatcher.feed_monitors(session, command, argv)
-        if command.kind is Kind.SESSION and command.name not in QUERIES:
+        if command.kind is Kind.SESSION and READS_LIBRARY not in command.traits:
             return Step(command, argv, database, partial(shard_ctx.exec.step_reply, session, command, argv))
         return Step(command, [bytes(argv[0]), *argv[1:]], database)  # a renamed command's name is a subclass
 

@@ -27,6 +27,7 @@ from redraft.commands.traits import (
     AWAITS_LEADER,
     BY_NODE,
     EXECUTES_QUEUE,
+    IN_ANY_SHARD,
     NOT_TWICE,
     PICKS,
     SCANS,
@@ -35,7 +36,7 @@ from redraft.commands.traits import (
 )
 from redraft.error_codes import IS_MOVING, NO_LEADER
 from redraft.errors import CommandError
-from redraft.ids import NO_NODE
+from redraft.ids import NO_NODE, SLOT_COUNT
 from redraft.node.admission.checks import Admission
 from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.slot_map import FROZEN, SlotMap
@@ -50,6 +51,7 @@ from redraft.node.routing.local_shards import LocalShards
 from redraft.node.routing.pipeline_batcher import PipelineBatcher
 from redraft.node.routing.scan import scan
 from redraft.node.routing.scatter_gather import Repeat, ScatterGather
+from redraft.node.scripts.handover import HANDED_OVER
 from redraft.node.scripts.script_cache import ReceivedScripts
 from redraft.node.shards.context import ShardContext
 from redraft.node.transactions.splitting import (
@@ -57,6 +59,7 @@ from redraft.node.transactions.splitting import (
     SubRequest,
     all_shards_merger,
     is_splittable,
+    logical_or,
     spans_all_shards,
     split_by_keys,
 )
@@ -393,6 +396,8 @@ class ShardRouter:
 
     def _would_overtake(self, shard_ctx: ShardContext, session: Session, commands: list[list[bytes]]) -> bool:
         """Whether commands could take effect before the session's pending writes in another shard."""
+        if session.segments[0].batch is HANDED_OVER:
+            return True
         if session.segments[0].batch in shard_ctx.shard.unapplied() or not self._cross_shard.keeps_order(session):
             return False
         called = (self._maybe_command(session, argv) for argv in commands)
@@ -421,6 +426,8 @@ class ShardRouter:
             return self._node.default_index if session.multi is not None or self._all_have_leaders() else FROZEN
         else:
             return MULTI_SHARD if self._is_multi_shard(command) else self._node.default_index
+        if command.is_unbatched and self._cross_shard.expects_other_shards(session, command, argv):
+            shard_indexes |= {0, MULTI_SHARD}
         if EXECUTES_QUEUE in command.traits or WATCHES in command.traits:
             if session.sub_watchers:
                 return FROZEN if FROZEN in shard_indexes else MULTI_SHARD
@@ -492,7 +499,9 @@ class ShardRouter:
         one shard. The shard's log overrides the slot map: the script may precede the seal of a frozen slot, and the
         leader's metadata may not yet show newly received slots."""
         if self._is_multi_shard(command) and PICKS not in command.traits:
-            raise CommandError(NOT_ATOMIC.format(name=command.name))
+            owned = self._slot_map.slots_by_log(self._node.shards[shard_index].shard)
+            if command.kind is not Kind.DATA_READ or SCANS in command.traits or len(owned) < SLOT_COUNT:
+                raise CommandError(NOT_ATOMIC.format(name=command.name))
         shard_indexes = self.shard_indexes(command, argv)
         if shard_indexes <= {shard_index}:
             return
@@ -575,6 +584,8 @@ class ShardRouter:
             covered = set(self._local_shards.shard_indexes(command, session))
             return scan(self._slot_map, len(self._slot_map.all_shards()), covered, argv)
         merge_replies = self._pick if PICKS in command.traits else all_shards_merger(command)
+        if IN_ANY_SHARD in command.traits and self._cross_shard.serves(session):
+            merge_replies = logical_or  # EVALSHA finds a script in any shard
         if merge_replies is None:
             return None
         return [

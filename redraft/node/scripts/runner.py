@@ -5,8 +5,8 @@ that may serve reads. Both use the same interpreter and Redis's rules (script.c,
 runs scripts flagged `no-writes` and `allow-stale`, without access to data.
 
 A script's source is logged with its first effects (`keyspace.library`), so EVALSHA works on every node and survives
-failover. Sources missing from the log may be in the node's cache (`script_cache`). A shard with many scripts logs a new
-one only on its second call, so that generated one-off scripts neither fill memory nor evict loaded scripts.
+failover. Sources missing from the log may be in the node's cache (`script_cache`) or in another shard (`handover`). A
+shard with many scripts logs a new one only on its second call, so that generated one-off scripts do not fill memory.
 
 As in Redis, TIME is constant within a script. No two writing scripts see the same microsecond, because many use it as a
 unique id.
@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from itertools import chain, groupby, islice
 from operator import itemgetter
@@ -24,7 +25,7 @@ from typing import Any
 from redraft.commands import errors, parse
 from redraft.commands.command import Command
 from redraft.commands.context import Context
-from redraft.commands.traits import BLOCKS_BY_OPTION, CARRIES_SCRIPT, NAMES_SCRIPT
+from redraft.commands.traits import BLOCKS_BY_OPTION, CARRIES_SCRIPT, NAMES_SCRIPT, PICKS
 from redraft.errors import CommandError
 from redraft.keyspace.library import MAX_SCRIPT_BYTES
 from redraft.node.admission.redirect import Redirect
@@ -51,6 +52,7 @@ from redraft.node.scripts.calls import (
     WritingCall,
 )
 from redraft.node.scripts.functions import FunctionLibraries
+from redraft.node.scripts.handover import Handover
 from redraft.node.scripts.script_cache import ReceivedScripts
 from redraft.node.scripts.slot_check import SingleSlotCall
 from redraft.node.stats.recorder import StatsRecorder
@@ -105,7 +107,9 @@ class Scripts:
         scheduler: Scheduler,
         watches: Watches,
         busy: BusyScript,
+        handover: Handover,
     ) -> None:
+        self.handover = handover
         self._node = node
         self._shard = state.shard
         self._registry = registry
@@ -206,6 +210,7 @@ class Scripts:
     def _source(self, sha: bytes) -> bytes:
         source = self._maybe_source(sha)
         if source is None:
+            self.handover.leave()  # another shard may have it
             raise CommandError(NO_SCRIPT)
         return source
 
@@ -386,7 +391,7 @@ class Scripts:
     def find(self, argv: list[bytes]) -> Command:
         """Look up a command and check that a script may call it. Raises CommandError."""
         if self.check_keys is not None:
-            self.check_keys(self.look_up(argv), argv)
+            self.confine(self._callable.get((argv[0], len(argv))) or self.look_up(argv), argv)
         call = argv[0], len(argv)
         command = self._callable.get(call)
         if command is not None:
@@ -405,6 +410,31 @@ class Scripts:
                 self._callable.clear()
             self._callable[call] = command
         return command
+
+    def confine(self, command: Command, argv: list[bytes]) -> None:
+        """Check that a call needs no other shard. Raises LeftShard, or CommandError if the script may not leave."""
+        if self.check_keys is not None:
+            try:
+                self.check_keys(command, argv)
+            except CommandError:
+                self.handover.leave()
+                raise
+            if PICKS in command.traits:
+                self.handover.leave()
+
+    def confine_record(self, key: bytes) -> None:
+        """Raise LeftShard if an idempotency record belongs to another shard and the call may leave."""
+        call = [b"REDRAFT", b"GET-RECEIPT", key]
+        with suppress(CommandError):
+            self.confine(self._node.table.lookup_logged(call), call)
+
+    def hand_over(self, batch: Batch, item: int, position: int) -> None:
+        """Pass a call that has left the shard to the coordinator."""
+        self.handover.withdraw(batch, item, position)
+
+    def for_forwarding(self, argv: list[bytes]) -> list[bytes]:
+        """A command as the leader should get it: with the script's source, if the leader may lack that."""
+        return self._seen_scripts.for_forwarding(self._shard, self._node.table.lookup_forwarded(argv), argv)
 
     def look_up(self, argv: list[bytes]) -> Command:
         """Look up a command without checking whether a script may call it. Raises CommandError."""

@@ -9,8 +9,8 @@ command of the pipeline may already call it on another shard.
 
 SCRIPT FLUSH on any shard clears the cache.
 
-Scripts sent to other nodes and calls in forwarded transactions are not covered. They get NOSCRIPT and the client
-resends the source, as in Redis Cluster.
+For a script that was sent to another node, the coordinator searches the other shards (`handover`). A cluster-aware
+client gets NOSCRIPT instead, as in Redis Cluster.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from redraft.commands.command import Command, Kind
 from redraft.commands.traits import CARRIES_SCRIPT, NAMES_SCRIPT
 from redraft.ids import GroupId, Term
 from redraft.keyspace.library import ScriptCache, sha1
+from redraft.levels import TRANSACTIONS
 from redraft.node.base.state import NodeState, ShardState
 from redraft.shard.shard import Shard
 
@@ -60,6 +61,8 @@ class ReceivedScripts:
         """The command to forward to a shard's leader: EVALSHA becomes EVAL if the leader may lack the script."""
         if NAMES_SCRIPT not in command.traits:
             return argv
+        if command.kind is Kind.DATA_WRITE and self._node.table.level >= TRANSACTIONS and not self.sees_flushes():
+            return argv  # the cached source may have been flushed; the leader searches the other shards
         sha = argv[1].lower().decode("latin-1")
         if sha in shard.keyspace.library.scripts or self._sent_in_term.get((shard.group, sha)) == shard.raft.term:
             return argv

@@ -6,10 +6,12 @@ one costs time. A script returns to the single-shard path once it has stopped le
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 
 from redraft.commands.command import Command
+from redraft.commands.table import TABLE
+from redraft.commands.traits import CARRIES_SCRIPT
 from redraft.keyspace.library import sha1
 
 MAX_REMEMBERED = 1000
@@ -36,7 +38,14 @@ class SpanningScripts:
 
     def record(self, command: Command, argv: list[bytes], undeclared: Collection[int]) -> None:
         """Record the undeclared shards that a call has used."""
-        name = _name(command, argv)
+        self.record_by_name(_name(command, argv), undeclared)
+
+    def export(self, calls: Iterable[tuple[Command, list[bytes]]]) -> dict[bytes, list[int]]:
+        """The undeclared shards of these calls' scripts by name, for another node."""
+        return {_name(*call): sorted(shards) for call in calls if (shards := self.expected_shards(*call))}
+
+    def record_by_name(self, name: bytes, undeclared: Collection[int]) -> None:
+        """Like `record`, for a SHA-1 or a function name."""
         if name and undeclared:
             history = self._by_name[name] = self._by_name.pop(name, None) or _History()
             history.shards.update(undeclared)
@@ -51,11 +60,8 @@ class SpanningScripts:
 
 def _name(command: Command, argv: list[bytes]) -> bytes:
     """The SHA-1 or function name of a call; empty if it runs no script."""
-    if command.name == "redraft|once":
-        argv = argv[3:]
-    elif command.group != "scripting":
+    if command.is_speculative and command.group != "scripting" and len(argv) > 3:  # REDRAFT ONCE
+        command, argv = TABLE.find(argv[3]) or command, argv[3:]
+    if command.group != "scripting" or not command.has_keys or len(argv) < 2:
         return b""
-    called = argv[0].lower() if len(argv) > 1 else b""
-    if called.startswith((b"evalsha", b"fcall")):
-        return argv[1].lower()
-    return sha1(argv[1]).encode() if called.startswith(b"eval") else b""
+    return sha1(argv[1]).encode() if CARRIES_SCRIPT in command.traits else argv[1].lower()

@@ -38,6 +38,7 @@ from redraft.node.replica.prepared_keys import PreparedKeys
 from redraft.node.replica.proxy_sessions import ProxySessions
 from redraft.node.replica.watches import Watches
 from redraft.node.replica.write_quota import WriteQuota
+from redraft.node.scripts.handover import Handover
 from redraft.node.scripts.runner import Scripts
 from redraft.node.shards.ready_loop import ReadyLoop
 from redraft.node.shards.services import Factories, NodeServices
@@ -101,6 +102,7 @@ class ShardContext(ShardState):
         self.session_commands = SessionCommands(
             node, node.recorder, node.incremental, node.statistics, new_context(self)
         )
+        self.handover = Handover(self.shard, node.table, node.registry, self.redirect, self.access)
         self.scripts = Scripts(
             node,
             self,
@@ -115,6 +117,7 @@ class ShardContext(ShardState):
             node.scheduler,
             self.watches,
             node.busy,
+            self.handover,
         )
         self.resolver = Resolver(
             node,
@@ -164,6 +167,7 @@ class ShardContext(ShardState):
             self.dispatcher,
             self.session_commands,
             self.watches,
+            self.scripts,
         )
 
         # Execution at another node, or for another node.
@@ -203,6 +207,7 @@ class ShardContext(ShardState):
             node.scheduler,
             self.watches,
         )
+        self.forwarder.script_spans.subscribe(node.spanning_scripts.record_by_name)
         self.follower_dispatch = FollowerDispatch(
             node,
             self,

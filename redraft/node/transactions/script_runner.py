@@ -14,7 +14,6 @@ from redraft.commands.command import Command, Reply
 from redraft.commands.context import Context
 from redraft.errors import CommandError
 from redraft.node.scripts.calls import Call
-from redraft.node.scripts.queries import QUERIES
 from redraft.node.scripts.runner import Scripts
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
@@ -35,7 +34,7 @@ class CoordinatorRunner(Scripts):
         first = node.shards[0]
         super().__init__(
             node, first, node.registry, node.channels, first.clocks, node.recorder, first.redirect, first.memory_quota,
-            node.script_cache, first.session_commands, node.scheduler, first.watches, node.busy,
+            node.script_cache, first.session_commands, node.scheduler, first.watches, node.busy, first.handover,
         )  # fmt: skip
         self._available_shards = available_shards
         self._context: CrossShardContext
@@ -46,10 +45,7 @@ class CoordinatorRunner(Scripts):
         """Execute a call and return its reply or error. Raises RunAborted."""
         self._context, self._time_us, self._seed, self._steps_left = context, time_us, seed, PREDICTED_STEPS
         try:
-            query = QUERIES.get(command.name)
-            return context.attempt(command, argv) if query is None else query(self, argv)
-        except CommandError as error:
-            return error.with_traceback(None)
+            return context.attempt(command, argv)
         finally:
             del self._context
 
@@ -63,7 +59,12 @@ class CoordinatorRunner(Scripts):
         source = cache.maybe_get(sha.decode("latin-1"))
         if source is not None and (context.has_script(sha) or cache.sees_flushes()):
             return source
-        return context.find_script(sha, dict.fromkeys([context.home, *self._available_shards()]))
+        source = context.find_script(sha, [context.home])
+        if source is None and not context.calls.is_predicting:
+            source = context.find_script(sha, self._available_shards())
+        if source is not None:
+            cache.put(sha.decode(), source)
+        return source
 
     def _look_up_script(self, speculation: ScriptContext, word: bytes, *, by_sha: bool) -> Script:
         script = self.compile(self._source(word) if by_sha else word)

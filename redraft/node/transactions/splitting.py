@@ -55,6 +55,11 @@ def least(replies: list[bytes]) -> bytes:
     return b":%d\r\n" % min(int(reply[1:]) for reply in replies)
 
 
+def logical_or(replies: list[bytes]) -> bytes:
+    """Combine arrays of 0 and 1 element-wise."""
+    return elements.array([max(column) for column in zip(*map(elements.elements, replies), strict=True)])
+
+
 def concatenated(replies: list[bytes]) -> bytes:
     """Concatenate array replies."""
     return elements.array([each for reply in replies for each in elements.elements(reply)])

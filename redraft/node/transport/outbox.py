@@ -50,6 +50,8 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     """The shard's epoch in the sender's metadata; 0 if the sender has none, or runs an older version."""
     is_internal: bool = False
     """Whether the command is an internal one, sent by the node itself and not by a client."""
+    is_cluster_aware: bool = False
+    """Whether the client expects Redis Cluster's rules, under which a script cannot leave its shard."""
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True):
@@ -65,6 +67,8 @@ class Answer(msgspec.Struct, frozen=True, array_like=True):
     group: GroupId = FIRST_SHARD_GROUP
     other_write_indexes: tuple[tuple[GroupId, int], ...] = ()
     """The last write index in each other shard that executed a write of the request because its key had migrated."""
+    spanning_scripts: dict[bytes, list[int]] | None = None
+    """The request's scripts that left the shard, with the indexes of the undeclared shards that they use."""
     began_ms: int = 0
     """When a refused blocking command began to wait, so that its retry keeps the queue position; otherwise 0."""
 

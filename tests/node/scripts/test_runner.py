@@ -132,7 +132,7 @@ def test_scripts_survive_a_restart(world: World) -> None:
     world.settle()
     world.run_jobs()
     assert world.image.point is not None
-    assert world.image.point.keyspace.library.scripts
+    assert world.image.point.keyspace.library.pinned
     world.restart()
     assert world.connect()("EVALSHA", sha, 1, "k") == 2
 

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import shlex
+from random import Random
 
 import hiredis
 import pytest
 
 from redraft.keyspace.library import sha1
+from redraft.node.scripts import spanning
 from support.cross_shard import LAYOUTS, A, B, C, D, sharded_fleet
+from support.fleet import RAFT_TICK_MS, Fleet
+from support.shards import OneShardWorld, finish_moves, know_each_other
 
 INCR_BOTH = "return {redis.call('incr', KEYS[1]), redis.pcall('incr', KEYS[2] or ARGV[1])}"
 LIBRARY = f"#!lua name=lib\nredis.register_function('both', function(KEYS, ARGV) {INCR_BOTH} end)"
@@ -48,3 +52,159 @@ def test_scripts_functions_and_once_use_declared_keys_of_several_shards(fleet):
         read = f"EVAL_RO \"return redis.call('mget', unpack(KEYS))\" 2 {C} {D}"
         assert say(fleet, client, read) == [[b"%d" % total, None]]
         assert "read-only scripts" in str(say(fleet, client, f'EVAL_RO "{INCR_BOTH}" 2 {A} {B}')[0])
+
+
+def commits(world):
+    statistics = world.node.transactions.statistics
+    return statistics.commits + statistics.reads
+
+
+def random_lines(random, tag, own):
+    """A pipeline for the shard of key B, whose scripts may reach key C. `own` makes the keys private to one client."""
+    home, away = f"{{{B}}}{own}", f"{{{C}}}{own}"
+
+    def command():
+        other = random.choice([home, home, away])
+        write = f"redis.call('set', KEYS[1] .. 'x', 1) {INCR_BOTH} --{tag}"
+        read = f"return redis.call('mget', KEYS[1], ARGV[1]) --{tag}"
+        return random.choice([
+            *[f'EVAL "{write}" 1 {home} {other}'] * 4, f'EVAL_RO "{read}" 1 {home} {other}',
+            f'REDRAFT ONCE {own}{tag} EVAL "{write}" 1 {home} {other}', f"SET {home} {random.randrange(99)}",
+            f"INCRBY {home} 100", f"GET {home}", f"DEL {home}x", "PING", f"SELECT {random.randrange(2)}",
+        ])  # fmt: skip
+
+    lines = []
+    for _ in range(8):
+        lines += ["MULTI", command(), command(), "EXEC"] if random.random() < 0.25 else [command()]
+    return lines
+
+
+@pytest.mark.parametrize("batch_bytes", [300, 1 << 20])
+def test_pipelines_whose_scripts_leave_the_shard_match_a_single_shard(fleet, monkeypatch, batch_bytes):
+    monkeypatch.setattr("redraft.shard.shard.BATCH_BYTES", batch_bytes)
+    random, reference = Random(batch_bytes), Fleet(1)
+    pairs = [(client, reference[1].connect()) for client in connect_all(fleet) + connect_all(fleet)]
+    for tag in range(10):
+        expected = []
+        for own, (client, twin) in enumerate(pairs):
+            lines = random_lines(random, tag, own)
+            expected.append(say(reference, twin, *lines))
+            send(client, *lines[:6])
+            fleet.tick_all() if random.random() < 0.3 else None
+            send(client, *lines[6:])
+        fleet.settle()
+        assert [client.replies() for client, _ in pairs] == expected
+    keys = [f"GET {{{key}}}{own}" for key in (B, C) for own in range(len(pairs))]
+    for client in connect_all(fleet):  # followers have applied the rebuilt entries
+        assert [say(fleet, client, line)[0] for line in keys] == say(reference, reference[1].connect(), *keys)
+
+
+def test_a_script_that_left_its_shard_is_coordinated_by_its_client_s_node_until_it_stays(monkeypatch):
+    monkeypatch.setattr(spanning, "FORGET_AFTER_CALLS", 2)
+    fleet = sharded_fleet()
+    client, seen = fleet[1].connect(), []
+    for other in (B, C, C, B, B, B):
+        say(fleet, client, f'EVAL "{INCR_BOTH}" 1 {B} {other}')
+        seen.append((commits(fleet[1]), commits(fleet[2])))
+    assert seen == [(0, 0), (0, 1), (1, 1), (2, 1), (3, 1), (3, 1)]
+
+
+@pytest.mark.parametrize("mode", ["READWRITE", "READONLY"])
+def test_keyless_scripts_see_all_shards(fleet, mode):
+    say(fleet, fleet[1].connect(), f"SET {C} 1")
+    for number, client in enumerate(connect_all(fleet)):
+        say(fleet, client, mode)
+        for call, reply in [("'dbsize'", 1), ("'keys', '*'", [C.encode()]), ("'randomkey'", C.encode())]:
+            line = f'EVAL_RO "return redis.pcall({call}) --{number}%d" 0'
+            assert say(fleet, client, line % 0, "PING") == [reply, b"PONG"]
+            assert say(fleet, client, "MULTI", "PING", line % 1, "EXEC")[-1] == [b"PONG", reply]
+
+
+def test_watches_and_reply_modes_apply_to_a_script_that_leaves(fleet):
+    for number, client in enumerate(connect_all(fleet)):
+        line = f'EVAL "{INCR_BOTH} --{number}%d" 1 {B} {C}'
+        assert say(fleet, client, f"DEL {B} {C}", f"WATCH {B}", "MULTI", line % 0, "EXEC")[-1] == [[1, 1]]
+        assert say(fleet, client, "CLIENT REPLY SKIP", line % 1, f"INCR {B}") == [3]
+        assert say(fleet, client, f"WATCH {B}", line % 2, "MULTI", f"INCR {B}", "EXEC")[-1] is None
+
+
+def test_cluster_aware_clients_cannot_leave_the_shard(fleet):
+    for client in connect_all(fleet):
+        replies = say(fleet, client, "CLIENT REDIRECT MOVED", f"EVAL \"return redis.call('get', '{C}')\" 0")
+        assert "non local key" in str(replies[1])
+
+
+def test_repeated_runs_agree_on_time_and_randomness_and_have_side_effects_once(fleet, caplog):
+    client, listener, monitor = (fleet[1].connect() for _ in range(3))
+    say(fleet, listener, "SUBSCRIBE news")
+    say(fleet, monitor, "CONFIG SET slowlog-log-slower-than 0", "MONITOR")
+    source = (
+        "redis.call('publish', 'news', 'x') redis.log(redis.LOG_WARNING, 'ran') "
+        "return redis.call('sadd', KEYS[1], math.random()) + redis.call('sadd', KEYS[2], redis.call('time')[2])"
+    )
+    line = f'EVAL "{source}" 2 {B} {C}'
+    assert say(fleet, client, line, "MULTI", line, line, "EXEC")[::4] == [2, [2, 2]]
+    assert len(listener.replies()) == caplog.messages.count("ran") == fleet[1].node.table.find(b"eval").calls == 3
+    assert sum(b'lua] "publish"' in each for each in monitor.replies()) == 3
+    assert sum(entry[3][0] == b"EVAL" for entry in say(fleet, client, "SLOWLOG GET 99")[0]) == 3
+
+
+def test_a_loop_that_only_a_predicted_reply_causes_ends():
+    fleet = sharded_fleet("remote")
+    source = "local n = redis.call('incr', KEYS[1]) while n ~= 1 do pcall(type, n) end return n"
+    assert say(fleet, fleet[1].connect(), f'EVAL "{source}" 2 {B} {C}') == [1]
+
+
+def test_a_killed_script_is_not_run_again(fleet):
+    world, kills = fleet[1], []
+    world.node.busy.poll_sockets = lambda: kills.append(world.node.busy.kill(is_function=False))
+    world.node.settings.busy_reply_threshold, world.clock.look_ns = 1, 10_000
+    replies = say(fleet, world.connect(), f'EVAL "while true do end" 2 {B} {C}', f"INCR {C}")
+    assert ("killed by user" in str(replies[0]), replies[1], len(kills)) == (True, 1, 1)
+
+
+def test_a_script_sent_to_one_node_is_known_everywhere_until_flushed(fleet):
+    first = fleet[1].connect()
+    for number, client in enumerate(connect_all(fleet)):
+        sha = sha_of(f"return {number}")
+        for is_known in (True, False):
+            say(fleet, first, f'EVAL "return {number}" 1 {D}' if is_known else "SCRIPT FLUSH")
+            fleet.pass_time(RAFT_TICK_MS)
+            assert say(fleet, client, f"SCRIPT EXISTS {sha}") == [[is_known]]
+            assert say(fleet, client, "MULTI", f"SCRIPT EXISTS {sha}", "EXEC")[-1] == [[is_known]]
+            replies = say(fleet, client, "MULTI", f"EVALSHA {sha} 1 {B}", "EXEC")[-1]
+            replies += say(fleet, client, f"EVALSHA_RO {sha} 1 {C}") + say(fleet, client, f"EVALSHA {sha} 0")
+            assert [str(each)[:8] for each in replies] == [str(number) if is_known else "NOSCRIPT"] * 3
+
+
+def test_library_commands_see_each_other_in_a_transaction(fleet):
+    for number, client in enumerate(connect_all(fleet)):
+        lines = [f'FUNCTION LOAD "{LIBRARY}"', "FUNCTION LIST", "FUNCTION DUMP", f"FCALL both 1 {B} {C}"]
+        _, listed, dump, counts = say(fleet, client, "MULTI", *lines, "EXEC")[-1]
+        assert [listed, dump, counts] == [*say(fleet, client, *lines[1:3]), [number + 1] * 2]
+        assert say(fleet, client, *[f"REDRAFT ONCE {number} FUNCTION DELETE lib"] * 2) == [b"OK"] * 2
+        assert "not found" in str(say(fleet, client, f"FCALL both 1 {D}")[0])
+
+
+def test_once_wraps_writes_to_several_or_all_shards(fleet):
+    for client in connect_all(fleet):
+        lines = ["REDRAFT ONCE a FLUSHALL", f"REDRAFT ONCE b MSETNX {B} 1 {C} 2", f"REDRAFT ONCE c RENAME {C} {D}"]
+        assert say(fleet, client, *lines, f"MGET {B} {C} {D}") == [b"OK", 1, b"OK", [b"1", None, b"2"]]
+
+
+def test_scripts_stay_whole_through_the_first_split(monkeypatch):
+    monkeypatch.setattr("redraft.keyspace.library.MAX_SCRIPT_BYTES", 200)
+    fleet = Fleet(world=OneShardWorld)
+    fleet.elect()
+    know_each_other(fleet)
+    clients, rounds = connect_all(fleet), 40
+    say(fleet, clients[0], 'SCRIPT LOAD "return 7"')
+    send(fleet[1].connect(), "REDRAFT SPLIT 1 INTO 2")
+    for number in range(rounds):
+        for client in clients:
+            send(client, f'EVAL "{INCR_BOTH} --{number}" 1 {A} {D}')
+        fleet.pass_time(RAFT_TICK_MS) if number % 8 == 7 else fleet.tick_all()
+    finish_moves(fleet)
+    assert sorted(reply for each in clients for reply in each.replies()) == [[n + 1] * 2 for n in range(3 * rounds)]
+    assert commits(fleet[1])
+    assert say(fleet, clients[2], f"EVALSHA {sha_of('return 7')} 1 {D}") == [7]

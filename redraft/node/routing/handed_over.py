@@ -1,0 +1,56 @@
+"""Turns the calls that a shard has handed over (`node.scripts.handover`) into an operation for the coordinator."""
+
+from __future__ import annotations
+
+from redraft.commands.command import Command
+from redraft.commands.table import CommandTable
+from redraft.node.clients.session import Session
+from redraft.node.scripts.handover import Finish
+from redraft.node.shards.context import ShardContext
+from redraft.node.shards.services import NodeServices
+from redraft.node.transactions.client_operations import Pipeline, Step, Unit
+from redraft.node.transactions.sections import EXEC
+from redraft.node.transactions.service import TransactionService
+from redraft.resp.encoder import encode
+from redraft.resp.reply import NIL_ARRAY
+from redraft.shard.batch import Transaction, WithdrawnCall
+
+
+def submit_handed_over(
+    node: NodeServices[ShardContext],
+    service: TransactionService,
+    session: Session,
+    calls: list[WithdrawnCall],
+    finish: Finish,
+) -> None:
+    """Submit a session's calls, of which the first has left its shard."""
+    units = [_unit(node.table, call) for call in calls]
+
+    def respond(_: Session, replies: list[bytes]) -> None:
+        spanning = node.spanning_scripts.export((step.command, step.argv) for unit in units for step in unit.steps)
+        node.shards[session.shard_index].proxies.report_spanning(session, spanning)
+        aborted = encode(NIL_ARRAY, session.protocol)
+        finish([aborted if _is_aborted(call) else reply for call, reply in zip(calls, replies, strict=True)])
+
+    service.submit(Pipeline(session, respond, node.recorder, units))
+
+
+def _is_aborted(call: WithdrawnCall) -> bool:
+    """Whether a call is an EXEC that was aborted, or whose watches, which ended when it was batched, matter."""
+    return (
+        bool(call.command.watched) if isinstance(call.command, Transaction) else not isinstance(call.command, Command)
+    )
+
+
+def _unit(table: CommandTable, call: WithdrawnCall) -> Unit:
+    if isinstance(call.command, Command):
+        steps = [Step(call.command, call.argv, call.database)]
+    elif isinstance(call.command, Transaction) and not _is_aborted(call):
+        steps = [
+            Step(command, argv, database) if command else Step(table.lookup_forwarded(argv), argv, database, answer)
+            for command, argv, database, answer in call.command.steps
+        ]
+    else:
+        steps = [Step(table.lookup_forwarded(EXEC), EXEC, call.database, lambda: None)]
+    steps = [step._replace(argv=[bytes(step.argv[0]), *step.argv[1:]]) for step in steps]  # see `CanonicalName`
+    return Unit(steps, sum(len(word) for step in steps for word in step.argv), not isinstance(call.command, Command))
