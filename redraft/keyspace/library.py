@@ -125,7 +125,7 @@ class Library:
 
     def clear(self) -> None:
         """Remove all scripts and functions. This does not count as a SCRIPT FLUSH."""
-        self._replace_scripts({})
+        self._replace_scripts({}, {})
         self.functions = {}
 
     def merge(self, other: LibrarySnapshot) -> None:

@@ -157,6 +157,8 @@ class Speculator:
         """Script time not yet charged to an owner."""
         self._seed: int | None = None
         """This batch's seed for `math.random`, until a script takes it."""
+        self._reports: list[tuple[list[Effect], Callable[[], None]]] = []
+        """The actions passed to `report`, each with the effect list that identifies its script."""
         self.current_owner: Callable[[], object] = _no_owner
         """Returns the owner of the script that is being speculated, if any."""
 
@@ -202,6 +204,8 @@ class Speculator:
             for item, fragment, selected in batch.speculative:
                 batch.fragments[fragment], count = logged(self._parts[item], selected)
                 batch.logged += count
+            for _, action in self._reports:
+                action()
             self._undo.unexecuted = ((each.database, each.argv[each.command.first_key]) for each in self._blind)
         finally:
             self.roll_back()
@@ -228,7 +232,7 @@ class Speculator:
     def roll_back(self) -> None:
         """Undo everything since `begin`."""
         self._blind, self._spent_ns, self._uncharged_ns = [], {}, 0
-        self._parts, self._effects, self.current_owner = {}, [], _no_owner
+        self._parts, self._effects, self._reports, self.current_owner = {}, [], [], _no_owner
         self._undo.undo()
         self._context.served = []
         self._context.in_transaction = self._executor.read_context.in_transaction = False
@@ -286,11 +290,12 @@ class Speculator:
         """Speculate a transaction and return the effects to log: none if it is metered and does not fit."""
         self._meter.begin_call()
         meter = copy(self._meter)
-        owner = batch.items[item].recipients[0][0]
+        owner, reported = batch.items[item].recipients[0][0], len(self._reports)
         self.current_owner = lambda: owner
         try:
             return [Part(self._transaction(transaction, owner), is_run=False)]
         except LeftShard:
+            del self._reports[reported:]
             self._meter = meter
             self._roll_back_to(batch, item)
             self.services.hand_over(batch, item, 0)
@@ -364,6 +369,7 @@ class Speculator:
     def _hand_over_call(self, batch: Batch, item: int) -> None:
         """Undo the current call of a run, which has left the shard, and pass it to the node."""
         run = self._run
+        self._reports = [each for each in self._reports if each[0] is not self._effects]
         if run.effects.pop():
             self._parts[item] = parts_of(run.effects)
             self._roll_back_to(batch, item + 1)
@@ -406,6 +412,10 @@ class Speculator:
         self.database = run.database
         self._effects = []
         run.effects.append(self._effects)
+
+    def report(self, action: Callable[[], None]) -> None:
+        """Run `action` when the batch has been speculated, unless the current script leaves the shard."""
+        self._reports.append((self._effects, action))
 
     def on_last_call(self, began_ns: int) -> None:
         """Record when a bulk handler's last call began. It starts no call after `RUN_NS`, so only the last can be

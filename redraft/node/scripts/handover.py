@@ -47,6 +47,7 @@ class Handover:
         self.submit: Callable[[Session, list[WithdrawnCall], Finish], None] | None = None
         """Submits calls to the coordinator; None while there is one shard."""
         self._reader: Session | None = None
+        self._reports: list[Callable[[], None]] = []
 
     def serves(self, session: Session) -> bool:
         """Whether a session's scripts may use other shards."""
@@ -59,6 +60,15 @@ class Handover:
         if session is not None and self.serves(session):
             raise LeftShard
 
+    def report(self, action: Callable[[], None]) -> None:
+        """Run `action` once the running script cannot leave the shard any more. Drop it if the script does."""
+        if self._reader is not None:
+            self._reports.append(action)
+        elif self.submit is not None and self._shard.speculator.current_owner() is not None:
+            self._shard.speculator.report(action)
+        else:
+            action()
+
     def read(self, session: Session, command: Command | Transaction, argv: list[bytes]) -> Reply:
         """Execute a read-only script, or a read-only transaction with one, for a session that this `serves`. Returns
         the reply or NO_REPLY. If it must wait for an entry it is speculated, since a logged batch cannot be changed."""
@@ -66,12 +76,14 @@ class Handover:
             self._reader = session
             try:
                 if replies := self._access.read([(session, 1)], command, [argv], session.database):
+                    for action in self._reports:
+                        action()
                     return replies[0]
             except LeftShard:
                 self._shard.executor.enter_transaction(inside=False)
                 return self._hand_over_read(session, command, argv)
             finally:
-                self._reader = None
+                self._reader, self._reports = None, []
         if self._shard.raft.leader is None:
             return self._hand_over_read(session, command, argv)
         self._access.write(session, command, [argv])
@@ -109,6 +121,7 @@ class Handover:
         def finish(replies: list[bytes]) -> None:
             barrier.batch = None
             if session.closed:
+                session.segments.clear()
                 return
             is_lost = False
             for call, reply in zip(calls, replies, strict=True):

@@ -451,7 +451,7 @@ class Scripts:
 
     def feed_monitors(self, database: int, argv: list[bytes]) -> None:
         """Feed a command called by a script to MONITOR clients."""
-        self._recorder.feed_monitors_of_script(database, argv)
+        self.handover.report(partial(self._recorder.feed_monitors_of_script, database, argv))
 
     def log(self, level: int, text: bytes) -> None:
         """`redis.log`."""

@@ -12,7 +12,6 @@ from typing import NoReturn, Protocol
 
 from redraft.commands.command import Command, Reply
 from redraft.commands.table import CommandTable
-from redraft.node.clients.session import Session
 
 
 class RunAborted(BaseException):
@@ -29,9 +28,6 @@ class ShardCalls(Protocol):
     """A random number that is the same in every run of the current unit."""
     is_predicting: bool
     """Whether this run has used a predicted reply, and will therefore be repeated."""
-
-    session: Session | None
-    """The client of the current unit."""
 
     def next_seed(self) -> int:
         """A number for a script of the current unit: unique to it, and the same in every run."""

@@ -130,7 +130,6 @@ class Pipeline(Operation):
             unit.offset = start + len(used)
 
     def run(self, execution: Execution) -> None:
-        execution.session = self.session
         for unit in self._units:
             if unit.refusal is None:
                 try:

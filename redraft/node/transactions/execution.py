@@ -79,7 +79,6 @@ class Execution:
         self.time_ms = time_ms
         self.seed = seed
         self._seeds_taken = 0
-        self.session: Session | None = None
         self.is_predicting = False
         self.used: dict[int, Trial | RemoteShard] = {}
         self.effects: dict[int, list[Section]] = {}

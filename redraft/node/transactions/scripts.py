@@ -7,8 +7,6 @@ from functools import partial
 from zlib import crc32
 
 from redraft.commands.command import Command, Reply
-from redraft.errors import CommandError
-from redraft.node.clients.session import Session
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.availability import Availability
@@ -54,11 +52,10 @@ class CrossShardScripts:
         context = CrossShardContext(
             calls, runner, slot_map, self._functions, home.shard_index, database, home.databases()
         )
-        seed, started_ns = calls.next_seed(), node.clock.monotonic_ns()
+        seed = calls.next_seed()
         reply = runner.run(context, command, argv, self._time_us(calls, home, seed), crc32(b"%d" % seed))
-        calls.defer(partial(self._count, calls.session, command, argv, reply, node.clock.monotonic_ns() - started_ns))
         calls.defer(partial(node.spanning_scripts.record, command, argv, context.shards.difference(declared)))
-        return reply if calls.is_predicting else home.shard.executor.limited(command, calls.session, reply)
+        return reply
 
     def _time_us(self, calls: ShardCalls, home: ShardContext, seed: int) -> int:
         if calls.time_ms != self._time_ms:
@@ -66,12 +63,3 @@ class CrossShardScripts:
         if seed not in self._times_us:
             self._times_us[seed] = home.scripts.next_us(calls.time_ms)
         return self._times_us[seed]
-
-    def _count(self, session: Session | None, command: Command, argv: list[bytes], reply: Reply, took_ns: int) -> None:
-        command.calls += 1
-        command.nanoseconds += took_ns
-        command.latency_buckets[took_ns.bit_length()] += 1
-        if isinstance(reply, CommandError):
-            self._node.shards[0].shard.executor.count_failure(command, reply)
-        if took_ns >= self._node.recorder.slow_ns:
-            self._node.recorder.on_slow(session, command, argv, took_ns)

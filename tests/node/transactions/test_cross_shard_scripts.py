@@ -10,7 +10,7 @@ import pytest
 
 from redraft.keyspace.library import sha1
 from redraft.node.scripts import spanning
-from support.cross_shard import LAYOUTS, A, B, C, D, sharded_fleet
+from support.cross_shard import LAYOUTS, A, B, C, D, UnreplicatedWorld, key_in, sharded_fleet
 from support.fleet import RAFT_TICK_MS, Fleet
 from support.shards import OneShardWorld, finish_moves, know_each_other
 
@@ -203,8 +203,46 @@ def test_scripts_stay_whole_through_the_first_split(monkeypatch):
     for number in range(rounds):
         for client in clients:
             send(client, f'EVAL "{INCR_BOTH} --{number}" 1 {A} {D}')
-        fleet.pass_time(RAFT_TICK_MS) if number % 8 == 7 else fleet.tick_all()
+        fleet.pass_time(RAFT_TICK_MS) if number % 2 else fleet.tick_all()
     finish_moves(fleet)
     assert sorted(reply for each in clients for reply in each.replies()) == [[n + 1] * 2 for n in range(3 * rounds)]
-    assert commits(fleet[1])
+    assert 0 < sum(map(commits, fleet.worlds.values())) < 3 * rounds
     assert say(fleet, clients[2], f"EVALSHA {sha_of('return 7')} 1 {D}") == [7]
+
+
+@pytest.mark.parametrize("name", ["EVAL", "EVAL_RO"])
+@pytest.mark.parametrize("other", [A, B])
+def test_monitors_see_each_call_once_whether_or_not_the_script_leaves(name, other):
+    fleet = sharded_fleet("one node")
+    client, monitor = fleet[1].connect(), fleet[1].connect()
+    say(fleet, monitor, "MONITOR")
+    line = f"{name} \"redis.call('get', KEYS[1]) redis.call('ttl', ARGV[1]) --%d\" 1 {A} {other}"
+    say(fleet, client, line % 0)
+    say(fleet, client, "MULTI", line % 1, "EXEC")
+    assert [each.split()[3] for each in monitor.replies() if b"lua]" in each] == [b'"get"', b'"ttl"'] * 2
+
+
+def test_a_series_of_blind_writes_is_cut_at_the_call_that_leaves(fleet):
+    client = fleet[1].connect()
+    line = f"EVAL \"redis.call('set', KEYS[1], ARGV[2]) return redis.call('append', ARGV[1], ARGV[2])\" 1 {B} %s %d"
+    for _ in range(2):
+        say(fleet, client, line % (B, 0))
+    near = key_in(1, "near")
+    lines = [line % (key, number) for number, key in enumerate([near, near, C, near])]
+    assert say(fleet, client, *lines) == [1, 2, 1, 3]
+    assert say(fleet, client, f"MGET {B} {near} {C}") == [[b"3", b"013", b"2"]]
+
+
+def test_a_node_without_replicas_runs_scripts_and_honours_a_flush():
+    fleet = Fleet(5, world=UnreplicatedWorld)
+    fleet[1].node.config.raft.campaign()
+    know_each_other(fleet)
+    fleet.pass_time(2 * RAFT_TICK_MS)
+    assert not any(each.shard.is_held for each in fleet[5].node.shards)
+    client, other, sha = fleet[5].connect(), fleet[1].connect(), sha_of(INCR_BOTH)
+    say(fleet, other, f'EVAL "{INCR_BOTH}" 1 {D} {D}', f'FUNCTION LOAD "{LIBRARY}"')
+    lines = [f"EVALSHA {sha} 2 {B} {C}", f"FCALL both 2 {B} {C}", f"SCRIPT EXISTS {sha}", "FUNCTION DUMP"]
+    assert say(fleet, client, "MULTI", *lines, "EXEC")[-1] == [[1, 1], [2, 2], [1], *say(fleet, other, lines[-1])]
+    say(fleet, other, "SCRIPT FLUSH")
+    for line in (lines[0], f"EVALSHA {sha} 1 {A} {A}"):
+        assert str(say(fleet, client, line)[0]).startswith("NOSCRIPT")
