@@ -84,7 +84,7 @@ class WatchedForwarding(Forwarder):
 
     def forward(self, request: ForwardedRequest) -> None:
         """Forward a request to the leader, reporting migration commands."""
-        if request.is_internal:
+        if request.is_internal and request.commands[0][0] == b"REDRAFT":
             self._cluster.watch_move(request.commands[0][1], int(request.commands[0][2]), is_logged=False)
         super().forward(request)
 

@@ -257,9 +257,11 @@ def test_no_shard_executes_part_of_a_command_with_a_missing_argument(fleet: Flee
 
 
 def test_a_partly_applied_write_is_not_reported_as_not_executed() -> None:
-    fleet = Fleet(world=PartiallyReplicatedWorld)
+    class OldWorld(WorldWithoutTransactions, PartiallyReplicatedWorld):
+        pass
+
+    fleet = Fleet(world=OldWorld)
     fleet.elect()
-    know_each_other(fleet)
     fleet.pass_time(3000)
     fleet.kill(3)  # half of the shards have no majority without it
     fleet.pass_time(3000)
