@@ -10,7 +10,7 @@ from redis.backoff import ExponentialBackoff
 
 from applications import work
 
-AT_ONCE = 60
+AT_ONCE = 60 * work.SCALE
 LATER = 10
 
 

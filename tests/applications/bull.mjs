@@ -1,17 +1,17 @@
 // Bull: a worker does queued jobs, some later and some at the second attempt.
 import Queue from "bull";
 
-const [atOnce, later, retried] = [60, 10, 5];
+const [atOnce, later, retried] = [60 * process.env.SCALE, 10, 5];
 const total = atOnce + later + retried;
 const done = [];
 
-const queue = new Queue("jobs", process.env.REDIS_URL, { prefix: "{bull}" });
+const queue = new Queue("jobs", process.env.REDIS_URL);
 queue.on("error", (error) => console.error(error.message));
 queue.process(2, async (job) => {
   if (job.data.hesitates && job.attemptsMade === 0) throw new Error("not yet");
   await new Promise((resolve) => setTimeout(resolve, 100));
   done.push(job.data.number);
-  if (done.length === atOnce / 2) console.log("half way");
+  if (done.length === 30) console.log("under way");
   return job.data.number;
 });
 

@@ -2,8 +2,7 @@
 import { FlowProducer, Queue, QueueEvents, Worker } from "bullmq";
 
 const connection = { url: process.env.REDIS_URL, maxRetriesPerRequest: null };
-const prefix = "{bull}";
-const [atOnce, later, retried] = [60, 10, 5];
+const [atOnce, later, retried] = [60 * process.env.SCALE, 10, 5];
 const total = atOnce + later + retried;
 const done = [];
 
@@ -14,18 +13,18 @@ const worker = new Worker(
     if (job.name === "hesitate" && job.attemptsMade === 0) throw new Error("not yet");
     await new Promise((resolve) => setTimeout(resolve, 100));
     done.push(job.data.number);
-    if (done.length === atOnce / 2) console.log("half way");
+    if (done.length === 30) console.log("under way");
     return job.data.number;
   },
-  { connection, prefix, concurrency: 2 },
+  { connection, concurrency: 2 },
 );
 worker.on("error", (error) => console.error(error.message));
 
-const queue = new Queue("jobs", { connection, prefix });
-const events = new QueueEvents("jobs", { connection, prefix });
+const queue = new Queue("jobs", { connection });
+const events = new QueueEvents("jobs", { connection });
 for (const each of [queue, events]) each.on("error", (error) => console.error(error.message));
 const children = Array.from({ length: atOnce }, (_, number) => ({ name: "job", queueName: "jobs", data: { number } }));
-const flow = await new FlowProducer({ connection, prefix }).add({ name: "sum", queueName: "jobs", children });
+const flow = await new FlowProducer({ connection }).add({ name: "sum", queueName: "jobs", children });
 const others = [];
 for (let number = atOnce; number < total; number++) {
   const options = number < atOnce + later ? { delay: 10000 } : { attempts: 2, backoff: 1000 };

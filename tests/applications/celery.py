@@ -9,7 +9,7 @@ from celery import Celery, Task, chord
 from applications import work
 
 URL = os.environ["REDIS_URL"]
-AT_ONCE = 60
+AT_ONCE = 60 * work.SCALE
 LATER = 10
 RETRIED = 5
 
@@ -18,8 +18,7 @@ app.conf.task_acks_late = True
 app.conf.worker_prefetch_multiplier = 1
 # These options make a worker retry recording a task's receipt and result. Otherwise a broken connection could lose the
 # task or fail a completed chord.
-app.conf.broker_transport_options = {"retry_on_timeout": True, "global_keyprefix": "{celery}"}
-app.conf.result_backend_transport_options = {"global_keyprefix": "{celery}"}
+app.conf.broker_transport_options = {"retry_on_timeout": True}
 app.conf.redis_retry_on_timeout = True
 
 

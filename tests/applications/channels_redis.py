@@ -9,7 +9,7 @@ from channels_redis.pubsub import RedisPubSubChannelLayer
 from applications import work
 
 MEMBERS = 5
-MESSAGES = 80
+MESSAGES = 40 + 40 * work.SCALE
 
 
 async def listen(layer: RedisChannelLayer, channel: str, got: list[int]) -> None:
@@ -22,7 +22,7 @@ async def main() -> None:
     hosts = [work.URL]
     results = {}
     for kind in (RedisChannelLayer, RedisPubSubChannelLayer):
-        senders, receivers = (kind(hosts=hosts, capacity=MESSAGES, prefix="{asgi}") for _ in range(2))
+        senders, receivers = (kind(hosts=hosts, capacity=MESSAGES) for _ in range(2))
         members = {await receivers.new_channel(): [] for _ in range(MEMBERS)}
         for channel in members:
             await receivers.group_add("room", channel)
@@ -30,8 +30,8 @@ async def main() -> None:
         for channel, got in members.items():
             asyncio.create_task(listen(receivers, channel, got))  # noqa: RUF006 - it ends with the program
     for number in range(MESSAGES):
-        if number == MESSAGES // 2:
-            print("half way", flush=True)
+        if number == 40:
+            work.announce()
         for sender, _ in results.values():
             await sender.group_send("room", {"type": "message", "number": number})
         await asyncio.sleep(0.1)

@@ -10,10 +10,10 @@ from dramatiq.results.backends import RedisBackend
 
 from applications import work
 
-AT_ONCE = 60
+AT_ONCE = 60 * work.SCALE
 LATER = 10
 
-broker = RedisBroker(url=work.URL, namespace="{dramatiq}")
+broker = RedisBroker(url=work.URL)
 broker.add_middleware(Results(backend=RedisBackend(url=work.URL)))
 dramatiq.set_broker(broker)
 

@@ -7,7 +7,7 @@ from huey import PriorityRedisHuey
 
 from applications import work
 
-AT_ONCE = 60
+AT_ONCE = 60 * work.SCALE
 LATER = 10
 
 queue = PriorityRedisHuey("applications", url=work.URL)

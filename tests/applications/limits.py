@@ -11,7 +11,7 @@ from limits.strategies import FixedWindowRateLimiter, MovingWindowRateLimiter, S
 from applications import work
 
 RULE = RateLimitItemPerSecond(20, 2)
-SECONDS = 12
+SECONDS = 8 + 4 * work.SCALE
 STRATEGIES = (FixedWindowRateLimiter, MovingWindowRateLimiter, SlidingWindowCounterRateLimiter)
 
 
@@ -34,8 +34,8 @@ def main() -> None:
             strategy.__name__: [pool.submit(ask, strategy(storage), began + SECONDS) for _ in range(2)]
             for strategy in STRATEGIES
         }
-        time.sleep(SECONDS / 3)
-        print("half way", flush=True)
+        time.sleep(4)
+        work.announce()
     found = []
     for name, threads in asked.items():
         times = sorted(at for thread in threads for at in thread.result())

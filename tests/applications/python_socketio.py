@@ -7,8 +7,10 @@ import sys
 import socketio
 from aiohttp import web
 
+from applications import work
+
 URL = os.environ["REDIS_URL"]
-MESSAGES = 80
+MESSAGES = 40 + 40 * work.SCALE
 
 
 async def serve() -> tuple[web.AppRunner, str]:
@@ -42,8 +44,8 @@ async def main() -> None:
     sender = socketio.AsyncRedisManager(URL, write_only=True)
     await asyncio.sleep(1)  # both servers listen
     for number in range(MESSAGES):
-        if number == MESSAGES // 2:
-            print("half way", flush=True)
+        if number == 40:
+            work.announce()
         await sender.emit("message", number, room="room")
         await asyncio.sleep(0.1)
     await asyncio.sleep(2)

@@ -2,14 +2,14 @@
 import { Redis } from "ioredis";
 import { RateLimiterRedis } from "rate-limiter-flexible";
 
-const [points, duration, seconds] = [20, 2, 12];
+const [points, duration, seconds] = [20, 2, 8 + 4 * process.env.SCALE];
 const client = new Redis(process.env.REDIS_URL);
 client.on("error", (error) => console.error(error.message));
 const limiter = new RateLimiterRedis({ storeClient: client, points, duration });
 
 let [passed, last] = [0, 0];
 const until = Date.now() + seconds * 1000;
-setTimeout(() => console.log("half way"), (seconds * 1000) / 3);
+setTimeout(() => console.log("under way"), 4000);
 const ask = async () => {
   while (Date.now() < until) {
     try {

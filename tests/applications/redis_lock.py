@@ -10,7 +10,7 @@ from redis import Redis
 from applications import work
 
 PROCESSES = 4
-TURNS = 40
+TURNS = 40 * work.SCALE
 COUNT = Path("count")
 
 
@@ -31,9 +31,9 @@ def main() -> None:
     processes = [multiprocessing.Process(target=take_turns) for _ in range(PROCESSES)]
     for process in processes:
         process.start()
-    while int(COUNT.read_text() or 0) < PROCESSES * TURNS / 2:
+    while int(COUNT.read_text() or 0) < 80:
         time.sleep(0.01)
-    print("half way", flush=True)
+    work.announce()
     for process in processes:
         process.join()
     if int(COUNT.read_text()) != PROCESSES * TURNS or any(process.exitcode for process in processes):

@@ -2,7 +2,7 @@
 import { Redis } from "ioredis";
 import Redlock from "redlock";
 
-const [clients, turns] = [4, 40];
+const [clients, turns] = [4, 40 * process.env.SCALE];
 let [count, inside] = [0, 0];
 
 const takeTurns = async () => {
@@ -14,7 +14,7 @@ const takeTurns = async () => {
     if (++inside > 1) throw new Error("two have the lock");
     await new Promise((resolve) => setTimeout(resolve, 30));
     inside--;
-    if (++count === (clients * turns) / 2) console.log("half way");
+    if (++count === 80) console.log("under way");
     // When the connection breaks, the lock may be released already; else its time runs out.
     await lock.unlock().catch((error) => console.error(error.message));
   }

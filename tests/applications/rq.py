@@ -9,7 +9,7 @@ from rq import Queue
 
 from applications import work
 
-AT_ONCE = 60
+AT_ONCE = 60 * work.SCALE
 LATER = 10
 
 

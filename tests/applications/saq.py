@@ -8,7 +8,7 @@ from saq import Queue
 
 from applications import work
 
-AT_ONCE = 60
+AT_ONCE = 60 * work.SCALE
 LATER = 10
 
 
@@ -19,7 +19,7 @@ async def square(_context: dict, *, number: int) -> int:
     return number * number
 
 
-queue = Queue.from_url(work.URL, name="{jobs}")
+queue = Queue.from_url(work.URL)
 settings = {"queue": queue, "functions": [square], "concurrency": 2}
 """Worker settings for `saq`."""
 
@@ -28,10 +28,7 @@ async def main() -> None:
     await queue.connect()
     later = time.time() + 10
     jobs = [
-        # Keys that SAQ derives from the job key alone also need the hash tag.
-        await queue.enqueue(
-            "square", key=f"{{jobs}}{number}", number=number, scheduled=later if number >= AT_ONCE else 0
-        )
+        await queue.enqueue("square", number=number, scheduled=later if number >= AT_ONCE else 0)
         for number in range(AT_ONCE + LATER)
     ]
     work.start("saq", "applications.saq.settings")

@@ -6,7 +6,7 @@ import { createClient } from "redis";
 import { Server } from "socket.io";
 import { io } from "socket.io-client";
 
-const messages = 80;
+const messages = 40 + 40 * process.env.SCALE;
 const pause = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds));
 
 // An adapter does not look at what becomes of its commands, and one whose connection broke must not end the server.
@@ -44,7 +44,7 @@ for (const [name, make] of Object.entries(adapters)) {
 }
 await pause(1000); // all servers listen
 for (let number = 0; number < messages; number++) {
-  if (number === messages / 2) console.log("half way");
+  if (number === 40) console.log("under way");
   for (const { servers } of trials) servers[number % 2].server.to("room").emit("message", number);
   await pause(100);
 }

@@ -9,6 +9,7 @@ from pathlib import Path
 URL = os.environ["REDIS_URL"] + "?retry_on_timeout=yes"
 """Makes redis-py retry after a broken connection, which most libraries would otherwise treat as a failed job or
 lock."""
+SCALE = int(os.environ["SCALE"])
 NOTES = Path("done")
 PATIENCE_SECONDS = 100
 
@@ -16,6 +17,11 @@ PATIENCE_SECONDS = 100
 def start(*command: str) -> subprocess.Popen[bytes]:
     """Start `python -m COMMAND` with its output in the log. It ends with this process group."""
     return subprocess.Popen([sys.executable, "-m", *command], stdout=sys.stderr)
+
+
+def announce() -> None:
+    """Tell `tools/applications` that the workload is under way."""
+    print("under way", flush=True)
 
 
 def note(number: int) -> None:
@@ -30,12 +36,12 @@ def noted() -> list[int]:
 
 
 def follow(jobs: int) -> list[int]:
-    """Wait for the given number of distinct jobs, announcing the midpoint, and return all completions."""
+    """Wait for the given number of distinct jobs, announcing the first thirty, and return all completions."""
     said = False
     last, changed = 0, time.monotonic()
     while (different := len({*noted()})) < jobs:
-        if different >= jobs / 2 and not said:
-            print("half way", flush=True)
+        if different >= 30 and not said:
+            announce()
             said = True
         if different != last:
             last, changed = different, time.monotonic()

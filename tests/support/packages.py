@@ -45,6 +45,12 @@ def node() -> Path:
     return home
 
 
+def sidekiq() -> None:
+    """Check that Sidekiq is installed. Raises UnavailableError."""
+    if shutil.which("sidekiq") is None:
+        raise UnavailableError("sidekiq is not installed; on Debian, install ruby-sidekiq")
+
+
 def _is_missing(wanted: Path, home: Path) -> bool:
     stamp = home / "installed"
     if stamp.exists() and stamp.read_text() == wanted.read_text():

@@ -1,0 +1,1 @@
+"""Programs for `tools/applications --throughput`. Each runs empty jobs and prints the jobs per second."""
