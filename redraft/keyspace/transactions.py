@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Mapping
+
 import msgspec
 
 from redraft.ids import GroupId, NodeId, Term
@@ -62,3 +64,11 @@ EMPTY_LEDGER = Ledger()
 
 encode_header = msgspec.msgpack.Encoder().encode
 decode_header = msgspec.msgpack.Decoder(TransactionHeader).decode
+
+
+def missing_commits(ledgers: Mapping[GroupId, Ledger]) -> Iterator[tuple[GroupId, GroupId, int]]:
+    """Each shard that lacks commits which it shares with another, with that shard and their number."""
+    for other, ledger in sorted(ledgers.items()):
+        for group, (_, count) in sorted(ledger.shared.items()):
+            if group in ledgers and (missing := count - ledgers[group].shared.get(other, (0, 0))[1]) > 0:
+                yield group, other, missing

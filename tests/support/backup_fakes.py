@@ -70,8 +70,11 @@ class FakeCluster(Source):
             raise CompactedError(shard)
         return self.logs[shard][after.index : after.index + 3]
 
+    def pinned_cut(self) -> Any:
+        return nullcontext()
+
     @contextmanager
-    def image(self, shard: int, index: int) -> Iterator[Any]:
+    def image(self, shard: int, index: int, cut: None = None) -> Iterator[Any]:
         log = self.logs[shard]
         data, last = msgspec.msgpack.encode(log), Position.of(log[-1]) if log else Position()
         files, time_ms = [File("1.sst", len(data), zlib.crc32(data))], time_of(log[-1]) if log else 0

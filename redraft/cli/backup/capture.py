@@ -1,7 +1,8 @@
 """Taking a backup: copying the image files of all shards that the location does not have yet.
 
-Shards are copied one after another. If slots migrate meanwhile to a shard that was already copied, no image has their
-keys, and all shards are copied again; unchanged files make that cheap.
+The images belong to one instant (`cut`). A cluster below feature level 20 is copied shard by shard instead. If slots
+then migrate to a shard that was already copied, no image has their keys, and all shards are copied again; unchanged
+files make that cheap.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 
 from redraft import __version__
+from redraft.cli.backup.cut import PinnedCut, retrying
 from redraft.cli.backup.objects import StoreError
 from redraft.cli.backup.records import FORMAT, Backup, Checkpoint, Head, ShardCopy, config_file
 from redraft.cli.backup.segments import new_chain
@@ -37,8 +39,7 @@ class BackupWriter:
         try:
             cluster = self._source.cluster()
             newest = self._store.newest(cluster)
-            checkpoint, copies = self._copy_shards(progress)
-            config = self._source.config()
+            checkpoint, copies, config = retrying(lambda: self._copy_shards(progress))
             self._store.add(0, config_file(config), [config])
             if head:
                 self._require_history(head, copies)
@@ -78,18 +79,26 @@ class BackupWriter:
             return None
         return head
 
-    def _copy_shards(self, progress: Progress) -> tuple[Checkpoint, list[ShardCopy]]:
+    def _copy_shards(self, progress: Progress) -> tuple[Checkpoint, list[ShardCopy], bytes]:
         while True:
-            stored, checkpoint = self._store.objects.sizes(FILES), self._source.checkpoint()
-            copies = [self._copy(shard, index, stored, progress) for shard, index in checkpoint.indexes.items()]
-            later = self._source.checkpoint()
+            stored = self._store.objects.sizes(FILES)
+            with self._source.pinned_cut() as cut:
+                checkpoint = cut.checkpoint if cut else self._source.checkpoint()
+                copies = [self._copy(*each, cut, stored, progress) for each in checkpoint.indexes.items()]
+            config = self._source.config()
+            later = self._source.checkpoint()  # the metadata must have the same shards as the images
             slots = frozenset[int]().union(*(in_ranges(copy.slots) for copy in copies))
             if slots == ALL_SLOTS and later.indexes.keys() == checkpoint.indexes.keys():
-                is_current = all(later.indexes[copy.shard] == copy.index for copy in copies)
-                return later if is_current else checkpoint, copies
+                if all(later.indexes[copy.shard] == copy.index for copy in copies):
+                    checkpoint = later
+                elif cut:  # the newest entry may be from the cut's own millisecond
+                    checkpoint = Checkpoint(max(each.time_ms for each in (checkpoint, *copies)), checkpoint.indexes)
+                return checkpoint, copies, config
 
-    def _copy(self, shard: int, index: int, stored: dict[str, int], progress: Progress) -> ShardCopy:
-        with self._source.image(shard, index) as (copy, read):
+    def _copy(
+        self, shard: int, index: int, cut: PinnedCut | None, stored: dict[str, int], progress: Progress
+    ) -> ShardCopy:
+        with self._source.image(shard, index, cut) as (copy, read):
             done = 0
             for file in copy.files:
                 if not self._is_stored(file_key(shard, file), file, stored):

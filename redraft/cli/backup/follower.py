@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from redraft.cli.backup.objects import StoreError
 from redraft.cli.backup.records import Backup, Checkpoint, Head, Position, config_file
 from redraft.cli.backup.segments import LogId, LogWriter, new_chain
-from redraft.cli.backup.source import GapError, NoLeaderError, Source
+from redraft.cli.backup.source import GapError, NoCheckpointError, Source
 from redraft.cli.backup.store import Store, config_key, head_key
 from redraft.errors import UserError
 from redraft.raft.messages import Entry
@@ -70,7 +70,7 @@ class Follower:
         archived = [*self._positions().items(), *images]
         try:
             checkpoint = self._source.checkpoint()
-        except NoLeaderError as error:  # archive what is committed, before the nodes discard it
+        except NoCheckpointError as error:  # archive what is committed, before the nodes discard it
             lagging = {shard for shard, position in archived if error.indexes.get(shard, -1) < position.index}
             ends = {shard: error.indexes[shard] for shard in self._writers if shard not in lagging}
             for shard, position in archived:

@@ -1,4 +1,8 @@
-"""Choosing the backup and the log entries for a restore, or refusing it."""
+"""Choosing the backup and the log entries for a restore, or refusing it.
+
+Images and checkpoints are consistent cuts. So are the entries up to a time, because those of a transaction share one
+timestamp. A plan combines these by minimum and maximum, which yields a consistent cut again.
+"""
 
 from __future__ import annotations
 
@@ -95,9 +99,11 @@ def _is_latest(covered: Coverage, newer: list[Coverage]) -> bool:
 
 def _plan(covered: Coverage, at_ms: int | None, *, is_partial: bool) -> Plan:
     ends = {shard: log.index for shard, log in covered.logs.items()}
-    if covered.head and at_ms is None and not is_partial:  # some shards may be archived beyond the checkpoint
+    if covered.head and not is_partial:  # some shards may be archived beyond the checkpoint
         indexes = covered.head.checkpoint.indexes
-        ends = {copy.shard: max(copy.index, indexes.get(copy.shard, 0)) for copy in covered.copies}
+        ends = {
+            copy.shard: max(copy.index, min(ends[copy.shard], indexes.get(copy.shard, 0))) for copy in covered.copies
+        }
     stops = unsafe_deletes(covered.copies, {shard: log.steps for shard, log in covered.logs.items()}, ends)
     return Plan(covered, ends | {shard: step.at - 1 for shard, step in stops.items()}, is_partial)
 

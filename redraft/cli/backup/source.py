@@ -5,22 +5,22 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any
 
 import msgspec
 
+from redraft.cli.backup.cut import FLUSH_SECONDS, PinnedCut, Replica, make_cut, pinned
 from redraft.cli.backup.records import Checkpoint, MetadataLog, Position, ShardCopy
 from redraft.cli.common.client import EXIT_UNREACHABLE, Connector, NodeClient, RefusedError, maps, pairs
 from redraft.cli.common.versions import read_all_shards
 from redraft.errors import UserError
+from redraft.levels import TRANSACTIONS
 from redraft.raft.messages import ConfState, Entry
 from redraft.server.store.snapshot_files import File
 
 PIECE_BYTES = 1 << 20
-COPY_SECONDS = 600.0
-"""A node may have to flush a large memtable before it can copy an image."""
 REPLY_SECONDS = 10.0
 CATCH_UP_SECONDS = 20.0
 POLL_SECONDS = 0.05
@@ -54,12 +54,19 @@ class DivergedError(GapError):
         )
 
 
-class NoLeaderError(UserError):
-    """A shard has no leader, so no checkpoint can be made. `indexes` are known to be committed nevertheless."""
+class NoCheckpointError(UserError):
+    """No checkpoint can be made at present. `indexes` are known to be committed nevertheless."""
+
+    def __init__(self, message: str, indexes: dict[int, int]) -> None:
+        super().__init__(message, exit_code=EXIT_UNREACHABLE)
+        self.indexes = indexes
+
+
+class NoLeaderError(NoCheckpointError):
+    """A shard has no leader."""
 
     def __init__(self, shard: int, indexes: dict[int, int]) -> None:
-        super().__init__(f"redraft: shard {shard} has no leader", exit_code=EXIT_UNREACHABLE)
-        self.indexes = indexes
+        super().__init__(f"redraft: shard {shard} has no leader", indexes)
 
 
 class Source:
@@ -76,12 +83,13 @@ class Source:
         self._settled_terms: dict[int, int] = {}
         """For each shard, the term in which its leader last served a linearizable read for us."""
         self._redial_at: dict[int, float] = {}
+        self._last_cut: dict[int, int] = {}
 
     def disconnect(self) -> None:
         """Close all connections. Later calls open new ones."""
         for node in self._nodes.values():
             node.close()
-        self._nodes, self._replicas, self._settled_terms = {}, {}, {}
+        self._nodes, self._replicas, self._settled_terms, self._last_cut = {}, {}, {}, {}
 
     def cluster(self) -> str:
         """The cluster's id."""
@@ -89,6 +97,41 @@ class Source:
         return self._cluster
 
     def checkpoint(self) -> Checkpoint:
+        """A time, and log indexes that include every write acknowledged by then and, if the cluster supports cuts,
+        belong to one instant. Raises NoCheckpointError."""
+        checkpoint = self._poll()
+        if not self._is_cut(checkpoint.indexes) and self._supports_cuts():
+            try:
+                checkpoint = Checkpoint(checkpoint.time_ms, make_cut(self._entry()).indexes)
+            except RefusedError as error:
+                raise NoCheckpointError(str(error), checkpoint.indexes) from error
+        self._last_cut = checkpoint.indexes
+        return checkpoint
+
+    def _is_cut(self, indexes: dict[int, int]) -> bool:
+        """Whether polled indexes belong to one instant, because all shards but one stood still from the last cut until
+        after the poll. This avoids locks, which would wake quiescent shards."""
+
+        def changed(found: dict[int, int]) -> set[int]:
+            return {shard for shard, _ in found.items() ^ self._last_cut.items()}
+
+        shards = changed(indexes)
+        return not shards or len(indexes) == 1 or (len(shards) == 1 and changed(self._poll().indexes) == shards)
+
+    def _supports_cuts(self) -> bool:
+        return bool(pairs(self._entry()("REDRAFT", "STATUS")).get("feature-level", 0) >= TRANSACTIONS)
+
+    def pinned_cut(self) -> AbstractContextManager[PinnedCut | None]:
+        """Checkpoints of all shards at one instant; None if there is only one, or the cluster is too old."""
+        self.disconnect()  # leaders may have changed
+        if not self._supports_cuts() or len(view := _view(self._entry())) == 1:
+            return nullcontext()
+        nodes = {shard: self._replica(shard) for shard in view}
+        numbers = {node.address: number for number, node in self._nodes.items()}
+        replicas = {shard: Replica(numbers[node.address], node.address) for shard, node in nodes.items()}
+        return pinned(self._connector, self._entry().address, replicas)
+
+    def _poll(self) -> Checkpoint:
         """The current time, and log indexes that include every write acknowledged by then.
 
         A leader's commit index qualifies if the leader has served a linearizable read in its term and was not deposed
@@ -212,12 +255,17 @@ class Source:
             raise DivergedError(shard)
 
     @contextmanager
-    def image(self, shard: int, index: int) -> Iterator[tuple[ShardCopy, Callable[[File], Iterator[bytes]]]]:
-        """A copy of a shard's image that includes the entry `index`, and a function that reads its files."""
+    def image(
+        self, shard: int, index: int, cut: PinnedCut | None = None
+    ) -> Iterator[tuple[ShardCopy, Callable[[File], Iterator[bytes]]]]:
+        """A copy of a shard's image that includes the entry `index` or is at `cut`, and a function that reads its
+        files."""
         self.wait_for(shard, index)
-        with self._connector(self._replica(shard).address) as node:  # the node keeps the copy until this closes
-            node.wait(COPY_SECONDS)
-            index, term, time_ms, listed, slots = node("REDRAFT", "IMAGE", str(shard))
+        address = cut.replicas[shard].address if cut else self._replica(shard).address
+        with self._connector(address) as node:  # the node keeps the copy until this closes
+            node.wait(FLUSH_SECONDS)
+            at_cut = cut.arguments(shard) if cut else ()
+            index, term, time_ms, listed, slots = node("REDRAFT", "IMAGE", str(shard), *at_cut)
             files = [File(name.decode(), size, crc) for name, size, crc in listed]
             owned, crc = tuple((first, last) for first, last in slots), self.position(shard, index).crc
             yield ShardCopy(shard, index, term, time_ms, files, owned, crc=crc), partial(_pieces, node)

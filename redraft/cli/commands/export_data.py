@@ -1,6 +1,6 @@
 """`redraft export --rdb FILE`: export a cluster's data to an RDB file that Redis 7.0 can load.
 
-Each shard's leader sends a point-in-time snapshot; different shards are captured at different times. The file is
+All shards are exported as of one instant (`cli.backup.cut`); below feature level 20, each at its own time. The file is
 renamed into place only after it has been read back and verified. Exit status: 0 success; 1 the file cannot be written;
 2 usage error; 3 no node is reachable; 4 a node rejected a command.
 """
@@ -9,8 +9,11 @@ from __future__ import annotations
 
 import sys
 import time
+from pathlib import Path
 from typing import Any
 
+from redraft.cli.backup.cut import PinnedCut, retrying
+from redraft.cli.backup.source import Source
 from redraft.cli.common.client import (
     EXIT_UNREACHABLE,
     PROBE_TIMEOUT_SECONDS,
@@ -71,13 +74,11 @@ def run(words: list[str]) -> int:
         table, cluster_id = _table(node), _cluster_id(node)
     if table["moves"]:  # their keys might be missed, or be exported twice
         raise UserError("redraft: cannot export during a slot migration; see redraft moves", exit_code=4)
-    shards = Shards(connector)
     line = ProgressLine(prints_when_piped=True)
     began = time.monotonic()
     try:
         with replacing(path) as part:
-            with part.open("wb") as out:
-                _write(file_writer.FileWriter(out.write), shards, cluster_id, line)
+            retrying(lambda: _write(part, connector, cluster_id, line))
             if _have_slots_moved(connector, table, tls):
                 raise UserError(_MOVED, exit_code=4)
             found = RdbSource(part, Selection((), ())).validate(lambda done: line.show(f"verifying {100 * done:.0f} %"))
@@ -90,11 +91,24 @@ def run(words: list[str]) -> int:
     return 0
 
 
-def _write(file: file_writer.FileWriter, shards: Shards, cluster_id: str, line: ProgressLine) -> None:
-    """Write the records of all shards, each from its leader. Raises UserError, OSError."""
+def _write(path: Path, connector: Connector, cluster_id: str, line: ProgressLine) -> None:
+    """Write the RDB file. Raises UserError, OSError."""
+    source = Source(connector)
+    try:
+        with source.pinned_cut() as cut, path.open("wb") as out:
+            _write_shards(file_writer.FileWriter(out.write), connector, cut, cluster_id, line)
+    finally:
+        source.disconnect()
+
+
+def _write_shards(
+    file: file_writer.FileWriter, connector: Connector, cut: PinnedCut | None, cluster_id: str, line: ProgressLine
+) -> None:
+    """Write the records of all shards, from their checkpoints at the cut or else from their leaders."""
+    shards = Shards(connector)
     file.add(file_writer.note(b"redis-ver", REDIS_VERSION.encode()) + file_writer.note(b"ctime", b"%d" % time.time()))
-    for index, number in enumerate(shards.numbers):
-        with shards.connect(index) as node:
+    for index, number in enumerate(cut.checkpoint.indexes if cut else shards.numbers):
+        with connector(cut.replicas[number].address) if cut else shards.connect(index) as node:
             if _cluster_id(node) != cluster_id:  # behind a tunnel, the leader's address may mean another machine
                 raise UserError(
                     f"redraft: {node.address} should lead shard {number}, but belongs to another cluster; "
@@ -102,7 +116,7 @@ def _write(file: file_writer.FileWriter, shards: Shards, cluster_id: str, line: 
                     exit_code=4,
                 )
             require_sharding(node, "export")
-            _export_shard(node, number, file, line)
+            _export_shard(node, number, cut, file, line)
     file.end()
 
 
@@ -137,10 +151,12 @@ def _layout(table: dict[str, Any]) -> object:
     return table.get("moves", []), table.get("last-move", 0), [shard["slots"] for shard in maps(table["shards"])]
 
 
-def _export_shard(node: NodeClient, number: int, file: file_writer.FileWriter, line: ProgressLine) -> None:
+def _export_shard(
+    node: NodeClient, number: int, cut: PinnedCut | None, file: file_writer.FileWriter, line: ProgressLine
+) -> None:
     """Add a shard's records to a file. Raises UserError."""
     node.wait(READ_TIMEOUT_SECONDS)
-    node.send(pack((b"REDRAFT", b"EXPORT", b"%d" % number)))
+    node.send(pack((b"REDRAFT", b"EXPORT", b"%d" % number, *map(str.encode, cut.arguments(number) if cut else ()))))
     connection = node.detach()
     try:
         head = b""

@@ -33,6 +33,7 @@ from redraft.raft.membership import ChangeKind
 from redraft.resp.quoting import quoted
 from redraft.server.recovery.entry_decoding import DecodedEntry, decode_stored_entry
 from redraft.shard.entry import LoggedCommand
+from redraft.shard.transaction_entries import readable
 from redraft.storage.log_reader import LAST_NUMBER, GroupState, Hole, LogReader
 from redraft.storage.stopped import StoppedDirectory
 
@@ -179,7 +180,7 @@ def _format_command(argv: list[bytes]) -> str:
     if _is_bulk(argv) and not any(argv[7:]):
         return f"{words(argv[:6])} without its keys"
     if (payload := _maybe_bulk(argv)) is None:
-        return words(argv)
+        return words(readable(argv))
     keys, number = payload.all_keys(), payload.database.removesuffix(bulk.CONTINUATION_SUFFIX)
     more = "" if number == payload.database else "more of "
     where = (
@@ -208,6 +209,8 @@ def _json_command(command: LoggedCommand) -> dict[str, Any]:
     fields: dict[str, Any] = {"database": database, "argv": [json_bytes(word) for word in argv]}
     if (payload := _maybe_bulk(argv)) is not None:
         fields["bulk"] = {"database": json_bytes(payload.database), "keys": [*map(json_bytes, payload.all_keys())]}
+    elif (step := readable(argv)) is not argv:
+        fields["transaction"] = {"id": step[2].decode(), "shards": [*map(int, step[3:])]}
     return fields
 
 

@@ -21,6 +21,7 @@ from redraft.server.recovery.force_new_cluster import (
     missing_shards,
     read_survivor,
     recover,
+    resolve_transactions,
 )
 from redraft.server.recovery.restore import require_empty
 from redraft.server.store.shard_storage import open_shard, shard_groups
@@ -96,6 +97,8 @@ def _merge(paths: list[Path], new: Path, *, yes: bool) -> int:
         count = max(each.directory.identity.shards for each in chosen.values())
         for shard in map(GroupId, range(1, count + 1)):
             print(f"shard {shard}: {_origin(shard, chosen.get(shard), images.get(shard))}")
+        for line in merge_survivors.resolve_transactions(chosen, images).report:
+            print(line)
         print(MERGE_WARNING, end="")
         confirm(CONFIRMATION, yes=yes)
         merge_survivors.merge(chosen, images, new)
@@ -147,6 +150,8 @@ def _recover(path: Path, *, yes: bool) -> int:
             if survivor.is_alone and not (directory.identity.outdated or elsewhere):
                 raise UserError(f"redraft: node {survivor.node} is the only member of its cluster already: start it")
             print(_warning(survivor, path, elsewhere, damaged), end="")
+            for line in resolve_transactions(directory, store, images).report:
+                print(line)
             confirm(CONFIRMATION, yes=yes)
             recover(directory, store, images)
         print(f"node {directory.identity.node_id} is now the only member of cluster {directory.identity.cluster_id}")

@@ -159,7 +159,7 @@ def _report(directory: StoppedDirectory, found: RepairResult) -> str:
         f"which ends with entry {last}"
         for group, (count, last) in found.entries.items()
     ]
-    lines += ["", "Entries after a lost entry are replayed without its effects."]
+    lines += [*found.transactions, "", "Entries after a lost entry are replayed without its effects."]
     if len(found.images) > 1:
         lines += [
             "Group 0 is the cluster metadata; group N is shard N.",

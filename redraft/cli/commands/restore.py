@@ -131,12 +131,13 @@ def _restore(options: argparse.Namespace, path: Path, *, dry_run: bool = False) 
         config = msgspec.msgpack.decode(store.read(covered.config_key), type=MetadataLog)
         shards = [RestoredShard(GroupId(copy.shard), [*_files(store, copy)], replayed(copy)) for copy in covered.copies]
         lines = [] if backup.chain else [f"backup {backup.name} was {legacy.CAVEAT}: check the times below"]
+        transactions: list[str] = []
         if dry_run:
             entries = counted(sum(1 for shard in shards for _ in shard.entries), "entry", "entries")
             lines.append(f"backup {backup.name}: {size(backup.size())}, and {entries} of the log after it")
         else:
             with _undone_on_failure(path):
-                restore(path, config.conf, config.entries, shards)
+                transactions = restore(path, config.conf, config.entries, shards)
     for shard, time_ms in times.items():
         empty = "has no restorable writes" if plan.is_partial else "had no writes yet"
         lines.append(f"shard {shard} is as of {format_time(time_ms)}" if time_ms else f"shard {shard} {empty}")
@@ -145,7 +146,8 @@ def _restore(options: argparse.Namespace, path: Path, *, dry_run: bool = False) 
         lines += [*covered.problems, f"partial restore: some shards may lack writes after {until}"]
     elif backup.chain:
         lines.append(f"it has every write acknowledged until {until}")
-    return {"backup": backup.name, "until": until, "partial": plan.is_partial, "dry-run": dry_run}, lines
+    result = {"backup": backup.name, "until": until, "partial": plan.is_partial, "dry-run": dry_run}
+    return result | {"transactions": transactions}, lines + transactions
 
 
 def _files(store: Store, copy: ShardCopy) -> Iterator[tuple[str, Path]]:

@@ -23,6 +23,16 @@ class RdbContents(NamedTuple):
 
 EVERYTHING = RdbContents()
 
+CUT_MISSED = "has no checkpoint at the cut, because its replicas changed or lag: retry"
+MAX_CUT_ATTEMPTS = 5
+
+
+class CutPosition(NamedTuple):
+    """Names a shard's checkpoint at a cut (`node.transactions.cut`)."""
+
+    token: bytes
+    log_index: int
+
 
 class RdbExporter(Protocol):
     """The part of the server that sends clients a copy of the data."""
@@ -32,9 +42,16 @@ class RdbExporter(Protocol):
     ) -> None:
         """Send shards to a session, as a complete RDB file or as bare records, then unblock it. Raises CommandError."""
 
-    def keep(self, session: Session, group: GroupId) -> None:
+    def reserve(self, session: Session, token: bytes, groups: Sequence[GroupId]) -> None:
+        """Reply when the shards are ready to be checkpointed at the cut with this token. The checkpoints are kept until
+        the session closes or reserves again. Raises CommandError."""
+
+    def send_cut(self, session: Session, group: GroupId, cut: CutPosition) -> None:
+        """Send a shard's checkpoint at a cut as bare records, then unblock the session. Raises CommandError."""
+
+    def keep(self, session: Session, group: GroupId, cut: CutPosition | None = None) -> None:
         """Checkpoint a shard's image, and reply with its log position and files. The checkpoint is kept until the
-        session closes or requests another. Raises CommandError."""
+        session closes or requests another. With `cut`, an existing checkpoint is used. Raises CommandError."""
 
     def read(self, session: Session, name: str, offset: int, size: int) -> None:
         """Reply with a byte range of a file in the session's checkpoint. Raises CommandError."""
@@ -49,7 +66,15 @@ class NoRdbExporter:
         """Refuse, since there is no network. Raises CommandError."""
         raise CommandError("ERR this node cannot export its data")
 
-    def keep(self, session: Session, group: GroupId) -> None:
+    def reserve(self, session: Session, token: bytes, groups: Sequence[GroupId]) -> None:
+        """Refuse, since there is no network. Raises CommandError."""
+        self.begin(session, groups, is_file=False)
+
+    def send_cut(self, session: Session, group: GroupId, cut: CutPosition) -> None:
+        """Refuse, since there is no network. Raises CommandError."""
+        self.begin(session, [group], is_file=False)
+
+    def keep(self, session: Session, group: GroupId, cut: CutPosition | None = None) -> None:
         """Refuse, since there is no network. Raises CommandError."""
         self.begin(session, [group], is_file=False)
 

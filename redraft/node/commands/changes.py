@@ -1,7 +1,8 @@
-"""Commands that read the Raft logs: the change feed (REDRAFT CHANGES) and backups (REDRAFT ENTRIES, IMAGE).
+"""Commands that read the Raft logs: the change feed (REDRAFT CHANGES) and backups (REDRAFT ENTRIES, IMAGE, CUT).
 
 Only committed entries are returned, in log order and with their indexes. A client that resumes after the last index it
-saw receives every change exactly once, across crashes and from any node.
+saw receives every change exactly once, across crashes and from any node. A cross-shard transaction appears only as its
+COMMIT entry.
 """
 
 from __future__ import annotations
@@ -14,13 +15,17 @@ from redraft.commands import parse
 from redraft.commands.errors import SYNTAX
 from redraft.commands.table import command
 from redraft.errors import CommandError
-from redraft.ids import METADATA_GROUP, Index
+from redraft.ids import METADATA_GROUP, GroupId, Index
+from redraft.levels import TRANSACTIONS
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.node.clients.sync_request import CutPosition
 from redraft.node.node import Node, SessionContext
+from redraft.node.transactions.cut import Cut
 from redraft.raft.errors import CompactedError
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import Entry, EntryKind
 from redraft.shard import entry as entries
+from redraft.shard.transaction_entries import is_abort, is_prepare, readable
 
 _FLAGS = "noscript no_multi admin"
 MAX_BYTES = 1 << 20
@@ -50,12 +55,16 @@ def _read(raft: RaftNode, first: int) -> list[Entry]:
         raise CommandError(f"GONE {error}: start from a full copy (redraft backup, redraft export)") from error
 
 
+def _is_change(entry: Entry) -> bool:
+    return entry.kind is EntryKind.NORMAL and bool(entry.data) and not (is_prepare(entry.data) or is_abort(entry.data))
+
+
 def _format_changes(found: list[Entry], count: int) -> list[Any]:
     """Format up to `count` changes as [index, Unix ms, commands]; each command starts with its database number."""
     reply: list[Any] = []
     for entry in found:
-        if entry.kind is EntryKind.NORMAL and entry.data:
-            commands = [[each.database, *each.argv] for each in entries.commands(entry.data)]
+        if _is_change(entry):
+            commands = [[each.database, *readable(each.argv)] for each in entries.commands(entry.data)]
             reply.append([entry.index, entries.header(entry.data).time_ms, commands])
             if len(reply) == count:
                 break
@@ -78,7 +87,7 @@ def changes(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError(SYNTAX)
     count = options.get(b"COUNT", DEFAULT_COUNT)
     found = _read(raft, max(1, first))
-    while found and not any(each.kind is EntryKind.NORMAL and each.data for each in found):
+    while found and not any(map(_is_change, found)):
         first = found[-1].index + 1  # An empty reply means the end of the log, so skip batches without a change.
         found = _read(raft, first)
     if b"BLOCK" not in options or (reply := _format_changes(found, count)):
@@ -131,17 +140,55 @@ def raw_entries(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 @command(
-    "REDRAFT IMAGE", 3, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
+    "REDRAFT RESERVE", -4, _FLAGS, group="server", since="7.0.0", acl="admin dangerous", level=TRANSACTIONS,
+    summary="For backups: checkpoint shards at the next cut, until this connection closes: <token> <shard> ...",
+)  # fmt: skip
+def reserve(context: SessionContext, argv: list[bytes]) -> Any:
+    node = context.node
+    for word in argv[3:]:
+        _group(node, word, 1)
+    node.rdb_sender.reserve(context.session, argv[2], sorted({GroupId(int(word)) for word in argv[3:]}))
+    node.registry.block(context.session, Blocked("copy"))
+    return NO_REPLY
+
+
+@command(
+    "REDRAFT CUT", -2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous", level=TRANSACTIONS,
+    summary="Return a time and the log index of every shard at that instant: [<token>]", traits="after_replies",
+)  # fmt: skip
+def cut(context: SessionContext, argv: list[bytes]) -> Any:
+    node, session = context.node, context.session
+    if argv[3:]:
+        raise CommandError(SYNTAX)
+
+    def on_done(result: Cut | CommandError) -> None:
+        reply = [result.time_ms, [[*pair] for pair in result.indexes.items()]] if isinstance(result, Cut) else result
+        node.registry.unblock(session, reply)
+
+    node.registry.block(session, Blocked("copy"))
+    node.transactions.cut(session, b"".join(argv[2:]), on_done)
+    return NO_REPLY
+
+
+def parse_cut(words: list[bytes]) -> CutPosition | None:
+    """Parse the optional `<token> <index>` of REDRAFT IMAGE and REDRAFT EXPORT. Raises CommandError."""
+    if len(words) not in (0, 2):
+        raise CommandError(SYNTAX)
+    return CutPosition(words[0], parse.positive(words[1])) if words else None
+
+
+@command(
+    "REDRAFT IMAGE", -3, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
     summary=(
         "For backups: pin a checkpoint of a shard until this connection closes; return its log position, its files, "
-        "and the slots it fully contains"
+        "and the slots it fully contains: <shard> [<token> <index>]"
     ),
 )  # fmt: skip
 def image(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
     _group(node, argv[2], 1)
     group = node.shards[int(argv[2]) - 1].shard.group
-    node.rdb_sender.keep(context.session, group)
+    node.rdb_sender.keep(context.session, group, parse_cut(argv[3:]))
     node.registry.block(context.session, Blocked("copy"))
     return NO_REPLY
 

@@ -17,6 +17,7 @@ from redraft.error_codes import NO_REPLICAS
 from redraft.errors import CommandError
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
 from redraft.node.clients.sync_request import RdbContents
+from redraft.node.commands.changes import parse_cut
 from redraft.node.node import Node, SessionContext
 from redraft.node.shards.context import ShardContext
 from redraft.node.status import replication
@@ -85,16 +86,19 @@ def _apply_rdb_filter(session: Session, wanted: bytes) -> None:
 
 
 @command(
-    "REDRAFT EXPORT", 3, "noscript no_multi admin", group="server", since="7.0.0", acl="admin dangerous",
-    summary="Send the RDB records of a shard that this node leads",
+    "REDRAFT EXPORT", -3, "noscript no_multi admin", group="server", since="7.0.0", acl="admin dangerous",
+    summary="Send the RDB records of a shard that this node leads, or at a cut: <shard> [<token> <index>]",
     traits="after_replies in_place",
 )  # fmt: skip
 def export(context: SessionContext, argv: list[bytes]) -> Any:
     node, session = context.node, context.session
     number = parse.integer_in(argv[2], 1, len(node.shards), f"ERR shard must be between 1 and {len(node.shards)}")
     shard_ctx = node.shards[number - 1]
+    if cut := parse_cut(argv[3:]):
+        node.rdb_sender.send_cut(session, shard_ctx.shard.group, cut)
     node.registry.block(session, Blocked("copy"))
-    _begin(node, session, shard_ctx, next(node.registry.sequence), MAX_POLLS)
+    if cut is None:
+        _begin(node, session, shard_ctx, next(node.registry.sequence), MAX_POLLS)
     return NO_REPLY
 
 

@@ -39,6 +39,7 @@ from redraft.keyspace.keyspace import Keyspace
 from redraft.node.base.integrity import Integrity, image_name
 from redraft.node.base.jobs import Jobs
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.replica.flush_reservation import DeferredWriter, FlushReservation
 from redraft.node.replica.leadership import Leadership
 from redraft.node.replica.log_retention import LogRetention, ShardLog
 from redraft.raft.messages import SnapshotMeta
@@ -199,6 +200,8 @@ class Flusher:
         """The shard that this one was split off, if the next flush is to begin with a checkpoint of its image."""
         self._source: Flusher | None = None
         """The shard whose checkpoint the current flush started from, if any."""
+        self.reservation: FlushReservation | None = None
+        self._deferred = DeferredWriter()
 
     def on_split_off(self, source: Flusher) -> None:
         """Record that this shard was split from a local one. If it is large enough to need a flush, that flush starts
@@ -222,6 +225,43 @@ class Flusher:
         end = min(before - 1, self._shard.flushed, *self.snapshot_pins.values())
         if end >= self._shard.raft.first_index and self.has_stable_image():
             self._storage.compact_log(Index(end))
+
+    def reserve(self, token: bytes) -> None:
+        """Start no flush until `capture` or `release`, except for a repair."""
+        self.reservation = FlushReservation(token)
+        if self.phase is Phase.IDLE and self._is_queued:
+            self._leave_queue()
+            self._flush_early()
+
+    def release(self) -> None:
+        """End the reservation."""
+        self.reservation = self._shard.breakpoint = None
+        self._state.visit()
+
+    def can_capture(self) -> bool:
+        """Whether a flush could begin at any entry."""
+        return self.phase is Phase.IDLE and not (self.needs_rebuild or self._shard.raft.has_pending_snapshot)
+
+    def capture(self, token: bytes, index: Index) -> None:
+        """If reserved under `token`, flush the state as of an entry, now or when that is applied."""
+        if self.reservation == FlushReservation(token):
+            self.reservation = FlushReservation(token, index)
+            if self._shard.applied.index == index:
+                self._begin_deferred()
+            else:
+                self._shard.breakpoint = index, self._begin_deferred
+
+    def _begin_deferred(self) -> None:
+        if self.can_capture():
+            self._source = self._next_source = None
+            self._reset_triggers()
+            self._is_rewriting, self._wanted = False, self._wants_rewrite
+            self._point, self.phase = self._shard.begin_flush(self._deferred), Phase.WRITING
+            self._flush_queue.join(self, self._state.visit)
+            self._state.visit()
+
+    def _is_reserved(self) -> bool:
+        return self.reservation is not None and not (self.needs_rebuild or self.gap_end)
 
     def _flush_early(self) -> None:
         self.request()
@@ -306,19 +346,23 @@ class Flusher:
             # A snapshot is about to replace the image, so start nothing. A log repair is exempt: the install waits for
             # it.
             return
-        if self.phase is Phase.IDLE and (self._wanted or self._is_queued or self._due()):
+        if self.phase is Phase.IDLE and (self._wanted or self._is_queued or self._due()) and not self._is_reserved():
             self._is_queued = True
             self._flush_queue.join(self, self._state.visit)
             if self._may_begin():
                 self._begin()
-        if self.phase is Phase.WRITING:
+        if self.phase is Phase.WRITING and self._may_write():
             self._write_slice()
         self._shard.keyspace.free_some(500)
 
     def active(self) -> bool:
         """Whether there is work for the next tick even without client activity."""
         wanted = (self._wanted or self._is_queued) and self.phase is Phase.IDLE and self._may_begin()
-        return wanted or self.phase is Phase.WRITING or bool(self._shard.keyspace.lazy_free)
+        is_writing = self.phase is Phase.WRITING and self._may_write()
+        return (wanted and not self._is_reserved()) or is_writing or bool(self._shard.keyspace.lazy_free)
+
+    def _may_write(self) -> bool:
+        return self.writer is not None or self._may_begin()
 
     def _may_begin(self) -> bool:
         """Whether a flush may start. A log repair bypasses the queue, because shards ahead of it may be waiting for
@@ -358,8 +402,8 @@ class Flusher:
     def _abort(self) -> None:
         self._next_source = None
         if self.phase is Phase.WRITING:
-            assert self.writer is not None
-            self.writer.abort()
+            if self.writer is not None:
+                self.writer.abort()
             self.phase = Phase.IDLE
             self.writer = self._point = None
             self._after_flush += self._after_next_flush  # the next flush covers both sets of callbacks
@@ -389,11 +433,14 @@ class Flusher:
         self._retention.set_unflushed(self._log, max(0, logged))
         return self._shard.keyspace.dirty_keys() >= settings.flush_dirty_keys
 
-    def _begin(self) -> None:
+    def _reset_triggers(self) -> None:
         self._wanted = False
         self._started_ns = self._node.clock.monotonic_ns()
         self._retention.set_unflushed(self._log, 0)
         self._is_rebuilding = self.needs_rebuild
+
+    def _begin(self) -> None:
+        self._reset_triggers()
         self._is_rewriting, self._wants_rewrite = self._wants_rewrite, False
         if self._is_rewriting:
             self._shard.keyspace.dirty_all()
@@ -432,6 +479,13 @@ class Flusher:
     def _write_slice(self, *, waits_for_digests: bool = True) -> None:
         flush = self._shard.flush
         assert flush is not None
+        if self.writer is None:
+            try:
+                self.writer = self._deferred.target = self._storage.writer()
+            except CorruptDataError as error:
+                self.on_image_corrupt(error)
+                return
+            self._deferred = DeferredWriter()  # only the flush may keep the writer alive
         monotonic_ns = self._node.clock.monotonic_ns
         behind = 1 + self._shard.keyspace.dirty_keys() // max(1, self._node.settings.flush_dirty_keys)
         end_ns = monotonic_ns() + SLICE_NS * min(behind, 8)

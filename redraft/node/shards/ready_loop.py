@@ -40,6 +40,7 @@ from redraft.resp.encoder import ENCODED_OK, encode, encode_all
 from redraft.resp.reply import OK
 from redraft.shard.batch import Batch
 from redraft.shard.shard import Outcome
+from redraft.shard.transaction_entries import is_prepare
 
 log = logging.getLogger("redraft.node")
 
@@ -59,13 +60,20 @@ class Persist(NamedTuple):
     group: GroupId
     raft: RaftNode
     ready: Ready
+    has_peers: bool = False
+    """Whether the cluster has other nodes, whose logs a power failure may cut off at other times."""
 
     def needs_fsync(self, appendfsync: str) -> bool:
         """Whether an fsync must precede `on_persisted`. With `everysec` and `no`, a power failure may lose acknowledged
-        writes, but never a term, a vote or a membership change."""
+        writes, but never a term, a vote or a membership change. With `everysec` it never loses a PREPARE that another
+        node's COMMIT relies on either, so transactions stay atomic."""
         if appendfsync == "always" or self.ready.changes_vote or self.group == METADATA_GROUP:
             return True
-        return any(entry.kind is EntryKind.CHANGE for entry in self.ready.entries)
+        syncs_prepares = self.has_peers and appendfsync == "everysec"
+        return any(
+            entry.kind is EntryKind.CHANGE or (syncs_prepares and is_prepare(entry.data))
+            for entry in self.ready.entries
+        )
 
 
 class ReadyLoop:

@@ -11,15 +11,15 @@ The node gets a new cluster id, so the old members cannot reconnect: both ends o
 
 For crash safety, each step is durable before the next:
 1. Write the new id and the `recovering` flag to `node.json`. The node has no quorum until step 2.
-2. In one batch with one fsync, raise every group's term, append the removals, and record the survivor in the cluster
-   metadata.
+2. In one batch with one fsync, raise every group's term, append the removals and the outcomes of prepared transactions
+   (`transactions`), and record the survivor in the cluster metadata.
 3. Clear the flag. A startup that finds it set completes steps 2 and 3.
 """
 
 from __future__ import annotations
 
 import secrets
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from msgspec import structs
@@ -28,6 +28,7 @@ from redraft.cluster.changes import ForceNewCluster
 from redraft.cluster.metadata_group import Proposal, encode_proposal
 from redraft.errors import CorruptDataError
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, Index, NodeId, Term
+from redraft.keyspace.transactions import EMPTY_LEDGER
 from redraft.node.peers.amnesia import without_former_groups
 from redraft.raft.errors import InvalidChangeError
 from redraft.raft.membership import (
@@ -41,6 +42,7 @@ from redraft.raft.membership import (
     encode_change,
 )
 from redraft.raft.messages import ConfState, Entry, EntryKind, HardState, SnapshotMeta
+from redraft.server.recovery.transactions import Resolution, ShardHistory, resolve
 from redraft.server.store.shard_storage import point_of, shard_groups
 from redraft.storage.directory import DataDirectory
 from redraft.storage.image import Image
@@ -101,16 +103,39 @@ def _read_group(
     if not conf.members():
         conf = ConfState(voters=tuple(NodeId(number) for number in sorted(identity.first_voters)) or (node,))
     confs = Configurations(applied, conf)
-    index, end = Index(applied + 1), Index(log.last_index() + 1)
-    while index < end:
-        entries = log.entries(index, end, SCAN_BYTES)
-        for entry in entries:
-            if entry.kind is EntryKind.CHANGE:
-                _apply_change(confs, entry)
-        index = Index(entries[-1].index + 1)
+    for entry in entries_after(store, group, applied):
+        if entry.kind is EntryKind.CHANGE:
+            _apply_change(confs, entry)
     last, hard = log.last_index(), log.hard_state
     cluster_id = directory.identity.cluster_id
     return Survivor(node, cluster_id, confs.current, hard.commit, last, log.term(last), hard.term)
+
+
+def entries_after(store: LogStore, group: GroupId, after: Index = Index(0)) -> Iterator[Entry]:
+    """Yield the retained log entries after an index, committed or not."""
+    log = store.group(group)
+    after = max(after, log.start.index)
+    while after < log.last_index():
+        for entry in log.entries(Index(after + 1), Index(log.last_index() + 1), SCAN_BYTES):
+            yield entry
+            after = entry.index
+
+
+def history_of(store: LogStore, image: Image, group: GroupId) -> ShardHistory:
+    """A replica's record of cross-shard transactions."""
+    ledger, flushed = EMPTY_LEDGER, Index(0)
+    if (meta := image.meta()) is not None:
+        point = point_of(image.path, meta)
+        ledger, flushed = point.keyspace.ledger, point.applied.index
+    return ShardHistory(ledger, entries_after(store, group, flushed), entries_after(store, group))
+
+
+def resolve_transactions(directory: DataDirectory, store: LogStore, images: Sequence[Image]) -> Resolution:
+    """Decide the transactions that the local replicas leave in doubt. Writes nothing. Raises StorageError."""
+    shards = zip(shard_groups(directory.identity), images, strict=True)
+    return resolve(
+        {group: history_of(store, image, group) for group, image in shards if store.group(group).last_index()}
+    )
 
 
 def _apply_change(confs: Configurations, entry: Entry) -> None:
@@ -156,12 +181,13 @@ def complete_recovery(directory: DataDirectory, store: LogStore, images: Sequenc
         store.restore(group, SnapshotMeta(conf=ConfState(voters=(config.node,))))
         store.sync()
     survive = Proposal(config.node, secrets.randbits(63), ForceNewCluster(config.node))
+    outcomes = resolve_transactions(directory, store, images).appended
     updates = [
         *(
-            takeover_update(group, _read_shard(directory, store, image, group))
+            takeover_update(group, _read_shard(directory, store, image, group), outcomes.get(group, b""))
             for group, image in zip(shard_groups(directory.identity), images, strict=True)
         ),
-        takeover_update(METADATA_GROUP, config, encode_proposal(survive)),
+        takeover_update(METADATA_GROUP, config, encode_proposal(survive) if removals(config) else b""),
     ]
     updates = [update for update in updates if update.entries]
     if updates:
@@ -174,10 +200,10 @@ def complete_recovery(directory: DataDirectory, store: LogStore, images: Sequenc
 
 
 def takeover_update(group: GroupId, survivor: Survivor, final_entry: bytes = b"") -> GroupUpdate:
-    """Build the log update that makes the survivor a group's only member; it has no entries if that is already so."""
+    """Build the log update that makes the survivor a group's only member, and then appends any `final_entry`."""
     term = Term(max(survivor.term, survivor.last_term) + 1)
     data = [(EntryKind.CHANGE, encode_change(change)) for change in removals(survivor)]
-    if data and final_entry:
+    if final_entry:
         data.append((EntryKind.NORMAL, final_entry))
     entries = [Entry(Index(survivor.last + n), term, kind, each) for n, (kind, each) in enumerate(data, 1)]
     return GroupUpdate(group, HardState(term, survivor.node, survivor.commit), entries)

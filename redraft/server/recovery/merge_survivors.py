@@ -17,10 +17,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 from redraft.errors import CorruptDataError, UserError
-from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, Index, NodeId
-from redraft.raft.messages import ConfState, Entry
-from redraft.server.recovery.force_new_cluster import SCAN_BYTES, missing_shards
+from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, Index, NodeId, Term
+from redraft.keyspace.transactions import EMPTY_LEDGER
+from redraft.raft.messages import ConfState, Entry, EntryKind
+from redraft.server.recovery.force_new_cluster import entries_after, history_of, missing_shards
 from redraft.server.recovery.restore import RestoredShard, restore
+from redraft.server.recovery.transactions import Resolution, ShardHistory, resolve
 from redraft.server.store.shard_storage import open_shard, point_of, shard_groups
 from redraft.storage.directory import DataDirectory
 from redraft.storage.image import Image
@@ -52,11 +54,7 @@ class SurvivorData(NamedTuple):
 
     def entries(self, group: GroupId, after: Index) -> Iterator[Entry]:
         """Yield the log entries after an index, committed or not."""
-        log = self.store.group(group)
-        while after < log.last_index():
-            for entry in log.entries(Index(after + 1), Index(log.last_index() + 1), SCAN_BYTES):
-                yield entry
-                after = entry.index
+        return entries_after(self.store, group, after)
 
     def flushed(self, group: GroupId) -> Index:
         """Return the applied index of a shard's image, or 0 if it is empty."""
@@ -162,15 +160,30 @@ def _choose_image(group: GroupId, best: SurvivorData, survivors: Sequence[Surviv
     return ChosenImage(best, is_whole=False)
 
 
+def _chosen_shard(group: GroupId, best: SurvivorData, image: ChosenImage) -> RestoredShard:
+    return image.survivor.shard_with_log_of(group, best) if image.survivor else best.shard_without_image(group)
+
+
+def resolve_transactions(chosen: Mapping[GroupId, SurvivorData], images: Mapping[GroupId, ChosenImage]) -> Resolution:
+    """Decide the transactions that the chosen logs leave in doubt. Writes nothing. Raises StorageError."""
+    shards = {}
+    for group, image in images.items():
+        best, owner = chosen[group], image.survivor
+        ledger = history_of(owner.store, owner.images[group], group).ledger if owner else EMPTY_LEDGER
+        shards[group] = ShardHistory(ledger, _chosen_shard(group, best, image).entries, best.entries(group, Index(0)))
+    return resolve(shards)
+
+
 def merge(chosen: Mapping[GroupId, SurvivorData], images: Mapping[GroupId, ChosenImage], path: Path) -> None:
     """Build a single-node cluster at `path` from the chosen logs and images. Raises UserError, StorageError."""
+    outcomes = resolve_transactions(chosen, images).appended  # here, since `restore` omits the flushed entries
 
     def shard(group: GroupId) -> RestoredShard:
         if (best := chosen.get(group)) is None:
             return RestoredShard(group, (), ())
-        if (survivor := images[group].survivor) is None:
-            return best.shard_without_image(group)
-        return survivor.shard_with_log_of(group, best)
+        restored, (term, last) = _chosen_shard(group, best, images[group]), best.end(group)
+        outcome = [Entry(Index(last + 1), Term(term), EntryKind.NORMAL, outcomes[group])] if group in outcomes else []
+        return restored._replace(entries=chain(restored.entries, outcome))
 
     config = chosen[METADATA_GROUP]
     count = max(each.directory.identity.shards for each in chosen.values())

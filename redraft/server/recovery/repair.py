@@ -12,6 +12,9 @@ The metadata log therefore gets a recovery entry, which makes the node resolve s
 (`node.migration.slot_recovery`). `repair_slots` rejects corruption for which that is unsafe. A lost metadata entry
 loses no keys, since each shard's log records the slots it owns.
 
+A cross-shard transaction whose outcome is lost is decided from the other shards (`transactions`). The outcome takes the
+place of the first lost entry, so it still precedes the shard's later writes.
+
 The old directory is never written. The new one is complete and durable before it replaces the old.
 """
 
@@ -34,6 +37,7 @@ from redraft.cluster.table import ClusterMetadata
 from redraft.errors import CorruptDataError, StorageError
 from redraft.ids import METADATA_GROUP, NO_NODE, GroupId, Index, NodeId, Term
 from redraft.keyspace.keyspace import Keyspace, KeyspaceMeta
+from redraft.keyspace.transactions import EMPTY_LEDGER
 from redraft.node.peers.amnesia import without_former_groups
 from redraft.raft.errors import RaftError
 from redraft.raft.membership import Configurations, decode_change
@@ -41,6 +45,7 @@ from redraft.raft.messages import ConfState, Entry, EntryKind, HardState, Positi
 from redraft.server.recovery.entry_decoding import decode_stored_entry
 from redraft.server.recovery.repair_slots import SalvagedShard, ownership_from_metadata, require_known_owners
 from redraft.server.recovery.restore import table_after
+from redraft.server.recovery.transactions import Resolution, ShardHistory, resolve
 from redraft.server.store.shard_storage import DiskShardStorage, point_of, shard_groups
 from redraft.shard.shard import AppliedPoint, FlushPoint
 from redraft.storage.directory import DataDirectory, NodeIdentity, read_peers
@@ -81,6 +86,8 @@ class RepairResult(NamedTuple):
     lost_entries: list[tuple[GroupId, Hole]]
     replayed: list[GroupId]
     """Shards whose corrupt image was discarded because the log can rebuild it."""
+    transactions: list[str]
+    """The report on cross-shard transactions."""
 
     @property
     def is_whole(self) -> bool:
@@ -159,7 +166,7 @@ def rebuild_directory(old: StoppedDirectory, new: Path, scratch: Path) -> Repair
     Raises StorageError, or UserError if slot ownership cannot be determined.
     """
     identity, groups = old.identity, shard_groups(old.identity)
-    found = RepairResult([], {}, {}, [], [])
+    found = RepairResult([], {}, {}, [], [], [])
     damage = found.damage
     refusal = _startup_error(old.path / "log")
     with ExitStack() as stack:
@@ -176,7 +183,7 @@ def rebuild_directory(old: StoppedDirectory, new: Path, scratch: Path) -> Repair
         changes = list(_fill_with_bootstrap(identity, _fill_holes(log, config, config.start)))
         found.entries[METADATA_GROUP] = _copy_log(changes, config, config.start, store, found.lost_entries)
         table = _table(changes)
-        shards: dict[GroupId, SalvagedShard] = {}
+        starts: dict[GroupId, tuple[GroupState, SnapshotMeta, FlushPoint | None]] = {}
         for group in groups:
             state, point = states[group], _point(old, group, damage)
             if point is not None and _log_covers_image(log, state, point) and _has_lost_keys(old, group):
@@ -194,7 +201,13 @@ def rebuild_directory(old: StoppedDirectory, new: Path, scratch: Path) -> Repair
                 )
             if point is not None and point.applied.index > base.index:
                 base = SnapshotMeta(point.applied.index, point.applied.term, point.applied.conf)
-            found.entries[group] = _copy_log(_fill_holes(log, state, base), state, base, store, found.lost_entries)
+            starts[group] = state, base, point
+        resolution = resolve({group: _history(log, *each) for group, each in starts.items() if each[0].last or each[2]})
+        found.transactions.extend(resolution.report)
+        shards: dict[GroupId, SalvagedShard] = {}
+        for group, (state, base, point) in starts.items():
+            entries = _with_outcomes(_fill_holes(log, state, base), group, base.index, resolution)
+            found.entries[group] = _copy_log(entries, state, base, store, found.lost_entries)
             has_lost_image = point is None and base.index > 0
             if has_lost_image:
                 damage.append(f"shard {group}: the writes up to entry {base.index} are lost: only the image had them")
@@ -222,6 +235,25 @@ def rebuild_directory(old: StoppedDirectory, new: Path, scratch: Path) -> Repair
         damage.append(f"{refusal}: the image already contains those writes, so nothing is lost")
     damage += metadata_damage
     return found
+
+
+def _history(log: LogReader, state: GroupState, base: SnapshotMeta, point: FlushPoint | None) -> ShardHistory:
+    return ShardHistory(
+        point.keyspace.ledger if point else EMPTY_LEDGER,
+        (entry for entry, _ in _fill_holes(log, state, base)),
+        (entry for entry, _ in _fill_holes(log, state, state.start)),
+    )
+
+
+def _with_outcomes(
+    entries: Iterable[SalvagedEntry], group: GroupId, last: Index, resolution: Resolution
+) -> Iterator[SalvagedEntry]:
+    """Add the outcomes of transactions in doubt to the entries after `last`."""
+    for entry, hole in entries:
+        last, data = entry.index, resolution.replaced.get((group, entry.index))
+        yield entry if data is None else Entry(last, entry.term, EntryKind.NORMAL, data), hole
+    if group in resolution.appended:
+        yield Entry(Index(last + 1), Term(0), EntryKind.NORMAL, resolution.appended[group]), None
 
 
 def _salvage_metadata(old: StoppedDirectory, new: DataDirectory) -> list[str]:

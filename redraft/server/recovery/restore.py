@@ -24,7 +24,7 @@ from redraft.cluster.table import ClusterMetadata
 from redraft.errors import UserError, reason_of
 from redraft.ids import METADATA_GROUP, NO_NODE, GroupId, Index, NodeId
 from redraft.raft.messages import ConfState, Entry, EntryKind, HardState, SnapshotMeta
-from redraft.server.recovery.force_new_cluster import complete_recovery
+from redraft.server.recovery.force_new_cluster import complete_recovery, resolve_transactions
 from redraft.server.store.shard_storage import open_shard, point_of, shard_groups
 from redraft.storage.directory import (
     FORMAT,
@@ -65,9 +65,9 @@ def require_empty(path: Path) -> None:
         raise UserError(f"redraft: {path} is not empty")
 
 
-def restore(path: Path, conf: ConfState, config: Sequence[Entry], shards: Sequence[RestoredShard]) -> None:
+def restore(path: Path, conf: ConfState, config: Sequence[Entry], shards: Sequence[RestoredShard]) -> list[str]:
     """Build a single-node cluster at `path` from all shards and the metadata log `config`, whose initial membership is
-    `conf`. Raises UserError, StorageError."""
+    `conf`. Returns the report on cross-shard transactions. Raises UserError, StorageError."""
     require_empty(path)
     table = ClusterMetadata()
     initial_members: dict[GroupId, ConfState] = {}
@@ -101,8 +101,10 @@ def restore(path: Path, conf: ConfState, config: Sequence[Entry], shards: Sequen
         images = [open_shard(directory, store, group).image for group in shard_groups(identity)]
         for image in images:
             stack.callback(image.close)
+        report = resolve_transactions(directory, store, images).report
         complete_recovery(directory, store, images)
         directory.set_identity(structs.replace(directory.identity, unfinished=False))
+    return report
 
 
 def _image_position(directory: DataDirectory, group: GroupId) -> SnapshotMeta:

@@ -149,7 +149,7 @@ class DiskShardStorage:
         Raises StorageError, or CorruptDataError if the image is corrupt.
         """
         taken = self.copy_to(directory)
-        _check_snapshot(directory, taken, yields=True)
+        verify_checkpoint(directory, taken)
         return taken
 
     def copy_to(self, directory: Path) -> SnapshotMeta:
@@ -350,6 +350,11 @@ def _point_of_snapshot(image: Image, expected: SnapshotMeta) -> FlushPoint:
     if point.applied.index != expected.index or point.applied.term != expected.term:
         raise CorruptDataError(f"the snapshot is at entry {point.applied.index} instead of {expected.index}")
     return point
+
+
+def verify_checkpoint(directory: Path, taken: SnapshotMeta) -> None:
+    """Verify the result of `copy_to` in a worker thread. Raises CorruptDataError."""
+    _check_snapshot(directory, taken, yields=True)
 
 
 def _check_snapshot(path: Path, expected: SnapshotMeta, *, yields: bool = False) -> None:

@@ -4,9 +4,9 @@
 $EOF:<40-byte marker> CRLF <RDB file, or bare RDB records> <the same marker>
 ```
 
-Each shard is flushed and checkpointed, so an export reflects one log index per shard and includes every write
-acknowledged before the command. A thread encodes one chunk at a time, after the client has read the previous one. A
-slow client thus costs disk space but no memory.
+Each shard is flushed and checkpointed; several shards at one cut (`cut_checkpoints`). If no cut can be made, as on a
+node without a quorum, SYNC sends the local replicas provided that they agree on their transactions. A thread encodes
+one chunk at a time, after the client has read the previous one. A slow client thus costs disk space but no memory.
 
 Checkpoints are verified first. A corrupt image is rebuilt from memory and checkpointed again; otherwise a backup would
 preserve the corruption under a valid checksum.
@@ -18,7 +18,8 @@ import logging
 import os
 import shutil
 import time
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 
@@ -30,16 +31,19 @@ from redraft.ids import FIRST_SHARD_GROUP, SLOT_COUNT, GroupId
 from redraft.keyspace.image_keys import key_of, slot_of
 from redraft.keyspace.lazy_free import LazyFreeQueue
 from redraft.keyspace.ownership import Ownership
+from redraft.keyspace.transactions import missing_commits
 from redraft.node.clients.session import NO_REPLY, Session
-from redraft.node.clients.sync_request import EVERYTHING, RdbContents
+from redraft.node.clients.sync_request import EVERYTHING, MAX_CUT_ATTEMPTS, CutPosition, RdbContents
 from redraft.node.commands.connection import REDIS_VERSION
 from redraft.node.node import Node
 from redraft.rdb import file_writer
 from redraft.rdb.encode import encode
+from redraft.resp.reply import OK
 from redraft.server.loop.reactor import Reactor
 from redraft.server.net.connection import Connection
 from redraft.server.store.shard_storage import DiskShardStorage, point_of
 from redraft.server.store.snapshot_files import File, list_files
+from redraft.server.transfer.cut_checkpoints import DIRECTORY, CutCheckpoints, MissedCutError
 from redraft.shard.shard import FlushPoint
 from redraft.slots import in_ranges, key_slot
 from redraft.storage.image import Image
@@ -48,9 +52,8 @@ from redraft.values import codec
 
 log = logging.getLogger("redraft.server")
 
+_MIGRATING = "a slot migration is in progress: retry later"
 MAX_CONCURRENT = 4
-DIRECTORY = "copy-"
-"""Name prefix of the checkpoint directories next to an image."""
 STALL_SECONDS = 60.0
 """An export is aborted if the client reads nothing for this long."""
 POLL_SECONDS = 0.5
@@ -82,6 +85,9 @@ class CheckpointExporter:
         self._start = start
         self._pinned: dict[Session, Path] = {}
         """The checkpoint directory pinned by each session."""
+        self._cuts = CutCheckpoints(node, storages, reactor.wake)
+        self._tokens: dict[Session, bytes] = {}
+        """The cut for which each session has reserved shards."""
         self._semaphore = trio.Semaphore(MAX_CONCURRENT)
         self._free = list(range(MAX_CONCURRENT))
         """Unused checkpoint directory numbers."""
@@ -93,11 +99,29 @@ class CheckpointExporter:
         self, session: Session, groups: Sequence[GroupId], parts: RdbContents = EVERYTHING, *, is_file: bool
     ) -> None:
         """Start an export to a session."""
-        self._start(partial(self._run, session, groups, parts, is_file))
+        needs_cut = len(groups) > 1 and parts.keys and self._node.transactions.is_enabled
+        send = self._send_at_new_cut if needs_cut else partial(self._send_current, is_file=is_file)
+        self._start(partial(self._reply, session, partial(send, session, groups, parts)))
 
-    def keep(self, session: Session, group: GroupId) -> None:
-        """Create a checkpoint of a shard and pin it for a session."""
-        self._start(partial(self._pin, session, group))
+    def reserve(self, session: Session, token: bytes, groups: Sequence[GroupId]) -> None:
+        """Reserve shards for a cut, and keep their checkpoints for a session. Raises CommandError."""
+        if not token or token in self._tokens.values():
+            raise CommandError("ERR the token is empty or in use")
+        self._tokens[session] = token
+        self._start(partial(self._hold_cut, session, token, groups))
+
+    def send_cut(self, session: Session, group: GroupId, cut: CutPosition) -> None:
+        """Start the export of a shard's checkpoint at a cut."""
+
+        async def send() -> None:
+            directory = await self._cuts.checkpoint(cut.token, group, cut.log_index)
+            await self._send(session, _chunks([directory], [group], EVERYTHING, is_file=False))
+
+        self._start(partial(self._reply, session, send))
+
+    def keep(self, session: Session, group: GroupId, cut: CutPosition | None = None) -> None:
+        """Pin a shard's checkpoint for a session: a new one, or the one at a cut."""
+        self._start(partial(self._pin, session, group, cut))
 
     def read(self, session: Session, name: str, offset: int, size: int) -> None:
         """Reply with a byte range of a file in the session's checkpoint. Raises CommandError."""
@@ -106,32 +130,36 @@ class CheckpointExporter:
             raise CommandError("ERR no such file: create a checkpoint with REDRAFT IMAGE first")
         self._start(partial(self._read, session, path, offset, size))
 
-    async def _pin(self, session: Session, group: GroupId) -> None:
-        registry, storage = self._node.registry, self._storages[group]
-        async with self._semaphore:
-            number = self._free.pop()
-            directory = storage.image.path.parent / f"{DIRECTORY}{number}"
-            try:
-                await self._flush([group])
-                await self._checkpoint(group, directory)
-                point, files = await trio.to_thread.run_sync(_files_of, directory)
-                applied, ownership = point.applied, self._ownership(group, point)
-                manifest = [[file.name.encode(), file.size, file.crc] for file in files]
-                self._pinned[session] = directory
-                slots = [list(pair) for pair in ownership.whole()]
-                registry.unblock(session, [applied.index, applied.term, applied.time_ms, manifest, slots])
-                self._reactor.wake()
-                while not session.closed and self._pinned.get(session) is directory:
-                    await trio.sleep(POLL_SECONDS)
-            except StorageError as error:
-                log.warning("export to %s failed: %s", session.address, error)
-                registry.unblock(session, CommandError(f"ERR export failed: {error}"))
-                self._reactor.wake()
-            finally:
-                if self._pinned.get(session) is directory:
-                    del self._pinned[session]
-                self._free.append(number)
-                shutil.rmtree(directory, ignore_errors=True)
+    async def _hold_cut(self, session: Session, token: bytes, groups: Sequence[GroupId]) -> None:
+        async with self._cuts.reserved(session, token, groups):
+            self._answer(session, OK)
+            while not session.closed and self._tokens.get(session) == token:
+                session.last_active_ms = self._node.clock.monotonic_ns() // 1_000_000  # exempt from `timeout`
+                await trio.sleep(POLL_SECONDS)
+        if session.closed:
+            self._tokens.pop(session, None)
+
+    async def _pin(self, session: Session, group: GroupId, cut: CutPosition | None) -> None:
+        try:
+            if cut is not None:
+                await self._serve_files(session, group, await self._cuts.checkpoint(cut.token, group, cut.log_index))
+            else:
+                async with self._current_checkpoints([group]) as (directory,):
+                    await self._serve_files(session, group, directory)
+        except StorageError as error:
+            self._fail(session, error)
+
+    async def _serve_files(self, session: Session, group: GroupId, directory: Path) -> None:
+        """Reply with a checkpoint's manifest, and wait until the session has finished with it. Raises StorageError."""
+        point, files = await trio.to_thread.run_sync(_files_of, directory)
+        applied, slots = point.applied, [list(pair) for pair in self._ownership(group, point).whole()]
+        manifest = [[file.name.encode(), file.size, file.crc] for file in files]
+        self._pinned[session] = directory
+        self._answer(session, [applied.index, applied.term, applied.time_ms, manifest, slots])
+        while not session.closed and self._pinned.get(session) is directory:
+            await trio.sleep(POLL_SECONDS)
+        if session.closed:
+            self._pinned.pop(session, None)
 
     async def _read(self, session: Session, path: Path, offset: int, size: int) -> None:
         def read() -> bytes | CommandError:
@@ -142,37 +170,67 @@ class CheckpointExporter:
             except OSError as error:
                 return CommandError(f"ERR cannot read the checkpoint: {error.strerror}")
 
-        self._node.registry.unblock(session, await trio.to_thread.run_sync(read))
+        self._answer(session, await trio.to_thread.run_sync(read))
+
+    def _answer(self, session: Session, reply: object) -> None:
+        self._node.registry.unblock(session, reply)
         self._reactor.wake()
 
-    async def _run(self, session: Session, groups: Sequence[GroupId], parts: RdbContents, is_file: bool) -> None:
-        registry = self._node.registry
+    def _fail(self, session: Session, error: StorageError) -> None:
+        log.warning("export to %s failed: %s", session.address, error)
+        self._answer(session, NO_REPLY if session.killed else CommandError(f"ERR export failed: {error}"))
+
+    async def _reply(self, session: Session, send: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await send()
+        except StorageError as error:
+            self._fail(session, error)
+        else:
+            self._answer(session, NO_REPLY)
+
+    async def _send_at_new_cut(self, session: Session, groups: Sequence[GroupId], parts: RdbContents) -> None:
+        """Send an RDB file of all shards as of one instant. Raises StorageError."""
+        for attempts_left in reversed(range(MAX_CUT_ATTEMPTS)):
+            self._require_no_migration()
+            token = os.urandom(16)
+            with suppress(MissedCutError) if attempts_left else nullcontext():
+                async with self._cuts.reserved(session, token, groups):
+                    if isinstance(cut := await self._cuts.cut(session, token), CommandError):
+                        break
+                    directories = [await self._cuts.checkpoint(token, *each) for each in cut.indexes.items()]
+                    await self._require_all_slots([*cut.indexes], directories)
+                    await self._send(session, _chunks(directories, [*cut.indexes], parts, is_file=True))
+                    return
+        log.warning("exporting the local replicas to %s, which may be stale: %s", session.address, cut)
+        await self._send_current(session, groups, parts, is_file=True)
+
+    async def _send_current(
+        self, session: Session, groups: Sequence[GroupId], parts: RdbContents, *, is_file: bool
+    ) -> None:
+        """Send the local replicas without coordination. Raises StorageError."""
+        async with self._current_checkpoints(groups) as directories:
+            if is_file:
+                self._require_no_migration()
+                points = await self._require_all_slots(groups, directories)
+                if parts.keys and any(missing_commits({group: each.keyspace.ledger for group, each in points.items()})):
+                    raise StorageError("this node has only part of a transaction: retry when all shards have leaders")
+            await self._send(session, _chunks(directories, groups, parts, is_file=is_file))
+
+    @asynccontextmanager
+    async def _current_checkpoints(self, groups: Sequence[GroupId]) -> AsyncIterator[list[Path]]:
+        """Checkpoint everything applied so far, one shard after another. Raises StorageError."""
         async with self._semaphore:
             number = self._free.pop()
             directories = [self._storages[group].image.path.parent / f"{DIRECTORY}{number}" for group in groups]
-            has_begun = False
             try:
                 await self._flush(groups)
                 for group, directory in zip(groups, directories, strict=True):
                     await self._checkpoint(group, directory)
-                if is_file and (self._node.config.table.moves or not await self._covers_all_slots(groups, directories)):
-                    raise StorageError("a slot migration is in progress: retry later")
-                has_begun = True
-                await self._send(session, _chunks(directories, groups, parts, is_file=is_file))
-            except StorageError as error:
-                log.warning("export to %s failed: %s", session.address, error)
-                if has_begun:
-                    session.killed = True  # the client has a truncated export
-                    registry.outgoing[session] = None
-                else:
-                    registry.unblock(session, CommandError(f"ERR export failed: {error}"))
+                yield directories
             finally:
                 self._free.append(number)
                 for directory in directories:
                     shutil.rmtree(directory, ignore_errors=True)
-        if not session.closed and session.blocked is not None:
-            registry.unblock(session, NO_REPLY)
-        self._reactor.wake()
 
     async def _flush(self, groups: Sequence[GroupId]) -> None:
         """Flush everything applied so far to the images."""
@@ -199,14 +257,32 @@ class CheckpointExporter:
     def _ownership(self, group: GroupId, point: FlushPoint) -> Ownership:
         return point.keyspace.ownership or Ownership(self._node.slot_map.initial_slots(group))
 
-    async def _covers_all_slots(self, groups: Sequence[GroupId], directories: Sequence[Path]) -> bool:
-        """Whether the checkpoints cover each slot exactly once; the metadata may be stale. Raises StorageError."""
-        slots: list[int] = []
-        for group, directory in zip(groups, directories, strict=True):
-            slots += in_ranges(self._ownership(group, await trio.to_thread.run_sync(_point_in, directory)).slots)
-        return sorted(slots) == list(range(SLOT_COUNT))
+    def _require_no_migration(self) -> None:
+        if self._node.config.table.moves:
+            raise StorageError(_MIGRATING)
+
+    async def _require_all_slots(
+        self, groups: Sequence[GroupId], directories: Sequence[Path]
+    ) -> dict[GroupId, FlushPoint]:
+        """Return the checkpoints' positions. Raises StorageError unless they cover each slot exactly once, since the
+        metadata may be stale."""
+        points = {
+            group: await trio.to_thread.run_sync(_point_in, directory)
+            for group, directory in zip(groups, directories, strict=True)
+        }
+        slots = [slot for group, point in points.items() for slot in in_ranges(self._ownership(group, point).slots)]
+        if sorted(slots) != list(range(SLOT_COUNT)):
+            raise StorageError(_MIGRATING)
+        return points
 
     async def _send(self, session: Session, chunks: Iterator[bytes]) -> None:
+        try:
+            await self._stream(session, chunks)
+        except StorageError:
+            session.killed = True  # the client has a truncated export
+            raise
+
+    async def _stream(self, session: Session, chunks: Iterator[bytes]) -> None:
         """Send the chunks, waiting for each to drain before encoding the next. Raises StorageError."""
         mark = os.urandom(20).hex().encode()
         chunk = b"$EOF:" + mark + b"\r\n"

@@ -1,0 +1,76 @@
+"""Finds a *cut*: the log index of every shard at one instant, with no transaction prepared.
+
+A cut is a read of all shards, so it holds their locks for one round trip and works while writes are paused. With a
+token, the replicas that were reserved under it also flush their state at that index (`replica.flush_reservation`).
+Only leaders and the coordinator's own replicas are certain to learn the index before they apply a later write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+
+from redraft.errors import CommandError
+from redraft.ids import GroupId, Index, NodeId
+from redraft.node.base.slot_map import SlotMap
+from redraft.node.clients.session import Session
+from redraft.node.transactions.execution import Execution
+from redraft.node.transactions.messenger import Messenger
+from redraft.node.transactions.operation import Operation
+from redraft.node.transport.transaction_messages import Capture, Granted
+
+_ANY_READ = [b"DBSIZE"]
+"""Makes a leader confirm that it still held the lock after all others were granted."""
+
+
+class Cut(NamedTuple):
+    """The state of all shards at one instant."""
+
+    time_ms: int
+    indexes: dict[GroupId, Index]
+
+
+class CutOperation(Operation):
+    """Reports a cut, or the error that prevents it, to `on_done`. `token` is empty if nothing is to be flushed."""
+
+    def __init__(
+        self,
+        session: Session,
+        node: NodeId,
+        messenger: Messenger,
+        token: bytes,
+        on_done: Callable[[Cut | CommandError], None],
+    ) -> None:
+        super().__init__(session)
+        self.is_read_only = True
+        self._node = node
+        self._messenger = messenger
+        self._token = token
+        self._on_done = on_done
+        self._cut = Cut(0, {})
+        self._refusal = ""
+
+    def plan(self, slot_map: SlotMap) -> None:
+        self.targets = [] if self._refusal else [*slot_map.all_shards()]
+        self.shards, self.commands = {*self.targets}, [_ANY_READ] * len(self.targets)
+
+    def on_locked(self, grants: Mapping[int, Granted]) -> None:
+        own = [grants[shard] for shard in self.targets]
+        self._cut = Cut(max((each.time_ms for each in own), default=0), {each.group: each.index for each in own})
+        for shard in self.targets if self._token else ():
+            capture = Capture(grants[shard].group, self._token, grants[shard].index)
+            self._messenger.send(self._node, capture)
+            self._messenger.send_to_leader(shard, capture)
+
+    def run(self, execution: Execution) -> None:
+        raise AssertionError("a cut is never speculative")
+
+    def refuse(self, errors: Mapping[int, str], *, only_growth: bool) -> None:
+        if not only_growth:
+            self._refusal = errors[min(errors)]
+
+    def complete(self, replies: list[bytes]) -> None:
+        self._on_done(CommandError(self._refusal) if self._refusal else self._cut)
+
+    def fail(self, text: str) -> None:
+        self._on_done(CommandError(text))
