@@ -1,8 +1,8 @@
 """Applies changes from an AOF or a replication stream to the target, in order.
 
-Each shard has its own connection (`replay_pipeline`). A change that spans shards is applied by each of them separately,
-so it is not atomic. A single command that needs keys of several shards (RENAME, SUNIONSTORE) is rewritten by
-`cross_shard`. Unsupported commands are listed in the report.
+A target with cross-shard transactions counts as one shard (`shards`), so changes stay atomic and in order. Otherwise
+each shard has its own connection (`replay_pipeline`) and applies its part of a change separately, and `cross_shard`
+rewrites commands that need keys of several shards (RENAME, SUNIONSTORE). Unsupported commands are reported.
 """
 
 from __future__ import annotations
@@ -25,11 +25,17 @@ from redraft.cli.transfer.shards import Shards, select_database
 from redraft.cli.transfer.translation import FIELD_EXPIRY, translate_change
 from redraft.commands.table import TABLE
 from redraft.errors import CommandError
+from redraft.node.transactions.execution import MAX_UNIT_BYTES
 from redraft.resp.quoting import quoted
 
 MAX_REPORTED_ERRORS = 10
 """How many failed commands are quoted in the report."""
 SHOWN_WORDS = 3
+MAX_JOINED_BYTES = MAX_UNIT_BYTES // 2
+"""A larger change may not fit in a cross-shard transaction together with its batch and its expiry probes."""
+MAX_DEPENDENT_COMMANDS = 32
+"""A cross-shard batch ends after this many multi-key commands or scripts. Each may cost the target a round trip between
+nodes while the shards are locked."""
 
 FIELD_TTLS = "hash fields cannot have TTLs; --drop-field-ttls imports them without"
 KEYLESS_UNSUPPORTED = (b"CLUSTER", b"SFLUSH", b"TRIMSLOTS", b"FUNCTION")
@@ -82,6 +88,7 @@ class ChangeApplier:
             ReplayPipeline(partial(shards.connect, index), shards.key_in(index, name), self._on_refused, notify, watch)
             for index in range(shards.count)
         ]
+        self._dependent_commands = 0
         self.commands = 0
         """How many commands were executed or attempted."""
         self.split = 0
@@ -114,6 +121,8 @@ class ChangeApplier:
                 continue
             if not self._map_databases(argv, target_db):
                 continue
+            if self._shards.is_joined and name not in KEY_BY_KEY:
+                self._dependent_commands += len(positions) > 1 or declared.group == "scripting"
             if self._takes_all:
                 for word in argv[1:] if name == b"SWAPDB" else ():
                     if word.isdigit():
@@ -215,8 +224,27 @@ class ChangeApplier:
         for index, commands in found.items():
             if end > self._done[index]:
                 self.commands += len(commands)
-                self._pipelines[index].add(commands, self._position)
+                if self._shards.is_joined:
+                    self._enqueue_joined(commands)
+                else:
+                    self._pipelines[index].add(commands, self._position)
         found.clear()
+
+    def _enqueue_joined(self, commands: list[Command]) -> None:
+        (pipeline,) = self._pipelines
+        if sum([sum(map(len, argv)) for _, argv in commands]) > MAX_JOINED_BYTES:
+            parts = [
+                (database, part)
+                for database, argv in commands
+                for part in self._parts(argv, TABLE.lookup(argv).key_positions(argv))
+            ]
+            self.split += len(parts) > 1
+            pipeline.execute_separately(parts, self._position)
+            return
+        pipeline.add(commands, self._position)
+        if self._dependent_commands >= MAX_DEPENDENT_COMMANDS:
+            self._dependent_commands = 0
+            pipeline.send()
 
     def save_marker(self, position: bytes, offset: int) -> None:
         """Wait until all changes up to `offset` are applied, and set the markers to `position`, which encodes that

@@ -43,7 +43,7 @@ class FileImport:
         evictions = EvictionWatch(shards)
         loader = Loader(self._connector, shards, existing, self._line, saved.found.keys.total(), saved.part)
         if saved.commands:
-            result = self._import_aof(shards, loader)
+            result = self._import_aof(Shards(self._connector, as_one=True), loader)
         else:
             loader.load(saved.records())
             result = report.loader_fields(loader)

@@ -89,8 +89,8 @@ class LiveImport:
         pause = None if pause_seconds is None else WritePause(self._source, pause_seconds)
         if pause is not None:
             pause.check()
-        shards = Shards(self._connector)
-        evictions = EvictionWatch(shards)
+        load_shards, shards = Shards(self._connector), resume_offset.replay_shards(self._connector, name)
+        evictions = EvictionWatch(load_shards)
         done = resume_offset.find(shards, name)
 
         def track(database: int, restored: dict[bytes, int]) -> None:
@@ -124,7 +124,7 @@ class LiveImport:
                     result |= {"refused": 0, "earlier-failures": start.failures}
                     applier.databases |= occupied
                 else:
-                    snapshot, result = self._load(shards, existing, deadlines, cuts_over=pause is not None)
+                    snapshot, result = self._load(load_shards, existing, deadlines, cuts_over=pause is not None)
                     start = StreamPosition(
                         self._link.id, self._link.began_at, 0, result["refused"], snapshot.timed_hashes
                     )

@@ -68,14 +68,36 @@ class ReplayPipeline:
         if len(self._next) >= BATCH_COMMANDS or self._next_bytes >= BATCH_BYTES:
             self.send()
 
+    def execute_separately(self, commands: list[Command], position: bytes) -> None:
+        """Execute commands that are too large for one transaction. The import can neither reconnect nor resume until
+        they are done. Raises UserError."""
+        self.send()
+        self.add([(0, [b"DEL", self._marker])], b"%b %b" % (position, PARTIAL))
+        self.send()
+        self.wait()
+        replies = {}
+        with self._connect() as node:
+            node.wait(RETRY_TIMEOUT_SECONDS)
+            for database, argv in self._with_probes(commands):
+                try:
+                    node("SELECT", str(database))
+                    replies[id(argv)] = node(*argv)
+                except RefusedError as error:
+                    self._on_refused(argv, str(error).removeprefix("redraft: "))
+        self._on_executed(replies)
+        self.save_marker(position)
+
+    def _with_probes(self, commands: list[Command]) -> list[Command]:
+        if self._watch is None:
+            return commands
+        self._steps = self._watch.plan(commands)
+        return [each for step in self._steps for each in (*step.before, step.command, *step.after)]
+
     def send(self) -> None:
         """Wait for the unanswered batch, and then send the commands that were added since. Raises UserError."""
         self.wait()
         if self._next:
-            self._sent, self._next, self._next_bytes = self._next, [], 0
-            if self._watch is not None:
-                self._steps = self._watch.plan(self._sent)
-                self._sent = [each for step in self._steps for each in (*step.before, step.command, *step.after)]
+            self._sent, self._next, self._next_bytes = self._with_probes(self._next), [], 0
             self._make_mark()
             try:
                 self._put()

@@ -10,6 +10,7 @@ from __future__ import annotations
 import time
 from typing import NamedTuple
 
+from redraft.cli.common.client import Connector
 from redraft.cli.transfer.shards import Shards
 from redraft.errors import UserError
 
@@ -46,6 +47,13 @@ class StreamPosition(NamedTuple):
 def expiry_fields(earliest_ms: int, suspects: int) -> bytes:
     """The suffix of a marker that saves the state of an `ExpiryWatch`."""
     return b" earliest=%d suspects=%d" % (earliest_ms, suspects)
+
+
+def replay_shards(connector: Connector, name: bytes) -> Shards:
+    """The shards to replay to: joined if possible, unless an earlier import left a marker in each. Raises UserError."""
+    shards = Shards(connector, as_one=True)
+    marker = _read(shards, name)[0]  # one of the per-shard markers has the same key
+    return Shards(connector) if marker and marker.split()[4:5] != [b"%d" % shards.layout] else shards
 
 
 def find(shards: Shards, name: bytes) -> list[StreamPosition]:

@@ -9,6 +9,7 @@ from zlib import crc32
 from redraft.cli.common.client import Connector, NodeClient, RefusedError, maps, pairs, read_ranges
 from redraft.errors import UserError
 from redraft.ids import SLOT_COUNT
+from redraft.levels import TRANSACTIONS
 from redraft.slots import in_ranges, key_slot
 
 
@@ -16,11 +17,16 @@ class Shards:
     """The target's shard map at construction time. Slots that migrate later remain reachable, because nodes forward
     commands."""
 
-    def __init__(self, connector: Connector) -> None:
-        """Fetch the shard map. Raises UserError."""
+    def __init__(self, connector: Connector, *, as_one: bool = False) -> None:
+        """Fetch the shard map. With `as_one`, a target that has cross-shard transactions counts as one shard.
+        Raises UserError."""
         self._connector = connector
         with connector() as node:
             shards = _shards(node)
+            self.is_joined = as_one and len(shards) > 1 and _has_transactions(node)
+            """Whether several shards count as one."""
+        if self.is_joined:
+            shards = shards[:1]
         self.numbers = [shard["id"] for shard in shards] or [0]
         """The shard ids; [0] if the target is not redraft."""
         self._slots: list[int] = []
@@ -67,6 +73,12 @@ def _shards(node: NodeClient) -> list[dict[str, Any]]:
     except RefusedError:
         return []
     return [{**each, "slots": in_ranges(read_ranges([each["slots"].encode()]))} for each in found]
+
+
+def _has_transactions(node: NodeClient) -> bool:
+    """Whether a redraft node accepts transactions over any keys."""
+    level = pairs(node("REDRAFT", "STATUS")).get("feature-level", 0)
+    return bool(level >= TRANSACTIONS and pairs(node("HELLO"))["mode"] != "cluster")
 
 
 def _leader_of(node: NodeClient, shard: int) -> str:

@@ -16,6 +16,7 @@ class Shards:
     """Two shards; the first owns the keys that start with `a`."""
 
     count = 2
+    is_joined = False
 
     def __init__(self, done: list[Any]) -> None:
         self.done = done
