@@ -390,7 +390,8 @@ class Node(NodeServices[ShardContext]):
             persists.append(Persist(self.config.group, self.config.raft, ready))
         for shard_ctx in self.visited:
             if (ready := shard_ctx.ready_loop.drive_raft(entries_first=entries_first)) is not None:
-                persists.append(Persist(shard_ctx.shard.group, shard_ctx.shard.raft, ready))
+                has_peers = len(self.config.table.nodes) > 1
+                persists.append(Persist(shard_ctx.shard.group, shard_ctx.shard.raft, ready, has_peers))
         if persists:
             self._persists_since_ns = self.clock.monotonic_ns()
         return persists

@@ -143,6 +143,8 @@ class Shard:
         self.logged_bytes_since_flush = 0
         self.flushed = applied.index
         """The log index of the image on disk."""
+        self.breakpoint: tuple[Index, Callable[[], None]] | None = None
+        """An entry, and a function to call between applying it and the next."""
 
     @property
     def keyspace(self) -> Keyspace:
@@ -420,6 +422,8 @@ class Shard:
                 conf = self.raft.apply_change(committed)
                 table_version = int(decode_change(committed.data).context or table_version)
             self.applied = AppliedPoint(committed.index, committed.term, time_ms, conf, table_version)
+            if self.breakpoint is not None and self.breakpoint[0] == committed.index:
+                self.breakpoint[1]()
         if ready.committed:
             self.raft.applied_to(self.applied.index)
         return outcomes

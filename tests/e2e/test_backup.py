@@ -114,7 +114,10 @@ def test_keys_migrated_during_a_backup_are_included(server: Server, tmp_path: Pa
     assert _restored_keys(store, tmp_path) == [b"v"] * len(KEYS)
 
 
-def test_functions_loaded_during_a_backup_are_restored_on_all_shards(server: Server, tmp_path: Path) -> None:
+def test_functions_loaded_during_a_backup_without_a_cut_are_restored_on_all_shards(
+    server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Source, "_supports_cuts", lambda _: False)
     client, store = server.client(), Store(Directory(tmp_path / "backups", create=True))
     code = "#!lua name=l\nredis.register_function('f', function(keys) return redis.call('GET', keys[1]) end)"
     client.mset(dict.fromkeys(KEYS, "v"))

@@ -1,4 +1,4 @@
-"""The client's side of a consistent cut: checkpoints of all shards at one instant (`server.transfer.cut_checkpoints`)."""
+"""Requests checkpoints of all shards at one instant (`server.transfer.cut_checkpoints`)."""
 
 from __future__ import annotations
 

@@ -154,6 +154,8 @@ class Attempt:
         grants = self.locks.grants
         self._time_ms = max([grant.time_ms for grant in grants.values()], default=0)
         self._remote = {}
+        for operation in self.operations:
+            operation.on_locked(grants)
         if full := {shard: grant.refusal for shard, grant in grants.items() if grant.refusal}:
             for operation in self.operations:
                 operation.refuse(full, only_growth=True)

@@ -51,7 +51,8 @@ class CutOperation(Operation):
         self._refusal = ""
 
     def plan(self, slot_map: SlotMap) -> None:
-        self.targets = [] if self._refusal else [*slot_map.all_shards()]
+        shards = {*range(len(slot_map.ranges())), *slot_map.all_shards()}  # a backup needs those without slots too
+        self.targets = [] if self._refusal else sorted(shards)
         self.shards, self.commands = {*self.targets}, [_ANY_READ] * len(self.targets)
 
     def on_locked(self, grants: Mapping[int, Granted]) -> None:

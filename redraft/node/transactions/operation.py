@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.clients.session import Session
 from redraft.node.transactions.execution import Execution
+from redraft.node.transport.transaction_messages import Granted
 
 
 class Operation(ABC):
@@ -38,6 +39,9 @@ class Operation(ABC):
     @abstractmethod
     def plan(self, slot_map: SlotMap) -> None:
         """Set the shards, and the commands if it is direct. Called again whenever slots have moved."""
+
+    def on_locked(self, grants: Mapping[int, Granted]) -> None:  # noqa: B027 - optional
+        """Called in each attempt when all its locks are granted, before anything is submitted."""
 
     @abstractmethod
     def run(self, execution: Execution) -> None:

@@ -25,6 +25,7 @@ from redraft.node.transactions.shard_lock import LockRequest, ShardLock
 from redraft.node.transactions.statistics import TransactionStatistics
 from redraft.node.transport.transaction_messages import (
     Available,
+    Capture,
     Decide,
     Done,
     Granted,
@@ -75,6 +76,8 @@ class Participant:
         """How long it has been undecided, counted in ticks."""
         self._has_inquired = False
         self._pollers: dict[NodeId, None] = {}
+        self._later_terms: dict[int, int] = {}
+        """By transaction, the sequence number at which an inquiry first named a term above this leader's."""
 
     @property
     def is_idle(self) -> bool:
@@ -84,6 +87,7 @@ class Participant:
     def on_leadership_lost(self) -> None:
         """Give up all locks."""
         self.lock.revoke(list(self.lock.requests.values()))
+        self._later_terms.clear()
         self._logging = self._ballot = None
         self._doubt_ms = 0
         self._pollers.clear()
@@ -103,6 +107,8 @@ class Participant:
                 self._ballot.commits = message.commits
         elif isinstance(message, Inquire):
             self._on_inquiry(sender, message)
+        elif isinstance(message, Capture):
+            self._shard_ctx.flusher.capture(message.token, message.index)
         elif isinstance(message, Poll):
             if self._shard.raft.leader is not None:
                 self._pollers[sender] = None
@@ -131,7 +137,9 @@ class Participant:
     def _on_inquiry(self, sender: NodeId, inquiry: Inquire) -> None:
         """Vote, unless an unapplied entry may still accept the transaction. The sender asks again."""
         shard, leader = self._shard, self._shard.raft.leader
-        if leader is None or shard.applied.index < leader.first_index or shard.raft.term < inquiry.term:
+        if leader is None or shard.applied.index < leader.first_index:
+            return
+        if shard.raft.term < inquiry.term and not self._has_lost_term(inquiry):
             return
         accepts = shard.keyspace.ledger.has_accepted(inquiry.transaction_id)
         if not accepts:
@@ -139,6 +147,17 @@ class Participant:
                 return
             self.lock.revoke_unused(NodeId(inquiry.coordinator))
         self._messenger.send(sender, Vote(self._group, inquiry.transaction_id, accepts))
+
+    def _has_lost_term(self, inquiry: Inquire) -> bool:
+        """Whether a majority has confirmed this leader since an inquiry named a later term. It is then not deposed:
+        the shard has lost that term with its disks, and waiting for it would lock the other participants forever."""
+        shard_ctx = self._shard_ctx
+        arrival = self._later_terms.setdefault(inquiry.transaction_id, next(self._node.registry.sequence))
+        if shard_ctx.leadership.sole_voter_permit or shard_ctx.reads.confirmed_as_of > arrival:
+            return True
+        shard_ctx.reads.confirm_leadership()
+        shard_ctx.ready_loop.request_drive()
+        return False
 
     def on_vote(self, vote: Vote) -> None:
         """Count another participant's reply to an inquiry."""

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from itertools import count
 from random import Random
 
+from redraft.errors import CommandError
 from redraft.ids import NodeId
 from redraft.levels import TRANSACTIONS
 from redraft.node.base.slot_map import shard_index_of
+from redraft.node.clients.session import Session
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.attempt import Environment
@@ -16,6 +19,7 @@ from redraft.node.transactions.availability import Availability
 from redraft.node.transactions.blocking.notifier import Notifier
 from redraft.node.transactions.blocking.waits import CrossShardWaits
 from redraft.node.transactions.coordinator import Coordinator
+from redraft.node.transactions.cut import Cut, CutOperation
 from redraft.node.transactions.messenger import Messenger
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.participant import Participant
@@ -81,6 +85,10 @@ class TransactionService:
         """Send a message from outside `step`."""
         self._messenger.send(to, message)
         self.is_active = True
+
+    def cut(self, session: Session, token: bytes, on_done: Callable[[Cut | CommandError], None]) -> None:
+        """Find the log index of every shard at one instant."""
+        self.submit(CutOperation(session, self._node.id, self._messenger, token, on_done))
 
     def receive(self, sender: NodeId, messages: list[TransactionMessage]) -> None:
         """Queue a peer's messages."""

@@ -106,6 +106,13 @@ class Inquire(_Message, frozen=True):
     coordinator: int
 
 
+class Capture(_Message, frozen=True):
+    """Tells a replica that is reserved under `token` its index in the cut (`transactions.cut`)."""
+
+    token: bytes
+    index: Index
+
+
 class Poll(_Message, frozen=True):
     """Requests `Available` as soon as the shard can grant locks."""
 
@@ -181,6 +188,6 @@ class Withdraw(_Message, frozen=True):
     token: int
 
 
-ToParticipant = Lock | Renew | Release | Probe | Submit | Decide | Inquire | Poll
+ToParticipant = Lock | Renew | Release | Probe | Submit | Decide | Inquire | Capture | Poll
 LockReply = Granted | Contended | Renewed | Revoked | Probed | Done
 TransactionMessage = ToParticipant | LockReply | Vote | Available | Wake | Withdraw

@@ -111,7 +111,7 @@ def _read_group(
     return Survivor(node, cluster_id, confs.current, hard.commit, last, log.term(last), hard.term)
 
 
-def entries_after(store: LogStore, group: GroupId, after: Index = Index(0)) -> Iterator[Entry]:
+def entries_after(store: LogStore, group: GroupId, after: int = 0) -> Iterator[Entry]:
     """Yield the retained log entries after an index, committed or not."""
     log = store.group(group)
     after = max(after, log.start.index)

@@ -22,6 +22,7 @@ from msgspec import structs
 from redraft.errors import CorruptDataError, StorageError
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index
 from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.transactions import EMPTY_LEDGER
 from redraft.node.replica.flusher import ImageDigest, ImageWriter, ShardStorage
 from redraft.raft.messages import NON_MEMBER, ConfState, SnapshotMeta
 from redraft.server.system.gc_control import gc_suspended
@@ -324,7 +325,8 @@ def point_of(path: Path, meta: ImageMeta) -> FlushPoint:
 
 def _digest(point: FlushPoint, records: Iterator[tuple[bytes, bytes]]) -> ImageDigest:
     named = point.keyspace.prefixes()
-    whole = hashlib.sha256(msgspec.msgpack.encode(point))
+    fields = [each for each in structs.astuple(point.keyspace) if each != EMPTY_LEDGER]  # as older versions hash it
+    whole = hashlib.sha256(msgspec.msgpack.encode((point.applied, fields)))
     keys = 0
     for key, record in records:
         if key[:4] in named:
