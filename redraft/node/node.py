@@ -64,7 +64,7 @@ from redraft.node.routing.scatter_gather import ScatterGather
 from redraft.node.routing.shard_router import ShardRouter
 from redraft.node.routing.spanning_watches import close_sub_watchers
 from redraft.node.shards.context import ShardContext, Stored
-from redraft.node.shards.ready_loop import Persist
+from redraft.node.shards.ready_loop import MultiNodePersist, Persist
 from redraft.node.shards.services import Factories, NodeServices
 from redraft.node.transactions.service import TransactionService
 from redraft.node.transport.clock_messages import ClockReport
@@ -390,8 +390,8 @@ class Node(NodeServices[ShardContext]):
             persists.append(Persist(self.config.group, self.config.raft, ready))
         for shard_ctx in self.visited:
             if (ready := shard_ctx.ready_loop.drive_raft(entries_first=entries_first)) is not None:
-                has_peers = len(self.config.table.nodes) > 1
-                persists.append(Persist(shard_ctx.shard.group, shard_ctx.shard.raft, ready, has_peers))
+                kind = MultiNodePersist if len(self.config.table.nodes) > 1 else Persist
+                persists.append(kind(shard_ctx.shard.group, shard_ctx.shard.raft, ready))
         if persists:
             self._persists_since_ns = self.clock.monotonic_ns()
         return persists

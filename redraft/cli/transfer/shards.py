@@ -77,8 +77,12 @@ def _shards(node: NodeClient) -> list[dict[str, Any]]:
 
 def _has_transactions(node: NodeClient) -> bool:
     """Whether a redraft node accepts transactions over any keys."""
-    level = pairs(node("REDRAFT", "STATUS")).get("feature-level", 0)
-    return bool(level >= TRANSACTIONS and pairs(node("HELLO"))["mode"] != "cluster")
+    try:
+        node("EXISTS", "a", "b")  # keys of two slots
+    except RefusedError as error:
+        if "CROSSSLOT" in str(error):
+            return False
+    return bool(pairs(node("REDRAFT", "STATUS")).get("feature-level", 0) >= TRANSACTIONS)
 
 
 def _leader_of(node: NodeClient, shard: int) -> str:

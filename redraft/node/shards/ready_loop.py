@@ -60,19 +60,24 @@ class Persist(NamedTuple):
     group: GroupId
     raft: RaftNode
     ready: Ready
-    has_peers: bool = False
-    """Whether the cluster has other nodes, whose logs a power failure may cut off at other times."""
 
     def needs_fsync(self, appendfsync: str) -> bool:
         """Whether an fsync must precede `on_persisted`. With `everysec` and `no`, a power failure may lose acknowledged
-        writes, but never a term, a vote or a membership change. With `everysec` it never loses a PREPARE that another
-        node's COMMIT relies on either, so transactions stay atomic."""
+        writes, but never a term, a vote or a membership change."""
         if appendfsync == "always" or self.ready.changes_vote or self.group == METADATA_GROUP:
             return True
-        syncs_prepares = self.has_peers and appendfsync == "everysec"
-        return any(
-            entry.kind is EntryKind.CHANGE or (syncs_prepares and is_prepare(entry.data))
-            for entry in self.ready.entries
+        return any(entry.kind is EntryKind.CHANGE for entry in self.ready.entries)
+
+
+class MultiNodePersist(Persist):
+    """A shard's Ready in a cluster of several nodes, whose logs a power failure may cut off at different times."""
+
+    __slots__ = ()
+
+    def needs_fsync(self, appendfsync: str) -> bool:
+        """With `everysec`, a PREPARE is fsynced too. Otherwise another node's COMMIT could outlive it."""
+        return super().needs_fsync(appendfsync) or (
+            appendfsync == "everysec" and any(is_prepare(entry.data) for entry in self.ready.entries)
         )
 
 

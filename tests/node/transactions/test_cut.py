@@ -1,0 +1,115 @@
+"""A cut is one instant of all shards, and transactions survive the loss of a shard's state."""
+
+from __future__ import annotations
+
+import pytest
+
+from redraft.keyspace.transactions import TransactionHeader, encode_header, missing_commits
+from redraft.node.replica import flusher
+from redraft.shard.entry import encode, pack
+from support.cross_shard import LAYOUTS, A, B, C, D, sharded_fleet
+from support.fleet import deaf, say
+
+
+def replicas(fleet, coordinator):
+    """The replicas that a backup reads: the coordinator's own, or else the leader's."""
+    return [
+        own if own.shard.is_held else fleet[own.shard.raft.leader_id].node.shards[index]
+        for index, own in enumerate(fleet[coordinator].node.shards)
+    ]
+
+
+def image_of(shard_ctx):
+    return shard_ctx.flusher._storage.load()
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_reserved_replicas_flush_one_instant_whenever_the_cut_arrives(layout, monkeypatch):
+    monkeypatch.setattr(flusher, "MAX_FLUSHES", 1)
+    fleet = sharded_fleet(layout, flush_log_bytes=1)
+    admin, writer, chosen = fleet[1].connect(), fleet[len(fleet.worlds)].connect(), replicas(fleet, 1)
+    say(fleet, writer, f"MSET {A} 0 {B} 0 {C} 0 {D} 0")
+    seen = set()
+    for delay in range(1, 26):
+        for each in chosen:
+            each.flusher.reserve(b"token")
+        writer.ask(f"SET {D} {delay}", "PING", f"MSET {B} {delay} {C} {delay}", "PING", f"SET {A} {delay}")
+        for _ in range(delay - 1):
+            fleet.tick_all()
+        ((_, indexes),) = say(fleet, admin, "REDRAFT CUT token")
+        fleet.pass_time(100)
+        keyspaces, points = zip(*map(image_of, chosen), strict=True)
+        assert [[shard, point.index] for shard, point in enumerate(points, 1)] == indexes
+        a, b, c, d = (
+            int(each.database(0).peek(key.encode())) for each, key in zip(keyspaces, (A, B, C, D), strict=True)
+        )
+        assert a <= b == c <= d
+        assert not any(missing_commits({shard: each.ledger for shard, each in enumerate(keyspaces, 1)}))
+        seen.add(d - a)
+        for each in chosen:
+            each.flusher.release()
+        fleet.pass_time(100)
+        assert all(each.shard.flushed == each.shard.applied.index for each in chosen)
+    assert seen == {0, 1}
+
+
+def test_a_lagging_follower_flushes_at_the_cut_without_delaying_writes():
+    fleet = sharded_fleet()
+    follower, writer = fleet[1].node.shards[1], fleet[2].connect()
+    follower.flusher.reserve(b"token")
+    with deaf(follower.shard.raft):
+        say(fleet, writer, f"SET {B} before")
+        say(fleet, fleet[1].connect(), "REDRAFT CUT token")
+        assert say(fleet, writer, f"SET {B} after") == [b"OK"]
+    fleet.pass_time(500)
+    values = [each.database(0).peek(B.encode()) for each in (image_of(follower)[0], follower.shard.keyspace)]
+    assert values == [b"before", b"after"]
+
+
+def test_a_cut_logs_nothing_works_while_paused_and_needs_every_leader():
+    fleet = sharded_fleet("remote")
+    client = fleet[1].connect()
+    _, first, second, error = say(
+        fleet, client, "CLIENT PAUSE 900 WRITE", "REDRAFT CUT", "REDRAFT CUT", "REDRAFT CUT a b"
+    )
+    assert (first[1], str(error)) == (second[1], "ERR syntax error")
+    fleet.kill(3)
+    client.ask("REDRAFT CUT")
+    fleet.pass_time(5500)
+    assert str(client.replies()[0]).startswith("CLUSTERDOWN")
+
+
+@pytest.mark.parametrize("layout", ["replicated", "remote"])
+def test_a_participant_that_lost_its_term_still_answers_and_the_abort_is_no_change(layout):
+    fleet = sharded_fleet(layout)
+    shard_ctx = fleet[2].node.shards[1]
+    header = encode_header(TransactionHeader(7, 9, {2: 1, 3: 99}, 1))
+    commit = encode(1, 0, [pack((b"REDRAFT", b"COMMIT", header)), pack((b"INCR", B.encode()))])
+    shard_ctx.shard.raft.propose(encode(1, 0, [pack((b"REDRAFT", b"PREPARE", header, commit))]))
+    shard_ctx.activate()
+    fleet.settle()
+    assert shard_ctx.shard.keyspace.ledger.prepared
+    fleet.kill(2)
+    fleet.start(2)
+    fleet.pass_time(2500)
+    client = fleet[2].connect()
+    assert say(fleet, client, "MULTI", f"INCR {B}", f"INCR {C}", "EXEC")[-1] == [1, 1]
+    fleet.pass_time(100)
+    marker, *others = [argv[1:] for *_, argvs in say(fleet, client, "REDRAFT CHANGES 2 FROM -")[0] for argv in argvs]
+    assert marker.pop(2).isdigit()
+    assert marker == [b"REDRAFT", b"COMMIT", b"2", b"3"]
+    assert [argv for argv in others if len(argv) > 1] == [[b"INCR", B.encode()]]
+
+
+@pytest.mark.parametrize(("layout", "expected"), [("remote", [True, False, False]), ("one node", [False] * 3)])
+def test_everysec_fsyncs_a_prepare_unless_all_shards_share_one_log(layout, expected, monkeypatch):
+    fleet, fsyncs = sharded_fleet(layout), []
+    on_persisted = fleet[1].node.on_persisted
+
+    def record(persists):
+        fsyncs.extend(each.needs_fsync("everysec") for each in persists if each.group == 1)
+        on_persisted(persists)
+
+    monkeypatch.setattr(fleet[1].node, "on_persisted", record)
+    say(fleet, fleet[1].connect(), f"MSET {A} 1 {B} 1", "PING", f"SET {A} 2")
+    assert fsyncs == expected
