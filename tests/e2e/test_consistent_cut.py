@@ -20,6 +20,7 @@ from redraft.cli.backup.store import Store
 from redraft.cli.common.client import Connector
 from redraft.cli.transfer import change_applier, resume_offset
 from redraft.cli.transfer.shards import Shards
+from redraft.rdb import payload
 from redraft.rdb.file import FileReader, Key
 from redraft.shard.entry import pack
 from support.command_line import redraft
@@ -57,7 +58,7 @@ def write(node, address):
 
 def values_in(rdb):
     keys = {each.name.decode(): each for each in FileReader(io.BytesIO(rdb).read, 0).records() if isinstance(each, Key)}
-    return [int(keys[key].content) for key in (A, B, C, D)]
+    return [int(payload.load(payload.seal(keys[key].body))) for key in (A, B, C, D)]
 
 
 def test_writes_between_the_copies_of_two_shards_are_not_in_a_backup(address, write, tmp_path):
@@ -107,8 +108,11 @@ def test_bad_requests_are_refused_and_an_abandoned_reservation_ends(node):
     owner, other = Connection(node.port), Connection(node.port)
     assert owner("REDRAFT", "RESERVE", "t", 1, 2) == b"OK"
     for line, error in {
-        "RESERVE t 1": "in use", "RESERVE u 5": "between 1 and 4", "IMAGE 1 t": "syntax", "EXPORT 1 u 1": "no checkpoint",
-    }.items():  # fmt: skip
+        "RESERVE t 1": "in use",
+        "RESERVE u 5": "between 1 and 4",
+        "IMAGE 1 t": "syntax",
+        "EXPORT 1 u 1": "no checkpoint",
+    }.items():
         assert error in str(other("REDRAFT", *line.split()))
     owner.close()
     assert other("SAVE") == b"OK"

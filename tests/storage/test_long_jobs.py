@@ -13,6 +13,7 @@ from storage.test_checkpoints import filled, flip
 from storage.test_repair_shards import KEYS, flush, move, say, served, tick, value, write
 
 from redraft.ids import FIRST_SHARD_GROUP, NodeId
+from redraft.node.transactions.service import TransactionService
 from redraft.server.transfer import snapshots
 from redraft.server.transfer.rdb_sync import CheckpointExporter
 from redraft.storage.directory import FORMAT, DataDirectory, NodeIdentity
@@ -45,7 +46,8 @@ async def test_a_replica_dropped_during_a_job_is_not_reported_as_empty(
 async def test_an_export_is_not_sent_if_slots_migrated_between_its_shards(
     open_node: Callable[..., Any], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, there: bytes, back: bytes
 ) -> None:
-    """The slots migrate back before the end, so the metadata looks unchanged."""
+    """The slots migrate back before the end, so the metadata looks unchanged. Only older clusters make no cut."""
+    monkeypatch.setattr(TransactionService, "is_enabled", False)
     DataDirectory(tmp_path / "data", NodeIdentity(FORMAT, 1, "cluster", shards=2)).close()
     node = open_node()
     write(node, KEYS)

@@ -42,7 +42,7 @@ class CutOperation(Operation):
         on_done: Callable[[Cut | CommandError], None],
     ) -> None:
         super().__init__(session)
-        self.is_read_only = True
+        self.is_read_only = self.needs_locks = True
         self._node = node
         self._messenger = messenger
         self._token = token
