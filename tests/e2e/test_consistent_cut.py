@@ -142,3 +142,15 @@ def test_an_import_stays_per_shard_for_old_markers_and_for_redirects(node, addre
     marker = b"1 " + resume_offset.StreamPosition(b"id", 5, 0).encode(shards)
     client.mset({shards.key_in(index, b"m"): marker for index in range(4)})
     assert (count_with_redirects, resume_offset.replay_shards(connector, b"m").count) == (4, 4)
+
+
+def test_exports_have_the_functions_once_after_the_first_shard_is_retired(start, tmp_path):
+    server = start("--bootstrap", "--initial-shards", "3")
+    client = server.client()
+    client.mset(dict.fromkeys((A, B, C, D), 1))
+    client.execute_command("REDRAFT", "MOVE", "0-8191", 2)
+    eventually(lambda: len(client.execute_command("REDRAFT", "SHARDS")) == 2)
+    client.function_load("#!lua name=lib\nredis.register_function('f', function() end)")
+    assert redraft("export", "--rdb", tmp_path / "dump.rdb", "-a", f"127.0.0.1:{server.port}")[0] == 0
+    for rdb in (received(asking(server)), (tmp_path / "dump.rdb").read_bytes()):
+        assert (values_in(rdb), rdb.count(b"name=lib")) == ([1] * 4, 1)

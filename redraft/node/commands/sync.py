@@ -39,10 +39,10 @@ def sync(context: SessionContext, argv: list[bytes]) -> Any:
     node, session = context.node, context.session
     if REPLICA in session.flags:
         raise CommandError(NO_REPLICAS)
-    if not all(shard_ctx.shard.raft.id in shard_ctx.shard.raft.conf.members() for shard_ctx in node.shards):
+    if not all(shard_ctx.shard.raft.id in shard_ctx.shard.raft.conf.members() for shard_ctx in node.listed_shards()):
         raise CommandError(_MISSING_SHARDS)
     parts = RdbContents(keys=NO_KEYS not in session.flags, functions=NO_FUNCTIONS not in session.flags)
-    node.rdb_sender.begin(session, [shard_ctx.shard.group for shard_ctx in node.shards], parts, is_file=True)
+    node.rdb_sender.begin(session, [shard_ctx.shard.group for shard_ctx in node.listed_shards()], parts, is_file=True)
     node.registry.block(session, Blocked("copy"))
     return NO_REPLY
 

@@ -121,7 +121,7 @@ class Attempt:
     def _read_without_locks(self) -> bool:
         """Complete a batch of direct reads at once, if this node can."""
         env = self._env
-        if env.slot_map.is_any_frozen():
+        if env.slot_map.is_any_frozen() or any(each.needs_locks for each in self.operations):
             return False
         shards = [env.node.shards[shard] for shard in set().union(*[each.shards for each in self.operations])]
         if not holds_all_leases(shards) or not all(

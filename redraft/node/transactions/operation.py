@@ -23,6 +23,8 @@ class Operation(ABC):
         self.shards: set[int] = set()
         """The shards to lock."""
         self.is_read_only = False
+        self.needs_locks = False
+        """Whether `on_locked` must be called even if the commands could be read without locks."""
         self.is_speculative = False
         self.commands: list[list[bytes]] = []
         """The commands of a direct operation, in the session's database."""

@@ -115,7 +115,7 @@ class CheckpointExporter:
 
         async def send() -> None:
             directory = await self._cuts.checkpoint(cut.token, group, cut.log_index)
-            await self._send(session, _chunks([directory], [group], EVERYTHING, is_file=False))
+            await self._send(session, [directory], [group], EVERYTHING, is_file=False)
 
         self._start(partial(self._reply, session, send))
 
@@ -197,9 +197,9 @@ class CheckpointExporter:
                 async with self._cuts.reserved(session, token, groups):
                     if isinstance(cut := await self._cuts.cut(session, token), CommandError):
                         break
-                    directories = [await self._cuts.checkpoint(token, *each) for each in cut.indexes.items()]
-                    await self._require_all_slots([*cut.indexes], directories)
-                    await self._send(session, _chunks(directories, [*cut.indexes], parts, is_file=True))
+                    directories = [await self._cuts.checkpoint(token, group, cut.indexes[group]) for group in groups]
+                    await self._require_all_slots(groups, directories)
+                    await self._send(session, directories, groups, parts, is_file=True)
                     return
         log.warning("exporting the local replicas to %s, which may be stale: %s", session.address, cut)
         await self._send_current(session, groups, parts, is_file=True)
@@ -214,7 +214,7 @@ class CheckpointExporter:
                 points = await self._require_all_slots(groups, directories)
                 if parts.keys and any(missing_commits({group: each.keyspace.ledger for group, each in points.items()})):
                     raise StorageError("this node has only part of a transaction: retry when all shards have leaders")
-            await self._send(session, _chunks(directories, groups, parts, is_file=is_file))
+            await self._send(session, directories, groups, parts, is_file=is_file)
 
     @asynccontextmanager
     async def _current_checkpoints(self, groups: Sequence[GroupId]) -> AsyncIterator[list[Path]]:
@@ -275,9 +275,27 @@ class CheckpointExporter:
             raise StorageError(_MIGRATING)
         return points
 
-    async def _send(self, session: Session, chunks: Iterator[bytes]) -> None:
+    async def _has_functions(self, group: GroupId, directory: Path) -> bool:
+        """Whether a checkpoint supplies the functions, which all shards with slots have. Raises StorageError."""
+        if not self._node.transactions.is_enabled:
+            return group == FIRST_SHARD_GROUP  # as on older nodes
+        return self._ownership(group, await trio.to_thread.run_sync(_point_in, directory)).owns(0)
+
+    async def _send(
+        self,
+        session: Session,
+        directories: Sequence[Path],
+        groups: Sequence[GroupId],
+        parts: RdbContents,
+        *,
+        is_file: bool,
+    ) -> None:
+        contents = {
+            directory: parts._replace(functions=parts.functions and await self._has_functions(group, directory))
+            for directory, group in zip(directories, groups, strict=True)
+        }
         try:
-            await self._stream(session, chunks)
+            await self._stream(session, _chunks(contents, is_file=is_file))
         except StorageError:
             session.killed = True  # the client has a truncated export
             raise
@@ -325,18 +343,15 @@ def _files_of(directory: Path) -> tuple[FlushPoint, list[File]]:
         return point, list_files(directory)
 
 
-def _chunks(
-    directories: Sequence[Path], groups: Sequence[GroupId], parts: RdbContents, *, is_file: bool
-) -> Iterator[bytes]:
+def _chunks(contents: dict[Path, RdbContents], *, is_file: bool) -> Iterator[bytes]:
     """Encode checkpoints as chunks of an RDB file, or of bare RDB records. Raises StorageError."""
     buffer = bytearray()
     file = file_writer.FileWriter(buffer.extend) if is_file else None
     add = buffer.extend if file is None else file.add
     if file is not None:
         file.add(file_writer.origin(REDIS_VERSION, int(time.time())))
-    for directory, group in zip(directories, groups, strict=True):
-        functions = parts.functions and group == FIRST_SHARD_GROUP  # every shard has the same functions
-        for record in _records(directory, parts._replace(functions=functions)):
+    for directory, parts in contents.items():
+        for record in _records(directory, parts):
             add(record)
             if len(buffer) >= CHUNK_BYTES:
                 yield bytes(buffer)
