@@ -56,9 +56,15 @@ def write(node, address):
     return write_round
 
 
+def import_aof(directory, address, *lines):
+    (directory / "a.aof").write_bytes(b"".join(pack(tuple(line.encode().split())) for line in lines))
+    status, text = redraft("import", directory / "a.aof", "-a", address)
+    assert status == 0, text
+
+
 def values_in(rdb):
     keys = {each.name.decode(): each for each in FileReader(io.BytesIO(rdb).read, 0).records() if isinstance(each, Key)}
-    return [int(payload.load(payload.seal(keys[key].body))) for key in (A, B, C, D)]
+    return [int(payload.load(payload.seal(keys[key].body)).value) for key in (A, B, C, D)]
 
 
 def test_writes_between_the_copies_of_two_shards_are_not_in_a_backup(address, write, tmp_path):
@@ -118,6 +124,12 @@ def test_bad_requests_are_refused_and_an_abandoned_reservation_ends(node):
     assert other("SAVE") == b"OK"
 
 
+def test_an_import_rewrites_cross_shard_commands_for_an_older_target(node, address, tmp_path, monkeypatch):
+    monkeypatch.setattr("redraft.cli.transfer.shards._has_transactions", lambda _: False)
+    import_aof(tmp_path, address, f"RPUSH {A} 1 2", f"RPOPLPUSH {A} {B}", f"RENAME {B} {C}")
+    assert [node.client().lrange(key, 0, -1) for key in (A, B, C)] == [[b"1"], [], [b"2"]]
+
+
 @pytest.mark.parametrize("max_bytes", [change_applier.MAX_JOINED_BYTES, 10], ids=["batched", "oversized"])
 def test_an_import_replays_cross_shard_commands_unchanged(node, address, tmp_path, monkeypatch, max_bytes):
     monkeypatch.setattr(change_applier, "MAX_JOINED_BYTES", max_bytes)
@@ -125,23 +137,18 @@ def test_an_import_replays_cross_shard_commands_unchanged(node, address, tmp_pat
         f"MSET w1 2 w2 1 {D} x", f"RPUSH {A} 1 2", f"SORT {A} BY w* STORE {B}", f"RENAME {B} {C}",
         f"EVAL redis.call('APPEND','{D}',redis.call('LPOP',KEYS[1])) 1 {C}", "SWAPDB 0 1",
     ]  # fmt: skip
-    (tmp_path / "a.aof").write_bytes(b"".join(pack(tuple(line.encode().split())) for line in lines))
-    status, text = redraft("import", "--aof", tmp_path / "a.aof", "-a", address)
-    assert status == 0, text
+    import_aof(tmp_path, address, *lines)
     client = node.client(db=1)
     assert (client.get(D), client.lrange(C, 0, -1), client.dbsize(), node.client().dbsize()) == (b"x2", [b"1"], 5, 0)
 
 
-def test_an_import_stays_per_shard_for_old_markers_and_for_redirects(node, address):
+def test_an_import_stays_per_shard_for_old_markers(node, address):
     connector, client = Connector(address, "", None), node.client()
     assert resume_offset.replay_shards(connector, b"m").count == 1
-    client.config_set("redirect", "moved")
-    count_with_redirects = resume_offset.replay_shards(connector, b"m").count
-    client.config_set("redirect", "proxy")
     shards = Shards(connector)
     marker = b"1 " + resume_offset.StreamPosition(b"id", 5, 0).encode(shards)
     client.mset({shards.key_in(index, b"m"): marker for index in range(4)})
-    assert (count_with_redirects, resume_offset.replay_shards(connector, b"m").count) == (4, 4)
+    assert resume_offset.replay_shards(connector, b"m").count == 4
 
 
 def test_exports_have_the_functions_once_after_the_first_shard_is_retired(start, tmp_path):

@@ -1,6 +1,6 @@
 """Rewrites a command whose keys are in several shards as single-key commands with the same effect.
 
-Only targets without cross-shard transactions need this: those below feature level 20, or with `redirect moved`.
+Only targets without cross-shard transactions need this: those below feature level 20, and imports begun there.
 The inputs are read from the target, so all earlier commands must have been applied.
 """
 

@@ -76,12 +76,7 @@ def _shards(node: NodeClient) -> list[dict[str, Any]]:
 
 
 def _has_transactions(node: NodeClient) -> bool:
-    """Whether a redraft node accepts transactions over any keys."""
-    try:
-        node("EXISTS", "a", "b")  # keys of two slots
-    except RefusedError as error:
-        if "CROSSSLOT" in str(error):
-            return False
+    """Whether a redraft node accepts transactions over any keys. `NodeClient` opts out of `redirect moved`."""
     return bool(pairs(node("REDRAFT", "STATUS")).get("feature-level", 0) >= TRANSACTIONS)
 
 

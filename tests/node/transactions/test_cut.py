@@ -19,6 +19,14 @@ def replicas(fleet, coordinator):
     ]
 
 
+def finish_flushes(fleet):
+    fleet.settle()
+    while any(each.flusher.in_progress for world in fleet.worlds.values() for each in world.node.shards):
+        for world in fleet.worlds.values():
+            world.node.jobs.finish()
+        fleet.settle()
+
+
 def image_of(shard_ctx):
     return shard_ctx.flusher._storage.load()
 
@@ -29,6 +37,7 @@ def test_reserved_replicas_flush_one_instant_whenever_the_cut_arrives(layout, mo
     fleet = sharded_fleet(layout, flush_log_bytes=1)
     admin, writer, chosen = fleet[1].connect(), fleet[len(fleet.worlds)].connect(), replicas(fleet, 1)
     say(fleet, writer, f"MSET {A} 0 {B} 0 {C} 0 {D} 0")
+    finish_flushes(fleet)
     seen = set()
     for delay in range(1, 26):
         for each in chosen:
@@ -38,6 +47,7 @@ def test_reserved_replicas_flush_one_instant_whenever_the_cut_arrives(layout, mo
             fleet.tick_all()
         ((_, indexes),) = say(fleet, admin, "REDRAFT CUT token")
         fleet.pass_time(100)
+        finish_flushes(fleet)
         keyspaces, points = zip(*map(image_of, chosen), strict=True)
         assert [[shard, point.index] for shard, point in enumerate(points, 1)] == indexes
         a, b, c, d = (
@@ -48,7 +58,7 @@ def test_reserved_replicas_flush_one_instant_whenever_the_cut_arrives(layout, mo
         seen.add(d - a)
         for each in chosen:
             each.flusher.release()
-        fleet.pass_time(100)
+        finish_flushes(fleet)
         assert all(each.shard.flushed == each.shard.applied.index for each in chosen)
     assert seen == {0, 1}
 
@@ -62,6 +72,7 @@ def test_a_lagging_follower_flushes_at_the_cut_without_delaying_writes():
         say(fleet, fleet[1].connect(), "REDRAFT CUT token")
         assert say(fleet, writer, f"SET {B} after") == [b"OK"]
     fleet.pass_time(500)
+    finish_flushes(fleet)
     values = [each.database(0).peek(B.encode()) for each in (image_of(follower)[0], follower.shard.keyspace)]
     assert values == [b"before", b"after"]
 
@@ -95,7 +106,12 @@ def test_a_participant_that_lost_its_term_still_answers_and_the_abort_is_no_chan
     client = fleet[2].connect()
     assert say(fleet, client, "MULTI", f"INCR {B}", f"INCR {C}", "EXEC")[-1] == [1, 1]
     fleet.pass_time(100)
-    marker, *others = [argv[1:] for *_, argvs in say(fleet, client, "REDRAFT CHANGES 2 FROM -")[0] for argv in argvs]
+    marker, *others = [
+        argv[1:]
+        for *_, argvs in say(fleet, client, "REDRAFT CHANGES 2 FROM -")[0]
+        for argv in argvs
+        if b"UNBLOCK" not in argv
+    ]
     assert marker.pop(2).isdigit()
     assert marker == [b"REDRAFT", b"COMMIT", b"2", b"3"]
     assert [argv for argv in others if len(argv) > 1] == [[b"INCR", B.encode()]]
