@@ -64,7 +64,7 @@ def import_aof(directory, address, *lines):
 
 def values_in(rdb):
     keys = {each.name.decode(): each for each in FileReader(io.BytesIO(rdb).read, 0).records() if isinstance(each, Key)}
-    return [int(payload.load(payload.seal(keys[key].body)).value) for key in (A, B, C, D)]
+    return [int(payload.load(payload.seal(keys[key].body)).data) for key in (A, B, C, D)]
 
 
 def test_writes_between_the_copies_of_two_shards_are_not_in_a_backup(address, write, tmp_path):

@@ -81,9 +81,9 @@ class BackupWriter:
 
     def _copy_shards(self, progress: Progress) -> tuple[Checkpoint, list[ShardCopy], bytes]:
         while True:
-            stored = self._store.objects.sizes(FILES)
+            stored, checkpoint = self._store.objects.sizes(FILES), self._source.checkpoint()
             with self._source.pinned_cut() as cut:
-                checkpoint = cut.checkpoint if cut else self._source.checkpoint()
+                checkpoint = cut.checkpoint if cut else checkpoint
                 copies = [self._copy(*each, cut, stored, progress) for each in checkpoint.indexes.items()]
             config = self._source.config()
             later = self._source.checkpoint()  # the metadata must have the same shards as the images
@@ -92,7 +92,9 @@ class BackupWriter:
                 if all(later.indexes[copy.shard] == copy.index for copy in copies):
                     checkpoint = later
                 elif cut:  # the newest entry may be from the cut's own millisecond
-                    checkpoint = Checkpoint(max(each.time_ms for each in (checkpoint, *copies)), checkpoint.indexes)
+                    checkpoint = Checkpoint(
+                        max(checkpoint.time_ms, *(copy.time_ms for copy in copies)), checkpoint.indexes
+                    )
                 return checkpoint, copies, config
 
     def _copy(

@@ -21,9 +21,9 @@ def replicas(fleet, coordinator):
 
 def finish_flushes(fleet):
     fleet.settle()
-    while any(each.flusher.in_progress for world in fleet.worlds.values() for each in world.node.shards):
+    while any(world.jobs for world in fleet.worlds.values()):
         for world in fleet.worlds.values():
-            world.node.jobs.finish()
+            world.run_jobs()
         fleet.settle()
 
 
