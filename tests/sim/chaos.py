@@ -360,10 +360,10 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         self._kill(machine, power=self._random.random() < 0.5)
         self.restart_later(machine, longest_ns)
 
-    def pause_for(self, machine: Machine, longest_ns: int) -> None:
-        """Pause a machine for up to `longest_ns`."""
+    def pause_for(self, machine: Machine, longest_ns: int, min_ns: int = MS) -> None:
+        """Pause a machine for `min_ns` plus up to `longest_ns`."""
         machine.pause()
-        self._undo_later(longest_ns, machine.resume)
+        self._undo_later(longest_ns, machine.resume, min_ns)
 
     def _do_kill(self) -> bool:
         machine = self._pick_machine()

@@ -23,7 +23,8 @@ STEPS = (
     "Decide", "COMMIT", "Done",
 )  # fmt: skip
 RECOVERY_STEPS = ("Inquire", "Inquire", "Vote", "Revoked", "ABORT", "ABORT", "COMMIT")
-FAULTS = ("crash", "crash", "pause", "isolate", "delay", "disconnect")
+FAULTS = ("crash", "crash", "pause", "isolate", "freeze", "delay", "disconnect")
+"""A frozen node is paused, and isolated once the message has arrived. It may resume unaware that it was deposed."""
 LONGEST_NS = 4 * SECOND
 
 
@@ -68,13 +69,16 @@ class TransactionChaos(RecurringEvents):
 
     def _inject(self, what: tuple[str, Machine]) -> None:
         fault, victim = what
-        if not victim.running or not self._may_inject():
+        if not (victim.running or fault == "isolate") or not self._may_inject():
             return
         others = [number for number in self._cluster.machines if number != victim.number]
         if fault == "crash":
             self._chaos.crash_for(victim, LONGEST_NS)
         elif fault == "pause":
             self._chaos.pause_for(victim, LONGEST_NS)
+        elif fault == "freeze":
+            self._chaos.pause_for(victim, LONGEST_NS // 2, min_ns=LONGEST_NS // 2)
+            self._cluster.events.after(20 * MS, self._inject, ("isolate", victim))
         elif fault == "isolate":
             pairs = [pair for each in others for pair in ((victim.number, each), (each, victim.number))]
             self._chaos.cut_for(pairs, self._random.randint(MS, LONGEST_NS))

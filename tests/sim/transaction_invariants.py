@@ -1,5 +1,7 @@
 """Checks the commit protocol against the shards' logs and votes, independently of their ledgers.
 
+* A shard logs nothing between the grant of a lock and its holder's entry.
+* No replica answers a GET of a key that its prepared transaction writes, unless stale reads are allowed.
 * The next entry with commands after a PREPARE is the prepared entry or an ABORT.
 * A transaction commits only if all its shards have prepared, and aborts only if they never do.
 * A shard prepares in the term of its lock, votes for a transaction only after accepting it, and never accepts one that
@@ -15,12 +17,12 @@ from typing import TYPE_CHECKING
 
 from redraft.ids import GroupId
 from redraft.keyspace.transactions import Prepared, TransactionHeader, decode_header
+from redraft.node.transport.transaction_messages import Granted, Submit, TransactionMessage, Vote
 from redraft.raft.messages import Entry, EntryKind
 from redraft.shard import entry as entries
 
 if TYPE_CHECKING:
     from redraft.node.node import Node
-    from redraft.node.transport.transaction_messages import Vote
 
 STEPS = (b"PREPARE", b"COMMIT", b"ABORT")
 
@@ -42,6 +44,12 @@ def is_resolved(node: Node) -> bool:
     )
 
 
+def check_gets(prepared: Prepared, argvs: list[list[bytes]]) -> None:
+    """Check the GETs that a replica executes while a transaction is prepared."""
+    written = {argv[1] for _, argv in entries.commands(prepared.entry) if argv[0] in (b"SET", b"MSET", b"APPEND")}
+    assert written.isdisjoint([argv[1] for argv in argvs]), f"a read does not wait for a prepared transaction: {argvs}"
+
+
 class TransactionInvariants:
     """Tracks the transactions of one cluster. Its methods raise AssertionError."""
 
@@ -49,14 +57,25 @@ class TransactionInvariants:
         self._applied: dict[GroupId, int] = defaultdict(int)
         self._time_ms: dict[GroupId, int] = defaultdict(int)
         self._prepared: dict[GroupId, Prepared] = {}
+        self._granted_at: dict[int, int] = {}
+        """The log index of each lock, by ticket."""
+        self._tickets: dict[tuple[int, GroupId], int] = {}
         self._accepted: dict[int, set[GroupId]] = defaultdict(set)
         self._rejected: set[tuple[int, GroupId]] = set()
         self._shared: dict[GroupId, Counter[GroupId]] = defaultdict(Counter)
         self.committed: set[int] = set()
         self.aborted: set[int] = set()
 
-    def on_vote(self, vote: Vote) -> None:
-        """Check an outgoing vote."""
+    def on_message(self, message: TransactionMessage) -> None:
+        """Check a message to another node."""
+        if isinstance(message, Vote):
+            self._on_vote(message)
+        elif isinstance(message, Granted):
+            self._granted_at[message.ticket] = message.index
+        elif isinstance(message, Submit):
+            self._tickets[message.header.id, message.group] = message.ticket
+
+    def _on_vote(self, vote: Vote) -> None:
         if vote.accepts:
             assert vote.group in self._accepted[vote.transaction_id], f"shard {vote.group} votes before it has prepared"
         else:
@@ -66,7 +85,7 @@ class TransactionInvariants:
         """Check an entry when the first replica applies it."""
         if entry.index <= self._applied[group] or entry.kind is not EntryKind.NORMAL or not entry.data:
             return
-        self._applied[group] = entry.index
+        previous, self._applied[group] = self._applied[group], entry.index
         time_ms = self._time_ms[group] = max(self._time_ms[group], entries.header(entry.data).time_ms)
         step, prepared = step_of(entry.data), self._prepared.pop(group, None)
         if prepared is not None:
@@ -79,6 +98,8 @@ class TransactionInvariants:
             assert step != [b"ABORT"], f"shard {group} aborts without a prepared transaction"
             header = decode_header(step[1])
             assert step[0] == b"PREPARE" or len(header.terms) == 1, f"shard {group} commits without a PREPARE"
+            locked_at = self._granted_at.get(self._tickets.get((header.id, group), 0), previous)
+            assert previous <= locked_at, f"shard {group} logs entry {previous} although it was locked at {locked_at}"
             self._accept(group, entry, header)
         assert time_ms == header.time_ms, f"shard {group} is {time_ms - header.time_ms} ms off its transaction's time"
         is_unanimous = self._accepted[header.id] == set(header.terms)

@@ -9,6 +9,7 @@ PARTICIPANT = "node/transactions/participant.py"
 SHARD_LOCK = "node/transactions/shard_lock.py"
 LOCK_SET = "node/transactions/lock_set.py"
 EXECUTION = "node/transactions/execution.py"
+WAITS = "node/transactions/blocking/waits.py"
 LEDGER = "keyspace/transactions.py"
 
 
@@ -34,7 +35,7 @@ TRANSACTION_MUTATIONS = (
          (PARTICIPANT, "self.lock.revoke(list(self.lock.requests.values()))", "pass")),
     _bug("lock-outlives-coordinator", "the lock of a lost coordinator is never revoked",
          (SHARD_LOCK, "if request.submit is None and self._messenger", "if False and self._messenger"),
-         ("node/transactions/service.py", "participant.lock.revoke_unused(peer)", "pass")),
+         ("node/transactions/service.py", "participant.lock.revoke_unused(peer)", "pass"), aim="appends lock-crashes"),
     _bug("lock-order-ignored", "a waiting coordinator keeps higher-numbered shards, and deadlocks",
          (LOCK_SET, "claim.is_contended = True", "pass")),
     _bug("lock-ignores-slots", "a lock is used although the shard owns other slots than the coordinator expects",
@@ -67,19 +68,21 @@ TRANSACTION_MUTATIONS = (
          ("node/replica/access.py", "or not self._prepared.blocks(command, argvs)", "or True"),
          aim="point-reads late-decisions"),
     _bug("follower-reads-prepared-keys", "a follower reads a key that a prepared transaction changes",
-         ("node/replica/prepared_keys.py", "if prepared is None or", "if prepared is None or not self._shard.raft.leader or"),
+         ("node/replica/prepared_keys.py", "if prepared is None or",
+          "if prepared is None or not self._shard.raft.leader or"),
          aim="point-reads late-decisions"),
     _bug("locked-read-unconfirmed", "a leader reads for a lock holder without confirming its leadership",
          (PARTICIPANT, "permit = shard_ctx.leadership.sole_voter_permit or", "permit = True or"),
-         aim="snapshot-reads lock-pauses"),
+         aim="snapshot-reads deposed-holders"),
     _bug("locked-read-by-shard-time", "the shards of a read-only batch expire keys at different times",
          (PARTICIPANT, "if self._sees_expiry(batch, submit):", "if False:"), aim="expiry"),
     _bug("pipeline-overtakes", "a command overtakes its client's pending write in another shard",
-         ("node/routing/shard_router.py", "if session.segments and self._would_overtake(", "if False and self._would_overtake("),
+         ("node/routing/shard_router.py", "if session.segments and self._would_overtake(",
+          "if False and self._would_overtake("),
          aim="pipelines"),
     # Recovery.
     _bug("abort-on-lost-lock", "a coordinator aborts instead of asking for a missing vote",
-         (ATTEMPT, "ballot.inquire(group)", "ballot.count(group, accepts=False)"), aim="appends prepare-crashes"),
+         (ATTEMPT, "ballot.inquire(group)", "ballot.commits = False"), aim="appends prepare-crashes"),
     _bug("abort-without-coordinator", "a participant aborts instead of asking the others",
          (PARTICIPANT, "ballot.inquire(group)", "ballot.commits = False"), aim="appends prepare-crashes"),
     _bug("no-recovery", "a participant waits forever for a lost coordinator",
@@ -111,4 +114,14 @@ TRANSACTION_MUTATIONS = (
          (EXECUTION, "return shard not in self._written or", "return True or"), aim="watches"),
     _bug("held-back-exec-not-aborted", "a held-back EXEC survives a commit that changes its watched key",
          (PARTICIPANT, "self._abort_overtaken(batch)", "pass"), aim="watches"),
+    # Blocking commands.
+    _bug("wake-up-during-try-lost", "a blocking command ignores a wake-up that arrives while it is being tried",
+         (WAITS, "wait.needs_retry = wait.operation is not None", "pass"), aim="wakeups"),
+    _bug("wait-not-renewed", "a blocking command does not register again after a failover or a lost link",
+         (WAITS, "if wait.shards & shards or (", "if False and ("), aim="wakeups"),
+    _bug("placeholder-outlives-node", "the placeholders of a lost node stay in the shards",
+         ("node/transactions/blocking/notifier.py", "if waiter.node == node:", "if False:"),
+         aim="wakeups prepare-crashes"),
+    _bug("timeout-drops-element", "a blocking command times out while its pop is being committed",
+         (WAITS, " and not (wait.operation is not None and wait.operation.may_have_popped):", ":"), aim="queues"),
 )  # fmt: skip

@@ -18,7 +18,7 @@ from redraft.node.replica.shard_clock import ShardClock
 from redraft.node.scripts.busy_script import BusyScript
 from redraft.node.transport.clock_messages import AnyClockReport, ClockReport, ShardClockReport
 from redraft.node.transport.outbox import Outbox, ReadIndex
-from redraft.node.transport.transaction_messages import TransactionMessage, Vote
+from redraft.node.transport.transaction_messages import TransactionMessage
 from redraft.raft.messages import AnyMessage, Append
 from redraft.raft.ready import ReadState, Ready
 from redraft.shard import entry
@@ -27,7 +27,7 @@ from redraft.shard.shard import Outcome, Shard
 from sim.busy_peers import expects_busy
 from sim.disk import records_of
 from sim.events import MS
-from sim.transaction_invariants import step_of
+from sim.transaction_invariants import check_gets, step_of
 
 if TYPE_CHECKING:
     from sim.machine import Machine
@@ -61,8 +61,8 @@ class WatchedPeers(Outbox):
         cluster = self._cluster
         if cluster.trace is not None:
             cluster.trace.note_event(self._machine, f"to node {to}: {message}")
-        if isinstance(message, Vote) and cluster.invariants.acknowledged_is_durable:
-            cluster.invariants.transactions.on_vote(message)
+        if cluster.invariants.acknowledged_is_durable:
+            cluster.invariants.transactions.on_message(message)
         if cluster.on_commit_step is not None:
             cluster.on_commit_step(type(message).__name__, self._machine, cluster.machine_of(to))
         super().send_transaction(to, message)
@@ -84,7 +84,7 @@ class WatchedForwarding(Forwarder):
 
     def forward(self, request: ForwardedRequest) -> None:
         """Forward a request to the leader, reporting migration commands."""
-        if request.is_internal and request.commands[0][0] == b"REDRAFT":
+        if request.is_internal and len(request.commands[0]) > 2 and request.commands[0][2].isdigit():
             self._cluster.watch_move(request.commands[0][1], int(request.commands[0][2]), is_logged=False)
         super().forward(request)
 
@@ -283,5 +283,8 @@ class WatchedShard(Shard):
         has_asked = shard_ctx.forwarder.by_majority or shard_ctx.reads.by_index
         if self.raft.leader is not None and not has_asked:
             self._machine.cluster.invariants.read(self._machine, self.group)
+        prepared = self.keyspace.ledger.prepared
+        if prepared is not None and command.name == "get" and not self.read_clock.is_stale:
+            check_gets(prepared, argvs)
         self._machine.works()
         return super().read(recipients, command, argvs, database)
