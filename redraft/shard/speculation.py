@@ -229,6 +229,14 @@ class Speculator:
         executor.begin(self._header)
         return self._undo
 
+    def seed_reads(self, seed: int) -> None:
+        """Make random reads repeatable. Otherwise a script that acts on one would diverge from every probe."""
+        self._executor.read_context.begin_reads(Random(seed << 1 | 1))
+
+    def record_read(self, command: Command, argv: list[bytes]) -> None:
+        """Count a read as a use of its keys, for eviction."""
+        self._record_usage(command, [argv], self.database)
+
     def roll_back(self) -> None:
         """Undo everything since `begin`."""
         self._blind, self._spent_ns, self._uncharged_ns = [], {}, 0

@@ -20,6 +20,7 @@ class Trial:
     def __init__(self, speculator: Speculator, time_ms: int, seed: int) -> None:
         self._speculator = speculator
         self._undo = speculator.begin(Batch(), time_ms, seed)
+        speculator.seed_reads(seed)
         self._effects = speculator.next_transaction()
 
     def call(self, database: int, argv: list[bytes]) -> tuple[Reply, bool]:
@@ -38,6 +39,7 @@ class Trial:
             return error, False
         speculator.database = database
         if command.kind is Kind.DATA_READ:
+            speculator.record_read(command, argv)
             return speculator.read(command, argv), False
         before = len(self._effects)
         reply = speculator.write(command, argv)
