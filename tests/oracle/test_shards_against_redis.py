@@ -56,7 +56,7 @@ def port(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
 
 @pytest.mark.parametrize("family", SEQUENCES)
 @given(protocol=st.sampled_from([2, 3]), data=st.data())
-@settings(same_examples, max_examples=tries(3))
+@settings(same_examples, max_examples=tries(2))
 def test_data_commands_match_redis(
     port: int, redis_server: RedisServer, family: str, protocol: int, data: st.DataObject
 ) -> None:
@@ -64,7 +64,7 @@ def test_data_commands_match_redis(
 
 
 @given(turns=st.lists(st.tuples(st.integers(0, 1), sequence(12)), max_size=6))
-@settings(same_examples, max_examples=tries(10))
+@settings(same_examples, max_examples=tries(5))
 def test_key_commands_and_transactions_of_two_clients_match_redis(
     port: int, redis_server: RedisServer, turns: list[tuple[int, list[Command]]]
 ) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hiredis
 import pytest
 
 from redraft.node.transactions.multikey import shard_reads
@@ -75,10 +76,25 @@ def test_randomkey_draws_from_every_shard_that_has_keys(fleet):
     assert set(atomically(fleet, f"MSET {B} 1 {D} 1", *["RANDOMKEY"] * 30)[1:]) == {B.encode(), D.encode()}
 
 
-def test_a_script_can_use_a_random_key(fleet):
-    run(fleet, f"MSET {MEMBERS}")
-    assert run(fleet, "EVAL return(redis.call('DEL',redis.call('RANDOMKEY'))) 0", "DBSIZE") == [1, 499]
-    assert fleet[1].node.transactions.statistics.probes < 5
+@pytest.mark.parametrize(
+    "script",
+    [
+        "for i = 1, 40 do redis.call('DEL', redis.call('RANDOMKEY')) end",
+        """local cursor = '0'
+        repeat
+            local page = redis.call('SCAN', cursor, 'COUNT', 3)
+            for _, key in ipairs(page[2]) do redis.call('DEL', key) end
+            cursor = page[1]
+        until cursor == '0'""",
+    ],
+    ids=["RANDOMKEY", "SCAN"],
+)
+def test_a_script_can_delete_the_remote_keys_that_it_discovers(script):
+    fleet = sharded_fleet("remote")
+    run(fleet, "MSET " + " ".join(map(str, range(80))))
+    client = fleet[1].connect()
+    client.send(hiredis.pack_command(("EVAL", script, 0)))
+    assert say(fleet, client, "DBSIZE") == [None, 0]
 
 
 def test_an_expired_key_is_neither_a_source_nor_an_obstacle(fleet):

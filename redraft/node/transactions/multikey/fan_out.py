@@ -7,9 +7,12 @@ from itertools import chain
 
 from redraft.commands import errors, parse
 from redraft.commands.command import Command, Reply
+from redraft.commands.context import Context
+from redraft.commands.keys import dbsize, randomkey
 from redraft.errors import CommandError
 from redraft.keyspace.scan_index import FIRST_POSITION, POSITIONS, scan_position
 from redraft.node.transactions.calls import ShardCalls
+from redraft.node.transactions.multikey.shard_reads import internal_read
 from redraft.node.transactions.splitting import policy_of, split_by_keys
 
 
@@ -66,9 +69,18 @@ def scan(calls: ShardCalls, command: Command, argv: list[bytes], database: int) 
     return [b"%d" % (end % POSITIONS), sorted(key for _, keys in pages for key in keys if scan_position(key) < end)]
 
 
+@internal_read("REDRAFT DRAW", 2, summary="Get a random key that depends only on the data and seed, and the key count")
+def draw(context: Context, argv: list[bytes]) -> Reply:
+    # A rollback rearranges the index's unmerged runs, so the next probe would draw a different key.
+    order = context.db.order
+    order.close_run()
+    order.index_pending(sum(map(len, order.runs)))
+    return [randomkey(context, argv), dbsize(context, argv)]
+
+
 def random_key(calls: ShardCalls, command: Command, argv: list[bytes], database: int) -> Reply:
     """Choose among the shards' random keys, weighted by the shards' sizes."""
-    drawn = zip(_call_all(calls, argv, database), _call_all(calls, [b"DBSIZE"], database), strict=True)
+    drawn = _call_all(calls, [b"REDRAFT", b"DRAW"], database)
     weights = {key: size for key, size in drawn if key is not None}
     random = calls.new_random()
     return random.choices([*weights], [*weights.values()])[0] if weights else None
