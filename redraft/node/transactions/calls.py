@@ -7,7 +7,6 @@ side effect. While `is_predicting`, replies may be wrong and of any type; an exc
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from random import Random
 from typing import NoReturn, Protocol
 
 from redraft.commands.command import Command, Reply
@@ -48,9 +47,6 @@ class ShardCalls(Protocol):
 
     def execute(self, command: Command, argv: list[bytes], database: int) -> Reply:
         """Like `call`, for any data command or script with a valid arity, wherever its keys are."""
-
-    def new_random(self) -> Random:
-        """A generator that differs with each call, but not between runs."""
 
     def refuse_unit(self, text: str) -> NoReturn:
         """Fail the whole current unit with an error, leaving nothing written. Raises RunAborted."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from random import Random
 from typing import NoReturn
 
 from redraft.commands.command import Command, Kind, Reply
@@ -85,7 +84,7 @@ class Execution:
         self.deferred: list[Callable[[], object]] = []
         self._unit_effects: dict[int, list[Call]] = {}
         """The current unit's effects in each shard to which it sent a write."""
-        self._unit_bytes = self._effect_count = self._generators = 0
+        self._unit_bytes = self._effect_count = 0
         self._written: set[int] = set()
 
     def close(self) -> None:
@@ -212,10 +211,6 @@ class Execution:
             return self.call(shards[0] if shards else min(self._grants), database, argv)
         except CommandError as error:
             return error.with_traceback(None)
-
-    def new_random(self) -> Random:
-        self._generators += 1
-        return Random(self.seed << 32 | self._generators)
 
     def refuse_unit(self, text: str) -> NoReturn:
         raise _Refused(text)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import chain
+from random import Random
 
 from redraft.commands import errors, parse
 from redraft.commands.command import Command, Reply
@@ -82,7 +83,7 @@ def random_key(calls: ShardCalls, command: Command, argv: list[bytes], database:
     """Choose among the shards' random keys, weighted by the shards' sizes."""
     drawn = _call_all(calls, [b"REDRAFT", b"DRAW"], database)
     weights = {key: size for key, size in drawn if key is not None}
-    random = calls.new_random()
+    random = Random(calls.next_seed())
     return random.choices([*weights], [*weights.values()])[0] if weights else None
 
 
