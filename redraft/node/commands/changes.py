@@ -13,6 +13,7 @@ import msgspec
 
 from redraft.commands import parse
 from redraft.commands.errors import SYNTAX
+from redraft.commands.store_record import as_client_command
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.ids import METADATA_GROUP, GroupId, Index
@@ -64,7 +65,8 @@ def _format_changes(found: list[Entry], count: int) -> list[Any]:
     reply: list[Any] = []
     for entry in found:
         if _is_change(entry):
-            commands = [[each.database, *readable(each.argv)] for each in entries.commands(entry.data)]
+            logged = entries.commands(entry.data)
+            commands = [[each.database, *as_client_command(readable(each.argv))] for each in logged]
             reply.append([entry.index, entries.header(entry.data).time_ms, commands])
             if len(reply) == count:
                 break
