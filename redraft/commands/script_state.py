@@ -25,7 +25,7 @@ def pin_script(context: Context, argv: list[bytes]) -> Reply:
 
 @_read("REDRAFT HAS-SCRIPT", 3, summary="Check whether the shard has the script with this SHA-1")
 def has_script(context: Context, argv: list[bytes]) -> Reply:
-    return int(argv[2].decode("latin-1") in context.keyspace.library.scripts)
+    return int(context.keyspace.library.has_script(argv[2].decode("latin-1")))
 
 
 @_read("REDRAFT GET-SCRIPT", 3, summary="Get the source of the script with this SHA-1")

@@ -84,6 +84,10 @@ class Library:
             return ChainMap(self._cache.sources, self._pinned.sources, *self._base)
         return self._cache.sources
 
+    def has_script(self, sha: str) -> bool:
+        """Like `sha in scripts`, but faster."""
+        return sha in self._pinned.sources or sha in self._cache.sources or any(sha in each for each in self._base)
+
     def script_count(self) -> int:
         """The number of scripts, in O(1). A reloaded script may count twice."""
         return len(self._cache.sources) + len(self._pinned.sources) + sum(map(len, self._base))

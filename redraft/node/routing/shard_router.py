@@ -498,6 +498,10 @@ class ShardRouter:
         """Reject a script's call that accesses another shard or all shards, since a script executes and is logged in
         one shard. The shard's log overrides the slot map: the script may precede the seal of a frozen slot, and the
         leader's metadata may not yet show newly received slots."""
+        at = command.first_key
+        is_single_key = 0 < at == command.last_key < len(argv) and not (command.find_keys or command.may_cross_slots)
+        if is_single_key and self._slot_map.shard_indexes[key_slot(argv[at])] == shard_index:
+            return
         if self._is_multi_shard(command) and PICKS not in command.traits:
             owned = self._slot_map.slots_by_log(self._node.shards[shard_index].shard)
             if command.kind is not Kind.DATA_READ or SCANS in command.traits or len(owned) < SLOT_COUNT:

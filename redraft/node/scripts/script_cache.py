@@ -61,11 +61,11 @@ class ReceivedScripts:
         """The command to forward to a shard's leader: EVALSHA becomes EVAL if the leader may lack the script."""
         if NAMES_SCRIPT not in command.traits:
             return argv
+        sha = argv[1].lower().decode("latin-1")
+        if shard.keyspace.library.has_script(sha) or self._sent_in_term.get((shard.group, sha)) == shard.raft.term:
+            return argv
         if command.kind is Kind.DATA_WRITE and self._node.table.level >= TRANSACTIONS and not self.sees_flushes():
             return argv  # the cached source may have been flushed; the leader searches the other shards
-        sha = argv[1].lower().decode("latin-1")
-        if sha in shard.keyspace.library.scripts or self._sent_in_term.get((shard.group, sha)) == shard.raft.term:
-            return argv
         source = self.maybe_get(sha)
         if source is None:
             return argv

@@ -47,7 +47,7 @@ class SpanningScripts:
     def record_by_name(self, name: bytes, undeclared: Collection[int]) -> None:
         """Like `record`, for a SHA-1 or a function name."""
         if name and undeclared:
-            history = self._by_name[name] = self._by_name.pop(name, None) or _History()
+            history = self._by_name[name] = self._by_name.pop(name, _History())
             history.shards.update(undeclared)
             history.declared_calls = 0
             if len(self._by_name) > MAX_REMEMBERED:

@@ -56,6 +56,7 @@ class Blocked:
         for _ in range(4):
             self._exchange()
             for peer in self._links:
+                self._fleet[peer].node.transactions.coordinator.tick()
                 for shard_ctx in self._fleet[peer].node.shards:
                     shard_ctx.forwarder.tick()
         return [str(reply) for reply in client.replies()]
@@ -136,12 +137,12 @@ def test_a_leader_whose_quorum_is_blocked_answers_busy() -> None:
     assert blocked.run(("EVAL_RO", LOOP, 0), after_the_lease)[1] == [BUSY, "b'OK'"]
 
 
-def test_other_shards_serve_and_a_partial_write_is_not_reported_as_rejected() -> None:
+def test_other_shards_serve_and_a_cross_shard_write_is_rejected_whole() -> None:
     fleet = fleet_of_four()
     blocked, client = Blocked(fleet, 2), fleet[3].connect()
     _, answers = blocked.run(("EVAL", LOOP, 1, "a"), lambda: blocked.say(client, "INCR a", "INCR b", "MSET a 5 b 5"))
-    assert [answer.split()[0] for answer in answers] == ["BUSY", "1", "UNKNOWN"]
-    assert say(fleet, client, "MGET a b") == [[None, b"5"]]
+    assert [answer.split()[0] for answer in answers] == ["BUSY", "1", "BUSY"]
+    assert say(fleet, client, "MGET a b") == [[None, b"1"]]
 
 
 def published(message: bytes) -> bytes:

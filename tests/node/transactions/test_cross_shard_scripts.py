@@ -246,3 +246,22 @@ def test_a_node_without_replicas_runs_scripts_and_honours_a_flush():
     say(fleet, other, "SCRIPT FLUSH")
     for line in (lines[0], f"EVALSHA {sha} 1 {A} {A}"):
         assert str(say(fleet, client, line)[0]).startswith("NOSCRIPT")
+
+
+@pytest.mark.parametrize("ticks", range(1, 18, 2))
+def test_a_handover_is_all_or_nothing_when_its_leader_is_cut_off(ticks):
+    fleet = sharded_fleet()
+    clients = [fleet[1].connect(), fleet[2].connect()]
+    for client in clients:
+        send(client, f"INCR {{{B}}}x", f'EVAL "{INCR_BOTH}" 1 {B} {C}', f"INCR {{{B}}}y")
+    for _ in range(ticks):
+        fleet.tick_all()
+    fleet.cut(2)
+    fleet.pass_time(30 * RAFT_TICK_MS)
+    fleet.heal()
+    fleet.pass_time(30 * RAFT_TICK_MS)
+    replies = [client.replies() for client in clients]
+    assert [len(each) for each in replies] == [3, 3]
+    [counts] = say(fleet, fleet[3].connect(), f"MGET {B} {C} {{{B}}}y")
+    assert counts[0] == counts[1] == counts[2]
+    assert int(counts[0] or 0) >= sum(isinstance(each[1], list) for each in replies)
