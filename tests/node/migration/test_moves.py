@@ -364,7 +364,7 @@ def test_a_leader_without_metadata_lets_scripts_use_the_initial_slots_of_its_sha
     node.slot_map.refresh()
     client, call = fleet[1].connect(), "EVAL return(redis.call(unpack(ARGV)))"
     assert say(fleet, client, "MULTI", f"{call} 1 {key} INCR {key}", f"INCR {key}", "EXEC")[-1] == [1, 2]
-    assert "non local key" in str(say(fleet, client, f"{call} 1 {key} INCR {other}"))
+    assert say(fleet, client, f"{call} 1 {key} INCR {other}", f"GET {other}") == [1, b"1"]
     assert not node.config.table.shards
 
 

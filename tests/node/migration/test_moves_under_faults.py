@@ -126,7 +126,7 @@ def test_script_writes_to_undeclared_keys_are_not_lost(fleet: Fleet) -> None:
         fleet.tick_all()
     finish_moves(fleet)
     done = [number for number, reply in enumerate(client.replies()) if reply == b"OK"]
-    assert 0 < len(done) < 60
+    assert len(done) == 60
     assert say(fleet, client, f"GET {key}") == [b"%d" % done[-1]]
 
 

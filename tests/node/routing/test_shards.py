@@ -187,12 +187,11 @@ def test_a_script_cannot_run_an_all_shard_command_on_one_shard(fleet: Fleet, cal
 def test_an_idempotent_write_cannot_run_an_all_shard_command_on_one_shard(fleet: Fleet, call: str) -> None:
     know_each_other(fleet)
     pairs = " ".join(f"{key} v" for key in KEYS)
-    _, refused, count = say(fleet, fleet[3].connect(), f"MSET {pairs}", f"REDRAFT ONCE name {call}", "DBSIZE")
-    assert "affects all shards" in str(refused)
-    assert count == len(KEYS)
+    _, reply, count = say(fleet, fleet[3].connect(), f"MSET {pairs}", f"REDRAFT ONCE name {call}", "DBSIZE")
+    assert (reply, count) == (b"OK", 0)
 
 
-def test_a_script_accesses_only_keys_of_its_own_shard(fleet: Fleet) -> None:
+def test_a_script_accesses_undeclared_keys_of_any_shard(fleet: Fleet) -> None:
     client = fleet[3].connect()
     (here, also_here), (there, _) = two_of(fleet, 1), two_of(fleet, 0)
     call = hiredis.pack_command(("EVAL", "return redis.call('SET', ARGV[1], 'v')", 1, here, also_here))
@@ -200,9 +199,7 @@ def test_a_script_accesses_only_keys_of_its_own_shard(fleet: Fleet) -> None:
     fleet.settle()
     assert client.replies() == [b"OK"]
     client.send(call.replace(also_here.encode(), there.encode()) if len(there) == len(also_here) else call)
-    fleet.settle()
-    (refused,) = client.replies()
-    assert "non local key" in str(refused)
+    assert say(fleet, client, f"GET {there}") == [b"OK", b"v"]
 
 
 def test_a_script_does_not_see_a_migrating_key_as_missing(fleet: Fleet) -> None:
@@ -214,8 +211,12 @@ def test_a_script_does_not_see_a_migrating_key_as_missing(fleet: Fleet) -> None:
         assert fleet[node].node.slot_map.refresh()
     client.send(hiredis.pack_command(("EVAL", "return redis.call('GET', ARGV[1])", 0, key)))
     fleet.settle()
-    (refused,) = client.replies()
-    assert "non local key" in str(refused)
+    assert client.replies() == []
+    for node in (1, 2, 3):
+        fleet[node].node.shards[1].shard.closed = frozenset()
+        fleet[node].node.refresh_routing()
+    fleet.pass_time(500)
+    assert client.replies() == [b"v"]
 
 
 def test_disconnecting_removes_the_watches_on_any_shard(fleet: Fleet) -> None:

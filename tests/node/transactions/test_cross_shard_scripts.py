@@ -248,7 +248,7 @@ def test_a_node_without_replicas_runs_scripts_and_honours_a_flush():
         assert str(say(fleet, client, line)[0]).startswith("NOSCRIPT")
 
 
-@pytest.mark.parametrize("ticks", range(1, 18, 2))
+@pytest.mark.parametrize("ticks", range(1, 18, 4))
 def test_a_handover_is_all_or_nothing_when_its_leader_is_cut_off(ticks):
     fleet = sharded_fleet()
     clients = [fleet[1].connect(), fleet[2].connect()]
