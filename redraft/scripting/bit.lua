@@ -26,7 +26,7 @@ end
 local common
 
 local function make_common()
-  common = {}
+  local built = {} -- published only when complete, because a script can be aborted at any instruction
   for a = 0, 255 do
     for b = 0, 255 do
       local shared, x, y, place = 0, a, b, 1
@@ -34,9 +34,10 @@ local function make_common()
         if x % 2 == 1 and y % 2 == 1 then shared = shared + place end
         x, y, place = floor(x / 2), floor(y / 2), place * 2
       end
-      common[a * 256 + b] = shared
+      built[a * 256 + b] = shared
     end
   end
+  common = built
 end
 
 local function both(a, b)

@@ -59,8 +59,9 @@ class Redirect:
 
 
 def server_mode(node: NodeState[ShardState]) -> str:
-    """Return `cluster` if the node redirects clients or has several shards, else `standalone`."""
-    return "cluster" if node.settings.redirect == "moved" or node.is_sharded() else "standalone"
+    """Return `cluster` if the node redirects clients, else `standalone`, whatever the number of shards: in cluster
+    mode, some libraries reject cross-slot commands themselves."""
+    return "cluster" if node.settings.redirect == "moved" else "standalone"
 
 
 def host_and_port(address: str) -> tuple[str, int]:

@@ -396,7 +396,7 @@ SECTIONS: dict[str, tuple[str, Callable[[Node], Lines]]] = {
     "commandstats": ("Commandstats", lambda node: commandstats(node.table)),
     "errorstats": ("Errorstats", _errorstats),
     "latencystats": ("Latencystats", _latencystats),
-    "cluster": ("Cluster", lambda node: {"cluster_enabled": int(server_mode(node) == "cluster")}),
+    "cluster": ("Cluster", lambda node: {"cluster_enabled": int(node.is_sharded() or server_mode(node) == "cluster")}),
     "keyspace": ("Keyspace", _keyspace),
     "raft": ("Raft", info_sections.raft),
     "shards": ("Shards", info_sections.shards),

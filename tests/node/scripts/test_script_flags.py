@@ -32,8 +32,9 @@ def answers(world: World, command: str, flag: str, *calls: str) -> list[str]:
 @pytest.mark.parametrize("command", CALLS)
 def test_the_no_cluster_flag_is_rejected_in_cluster_mode(command: str) -> None:
     calls = ["1 b"] * 3
-    assert answers(World(), command, "no-cluster", *calls) == ["1"] * 3
-    for world in (World(redirect="moved"), ShardedWorld()):
+    for world in (World(), ShardedWorld()):
+        assert answers(world, command, "no-cluster", *calls) == ["1"] * 3
+    for world in (World(redirect="moved"), ShardedWorld(redirect="moved")):
         refusal = "ERR Can not run script on cluster, 'no-cluster' flag is set."
         assert answers(world, command, "no-cluster", *calls) == [refusal] * 3
 
