@@ -184,7 +184,7 @@ def test_a_script_cannot_run_an_all_shard_command_on_one_shard(fleet: Fleet, cal
 
 
 @pytest.mark.parametrize("call", ["FLUSHALL", "SWAPDB 0 1"])
-def test_an_idempotent_write_cannot_run_an_all_shard_command_on_one_shard(fleet: Fleet, call: str) -> None:
+def test_an_idempotent_write_runs_an_all_shard_command_on_all_shards(fleet: Fleet, call: str) -> None:
     know_each_other(fleet)
     pairs = " ".join(f"{key} v" for key in KEYS)
     _, reply, count = say(fleet, fleet[3].connect(), f"MSET {pairs}", f"REDRAFT ONCE name {call}", "DBSIZE")
