@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from sim.transaction_workload import TransactionWorkload
 
 STEPS = (
-    "Lock", "Granted", "Contended", "Release", "Probe", "Probed", "Submit", "Submit", "PREPARE", "PREPARE", "Vote",
-    "Decide", "COMMIT", "Done",
+    "Lock", "Granted", "Contended", "Release", "Probe", "Probed", "Submit READ", *["Submit PREPARE"] * 5,
+    *["PREPARE"] * 3, "Vote", "Decide", "COMMIT", "Done",
 )  # fmt: skip
 RECOVERY_STEPS = ("Inquire", "Inquire", "Vote", "Revoked", "ABORT", "ABORT", "COMMIT")
 FAULTS = ("crash", "crash", "pause", "isolate", "freeze", "delay", "disconnect")
@@ -43,7 +43,7 @@ class TransactionChaos(RecurringEvents):
     def happen(self, machine: Machine) -> bool:
         if self._chaos.only_loads:
             return False
-        self._step, self._skips = self._random.choice(parameter("commit_steps", STEPS)), self._random.randrange(3)
+        self._step, self._skips = self._random.choice(parameter("commit_steps", STEPS)), self._random.randrange(2)
         self._workload.begin_round()
         return True
 

@@ -18,7 +18,7 @@ from redraft.node.replica.shard_clock import ShardClock
 from redraft.node.scripts.busy_script import BusyScript
 from redraft.node.transport.clock_messages import AnyClockReport, ClockReport, ShardClockReport
 from redraft.node.transport.outbox import Outbox, ReadIndex
-from redraft.node.transport.transaction_messages import TransactionMessage
+from redraft.node.transport.transaction_messages import Submit, TransactionMessage
 from redraft.raft.messages import AnyMessage, Append
 from redraft.raft.ready import ReadState, Ready
 from redraft.shard import entry
@@ -64,7 +64,8 @@ class WatchedPeers(Outbox):
         if cluster.invariants.acknowledged_is_durable:
             cluster.invariants.transactions.on_message(message)
         if cluster.on_commit_step is not None:
-            cluster.on_commit_step(type(message).__name__, self._machine, cluster.machine_of(to))
+            step = f"Submit {message.mode.name}" if isinstance(message, Submit) else type(message).__name__
+            cluster.on_commit_step(step, self._machine, cluster.machine_of(to))
         super().send_transaction(to, message)
 
 
