@@ -213,14 +213,15 @@ def test_proxy_sessions_of_two_shards_get_replies_when_their_keys_move_to_a_thir
 
 
 @pytest.mark.parametrize("node", [1, 3])
-def test_a_blocking_move_ends_when_its_destination_slot_is_sealed(node: int) -> None:
+def test_a_blocking_move_keeps_waiting_when_its_destination_slot_is_sealed(node: int) -> None:
     fleet = fleet_of_four()
     waiting, client = fleet[node].connect(), fleet[1].connect()
     assert say(fleet, waiting, f"BLMOVE {OTHER} {KEY} LEFT LEFT 0") == []
     fleet[1].node.proposals.propose(MOVE, lambda _: None)
     finish_moves(fleet)
-    assert say(fleet, client, f"RPUSH {OTHER} element", f"LLEN {OTHER}", f"LLEN {KEY}") == [1, 1, 0]
-    assert str(*waiting.replies()).startswith("CROSSSLOT")
+    assert say(fleet, client, f"RPUSH {OTHER} element") == [1]
+    assert waiting.replies() == [b"element"]
+    assert say(fleet, client, f"LLEN {OTHER}", f"LLEN {KEY}") == [0, 1]
 
 
 def test_a_client_can_watch_a_migrated_key_before_source_cleanup() -> None:

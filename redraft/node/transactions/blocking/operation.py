@@ -69,6 +69,7 @@ class TryOperation(Operation):
         self._on_end = on_end
         self._state = UnitState()
         self._reply: Reply = NO_REPLY
+        self._removed_from: set[int] = set()
         self._registration: tuple[BlockingCall, int, set[int]] | None = None
         """The call with `$` resolved, the time and the shards, if the last run added placeholders."""
 
@@ -102,7 +103,9 @@ class TryOperation(Operation):
         if reply is NO_REPLY:
             self._register(calls, by_shard)
         else:
-            for shard in sorted(wait.shards & by_shard.keys()):
+            # The other placeholders are withdrawn later, so a pop from the first key needs no prepare step.
+            self._removed_from = wait.shards & by_shard.keys() & calls.used.keys()
+            for shard in sorted(self._removed_from):
                 keys = [wait.call.keys[index] for index in by_shard[shard]]
                 calls.call(shard, wait.database, removal(wait.token, keys, retries=False))
         return reply
@@ -155,8 +158,8 @@ class TryOperation(Operation):
         if self._registration is not None:
             wait.call, time_ms, wait.shards = self._registration
             wait.began_ms = wait.began_ms or time_ms
-        elif self.may_have_popped:
-            wait.shards = set()
+        elif self.may_have_popped and self._state.refusal is None:
+            wait.shards -= self._removed_from
         self._on_end(wait, self._state.refusal or self._reply)
 
     def fail(self, text: str) -> None:
