@@ -49,6 +49,8 @@ class HealthReport(NamedTuple):
     warnings: Sequence[str] = ()
     """What needs attention but does not degrade the cluster."""
     shard_count: int = 1
+    shard_leader: int | None = None
+    """The leader of the only shard. After a merge it need not be `leader`."""
 
     def leader(self) -> int | None:
         """The leader of the Raft group that includes all nodes."""
@@ -63,9 +65,8 @@ class HealthReport(NamedTuple):
             return f"{self.state}: {'; '.join(self.problems)}"
         if self.is_single_node:
             return f"{self.state}: node {self.nodes[0]['id']} answers"
-        leaders = (
-            f"all {self.shard_count} shards have a leader" if self.shard_count > 1 else f"node {self.leader()} leads"
-        )
+        leader = self.shard_leader or self.leader()
+        leaders = f"all {self.shard_count} shards have a leader" if self.shard_count > 1 else f"node {leader} leads"
         count = len(self.nodes)
         return f"{self.state}: {leaders}, " + (f"all {count} nodes answer" if count > 1 else "single-node cluster")
 
@@ -109,7 +110,7 @@ class _NodeProbe(NamedTuple):
     failure: str = ""
     """Why the query failed."""
     shards: Sequence[Row] = ()
-    """The node's view of the shards, if there are several."""
+    """The node's view of the shards; empty if its release predates sharding."""
     view: Sequence[Row] = ()
     """The node's view of the members."""
 
@@ -132,6 +133,8 @@ def check_cluster(node: NodeClient, connect: Connect) -> HealthReport:
     if [member["id"] for member in leader_view] != [member["id"] for member in known]:  # the node's view is stale
         probes = _probe_all(here, leader_view, connect, shards)
     lags = _lags(probes)
+    if len(shards) == 1 and any(probe.is_leader() and probe.leads() for probe in probes):
+        lags = {}  # the leader's view covers the only shard, and is of one instant
     known = [{**member, "lag": lags.get(member["id"], member["lag"])} for member in leader_view]
     rows, problems = [], []
     for member, probe in zip(known, probes, strict=True):
@@ -145,12 +148,13 @@ def check_cluster(node: NodeClient, connect: Connect) -> HealthReport:
     archivers = {each.status.get("archive-status", "off") for each in probes}
     if has_leader and "standby" in archivers and archivers <= {"standby", "off"}:
         problems.append("the log is not archived: the metadata leader has no archive-log; set it on all nodes")
-    leaderless = _leaderless(shards, probes, rows) if len(shards) > 1 else []
+    leaderless = _leaderless(shards, probes, rows) if len(shards) > 1 or has_leader else []
     if not (has_leader or leaderless):
         leaderless = [_no_leader_reason(rows, probes)]
     state = NO_LEADER if leaderless else DEGRADED if problems else HEALTHY
     warnings = _warnings([probe.status for probe in probes])
-    return HealthReport(here, rows, state, leaderless + problems, warnings=warnings, shard_count=len(shards) or 1)
+    report = HealthReport(here, rows, state, leaderless + problems, warnings=warnings, shard_count=len(shards) or 1)
+    return report._replace(shard_leader=shards[0]["leader-id"]) if len(shards) == 1 else report
 
 
 def _warnings(statuses: list[Row]) -> list[str]:
@@ -169,9 +173,8 @@ def _warnings(statuses: list[Row]) -> list[str]:
 
 
 def _probe_all(here: Row, known: list[Row], connect: Connect, shards: Sequence[Row] = ()) -> list[_NodeProbe]:
-    """Query the other members in parallel; `here` is the first node's status. If there are several `shards`, or the
-    first node lacks the only one, also fetch each member's view of them."""
-    needs_shards = len(shards) > 1 or any(shard["applied-index"] is None for shard in shards)
+    """Query the other members in parallel; `here` is the first node's status. If its `shards` are given, also fetch
+    each member's view of them."""
 
     def probe(member: Row) -> _NodeProbe:
         if member["id"] == here["node-id"]:
@@ -181,7 +184,7 @@ def _probe_all(here: Row, known: list[Row], connect: Connect, shards: Sequence[R
                 status = pairs(other("REDRAFT", "STATUS"))
                 if status["cluster-id"] != here["cluster-id"]:
                     return _NodeProbe(status)  # its leader and shards say nothing about this cluster
-                others = read_shards(other) if needs_shards else ()
+                others = read_shards(other) if shards else ()
                 return _NodeProbe(status, shards=others, view=read_view(other, status))
         except RefusedError as error:
             return _NodeProbe({}, f"{QUERY_REJECTED} ({str(error).removeprefix('redraft: ')})")
@@ -293,6 +296,8 @@ def _leaderless(shards: list[Row], probes: list[_NodeProbe], rows: list[Row]) ->
     replicas: dict[int, list[int]] = {shard["id"]: [] for shard in shards}
     for probe in reachable.values():
         led |= probe.leads()
+        if probe.is_leader() and not probe.shards:  # the first release, whose leader leads the only shard
+            led |= replicas.keys()
         # Only a replica knows the shard's current replica set.
         replicas |= {shard["id"]: shard["replicas"] for shard in probe.shards if shard["applied-index"] is not None}
     lost, has_majority = list[int](), list[int]()

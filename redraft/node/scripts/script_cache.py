@@ -36,6 +36,8 @@ class ReceivedScripts:
         """Each shard's last observed SCRIPT FLUSH count."""
         self._sent_in_term: dict[tuple[GroupId, str], Term] = {}
         """The term in which each script was sent to a shard's leader; a later leader may lack it."""
+        self._may_have_missed_flush = False
+        node.slots_changed.subscribe(self._on_slots_changed)
 
     def record_source(self, command: Command, argv: list[bytes]) -> None:
         """Cache the script source in a client's command, if there is one."""
@@ -54,8 +56,15 @@ class ReceivedScripts:
         return self._cache.sources.get(sha)
 
     def sees_flushes(self) -> bool:
-        """Whether SCRIPT FLUSH reaches this cache, which it does only through a local replica."""
-        return any(shard_ctx.shard.is_held for shard_ctx in self._node.shards)
+        """Whether SCRIPT FLUSH reaches this cache, which it does only through a local replica with slots."""
+        held = (each.shard.keyspace.ownership for each in self._node.shards if each.shard.is_held)
+        return any(ownership is None or ownership.slots for ownership in held)
+
+    def _on_slots_changed(self) -> None:
+        sees_flushes = self.sees_flushes()
+        if sees_flushes and self._may_have_missed_flush:
+            self._clear()
+        self._may_have_missed_flush = not sees_flushes
 
     def for_forwarding(self, shard: Shard, command: Command, argv: list[bytes]) -> list[bytes]:
         """The command to forward to a shard's leader: EVALSHA becomes EVAL if the leader may lack the script."""
@@ -78,5 +87,8 @@ class ReceivedScripts:
             group, flushes = shard_ctx.shard.group, shard_ctx.shard.keyspace.library.flushes
             if flushes > before.setdefault(group, flushes):
                 before[group] = flushes
-                self._cache = ScriptCache({}, MAX_SEEN_SCRIPTS)
-                self._sent_in_term.clear()
+                self._clear()
+
+    def _clear(self) -> None:
+        self._cache = ScriptCache({}, MAX_SEEN_SCRIPTS)
+        self._sent_in_term.clear()

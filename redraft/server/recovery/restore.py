@@ -77,6 +77,8 @@ def restore(path: Path, conf: ConfState, config: Sequence[Entry], shards: Sequen
             initial_members = {
                 group: ConfState(voters=each.replicas) for group, each in table.shards.items()
             } | initial_members
+    omitted = {*table.retired()} - {shard.group for shard in shards}  # older backup tools do not see retired shards
+    shards = [*shards, *(RestoredShard(group, (), ()) for group in sorted(omitted))]
     identity = NodeIdentity(
         FORMAT, table.last_node + 1, secrets.token_hex(20), incarnation=new_incarnation(), recovering=True,
         shards=len(shards), replicas=table.copies, first_shards=table.first_shards or len(table.shards),

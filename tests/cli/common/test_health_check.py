@@ -128,6 +128,13 @@ def test_figures_that_no_node_reports_are_unknown(cluster: Cluster) -> None:
     assert [(row["last-index"], row["shards-led"]) for row in rows] == [(7, 1), (7, 0), (None, None)]
 
 
+def test_the_last_shard_after_merges_needs_its_own_leader(cluster: Cluster) -> None:
+    cluster.shards = {2: 3}
+    assert cluster.look() == ("well", [])
+    cluster.shards = {2: 0}
+    assert cluster.look()[1][0].startswith("no node leads shard 2")
+
+
 def test_a_healthy_cluster_has_no_findings(cluster: Cluster) -> None:
     assert cluster.look() == ("well", [])
 

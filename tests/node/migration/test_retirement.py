@@ -115,6 +115,17 @@ def test_a_reused_shard_has_no_stale_functions_or_scripts(kept, retired):
         assert "NOSCRIPT" in str(call(fleet, client, "EVALSHA", sha1(b"return 1"), "1", key))
 
 
+def test_a_node_that_held_only_a_retired_shard_forgets_flushed_scripts():
+    fleet = sharded_fleet("remote", auto_rebalance=False)
+    client = fleet[2].connect()
+    assert call(fleet, client, "EVAL", "return 1", "1", B) == 1
+    reshard(fleet, "MERGE 1 2")
+    assert say(fleet, fleet[1].connect(), "SCRIPT FLUSH") == [b"OK"]
+    assert "NOSCRIPT" in str(call(fleet, client, "EVALSHA", sha1(b"return 1"), "1", B))
+    reshard(fleet, "SPLIT 1")
+    assert "NOSCRIPT" in str(call(fleet, client, "EVALSHA", sha1(b"return 1"), "1", B))
+
+
 def test_a_retired_shard_discards_its_log_after_a_grace_period_but_keeps_its_ledger():
     fleet = split_fleet(1)
     world = fleet[1]
