@@ -9,13 +9,14 @@ from contextlib import ExitStack, contextmanager
 from typing import NamedTuple, TypeVar
 
 from redraft.cli.backup.records import Checkpoint
-from redraft.cli.common.client import Connector, NodeClient
+from redraft.cli.common.client import EXIT_UNREACHABLE, Connector, NodeClient, pairs
 from redraft.errors import UserError
 from redraft.node.clients.sync_request import CUT_MISSED, MAX_CUT_ATTEMPTS
 
 FLUSH_SECONDS = 600.0
 """A node may have to flush a large memtable before it replies."""
 RETRY_SECONDS = 0.2
+MAX_DIALS = 1000
 
 T = TypeVar("T")
 
@@ -25,6 +26,18 @@ class Replica(NamedTuple):
 
     node: int
     address: str
+
+    def connect(self, connector: Connector) -> NodeClient:
+        """Connect to this very node. The shared port of `--processes` picks one at random, and may be the only port
+        that is reachable, so this redials. Raises UserError."""
+        for _ in range(MAX_DIALS):
+            with ExitStack() as stack:
+                client = stack.enter_context(connector(self.address))
+                if pairs(client("REDRAFT", "STATUS"))["node-id"] == self.node:
+                    stack.pop_all()
+                    client.wait(FLUSH_SECONDS)
+                    return client
+        raise UserError(f"redraft: node {self.node} no longer answers at {self.address}", exit_code=EXIT_UNREACHABLE)
 
 
 class PinnedCut(NamedTuple):
@@ -46,16 +59,14 @@ def make_cut(node: NodeClient, *token: str) -> Checkpoint:
 
 
 @contextmanager
-def pinned(connector: Connector, coordinator: str, replicas: Mapping[int, Replica]) -> Iterator[PinnedCut]:
-    """Have the node at `coordinator` make a cut, and keep the replicas' checkpoints until exit. Raises UserError."""
+def pinned(connector: Connector, coordinator: Replica, replicas: Mapping[int, Replica]) -> Iterator[PinnedCut]:
+    """Have `coordinator` make a cut, and keep the replicas' checkpoints until exit. Raises UserError."""
     token = secrets.token_hex(16)
     with ExitStack() as stack:
         for replica in sorted({*replicas.values()}):
-            node = stack.enter_context(connector(replica.address))
-            node.wait(FLUSH_SECONDS)
+            node = stack.enter_context(replica.connect(connector))
             node("REDRAFT", "RESERVE", token, *(str(shard) for shard, each in replicas.items() if each == replica))
-        with connector(coordinator) as node:
-            node.wait(FLUSH_SECONDS)
+        with coordinator.connect(connector) as node:
             checkpoint = make_cut(node, token)
         if new := checkpoint.indexes.keys() - replicas.keys():
             raise UserError(f"redraft: the new shard {min(new)} {CUT_MISSED}", exit_code=4)

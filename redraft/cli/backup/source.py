@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from redraft.cli.backup.cut import FLUSH_SECONDS, PinnedCut, Replica, make_cut, pinned
+from redraft.cli.backup.cut import PinnedCut, Replica, make_cut, pinned
 from redraft.cli.backup.records import Checkpoint, MetadataLog, Position, ShardCopy
 from redraft.cli.common.client import EXIT_UNREACHABLE, Connector, NodeClient, RefusedError, maps, pairs
 from redraft.cli.common.versions import read_all_shards
@@ -126,10 +126,11 @@ class Source:
         self.disconnect()  # leaders may have changed
         if not self._supports_cuts() or len(view := _view(self._entry())) == 1:
             return nullcontext()
-        nodes = {shard: self._replica(shard) for shard in view}
-        numbers = {node.address: number for number, node in self._nodes.items()}
-        replicas = {shard: Replica(numbers[node.address], node.address) for shard, node in nodes.items()}
-        return pinned(self._connector, self._entry().address, replicas)
+        replicas = {shard: self._identify(self._replica(shard)) for shard in view}
+        return pinned(self._connector, self._identify(self._entry()), replicas)
+
+    def _identify(self, node: NodeClient) -> Replica:
+        return next(Replica(number, node.address) for number, each in self._nodes.items() if each is node)
 
     def _poll(self) -> Checkpoint:
         """The current time, and log indexes that include every write acknowledged by then.
@@ -261,9 +262,8 @@ class Source:
         """A copy of a shard's image that includes the entry `index` or is at `cut`, and a function that reads its
         files."""
         self.wait_for(shard, index)
-        address = cut.replicas[shard].address if cut else self._replica(shard).address
-        with self._connector(address) as node:  # the node keeps the copy until this closes
-            node.wait(FLUSH_SECONDS)
+        replica = cut.replicas[shard] if cut else self._identify(self._replica(shard))
+        with replica.connect(self._connector) as node:  # the node keeps the copy until this closes
             at_cut = cut.arguments(shard) if cut else ()
             index, term, time_ms, listed, slots = node("REDRAFT", "IMAGE", str(shard), *at_cut)
             files = [File(name.decode(), size, crc) for name, size, crc in listed]

@@ -108,7 +108,7 @@ def _write_shards(
     shards = Shards(connector)
     file.add(file_writer.note(b"redis-ver", REDIS_VERSION.encode()) + file_writer.note(b"ctime", b"%d" % time.time()))
     for index, number in enumerate(cut.checkpoint.indexes if cut else shards.numbers):
-        with connector(cut.replicas[number].address) if cut else shards.connect(index) as node:
+        with cut.replicas[number].connect(connector) if cut else shards.connect(index) as node:
             if _cluster_id(node) != cluster_id:  # behind a tunnel, the leader's address may mean another machine
                 raise UserError(
                     f"redraft: {node.address} should lead shard {number}, but belongs to another cluster; "

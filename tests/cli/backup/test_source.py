@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from dataclasses import dataclass
 from typing import Any
 
 import pytest
 
 from redraft.cli.backup import source
-from redraft.cli.backup.records import Position
+from redraft.cli.backup.cut import Replica
+from redraft.cli.backup.records import Checkpoint, Position
 from redraft.cli.backup.source import DivergedError, NoLeaderError, Source
 from redraft.errors import UserError
 
@@ -95,3 +97,23 @@ def test_a_node_that_dropped_its_replica_is_not_waited_for() -> None:
     near.has_replica = False
     with pytest.raises(UserError, match="no replica of shard 1"):
         cluster.wait_for(1, 4)
+
+
+def test_a_shared_port_is_redialed_until_the_replica_answers() -> None:
+    processes = (nullcontext(Node(number, 0)) for number in (1, 3, 1, 2))
+    assert Replica(2, "shared").connect(lambda _: next(processes)).number == 2
+
+
+@pytest.mark.parametrize(
+    ("polls", "expected"),
+    [([(1, 1)], (1, 1)), ([(2, 1), (3, 1)], (2, 1)), ([(2, 1), (2, 2)], (9, 9)), ([(2, 2)], (9, 9))],
+)
+def test_shards_are_locked_only_if_several_have_changed(
+    monkeypatch: pytest.MonkeyPatch, polls: Any, expected: Any
+) -> None:
+    cluster = source_of(Node(1, 3))
+    polled, cuts = ([Checkpoint(0, dict(enumerate(each))) for each in [(1, 1), *rest]] for rest in (polls, [(9, 9)]))
+    monkeypatch.setattr(cluster, "_poll", lambda: polled.pop(0))
+    monkeypatch.setattr(cluster, "_supports_cuts", lambda: True)
+    monkeypatch.setattr(source, "make_cut", lambda _: cuts.pop(0))
+    assert [tuple(cluster.checkpoint().indexes.values()) for _ in range(2)] == [(1, 1), expected]
