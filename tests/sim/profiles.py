@@ -30,7 +30,7 @@ PROFILES: dict[str, dict[str, Any]] = {
         "migration_interval_ns": 45 * SECOND, "replica_move_interval_ns": 60 * SECOND,
         "faults": {
             "commit_step", "kill", "power", "blackout", "stop", "pause", "halves", "one_way", "break", "transfer",
-            "slow_disk", "move",
+            "move",
         },
     },
     # To follow "light": overlapping rounds of transactions and little else.

@@ -22,7 +22,7 @@ SHARD_MUTATIONS = (
     ), shards=2, profiles="light short-logs", only="kill"),
     Mutation("keys-of-several-shards", "a single shard executes a multi-shard command", (
         ("node/routing/shard_router.py",
-         "return shard_indexes.pop() if len(shard_indexes) == 1 else MULTI_SHARD if shard_indexes else 0",
+         "return MULTI_SHARD if shard_indexes else self._node.default_index",
          "return max(0, min(shard_indexes, default=0))"),
     ), shards=3),
     Mutation("let-go-too-early", "a node drops its replica before it has left the group", (

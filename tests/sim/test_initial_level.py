@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from redraft.ids import METADATA_GROUP
 from redraft.levels import FIRST, HANDSHAKE_LEVELS, NEWEST
 from sim.cluster import Cluster
 from sim.events import SECOND
@@ -42,6 +43,23 @@ def test_a_cross_shard_transaction_succeeds_as_the_first_request(copies: int) ->
     client.send(("MULTI",), ("INCR", "a"), ("INCR", "b"), ("EXEC",))
     cluster.run_until(lambda: len(client.replies) == 4, 10 * SECOND, "EXEC got no reply")
     assert client.replies[-1] == [1, 1]
+
+
+def test_a_script_spans_shards_although_its_leader_does_not_know_the_level_yet() -> None:
+    cluster = Cluster(3, shards=3, copies=1)
+    start(cluster)
+    cluster.run_until(lambda: cluster.leader(METADATA_GROUP) is not None, 10 * SECOND, "no metadata leader")
+    first = cluster.leader(METADATA_GROUP)
+    key = next(key for key in "abc" if not first.shard_ctx(cluster.group_of(key)).shard.is_held)
+    late = next(each for each in cluster.up() if each.shard_ctx(cluster.group_of(key)).shard.is_held)
+    cluster.lagging = METADATA_GROUP, late.id
+    replies: list[object] = []
+    SingleRequest(cluster, first, ("EVAL", "return redis.call('DEL', 'a', 'b', 'c')", 1, key), replies.append)
+    cluster.run(2 * SECOND)
+    assert late.node.table.level < first.node.table.level == NEWEST
+    cluster.lagging = None
+    cluster.run(2 * SECOND)
+    assert replies == [0]
 
 
 def test_a_member_that_fails_after_its_handshakes_does_not_lower_the_level() -> None:

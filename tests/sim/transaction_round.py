@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from linearizability.list_append import Outcome
 
 from redraft.levels import TRANSACTIONS
+from sim.clients import NOT_LOCAL
 from sim.events import MS, SECOND
 from sim.invariants import require
 from sim.scripted_client import Command, Script, ScriptedClient
@@ -107,7 +108,9 @@ class TransactionRound:
     def _outcome(self, client: ScriptedClient, reply: Any, refusals: tuple[str, ...] = REFUSALS) -> Outcome:
         """Classify and count a reply."""
         self._clients.multi_key_operations += 1
-        if client.machine.relaxes_guarantees:  # it was reconfigured after the request was sent
+        # The node may have been reconfigured meanwhile, or a script's leader may not know of the upgrade yet.
+        is_legacy = self._cluster.initial_level < TRANSACTIONS and str(reply).startswith(NOT_LOCAL)
+        if client.machine.relaxes_guarantees or is_legacy:
             self._is_checkable = False
             return Outcome.UNKNOWN
         if not isinstance(reply, ReplyError):

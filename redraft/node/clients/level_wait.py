@@ -34,6 +34,10 @@ class LevelWait:
         self._timed_out_at: tuple[int, int] | None = None
         """The `_progress` at the last timeout. Commands fail immediately until it changes."""
 
+    def expects(self, level: int) -> bool:
+        """Whether the cluster has reached a feature level, or may turn out to have."""
+        return self._config.table.level >= level or self.may_have(level)
+
     def may_have(self, level: int) -> bool:
         """Whether the cluster's feature level is still unknown, and may turn out to be `level`."""
         table = self._config.table

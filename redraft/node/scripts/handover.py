@@ -14,9 +14,9 @@ from collections.abc import Callable
 from typing import Any
 
 from redraft.commands.command import Command, Reply
-from redraft.commands.table import CommandTable
 from redraft.levels import TRANSACTIONS
 from redraft.node.admission.redirect import Redirect
+from redraft.node.clients.level_wait import LevelWait
 from redraft.node.clients.registry import HELD, SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Segment, Session
 from redraft.node.clients.unknown_outcome import ends_with_lost_leader
@@ -37,10 +37,10 @@ class Handover:
     """Hands over the scripts of one shard."""
 
     def __init__(
-        self, shard: Shard, table: CommandTable, registry: SessionRegistry, redirect: Redirect, access: ShardAccess
+        self, shard: Shard, level: LevelWait, registry: SessionRegistry, redirect: Redirect, access: ShardAccess
     ) -> None:
         self._shard = shard
-        self._table = table
+        self._level = level
         self._registry = registry
         self._redirect = redirect
         self._access = access
@@ -51,7 +51,7 @@ class Handover:
 
     def serves(self, session: Session) -> bool:
         """Whether a session's scripts may use other shards."""
-        return self.submit is not None and self._table.level >= TRANSACTIONS and not self._redirect.applies_to(session)
+        return self.submit is not None and self._level.expects(TRANSACTIONS) and not self._redirect.applies_to(session)
 
     def leave(self) -> None:
         """Raise LeftShard if the running script may use other shards."""

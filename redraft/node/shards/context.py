@@ -102,7 +102,7 @@ class ShardContext(ShardState):
         self.session_commands = SessionCommands(
             node, node.recorder, node.incremental, node.statistics, new_context(self)
         )
-        self.handover = Handover(self.shard, node.table, node.registry, self.redirect, self.access)
+        self.handover = Handover(self.shard, node.level_wait, node.registry, self.redirect, self.access)
         self.scripts = Scripts(
             node,
             self,

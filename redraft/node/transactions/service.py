@@ -60,7 +60,7 @@ class TransactionService:
     def is_enabled(self) -> bool:
         """Whether operations are accepted: all nodes support them, or a node that is bootstrapping or joining cannot
         tell yet. They then wait as for a leader, instead of getting CROSSSLOT or losing their atomicity."""
-        return self._node.table.level >= TRANSACTIONS or self._node.level_wait.may_have(TRANSACTIONS)
+        return self._node.level_wait.expects(TRANSACTIONS)
 
     def add_shard(self, shard_ctx: ShardContext) -> None:
         """Create the participant of the next shard."""
