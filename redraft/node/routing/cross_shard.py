@@ -36,6 +36,8 @@ class Prefix(NamedTuple):
     length: int
     units: list[Unit]
     spans_shards: bool
+    only_shard: int | None
+    """The shard of all its commands, if they are the whole pipeline and use just one."""
 
 
 class CrossShardRequests:
@@ -121,7 +123,7 @@ class CrossShardRequests:
             else:
                 if not command.has_keys or command.blocks(argv):
                     break
-                shards.update(shards_of(slot_map, command, argv))
+                shards.update(shards_of(slot_map, command, argv) or (self._node.default_index,))
                 if command.is_unbatched:
                     shards.update(self._node.spanning_scripts.expected_shards(command, argv))
                 cost_ns += command.nanoseconds // (command.calls or 1)
@@ -134,7 +136,9 @@ class CrossShardRequests:
             length, units_size, spans_shards = position, size, len(shards) > 1
             if cost_ns >= TIME_SLICE_NS:
                 break
-        return Prefix(length, units, spans_shards)
+        return Prefix(
+            length, units, spans_shards, shards.pop() if len(shards) == 1 and length == len(commands) else None
+        )
 
     def submit_prefix(self, session: Session, prefix: Prefix) -> None:
         """Submit the commands that `scan` found."""

@@ -26,6 +26,7 @@ from redraft.commands.command import Command, Kind
 from redraft.commands.traits import (
     AWAITS_LEADER,
     BY_NODE,
+    CARRIES_SCRIPT,
     EXECUTES_QUEUE,
     IN_ANY_SHARD,
     NOT_TWICE,
@@ -143,7 +144,7 @@ class ShardRouter:
                 self._dispatch(shard_index, session, commands, packed, permit)
             return
         if len(commands) > 1 and self._needs_order(session, run):
-            if self._submit_pipeline(session, run, commands, known, len(packed or b"")):
+            if self._route_in_order(session, run, commands, known, packed, permit):
                 return
         elif known and self._batch_pipeline(session, run, commands, known, len(packed or b"")):
             return
@@ -230,12 +231,19 @@ class ShardRouter:
         is_stale = run is not None and run.kind is Kind.DATA_READ and self._cross_shard.reads_stale(session)
         return not is_stale and self._cross_shard.keeps_order(session)
 
-    def _submit_pipeline(
-        self, session: Session, run: Command | None, commands: list[list[bytes]], shard_indexes: list[int], size: int
+    def _route_in_order(
+        self,
+        session: Session,
+        run: Command | None,
+        commands: list[list[bytes]],
+        shard_indexes: list[int],
+        packed: bytes | None,
+        permit: ReadPermit | None,
     ) -> bool:
-        """Pass the leading commands to the coordinator if they span shards, and the rest to the backlog. Returns
-        whether it did. `shard_indexes` are those of the leading single-key commands."""
-        cross_shard, count = self._cross_shard, 0
+        """Pass the leading commands to the coordinator if they span shards, and the rest to the backlog, or dispatch
+        all to their only shard. Returns False if they must be routed one by one. `shard_indexes` are those of the
+        leading single-key commands."""
+        cross_shard, size = self._cross_shard, len(packed or b"")
         if run is not None and shard_indexes:
             if len({*shard_indexes}) == 1:
                 return False
@@ -248,7 +256,18 @@ class ShardRouter:
             if not session.segments:
                 cross_shard.submit_prefix(session, prefix)
             session.backlog.extend(commands if session.segments else commands[prefix.length :])
-        return prefix.spans_shards
+            return True
+        if (
+            prefix.only_shard is None
+            or len(commands) > MAX_AT_ONCE
+            or session.is_internal
+            or self._slot_map.is_any_frozen()
+        ):
+            return False
+        for step in [step for unit in prefix.units for step in unit.steps if CARRIES_SCRIPT in step.command.traits]:
+            self._script_cache.record_source(step.command, step.argv)
+        self._dispatch(prefix.only_shard, session, commands, packed, permit)
+        return True
 
     def _batch_pipeline(
         self, session: Session, run: Command | None, commands: list[list[bytes]], shard_indexes: list[int], size: int
