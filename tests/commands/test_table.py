@@ -120,14 +120,19 @@ def test_key_positions_fit_the_minimum_arity_and_have_access_flags(declared: Com
 INTERNAL = (
     "reap", "evict", "databases", "thresholds", "waiter", "unblock", "script", "forget", "functions", "unload",
     "receipt", "seal", "unseal", "give", "receive", "bulk", "bring", "own", "decline", "clear", "settle",
-    "generations", "usage",
+    "generations", "usage", "prepare", "commit", "abort", "store", "wait-add", "wait-remove", "pin-script",
+    "clear-library",
+)  # fmt: skip
+INTERNAL_READS = (
+    "wait-skips", "has-script", "get-script", "get-functions", "get-receipt", "fetch", "locate", "evaluate", "draw",
+    "check-read",
 )  # fmt: skip
 
 
 def test_writes_declare_their_keys_unless_listed_as_exceptions() -> None:
     """Routing and WATCH use key positions. Only whole-database writes and scripts may have none."""
     writes = [each for each in EVERY if each.kind is Kind.DATA_WRITE and SPECULATIVE not in each.traits]
-    internal = {f"redraft|{name}" for name in INTERNAL if name != "evict"}
+    internal = {f"redraft|{name}" for name in INTERNAL if name not in ("evict", "store", "wait-remove")}
     assert {each.name for each in writes if each not in WITH_KEYS} == {"flushall", "flushdb", "swapdb", *internal}
 
 
@@ -456,7 +461,7 @@ def test_commands_above_the_feature_level_run_only_from_the_log() -> None:
 
 def test_internal_log_commands_are_hidden_from_clients() -> None:
     words = [each for each in EVERY if each.internal]
-    assert {each.name for each in words} == {f"redraft|{name}" for name in INTERNAL}
+    assert {each.name for each in words} == {f"redraft|{name}" for name in INTERNAL + INTERNAL_READS}
     words = [each for each in words if each.name not in ("redraft|reap", "redraft|thresholds")]  # released to clients
     for each in words:
         argv = [*each.name.encode().split(b"|"), *[b"1"] * (abs(each.arity) - 2)]

@@ -27,18 +27,21 @@ FILES = sorted(
     str(path.relative_to(PACKAGE))
     for folder in ("node", "shard")
     for path in (PACKAGE / folder).rglob("*.py")
-    if path.parent.name != "commands"
+    if path.parent.name not in ("commands", "multikey")  # these implement particular commands
 )
 ALLOWED_NAMES = {
-    "node/transactions/sections.py": "multi exec",
-    "shard/trial.py": "watch exec",
     # Commands that the node composes itself, for the log or for the leader.
+    "node/transactions/blocking/operation.py": "blpop",
+    "node/transactions/cut.py": "dbsize",
+    "node/transactions/script_context.py": "script",
     "node/replica/eviction.py": "unlink pexpireat",
     "node/dispatch/transaction.py": "exec",
     "node/scripts/runner.py": "script cluster",
     "node/scripts/script_cache.py": "eval eval_ro",
     "node/dispatch/transaction_plan.py": "exec select unwatch",
-    # Markers in the format of a log entry.
+    # Markers in the format of a log entry or of a cross-shard transaction, and their statistics.
+    "node/transactions/sections.py": "multi exec",
+    "shard/trial.py": "watch exec",
     "shard/entry.py": "multi exec select",
     "shard/executor.py": "multi exec",
     # SCRIPT KILL and FUNCTION KILL are recognised in bytes that are not parsed yet; "command" is a field of a reply.
@@ -52,7 +55,7 @@ ALLOWED_NAMES = {
     "node/status/metrics.py": "command",
     "node/clients/migrate_request.py": "auth copy keys migrate",
     "node/migration/task.py": "keys",
-    "node/stats/recorder.py": "command",
+    "node/stats/recorder.py": "command multi exec",
     "node/admission/redirect.py": "cluster pubsub",
     "node/forwarding/request_handler.py": "pubsub",
     "node/clients/session.py": "hello monitor multi watch",

@@ -143,7 +143,7 @@ def raw_entries(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "REDRAFT RESERVE", -4, _FLAGS, group="server", since="7.0.0", acl="admin dangerous", level=TRANSACTIONS,
-    summary="For backups: checkpoint shards at the next cut, until this connection closes: <token> <shard> ...",
+    summary="For backups: checkpoint shards at the next cut, while this connection lasts: <token> <shards>",
 )  # fmt: skip
 def reserve(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node

@@ -69,7 +69,7 @@ def _members(value: AnyValue | None) -> int:
 
 @internal_read(
     "REDRAFT FETCH", -4, keys=(3, -1, 1), access="RO access",
-    summary="Get each key's record, or its member count if that exceeds a nonzero limit: <limit> <key> ...",
+    summary="Get each key's record, or its member count if that exceeds a nonzero limit: <limit> <key> [<key> ...]",
 )  # fmt: skip
 def fetch(context: Context, argv: list[bytes]) -> Reply:
     limit, encoder = parse.positive(argv[2]), _RecordEncoder()
