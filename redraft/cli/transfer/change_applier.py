@@ -33,7 +33,9 @@ MAX_REPORTED_ERRORS = 10
 SHOWN_WORDS = 3
 MAX_JOINED_BYTES = MAX_UNIT_BYTES // 2
 """A larger change may not fit in a cross-shard transaction together with its batch and its expiry probes."""
-MAX_DEPENDENT_COMMANDS = 32
+JOINED_BATCH_SCALE = 4
+"""Cross-shard batches are larger, because each costs two log entries in every shard."""
+MAX_DEPENDENT_COMMANDS = 16
 """A cross-shard batch ends after this many multi-key commands or scripts. Each may cost the target a round trip between
 nodes while the shards are locked."""
 
@@ -88,6 +90,8 @@ class ChangeApplier:
             ReplayPipeline(partial(shards.connect, index), shards.key_in(index, name), self._on_refused, notify, watch)
             for index in range(shards.count)
         ]
+        if shards.is_joined:
+            self._pipelines[0].batch_scale = JOINED_BATCH_SCALE
         self._dependent_commands = 0
         self.commands = 0
         """How many commands were executed or attempted."""

@@ -46,6 +46,8 @@ class ReplayPipeline:
         self._watch = watch
         self._steps: list[Step] = []
         self._node: NodeClient | None = None
+        self.batch_scale = 1
+        """The factor by which a batch may exceed the usual size."""
         self._number = 0
         self._position = b""
         """The source position after the last added change."""
@@ -65,7 +67,7 @@ class ReplayPipeline:
             self._next.append(command)
         self._position = position
         self._next_bytes += sum(len(word) for _, argv in commands for word in argv)
-        if len(self._next) >= BATCH_COMMANDS or self._next_bytes >= BATCH_BYTES:
+        if len(self._next) >= self.batch_scale * BATCH_COMMANDS or self._next_bytes >= self.batch_scale * BATCH_BYTES:
             self.send()
 
     def execute_separately(self, commands: list[Command], position: bytes) -> None:
