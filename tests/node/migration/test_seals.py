@@ -322,7 +322,7 @@ def test_sort_through_a_node_unaware_of_a_split_does_not_miss_migrated_keys() ->
         finish_moves(fleet)
         assert say(fleet, sorting, f"SORT {KEY} GET * STORE {OTHER}") == []
     fleet.pass_time(10 * RAFT_TICK_MS)
-    assert str(*sorting.replies()).startswith("CROSSSLOT")
+    assert say(fleet, sorting, f"LRANGE {OTHER} 0 -1") == [1, [b"value"]]
 
 
 UNBLOCKED = ReplyError("UNBLOCKED client unblocked via CLIENT UNBLOCK")
