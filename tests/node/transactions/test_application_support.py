@@ -16,4 +16,4 @@ def test_a_proxying_node_reports_standalone_mode_but_admits_cluster_tools():
 def test_the_bit_library_survives_a_run_that_is_aborted_during_its_first_use():
     fleet = sharded_fleet("remote")
     script = "redis.call('GET',KEYS[1]);return(bit.band(255,254))"
-    assert say(fleet, fleet[1].connect(), f'EVAL "{script}" 2 {B} {C}') == [254]
+    assert say(fleet, fleet[1].connect(), f"EVAL {script} 2 {B} {C}") == [254]
