@@ -34,8 +34,11 @@ class Shards:
         return [{key.decode(): value for key, value in zip(row[::2], row[1::2], strict=True)} for row in reply]
 
     def there(self) -> int:
-        """Return the current number of shards."""
-        return max([self.count, *(len(self.told(node)) for node in self._nodes.ids)])
+        """Return the highest shard number known to exist. Lower numbers may be retired."""
+        return max([self.count, *self._listed()])
+
+    def _listed(self) -> set[int]:
+        return {shard["id"] for node in self._nodes.ids for shard in self.told(node)}
 
     def owned(self, node: int) -> dict[GroupId, SlotRanges]:
         """Return the slots of each non-empty shard according to a node."""
@@ -73,7 +76,10 @@ class Shards:
         table = self._nodes.ask(self._nodes.ids[0], "REDRAFT", "TABLE")
         if not isinstance(table, list) or not all(told.values()):
             return False
-        for shard, row in enumerate(table[table.index(b"shards") + 1]):
+        rows = table[table.index(b"shards") + 1]
+        if any([each["id"] for each in view] != [row[1] for row in rows] for view in told.values()):
+            return False  # a split or merge that some node has not seen yet
+        for shard, row in enumerate(rows):
             wanted = dict(zip(row[::2], row[1::2], strict=True))
             leader = numbers.get(told[self._nodes.ids[0]][shard]["leader-id"])
             if leader is None or wanted[b"leaving"] or wanted[b"left"] or len(wanted[b"replicas"]) != copies:
@@ -86,7 +92,7 @@ class Shards:
     def differences(self, seconds: float = SETTLE_SECONDS) -> list[str]:
         """Wait for each shard's replicas to reach the same index and return their differences. Raises TimeoutError."""
         found: list[str] = []
-        for shard in range(1, self.there() + 1):
+        for shard in sorted(self._listed()) or range(1, self.count + 1):
             said: dict[int, Any] = {}
 
             def agree(shard: int = shard, said: dict[int, Any] = said) -> bool:
