@@ -46,16 +46,21 @@ def test_a_cross_shard_transaction_succeeds_as_the_first_request(copies: int) ->
 
 
 def test_a_script_spans_shards_although_its_leader_does_not_know_the_level_yet() -> None:
-    cluster = Cluster(3, shards=3, copies=1)
+    cluster = Cluster(3, shards=2)
     start(cluster)
     cluster.run_until(lambda: cluster.leader(METADATA_GROUP) is not None, 10 * SECOND, "no metadata leader")
     first = cluster.leader(METADATA_GROUP)
-    key = next(key for key in "abc" if not first.shard_ctx(cluster.group_of(key)).shard.is_held)
-    late = next(each for each in cluster.up() if each.shard_ctx(cluster.group_of(key)).shard.is_held)
+    late, group = next(each for each in cluster.up() if each is not first), cluster.group_of("a")
     cluster.lagging = METADATA_GROUP, late.id
-    replies: list[object] = []
-    SingleRequest(cluster, first, ("EVAL", "return redis.call('DEL', 'a', 'b', 'c')", 1, key), replies.append)
     cluster.run(2 * SECOND)
+    if (leader := cluster.leader(group)) is not late:
+        shard_ctx = leader.shard_ctx(group)
+        shard_ctx.activate()
+        shard_ctx.leadership.transfer_leadership(shard_ctx.shard.raft, late.id)
+    cluster.run_until(lambda: cluster.leader(group) is late, SECOND, "no transfer")
+    replies: list[object] = []
+    SingleRequest(cluster, first, ("EVAL", "return redis.call('DEL', 'b')", 1, "a"), replies.append)
+    cluster.run(SECOND)
     assert late.node.table.level < first.node.table.level == NEWEST
     cluster.lagging = None
     cluster.run(2 * SECOND)

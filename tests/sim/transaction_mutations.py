@@ -14,11 +14,14 @@ LEDGER = "keyspace/transactions.py"
 
 
 def _bug(
-    name: str, description: str, *changes: tuple[str, str, str], aim: str = "appends", copies: int = 0
+    name: str,
+    description: str,
+    *changes: tuple[str, str, str],
+    aim: str = "appends",
+    copies: int = 0,
+    only: str = "commit_step",
 ) -> Mutation:
-    return Mutation(
-        name, description, changes, only="commit_step", shards=3, copies=copies, profiles=f"light contention {aim}"
-    )
+    return Mutation(name, description, changes, only=only, shards=3, copies=copies, profiles=f"light contention {aim}")
 
 
 TRANSACTION_MUTATIONS = (
@@ -30,17 +33,18 @@ TRANSACTION_MUTATIONS = (
     _bug("writers-share-lock", "a batch with writes requests shared locks",
          (LOCK_SET, "claim.ticket, self.is_shared,", "claim.ticket, True,")),
     _bug("grant-while-prepared", "a new leader grants the lock before it has resolved the prepared transaction",
-         (PARTICIPANT, "lock.waiting and self._ballot is None and", "lock.waiting and"), aim="appends prepare-crashes"),
+         (PARTICIPANT, "lock.waiting and self._ballot is None and", "lock.waiting and"),
+         aim="appends prepare-crashes tight-races", copies=1),
     _bug("lock-survives-failover", "a deposed leader keeps its locks",
          (PARTICIPANT, "self.lock.revoke(list(self.lock.requests.values()))", "pass")),
     _bug("lock-outlives-coordinator", "the lock of a lost coordinator is never revoked",
          (SHARD_LOCK, "if request.submit is None and self._messenger", "if False and self._messenger"),
          ("node/transactions/service.py", "participant.lock.revoke_unused(peer)", "pass"), aim="appends lock-crashes"),
     _bug("lock-order-ignored", "a waiting coordinator keeps higher-numbered shards, and deadlocks",
-         (LOCK_SET, "claim.is_contended = True", "pass")),
+         (LOCK_SET, "claim.is_contended = True", "pass"), only="flush"),
     _bug("lock-ignores-slots", "a lock is used although the shard owns other slots than the coordinator expects",
          ("node/transactions/availability.py", "return self._slot_map.ranges()[shard] == slots", "return True"),
-         aim="appends migrations"),
+         aim="appends migrations tight-races", only="move"),
     # Committing.
     _bug("commit-without-prepare", "a transaction of two shards skips the prepare step",
          (ATTEMPT, "if len(terms) > 1 else", "if len(terms) > 2 else")),
@@ -90,13 +94,14 @@ TRANSACTION_MUTATIONS = (
     _bug("no-vote-keeps-lock", "a participant votes against a transaction but can still prepare it",
          (PARTICIPANT, "self.lock.revoke_unused(NodeId(inquiry.coordinator))", "pass"), aim="appends late-submits"),
     _bug("no-vote-with-prepare-in-flight", "a participant votes against a transaction whose PREPARE it has proposed",
-         (PARTICIPANT, "if any(each.submit and each", "if any(False and each"), aim="appends prepare-crashes"),
+         (PARTICIPANT, "if any(each.submit and each", "if any(False and each"),
+         aim="appends prepare-crashes frequent-faults", only="commit_step slow_disk"),
     _bug("vote-before-earlier-terms", "a new leader votes before it has applied its predecessor's entries",
          (PARTICIPANT, " or shard.applied.index < leader.first_index", ""), aim="appends prepare-crashes"),
     _bug("ledger-forgets-partners", "a shard remembers only each coordinator's last commit",
-         (LEDGER, "last == transaction_id for", "False for"), aim="appends late-decisions"),
+         (LEDGER, "last == transaction_id for", "False for"), aim="appends late-decisions tight-races", copies=1),
     _bug("ledger-forgets-coordinators", "a shard remembers only its last commit with each other shard",
-         (LEDGER, "transaction_id in self.by_coordinator.values() or ", ""), aim="appends prepare-crashes"),
+         (LEDGER, "transaction_id in self.by_coordinator.values() or ", ""), aim="appends lost-votes tight-races"),
     _bug("ledger-miscounts", "a shard does not count the commits that it shares with another",
          (LEDGER, "shared[group][1] + 1", "shared[group][1]")),
     _bug("ledger-not-loaded", "the ledger is lost when an image is loaded",
@@ -111,17 +116,17 @@ TRANSACTION_MUTATIONS = (
     _bug("remote-watch-ignored", "EXEC ignores what the leaders report about watched keys",
          (EXECUTION, " or state.until_ms <= self.time_ms", ""), aim="watches"),
     _bug("watch-ignores-own-batch", "EXEC ignores changes by earlier operations of its batch",
-         (EXECUTION, "return shard not in self._written or", "return True or"), aim="watches"),
+         (EXECUTION, "return shard not in self._written or", "return True or"),
+         aim="watches one-node tight-races", only="flush"),
     _bug("held-back-exec-not-aborted", "a held-back EXEC survives a commit that changes its watched key",
          (PARTICIPANT, "self._abort_overtaken(batch)", "pass"), aim="watches"),
     # Blocking commands.
-    _bug("wake-up-during-try-lost", "a blocking command ignores a wake-up that arrives while it is being tried",
-         (WAITS, "wait.needs_retry = wait.operation is not None", "pass"), aim="wakeups"),
-    _bug("wait-not-renewed", "a blocking command does not register again after a failover or a lost link",
-         (WAITS, "if wait.shards & shards or (", "if False and ("), aim="wakeups"),
+    _bug("wake-up-ignored", "a blocked command is not tried again when its key gets an element",
+         (WAITS, "self._try(wait)\n        elif (shard", "pass\n        elif (shard"), aim="wakeups", only="flush"),
     _bug("placeholder-outlives-node", "the placeholders of a lost node stay in the shards",
          ("node/transactions/blocking/notifier.py", "if waiter.node == node:", "if False:"),
-         aim="wakeups prepare-crashes"),
+         aim="queues tight-races", only="kill"),
     _bug("timeout-drops-element", "a blocking command times out while its pop is being committed",
-         (WAITS, " and not (wait.operation is not None and wait.operation.may_have_popped):", ":"), aim="queues"),
+         (WAITS, " and not (wait.operation is not None and wait.operation.may_have_popped):", ":"),
+         aim="queues", only="slow_disk stall"),
 )  # fmt: skip

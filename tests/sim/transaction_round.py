@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING, Any
 from linearizability.list_append import Outcome
 
 from redraft.levels import TRANSACTIONS
-from sim.clients import NOT_LOCAL
+from sim.clients import NOT_EXECUTED, NOT_LOCAL
 from sim.events import MS, SECOND
 from sim.invariants import require
+from sim.profiles import parameter
 from sim.scripted_client import Command, Script, ScriptedClient
 from support.processes import ReplyError
 
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
     from sim.clients import Clients
     from sim.machine import Machine
 
-REFUSALS = ("CLUSTERDOWN", "LOADING", "EXECABORT", "UNBLOCKED", "OOM", "MISCONF", "BUSY")
+REFUSALS = tuple(each for each in NOT_EXECUTED if each not in (NOT_LOCAL, "MOVED", "TRYAGAIN"))
 """The errors after which nothing may be written. Any other, except UNKNOWN, is a violation."""
 RETRY_NS = SECOND // 2
 
@@ -41,7 +42,7 @@ class TransactionRound:
         self._keys = [f"t{number}:{index}:{random.randrange(1000)}" for index in range(random.randint(2, 4))]
         self._numbers = count(100 * number)
         self._elements = count(1)
-        self._pause_ns = random.choice((MS, 10 * MS, 300 * MS))
+        self._pause_ns = parameter("round_pause_ns", random.choice((MS, 10 * MS, 300 * MS)))
         self.active: list[ScriptedClient] = []
         self._is_finishing = False
         self._is_checkable = True
