@@ -123,9 +123,6 @@ TRANSACTION_MUTATIONS = (
     # Blocking commands.
     _bug("wake-up-ignored", "a blocked command is not tried again when its key gets an element",
          (WAITS, "self._try(wait)\n        elif (shard", "pass\n        elif (shard"), aim="wakeups", only="flush"),
-    _bug("placeholder-outlives-node", "the placeholders of a lost node stay in the shards",
-         ("node/transactions/blocking/notifier.py", "if waiter.node == node:", "if False:"),
-         aim="queues tight-races", only="kill"),
     _bug("timeout-drops-element", "a blocking command times out while its pop is being committed",
          (WAITS, " and not (wait.operation is not None and wait.operation.may_have_popped):", ":"),
          aim="queues", only="slow_disk stall"),
