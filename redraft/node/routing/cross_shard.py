@@ -26,6 +26,8 @@ from redraft.node.transactions.footprint import is_script, shards_of
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.service import TransactionService
 
+MAX_PIPELINE_NS = 5 * TIME_SLICE_NS
+"""The expected duration of one operation. A commit on many shards costs more than one time slice by itself."""
 MAX_PIPELINE_BYTES = 1 << 20
 """The commands of one operation exceed this size only if they are a single unit."""
 
@@ -100,7 +102,7 @@ class CrossShardRequests:
         return True
 
     def scan(self, session: Session, commands: list[list[bytes]]) -> Prefix:
-        """Admit about one time slice of leading commands with keys, and of complete transactions of such commands."""
+        """Admit a few time slices of leading commands with keys, and of complete transactions of such commands."""
         admit, slot_map, database = self._admission.admit_run, self._slot_map, session.database
         units: list[Unit] = []
         steps: list[Step] | None = None
@@ -134,7 +136,7 @@ class CrossShardRequests:
                     break
                 units.append(Unit([Step(command, argv, database)], size - units_size))
             length, units_size, spans_shards = position, size, len(shards) > 1
-            if cost_ns >= TIME_SLICE_NS:
+            if cost_ns >= MAX_PIPELINE_NS:
                 break
         return Prefix(
             length, units, spans_shards, shards.pop() if len(shards) == 1 and length == len(commands) else None

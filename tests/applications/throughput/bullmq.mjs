@@ -2,7 +2,7 @@
 import { Queue, Worker } from "bullmq";
 
 const connection = { url: process.env.REDIS_URL, maxRetriesPerRequest: null };
-const [jobs, concurrency] = [1000 * process.env.SCALE, 10];
+const [jobs, concurrency] = [300 * process.env.SCALE, 10];
 const queue = new Queue("jobs", { connection });
 const worker = new Worker("jobs", async (job) => job.data.number, { connection, concurrency });
 

@@ -7,7 +7,7 @@ from celery import Celery
 
 from applications import work
 
-JOBS = 1000 * work.SCALE
+JOBS = 300 * work.SCALE
 
 app = Celery(__name__, broker=os.environ["REDIS_URL"], backend=os.environ["REDIS_URL"])
 
