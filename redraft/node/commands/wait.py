@@ -12,7 +12,7 @@ from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
 from redraft.node.node import SessionContext
-from redraft.node.replica.durability_waits import DurabilityTarget
+from redraft.node.replica.durability_waits import DurabilityTarget, Durable
 
 _TIMEOUT_NOT_AN_INTEGER = "ERR timeout is not an integer or out of range"
 _NOT_ALWAYS = "ERR WAITAOF cannot be used when numlocal is set but appendfsync is not always."
@@ -31,6 +31,10 @@ def _last_write(context: SessionContext) -> int:
 
 def _wait(context: SessionContext, wanted: DurabilityTarget, timeout_ms: int) -> Any:
     waits = context.shard_ctx.durability_waits
+    if context.in_transaction and (context.node.is_sharded() or context.shard_ctx.shard.raft.leader is None):
+        # Other leaders cannot be asked from here, but every acknowledged write is on a majority.
+        replicas = [len(record.replicas) for record in context.node.config.table.shards.values() if record.slots]
+        return wanted.reply(Durable(1, min(replicas, default=1) // 2))
     if context.in_transaction:
         return wanted.reply(waits.durable(wanted.write_index))
     return waits.wait(context.session, wanted, timeout_ms)

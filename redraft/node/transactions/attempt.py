@@ -24,7 +24,7 @@ from redraft.node.transactions.partition import Partition
 from redraft.node.transactions.remote_shard import RemoteShard, ReplyHistory
 from redraft.node.transactions.reply_limits import ReplyLimit
 from redraft.node.transactions.statistics import TransactionStatistics
-from redraft.node.transport.transaction_messages import Decide, Done, LockReply, Mode, Probe, Probed, Submit, Vote
+from redraft.node.transport.transaction_messages import Decide, Done, LockReply, Mode, Probed, Submit, Vote
 from redraft.shard.trial import Trial
 
 
@@ -198,7 +198,9 @@ class Attempt:
         if shard not in self._remote:
             if replica.is_held and replica.applied.index >= self.locks.grants[shard].index:
                 return Trial(replica.speculator, self._time_ms, self._seed + shard)
-            self._remote[shard] = RemoteShard(self._env.history)
+            self._remote[shard] = RemoteShard(
+                self._env.node.table, self._env.history, self._time_ms, self._seed + shard
+            )
         self._remote[shard].begin_run()
         return self._remote[shard]
 
@@ -217,8 +219,7 @@ class Attempt:
         for shard, target in execution.used.items():
             if isinstance(target, RemoteShard) and target.predictions:
                 claim = self.locks.claims[shard]
-                probe = Probe(claim.group, claim.ticket, self._time_ms, self._seed + shard, target.calls)
-                self._env.messenger.send(claim.leader, probe)
+                self._env.messenger.send(claim.leader, target.next_probe(claim.group, claim.ticket))
                 self._probing.add(shard)
         yield from self._wait(lambda: not self._probing)
 

@@ -28,8 +28,10 @@ log = logging.getLogger("redraft.node")
 
 MAX_UNIT_BYTES = 128 << 20
 TOO_LARGE = "ERR a cross-shard transaction may write at most 128 MiB: write less at a time, or use one hash tag"
-MAX_PROBES = 1000
-TOO_MANY_PROBES = f"ERR the script needs over {MAX_PROBES} round trips to other nodes: do less, or use one hash tag"
+GUARANTEED_PROBES = 32
+MAX_PROBING_NS = 3_000_000_000
+"""A unit is refused once it has exceeded both limits, since its shards are locked meanwhile."""
+TOO_MANY_PROBES = "ERR the script needs too many round trips to other nodes: do less per call, or use one hash tag"
 
 ScriptRunner = Callable[[ShardCalls, Command, list[bytes], int], Reply]
 
@@ -40,6 +42,7 @@ class UnitState:
 
     refusal: CommandError | None = None
     probes: int = 0
+    probing_since_ns: int = 0
 
 
 class _Refused(RunAborted):
@@ -79,6 +82,7 @@ class Execution:
         self.seed = seed
         self._seeds_taken = 0
         self.is_predicting = False
+        self.has_flushed_scripts = False
         self.used: dict[int, Trial | RemoteShard] = {}
         self.effects: dict[int, list[Section]] = {}
         self.deferred: list[Callable[[], object]] = []
@@ -99,8 +103,6 @@ class Execution:
         self._seeds_taken = 0
         self._unit_effects, self._unit_bytes = {}, 0
         try:
-            if state.probes > MAX_PROBES:
-                raise _Refused(TOO_MANY_PROBES)
             reply = body()
         except RunAborted as abort:
             if not self.is_predicting:
@@ -114,7 +116,8 @@ class Execution:
                 log.exception("a cross-shard operation failed")
                 state.refusal = CommandError(INTERNAL_ERROR)
                 raise RunAborted from error
-        state.probes += self.is_predicting and not was_predicting
+        if self.is_predicting and not was_predicting:
+            self._count_probe(state)
         self._end_unit()
         return reply
 
@@ -127,6 +130,15 @@ class Execution:
         finally:
             self._passes_reply = False
         return self.reply_limit.fit(session.id, command, reply), self._monotonic_ns() - started_ns + self._remote_ns
+
+    def _count_probe(self, state: UnitState) -> None:
+        """Charge the next probe to the unit that needs it first. Raises RunAborted if that refuses the unit."""
+        now_ns = self._monotonic_ns()
+        state.probes += 1
+        state.probing_since_ns = state.probing_since_ns or now_ns
+        if state.probes > GUARANTEED_PROBES and now_ns - state.probing_since_ns > MAX_PROBING_NS:
+            state.refusal = CommandError(TOO_MANY_PROBES)
+            raise RunAborted
 
     def _end_unit(self) -> None:
         for shard, calls in self._unit_effects.items():

@@ -37,7 +37,8 @@ class LockSet:
         self._availability = availability
         self._tickets = tickets
         self._is_speculative = any(each.is_speculative for each in operations)
-        self.is_shared = not self._is_speculative and all(each.is_read_only for each in operations)
+        self._is_read_only = all(each.is_read_only for each in operations)
+        self.is_shared = self._is_read_only and not self._is_speculative
         self._watchers = [watcher for each in operations for watcher in each.watchers]
         self._wanted: set[int] = set()
         self.claims: dict[int, Claim] = {}
@@ -47,9 +48,9 @@ class LockSet:
 
     def suits(self, operation: Operation) -> bool:
         """Whether a further operation can use locks of the kind already requested."""
-        if operation.is_speculative:
-            return self._is_speculative and not operation.watchers
-        return operation.is_read_only or not self.is_shared
+        if operation.is_speculative and (operation.watchers or not self._is_speculative):
+            return False
+        return operation.is_read_only or not self._is_read_only
 
     def want(self, shards: Iterable[int]) -> None:
         """Request further locks."""
@@ -64,7 +65,8 @@ class LockSet:
             return
         claim = self.claims[shard] = Claim(leader, GroupId(FIRST_SHARD_GROUP + shard), next(self._tickets))
         watchers = [each.id for each in self._watchers if each.shard_index == shard]
-        self._messenger.send(leader, Lock(claim.group, claim.ticket, self.is_shared, self._is_speculative, watchers))
+        lock = Lock(claim.group, claim.ticket, self.is_shared, self._is_speculative, watchers, self._is_read_only)
+        self._messenger.send(leader, lock)
 
     def acquire(self) -> bool:
         """Return whether all locks are held. If not, keep the invariant and ask again for locks that were given up."""

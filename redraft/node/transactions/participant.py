@@ -211,9 +211,7 @@ class Participant:
         for poller in self._pollers:
             self._messenger.send(poller, Available(self._group, self._slots()))
         self._pollers.clear()
-        while (
-            lock.waiting and self._ballot is None and (lock.waiting[0].lock.is_shared or not self._node.pause.is_active)
-        ):
+        while lock.waiting and self._ballot is None and not self._is_paused(lock.waiting[0]):
             if (request := lock.grant_next()) is None:
                 break
             self._send_grant(request)
@@ -223,6 +221,9 @@ class Participant:
             if not request.waits_since_ns:
                 request.waits_since_ns = self._node.clock.monotonic_ns()
                 self._statistics.lock_waits += 1
+
+    def _is_paused(self, request: LockRequest) -> bool:
+        return self._node.pause.is_active and not request.lock.is_read_only
 
     def _send_grant(self, request: LockRequest) -> None:
         shard, quota, now_ms = self._shard, self._shard_ctx.memory_quota, self._shard_ctx.clocks.now_ms()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import closing
 
+from redraft.node.transactions.shadow_keys import copy_keys
 from redraft.node.transport.transaction_messages import Probe, Probed
 from redraft.resp.budget import GUARANTEED_BYTES, ReplyBudget, reply_bytes
 from redraft.resp.portable import to_portable
@@ -22,6 +23,8 @@ def run_probe(
     displace small ones.
     """
     budget, probed = ReplyBudget(limit_bytes), Probed(probe.group, probe.ticket, [])
+    if probe.wants_records:
+        probed.records.update(copy_keys(speculator.table, speculator.keyspace, probe.calls))
     with closing(Trial(speculator, probe.time_ms, probe.seed)) as trial:
         for position, (database, argv) in enumerate(probe.calls):
             started_ns = monotonic_ns()

@@ -10,12 +10,18 @@ from collections import defaultdict, deque
 from typing import Any
 
 from redraft.commands.command import Reply
-from redraft.node.transport.transaction_messages import Call, Probed
+from redraft.commands.table import CommandTable
+from redraft.ids import GroupId
+from redraft.keyspace.waiters import DbKey
+from redraft.node.transactions.shadow_keys import UNKNOWN, ShadowKeys
+from redraft.node.transport.transaction_messages import Call, Probe, Probed
 from redraft.resp.budget import SMALL_REPLY_BYTES, reply_bytes
 from redraft.resp.portable import from_portable
 from redraft.shard.trial import END_OF_UNIT
 
 MAX_REMEMBERED = 4096
+PROBES_WITHOUT_COPIES = 3
+"""Most scripts need no more probes than this. For the others, small keys are copied to improve the predictions."""
 
 
 class ReplyHistory:
@@ -39,7 +45,12 @@ class ReplyHistory:
 class RemoteShard:
     """Stands in for a `Trial` over the runs of one attempt."""
 
-    def __init__(self, history: ReplyHistory) -> None:
+    def __init__(self, table: CommandTable, history: ReplyHistory, time_ms: int, seed: int) -> None:
+        self._table = table
+        self._time_ms = time_ms
+        self._seed = seed
+        self._probes = 0
+        self._records: dict[DbKey, bytes] = {}
         self._history = history
         self._probed: list[Call] = []
         self._results: list[tuple[Any, bool]] = []
@@ -51,6 +62,7 @@ class RemoteShard:
         """Start again from the first call."""
         self.calls: list[Call] = []
         self.predictions = 0
+        self._shadow: ShadowKeys | None = None
         self._later: dict[tuple[bytes, ...], deque[Any]] | None = None
         """The unused replies of the last probe, once this run has diverged from it."""
 
@@ -70,9 +82,15 @@ class RemoteShard:
             self._later = defaultdict(deque)
             for (_, probed), (portable, _) in zip(self._probed[position:], self._results[position:], strict=True):
                 self._later[tuple(probed)].append(portable)
+            if self._records:
+                self._shadow = ShadowKeys(self._table, self._records, self._time_ms, self._seed)
+                for earlier in self.calls[:position]:
+                    self._shadow.call(*earlier)
         if argv is END_OF_UNIT:
             return None, False
         self.predictions += 1
+        if self._shadow is not None and (reply := self._shadow.call(database, argv)) is not UNKNOWN:
+            return reply, False
         same = self._later.get(tuple(argv))
         return from_portable(same.popleft() if same else self._history.predict(argv)), False
 
@@ -81,10 +99,15 @@ class RemoteShard:
         position = len(self.calls) - 1
         return self._durations_ns[position], position in self._omitted
 
+    def next_probe(self, group: GroupId, ticket: int) -> Probe:
+        """The request for the real results of the last run's calls."""
+        self._probes += 1
+        return Probe(group, ticket, self._time_ms, self._seed, self.calls, self._probes > PROBES_WITHOUT_COPIES)
+
     def on_probed(self, probed: Probed) -> None:
         """Take the real results of the last run's calls."""
         results, self._durations_ns, self._omitted = probed.results, probed.durations_ns, probed.omitted
-        self._probed, self._results = self.calls, results
+        self._probed, self._results, self._records = self.calls, results, probed.records
         for (_, argv), (portable, _) in zip(self.calls, results, strict=True):
             self._history.record(argv, portable)
 

@@ -117,6 +117,7 @@ class CrossShardContext:
             return error.with_traceback(None)
 
     def record(self, argv: list[bytes], key: bytes | None = None) -> None:
+        self.calls.has_flushed_scripts |= argv[1] == b"FORGET"
         for shard in self.calls.all_shards() if key is None else [self.calls.shard_of(key)]:
             self.calls.call(shard, 0, argv)
 

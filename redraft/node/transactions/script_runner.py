@@ -57,7 +57,9 @@ class CoordinatorRunner(Scripts):
     def _maybe_source(self, sha: bytes) -> bytes | None:
         context, cache, sha = self._context, self._seen_scripts, sha.lower()
         source = cache.maybe_get(sha.decode("latin-1"))
-        if source is not None and (context.has_script(sha) or cache.sees_flushes()):
+        if source is not None and (
+            context.has_script(sha) or (cache.sees_flushes() and not context.calls.has_flushed_scripts)
+        ):
             return source
         source = context.find_script(sha, [context.home])
         if source is None and not context.calls.is_predicting:

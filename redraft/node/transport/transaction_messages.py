@@ -62,6 +62,8 @@ class Lock(_LockMessage, frozen=True):
     """Whether the sender will execute on its own replica, which must then catch up without delay."""
     watchers: list[int]
     """The ids of the sender's sessions whose watches are to be reported."""
+    is_read_only: bool = False
+    """Whether it may be granted during CLIENT PAUSE WRITE."""
 
 
 class Renew(_LockMessage, frozen=True):
@@ -78,6 +80,7 @@ class Probe(_LockMessage, frozen=True):
     time_ms: int
     seed: int
     calls: list[Call]
+    wants_records: bool = False
 
 
 class Submit(_LockMessage, frozen=True):
@@ -151,6 +154,8 @@ class Probed(_LockMessage, frozen=True):
     durations_ns: list[int] = []
     omitted: set[int] = set()
     """The positions of the replies that were replaced by an error because of their size."""
+    records: dict[tuple[int, bytes], bytes] = {}
+    """Copies of the calls' keys, by database and name (`transactions.shadow_keys`)."""
 
 
 class Done(_LockMessage, frozen=True):

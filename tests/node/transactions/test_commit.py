@@ -136,6 +136,22 @@ def test_a_crash_at_any_step_leaves_all_or_nothing_and_no_lock(layout, victim):
     assert outcomes == ({1, 2} if victim == 1 else {2})
 
 
+@pytest.mark.parametrize(("layout", "followers"), [("replicated", 1), ("remote", 0)])
+def test_wait_inside_a_transaction_counts_the_majority_at_every_node(layout, followers):
+    fleet = sharded_fleet(layout)
+    for client in connect_all(fleet):
+        assert say(fleet, client, "MULTI", f"SET {B} 1", "WAIT 0 0", "EXEC")[-1] == [b"OK", followers]
+
+
+def test_a_write_pause_holds_cross_shard_writes_but_no_reads(fleet):
+    admin, client = connect_all(fleet)[-1], fleet[1].connect()
+    say(fleet, admin, "CLIENT PAUSE 1000 WRITE")
+    assert say(fleet, client, f"SUNION {B} {C}", f"EVAL_RO return(1) 2 {B} {C}") == [[], 1]
+    assert say(fleet, client, f"MSET {B} 1 {C} 1") == []
+    fleet.pass_time(1100)
+    assert client.replies() == [b"OK"]
+
+
 def test_a_leaderless_shard_fails_only_the_units_that_need_it():
     fleet = sharded_fleet("remote")
     fleet.kill(3)

@@ -1,0 +1,78 @@
+"""Predicts a remote shard's replies by executing its calls on copies of their keys.
+
+Without copies, a script that repeatedly reads a key and writes back a new value needs one probe per iteration.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+
+from redraft.commands.command import Reply
+from redraft.commands.context import Context
+from redraft.commands.table import CommandTable
+from redraft.errors import CommandError
+from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.waiters import DbKey
+from redraft.node.transport.transaction_messages import Call
+from redraft.shard.speculation_meter import UNCHECKED_BYTES
+from redraft.shard.trial import WAS_CHANGED
+from redraft.values import codec
+
+MAX_KEY_BYTES = 1 << 20
+MAX_TOTAL_BYTES = 4 << 20
+"""The memory usage up to which one key, and all keys of a probe, are copied."""
+
+UNKNOWN: Reply = object()
+
+
+def _keys_of(table: CommandTable, database: int, argv: list[bytes]) -> list[DbKey]:
+    with suppress(CommandError):
+        command = table.lookup_logged(argv)
+        if not command.internal and argv[0] != WAS_CHANGED:
+            return [(database, argv[position]) for position in command.key_positions(argv)]
+    return []
+
+
+def copy_keys(table: CommandTable, keyspace: Keyspace, calls: list[Call]) -> dict[DbKey, bytes]:
+    """The records of the small keys that the calls name. A missing key has an empty record."""
+    records, total = {}, 0
+    for number, key in dict.fromkeys(db_key for call in calls for db_key in _keys_of(table, *call)):
+        database = keyspace.maybe_database(number)
+        if database is not None and (size := database.usage_bytes(key)) <= min(MAX_KEY_BYTES, MAX_TOTAL_BYTES - total):
+            total += size
+            value = database.peek(key)
+            records[number, key] = b"" if value is None else codec.encode(value, database.deadline(key))
+    return records
+
+
+class ShadowKeys:
+    """The copies during one run."""
+
+    def __init__(self, table: CommandTable, records: Mapping[DbKey, bytes], time_ms: int, seed: int) -> None:
+        self._table = table
+        self._records = records
+        keyspace = Keyspace(max(number for number, _ in records) + 1)
+        for (number, key), record in records.items():
+            if record:
+                value, deadline_ms = codec.decode(record)
+                keyspace.database(number).put(key, value)
+                keyspace.database(number).set_deadline(key, deadline_ms)
+        self._context = Context(keyspace)
+        self._context.begin(time_ms, seed)
+
+    def call(self, database: int, argv: list[bytes]) -> Reply:
+        """Execute a call. Returns UNKNOWN if a key was not copied, or the call would allocate much memory."""
+        keys = _keys_of(self._table, database, argv)
+        if not keys or not all(map(self._records.__contains__, keys)):
+            return UNKNOWN
+        command = self._table.lookup_logged(argv)
+        self._context.select(database)
+        if command.handler is None or (
+            command.growth and command.growth.bytes_for(self._context, argv) > UNCHECKED_BYTES
+        ):
+            return UNKNOWN
+        try:
+            return command.handler(self._context, argv)
+        except CommandError as error:
+            return error.with_traceback(None)

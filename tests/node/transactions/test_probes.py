@@ -1,0 +1,50 @@
+"""Scripts at a coordinator without replicas finish in few probes, or are refused as a whole."""
+
+from __future__ import annotations
+
+import hiredis
+import pytest
+
+from redraft.keyspace.library import sha1
+from redraft.node.transactions import execution
+from support.cross_shard import A, B, C, sharded_fleet
+from support.fleet import say
+
+
+def evaluate(fleet, source):
+    client = fleet[1].connect()
+    client.send(hiredis.pack_command(("EVAL", source, 3, A, B, C)))
+    fleet.settle()
+    return client.replies()[0]
+
+
+@pytest.mark.parametrize(
+    "step",
+    [
+        "n = (redis.call('get', KEYS[2]) or 0) + 1 redis.call('set', KEYS[2], n)",
+        "n = (redis.call('hget', KEYS[2], 'f') or 0) + 1 redis.call('rpush', KEYS[3], n) "
+        "redis.call('hset', KEYS[2], 'f', redis.call('lpop', KEYS[3]))",
+    ],
+)
+def test_a_read_modify_write_loop_needs_no_probe_per_iteration(step):
+    fleet = sharded_fleet("remote")
+    assert evaluate(fleet, f"local n for i = 1, 300 do {step} end return n") == 300
+    assert fleet[1].node.transactions.statistics.probes <= 8
+
+
+def test_a_script_that_probes_for_too_long_writes_nothing(monkeypatch):
+    monkeypatch.setattr(execution, "MAX_PROBING_NS", -1)
+    fleet = sharded_fleet("remote")
+    client = fleet[1].connect()
+    say(fleet, client, *[f"SET {{{B}}}{number} {{{B}}}{number + 1}" for number in range(40)])
+    source = f"redis.call('set', KEYS[1], 1) local key = '{{{B}}}0' while key do key = redis.call('get', key) end"
+    assert "too many round trips" in str(evaluate(fleet, source))
+    assert say(fleet, client, f"EXISTS {A}", f"INCR {B}") == [0, 1]
+
+
+@pytest.mark.parametrize("node", [1, 2, 3])
+def test_a_script_is_gone_after_a_flush_in_the_same_transaction(node):
+    fleet = sharded_fleet("remote")
+    call = f"EVALSHA {sha1(b'return(1)')} 1 {B}"
+    replies = say(fleet, fleet[node].connect(), f"EVAL return(1) 1 {B}", "MULTI", call, "SCRIPT FLUSH", call, "EXEC")
+    assert [str(each)[:8] for each in replies[-1]] == ["1", "b'OK'", "NOSCRIPT"]
