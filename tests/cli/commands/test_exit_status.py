@@ -114,13 +114,13 @@ def test_changes_reads_to_the_end_of_the_log_and_not_beyond(redraft: Callable[..
         assert (done.status, "beyond the log" in done.err) == (4, True)
 
 
-def test_split_warns_of_crossslot_and_a_scan_survives_it(redraft: Callable[..., Any], server: Server) -> None:
+def test_split_needs_no_warning_and_a_scan_survives_it(redraft: Callable[..., Any], server: Server) -> None:
     keys = {b"key:%d" % number for number in range(100)}
     with server.client() as client:
         client.mset(dict.fromkeys(keys, 1))
         cursor, found = client.scan(0)
         done = redraft("split", 1, "--json", "-a", f"127.0.0.1:{server.port}")
-        assert (done.status, len(done.records), "CROSSSLOT" in done.err) == (0, 1, True)
+        assert (done.status, len(done.records), "CROSSSLOT" in done.err) == (0, 1, False)
         while cursor:
             cursor, more = client.scan(cursor)
             found += more

@@ -38,11 +38,12 @@ def test_clients_may_call_reap_and_thresholds(node: int) -> None:
     assert b"REAP <count>" in say(fleet, client, "REDRAFT HELP")[0]
 
 
-def test_with_several_shards_reap_covers_all_and_thresholds_is_refused() -> None:
+def test_with_several_shards_reap_and_thresholds_cover_all() -> None:
     world = FourShardWorld(active_expire=False)
     client = world.connect()
     for key in "abcdefgh":
         client(f"SET {key} v PX 10")
     world.advance(100)
     assert client("REDRAFT REAP 100") == 8
-    assert "shard" in str(client("REDRAFT THRESHOLDS 1 1 1 1 1"))
+    assert client("REDRAFT THRESHOLDS 1 1 1 1 1") == b"OK"
+    assert {each.shard.keyspace.thresholds.hash_max_listpack_entries for each in world.node.shards} == {1}

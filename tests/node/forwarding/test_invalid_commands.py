@@ -85,7 +85,7 @@ def test_reads_between_invalid_commands_see_earlier_writes(fleet: Fleet) -> None
 
 @pytest.mark.parametrize("kind", [World, FourShardWorld])
 def test_a_leader_batches_short_runs_of_writes_between_invalid_commands(kind: type[World]) -> None:
-    world = kind()
+    world = kind(pipeline_order="relaxed")
     client = world.connect()
     client("SET", "seen", "before")
     before = [shard_ctx.shard.applied.index for shard_ctx in world.node.shards]
