@@ -296,7 +296,16 @@ CROSS_SHARD = """
     GEOADD {a}8 1 1 x; GEOSEARCHSTORE {b}8 {a}8 FROMMEMBER x BYRADIUS 1 km"""
 
 
-def test_cross_shard_commands_are_replayed(migration: Migration, sharded: Server) -> None:
+@pytest.fixture
+def without_transactions(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make the import treat its target as one of an older feature level."""
+    monkeypatch.setattr("redraft.cli.transfer.shards.TRANSACTIONS", 1000)
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+def test_cross_shard_commands_are_replayed(migration: Migration, sharded: Server, request, is_older: bool) -> None:
+    if is_older:
+        request.getfixturevalue("without_transactions")
     migration.after(Deadlines, "restore_distant", lambda: migration.write(CROSS_SHARD))
     status, output = migration.run("--cut-over", 600)
     assert status == 0, output
@@ -305,6 +314,7 @@ def test_cross_shard_commands_are_replayed(migration: Migration, sharded: Server
 
 
 @pytest.mark.parametrize("is_complete", [False, True])
+@pytest.mark.usefixtures("without_transactions")
 def test_an_import_resumes_after_a_cross_shard_change_but_not_within_it(
     migration: Migration, sharded: Server, is_complete: bool
 ) -> None:
