@@ -503,7 +503,7 @@ class Node(NodeServices[ShardContext]):
             for part in (self.proposals, self.membership, self.leader_balancer, self.slot_recovery, self.auto_split):
                 part.tick()
             if self.shard_router is not None:
-                self.shard_router.tick()
+                self.shard_router.held.tick()
                 self.migrations.tick()
             for follower in (self.fencing, self.state_loss, self.disk_quota, self.liveness):
                 follower.tick()

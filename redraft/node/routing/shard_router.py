@@ -35,19 +35,20 @@ from redraft.commands.traits import (
     UNWATCHES,
     WATCHES,
 )
-from redraft.error_codes import IS_MOVING, NO_LEADER
+from redraft.error_codes import IS_MOVING
 from redraft.errors import CommandError
-from redraft.ids import NO_NODE, SLOT_COUNT
+from redraft.ids import SLOT_COUNT
 from redraft.node.admission.checks import Admission
 from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.slot_map import FROZEN, SlotMap
 from redraft.node.base.state import NodeState
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
-from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.node.clients.session import Session
 from redraft.node.dispatch.resolver import Destination, Resolved
 from redraft.node.routing import spanning_watches
 from redraft.node.routing.cross_shard import CrossShardRequests
+from redraft.node.routing.held_sessions import HeldSessions, maybe_command
 from redraft.node.routing.local_shards import LocalShards
 from redraft.node.routing.pipeline_batcher import PipelineBatcher
 from redraft.node.routing.scan import scan
@@ -65,7 +66,6 @@ from redraft.node.transactions.splitting import (
     split_by_keys,
 )
 from redraft.resp.encoder import encode
-from redraft.resp.reply import NIL_ARRAY
 from redraft.slots import key_slot, slots_of
 
 NOT_LOCAL = "ERR Script attempted to access a non local key in a cluster node"
@@ -73,11 +73,6 @@ NOT_ATOMIC = "ERR '{name}' affects all shards and cannot be executed atomically 
 NULLS = (encode(None, 2), encode(None, 3))
 MAX_AT_ONCE = 1000
 """Maximum number of pipelined commands partitioned by shard at a time."""
-HOLD_MS = 5000
-"""How long a client waits for a slot that a migration has frozen."""
-LEADERS_MS = 500
-"""How long CLUSTER SLOTS and CLUSTER SHARDS wait for leaderless shards. ioredis times out after a second, and without a
-reply a client cannot connect even to the healthy shards."""
 MULTI_SHARD = -1
 """Sentinel shard index for a command that spans several shards."""
 OUTDATED = -3
@@ -111,9 +106,8 @@ class ShardRouter:
         self._slot_map = slot_map
         self._scatter_gather = scatter_gather
         self._scheduler = scheduler
+        self.held = HeldSessions(node, registry)
         self._local_shards = LocalShards(node, slot_map)
-        self._held_until_ms: dict[Session, int] = {}
-        """Sessions waiting for a frozen slot or for all shards to have leaders, with their monotonic deadlines."""
         self._key_positions: dict[bytes, int] = {}
         """Cache of the key position of single-key commands, by command name."""
 
@@ -181,7 +175,7 @@ class ShardRouter:
                     return
             if found == FROZEN:
                 session.backlog.extend(commands[position:])
-                self._await_owner(session, argv)
+                self.held.hold(session, argv)
                 return
             if found == OUTDATED:
                 if self._refuse_outdated(session, argv):
@@ -314,41 +308,10 @@ class ShardRouter:
         self._pipeline_batcher.enqueue(session, run, commands, [shard_index] * len(commands))
         return True
 
-    def _await_owner(self, session: Session, argv: list[bytes]) -> None:
-        """Block a session until its next command's slot has an owner, or all shards have leaders. CLIENT UNBLOCK still
-        applies to a blocking command, because sealing a slot sends its blocked clients here."""
-        self._held_until_ms[session] = self._node.steady_ms + (LEADERS_MS if self._topology_query(argv) else HOLD_MS)
-        blocked = Blocked("leader", on_cancel=lambda: self._forget(session))
-        command = self._maybe_command(session, argv)
-        if command is not None and session.multi is None and command.blocks(argv):
-            blocked.on_timeout = partial(self._end_wait, session, NIL_ARRAY)
-            blocked.on_error = partial(self._end_wait, session, CommandError(errors.UNBLOCKED))
-        self._registry.block(session, blocked)
-
-    def _maybe_command(self, session: Session, argv: list[bytes]) -> Command | None:
-        command = self._node.table.maybe_called(argv)
-        if command is None and session.is_internal:  # renames and levels were checked by the sender
-            return self._node.table.find(argv[0])
-        return command
-
-    def _end_wait(self, session: Session, reply: object) -> None:
-        """Reply to a blocking command that is waiting for its slot, without executing it."""
-        if session.killed:
-            return  # it is about to be closed, and its backlog may be gone
-        self._forget(session)
-        session.backlog.popleft()
-        session.wait_began_ms = 0
-        self._registry.unblock(session, reply)
-
-    def _forget(self, session: Session) -> None:
-        self._held_until_ms.pop(session, None)
-
     def reroute_waiting(self) -> None:
         """Reroute the sessions waiting for a slot or for its former shard, after a slot map change."""
         self._local_shards.on_slots_moved()
-        waiting, self._held_until_ms = self._held_until_ms, {}
-        for session in waiting:
-            self._registry.unblock(session, NO_REPLY)
+        self.held.release_all()
         for shard_index, shard_ctx in enumerate(self._node.shards):
             if not shard_ctx.is_quiesced:  # avoid waking every shard; a rerouted command wakes its own
                 shard_ctx.activate()
@@ -360,39 +323,6 @@ class ShardRouter:
         """Whether any of the keys does not belong to the given shard."""
         shard_indexes = self._slot_map.shard_indexes
         return any(shard_indexes[key_slot(key)] != shard_index for key in keys)
-
-    def tick(self) -> None:
-        """Answer waiting topology queries once all shards have leaders or on timeout, and fail commands that have
-        waited too long for a slot. Called on each Raft tick."""
-        dispatcher, registry = self._node.shards[0].dispatcher, self._registry
-        for session, until_ms in list(self._held_until_ms.items()):
-            if session.killed:
-                continue  # it is about to be closed, and its backlog may be gone
-            asks, is_late = self._topology_query(session.backlog[0]), until_ms <= self._node.steady_ms
-            if asks and (session.multi is not None or self._all_have_leaders()):  # MULTI may have come right before it
-                del self._held_until_ms[session]
-                registry.unblock(session, NO_REPLY)
-            elif is_late:
-                del self._held_until_ms[session]
-                argv = session.backlog.popleft()
-                found = self._node.shards[0].resolver.resolve(session, argv, may_serve=True)
-                if found.error is not None:
-                    registry.unblock(session, NO_REPLY)
-                    dispatcher.dispatch_resolved(session, found, argv, None)
-                elif asks is not None:
-                    registry.unblock(session, self._node.shards[0].session_commands.execute(session, asks, argv, None))
-                else:
-                    text = IS_MOVING if self._node.config.raft.leader_id != NO_NODE else NO_LEADER
-                    registry.unblock(session, dispatcher.refuse(session, argv, CommandError(text)))
-
-    def _topology_query(self, argv: list[bytes]) -> Command | None:
-        """Return the command if it is a topology query, such as CLUSTER SLOTS."""
-        command = self._node.table.maybe_called(argv)
-        return command if command is not None and AWAITS_LEADER in command.traits else None
-
-    def _all_have_leaders(self) -> bool:
-        """Whether every shard has a known, reachable leader."""
-        return all(shard_ctx.redirect.leader() != NO_NODE for shard_ctx in self._node.listed_shards())
 
     def _dispatch(
         self,
@@ -419,7 +349,7 @@ class ShardRouter:
             return True
         if session.segments[0].batch in shard_ctx.shard.unapplied() or not self._cross_shard.keeps_order(session):
             return False
-        called = (self._maybe_command(session, argv) for argv in commands)
+        called = (maybe_command(self._node.table, session, argv) for argv in commands)
         return any(each is not None and (each.needs_leader or EXECUTES_QUEUE in each.traits) for each in called)
 
     def _shard_index(self, session: Session, command: Command, argv: list[bytes]) -> int:
@@ -442,7 +372,7 @@ class ShardRouter:
         elif UNWATCHES in command.traits:
             return self._watching_shard(session)
         elif AWAITS_LEADER in command.traits:
-            return self._node.default_index if session.multi is not None or self._all_have_leaders() else FROZEN
+            return self._node.default_index if session.multi is not None or self.held.all_have_leaders() else FROZEN
         else:
             return MULTI_SHARD if self._is_multi_shard(command) else self._node.default_index
         if command.is_unbatched and self._cross_shard.expects_other_shards(session, command, argv):
@@ -541,7 +471,7 @@ class ShardRouter:
         if found.where is Destination.HERE:
             assert found.command is not None
             if session.multi is None and not found.command.has_keys and self._slot_map.is_any_frozen():
-                self._await_owner(session, argv)  # keys in frozen slots would be missed
+                self.held.hold(session, argv)  # keys in frozen slots would be missed
                 return False
             if self._is_coordinated(session, found.command):
                 return self._coordinate(session, found, argv)

@@ -15,7 +15,7 @@ from redraft.cluster.slot_moves import CancelMove, MoveSlots
 from redraft.ids import SLOT_COUNT, GroupId, NodeId
 from redraft.keyspace.ownership import IncomingMigration, OutgoingMigration
 from redraft.node.migration.internal_client import InternalClient
-from redraft.node.routing.shard_router import HOLD_MS
+from redraft.node.routing.held_sessions import HOLD_MS
 from redraft.node.shards.context import ShardContext
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, deaf, say

@@ -20,7 +20,7 @@ from redraft.node.dispatch.forward_request import ForwardedRequest
 from redraft.node.loop.quiescence import MIN_IDLE_TICKS
 from redraft.node.placement.leader_balancer import LeaderBalancer
 from redraft.node.placement.reconciler import CHECK_INTERVAL_TICKS, REANNOUNCE_TICKS
-from redraft.node.routing.shard_router import LEADERS_MS
+from redraft.node.routing.held_sessions import LEADERS_MS
 from redraft.node.transport.outbox import Frame, Request, decode_frame
 from redraft.node.transport.watermarks import RecordedWatermark
 from redraft.raft.messages import AppendReply, ConfState, EntryKind

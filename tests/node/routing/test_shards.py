@@ -11,8 +11,8 @@ from redraft.ids import NO_NODE, NodeId
 from redraft.keyspace.library import sha1
 from redraft.levels import TRANSACTIONS
 from redraft.node.placement import leader_balancer
+from redraft.node.routing.held_sessions import LEADERS_MS
 from redraft.node.routing.local_shards import STALE_TOPOLOGY_MS
-from redraft.node.routing.shard_router import LEADERS_MS
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.shards import FourShardWorld, PartiallyReplicatedWorld, ShardedWorld, know_each_other, shard_index_of

@@ -1,0 +1,106 @@
+"""Holds the sessions whose next command cannot be routed yet: its slot is frozen, or it needs all leaders."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from redraft.commands import errors
+from redraft.commands.command import Command
+from redraft.commands.table import CommandTable
+from redraft.commands.traits import (
+    AWAITS_LEADER,
+)
+from redraft.error_codes import IS_MOVING, NO_LEADER
+from redraft.errors import CommandError
+from redraft.ids import NO_NODE
+from redraft.node.base.state import NodeState
+from redraft.node.clients.registry import SessionRegistry
+from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.node.shards.context import ShardContext
+from redraft.resp.reply import NIL_ARRAY
+
+HOLD_MS = 5000
+"""How long a client waits for a slot that a migration has frozen."""
+LEADERS_MS = 500
+"""How long CLUSTER SLOTS and CLUSTER SHARDS wait for leaderless shards. ioredis times out after a second, and without a
+reply a client cannot connect even to the healthy shards."""
+
+
+def maybe_command(table: CommandTable, session: Session, argv: list[bytes]) -> Command | None:
+    """The command that a session calls, without checking its arity."""
+    command = table.maybe_called(argv)
+    if command is None and session.is_internal:  # renames and levels were checked by the sender
+        return table.find(argv[0])
+    return command
+
+
+class HeldSessions:
+    """Blocks sessions with their command at the head of the backlog, until the slot map changes or they time out."""
+
+    def __init__(self, node: NodeState[ShardContext], registry: SessionRegistry) -> None:
+        self._node = node
+        self._registry = registry
+        self._held_until_ms: dict[Session, int] = {}
+        """Sessions waiting for a frozen slot or for all shards to have leaders, with their monotonic deadlines."""
+
+    def release_all(self) -> None:
+        """Resume all sessions, so that their commands are routed again."""
+        waiting, self._held_until_ms = self._held_until_ms, {}
+        for session in waiting:
+            self._registry.unblock(session, NO_REPLY)
+
+    def hold(self, session: Session, argv: list[bytes]) -> None:
+        """Block a session until its next command's slot has an owner, or all shards have leaders. CLIENT UNBLOCK still
+        applies to a blocking command, because sealing a slot sends its blocked clients here."""
+        self._held_until_ms[session] = self._node.steady_ms + (LEADERS_MS if self._topology_query(argv) else HOLD_MS)
+        blocked = Blocked("leader", on_cancel=lambda: self._forget(session))
+        command = maybe_command(self._node.table, session, argv)
+        if command is not None and session.multi is None and command.blocks(argv):
+            blocked.on_timeout = partial(self._end_wait, session, NIL_ARRAY)
+            blocked.on_error = partial(self._end_wait, session, CommandError(errors.UNBLOCKED))
+        self._registry.block(session, blocked)
+
+    def _end_wait(self, session: Session, reply: object) -> None:
+        """Reply to a blocking command that is waiting for its slot, without executing it."""
+        if session.killed:
+            return  # it is about to be closed, and its backlog may be gone
+        self._forget(session)
+        session.backlog.popleft()
+        session.wait_began_ms = 0
+        self._registry.unblock(session, reply)
+
+    def _forget(self, session: Session) -> None:
+        self._held_until_ms.pop(session, None)
+
+    def tick(self) -> None:
+        """Answer waiting topology queries once all shards have leaders or on timeout, and fail commands that have
+        waited too long for a slot. Called on each Raft tick."""
+        dispatcher, registry = self._node.shards[0].dispatcher, self._registry
+        for session, until_ms in list(self._held_until_ms.items()):
+            if session.killed:
+                continue  # it is about to be closed, and its backlog may be gone
+            asks, is_late = self._topology_query(session.backlog[0]), until_ms <= self._node.steady_ms
+            if asks and (session.multi is not None or self.all_have_leaders()):  # MULTI may have come right before it
+                del self._held_until_ms[session]
+                registry.unblock(session, NO_REPLY)
+            elif is_late:
+                del self._held_until_ms[session]
+                argv = session.backlog.popleft()
+                found = self._node.shards[0].resolver.resolve(session, argv, may_serve=True)
+                if found.error is not None:
+                    registry.unblock(session, NO_REPLY)
+                    dispatcher.dispatch_resolved(session, found, argv, None)
+                elif asks is not None:
+                    registry.unblock(session, self._node.shards[0].session_commands.execute(session, asks, argv, None))
+                else:
+                    text = IS_MOVING if self._node.config.raft.leader_id != NO_NODE else NO_LEADER
+                    registry.unblock(session, dispatcher.refuse(session, argv, CommandError(text)))
+
+    def _topology_query(self, argv: list[bytes]) -> Command | None:
+        """Return the command if it is a topology query, such as CLUSTER SLOTS."""
+        command = self._node.table.maybe_called(argv)
+        return command if command is not None and AWAITS_LEADER in command.traits else None
+
+    def all_have_leaders(self) -> bool:
+        """Whether every shard has a known, reachable leader."""
+        return all(shard_ctx.redirect.leader() != NO_NODE for shard_ctx in self._node.listed_shards())
