@@ -42,6 +42,7 @@ MIGRATION_MUTATIONS = (
     ), shards=3, only="move"),
     Mutation("watched-elsewhere", "a transaction trusts watches on keys that have migrated", (
         ("node/routing/shard_router.py", "if session.map_version != self._slot_map.version:", "if False:"),
+        ("node/transactions/client_operations.py", "each.map_version == self.map_version and ", ""),
     ), shards=2, only="move", profiles="light migrations busy registers"),
     Mutation("receipts-left-behind", "idempotency records do not migrate with their keys", (
         ("keyspace/keyspace.py", "IDEMPOTENCY_DB: self.idempotency_records", ""),
