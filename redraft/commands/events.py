@@ -79,7 +79,7 @@ class Call:
 
     def exists(self, key: bytes, database: int | None = None) -> bool:
         """Whether the key exists now."""
-        return self._keyspace.database(self.database if database is None else database).peek(key) is not None
+        return key in self._keyspace.database(self.database if database is None else database)
 
     def emit(self, text: str, key: bytes, database: int | None = None) -> None:
         """Emit events for one key. `text` uses the declaration syntax."""

@@ -17,11 +17,12 @@ from redraft.commands.events import Call
 from redraft.commands.table import command
 from redraft.common import glob
 from redraft.errors import CommandError
+from redraft.keyspace.cache.cold import Cold
 from redraft.keyspace.database import Database
 from redraft.keyspace.scan_index import FIRST_POSITION, POSITIONS, scan_position
 from redraft.resp.reply import OK, Status
 from redraft.slots import key_slot
-from redraft.values import codec
+from redraft.values.packed import Packed, unpack
 from redraft.values.value import AnyValue
 
 RANDOM_KEY_TRIES = 100
@@ -55,9 +56,9 @@ def del_(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def unlink(context: Context, argv: list[bytes]) -> Any:
     for key in argv[1:]:
-        value = context.get(key)
-        if value is not None:
-            context.db.lazy_free.on_unlinked(value)
+        value = context.db.stored(key)
+        if value is not None and not isinstance(value, Cold) and context.exists(key):
+            context.db.lazy_free.on_unlinked(unpack(value) if type(value) is Packed else value)
     return del_(context, argv)
 
 
@@ -85,8 +86,7 @@ def touch(context: Context, argv: list[bytes]) -> Any:
     keys=(1, 1, 1), access="RO", acl="keyspace", syntax="key", traits="no_touch opaque_reply",
 )  # fmt: skip
 def type_(context: Context, argv: list[bytes]) -> Any:
-    value = context.get(argv[1])
-    return Status(b"none" if value is None else codec.type_name(value))
+    return Status(context.db.type_name(argv[1], context.now_ms) or b"none")
 
 
 @command(
@@ -348,11 +348,10 @@ def _end_of(prefix: bytes) -> bytes | None:
 def _existing(context: Context, keys: list[bytes], wanted_type: bytes | None) -> list[bytes]:
     """Filter keys down to those that exist and, if `wanted_type` is given, have that type."""
     keys = _visible(context, keys)
-    values = context.db.get_all(keys, context.now_ms)
-    candidates = zip(keys, values, strict=True)
+    db, now_ms = context.db, context.now_ms
     if wanted_type is not None:
-        return [key for key, value in candidates if value is not None and codec.type_name(value) == wanted_type]
-    return [key for key, value in candidates if value is not None] if None in values else keys
+        return [key for key in keys if db.type_name(key, now_ms) == wanted_type]
+    return db.existing(keys, now_ms)
 
 
 @command(

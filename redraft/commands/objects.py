@@ -107,4 +107,4 @@ def memory_usage(context: Context, argv: list[bytes]) -> Any:
             raise CommandError(errors.SYNTAX)
         if parse.integer(argv[position + 1]) < 0:
             raise CommandError(errors.SYNTAX)
-    return None if context.get(argv[2]) is None else context.db.usage_bytes(argv[2])
+    return context.db.usage_bytes(argv[2]) if context.exists(argv[2]) else None

@@ -89,7 +89,7 @@ def _accounted(context: Context, move: int) -> Iterator[None]:
 
 def _measure(context: Context) -> int:
     for database in context.keyspace.databases.values():
-        database.footprint.count(MEASURED_KEYS, database.peek)
+        database.footprint.count(MEASURED_KEYS, database.stored)
     return context.keyspace.memory_bytes()
 
 

@@ -28,6 +28,7 @@ from redraft.config.scalar_types import (
     Int,
     IntOrAuto,
     Memory,
+    MemoryOrAuto,
     Octal,
     OptionalEnum,
     OptionType,
@@ -377,7 +378,10 @@ _EFFECTIVE = (
          "Maximum number of REDRAFT ONCE idempotency records. New ones are refused until older ones expire. Each "
          "uses about 300 bytes of memory plus its reply."),
 
-    _row(MEMORY, "maxmemory", _SIZE, "0", "Memory limit for keys and values; 0 means no limit."),
+    _row(MEMORY, "value-cache-size", MemoryOrAuto(1), "auto",
+         "Memory for values on this node. Beyond it, the least recently used values stay on disk and are read on "
+         "demand; no key is lost. auto is a third of memory-capacity. Keys always stay in memory."),
+    _row(MEMORY, "maxmemory", _SIZE, "0", "Size limit for keys and values, in memory or not; 0 means no limit."),
     _row(MEMORY, "maxmemory-policy",
          Enum(("volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl",
                "allkeys-lru", "allkeys-lfu", "allkeys-random", "noeviction")),

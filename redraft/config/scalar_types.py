@@ -183,6 +183,19 @@ class Memory(OptionType):
         return [[format_memory(value)]]
 
 
+class MemoryOrAuto(Memory):
+    """A number of bytes, or `auto`, which is stored as 0."""
+
+    def parse_word(self, word: str) -> int:
+        return 0 if word.lower() == "auto" else super().parse_word(word)
+
+    def show(self, value: int) -> str:
+        return str(value) if value else "auto"
+
+    def lines(self, value: int) -> list[list[str]]:
+        return super().lines(value) if value else [["auto"]]
+
+
 class MemoryOrPercent(OptionType):
     """A size in bytes, or a percentage of maxmemory, which is stored as a negative number as in Redis."""
 

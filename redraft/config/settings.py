@@ -123,6 +123,7 @@ class Settings:
     max_uncommitted_bytes: int
     maxclients: int
     lua_memory_limit: int
+    value_cache_size: int
     maxmemory: int
     maxmemory_policy: str
     maxmemory_samples: int

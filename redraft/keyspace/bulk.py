@@ -168,9 +168,10 @@ def gather(database: Database, span: Span) -> SpanResult:
 
 def _maybe_strings(database: Database, keys: list[bytes], max_bytes: int) -> list[bytes] | None:
     """The values of existing keys if all are strings of at most `max_bytes` without a TTL, otherwise None."""
-    values = database.peek_all(keys)
+    values = database.stored_all(keys)
     is_plain = {*map(type, values)} == {bytes} and database.deadlines.keys().isdisjoint(keys)
-    return cast(list[bytes], values) if is_plain and max(map(len, values)) <= max_bytes else None
+    strings = cast(list[bytes], values)
+    return strings if is_plain and max(map(len, strings)) <= max_bytes else None
 
 
 def portions(database: bytes, key: bytes, value: AnyValue, max_members: int, max_bytes: int) -> Iterator[Portion]:

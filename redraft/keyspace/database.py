@@ -1,7 +1,8 @@
 """One numbered database: its keys and values, their expiry deadlines, and the dirty set for the next flush.
 
-Values are stored in 64 dicts, called segments, because a dict resizes all at once: with 700,000 keys that would block
-clients for 50 to 100 ms. A separate sorted index (`keyspace.key_order`) lets a prefix scan visit only matching keys.
+Values are stored in `keyspace.segments`, where they may be packed or cold (`keyspace.cache`). `get`, `peek` and
+`mutable` make a value live, and raise ColdReadError if its record is unreadable. `in`, `stored` and `record` leave the
+cache as it is. A separate sorted index (`keyspace.key_order`) lets a prefix scan visit only matching keys.
 
 Deadlines are stored apart from values, since most keys have none. A key is expired once its deadline is at or before
 `now_ms`, which is the log entry's timestamp and never a clock reading. Reads ignore expired keys and writes delete
@@ -33,24 +34,26 @@ from typing import Protocol
 from sortedcontainers import SortedList
 
 from redraft.ids import SLOT_COUNT
+from redraft.keyspace.cache.cold import ChangeSet, Cold, ColdStore, Stored, type_name_of
+from redraft.keyspace.cache.packing import pack_new
+from redraft.keyspace.cache.value_cache import ValueCache
 from redraft.keyspace.footprint import Footprint, is_oversized, is_sparse
 from redraft.keyspace.key_order import RUN_KEYS, KeyOrder, sorted_in_slices
 from redraft.keyspace.lazy_free import LazyFreeQueue
 from redraft.keyspace.scan_index import CRC_BITS, ScanIndex
-from redraft.keyspace.sizes import content_bytes
+from redraft.keyspace.segments import HASH_SHIFT, SEGMENT_MASK, SEGMENTS, segment_of
+from redraft.keyspace.sizes import VALUE_BYTES, content_bytes
 from redraft.keyspace.slot_counts import SlotCounts
 from redraft.slots import key_slot, slots_of
+from redraft.values import codec
+from redraft.values.packed import Packed, maybe_pack
 from redraft.values.value import AnyValue
 
-SEGMENTS = 64
-SEGMENT_MASK = SEGMENTS - 1
-HASH_SHIFT = 57
-"""The high bits of a key's hash select its segment, because dicts index by the low bits."""
-
-
-def segment_of(key: bytes) -> int:
-    """The index of a key's segment. Hot paths inline this expression."""
-    return hash(key) >> HASH_SHIFT & SEGMENT_MASK
+ALL_SLOTS = (1 << SLOT_COUNT) - 1
+MAX_PACKABLE = 256
+"""With more new collections than this, they are packed before the next command."""
+_NEVER_MS = 1 << 64
+_NOT_LIVE = frozenset({Packed, Cold})
 
 
 COPIED_KEYS = 16_384
@@ -65,7 +68,7 @@ def _size(segments: Sequence[Sized]) -> int:
     return sum(map(len, segments))
 
 
-_UNUSED: dict[bytes, AnyValue] = {}
+_UNUSED: dict[bytes, Stored] = {}
 """Shared placeholder for the segments of a database that has never held a key."""
 
 
@@ -88,7 +91,9 @@ class Database:
 
     __slots__ = (
         "_slot_counts",
+        "cache",
         "changes",
+        "cold_store",
         "deadlines",
         "dirty",
         "dirty_slots",
@@ -98,19 +103,30 @@ class Database:
         "flushing",
         "footprint",
         "generation",
+        "in_flight",
+        "is_rewritten",
         "lazy_free",
         "on_change",
         "order",
         "positions",
         "segments",
+        "set_aside",
         "size",
     )
 
-    def __init__(self, generation: int, lazy_free: LazyFreeQueue | None = None) -> None:
+    def __init__(
+        self,
+        generation: int,
+        lazy_free: LazyFreeQueue | None = None,
+        cache: ValueCache | None = None,
+        cold_store: ColdStore | None = None,
+    ) -> None:
         self.generation = generation
+        self.cache = cache or ValueCache()
+        self.cold_store = cold_store or ColdStore()
         self.lazy_free = LazyFreeQueue() if lazy_free is None else lazy_free
         """Frees large deleted values incrementally."""
-        self.segments: list[dict[bytes, AnyValue]] = [_UNUSED] * SEGMENTS
+        self.segments: list[dict[bytes, Stored]] = [_UNUSED] * SEGMENTS
         """Values by key, partitioned by `segment_of`. Read-only outside this class. Allocated with the first key, since
         many databases stay empty."""
         self.size = 0
@@ -127,6 +143,12 @@ class Database:
         also in `dirty`."""
         self.dirty_slots = 0
         """Bitmap (`slots.bits_of`) of the slots that the next flush writes in full."""
+        self.is_rewritten = False
+        """Whether the next flush writes all keys, although the current image stays readable until then."""
+        self.in_flight: ChangeSet | None = None
+        """The changes in the running flush, until it is durable."""
+        self.set_aside: ChangeSet | None = None
+        """During speculation, the changes from before it."""
         self.changes = 0
         """Changes since the last flush began."""
         self.footprint = Footprint()
@@ -141,30 +163,81 @@ class Database:
     def __len__(self) -> int:
         return self.size
 
+    def __contains__(self, key: bytes) -> bool:
+        """Whether the key is present, even if it has expired."""
+        return key in self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK]
+
     # Reading.
 
     def get(self, key: bytes, now_ms: int) -> AnyValue | None:
         """The key's value, or None if it is missing or expired. Do not modify the value in place."""
-        if self.deadlines and key in self.deadlines and self.deadlines[key] <= now_ms:
+        value = self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key)
+        if value is None or (self.deadlines and self.deadlines.get(key, _NEVER_MS) <= now_ms):
             return None
-        return self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key)
+        cache = self.cache
+        cache.lookups += 1
+        if cache.recency is not None or type(value) in _NOT_LIVE:
+            return cache.make_live(self, key, value)
+        return value  # type: ignore[return-value]
 
     def get_all(self, keys: list[bytes], now_ms: int) -> list[AnyValue | None]:
         """Batch version of `get`, three times as fast per key."""
-        if self.deadlines:
-            return [self.get(key, now_ms) for key in keys]
-        segments = self.segments
-        return [segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key) for key in keys]
+        if not self.deadlines:
+            segments, cache = self.segments, self.cache
+            values = [segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key) for key in keys]
+            if _NOT_LIVE.isdisjoint(map(type, values)):
+                cache.lookups += len(keys) - (0 if all(values) else values.count(None))
+                if cache.recency is not None:
+                    cache.recency.touch(keys)
+                return values  # type: ignore[return-value]
+        return [self.get(key, now_ms) for key in keys]
 
     def peek(self, key: bytes) -> AnyValue | None:
         """The key's value even if it has expired, or None. Do not modify the value in place."""
+        return self.get(key, -_NEVER_MS)
+
+    def stored(self, key: bytes) -> Stored | None:
+        """The key's value in its current state, even if it has expired, or None."""
         return self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key)
 
-    def peek_all(self, keys: list[bytes]) -> list[AnyValue]:
-        """Batch version of `peek`. All keys must exist."""
+    def stored_all(self, keys: list[bytes]) -> list[Stored]:
+        """Batch version of `stored`. All keys must exist."""
         return list(map(getitem, self._segments_of(keys), keys))
 
-    def _segments_of(self, keys: Iterable[bytes]) -> list[dict[bytes, AnyValue]]:
+    def type_name(self, key: bytes, now_ms: int) -> bytes | None:
+        """The type of the key's value, or None if it is missing or expired."""
+        return type_name_of(self.segments[segment_of(key)][key]) if self.exists(key, now_ms) else None
+
+    def record(self, key: bytes) -> bytes:
+        """The image record of an existing key. Packed and cold values are not decoded. Raises ColdReadError."""
+        value, deadline_ms = self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK][key], self.deadlines.get(key)
+        if isinstance(value, Cold):
+            return codec.with_deadline(self.cold_store.read(self.generation, key), deadline_ms)
+        if type(value) is not bytes and (packed := self.maybe_packed(key, value)) is not None:
+            return codec.with_deadline(packed, deadline_ms)
+        return codec.encode(value, deadline_ms)
+
+    def maybe_packed(self, key: bytes, value: Stored) -> Packed | None:
+        """The packed form of a key's stored value, or None unless that is a resident small collection."""
+        if type(value) is Packed:
+            return value
+        return None if isinstance(value, Cold) else self.footprint.records.get(key) or maybe_pack(value)
+
+    def is_flushed(self, key: bytes) -> bool:
+        """Whether the image has the key's current value."""
+        return not (
+            key in self.dirty
+            or key in self.dirty_strings
+            or (self.dirty_slots and self.dirty_slots >> key_slot(key) & 1)
+            or (self.in_flight is not None and self.in_flight.includes(key))
+            or (self.set_aside is not None and self.set_aside.includes(key))
+        )
+
+    def has_unflushed_changes(self) -> bool:
+        """Whether `is_flushed` may be false for any key."""
+        return bool(self.dirty or self.dirty_strings or self.dirty_slots or self.in_flight or any(self.set_aside or ()))
+
+    def _segments_of(self, keys: Iterable[bytes]) -> list[dict[bytes, Stored]]:
         """The segment of each key, so that lookups can run in a C loop where the CPU overlaps their cache misses."""
         segments = self.segments
         return [segments[number >> HASH_SHIFT & SEGMENT_MASK] for number in list(map(hash, keys))]
@@ -175,6 +248,11 @@ class Database:
             return False
         deadline = self.deadlines.get(key)
         return deadline is None or deadline > now_ms
+
+    def existing(self, keys: list[bytes], now_ms: int) -> list[bytes]:
+        """The keys that exist at `now_ms`."""
+        keys, deadline = _existing(self.segments, keys), self.deadlines.get
+        return [key for key in keys if deadline(key, _NEVER_MS) > now_ms] if self.has_expired(now_ms) else keys
 
     def deadline(self, key: bytes) -> int | None:
         """The key's deadline in Unix ms, or None."""
@@ -224,7 +302,7 @@ class Database:
         if self.segments[0] is _UNUSED:
             self.segments[:] = [{} for _ in range(SEGMENTS)]
 
-    def put(self, key: bytes, value: AnyValue, keeps_deadline: bool = True) -> None:
+    def put(self, key: bytes, value: Stored, keeps_deadline: bool = True) -> None:
         """Set a key's value, and either keep its TTL (APPEND) or clear it (SET)."""
         if self.flushing is not None:
             self.flushing.save(key)
@@ -241,7 +319,7 @@ class Database:
         if old is None:
             self.order.add(key)
             self.size += 1
-            footprint.held_bytes += len(key)
+            footprint.key_bytes += len(key)
             if self._slot_counts is not None:
                 self._slot_counts.add(key, 1)
         elif type(old) is bytes:
@@ -251,7 +329,11 @@ class Database:
         if type(value) is bytes:
             footprint.held_bytes += len(value)
         else:
-            footprint.uncounted.add(key)
+            footprint.add(key, value)
+            if len(footprint.packable) > MAX_PACKABLE:
+                self.cache.changed[self], self.cache.is_urgent = None, True
+        if self.cache.recency is not None:
+            self.cache.recency.touch((key,))
         if not keeps_deadline and self.deadlines and key in self.deadlines:
             self.expiry_index.remove((self.deadlines.pop(key), key))
 
@@ -300,8 +382,10 @@ class Database:
             else:
                 self._release_old(key, old, value)
         self.footprint.held_bytes += sum(map(len, values)) - sum(map(len, replaced))
+        if self.cache.recency is not None:
+            self.cache.recency.touch(keys)
         if new:
-            self.footprint.held_bytes += sum(map(len, new))
+            self.footprint.key_bytes += sum(map(len, new))
             self.size += len(new)
             if self._slot_counts is not None:
                 self._slot_counts.add_all(new, 1)
@@ -321,7 +405,8 @@ class Database:
         deque(map(setitem, segments, keys, values), maxlen=0)
         self.changes += len(keys)
         self.size += len(keys)
-        self.footprint.held_bytes += sum(map(len, keys)) + sum(map(len, values))
+        self.footprint.key_bytes += sum(map(len, keys))
+        self.footprint.held_bytes += sum(map(len, values))
         self.order.add_all(keys)
         counts = Counter(slots_of(keys))
         self._dirty_between(min(counts), max(counts))
@@ -350,7 +435,7 @@ class Database:
             self.lazy_free.retire(value)
         return True
 
-    def take(self, key: bytes, *, keep_in_index: bool = False) -> AnyValue | None:
+    def take(self, key: bytes, *, keep_in_index: bool = False) -> Stored | None:
         """Remove a key, expired or not, and return its value without freeing it. Returns None if it is missing."""
         segment = self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK]
         if key not in segment:
@@ -361,7 +446,7 @@ class Database:
         self.dirty.add(key)
         value = segment.pop(key)
         self.size -= 1
-        self.footprint.held_bytes -= len(key)
+        self.footprint.key_bytes -= len(key)
         if type(value) is bytes:
             self.footprint.held_bytes -= len(value)
         else:
@@ -413,12 +498,13 @@ class Database:
             del segment[key]
             discard(key)
             taken.append(key)
-            size += len(key) + len(value)
+            size += len(value)
         self.size -= len(taken)
         self.positions.discard(self.size, len(taken))
         if self._slot_counts is not None:
             self._slot_counts.add_all(taken, -1)
         self.footprint.held_bytes -= size
+        self.footprint.key_bytes -= sum(map(len, taken))
         return others
 
     def set_deadline(self, key: bytes, deadline_ms: int | None) -> None:
@@ -446,6 +532,9 @@ class Database:
         value = self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key)
         if value is None:
             return None
+        if isinstance(value, (Packed, Cold)):
+            self.cache.lookups += 1
+            value = self.cache.make_live(self, key, value)
         if self.flushing is not None or self.on_change is not None:
             self._before_change(key, notify=notify)
         self.changes += notify
@@ -454,7 +543,7 @@ class Database:
             self.footprint.on_change(key, value)
         return value
 
-    def _release_old(self, key: bytes, old: AnyValue, new: AnyValue) -> None:
+    def _release_old(self, key: bytes, old: Stored, new: Stored) -> None:
         """Account for the replacement of a value that is not `bytes`, and free it unless it is also the new value."""
         self.footprint.forget(key, old)
         if old is not new:
@@ -499,6 +588,15 @@ class Database:
         """Estimated memory usage of the database (see `keyspace.footprint`)."""
         return self.footprint.all_bytes(self)
 
+    def resident_bytes(self) -> int:
+        """The part of `memory_bytes` that counts against `value-cache-size`."""
+        footprint = self.footprint
+        return footprint.held_bytes - footprint.cold_bytes + VALUE_BYTES * (self.size - footprint.cold_values)
+
+    def cold_bytes(self) -> int:
+        """The part of `memory_bytes` that is not in memory."""
+        return self.footprint.cold_bytes + VALUE_BYTES * self.footprint.cold_values
+
     def index_bytes(self) -> int:
         """The part of `memory_bytes` used by key indexes."""
         return self.footprint.index_bytes(self)
@@ -510,8 +608,14 @@ class Database:
 
     def usage_bytes(self, key: bytes) -> int:
         """Memory used by a key, its value and its share of the indexes; 0 if the key is missing."""
-        value = self.peek(key)
-        return 0 if value is None else content_bytes(key, value) + self.index_bytes() // self.size
+        return self.content_bytes(key) + self.index_bytes() // self.size if key in self else 0
+
+    def content_bytes(self, key: bytes) -> int:
+        """Like `usage_bytes`, without the indexes."""
+        value = self.stored(key)
+        if key in self.footprint.uncounted:
+            self.footprint.measure(key, value)
+        return 0 if value is None else content_bytes(key, value)
 
     def shrink(self) -> None:
         """Reclaim some of the capacity left by deleted keys. Python's dicts do not shrink on deletion."""
@@ -538,7 +642,7 @@ class Database:
         if is_oversized(self.deadlines):
             self.deadlines = dict(self.deadlines)
 
-    def load(self, items: Iterable[tuple[bytes, AnyValue, int | None]], *, by_slot: bool = False) -> None:
+    def load(self, items: Iterable[tuple[bytes, Stored, int | None]], *, by_slot: bool = False) -> None:
         """Fill an empty database from (key, value, deadline in Unix ms) items without marking them dirty. The items are
         sorted by key, or by slot with `by_slot`."""
         assert not self.size
@@ -553,11 +657,13 @@ class Database:
             if type(value) is bytes:
                 strings_size += len(value)
             else:
-                self.footprint.uncounted.add(key)
+                self.footprint.add(key, value)
             if deadline_ms is not None:
                 self.deadlines[key] = deadline_ms
         self.size = len(keys)
-        self.footprint.held_bytes = strings_size + sum(map(len, keys))
+        self.footprint.held_bytes += strings_size
+        self.footprint.key_bytes = sum(map(len, keys))
+        pack_new(self)
         if by_slot:
             self.positions.load(keys)
             keys = sorted_in_slices(keys)
@@ -569,9 +675,9 @@ class Database:
         self.expiry_index.update((deadline_ms, key) for key, deadline_ms in self.deadlines.items())
 
     def dirty_all(self) -> None:
-        """Mark every key dirty, to rebuild the image. O(1)."""
+        """Mark every key dirty, to replace an image that is corrupt. O(1)."""
         self.dirty, self.dirty_strings = set(), {}
-        self.dirty_slots = (1 << SLOT_COUNT) - 1 if self.size else 0
+        self.dirty_slots = ALL_SLOTS if self.size else 0
 
     def abandon(self) -> None:
         """Queue the database's contents for lazy freeing.
@@ -586,6 +692,7 @@ class Database:
         self.order = KeyOrder(on_run=self.positions.add_all)
         self.deadlines, self.expiry_index = {}, SortedList()
         self.dirty, self.dirty_strings, self.dirty_slots, self._slot_counts = set(), {}, 0, None
+        self.in_flight = self.cache.changed[self] = None
 
     def _before_change(self, key: bytes, *, notify: bool = True) -> None:
         if self.flushing is not None:
@@ -604,8 +711,7 @@ class Database:
             return
         used = [(number, segment) for number, segment in enumerate(self.segments) if segment]
         held = [(key, value) for _, segment in used for key, value in segment.items()]
-        self.footprint.check(held)
-        assert all(type(self.peek(key)) is not bytes for key in self.footprint.uncounted)
+        self.footprint.check(dict(held))
         live = {key for key, _ in held}
         assert all(segment_of(key) == number for number, segment in used for key in segment)
         assert self.size == len(live)
@@ -619,5 +725,5 @@ class Database:
             counted = [key for key in live if segment_of(key) < counts.counted_segments]
             assert {**counts.by_slot} == {**Counter(map(key_slot, counted))}
         for _, value in held:
-            if not isinstance(value, (bytes, bytearray)):
+            if not isinstance(value, (bytes, bytearray, Cold)):
                 value.check()

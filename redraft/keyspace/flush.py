@@ -17,7 +17,8 @@ Whole slots are dirty after a migration or when the image is rebuilt. The flush 
 (`scan_index`), adds their keys to `waiting` in batches, and writes each slot once the walk has passed it. A key that
 changes ahead of the walk is saved too, and joins the next batch.
 
-Strings, the common case, are written in small batches. A batch that contains anything else is written key by key.
+Strings and small collections are written in small batches. A batch that contains anything else is written key by key.
+The record of a cold value is copied from the image, which does not change until the flush is ingested.
 
 Invariants: keys in `waiting` or `strings` are not written yet, and `waiting` takes precedence; a key in `saved` is in
 `waiting` or joins the next batch; `saved` and `strings` never hold state newer than N.
@@ -34,15 +35,16 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING, Protocol
 
 from redraft.ids import SLOT_COUNT
-from redraft.keyspace.database import HASH_SHIFT, SEGMENT_MASK
+from redraft.keyspace.cache.cold import ChangeSet, Cold, Stored
+from redraft.keyspace.database import ALL_SLOTS
 from redraft.keyspace.image_keys import prefix_of
 from redraft.keyspace.scan_index import CRC_BITS, scan_position
+from redraft.keyspace.segments import HASH_SHIFT, SEGMENT_MASK
 from redraft.slots import ranges_in, slots_of
 from redraft.values import codec
 
 if TYPE_CHECKING:
     from redraft.keyspace.database import Database
-    from redraft.values.value import AnyValue
 
 RUN_KEYS = 1024
 """Average number of keys sorted per step, about 0.5 ms of work."""
@@ -52,6 +54,8 @@ FEW_SLOTS = 1024
 """Below this many dirty slots, sort their numbers instead of iterating over all slots."""
 RUN_UNITS = 256
 """The cost of sorting or partitioning `RUN_KEYS` keys, in units of one written record."""
+COLD_UNITS = 16
+"""The cost of copying a cold record."""
 BATCH_KEYS = 64
 """The number of short strings written per step."""
 LONG_BYTES = 1 << 16
@@ -83,8 +87,8 @@ class RecordWriter(Protocol):
         """Delete a record, which need not exist."""
 
 
-Saved = bytes | tuple[codec.FrozenRecord | None, int | None]
-"""A key's encoded record, or its frozen value (None if deleted) and deadline (Unix ms)."""
+Saved = bytes | tuple[codec.FrozenRecord | Cold | None, int | None]
+"""A key's encoded record, or its frozen or cold value (None if deleted) and deadline (Unix ms)."""
 
 
 class DatabaseFlush:
@@ -108,6 +112,13 @@ class DatabaseFlush:
         self._database = database
         self._has_slots = has_slots
         self.prefix = prefix_of(database.generation, has_slots=has_slots)
+        if database.cache.recency is None:  # the cache is far from full, so save the copy
+            database.in_flight = ChangeSet((), (), ALL_SLOTS)
+        else:
+            database.in_flight = ChangeSet(database.dirty.copy(), set(database.dirty_strings), database.dirty_slots)
+        if database.is_rewritten:
+            database.is_rewritten = False
+            database.dirty_all()
         self.waiting = database.dirty
         self.strings = database.dirty_strings
         self.saved: dict[bytes, Saved] = {}
@@ -153,11 +164,15 @@ class DatabaseFlush:
                 saved[key] = self._snapshot_key(key)
 
     def _snapshot_key(self, key: bytes) -> Saved:
-        value = self._database.peek(key)
+        value = self._database.stored(key)
         deadline_ms = self._database.deadlines.get(key)
         if type(value) is bytes and len(value) <= LONG_BYTES:
             return codec.encode(value, deadline_ms)
-        return None if value is None else codec.freeze(value), deadline_ms
+        if value is None or isinstance(value, Cold):
+            return value, deadline_ms
+        if (packed := self._database.maybe_packed(key, value)) is not None:
+            return codec.with_deadline(packed, deadline_ms)
+        return codec.freeze(value), deadline_ms
 
     def work(self, writer: RecordWriter) -> Iterator[int]:
         """Run the flush in small steps, yielding the cost of each in units of about one written record."""
@@ -239,13 +254,13 @@ class DatabaseFlush:
         return None
 
     def _take_records(self, keys: list[bytes]) -> list[bytes] | None:
-        """Mark keys as written and return their records. Does nothing and returns None unless all are short strings."""
+        """Mark keys as written and return their records. Does nothing and returns None unless all are short."""
         waiting, saved, strings = self.waiting, self.saved, self.strings
         segments, deadlines = self._database.segments, self._database.deadlines
         records: list[bytes] = []
         for key in keys:
             if key not in waiting:
-                value: AnyValue | None = strings[key]
+                value: Stored | None = strings[key]
             elif key in saved:
                 record = saved[key]
                 if type(record) is not bytes:
@@ -254,7 +269,12 @@ class DatabaseFlush:
                 continue
             else:
                 value = segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key)
-            if type(value) is not bytes or len(value) > LONG_BYTES:
+            if type(value) is not bytes:
+                if value is None or (packed := self._database.maybe_packed(key, value)) is None:
+                    return None
+                records.append(codec.with_deadline(packed, deadlines.get(key)))
+                continue
+            if len(value) > LONG_BYTES:
                 return None
             has_deadline = key in deadlines and key in waiting
             records.append(codec.encode(value, deadlines[key]) if has_deadline else b"\0" + value)
@@ -281,6 +301,10 @@ class DatabaseFlush:
             writer.put(image_key, record)
         elif record[0] is None:
             writer.delete(image_key)
+        elif isinstance(record[0], Cold):
+            old = self._database.cold_store.read(self._database.generation, key)
+            for _ in writer.put_pieces(image_key, codec.record_pieces(codec.with_deadline(old, record[1]))):
+                yield COLD_UNITS
         else:
             for _ in writer.put_pieces(image_key, codec.frozen_pieces(record[0], record[1])):
                 yield 1
@@ -330,7 +354,7 @@ class Flush:
     __slots__ = ("_work", "parts")
 
     def __init__(self, databases: list[Database], writer: RecordWriter, *, has_slots: bool) -> None:
-        dirty = [each for each in databases if each.dirty or each.dirty_strings or each.dirty_slots]
+        dirty = [each for each in databases if each.is_rewritten or each.has_unflushed_changes()]
         parts = [DatabaseFlush(database, has_slots=has_slots) for database in dirty]
         self.parts = sorted(parts, key=lambda part: part.prefix)
         self._work = chain.from_iterable(part.work(writer) for part in self.parts)

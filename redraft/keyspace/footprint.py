@@ -5,17 +5,21 @@ microseconds, and it may change thousands of times between queries, so changed c
 measured incrementally on demand. Until then they count at their previous size. A collection that was never measured is
 assumed to be small: the estimate drives eviction, so it must not extrapolate from a few large values.
 
+A small collection counts at its packed size, and a cold value keeps its size, so the total does not depend on the value
+cache (`keyspace.cache`).
+
 Container overhead is computed from container sizes, and allocator overhead is sampled (`keyspace.sizes`).
 
-Invariant (`check`): `held_bytes` covers all keys, and all values that have been measured at least once.
+Invariant (`check`): `held_bytes` covers all values that have been measured at least once.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Any, Protocol
 
+from redraft.keyspace.cache.cold import Cold, Stored
 from redraft.keyspace.key_order import KeyOrder
 from redraft.keyspace.scan_index import ScanIndex
 from redraft.keyspace.sizes import (
@@ -25,9 +29,12 @@ from redraft.keyspace.sizes import (
     KEY_BYTES,
     LIST_BYTES,
     MEASURED_PER_QUERY,
+    PACKED_BYTES,
     added_bytes,
+    counted_bytes,
     value_bytes,
 )
+from redraft.values.packed import Packed, maybe_pack, unpack
 from redraft.values.value import AnyValue
 
 SPARSE_BYTES = 120
@@ -47,10 +54,10 @@ class Keys(Protocol):
     deadlines: dict[bytes, int]
     order: KeyOrder
     positions: ScanIndex
-    segments: list[dict[bytes, AnyValue]]
+    segments: list[dict[bytes, Stored]]
     size: int
 
-    def peek(self, key: bytes) -> AnyValue | None: ...
+    def stored(self, key: bytes) -> Stored | None: ...
 
 
 class Footprint:
@@ -62,13 +69,27 @@ class Footprint:
         "_sampled_at_size",
         "_tables_at_size",
         "_tables_bytes",
+        "cold_bytes",
+        "cold_values",
+        "decoded",
         "held_bytes",
+        "key_bytes",
+        "packable",
+        "records",
         "uncounted",
     )
 
     def __init__(self) -> None:
-        self.held_bytes = 0
-        """Bytes of keys and values, excluding per-key overhead."""
+        self.key_bytes = self.held_bytes = 0
+        """Bytes of the keys, and of the values in any state, excluding per-key overhead."""
+        self.cold_bytes = self.cold_values = 0
+        """The part of `held_bytes` that is not in memory, and the number of those values."""
+        self.records: dict[bytes, Packed] = {}
+        """The records of the live small collections that have not changed since they were decoded."""
+        self.decoded: set[bytes] = set()
+        """Keys whose small collections stay live for now (`cache.packing`)."""
+        self.packable: list[bytes] = []
+        """Keys that may hold other live small collections."""
         self.uncounted: set[bytes] = set()
         """Keys whose values need measuring: collections, and strings modified in place."""
         self._outdated: dict[bytes, int] = {}
@@ -83,29 +104,66 @@ class Footprint:
     def on_change(self, key: bytes, value: AnyValue) -> None:
         """Queue a measured, mutable value for measuring again. Called before it is modified in place."""
         self.uncounted.add(key)
-        self._outdated[key] = _as_counted(value)
+        self._outdated[key] = counted_bytes(value)
+        self.records.pop(key, None)
 
-    def forget(self, key: bytes, value: AnyValue) -> None:
+    def add(self, key: bytes, value: Stored) -> None:
+        """Start counting a key's new value, which is not `bytes`."""
+        if type(value) is Packed:
+            self.held_bytes += len(value) + PACKED_BYTES
+        elif type(value) is Cold:
+            self.held_bytes += value.counted_bytes
+            self.cold_bytes += value.counted_bytes
+            self.cold_values += 1
+        else:
+            self.uncounted.add(key)
+            self.packable.append(key)
+
+    def forget(self, key: bytes, value: Stored) -> None:
         """Stop counting a key's former value, which is not `bytes`."""
         if key in self.uncounted:
             self.uncounted.remove(key)
             self.held_bytes -= self._outdated.pop(key, 0)
+            return
+        self.held_bytes -= counted_bytes(value)
+        if type(value) is Cold:
+            self.cold_bytes -= value.counted_bytes
+            self.cold_values -= 1
         else:
-            self.held_bytes -= _as_counted(value)
+            self.records.pop(key, None)
+
+    def on_unloaded(self, key: bytes, value: Stored) -> int:
+        """Count a value as cold, and return its size."""
+        if type(value) is bytes:
+            size = len(value)
+        else:
+            size = self.measure(key, value) if key in self.uncounted else counted_bytes(value)
+            self.records.pop(key, None)
+        self.cold_bytes += size
+        self.cold_values += 1
+        return size
+
+    def on_loaded(self, value: AnyValue | Packed, size: int) -> None:
+        """Count a value that was cold, at `size` bytes, as resident."""
+        self.cold_bytes -= size
+        self.cold_values -= 1
+        if not isinstance(value, (bytes, bytearray)):
+            value.counted_bytes = size
+        elif type(value) is not bytes:
+            self.held_bytes += counted_bytes(value) - size
 
     def all_bytes(self, keys: Keys) -> int:
         """Estimate the bytes that all keys and values take. Some changed collections are measured now; each that was
         never measured is assumed to be as large as the lower quartile of these."""
         uncounted_bytes = 0
         if self.uncounted:
-            sizes = self.count(MEASURED_PER_QUERY, keys.peek)
+            sizes = self.count(MEASURED_PER_QUERY, keys.stored)
             uncounted_bytes = sorted(sizes)[len(sizes) // 4] * (len(self.uncounted) - len(self._outdated))
         size = keys.size
         if not self._sampled_at_size // 2 < size < self._sampled_at_size * 2:
             self._sample_overhead(keys)
-        return (
-            self.held_bytes + uncounted_bytes + round((KEY_BYTES + self._added_bytes) * size) + self.index_bytes(keys)
-        )
+        overhead_bytes = round((KEY_BYTES + self._added_bytes) * size) + self.index_bytes(keys)
+        return self.key_bytes + self.held_bytes + uncounted_bytes + overhead_bytes
 
     def index_bytes(self, keys: Keys) -> int:
         """Memory used by key indexes, excluding dict capacity that shrinking will reclaim."""
@@ -120,23 +178,38 @@ class Footprint:
 
     def _sample_overhead(self, keys: Keys) -> None:
         """Sample the allocator overhead of keys and strings."""
-        items = [(key, value) for key in keys.order.sample_keys(SAMPLED_KEYS) if (value := keys.peek(key)) is not None]
+        items = [
+            (key, value) for key in keys.order.sample_keys(SAMPLED_KEYS) if (value := keys.stored(key)) is not None
+        ]
         self._added_bytes = added_bytes(items) / len(items) if items else ADDED_BYTES
         self._sampled_at_size = keys.size
 
-    def count(self, max_count: int, peek: Callable[[bytes], AnyValue | None]) -> list[int]:
+    def count(self, max_count: int, stored: Callable[[bytes], Stored | None]) -> list[int]:
         """Measure up to `max_count` of the uncounted values, and return their sizes."""
-        uncounted, sizes = self.uncounted, []
-        for _ in range(min(max_count, len(uncounted))):
-            key = uncounted.pop()
-            value = peek(key)
-            assert value is not None
+        keys = [self.uncounted.pop() for _ in range(min(max_count, len(self.uncounted)))]
+        return [self.measure(key, stored(key)) for key in keys]
+
+    def count_large(self, stored: Callable[[bytes], Stored | None]) -> None:
+        """Measure the uncounted values, but only a sample of those that were small when they were decoded."""
+        for key in self.uncounted - self.decoded:
+            self.measure(key, stored(key))
+        self.count(MEASURED_PER_QUERY, stored)
+
+    def measure(self, key: bytes, value: Stored | None) -> int:
+        """Measure an uncounted value, and return its size."""
+        assert value is not None
+        assert not isinstance(value, Cold)
+        self.uncounted.discard(key)
+        if (record := maybe_pack(value)) is None:
             size = value_bytes(value)
-            if not isinstance(value, (bytes, bytearray)):
-                value.counted_bytes = size
-            self.held_bytes += size - self._outdated.pop(key, 0)
-            sizes.append(size)
-        return sizes
+        else:
+            size = len(record) + PACKED_BYTES  # do not keep the record: a running command may still change the value
+            if key not in self.decoded:
+                self.packable.append(key)
+        if not isinstance(value, (bytes, bytearray)):
+            value.counted_bytes = size
+        self.held_bytes += size - self._outdated.pop(key, 0)
+        return size
 
     def shrink(self) -> None:
         """Invalidate cached measurements because the dicts are being rebuilt."""
@@ -144,17 +217,28 @@ class Footprint:
         if not self.uncounted:
             self.uncounted, self._outdated = set(), {}
 
-    def parts(self) -> tuple[set[bytes], dict[bytes, int]]:
-        """The footprint's own containers."""
-        return self.uncounted, self._outdated
+        if not (self.records or self.decoded):
+            self.records, self.decoded = {}, set()
 
-    def check(self, held: Iterable[tuple[bytes, AnyValue]]) -> None:
-        """Assert the invariant, for all keys and their values."""
+    def parts(self) -> tuple[set[bytes], dict[bytes, int], dict[bytes, Packed]]:
+        """The footprint's containers of existing keys."""
+        return self.uncounted, self._outdated, self.records
+
+    def check(self, held: dict[bytes, Stored]) -> None:
+        """Assert the invariants, for all keys and their values."""
         uncounted, outdated = self.uncounted, self._outdated
+        assert self.key_bytes == sum(map(len, held))
         assert self.held_bytes == sum(
-            len(key) + (outdated.get(key, 0) if key in uncounted else _as_counted(value)) for key, value in held
+            outdated.get(key, 0) if key in uncounted else counted_bytes(value) for key, value in held.items()
         )
+        cold = [value.counted_bytes for value in held.values() if type(value) is Cold]
+        assert (self.cold_bytes, self.cold_values) == (sum(cold), len(cold))
         assert outdated.keys() <= uncounted
+        assert uncounted.isdisjoint(self.records)
+        for key in (*uncounted, *self.records):
+            value = held[key]
+            assert not isinstance(value, (bytes, Cold))
+            assert key in uncounted or maybe_pack(value) == maybe_pack(unpack(self.records[key]))
 
 
 def is_sparse(held: dict[bytes, Any]) -> bool:
@@ -165,8 +249,3 @@ def is_sparse(held: dict[bytes, Any]) -> bool:
 def is_oversized(held: dict[bytes, Any]) -> bool:
     """Whether a copy of a dictionary would be smaller."""
     return sys.getsizeof(held) > GROWN_BYTES * (len(held) + 6)
-
-
-def _as_counted(value: AnyValue) -> int:
-    """The size that `count` recorded for a value that has not changed since."""
-    return value_bytes(value) if isinstance(value, (bytes, bytearray)) else value.counted_bytes

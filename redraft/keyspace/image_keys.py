@@ -17,6 +17,8 @@ Each replica switches on its own schedule. No replicated state depends on the fo
 
 from __future__ import annotations
 
+from redraft.slots import key_slot
+
 SLOTS_BIT = 1 << 30
 """This generation bit is flipped if a slot follows. Before that it is set only for the idempotency database."""
 
@@ -29,6 +31,13 @@ def in_image(generation: int, *, has_slots: bool) -> int:
 def prefix_of(generation: int, *, has_slots: bool) -> bytes:
     """The image key prefix of a generation."""
     return in_image(generation, has_slots=has_slots).to_bytes(4, "big")
+
+
+def image_key(generation: int, key: bytes, *, has_slots: bool) -> bytes:
+    """The image key of a user key."""
+    if has_slots:
+        return ((generation ^ SLOTS_BIT) << 16 | key_slot(key)).to_bytes(6, "big") + key
+    return generation.to_bytes(4, "big") + key
 
 
 def key_of(image_key: bytes, *, has_slots: bool) -> bytes:

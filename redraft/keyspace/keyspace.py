@@ -25,6 +25,8 @@ import msgspec
 from redraft.errors import CorruptDataError
 from redraft.keyspace import idempotency, library
 from redraft.keyspace.bulk import IDEMPOTENCY_DB, BulkCache
+from redraft.keyspace.cache.cold import ColdStore, Stored, cold_marker, type_name_of
+from redraft.keyspace.cache.value_cache import NO_LIMIT, ValueCache
 from redraft.keyspace.database import Database
 from redraft.keyspace.flush import DatabaseFlush, Flush, RecordWriter
 from redraft.keyspace.image_keys import in_image, prefix_of
@@ -33,14 +35,14 @@ from redraft.keyspace.library import Library, LibrarySnapshot
 from redraft.keyspace.migration_ledger import MigrationLedger
 from redraft.keyspace.ownership import Ownership
 from redraft.keyspace.scan_index import CRC_BITS
-from redraft.keyspace.sizes import MEASURED_PER_QUERY
+from redraft.keyspace.sizes import MEASURED_PER_QUERY, VALUE_BYTES, counted_bytes, value_bytes
 from redraft.keyspace.slot_counts import COUNTED_KEYS
 from redraft.keyspace.transactions import EMPTY_LEDGER, Ledger
 from redraft.keyspace.waiters import Waiter, Waiters
 from redraft.slots import SlotRanges
-from redraft.values import codec, thresholds
+from redraft.values import thresholds
+from redraft.values.packed import Packed, from_record
 from redraft.values.thresholds import Thresholds
-from redraft.values.value import AnyValue
 
 INITIAL_DATABASES = 16
 """The database count before any log entry is applied. All replicas must agree on it."""
@@ -105,6 +107,8 @@ class Keyspace:
         "_next_generation",
         "_on_change",
         "bulk_cache",
+        "cache",
+        "cold_store",
         "databases",
         "generations",
         "has_slots",
@@ -125,14 +129,17 @@ class Keyspace:
     def __init__(self, database_count: int = INITIAL_DATABASES) -> None:
         self.lazy_free = LazyFreeQueue()
         """Large discarded objects, freed incrementally by `free_some`."""
+        self.cache = ValueCache()
+        """An unlimited cache, until the node's own takes over (`ValueCache.add`)."""
+        self.cold_store = ColdStore()
         self._abandoned: list[Database] = []
         """Databases to be freed once their flush has written them."""
         self.generations = list(range(database_count))
         """The generation of each database by number, including databases not created yet."""
-        self.databases = {0: Database(0, self.lazy_free)}
+        self.databases = {0: Database(0, self.lazy_free, self.cache, self.cold_store)}
         """The databases created so far, sorted by number; `database` creates others. Database 0 always exists, because
         every context starts with it selected."""
-        self.idempotency_records = Database(idempotency.GENERATION, self.lazy_free)
+        self.idempotency_records = Database(idempotency.GENERATION, self.lazy_free, self.cache, self.cold_store)
         """The internal database of idempotency records (see `keyspace.idempotency`)."""
         self.limit = database_count
         self.thresholds = thresholds.DEFAULT
@@ -237,7 +244,7 @@ class Keyspace:
         return self.generations.index(database.generation)
 
     def _new_database(self, generation: int) -> Database:
-        database = Database(generation, self.lazy_free)
+        database = Database(generation, self.lazy_free, self.cache, self.cold_store)
         database.on_change = self._on_change
         return database
 
@@ -320,10 +327,22 @@ class Keyspace:
             return
         self.has_slots = True
         if not is_empty:
-            self.dirty_all()
+            self.rewrite_all()
+
+    def on_flushed(self) -> None:
+        """Record that the running flush is durable."""
+        self.cold_store.has_slots = self.has_slots
+        for database in self.parts():
+            database.in_flight = None
+        self.cache.on_flushed()
+
+    def rewrite_all(self) -> None:
+        """Make the next flush write every key."""
+        for database in self.parts():
+            database.is_rewritten = True
 
     def dirty_all(self) -> None:
-        """Mark every key dirty, to rebuild the image."""
+        """Mark every key dirty, to replace an image that is corrupt."""
         for database in self.parts():
             database.dirty_all()
 
@@ -352,22 +371,23 @@ class Keyspace:
         progress: Callable[[int], None] | None = None,
         progress_keys: int = 100_000,
         on_garbage: Callable[[int], None] | None = None,
+        cache_bytes: int = NO_LIMIT,
     ) -> Keyspace:
         """Load a keyspace from an image's records, which must be sorted by key.
 
         `progress` receives the running key count every `progress_keys` keys. Generations not listed in `meta` are
-        skipped and reported to `on_garbage`. Raises CorruptDataError.
+        skipped and reported to `on_garbage`. Values beyond the first `cache_bytes` stay cold. Raises CorruptDataError.
         """
         keyspace = cls(len(meta.generations))
         keyspace._next_generation = meta.next_generation
         keyspace.limit = meta.limit
         keyspace.thresholds = meta.thresholds
         keyspace.library = Library(meta.library)
-        keyspace.has_slots = meta.has_slots
+        keyspace.has_slots = keyspace.cold_store.has_slots = meta.has_slots
         keyspace.ownership = meta.ownership
         keyspace.ledger = meta.ledger
         keyspace.generations = meta.generations.copy()
-        keyspace.databases = {0: Database(meta.generations[0], keyspace.lazy_free)}
+        keyspace.databases = {0: keyspace._new_database(meta.generations[0])}
         numbers, idempotency_prefix = meta.numbers(), prefix_of(idempotency.GENERATION, has_slots=meta.has_slots)
         if len(numbers) < len(meta.generations) or idempotency_prefix in numbers:
             raise CorruptDataError("two databases in the image have the same generation")
@@ -375,15 +395,17 @@ class Keyspace:
             keyspace.waiters.add(waiter)
         loaded = 0
 
-        def decoded(records: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, AnyValue, int | None]]:
-            nonlocal loaded
-            decode = codec.decode
+        def decoded(records: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, Stored, int | None]]:
+            nonlocal loaded, cache_bytes
             start = 6 if meta.has_slots else 4
             for image_key, record in records:
-                if record[:1] == b"\x00":  # a string without a deadline
-                    yield image_key[start:], record[1:], None
+                value, deadline_ms = from_record(record)
+                size = counted_bytes(value) if type(value) is Packed else value_bytes(value)
+                if size + VALUE_BYTES <= cache_bytes:
+                    cache_bytes -= size + VALUE_BYTES
+                    yield image_key[start:], value, deadline_ms
                 else:
-                    yield image_key[start:], *decode(record)
+                    yield image_key[start:], cold_marker(type_name_of(value), size), deadline_ms
                 loaded += 1
                 if progress is not None and loaded % progress_keys == 0:
                     progress(loaded)
@@ -470,7 +492,7 @@ class Keyspace:
                 return
         for database in self.databases.values():
             if len(database.footprint.uncounted) > MEASURED_PER_QUERY:
-                database.footprint.count(keys, database.peek)
+                database.footprint.count(keys, database.stored)
                 return
 
     def prepare_slots(self, keys: int) -> bool:
@@ -491,6 +513,14 @@ class Keyspace:
             if database.size:
                 found += database.memory_bytes()
         return found
+
+    def resident_bytes(self) -> int:
+        """The part of `memory_bytes` that counts against `value-cache-size`."""
+        return sum(database.resident_bytes() for database in self.parts())
+
+    def cold_bytes(self) -> int:
+        """The part of `memory_bytes` that is not in memory."""
+        return sum(database.cold_bytes() for database in self.parts())
 
     def index_bytes(self) -> int:
         """The part of `memory_bytes` used by key indexes."""

@@ -13,6 +13,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from redraft.keyspace.cache.cold import Cold, Stored
+from redraft.values.packed import Packed
 from redraft.values.sizes import NUMBER_BYTES, SLOT_BYTES, STRING_BYTES, allocated, list_bytes, string_bytes
 from redraft.values.value import AnyValue
 
@@ -20,6 +22,10 @@ KEY_BYTES = 2 * STRING_BYTES
 """Object overhead of a key and its string, excluding allocator overhead."""
 ADDED_BYTES = 16.0
 """Assumed allocator overhead of a key and its string, until it is sampled."""
+VALUE_BYTES = STRING_BYTES + 8
+"""Object and allocator overhead of a resident value."""
+PACKED_BYTES = 24
+"""What a packed collection takes beyond a string of its length: the garbage collector's header, and padding."""
 INDEX_ENTRY_BYTES = int(2 * SLOT_BYTES)
 """Size of a key's entries in the sorted index and the scan index."""
 LIST_BYTES = allocated(56) + 8
@@ -33,7 +39,7 @@ MEASURED_PER_QUERY = 256
 
 
 def value_bytes(value: AnyValue) -> int:
-    """A value's current size, excluding the overhead covered by `KEY_BYTES` and `added_bytes`."""
+    """A live value's current size, excluding the overhead covered by `KEY_BYTES` and `added_bytes`."""
     if isinstance(value, bytes):
         return len(value)
     if isinstance(value, bytearray):
@@ -41,16 +47,21 @@ def value_bytes(value: AnyValue) -> int:
     return value.memory_bytes() + NUMBER_BYTES - STRING_BYTES  # the number is its `counted_bytes`
 
 
-def added_bytes(items: Iterable[tuple[bytes, AnyValue]]) -> int:
+def counted_bytes(value: Stored) -> int:
+    """The size at which a value was last counted. A small collection counts as packed, whatever its state."""
+    if type(value) is Packed:
+        return len(value) + PACKED_BYTES
+    return value_bytes(value) if isinstance(value, (bytes, bytearray)) else value.counted_bytes
+
+
+def added_bytes(items: Iterable[tuple[bytes, Stored]]) -> int:
     """Total allocator overhead of the given keys and their strings."""
-    found = 0
-    for key, value in items:
-        found += string_bytes(key) - len(key) - STRING_BYTES
-        if isinstance(value, bytes):
-            found += string_bytes(value) - len(value) - STRING_BYTES
-    return found
+    return sum([content_bytes(key, value) - len(key) - counted_bytes(value) - KEY_BYTES for key, value in items])
 
 
-def content_bytes(key: bytes, value: AnyValue) -> int:
-    """Memory used by a key and its value, excluding index entries."""
-    return string_bytes(key) + (string_bytes(value) if isinstance(value, bytes) else value_bytes(value) + STRING_BYTES)
+def content_bytes(key: bytes, value: Stored) -> int:
+    """Memory used by a key and its counted value when it is resident, excluding index entries."""
+    size = counted_bytes(value)
+    if type(value) in (bytes, bytearray) or (type(value) is Cold and value.type_name == b"string"):
+        return string_bytes(key) + (allocated(STRING_BYTES + size) if size > 1 else 0)
+    return string_bytes(key) + STRING_BYTES + size

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from redraft.keyspace.cache.cold import ChangeSet, Cold, Stored
 from redraft.keyspace.database import Database
 from redraft.keyspace.key_order import RUN_KEYS
 from redraft.keyspace.lazy_free import LazyFreeQueue
@@ -44,11 +45,12 @@ class DatabaseUndoLog:
         self._database = database
         self._undo_log = undo_log
         self._originals = undo_log.originals
-        self.saved: dict[bytes, tuple[AnyValue | None, int | None]] = {}
+        self.saved: dict[bytes, tuple[Stored | None, int | None]] = {}
         """The original value and deadline of each changed key."""
         self._changes, self._expired = database.changes, database.expired
         self._dirty, self._dirty_strings = database.dirty, database.dirty_strings
         self._flushing, self._lazy_free = database.flushing, database.lazy_free
+        database.set_aside = ChangeSet(self._dirty, self._dirty_strings, 0)
         database.dirty, database.dirty_strings = set(), {}
         database.flushing = self
         database.lazy_free = undo_log.lazy_free
@@ -59,8 +61,8 @@ class DatabaseUndoLog:
         self._undo_log.touches += 1
         if key in self.saved:
             return
-        value = self._database.peek(key)
-        if type(value) is not bytes and value is not None:
+        value = self._database.stored(key)
+        if value is not None and not isinstance(value, (bytes, Cold)):
             self._keep(value)
         self.saved[key] = value, self._database.deadlines.get(key)
 
@@ -79,10 +81,12 @@ class DatabaseUndoLog:
         database = self._database
         if self.saved:
             self._restore_keys()
+            database.cache.changed[database] = None
         database.changes, database.expired = self._changes, self._expired
         database.dirty, database.dirty_strings = self._dirty, self._dirty_strings
         database.flushing, database.lazy_free = self._flushing, self._lazy_free
         database.order.run_keys = RUN_KEYS
+        database.set_aside = None
 
     def _restore_keys(self) -> None:
         database = self._database
@@ -105,7 +109,7 @@ class DatabaseUndoLog:
         for key, (value, deadline_ms) in self.saved.items():
             if key in strings or value is None:
                 continue
-            if type(value) is not bytes:
+            if not isinstance(value, (bytes, Cold)):
                 value = originals[id(value)][1]
             database.put(key, value)
             if database.deadlines.get(key) != deadline_ms:
@@ -185,6 +189,9 @@ class KeyspaceUndoLog:
         """Roll back all changes to the keyspace."""
         self._was_reshaped = self.is_reshaped
         keyspace = self._keyspace
+        for database in (*keyspace.databases.values(), *keyspace._abandoned):
+            if database not in self._databases.values() and database.flushing is None:
+                database.abandon()  # it replaced an emptied database
         keyspace.databases, keyspace.generations[:] = self._databases, self._generations
         for value, copy in self.originals.values():
             if value is copy:

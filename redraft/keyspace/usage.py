@@ -23,7 +23,8 @@ from random import Random
 
 import msgspec
 
-from redraft.keyspace.database import HASH_SHIFT, SEGMENT_MASK, SEGMENTS, Database
+from redraft.keyspace.database import Database
+from redraft.keyspace.segments import HASH_SHIFT, SEGMENT_MASK, SEGMENTS
 
 MINUTE_MS = 60_000
 INITIAL_FREQUENCY = 5
@@ -100,7 +101,7 @@ class DatabaseUsage:
         held, marks, tracked_keys, frequency = self.database.segments, self._marks, self.tracked_keys, self._frequency
         if self.recently_used is not None:
             keys = list(keys)
-            self.recently_used.update({key: None for key in keys if self.database.peek(key) is not None})
+            self.recently_used.update({key: None for key in keys if key in self.database})
         for key in keys:
             number = hash(key) >> HASH_SHIFT & SEGMENT_MASK
             segment = marks[number]
@@ -254,7 +255,7 @@ class KeyspaceUsage:
         uses, now_ms = self.of(database), self.now_ms
         for key, value in zip(history.keys, history.values, strict=True):
             order = value if history.is_frequency else now_ms - value
-            if database.peek(key) is not None and (replaces or order > uses.order(key, now_ms)):
+            if key in database and (replaces or order > uses.order(key, now_ms)):
                 uses.set_order(key, order, now_ms)
 
     def stop_tracking(self) -> None:

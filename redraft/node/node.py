@@ -441,6 +441,8 @@ class Node(NodeServices[ShardContext]):
         self.incremental.step()
         if self.loading:
             return
+        if self.value_cache.changed or self.value_cache.has_work():
+            self.value_cache.trim()
         for shard_ctx in self.visited:
             shard_ctx.ready_loop.end_tick(idle=idle)
 
@@ -462,7 +464,7 @@ class Node(NodeServices[ShardContext]):
             or self.pipeline_batcher.queued
             or (self.transactions.is_active and self.transactions.has_work())
         )
-        return bool(left) or self.migrations.has_deferred_work
+        return bool(left) or self.migrations.has_deferred_work or self.value_cache.has_work()
 
     def has_writes(self) -> bool:
         """Whether any writes are ready to be proposed."""
@@ -508,6 +510,7 @@ class Node(NodeServices[ShardContext]):
             for follower in (self.fencing, self.state_loss, self.disk_quota, self.liveness):
                 follower.tick()
             self.raft_timing.tick(self.awake)
+            self.value_cache.tick()
             for shard_ctx in self.ticked:
                 shard_ctx.on_raft_tick()
 

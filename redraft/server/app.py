@@ -38,6 +38,7 @@ from redraft.config.scalar_types import OptionError
 from redraft.config.settings import Settings
 from redraft.errors import CORRUPTION_ADVICE, OLD_COPY, CorruptDataError, OldCopyError, RedraftError, UserError
 from redraft.ids import METADATA_GROUP, GroupId, NodeId
+from redraft.keyspace.cache.value_cache import budget_bytes
 from redraft.levels import LOG_CHECKSUMS, SIDELOADING
 from redraft.node.base.credentials import Cluster
 from redraft.node.base.jobs import Job
@@ -190,10 +191,13 @@ class App:
         images = [storage.image for storage in storages.values()]
         began = time.monotonic()
         empty_bytes = resident_bytes()
-        shards = {
-            group: Stored(storage.load(lambda keys: log.info("loading: %d keys", keys)), storage)
-            for group, storage in storages.items()
-        }
+        capacity_bytes = min(settings.memory_capacity or capacity.machine_bytes(), capacity.address_space_bytes())
+        cache_bytes = budget_bytes(settings.value_cache_size, capacity_bytes)
+        shards = {}
+        for group, storage in storages.items():
+            loaded = storage.load(lambda keys: log.info("loading: %d keys", keys), cache_bytes=cache_bytes)
+            shards[group] = Stored(loaded, storage)
+            cache_bytes -= loaded[0].resident_bytes()
         if complete_recovery(directory, store, images):
             log.warning("completed an interrupted recovery: this node is now a single-node cluster")
 
@@ -216,6 +220,7 @@ class App:
         )
         node.limits.machine_bytes, node.limits.measure_free = capacity.machine_bytes(), capacity.free_bytes
         node.limits.address_space_bytes = capacity.address_space_bytes()
+        node.resize_value_cache()
         self._process = node.process = SystemProcess(settings, images, store, persistence, empty_bytes)
         node.cluster = Cluster(identity.cluster_id, settings.cluster_secret, settings.requirepass)
         node.members.initial_addresses = {NodeId(number): each for number, each in identity.addresses.items()}

@@ -100,7 +100,7 @@ class EventEmitter:
         number = self._keyspace.number_of(database)
         place = number, key
         if place not in call.touched:
-            if database.peek(key) is not None:
+            if key in database:
                 if database.deadlines and database.deadlines.get(key, self._now_ms + 1) <= self._now_ms:
                     call.events.append(Event("x", b"expired", number, key))
                     return

@@ -121,11 +121,14 @@ class Executor:
 
     def replace_keyspace(self, keyspace: Keyspace) -> None:
         """Switch to a keyspace reloaded from disk, keeping the current blocked commands."""
-        keyspace.adopt_waiters(self.keyspace.waiters)
+        old = self.keyspace
+        keyspace.adopt_waiters(old.waiters)
         self.install_keyspace(keyspace)
+        keyspace.inherit(old)
 
     def install_keyspace(self, keyspace: Keyspace) -> None:
         """Switch to a keyspace that has its own blocked commands, such as one from a snapshot."""
+        self.keyspace.cache.replace(self.keyspace, keyspace)
         self.keyspace = keyspace
         self.write_context.keyspace = keyspace
         self.read_context.keyspace = keyspace
@@ -198,6 +201,9 @@ class Executor:
         monotonic_ns = self._monotonic_ns
         slow_ns = self.slow_ns
         replies: list[Reply] = []
+        cache = context.db.cache
+        if cache.is_urgent:
+            cache.trim()
         first = started = monotonic_ns()
         if run is not None and len(argvs) > 1 and slow_ns >= RUN_NS:
             try:
@@ -247,6 +253,8 @@ class Executor:
             if ended - started >= slow_ns and self.on_slow is not None and not isinstance(replies[-1], Waiter):
                 self.on_slow(recipient_at(recipients, len(replies) - 1), command, argv, ended - started)
             started = ended
+            if cache.is_urgent:
+                cache.trim()
         if command.growth is not None and command.denies_oom and command.growth.basis is not Basis.RELOCATION:
             self.peak_bytes = max(self.peak_bytes, self.keyspace.memory_bytes())
         if context.waiter_token is not None and NAMES_WAITER not in command.traits:

@@ -244,11 +244,10 @@ class Shard:
         db = self.keyspace.maybe_database(database)
         if db is None:
             return False
-        peek = db.peek
         if (is_noop := command.is_noop) is not None:
             # Deleting an expired key would be a change.
-            return not db.has_expired(self.read_clock.clock_ms) and all(is_noop(peek, argv) for argv in argvs)
-        return all(peek(argv[position]) is None for argv in argvs for position in command.key_positions(argv))
+            return not db.has_expired(self.read_clock.clock_ms) and all(is_noop(db.peek, argv) for argv in argvs)
+        return all(argv[position] not in db for argv in argvs for position in command.key_positions(argv))
 
     def unapplied(self) -> list[Batch]:
         """Return the unapplied batches in order."""
@@ -418,6 +417,8 @@ class Shard:
                     self.logged_bytes_since_flush += len(committed.data)
                     self.executor.apply_logged(header, list(entry.runs(committed.data)))
                 self._time_ms = max(self._time_ms, time_ms)
+                keyspace = self.executor.keyspace
+                keyspace.cache.on_applied(keyspace, len(committed.data))
             elif committed.kind is EntryKind.CHANGE:
                 conf = self.raft.apply_change(committed)
                 table_version = int(decode_change(committed.data).context or table_version)
@@ -512,6 +513,7 @@ class Shard:
         """Record that the flush at `point` is durable."""
         self.flush = None
         self.flushed = point.applied.index
+        self.keyspace.on_flushed()
 
     def install(self, keyspace: Keyspace, applied: AppliedPoint) -> None:
         """Replace the state with a snapshot and abandon any running flush."""

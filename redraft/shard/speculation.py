@@ -587,6 +587,8 @@ class Speculator:
         context = self._executor.read_context
         context.database = self.database
         context.db = self._apply_executor.keyspace.database(self.database)
+        if context.db.cache.is_urgent:
+            context.db.cache.trim()
         try:
             reply = command.handler(context, argv)  # type: ignore[misc]
         except Exception as error:  # noqa: BLE001 - see the module `shard.executor`

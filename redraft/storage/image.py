@@ -41,8 +41,10 @@ from redraft.storage.image_records import (
     META_KEY,
     PART_BYTES,
     SPLIT,
+    SPLIT_MARK,
     SPLIT_TAG,
     ImageMeta,
+    assemble_record,
     decode_meta,
     part_key,
     records,
@@ -198,6 +200,14 @@ class Image:
         with self._pin(), self._read():
             record = self._db.get(META_KEY)
         return None if record is None else decode_meta(self.path, record)
+
+    def get(self, key: bytes) -> bytes | None:
+        """Return a record, or None. Raises StorageError, CorruptDataError."""
+        if not self._exists:
+            return None
+        with self._pin(), self._read():
+            record: bytes | None = self._db.get(key)
+            return assemble_record(self._db.iter(), key, record) if record and record[:1] == SPLIT_MARK else record
 
     def items(self) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over a snapshot of all records in key order, verifying checksums. Any thread may consume the

@@ -36,6 +36,8 @@ TAG_STREAM = 6
 
 HAS_DEADLINE = 0x80
 HAS_GROWN = 0x20
+TYPE_MASK = 0xFF & ~(HAS_DEADLINE | HAS_GROWN)
+DEADLINE_BYTES = 8
 PIECE_BYTES = 1 << 18
 """Longer strings are written in pieces of this size."""
 _DEADLINE = struct.Struct(">q")
@@ -104,6 +106,24 @@ def encode(value: AnyValue, deadline_ms: int | None) -> bytes:
             return b"\x00" + value
         return b"\x80" + _DEADLINE.pack(deadline_ms) + value
     return b"".join(frozen_pieces(freeze(value), deadline_ms))
+
+
+def record_pieces(record: bytes) -> Iterator[bytes]:
+    """Split an encoded record into pieces."""
+    return _FrozenString(record).pieces()
+
+
+def deadline_of(record: bytes) -> int | None:
+    """A record's deadline in Unix ms, or None."""
+    return int.from_bytes(record[1 : 1 + DEADLINE_BYTES], "big", signed=True) if record[0] & HAS_DEADLINE else None
+
+
+def with_deadline(record: bytes, deadline_ms: int | None) -> bytes:
+    """A record with its deadline replaced or removed."""
+    tag = record[0]
+    if tag & HAS_DEADLINE:
+        return header(tag ^ HAS_DEADLINE, deadline_ms) + record[1 + DEADLINE_BYTES :]
+    return record[:] if deadline_ms is None else header(tag, deadline_ms) + record[1:]
 
 
 def maybe_strings(records: list[bytes]) -> list[bytes] | None:

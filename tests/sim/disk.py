@@ -17,6 +17,7 @@ import msgspec
 from redraft.cluster.placement import first_members
 from redraft.errors import CorruptDataError, StorageError
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, Index, NodeId
+from redraft.keyspace.cache.value_cache import NO_LIMIT
 from redraft.keyspace.flush import RecordWriter
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.replica.flusher import ImageDigest
@@ -50,11 +51,13 @@ class Image(msgspec.Struct, array_like=True):
     records: dict[bytes, bytes] = {}
     group: GroupId = FIRST_SHARD_GROUP
 
-    def load(self) -> tuple[Keyspace, AppliedPoint]:
+    def load(self, *, cache_bytes: int = NO_LIMIT) -> tuple[Keyspace, AppliedPoint]:
         """Load the keyspace from the image."""
         if self.point is None:
             return Keyspace(), AppliedPoint()
-        return Keyspace.load(self.point.keyspace, sorted(self.records.items())), self.point.applied
+        return Keyspace.load(
+            self.point.keyspace, sorted(self.records.items()), cache_bytes=cache_bytes
+        ), self.point.applied
 
     def meta(self) -> SnapshotMeta:
         """The snapshot metadata of this image."""
@@ -270,7 +273,7 @@ class SimShardStorage:
         self._disk.images[self._group] = image
         self.is_damaged = self._damage_is_found = False
 
-    def load(self) -> tuple[Keyspace, AppliedPoint]:
+    def load(self, *, cache_bytes: int = NO_LIMIT) -> tuple[Keyspace, AppliedPoint]:
         """Load the image. Raises CorruptDataError if it does not match the log."""
         log = self._disk.logs[self._group]
         image = self._disk.images[self._group]
@@ -279,7 +282,11 @@ class SimShardStorage:
             raise CorruptDataError(
                 f"the image is at index {index}, but the log covers {log.first_index()} to {log.last_index()}"
             )
-        return image.load()
+        return image.load(cache_bytes=cache_bytes)
+
+    def read(self, image_key: bytes) -> bytes | None:
+        """A record of the image, or None."""
+        return self._disk.images[self._group].records.get(image_key)
 
     def writer(self) -> SimImageWriter:
         """Start a flush."""

@@ -16,6 +16,7 @@ import hiredis
 
 from redraft.config.settings import Settings
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, Index, NodeId
+from redraft.keyspace.cache.value_cache import NO_LIMIT
 from redraft.keyspace.flush import RecordWriter
 from redraft.keyspace.keyspace import Keyspace
 from redraft.levels import NEWEST
@@ -68,6 +69,9 @@ class DictStorage:
         self.prepared: tuple[dict[bytes, bytes], FlushPoint | None] = ({}, None)
         self.log = log
 
+    def read(self, image_key: bytes) -> bytes | None:
+        return self.records.get(image_key)
+
     def writer(self) -> DictWriter:
         return DictWriter(self)
 
@@ -114,11 +118,13 @@ class DictStorage:
         self.point = None
         self.log.restore(SnapshotMeta(conf=NON_MEMBER))
 
-    def load(self) -> tuple[Keyspace, AppliedPoint]:
+    def load(self, *, cache_bytes: int = NO_LIMIT) -> tuple[Keyspace, AppliedPoint]:
         """Load the keyspace from the image."""
         if self.point is None:
             return Keyspace(), AppliedPoint()
-        return Keyspace.load(self.point.keyspace, sorted(self.records.items())), self.point.applied
+        return Keyspace.load(
+            self.point.keyspace, sorted(self.records.items()), cache_bytes=cache_bytes
+        ), self.point.applied
 
 
 class DictWriter(RecordWriter):

@@ -23,6 +23,8 @@ def follow_settings(node: NodeServices[ShardContext], quiescence: Quiescence) ->
     settings.on_change("slowlog-max-len", lambda: recorder.slowlog.trim(settings.slowlog_max_len))
     settings.on_change("cluster-slot-stats-enabled", recorder.reset_slot_stats)
     settings.on_change("client-query-buffer-limit", node.registry.apply_query_buffer_limit)
+    settings.on_change("value-cache-size", node.resize_value_cache)
+    settings.on_change("memory-capacity", node.resize_value_cache)
     settings.on_change("active-expire", quiescence.on_active_expire_changed)
     settings.on_change("requirepass", partial(_apply_password, node))
     settings.on_change("cluster-secret", partial(_apply_secret, node))

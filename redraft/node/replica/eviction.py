@@ -30,7 +30,6 @@ from redraft.commands.command import Command
 from redraft.commands.table import CommandTable
 from redraft.ids import NO_NODE
 from redraft.keyspace.database import Database
-from redraft.keyspace.sizes import content_bytes
 from redraft.keyspace.usage import Frequency, KeyspaceUsage
 from redraft.levels import EVICTIONS
 from redraft.node.base.state import NodeState, ShardState
@@ -243,8 +242,8 @@ class Evictor:
             number: each.index_bytes() // max(1, each.size) for number, each in keyspace.databases.items()
         }
         for db_key in self._in_order(count, gone):
-            value = keyspace.database(db_key[0]).peek(db_key[1])
-            chosen[db_key] = 0 if value is None else content_bytes(db_key[1], value) + overhead_bytes[db_key[0]]
+            size = keyspace.database(db_key[0]).content_bytes(db_key[1])
+            chosen[db_key] = size and size + overhead_bytes[db_key[0]]
             left -= chosen[db_key]
             if left <= 0 or len(chosen) == count:
                 break
@@ -270,7 +269,7 @@ class Evictor:
             number, key = db_key
             del pool[db_key]
             used_since = self._order(number, key) > order
-            if db_key not in gone and keyspace.database(number).peek(key) is not None and not used_since:
+            if db_key not in gone and key in keyspace.database(number) and not used_since:
                 yield db_key
 
     def _by_deadline(self, gone: set[DbKey]) -> Iterator[DbKey]:

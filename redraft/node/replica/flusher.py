@@ -100,8 +100,12 @@ class ImageDigest(NamedTuple):
 class ShardStorage(Protocol):
     """A shard's disk operations other than Raft's own log access; implemented by the storage layer."""
 
-    def load(self) -> tuple[Keyspace, AppliedPoint]:
-        """The keyspace in the image, and the point in the log that it reflects. Raises CorruptDataError."""
+    def load(self, *, cache_bytes: int) -> tuple[Keyspace, AppliedPoint]:
+        """The keyspace in the image, with at most `cache_bytes` of resident values, and the point in the log that it
+        reflects. Raises CorruptDataError."""
+
+    def read(self, image_key: bytes) -> bytes | None:
+        """A record of the image, or None. Raises StorageError."""
 
     def writer(self) -> ImageWriter:
         """Return a writer for the next flush."""
@@ -262,6 +266,12 @@ class Flusher:
 
     def _is_reserved(self) -> bool:
         return self.reservation is not None and not (self.needs_rebuild or self.gap_end)
+
+    def request_for_cache(self) -> None:
+        """Request a flush so that values can be unloaded, unless one is under way."""
+        if self.phase is Phase.IDLE:
+            self._wanted = True
+            self._state.visit()
 
     def _flush_early(self) -> None:
         self.request()
@@ -443,7 +453,7 @@ class Flusher:
         self._reset_triggers()
         self._is_rewriting, self._wants_rewrite = self._wants_rewrite, False
         if self._is_rewriting:
-            self._shard.keyspace.dirty_all()
+            self._shard.keyspace.rewrite_all()
         if self._is_rebuilding or self._is_rewriting:
             self._source, self.writer = None, self._storage.new_image()
         else:
@@ -467,7 +477,7 @@ class Flusher:
             source._on_shared_files_corrupt(error)
             return None
         self._source = source
-        self._shard.keyspace.dirty_all()
+        self._shard.keyspace.rewrite_all()
         return writer
 
     def _on_shared_files_corrupt(self, error: CorruptDataError) -> None:

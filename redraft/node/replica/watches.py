@@ -85,7 +85,7 @@ class Watches:
         db = self._keyspace.maybe_database(database)
         if db is None:
             raise CommandError(errors.DB_INDEX_OUT_OF_RANGE)
-        state = KeyState.EXPIRED if db.peek(key) is not None and not db.exists(key, now_ms) else KeyState.NORMAL
+        state = KeyState.EXPIRED if key in db and not db.exists(key, now_ms) else KeyState.NORMAL
         if not self.watchers:
             self._keyspace.observe(self)
         session.watched.add(db_key)
@@ -197,7 +197,7 @@ class Watches:
             return True
         for database, key in session.watched:
             db = self._keyspace.database(database)
-            if db.peek(key) is None:
+            if key not in db:
                 continue
             watch = self.watchers[database, key][session]
             if db.exists(key, now_ms):
@@ -225,7 +225,7 @@ class Watches:
         """Invalidate the watches on existing keys of a database that is about to be replaced."""
         database = self._keyspace.database(number)
         for db_key in self.watchers:
-            if db_key[0] == number and database.peek(db_key[1]) is not None:
+            if db_key[0] == number and db_key[1] in database:
                 self._invalidate(*db_key)
 
     def _invalidate(self, number: int, key: bytes) -> None:

@@ -228,6 +228,8 @@ class ReadingCall(Call):
             raise CommandError(READ_ONLY)
         if command.kind is Kind.DATA_READ:
             assert command.handler is not None
+            if self._context.db.cache.is_urgent:
+                self._context.db.cache.trim()
             reply = command.handler(self._context, argv)
             self._scripts.lookups.count_script_read(self._context, command, argv, reply)
             return reply

@@ -265,6 +265,7 @@ class ShardContext(ShardState):
         )
         self._subscribe()
         self._register(node)
+        node.value_cache.add(shard.keyspace, storage.read, self.flusher.request_for_cache)
 
     def _subscribe(self) -> None:
         """Connect the events of this shard's components."""

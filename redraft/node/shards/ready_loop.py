@@ -377,7 +377,7 @@ class ReadyLoop:
         next flush rebuilds it."""
         self._flusher.run_to_end()
         try:
-            keyspace = self._storage.load()[0]
+            keyspace = self._storage.load(cache_bytes=self._shard.keyspace.resident_bytes())[0]
         except CorruptDataError as error:
             self._flusher.on_image_corrupt(error)
             return False

@@ -11,6 +11,7 @@ from redraft.commands.table import CommandTable
 from redraft.common.clock import Clock
 from redraft.config.settings import Settings
 from redraft.ids import GroupId
+from redraft.keyspace.cache.value_cache import ValueCache, budget_bytes
 from redraft.node.admission.checks import RequestCheck
 from redraft.node.base.events import Event
 from redraft.node.base.integrity import Integrity
@@ -113,6 +114,8 @@ class NodeServices(NodeState[S_co]):
         self.proposals = MetadataProposals(config, self.peers, clock, random)
 
         # Memory and disk, which the shards share.
+        self.value_cache = ValueCache()
+        self.resize_value_cache()
         self.memory_quotas: list[MemoryQuota] = []
         self.flushers: list[Flusher] = []
         self.flush_queue = FlushQueue()
@@ -120,6 +123,10 @@ class NodeServices(NodeState[S_co]):
         self.integrity = Integrity()
         self.duplicates = DuplicateKeys(config.tables, self._find_shard)
         self.eviction_hold = EvictionHold(settings, config, self.proposals, self._recheck_memory)
+
+    def resize_value_cache(self) -> None:
+        """Apply `value-cache-size`, after it or the node's memory capacity has changed."""
+        self.value_cache.set_limit(budget_bytes(self.settings.value_cache_size, self.limits.capacity_bytes()))
 
     def allows_fast_path(self) -> bool:
         """Return whether the node's mode allows the fast path. The field `fast_path` caches the result."""

@@ -21,6 +21,7 @@ from msgspec import structs
 
 from redraft.errors import CorruptDataError, StorageError
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index
+from redraft.keyspace.cache.value_cache import NO_LIMIT
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.transactions import EMPTY_LEDGER
 from redraft.node.replica.flusher import ImageDigest, ImageWriter, ShardStorage
@@ -59,6 +60,11 @@ class DiskShardStorage:
         """Held while the image is checkpointed or replaced."""
         self._generations: set[int] = set()
         """Database generations that may have records in the image. A flush drops those it no longer references."""
+
+    def read(self, image_key: bytes) -> bytes | None:
+        """A record of the image, or None. Raises StorageError."""
+        with self._replacing:
+            return self.image.get(image_key)
 
     def writer(self) -> ImageWriter:
         """Return a writer for the next flush."""
@@ -212,7 +218,9 @@ class DiskShardStorage:
             self.image.open_for_writing()
         self._generations = set()
 
-    def load(self, progress: Callable[[int], None] | None = None) -> tuple[Keyspace, AppliedPoint]:
+    def load(
+        self, progress: Callable[[int], None] | None = None, *, cache_bytes: int = NO_LIMIT
+    ) -> tuple[Keyspace, AppliedPoint]:
         """Load the keyspace and its applied position. Read-only: the next flush cleans up. Raises CorruptDataError."""
         meta = self.image.meta()
         log = self._store.group(self._group)
@@ -235,7 +243,9 @@ class DiskShardStorage:
                 f"{log.last_index()}: log files are missing"
             )
         garbage: list[int] = []
-        keyspace = Keyspace.load(point.keyspace, self.image.items(), progress, on_garbage=garbage.append)
+        keyspace = Keyspace.load(
+            point.keyspace, self.image.items(), progress, on_garbage=garbage.append, cache_bytes=cache_bytes
+        )
         self._generations = {*point.keyspace.image_generations(), *garbage}
         # Ignore the position of an image written as a non-member: the start of the log has the membership.
         return keyspace, AppliedPoint() if point.applied.conf.is_unknown else point.applied

@@ -1,0 +1,198 @@
+"""A node's value cache: the budget that its shards share, and the entry points for the keyspace and the event loop.
+
+Accesses are tracked only once half of the budget is in use, so a data set that fits pays nothing for the policy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING
+
+from redraft.keyspace.cache.cold import Cold, Stored
+from redraft.keyspace.cache.packing import PACKED_PER_TICK, DecodedCollections, pack_new
+from redraft.keyspace.cache.recency import Recency
+from redraft.keyspace.cache.replacement import PROBATION_DIVISOR, Replacement
+from redraft.keyspace.segments import HASH_SHIFT, SEGMENT_MASK
+from redraft.keyspace.sizes import VALUE_BYTES
+from redraft.values.packed import Packed, from_record
+from redraft.values.value import AnyValue
+
+if TYPE_CHECKING:
+    from redraft.keyspace.database import Database
+    from redraft.keyspace.keyspace import Keyspace
+
+NO_LIMIT = 1 << 62
+AUTO_DIVISOR = 3
+"""`value-cache-size auto` is this fraction of the node's memory. The rest is for keys, requests and the page cache."""
+MAX_DECODED_BYTES = 64 << 20
+DECODED_DIVISOR = 8
+"""Decoded small collections may take this fraction of the budget, up to `MAX_DECODED_BYTES`."""
+SLACK_DIVISOR = 64
+"""Within a tick, values read from disk may exceed the budget by this fraction."""
+REMEASURE_DIVISOR = 256
+"""Changed collections are measured after this fraction of the budget was logged."""
+STEP_BYTES, STEP_KEYS = 256 << 10, 2048
+"""The bytes unloaded and the keys examined by one `trim`, beyond what the growth since the last one requires."""
+
+
+def budget_bytes(setting_bytes: int, capacity_bytes: int) -> int:
+    """The budget for a `value-cache-size` setting, in which 0 stands for `auto`."""
+    return setting_bytes or capacity_bytes // AUTO_DIVISOR
+
+
+class ValueCache:
+    """Keeps the resident values of a node's keyspaces within `limit_bytes`."""
+
+    def __init__(self) -> None:
+        self.limit_bytes = NO_LIMIT
+        self.recency: Recency | None = None
+        """Where lookups and writes record their keys; None while accesses are not tracked."""
+        self.changed: dict[Database, None] = {}
+        """The databases that the next `trim` must measure."""
+        self.is_urgent = False
+        """Whether `trim` must run before the next command instead of at the end of the tick."""
+        self.lookups = self.misses = self.unloads = 0
+        self._keyspaces: dict[Keyspace, Callable[[], None]] = {}
+        self._replacement: Replacement | None = None
+        self._decoded = DecodedCollections()
+        self._decoded_limit_bytes = MAX_DECODED_BYTES
+        self._sizes: dict[Database, tuple[int, int]] = {}
+        """The bytes and the number of each database's resident values, as last measured."""
+        self._bytes = self._values = 0
+        """The sums of `_sizes`."""
+        self._trimmed_bytes = 0
+        """`resident_bytes` after the last `trim`."""
+        self._loaded_bytes = self._logged_bytes = 0
+
+    # Configuration.
+
+    def add(self, keyspace: Keyspace, source: Callable[[bytes], bytes | None], flush: Callable[[], None]) -> None:
+        """Manage a keyspace. `source` reads a record from its image, and `flush` requests a flush."""
+        self._keyspaces[keyspace] = flush
+        keyspace.cache, keyspace.cold_store.source = self, source
+        for database in keyspace.parts():
+            database.cache = self
+            self.changed[database] = None
+
+    def replace(self, old: Keyspace, new: Keyspace) -> None:
+        """Manage a keyspace that was loaded from disk instead of `old`, if that was managed."""
+        if (flush := self._keyspaces.pop(old, None)) is not None:
+            self.add(new, old.cold_store.source, flush)
+        if self._replacement is not None:
+            self._replacement.restart()
+
+    def set_limit(self, limit_bytes: int) -> None:
+        """Change the budget. A surplus is unloaded over the following ticks."""
+        self.limit_bytes = limit_bytes
+        self._decoded_limit_bytes = min(MAX_DECODED_BYTES, limit_bytes // DECODED_DIVISOR)
+        if self.resident_bytes <= limit_bytes // 2:
+            self.recency = self._replacement = None
+
+    # Lookups.
+
+    def make_live(self, database: Database, key: bytes, stored: Stored) -> AnyValue:
+        """Return a value as an object, reading and decoding it as needed. Raises ColdReadError, StorageError."""
+        if (recency := self.recency) is not None:
+            recency.stamps[hash(key) & recency.mask] = recency.epoch
+        if isinstance(stored, Cold):
+            stored = self._load(database, key, stored.counted_bytes)
+        if type(stored) is Packed:
+            stored = self._decoded.decode(database, key, stored)
+            self.changed[database] = None
+            if self._decoded.size_bytes > self._decoded_limit_bytes * 65 // 64:
+                self.is_urgent = True
+        return stored
+
+    def _load(self, database: Database, key: bytes, size: int) -> AnyValue | Packed:
+        value = from_record(database.cold_store.read(database.generation, key))[0]
+        database.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK][key] = value
+        database.footprint.on_loaded(value, size)
+        self.misses += 1
+        self.changed[database] = None
+        self._loaded_bytes += size + VALUE_BYTES
+        limit = self.limit_bytes
+        if self._loaded_bytes > limit // SLACK_DIVISOR:
+            self.is_urgent = True
+        if self._replacement is not None and self._trimmed_bytes + size > limit - limit // PROBATION_DIVISOR:
+            self._replacement.admit(database, key, size + VALUE_BYTES)
+        return value
+
+    # Maintenance.
+
+    def on_applied(self, keyspace: Keyspace, entry_bytes: int) -> None:
+        """Note that a log entry has changed a keyspace."""
+        for database in keyspace.databases.values():
+            self.changed[database] = None
+        if keyspace.idempotency_records.changes:
+            self.changed[keyspace.idempotency_records] = None
+        self._logged_bytes += entry_bytes
+        if self._logged_bytes > self.limit_bytes // REMEASURE_DIVISOR:
+            self._logged_bytes = 0
+            for database in [*self._sizes, *self.changed]:
+                if database.footprint.uncounted:
+                    database.footprint.count_large(database.stored)
+                    self.changed[database] = None
+            self.trim()
+
+    def on_flushed(self) -> None:
+        """Note that a flush has completed, so that its values can be unloaded."""
+        if self._replacement is not None:
+            self._replacement.awaits_flush = False
+
+    def tick(self) -> None:
+        """Pack some decoded collections, so that none stays live for long without use. Called in each Raft tick."""
+        self._decoded.pack_oldest(NO_LIMIT, at_least=PACKED_PER_TICK)
+
+    def has_work(self) -> bool:
+        """Whether `trim` can reduce a surplus."""
+        return self._trimmed_bytes > self.limit_bytes and not self.awaits_flush
+
+    def trim(self) -> None:
+        """Pack and unload values as the budget requires. Must not be called while a handler holds a value."""
+        self.is_urgent, self._loaded_bytes = False, 0
+        changed, self.changed = self.changed, {}
+        for database in changed:
+            if database.footprint.packable:
+                pack_new(database)
+        if (decoded_bytes := self._decoded.size_bytes) > self._decoded_limit_bytes:
+            self._decoded.pack_oldest(max(self._decoded_limit_bytes, decoded_bytes * 15 // 16 - STEP_BYTES))
+        self._measure(changed)
+        if self._replacement is not None or self.resident_bytes > self.limit_bytes // 2:
+            self._unload_surplus()
+        self._trimmed_bytes = self.resident_bytes
+
+    def _unload_surplus(self) -> None:
+        replacement = self._replacement = self._replacement or Replacement(self._keyspaces)
+        self.recency = replacement.recency
+        self.recency.reserve(self._values)
+        limit, resident = self.limit_bytes, self.resident_bytes
+        growth = max(0, resident - self._trimmed_bytes)
+        replacement.on_growth(growth, limit)
+        if resident > limit:
+            wanted, values = min(resident - limit, growth + STEP_BYTES), self._values
+            max_keys = STEP_KEYS + (growth if resident - limit > limit // PROBATION_DIVISOR else growth // 16)
+            self._measure(dict.fromkeys(replacement.free(wanted, limit, max_keys)))
+            self.unloads += max(0, values - self._values)
+
+    def _measure(self, databases: Iterable[Database]) -> None:
+        for database in databases:
+            old_bytes, old_values = self._sizes.pop(database, (0, 0))
+            size, values = database.resident_bytes(), database.size - database.footprint.cold_values
+            if values:
+                self._sizes[database] = size, values
+            self._bytes += size - old_bytes
+            self._values += values - old_values
+
+    # Inspection.
+
+    @property
+    def resident_bytes(self) -> int:
+        """The memory of the values that are not cold, as of the last `trim`."""
+        return self._bytes + self._decoded.size_bytes
+
+    @property
+    def awaits_flush(self) -> bool:
+        """Whether the values are over budget and none can be unloaded until a flush completes."""
+        return (
+            self._replacement is not None and self._replacement.awaits_flush and self._trimmed_bytes > self.limit_bytes
+        )
