@@ -187,7 +187,11 @@ class MemoryOrAuto(Memory):
     """A number of bytes, or `auto`, which is stored as 0."""
 
     def parse_word(self, word: str) -> int:
-        return 0 if word.lower() == "auto" else super().parse_word(word)
+        if word.lower() == "auto":
+            return 0
+        if not parse_memory(word):
+            raise OptionError("argument must be 'auto' or a memory value above 0, such as 512mb")
+        return super().parse_word(word)
 
     def show(self, value: int) -> str:
         return str(value) if value else "auto"

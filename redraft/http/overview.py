@@ -22,6 +22,7 @@ _LOCAL_QUERIES = (
     (b"SLOWLOG", b"GET", b"%d" % SLOWLOG_ROWS),
     (b"REDRAFT", b"LEADERS"),
     (b"INFO", b"errorstats"),
+    (b"INFO", b"memory"),
 )
 _LEADER_QUERIES = ((b"REDRAFT", b"MEMBERS"), (b"REDRAFT", b"MOVES"))
 """These need a leader, so they are sent only while the node is ready."""
@@ -31,7 +32,7 @@ async def overview(node: NodeView) -> dict[str, Any]:
     """Query the node and return the variables of `panels.html`."""
     client_ids = [b"%d" % each for each in node.recent_clients(CLIENT_ROWS)]
     replies = await node.ask(*_LOCAL_QUERIES, (b"CLIENT", b"LIST", b"ID", *(client_ids or [b"0"])))
-    status, members, shards, slowlog, leader_changes, errors, clients = map(_decode, replies)
+    status, members, shards, slowlog, leader_changes, errors, memory, clients = map(_decode, replies)
     migrations: Any = []
     warnings = node.troubles()
     if not node.why_not_ready():
@@ -45,6 +46,7 @@ async def overview(node: NodeView) -> dict[str, Any]:
         "shards_by_node": _shards_by_node(shards),
         "leader_counts": Counter(shard["leader-id"] for shard in shards),
         "plots": [(series, plot(series)) for series in node.history()],
+        "value_cache": _parse_value_cache(memory or ""),
         "migrations": sorted(migrations, key=lambda each: -int(each["id"])),
         "leader_changes": leader_changes[:LEADER_ROWS],
         "clients": _parse_clients(clients or ""),
@@ -70,6 +72,13 @@ def _shards_by_node(shards: Sequence[Row]) -> dict[int, list[Row]]:
 def _parse_clients(text: str) -> list[dict[str, str]]:
     """Parse CLIENT LIST lines such as `id=3 addr=127.0.0.1:50112 … cmd=get …`."""
     return [dict(field.partition("=")[::2] for field in line.split(" ")) for line in text.splitlines()]
+
+
+def _parse_value_cache(info: str) -> list[dict[str, float]]:
+    """Parse INFO lines such as `value_cache_hits:3` into one table row, or none if INFO was refused."""
+    prefix = "value_cache_"
+    fields = [line.removeprefix(prefix).split(":") for line in info.splitlines() if line.startswith(prefix)]
+    return [{name: float(value) for name, value in fields}] if fields else []
 
 
 def _parse_errors(info: str) -> list[list[str]]:

@@ -84,7 +84,7 @@ class SystemProcess:
         """Start index of the last batch of shrunk shards."""
         self._round_robin = RoundRobin()
         self._shard_bytes: dict[int, int] = {}
-        """Last sampled key memory, by shard index."""
+        """Last sampled key memory without cold values, by shard index."""
         self._statm_fd = -1
         """Kept open so that RSS can be read even when descriptors run out."""
         self.rss_bytes()
@@ -200,11 +200,12 @@ class SystemProcess:
         for shard_ctx in node.shards[self._shrink_cursor : self._shrink_cursor + SHRINK_BATCH_SHARDS]:
             shard_ctx.shard.keyspace.shrink()
         shards = self._round_robin.take(node.shards, node.awake) if self._shard_bytes else node.shards
-        self._shard_bytes.update(
-            (shard_ctx.shard_index, shard_ctx.shard.keyspace.memory_bytes()) for shard_ctx in shards
-        )
-        for shard_ctx in shards if len(node.shards) > 1 else ():
-            flush_if_shrunk(shard_ctx, self._shard_bytes[shard_ctx.shard_index])
+        for shard_ctx in shards:
+            keyspace = shard_ctx.shard.keyspace
+            size_bytes = keyspace.memory_bytes()
+            self._shard_bytes[shard_ctx.shard_index] = size_bytes - keyspace.cold_bytes()
+            if len(node.shards) > 1:
+                flush_if_shrunk(shard_ctx, size_bytes)
         keyspaces, held = [shard_ctx.shard.keyspace for shard_ctx in shards], sum(self._shard_bytes.values())
         self._peak_key_bytes = max(self._peak_key_bytes, held)
         if any(keyspace.lazy_free for keyspace in keyspaces):

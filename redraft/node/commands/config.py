@@ -55,6 +55,8 @@ def set_(context: SessionContext, argv: list[bytes]) -> Any:
 @_sub("CONFIG RESETSTAT", 2, since="2.0.0", summary="Reset the INFO counters")
 def resetstat(context: SessionContext, argv: list[bytes]) -> Any:
     context.node.recorder.reset_statistics()
+    cache = context.node.value_cache
+    cache.lookups = cache.misses = cache.unloads = 0
     return OK
 
 

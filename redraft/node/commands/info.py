@@ -23,7 +23,7 @@ from redraft.node.node import Node, SessionContext
 from redraft.node.shards.context import ShardContext
 from redraft.node.stats.command_stats import commandstats, latencystats
 from redraft.node.stats.counters import TICK_BUCKETS
-from redraft.node.status import info_sections, replication, totals
+from redraft.node.status import info_sections, replication, totals, value_cache
 from redraft.node.status.transactions import transactions_section
 from redraft.resp.reply import Verbatim
 from redraft.shard.lookups import Lookups
@@ -162,7 +162,8 @@ def memory(node: Node) -> Lines:
     """Return the `memory` section, which covers the dataset and the whole process.
 
     As in Redis, `maxmemory` applies to `used_memory` minus `mem_not_counted_for_evict`. The latter includes log
-    buffers, the set of dirty keys and the per-slot key counts.
+    buffers, the set of dirty keys and the per-slot key counts. `used_memory` therefore includes cold values; the
+    fields that are compared with the RSS do not.
     """
     rss = node.process.rss_bytes()
     key_bytes = totals.key_bytes(node)
@@ -172,7 +173,9 @@ def memory(node: Node) -> Lines:
     peak = max(quota.peak_bytes(used) for quota in node.memory_quotas)
     index_bytes = sum(shard_ctx.shard.keyspace.index_bytes() for shard_ctx in node.shards)
     client_bytes = sum(SESSION_BYTES + client.input_bytes() + _unsent_bytes(client) for client in _sessions(node))
-    allocated = min(node.process.startup_rss_bytes + client_bytes + used, rss)
+    cold = value_cache.cold_values(node)
+    resident = used - cold.size_bytes
+    allocated = min(node.process.startup_rss_bytes + client_bytes + resident, rss)
     system, limit = node.process.system_bytes, node.settings.maxmemory
     return {
         "used_memory": used,
@@ -201,8 +204,8 @@ def memory(node: Node) -> Lines:
         "allocator_rss_bytes": 0,
         "rss_overhead_ratio": "1.00",
         "rss_overhead_bytes": 0,
-        "mem_fragmentation_ratio": f"{rss / (used or 1):.2f}",
-        "mem_fragmentation_bytes": rss - used,
+        "mem_fragmentation_ratio": f"{rss / (resident or 1):.2f}",
+        "mem_fragmentation_bytes": rss - resident,
         "mem_not_counted_for_evict": used - key_bytes + node.duplicates.total_bytes(),
         **_zeros("mem_replication_backlog mem_total_replication_buffers mem_clients_slaves"),
         "mem_clients_normal": client_bytes,
@@ -214,6 +217,7 @@ def memory(node: Node) -> Lines:
             shard_ctx.shard.keyspace.lazy_free.pending_objects for shard_ctx in node.shards
         ),
         "lazyfreed_objects": sum(shard_ctx.shard.keyspace.lazy_free.freed_objects for shard_ctx in node.shards),
+        **value_cache.info_fields(node, cold),
     }
 
 

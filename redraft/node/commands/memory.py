@@ -12,13 +12,14 @@ from redraft.node.clients.session import NO_REPLY, Blocked
 from redraft.node.commands.info import human
 from redraft.node.commands.info import memory as memory_section
 from redraft.node.node import SessionContext
-from redraft.node.status import totals
+from redraft.node.status import totals, value_cache
 from redraft.resp.reply import OK, Map, Verbatim
 
 MIN_DIAGNOSIS_BYTES = 5 * 1024 * 1024
 """MEMORY DOCTOR reports a node with less resident memory than this as nearly empty, as Redis does."""
 HIGH_PEAK_RATIO = 1.5
 HIGH_CLIENT_BYTES = 200 * 1024
+LOW_HIT_RATE = 0.5
 
 _memory = partial(command, group="server", since="4.0.0", traits="in_place reports_data")
 
@@ -41,6 +42,8 @@ def doctor(context: SessionContext, argv: list[bytes]) -> Any:
     used = totals.key_bytes(node)
     if limit and used > limit * 9 // 10:
         findings.append(f"Keys use {human(used)} of the {human(limit)} that maxmemory allows.")
+    if (hit_rate := value_cache.hit_rate(node)) < LOW_HIT_RATE:
+        findings.append(f"Only {hit_rate:.0%} of lookups found their value in memory; see value-cache-size.")
     if sessions and held / len(sessions) > HIGH_CLIENT_BYTES:
         findings.append(f"Buffers of {len(sessions)} clients use {human(held)}; see CLIENT LIST.")
     return Verbatim("txt", (" ".join(findings) or "No memory problems found on this node.").encode())

@@ -17,7 +17,7 @@ from redraft.common.metric import COUNTER, GAUGE, HISTOGRAM, Family, Metric, Sam
 from redraft.node.clients.subscriptions import NAMED, PATTERN, SHARD
 from redraft.node.node import Node
 from redraft.node.stats.command_stats import called, public
-from redraft.node.status import totals
+from redraft.node.status import totals, value_cache
 from redraft.node.status.readiness import why_not_ready
 from redraft.node.status.shard_metrics import FOLLOWER_LAG, SHARD_METRICS, follower_lags, shard_values
 from redraft.node.status.transactions import oldest_undecided_ms
@@ -146,6 +146,20 @@ NODE_METRICS: tuple[tuple[Metric, Callable[[Node], Samples]], ...] = (
         lambda node: node.settings.maxmemory),
     _scalar("redraft_log_memory_bytes", GAUGE, "Memory used by the Raft log.",
         lambda node: node.process.buffer_bytes()),
+    _scalar("redraft_value_cache_limit_bytes", GAUGE, "Current memory budget for values (value-cache-size).",
+        lambda node: node.value_cache.limit_bytes),
+    _scalar("redraft_value_cache_resident_bytes", GAUGE, "Size of the values in memory.",
+        lambda node: node.value_cache.resident_bytes),
+    _scalar("redraft_value_cache_cold_bytes", GAUGE, "Size of the values that are only on disk.",
+        lambda node: value_cache.cold_values(node).size_bytes),
+    _scalar("redraft_value_cache_cold_values", GAUGE, "Values that are only on disk.",
+        lambda node: value_cache.cold_values(node).values),
+    _scalar("redraft_value_cache_hits_total", COUNTER, "Lookups that found their value in memory.",
+        value_cache.hits),
+    _scalar("redraft_value_cache_misses_total", COUNTER, "Lookups that read their value from disk.",
+        lambda node: node.value_cache.misses),
+    _scalar("redraft_value_cache_hit_ratio", GAUGE, "Fraction of hits since startup or CONFIG RESETSTAT.",
+        value_cache.hit_rate),
 
     (Metric("redraft_node_up", GAUGE, "1 if the member is reachable from this node.", ("node",)),
      _nodes_up),

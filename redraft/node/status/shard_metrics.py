@@ -28,7 +28,7 @@ SHARD_METRICS = (
     _metric("slots", "Slots owned by the shard."),
     _metric("keys", "Keys in all databases."),
     _metric("volatile_keys", "Keys with a TTL."),
-    _metric("memory_bytes", "Memory used by keys and values."),
+    _metric("memory_bytes", "Size of keys and values, including cold values."),
     _metric("expired_keys_total", "Keys deleted by expiry.", COUNTER),
     _metric("evicted_keys_total", "Keys evicted because of maxmemory.", COUNTER),
 )

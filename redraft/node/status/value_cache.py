@@ -1,0 +1,49 @@
+"""The value cache's statistics, for INFO, the metrics and the web page."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from redraft.node.node import Node
+
+
+class ColdValues(NamedTuple):
+    """The values of a node that are only on disk."""
+
+    values: int
+    size_bytes: int
+    """The memory that they would take."""
+
+
+def cold_values(node: Node) -> ColdValues:
+    """Count the cold values of all shards."""
+    databases = [each for shard_ctx in node.shards for each in shard_ctx.shard.keyspace.parts() if each.size]
+    return ColdValues(
+        sum([each.footprint.cold_values for each in databases]), sum([each.cold_bytes() for each in databases])
+    )
+
+
+def hits(node: Node) -> int:
+    """The number of lookups that found their value in memory."""
+    return max(0, node.value_cache.lookups - node.value_cache.misses)
+
+
+def hit_rate(node: Node) -> float:
+    """The fraction of lookups that needed no disk read; 1 before the first miss."""
+    misses = node.value_cache.misses
+    return hits(node) / (hits(node) + misses) if misses else 1.0
+
+
+def info_fields(node: Node, cold: ColdValues) -> dict[str, int | str]:
+    """The cache's fields in `INFO memory`."""
+    cache = node.value_cache
+    return {
+        "value_cache_limit_bytes": cache.limit_bytes,
+        "value_cache_resident_bytes": cache.resident_bytes,
+        "value_cache_cold_bytes": cold.size_bytes,
+        "value_cache_cold_values": cold.values,
+        "value_cache_hits": hits(node),
+        "value_cache_misses": cache.misses,
+        "value_cache_hit_rate": f"{hit_rate(node):.4f}",
+        "value_cache_unloads": cache.unloads,
+    }
