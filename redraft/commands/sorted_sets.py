@@ -220,7 +220,7 @@ def zrevrank(context: Context, argv: list[bytes]) -> Any:
 
 @_zset(
     "ZRANDMEMBER", -2, "readonly", since="6.2.0", summary="Get members of a sorted set at random",
-    complexity="O(N) where N is the number of members returned.", access="RO access", tips=_RANDOM,
+    complexity="O(M log N) for M members returned out of N.", access="RO access", tips=_RANDOM,
     syntax="key options=[count [WITHSCORES]]",
 )  # fmt: skip
 def zrandmember(context: Context, argv: list[bytes]) -> Any:
@@ -234,16 +234,16 @@ def zrandmember(context: Context, argv: list[bytes]) -> Any:
     if held is None:
         return None if count is None else []
     if count is None:
-        return held.members[draw(context.random, len(held), 1)[0]]
+        return next(held.at_ranks(draw(context.random, len(held), 1)))[1]
     if count >= len(held):
         everything = range(len(held))
         if with_scores:
             return Pairs((member, score) for score, member in held.walk(everything))
         return held.members_in(everything)
-    drawn = draw(context.random, len(held), count)
+    drawn = held.at_ranks(draw(context.random, len(held), count))
     if with_scores:
-        return Pairs((held.members[position], held.scores[position]) for position in drawn)
-    return [held.members[position] for position in drawn]
+        return Pairs((member, score) for score, member in drawn)
+    return [member for _, member in drawn]
 
 
 @_zset(

@@ -41,6 +41,7 @@ DEADLINE_BYTES = 8
 PIECE_BYTES = 1 << 18
 """Longer strings are written in pieces of this size."""
 _DEADLINE = struct.Struct(">q")
+_TAG_BYTES = [bytes((tag,)) for tag in range(256)]
 
 COLLECTIONS: dict[int, type[Value]] = {}
 """The class of each collection tag, filled by `register`."""
@@ -89,8 +90,8 @@ def freeze(value: AnyValue) -> FrozenRecord:
 def header(tag: int, deadline_ms: int | None) -> bytes:
     """The bytes of a record before its payload."""
     if deadline_ms is None:
-        return bytes((tag,))
-    return bytes((tag | HAS_DEADLINE,)) + _DEADLINE.pack(deadline_ms)
+        return _TAG_BYTES[tag]
+    return _TAG_BYTES[tag | HAS_DEADLINE] + _DEADLINE.pack(deadline_ms)
 
 
 def frozen_pieces(frozen: FrozenRecord, deadline_ms: int | None) -> Iterator[bytes]:
@@ -115,7 +116,7 @@ def record_pieces(record: bytes) -> Iterator[bytes]:
 
 def deadline_of(record: bytes) -> int | None:
     """A record's deadline in Unix ms, or None."""
-    return int.from_bytes(record[1 : 1 + DEADLINE_BYTES], "big", signed=True) if record[0] & HAS_DEADLINE else None
+    return _DEADLINE.unpack_from(record, 1)[0] if record[0] & HAS_DEADLINE else None
 
 
 def with_deadline(record: bytes, deadline_ms: int | None) -> bytes:

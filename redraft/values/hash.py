@@ -40,10 +40,11 @@ class Hash(Members):
         super().__init__(fields)
         self.values: list[bytes] = [] if values is None else values
         """The values, parallel to `members`. Read-only."""
-        limit = limits.hash_max_listpack_value
-        self.compact = len(self.members) <= limits.hash_max_listpack_entries and not (
-            longest(self.members) > limit or longest(self.values) > limit
-        )
+        if fields:
+            self.compact = (
+                len(fields) <= limits.hash_max_listpack_entries
+                and longest(fields + self.values) <= limits.hash_max_listpack_value
+            )
 
     def get(self, field: bytes) -> bytes | None:
         """The field's value, or None."""
@@ -104,13 +105,30 @@ class Hash(Members):
         self.values += other.values
         self.compact = self.compact and other.compact
 
+    def maybe_items(self, max_bytes: int) -> list[bytes] | None:
+        """The items of the record (`values.slices`), or None if their strings exceed `max_bytes`. Read-only."""
+        items = self.members * 2
+        items[::2], items[1::2] = self.members, self.values
+        return items if sum(map(len, items)) <= max_bytes else None
+
+    @classmethod
+    def from_items(cls, items: list[bytes], compact: bool = True) -> Self:
+        """Build a hash from the items of its record, taking ownership of them."""
+        value = cls.__new__(cls)
+        Members.__init__(value, items[::2], compact)
+        value.values = items[1::2]
+        return value
+
+    def validate(self) -> None:
+        """Check the result of `from_items`. Raises CorruptDataError."""
+        if not self.are_distinct():
+            raise CorruptDataError("a hash has a duplicate field")
+
     @classmethod
     def decode(cls, payload: bytes) -> Self:
         """Decode a hash from its payload. Raises CorruptDataError."""
-        fields, values = slices.decode(payload, 2)
-        read = cls(fields, values)
-        if not read.are_distinct():
-            raise CorruptDataError("a hash has a duplicate field")
+        read = cls.from_items(slices.decode_items(payload, slices.decode_strings, 2))
+        read.validate()
         return read
 
     def encoding(self) -> bytes:

@@ -37,12 +37,14 @@ class List:
 
     type_name: ClassVar[bytes] = b"list"
     tag: ClassVar[int] = codec.TAG_LIST
+    compact: ClassVar[bool] = True
+    """A list never changes its encoding."""
 
     def __init__(self, elements: list[bytes] | None = None) -> None:
         elements = elements or []
         self.size = len(elements)
         self.counted_bytes = 0
-        self.blocks = [elements[start : start + FULL_BLOCK] for start in range(0, self.size, FULL_BLOCK)]
+        self.blocks = _cut(elements) if elements else []
         self._starts: list[int] | None = None
         """Cached start offsets of the blocks after the first, relative to the end of the first."""
 
@@ -225,11 +227,23 @@ class List:
         """Add the elements of the next portion."""
         self.push(list(other), left=False)
 
+    def maybe_items(self, max_bytes: int) -> list[bytes] | None:
+        """The items of the record (`values.slices`), or None if their strings exceed `max_bytes`. Read-only."""
+        items = self.blocks[0] if len(self.blocks) == 1 else list(self)
+        return items if sum(map(len, items)) <= max_bytes else None
+
+    @classmethod
+    def from_items(cls, items: list[bytes], compact: bool = True) -> Self:
+        """Build a list from the items of its record, taking ownership of them."""
+        value = cls.__new__(cls)
+        value.size, value.counted_bytes, value._starts = len(items), 0, None
+        value.blocks = [items] if 0 < len(items) <= FULL_BLOCK else _cut(items)
+        return value
+
     @classmethod
     def decode(cls, payload: bytes) -> Self:
         """Decode a list from its payload. Raises CorruptDataError."""
-        (elements,) = slices.decode(payload, 1)
-        return cls(elements)
+        return cls.from_items(slices.decode_items(payload, slices.decode_strings))
 
     def encoding(self) -> bytes:
         """`quicklist`, the only encoding of lists in Redis 7.0."""

@@ -33,17 +33,18 @@ class Members:
 
     __slots__ = ("_mask", "_scan_order", "_segments", "compact", "counted_bytes", "members")
 
-    def __init__(self, members: list[bytes] | None = None) -> None:
+    def __init__(self, members: list[bytes] | None = None, compact: bool = True) -> None:
         """Takes ownership of `members`, which must be distinct."""
         self.members: list[bytes] = [] if members is None else members
         """The members by position. Read-only."""
-        self.compact = True
+        self.compact = compact
         """Whether Redis would use the compact encoding. A collection that outgrows it never converts back."""
         self.counted_bytes = 0
         self._segments: list[dict[bytes, int]] = []
         self._mask = 0
         self._scan_order: ScanOrder | None = None
-        self._reindex()
+        if members and len(members) > LINEAR_MEMBERS:
+            self._reindex()
 
     def __len__(self) -> int:
         return len(self.members)

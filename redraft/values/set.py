@@ -32,7 +32,7 @@ class Set(Members):
     def __init__(self, members: list[bytes] | None = None, limits: Thresholds = DEFAULT) -> None:
         """Takes ownership of `members`, which must be distinct."""
         super().__init__(members)
-        self.compact = fits_intset(self.members, limits)
+        self.compact = not members or fits_intset(members, limits)
 
     def add(self, member: bytes, limits: Thresholds) -> bool:
         """Add a member and return whether it is new."""
@@ -79,13 +79,27 @@ class Set(Members):
         self.extend(other.members)
         self.compact = self.compact and other.compact
 
+    def maybe_items(self, max_bytes: int) -> list[bytes] | None:
+        """The items of the record (`values.slices`), or None if their strings exceed `max_bytes`. Read-only."""
+        return self.members if sum(map(len, self.members)) <= max_bytes else None
+
+    @classmethod
+    def from_items(cls, items: list[bytes], compact: bool = True) -> Self:
+        """Build a set from the items of its record, taking ownership of them."""
+        value = cls.__new__(cls)
+        Members.__init__(value, items, compact)
+        return value
+
+    def validate(self) -> None:
+        """Check the result of `from_items`. Raises CorruptDataError."""
+        if not self.are_distinct():
+            raise CorruptDataError("a set has a duplicate member")
+
     @classmethod
     def decode(cls, payload: bytes) -> Self:
         """Decode a set from its payload. Raises CorruptDataError."""
-        (members,) = slices.decode(payload, 1)
-        read = cls(members)
-        if not read.are_distinct():
-            raise CorruptDataError("a set has a duplicate member")
+        read = cls.from_items(slices.decode_items(payload, slices.decode_strings))
+        read.validate()
         return read
 
     def encoding(self) -> bytes:

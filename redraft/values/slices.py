@@ -29,7 +29,7 @@ SLICE_BYTES = 32 * 1024
 """A larger slice is split into one slice per item."""
 
 _HEADER = struct.Struct("<BI")
-_strings = msgspec.msgpack.Decoder(list[bytes]).decode
+decode_strings = msgspec.msgpack.Decoder(list[bytes]).decode
 
 Item = TypeVar("Item")
 
@@ -69,12 +69,6 @@ def slices(items: Sequence[Any], size: int) -> Iterator[bytes]:
     else:
         for item in items:
             yield part([item])
-
-
-def decode(payload: bytes, rows: int) -> list[list[bytes]]:
-    """Decode a payload into `rows` parallel lists. Raises CorruptDataError."""
-    items = decode_items(payload, _strings, rows)
-    return [items] if rows == 1 else [items[number::rows] for number in range(rows)]
 
 
 def decode_items(payload: bytes, decode_slice: Callable[[memoryview], list[Item]], rows: int = 1) -> list[Item]:

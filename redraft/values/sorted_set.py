@@ -14,7 +14,8 @@ A *span* is a `range` of ranks, so counting and LIMIT are arithmetic and only th
 Negative zero is stored as zero. Redis keeps the sign only in large sets, by a configurable threshold, but replicated
 state must not depend on a node's configuration.
 
-On disk (`values.slices`), the (score, member) pairs are in order, so loading needs no sort.
+On disk (`values.slices`), the (score, member) pairs are in order, so loading needs no sort. The order of
+`members` is therefore lost whenever a value is packed or unloaded, and no result may depend on it: select by rank.
 
 Invariants (`check`): the sorted list has exactly the sort keys of the members; no score is NaN or -0.
 """
@@ -37,12 +38,15 @@ from redraft.values import codec
 from redraft.values.members import Members, longest
 from redraft.values.sizes import NUMBER_BYTES, SLOT_BYTES, list_bytes, strings_bytes
 from redraft.values.slices import SLICE_MEMBERS, decode_items, header, slices
+from redraft.values.small_order import MAX_KEYS, SmallOrder
 from redraft.values.thresholds import DEFAULT, Thresholds
 
 ORDER_BYTES = 432
 """The memory used by an empty SortedList."""
+INTEGER_SCORES = 2.0**32
+"""Integral scores of a lower magnitude are packed as integers. Larger ones would be no shorter than floats."""
 
-_pairs = msgspec.msgpack.Decoder(list[tuple[float, bytes]]).decode
+decode_pairs = msgspec.msgpack.Decoder(list[tuple[float, bytes]]).decode
 
 Pair = tuple[float, bytes]
 """(score, member), which compares in sorted set order."""
@@ -72,6 +76,14 @@ def pair_at(sort_key: bytes) -> Pair:
         return _score_at(sort_key, 1)[0], sort_key[SCORE_BYTES:]
     (bits,) = _bits_at(sort_key, 1)
     return _score_at(_pack_negative(0, _ALL_BITS ^ bits), 1)[0], sort_key[SCORE_BYTES:]
+
+
+def _order_of(sort_keys: list[bytes]) -> SmallOrder | SortedList[bytes]:
+    """Index sort keys, in any order."""
+    if len(sort_keys) > MAX_KEYS:
+        return SortedList(sort_keys)
+    sort_keys.sort()
+    return SmallOrder(sort_keys)
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,12 +153,20 @@ class SortedSet(Members):
 
     def __init__(self, pairs: list[Pair] | None = None, limits: Thresholds = DEFAULT) -> None:
         """`pairs` must have distinct members and no NaN or -0 scores. Sorted input is fastest."""
-        pairs = pairs or []
-        super().__init__([member for _, member in pairs])
-        self.scores: list[float] = [score for score, _ in pairs]
+        self._fill(pairs or [], True)
+        if pairs:
+            self.compact = fits_listpack(self.members, limits)
+
+    def _fill(self, pairs: list[Pair], compact: bool) -> None:
+        members, scores, sort_keys = [], [], []
+        for score, member in pairs:
+            members.append(member)
+            scores.append(score)
+            sort_keys.append(sort_key_of(score, member))
+        Members.__init__(self, members, compact)
+        self.scores: list[float] = scores
         """The scores, parallel to `members`. Read-only."""
-        self._order: SortedList[bytes] = SortedList([sort_key_of(score, member) for score, member in pairs])
-        self.compact = fits_listpack(self.members, limits)
+        self._order = _order_of(sort_keys)
 
     @classmethod
     def of(cls, scores: dict[bytes, float]) -> Self:
@@ -163,7 +183,7 @@ class SortedSet(Members):
     def maybe_rank(self, member: bytes) -> int | None:
         """The member's rank, or None if it is absent. O(log n)."""
         position = self.position(member)
-        return self._order.index(sort_key_of(self.scores[position], member)) if position >= 0 else None
+        return self._order.bisect_left(sort_key_of(self.scores[position], member)) if position >= 0 else None
 
     def put(self, member: bytes, score: float, limits: Thresholds) -> bool:
         """Set a member's score, which must not be NaN. Returns whether the member is new. O(log n)."""
@@ -173,6 +193,8 @@ class SortedSet(Members):
             self.append(member)
             self.scores.append(score)
             self._order.add(sort_key_of(score, member))
+            if len(self.scores) > MAX_KEYS and type(self._order) is SmallOrder:
+                self._order = _order_of(self._order)
             if self.compact and (
                 len(self.members) > limits.zset_max_listpack_entries or len(member) > limits.zset_max_listpack_value
             ):
@@ -270,6 +292,11 @@ class SortedSet(Members):
         """The members of a span, optionally in reverse."""
         return [sort_key[SCORE_BYTES:] for sort_key in self._order.islice(span.start, span.stop, reverse=backwards)]
 
+    def at_ranks(self, ranks: list[int]) -> Iterator[Pair]:
+        """Iterate over the pairs with the given ranks. O(log n) each, or O(n) in total if that is faster."""
+        order = list(self._order) if len(ranks) * 64 > len(self) > MAX_KEYS else self._order
+        return map(pair_at, [order[rank] for rank in ranks])
+
     def between(self, low: float, high: float) -> Iterator[Pair]:
         """Iterate over the pairs with scores in [`low`, `high`). This never has to rebuild the rank index. Any change
         invalidates the iterator."""
@@ -308,27 +335,48 @@ class SortedSet(Members):
         return clone
 
     def portion(self, start: int, end: int) -> Self:
-        """A sorted set of the members from position `start` up to but not including `end`, with its encoding."""
-        found = type(self)(sorted(zip(self.scores[start:end], self.members[start:end], strict=True)))
-        found.compact = self.compact
-        return found
+        """A sorted set of the members from rank `start` up to but not including `end`, with its encoding."""
+        return self.from_items(list(self.walk(range(start, end))), self.compact)
 
     def join(self, other: Self) -> None:
         """Append the next portion, whose members must all be new."""
         self.extend(other.members)
         self.scores += other.scores
-        self._order.update(list(other._order))
+        if isinstance(self._order, SmallOrder):
+            self._order = _order_of([*self._order, *other._order])
+        else:
+            self._order.update(list(other._order))
         self.compact = self.compact and other.compact
+
+    def maybe_items(self, max_bytes: int) -> list[Pair] | None:
+        """The items of the record (`values.slices`), or None if their strings exceed `max_bytes`. Read-only."""
+        if sum(map(len, self.members)) > max_bytes:
+            return None
+        scores = [
+            math.trunc(each) if each % 1.0 == 0.0 and abs(each) < INTEGER_SCORES else each for each in self.scores
+        ]
+        return sorted(zip(scores, self.members))  # noqa: B905 (the keyword argument takes 0.2 µs)
+
+    @classmethod
+    def from_items(cls, items: list[Pair], compact: bool = True) -> Self:
+        """Build a sorted set from the items of its record, taking ownership of them."""
+        value = cls.__new__(cls)
+        value._fill(items, compact)
+        return value
+
+    def validate(self) -> None:
+        """Check the result of `from_items`. Raises CorruptDataError."""
+        pairs = list(zip(self.scores, self.members, strict=True))
+        if not all(map(lt, pairs, islice(pairs, 1, None))) or (pairs and math.isnan(pairs[0][0])):
+            raise CorruptDataError("a sorted set is out of order")
+        if not self.are_distinct():
+            raise CorruptDataError("a sorted set has a duplicate member")
 
     @classmethod
     def decode(cls, payload: bytes) -> Self:
         """Decode a sorted set from its payload. Raises CorruptDataError."""
-        pairs = decode_items(payload, _pairs)
-        if not all(map(lt, pairs, islice(pairs, 1, None))) or (pairs and pairs[0][0] != pairs[0][0]):
-            raise CorruptDataError("a sorted set is out of order")
-        value = cls(pairs)
-        if not value.are_distinct():
-            raise CorruptDataError("a sorted set has a duplicate member")
+        value = cls.from_items(decode_items(payload, decode_pairs))
+        value.validate()
         return value
 
     def encoding(self) -> bytes:

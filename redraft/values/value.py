@@ -62,7 +62,7 @@ class Divisible(Value, Protocol):
     """A collection type whose values can be transferred in portions."""
 
     def portion(self, start: int, end: int) -> Self:
-        """A new value with the members at positions [`start`, `end`). Positions are stable until the next change."""
+        """A new value with the members at positions [`start`, `end`). Positions survive encoding and decoding."""
 
     def join(self, other: Self) -> None:
         """Append the next portion, whose members must all be new."""
