@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 import pytest
 
+from redraft.keyspace.cache.packing import pack_new
 from redraft.values.sizes import allocated
 from support.member import Member
 
@@ -76,6 +77,7 @@ def figures(name: str, keys: int, number: int, size: int, key_bytes: int) -> tup
     # Exclude dirty-key tracking.
     database.dirty, database.dirty_strings = set(), {}
     database.footprint.count(keys, database.peek)
+    pack_new(database)
     database.shrink()
     member.shard.keyspace.maintain_indexes(1 << 20)
     gc.collect()

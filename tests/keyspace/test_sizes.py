@@ -8,13 +8,20 @@ from random import Random
 import pytest
 from keyspace.conftest import Bag
 
+from redraft.keyspace.cache.cold import Cold, Stored
 from redraft.keyspace.database import Database
-from redraft.keyspace.sizes import content_bytes
+from redraft.keyspace.sizes import content_bytes, value_bytes
+
+
+def _measured(value: Stored) -> Stored:
+    """A stand-in with the current size of a collection, which leaves the collection itself unmeasured."""
+    return Cold(value.type_name, value_bytes(value)) if isinstance(value, Bag) else value
 
 
 def _sum_of_usages(database: Database) -> int:
     held = [item for segment in database.segments for item in segment.items()]
-    return sum(content_bytes(key, value) for key, value in held) + database.index_bytes()
+    measured = [(key, _measured(value)) for key, value in held]
+    return sum(content_bytes(key, value) for key, value in measured) + database.index_bytes()
 
 
 @pytest.mark.parametrize("seed", range(5))

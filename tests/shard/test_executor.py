@@ -335,7 +335,8 @@ def test_the_keyspace_can_be_replaced(bench: Bench) -> None:
     bench.executor.replace_keyspace(fresh)
     assert bench.apply("GET a", "SET a new", "GET a") == [None, OK, b"new"]
     assert fresh.databases[0].get(b"a", 0) == b"new"
-    assert bench.keyspace.databases[0].get(b"a", 0) == b"old"
+    assert b"a" not in bench.keyspace.databases[0]
+    assert fresh.lazy_free.pending_objects == 1
 
 
 NUMBERS = st.sampled_from(
