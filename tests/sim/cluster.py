@@ -16,6 +16,7 @@ from redraft.node.replica import flusher
 from redraft.raft.messages import AnyMessage
 from redraft.slots import in_ranges, key_slot
 from sim.any_commands import DATABASES
+from sim.cache_invariants import is_within_budget
 from sim.dials import address_of
 from sim.disk import Identity
 from sim.events import SECOND, Events
@@ -29,6 +30,7 @@ from sim.watched import ClockJump
 from sim.wires import Network
 
 if TYPE_CHECKING:
+    from sim.cache_budgets import CacheBudgets
     from sim.long_scripts import LongScripts
 
 SETTINGS: dict[str, Any] = {
@@ -98,6 +100,8 @@ class Cluster:
         self.trace = trace
         self.long_scripts: LongScripts | None = None
         """Notified of each long script, in runs that have them."""
+        self.cache_budgets: CacheBudgets | None = None
+        """None in runs whose values all fit in memory."""
         self.on_frame: Callable[[NodeId, NodeId, bytes], None] | None = None
         """Called with the sender, receiver and bytes of each outgoing frame."""
         self.on_leader: Callable[[Machine], None] | None = None
@@ -124,6 +128,10 @@ class Cluster:
     def random(self, purpose: str) -> Random:
         """Return an independent random generator for the given purpose."""
         return Random(f"{self.seed}/{purpose}")
+
+    def draw_budget(self) -> int:
+        """Return a value cache budget in bytes, or 0 for no limit."""
+        return 0 if self.cache_budgets is None else self.cache_budgets.draw()
 
     def _machine(self) -> Machine:
         number = len(self.machines) + 1
@@ -222,6 +230,8 @@ class Cluster:
     def closed(self, machine: Machine) -> None:
         """Called when a process has exited."""
         self.invariants.closed(machine)
+        if self.cache_budgets is not None:
+            self.cache_budgets.on_closed(machine)
         self.note_event(machine, machine.why_down)
         self.events.after(0, self._crashed)
 
@@ -380,6 +390,10 @@ class Cluster:
             for node in [machine.node for machine in self._running_members()]
             if len(node.shards) == 1 and node.shards[0].shard.raft.leader is not None
         )
+
+    def fits_budgets(self) -> bool:
+        """Whether every member's value cache is within its budget."""
+        return all(is_within_budget(machine) for machine in self._running_members())
 
     def expiry_is_done(self) -> bool:
         """Whether no leader with active expiry holds a key that expired over a second ago."""

@@ -23,8 +23,8 @@ from redraft.keyspace.keyspace import Keyspace
 from redraft.node.replica.flusher import ImageDigest
 from redraft.raft.messages import NON_MEMBER, ConfState, Entry, HardState, SnapshotMeta
 from redraft.shard.shard import AppliedPoint, FlushPoint
-from redraft.values import codec
 from sim.log_store import SimGroupLog
+from sim.stored_values import records_of
 from support.memory_log import MemoryStorage
 
 Operation = Callable[[dict[GroupId, MemoryStorage]], None]
@@ -226,16 +226,6 @@ def has_entry(log: MemoryStorage, entry: Entry) -> bool:
     return entry.index <= log.last_index() and log.term(entry.index) == entry.term
 
 
-def records_of(keyspace: Keyspace) -> dict[tuple[int, bytes], bytes]:
-    """Return the encoded record of each key, by database and key."""
-    return {
-        (number, key): codec.encode(value, database.deadline(key))
-        for number, database in keyspace.databases.items()
-        for key in database.keys_from(b"")
-        if (value := database.peek(key)) is not None
-    }
-
-
 def copy_of(log: MemoryStorage) -> MemoryStorage:
     copy = MemoryStorage()
     copy.hard_state, copy.start = log.hard_state, log.start
@@ -335,9 +325,9 @@ class SimShardStorage:
         self._disk.apply(lambda logs: logs[group].drop_entries(first))
         self._log.on_dropped()
 
-    def prepare(self, image: Image, meta: SnapshotMeta) -> None:
+    def prepare(self, image: Image, meta: SnapshotMeta, *, cache_bytes: int = NO_LIMIT) -> None:
         """Load a received snapshot."""
-        loaded = image.load()
+        loaded = image.load(cache_bytes=cache_bytes)
         if (loaded[1].index, loaded[1].term) != (meta.index, meta.term):
             raise CorruptDataError(f"a snapshot of entry {loaded[1].index} instead of {meta.index}")
         self.prepared, self._prepared_keyspace = image, loaded
@@ -419,7 +409,7 @@ class SimImageWriter(RecordWriter):
                 records[key] = value
         image = Image(point, records, self._group)
         if self.expected is not None:
-            assert records_of(image.load()[0]) == self.expected, "an image differs from the state at its index"
+            assert records_of(image, image.load()[0]) == self.expected, "an image differs from the state at its index"
         if self._is_new:
             self._storage.replace(image)
         else:

@@ -96,7 +96,7 @@ class EvictedHashes:
         if machine is None or not machine.running or not machine.shard_ctx(group).is_effective_leader():
             return
         shard_ctx = machine.shard_ctx(group)
-        held = [key.encode() for key in keys if shard_ctx.shard.keyspace.databases[0].peek(key.encode()) is not None]
+        held = [key.encode() for key in keys if key.encode() in shard_ctx.shard.keyspace.databases[0]]
         if shard_ctx._node.table.level < EVICTIONS or not held:
             return
         command, key = shard_ctx._node.table.find(b"redraft|evict"), self._random.choice(held)

@@ -27,8 +27,8 @@ At every applied index, all nodes agree on the keys that the entry names, the da
 waiters and the transaction ledger.
 
 At every 32nd applied index and at the end, nodes at the same index have identical state (state machine safety). At
-every 256th event and at the end, `Node.check()` runs recursively, down to each value. A `thorough` run does both every
-time.
+every 256th event and at the end, `Node.check()` runs recursively, down to each value, and `cache_invariants` checks the
+value cache. A `thorough` run does all this every time.
 
 At the end, with all faults healed: a leader is elected, every node serves a client, all replicas are identical, no
 waiter outlives its client, and each key's history is linearizable (`clients`).
@@ -47,6 +47,7 @@ from redraft.raft.messages import AnyMessage, AppendReply, ConfState, Entry, Vot
 from redraft.raft.status import Role
 from redraft.shard.shard import Shard
 from redraft.slots import key_slot
+from sim.cache_invariants import check_cache
 from sim.disk import has_entry
 from sim.owners import Owners, slots_of
 from sim.state import digest_of, trace_of
@@ -274,6 +275,7 @@ class Invariants:
         self._count += 1
         if self._count % self._check_every == 0:
             machine.node.check()
+            check_cache(machine)
         elif machine is self.releases_waits:
             for shard_ctx in machine.node.shards:
                 shard_ctx.blocking.check()
@@ -527,6 +529,7 @@ class Invariants:
     def everything(self, machine: Machine) -> None:
         """Run every check on one node."""
         machine.node.check()
+        check_cache(machine)
         for shard_ctx in machine.node.shards:
             self.digest(machine, shard_ctx.shard.group)
             if len(machine.node.shards) > 1:

@@ -22,6 +22,7 @@ from msgspec import structs
 from redraft.config.settings import Settings
 from redraft.errors import CorruptDataError, OldCopyError, RedraftError, StorageError
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, NodeId
+from redraft.keyspace.cache.value_cache import NO_LIMIT
 from redraft.levels import NEWEST
 from redraft.node.base.credentials import Cluster as ClusterName
 from redraft.node.base.jobs import Job
@@ -256,7 +257,8 @@ class Machine:
         self.starting = False
         self.clock.stand(still=False)
         self.clock = SimClock(self.events, self.clock.rate_ppm, self.clock.wall_offset_ms)
-        settings = Settings(**{"move_rest": MIGRATION_PAUSE_MS, **self.cluster.settings, **self.settings})
+        defaults = {"move_rest": MIGRATION_PAUSE_MS, "value_cache_size": self.cluster.draw_budget() or "auto"}
+        settings = Settings(**{**defaults, **self.cluster.settings, **self.settings})
         identity = self.disk.identity
         assert identity is not None
         disk = self.disk
@@ -268,7 +270,7 @@ class Machine:
         try:
             for group in disk.groups:
                 disk.begin_group(group)
-            shards = {group: Stored(storage.load(), storage) for group, storage in self.storages.items()}
+            shards = self._load_shards(settings.value_cache_size or NO_LIMIT)
             random = Random(self.random.getrandbits(64))
             node = self.node = Node(
                 settings,
@@ -342,6 +344,15 @@ class Machine:
         self.keeper.poll()
         self.wake()
         self.cluster.changed(self)
+
+    def _load_shards(self, cache_bytes: int) -> dict[GroupId, Stored]:
+        """Load the images, which share the budget."""
+        shards = {}
+        for group, storage in self.storages.items():
+            loaded = storage.load(cache_bytes=cache_bytes)
+            shards[group] = Stored(loaded, storage)
+            cache_bytes -= loaded[0].resident_bytes()
+        return shards
 
     def _before_drop(self, group: GroupId) -> None:
         """Called before the node drops entries that it may have acknowledged."""

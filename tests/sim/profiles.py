@@ -33,6 +33,21 @@ PROFILES: dict[str, dict[str, Any]] = {
             "move",
         },
     },
+    # Tiny value cache budgets, with every value type, common faults and occasional migrations: also for long soaks.
+    "cold": {
+        "has_budgets": True, "node_counts": (3, 3, 3, 5), "shard_counts": (1, 1, 2, 3), "copy_counts": (0, 0, 3),
+        "transactions": True, "clients": 1, "client_pause_ns": 4 * SECOND, "value_pause_ns": 4 * SECOND, "streams": 0,
+        "lockstep": False, "pubsub": False, "idle_periods": False, "evicts": False, "relaxed_pipelines": False,
+        "migration_workloads": False, "upgrade": False, "timings": ((300, 1200),), "times_differ": False,
+        "round_interval_ns": 60 * SECOND, "fault_interval_ns": 8 * SECOND, "migration_interval_ns": 30 * SECOND,
+        "replica_move_interval_ns": 60 * SECOND, "log_retain_entries": 3,
+        "faults": {
+            "resize_cache", "kill", "power", "blackout", "stop", "pause", "halves", "transfer", "flush", "slow_disk",
+            "move",
+        },
+    },
+    "budgets": {"has_budgets": True},
+    "busy-values": {"value_pause_ns": 200 * MS},
     # To follow "light": overlapping rounds of transactions and little else.
     "contention": {
         "transactions": True, "clients": 1, "round_interval_ns": SECOND, "commit_fault_interval_ns": 2 * SECOND,

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from random import Random
 from typing import Any, NamedTuple
 
+from sim.cache_budgets import CacheBudgets
 from sim.canary_keys import CanaryKeys
 from sim.chaos import FAULT_FREE_NS, Chaos
 from sim.clients import Clients
@@ -47,6 +48,7 @@ from sim.trace import Trace
 from sim.transaction_chaos import TransactionChaos
 from sim.transaction_workload import TransactionWorkload
 from sim.unauthorized_peers import UnauthorizedPeers
+from sim.value_workload import ValueWorkload
 
 SETTLE_NS = 90 * SECOND
 MAX_COPY_NS = 300 * SECOND
@@ -68,6 +70,10 @@ UPGRADE_SHARE = 0.2
 """Fraction of multi-shard runs that start before the feature level of cross-shard transactions."""
 SPLIT_SHARE = 0.1
 """Fraction of single-shard runs with shard splits."""
+BUDGET_SHARE = 0.3
+"""Fraction of runs with tiny value cache budgets."""
+FIRST_BUDGET_SEED = 151
+"""Earlier seeds detect the seeded bugs, and have budgets only if a profile says so."""
 LEASELESS_SHARE = 0.08
 """Fraction of runs in which `max-clock-drift` disables leases."""
 FIRST_LEASELESS_SEED = 460_500
@@ -101,6 +107,8 @@ class Outcome(NamedTuple):
     """See `SlotChaos.counts`; empty in runs without migrations."""
     transactions: dict[str, int]
     """The numbers of committed and aborted cross-shard transactions, and of the faults at each protocol step."""
+    cache: dict[str, int]
+    """See `CacheBudgets.counts`; empty in runs without budgets."""
 
     def line(self) -> str:
         """Return a one-line summary."""
@@ -113,6 +121,7 @@ class Outcome(NamedTuple):
             + (f", {self.shards} shards" if self.shards > 1 else "")
             + (f", {self.moves['done']} moves" if self.moves else "")
             + (f", {self.transactions['committed']} cross-shard commits" if self.transactions["committed"] else "")
+            + "".join(f", {count} {name}" for name, count in sorted(self.cache.items()))
         )
 
 
@@ -242,13 +251,27 @@ class Run:
         self.transactions: TransactionWorkload | None = None
         if not self.cluster.is_single_shard:
             self._add_transactions()
+        self.values: ValueWorkload | None = None
+        if parameter("has_budgets", seed >= FIRST_BUDGET_SEED and Random(f"{seed}/budgets").random() < BUDGET_SHARE):
+            self._add_budgets()
+
+    @property
+    def _keeps_guarantees(self) -> bool:
+        return not (self.chaos.evicts or self.beyond_disks or self.beyond_drift)
+
+    def _add_budgets(self) -> None:
+        self.cluster.cache_budgets = CacheBudgets(self.clients, self.chaos)
+        self.recurring = [each for each in self.recurring if not isinstance(each, ImageChaos)]
+        self.recurring.append(self.cluster.cache_budgets)
+        if self._keeps_guarantees:
+            self.values = ValueWorkload(self.clients)
+            self.clients.others.append(self.values)
 
     def _add_transactions(self) -> None:
         random, chaos = self.cluster.random("transaction options"), self.chaos
         if parameter("upgrade", random.random() < UPGRADE_SHARE) and not chaos.only_loads:
             self.moves.append(RollingUpgrade(self.cluster, chaos))
-        keeps_guarantees = not (chaos.evicts or self.beyond_disks or self.beyond_drift)
-        if parameter("transactions", random.random() < TRANSACTION_SHARE) and keeps_guarantees:
+        if parameter("transactions", random.random() < TRANSACTION_SHARE) and self._keeps_guarantees:
             self.transactions = TransactionWorkload(self.clients)
             self.clients.others.append(self.transactions)
             self.recurring.append(TransactionChaos(self.clients, chaos, self.transactions))
@@ -275,6 +298,8 @@ class Run:
             self.lockstep.start()
         if self.transactions is not None:
             self.transactions.start()
+        if self.values is not None:
+            self.values.start()
         for recurring in self.recurring:
             recurring.start()
         chaos.start()
@@ -321,6 +346,8 @@ class Run:
             lambda: not any(machine.log_store.has_gap() for machine in cluster.up()), SETTLE_NS,
             "a log gap caused by corruption is not repaired",
         )  # fmt: skip
+        if cluster.cache_budgets is not None:
+            cluster.run_until(cluster.fits_budgets, SETTLE_NS, "a value cache stays over its budget, or miscounts")
         if chaos.evicts:
             return
         violations = clients.violations(reads_count=not self.beyond_drift)
@@ -419,4 +446,5 @@ def _run(
         sum(len(each.committed) for each in facts), max(max(each.leaders, default=0) for each in facts),
         shards, len(cluster.machines), one.chaos.injected, dict(one.clients.errors), one.clients.undecided,
         next((each.counts() for each in one.moves if isinstance(each, SlotChaos)), {}), transactions,
+        cluster.cache_budgets.counts() if cluster.cache_budgets else {},
     )  # fmt: skip

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, NodeId
+from redraft.keyspace.cache.value_cache import NO_LIMIT
 from redraft.node.clients.session import Session
 from redraft.node.transport.framing import FrameError, framed
 from redraft.resp.reply import OK
@@ -115,7 +117,8 @@ class SnapshotReceiver:
         image = _decode_image(bytes(self._data[_LENGTH.size :]))
         self.is_being_read = machine.shard_ctx(self._group).reads_snapshot = True
         storage = machine.storages[self._group]
-        machine.node.jobs.add(lambda: storage.prepare(image, image.meta()), lambda: self._done(image))
+        prepare = partial(storage.prepare, image, image.meta(), cache_bytes=machine.cluster.draw_budget() or NO_LIMIT)
+        machine.node.jobs.add(prepare, lambda: self._done(image))
 
     def _take_place(self) -> None:
         """Claim the shard's single staging area. Raises FrameError."""

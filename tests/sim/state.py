@@ -17,9 +17,9 @@ from redraft.shard.entry import runs as runs_of
 from redraft.values import codec
 from sim.events import MS
 from sim.object_dump import plain
+from sim.stored_values import record_of, value_of
 
 if TYPE_CHECKING:
-    from redraft.node.node import Node
     from sim.machine import Machine
 
 
@@ -37,8 +37,7 @@ def digest_of(machine: Machine, group: GroupId = FIRST_SHARD_GROUP) -> str:
     for number, database in [*keyspace.databases.items(), (len(keyspace.generations), keyspace.idempotency_records)]:
         if database.size:
             for key in database.keys_from(b""):
-                value = database.peek(key)
-                assert value is not None
+                value = value_of(machine.disk.images[group], database, key)
                 record = codec.encode(value, database.deadline(key))
                 whole.update(b"%d %d %d " % (number, len(key), len(record)) + key + record)
                 if not isinstance(value, (bytes, bytearray)):
@@ -65,8 +64,7 @@ def trace_of(machine: Machine, group: GroupId, entry: Entry) -> int:
                 # A transaction marker or an invalid command.
                 continue
             for key in keys:
-                value = database.peek(key)
-                found.append(None if value is None else codec.encode(value, database.deadline(key)))
+                found.append(record_of(machine.disk.images[group], database, key) if key in database else None)
         found.append(database.size)
     return int.from_bytes(blake2b(msgspec.msgpack.encode(found), digest_size=8).digest(), "big")
 
@@ -133,24 +131,25 @@ def state(machine: Machine) -> dict[str, Any]:
     facts["sessions"] = {str(session.id): session.address for session in node.registry.clients.values()}
     facts["guests"] = len(node.shards[0].proxies)
     facts["flush"] = node.shards[0].flusher.phase.value
-    facts["keyspace"] = {**node.shards[0].shard.keyspace.statistics(), "keys": _keys(node)}
+    facts["keyspace"] = {**node.shards[0].shard.keyspace.statistics(), "keys": _keys(machine)}
     facts["log"] = {str(group): _entries(machine, group) for group in machine.disk.groups}
     facts["digest"] = digest_of(machine)
     facts["table"] = msgspec.to_builtins(node.config.table, str_keys=True)
     return facts
 
 
-def _keys(node: Node) -> dict[str, dict[str, Any]]:
+def _keys(machine: Machine) -> dict[str, dict[str, Any]]:
     """Return each key's type, deadline and image record, by database."""
+    image = machine.disk.images[FIRST_SHARD_GROUP]
     return {
         str(number): {
             plain(key): {
                 "type": codec.type_name(value).decode(), "until, ms": database.deadline(key),
                 "record": plain(codec.encode(value, None)),
             }
-            for key in database.keys_from(b"") if (value := database.peek(key)) is not None
+            for key in database.keys_from(b"") for value in [value_of(image, database, key)]
         }
-        for number, database in node.shards[0].shard.keyspace.databases.items() if database.size
+        for number, database in machine.node.shards[0].shard.keyspace.databases.items() if database.size
     }  # fmt: skip
 
 

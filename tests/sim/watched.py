@@ -25,8 +25,8 @@ from redraft.shard import entry
 from redraft.shard.batch import Batch, Recipients
 from redraft.shard.shard import Outcome, Shard
 from sim.busy_peers import expects_busy
-from sim.disk import records_of
 from sim.events import MS
+from sim.stored_values import records_of
 from sim.transaction_invariants import check_gets, step_of
 
 if TYPE_CHECKING:
@@ -261,7 +261,7 @@ class WatchedShard(Shard):
     def begin_flush(self, writer: Any) -> Any:
         """Start a flush. If it writes imported keys, have the image checked: few such images are ever loaded."""
         if any(database.dirty_slots for database in self.keyspace.databases.values()):
-            writer.expected = records_of(self.keyspace)
+            writer.expected = records_of(self._machine.disk.images[self.group], self.keyspace)
         return super().begin_flush(writer)
 
     def clear(self) -> None:

@@ -1,0 +1,51 @@
+"""Gives the nodes different, tiny value cache budgets, which change at every restart and through CONFIG SET."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING
+
+from redraft.keyspace.cache.value_cache import ValueCache
+from sim.events import SECOND
+from sim.profiles import parameter
+from sim.recurring_events import RecurringEvents
+from sim.single_request import SingleRequest
+
+if TYPE_CHECKING:
+    from sim.chaos import Chaos
+    from sim.clients import Clients
+    from sim.machine import Machine
+
+AUTO = 0
+"""The default setting, which no simulated data set exceeds."""
+BUDGETS = (1, 1, 200, 600, 2000, 8000, 30_000, AUTO)
+
+
+class CacheBudgets(RecurringEvents):
+    """Draws the budgets of one run, and counts their effects."""
+
+    def __init__(self, clients: Clients, chaos: Chaos) -> None:
+        super().__init__(clients, chaos, "resize_cache", 1.0, 8 * SECOND)
+        self._counts: Counter[str] = Counter()
+
+    def draw(self) -> int:
+        """Return a value for `value-cache-size`."""
+        return self._random.choice(parameter("budgets", BUDGETS))
+
+    def happen(self, machine: Machine) -> bool:
+        budget = self.draw() or "auto"
+        SingleRequest(self._cluster, machine, ("CONFIG", "SET", "value-cache-size", budget))
+        self._cluster.note_event(machine, f"CHAOS value-cache-size {budget}")
+        return True
+
+    def on_closed(self, machine: Machine) -> None:
+        """Keep the counts of a process that has exited."""
+        self._counts += _counts_of(machine.node.value_cache)
+
+    def counts(self) -> dict[str, int]:
+        """The cold reads and unloads of all processes so far."""
+        return dict(sum([_counts_of(machine.node.value_cache) for machine in self._cluster.up()], self._counts))
+
+
+def _counts_of(cache: ValueCache) -> Counter[str]:
+    return Counter({"cold reads": cache.misses, "unloads": cache.unloads})

@@ -1,0 +1,151 @@
+"""Keys of every type that live long enough to become cold. Every node must give the replies that a model predicts.
+
+One client owns the keys. Each holds ascending numbers, and is given up after a write with an unknown outcome.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from linearizability.list_append import Outcome
+
+from sim.events import MS, SECOND
+from sim.invariants import require
+from sim.profiles import parameter
+from sim.scripted_client import Command, Script, ScriptedClient
+from sim.transaction_round import TransactionRound, in_multi
+
+if TYPE_CHECKING:
+    from sim.clients import Clients
+
+KEYS = 12
+ROUND_NUMBER = 1_000_000
+"""Keeps the client's number apart from those of the cross-shard rounds."""
+LONG_TTL_S = 10_000_000
+"""Longer than any run and its clock jumps."""
+LARGE_MEMBERS = 130
+"""Too many for a packed collection."""
+CALL = "return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))"
+
+
+class Kind(NamedTuple):
+    """How one value type stores numbers. Commands are given without their key."""
+
+    add: Callable[[list[int]], Command]
+    read: Command
+    parse: Callable[[Any], list[Any]]
+
+
+def _twice(numbers: list[int]) -> list[int]:
+    return [number for number in numbers for _ in range(2)]
+
+
+KINDS = (
+    Kind(lambda new: ("APPEND", "".join(f"{each} " for each in new)), ("GET",), lambda reply: (reply or b"").split()),
+    Kind(lambda new: ("RPUSH", *new), ("LRANGE", 0, -1), list),
+    Kind(lambda new: ("HSET", *_twice(new)), ("HVALS",), lambda reply: sorted(reply, key=int)),
+    Kind(lambda new: ("SADD", *new), ("SMEMBERS",), lambda reply: sorted(reply, key=int)),
+    Kind(lambda new: ("ZADD", *_twice(new)), ("ZRANGE", 0, -1), list),
+    Kind(
+        lambda new: ("XADD", new[0], *_twice(new)),
+        ("XRANGE", "-", "+"),
+        lambda reply: [number for _, fields in reply for number in fields[::2]],
+    ),
+)
+
+
+@dataclass
+class Expected:
+    """The modeled state of a key."""
+
+    kind: Kind
+    numbers: list[int] = field(default_factory=list)
+    has_ttl: bool = False
+
+
+class ValueWorkload(TransactionRound):
+    """A round that lasts until the clients stop."""
+
+    def __init__(self, clients: Clients) -> None:
+        super().__init__(clients, ROUND_NUMBER)
+        self._model: dict[str, Expected] = {}
+
+    @property
+    def waits(self) -> bool:
+        """Whether a request is unanswered."""
+        return any(client.pending for client in self.active)
+
+    def start(self) -> None:
+        self._spawn(self._work)
+
+    def _on_finished(self, client: ScriptedClient) -> None:
+        self.active.remove(client)
+
+    def _work(self, client: ScriptedClient) -> Script:
+        random = self._random
+        while not self._clients.stopped:
+            if self._cluster.events.now_ns >= self._clients.idle_until_ns and self._connect(client):
+                yield from self._operation(client)
+            yield random.randint(0, random.choice((MS, 30 * MS, parameter("value_pause_ns", 2 * SECOND))))
+
+    def _operation(self, client: ScriptedClient) -> Script:
+        random = self._random
+        if random.randrange(KEYS) >= len(self._model):
+            key = self._new_key()
+            self._model[key] = Expected(random.choice(KINDS))
+            return self._add(client, key)
+        key = random.choice(list(self._model))
+        operations = (self._add, self._read, self._toggle_ttl, self._rename, self._retire)
+        return random.choices(operations, (8, 8, 3, 1, 1))[0](client, key)
+
+    def _new_key(self) -> str:
+        return f"value:{next(self._elements)}"
+
+    def _command(self, key: str, command: Command) -> Command:
+        """Insert the key, and sometimes wrap the command in a script."""
+        return ("EVAL", CALL, 1, key, *command) if self._random.random() < 0.3 else (command[0], key, *command[1:])
+
+    def _write(self, client: ScriptedClient, keys: list[str], commands: list[Command]) -> Script:
+        """Send one write or transaction, and return whether it succeeded."""
+        replies = yield commands if len(commands) == 1 else in_multi(commands)
+        outcome = self._outcome(client, replies[-1])
+        if outcome is Outcome.UNKNOWN:
+            for key in keys:
+                del self._model[key]
+        return outcome is Outcome.DONE
+
+    def _add(self, client: ScriptedClient, key: str) -> Script:
+        random = self._random
+        keys = [key, random.choice(list(self._model))] if random.random() < 0.15 else [key]
+        keys = list(dict.fromkeys(keys))
+        new = [next(self._elements) for _ in range(LARGE_MEMBERS if random.random() < 0.02 else 1)]
+        if (yield from self._write(client, keys, [self._command(k, self._model[k].kind.add(new)) for k in keys])):
+            for each in keys:
+                self._model[each].numbers += new
+
+    def _toggle_ttl(self, client: ScriptedClient, key: str) -> Script:
+        expected = self._model[key]
+        command = ("PERSIST",) if expected.has_ttl else ("EXPIRE", LONG_TTL_S)
+        if expected.numbers and (yield from self._write(client, [key], [self._command(key, command)])):
+            expected.has_ttl = not expected.has_ttl
+
+    def _rename(self, client: ScriptedClient, key: str) -> Script:
+        new = self._new_key()
+        if self._model[key].numbers and (yield from self._write(client, [key], [("RENAME", key, new)])):
+            self._model[new] = self._model.pop(key)
+
+    def _retire(self, client: ScriptedClient, key: str) -> Script:
+        command = self._random.choice([("UNLINK", key), ("PEXPIRE", key, 500)])
+        if (yield from self._write(client, [key], [command])):
+            del self._model[key]
+
+    def _read(self, client: ScriptedClient, key: str) -> Script:
+        expected = self._model[key]
+        value, ttl = yield [self._command(key, expected.kind.read), ("TTL", key)]
+        if self._outcome(client, value) is Outcome.DONE:
+            numbers = list(map(int, expected.kind.parse(value)))
+            require(numbers == expected.numbers, f"{key} holds {numbers} instead of {expected.numbers}")
+        if self._outcome(client, ttl) is Outcome.DONE:
+            require((ttl > 0) == expected.has_ttl, f"{key} has the wrong TTL {ttl}")
