@@ -31,6 +31,8 @@ SLACK_DIVISOR = 64
 """Within a tick, values read from disk may exceed the budget by this fraction."""
 REMEASURE_DIVISOR = 256
 """Changed collections are measured after this fraction of the budget was logged."""
+MEASURED_PER_TICK = 16
+"""The changed values of a database that each Raft tick measures, since a short command can grow a value a lot."""
 STEP_BYTES, STEP_KEYS = 256 << 10, 2048
 """The bytes unloaded and the keys examined by one `trim`, beyond what the growth since the last one requires."""
 
@@ -60,6 +62,8 @@ class ValueCache:
         """The bytes and the number of each database's resident values, as last measured."""
         self._bytes = self._values = 0
         """The sums of `_sizes`."""
+        self._estimated: dict[Database, None] = {}
+        """The databases whose `_sizes` count some changed values at their previous size."""
         self._trimmed_bytes = 0
         """`resident_bytes` after the last `trim`."""
         self._loaded_bytes = self._logged_bytes = 0
@@ -142,6 +146,10 @@ class ValueCache:
     def tick(self) -> None:
         """Pack some decoded collections, so that none stays live for long without use. Called in each Raft tick."""
         self._decoded.pack_oldest(NO_LIMIT, at_least=PACKED_PER_TICK)
+        while self._estimated:
+            database, _ = self._estimated.popitem()
+            database.footprint.count(MEASURED_PER_TICK, database.stored)
+            self.changed[database] = None
 
     def has_work(self) -> bool:
         """Whether `trim` can reduce a surplus."""
@@ -180,6 +188,8 @@ class ValueCache:
             size, values = database.resident_bytes(), database.size - database.footprint.cold_values
             if values:
                 self._sizes[database] = size, values
+            if database.footprint.uncounted:
+                self._estimated[database] = None
             self._bytes += size - old_bytes
             self._values += values - old_values
 
