@@ -9,6 +9,7 @@ from in_venv import enter
 
 SUBCOMMANDS = {
     "node": "single-node throughput compared with Redis; memory and restart time (default)",
+    "memory": "bytes per key and restart time for each type, compared with Redis",
     "cluster": "cluster throughput; cost of more processes or shards",
     "latency": "latency of one unpipelined client",
     "heavy": "expensive commands on large collections",
