@@ -4,6 +4,7 @@ During the slow imports, and after the command finishes, there is nothing to cle
 without a traceback.
 """
 
+import gc
 import signal
 import sys
 
@@ -16,10 +17,13 @@ def main() -> int:
     handles_sigint = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if handles_sigint:  # A shell without job control starts `&` jobs with SIGINT ignored.
         signal.signal(signal.SIGINT, signal.SIG_DFL)
+    gc.disable()  # Imports create many objects and little garbage; scanning them takes a fifth of the time.
     from redraft.cli.main import load
     from redraft.cli.main import main as run
 
     load(sys.argv[1:])
+    gc.freeze()
+    gc.enable()
     if not handles_sigint:
         return run()
     signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -42,6 +42,7 @@ from redraft.keyspace.scan_index import CRC_BITS, scan_position
 from redraft.keyspace.segments import HASH_SHIFT, SEGMENT_MASK
 from redraft.slots import ranges_in, slots_of
 from redraft.values import codec
+from redraft.values.packed import Packed
 
 if TYPE_CHECKING:
     from redraft.keyspace.database import Database
@@ -257,6 +258,7 @@ class DatabaseFlush:
         """Mark keys as written and return their records. Does nothing and returns None unless all are short."""
         waiting, saved, strings = self.waiting, self.saved, self.strings
         segments, deadlines = self._database.segments, self._database.deadlines
+        has_deadlines = bool(deadlines)
         records: list[bytes] = []
         for key in keys:
             if key not in waiting:
@@ -269,6 +271,9 @@ class DatabaseFlush:
                 continue
             else:
                 value = segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key)
+            if type(value) is Packed and not has_deadlines:
+                records.append(value[:])  # as plain bytes
+                continue
             if type(value) is not bytes:
                 if value is None or (packed := self._database.maybe_packed(key, value)) is None:
                     return None
@@ -283,12 +288,12 @@ class DatabaseFlush:
 
     def _mark_written(self, keys: list[bytes]) -> None:
         """Mark keys as written."""
-        waiting, saved, strings = self.waiting, self.saved, self.strings
-        for key in keys:
-            # Avoid difference_update: after many removals it rebuilds the whole set at once.
-            waiting.discard(key)
-            saved.pop(key, None)
-            strings.pop(key, None)
+        # Avoid difference_update: after many removals it rebuilds the whole set at once.
+        deque(map(self.waiting.discard, keys), maxlen=0)
+        for held in (self.saved, self.strings):
+            if held:
+                for key in keys:
+                    held.pop(key, None)
 
     def _write(self, key: bytes, image_key: bytes, writer: RecordWriter) -> Iterator[int]:
         """Write one key of any type, or its deletion."""

@@ -16,8 +16,7 @@ database without an object is empty and has no keys in the image.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable, Iterator
-from itertools import groupby
+from collections.abc import Callable, Iterable
 from typing import Protocol
 
 import msgspec
@@ -25,23 +24,23 @@ import msgspec
 from redraft.errors import CorruptDataError
 from redraft.keyspace import idempotency, library
 from redraft.keyspace.bulk import IDEMPOTENCY_DB, BulkCache
-from redraft.keyspace.cache.cold import ColdStore, Stored, cold_marker, type_name_of
+from redraft.keyspace.cache.cold import ColdStore
 from redraft.keyspace.cache.value_cache import NO_LIMIT, ValueCache
 from redraft.keyspace.database import Database
 from redraft.keyspace.flush import DatabaseFlush, Flush, RecordWriter
 from redraft.keyspace.image_keys import in_image, prefix_of
 from redraft.keyspace.lazy_free import LazyFreeQueue
 from redraft.keyspace.library import Library, LibrarySnapshot
+from redraft.keyspace.loading import ImageLoader
 from redraft.keyspace.migration_ledger import MigrationLedger
 from redraft.keyspace.ownership import Ownership
 from redraft.keyspace.scan_index import CRC_BITS
-from redraft.keyspace.sizes import MEASURED_PER_QUERY, VALUE_BYTES, counted_bytes, value_bytes
+from redraft.keyspace.sizes import MEASURED_PER_QUERY
 from redraft.keyspace.slot_counts import COUNTED_KEYS
 from redraft.keyspace.transactions import EMPTY_LEDGER, Ledger
 from redraft.keyspace.waiters import Waiter, Waiters
 from redraft.slots import SlotRanges
 from redraft.values import thresholds
-from redraft.values.packed import Packed, from_record
 from redraft.values.thresholds import Thresholds
 
 INITIAL_DATABASES = 16
@@ -372,11 +371,14 @@ class Keyspace:
         progress_keys: int = 100_000,
         on_garbage: Callable[[int], None] | None = None,
         cache_bytes: int = NO_LIMIT,
+        *,
+        validates: bool = False,
     ) -> Keyspace:
         """Load a keyspace from an image's records, which must be sorted by key.
 
         `progress` receives the running key count every `progress_keys` keys. Generations not listed in `meta` are
-        skipped and reported to `on_garbage`. Values beyond the first `cache_bytes` stay cold. Raises CorruptDataError.
+        skipped and reported to `on_garbage`. Values beyond the first `cache_bytes` stay cold. `validates` also
+        checks the contents of small collections, for an image from another node. Raises CorruptDataError.
         """
         keyspace = cls(len(meta.generations))
         keyspace._next_generation = meta.next_generation
@@ -393,30 +395,18 @@ class Keyspace:
             raise CorruptDataError("two databases in the image have the same generation")
         for waiter in meta.waiters:
             keyspace.waiters.add(waiter)
-        loaded = 0
-
-        def decoded(records: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, Stored, int | None]]:
-            nonlocal loaded, cache_bytes
-            start = 6 if meta.has_slots else 4
-            for image_key, record in records:
-                value, deadline_ms = from_record(record)
-                size = counted_bytes(value) if type(value) is Packed else value_bytes(value)
-                if size + VALUE_BYTES <= cache_bytes:
-                    cache_bytes -= size + VALUE_BYTES
-                    yield image_key[start:], value, deadline_ms
-                else:
-                    yield image_key[start:], cold_marker(type_name_of(value), size), deadline_ms
-                loaded += 1
-                if progress is not None and loaded % progress_keys == 0:
-                    progress(loaded)
-
-        for prefix, group in groupby(records, key=lambda record: record[0][:4]):
+        loader = ImageLoader(
+            records, progress, progress_keys, cache_bytes, has_slots=meta.has_slots, validates=validates
+        )
+        while (prefix := loader.next_prefix()) is not None:
             if prefix in numbers:
-                keyspace.database(numbers[prefix]).load(decoded(group), by_slot=meta.has_slots)
+                loader.load(keyspace.database(numbers[prefix]))
             elif prefix == idempotency_prefix:
-                keyspace.idempotency_records.load(decoded(group), by_slot=meta.has_slots)
-            elif on_garbage is not None:
-                on_garbage(int.from_bytes(prefix, "big"))
+                loader.load(keyspace.idempotency_records)
+            else:
+                loader.skip()
+                if on_garbage is not None:
+                    on_garbage(int.from_bytes(prefix, "big"))
         keyspace._install_hooks()
         return keyspace
 

@@ -195,7 +195,8 @@ class App:
         cache_bytes = budget_bytes(settings.value_cache_size, capacity_bytes)
         shards = {}
         for group, storage in storages.items():
-            loaded = storage.load(lambda keys: log.info("loading: %d keys", keys), cache_bytes=cache_bytes)
+            with gc_control.gc_suspended():
+                loaded = storage.load(lambda keys: log.info("loading: %d keys", keys), cache_bytes=cache_bytes)
             shards[group] = Stored(loaded, storage)
             cache_bytes -= loaded[0].resident_bytes()
         if complete_recovery(directory, store, images):

@@ -119,7 +119,7 @@ class Hash(Members):
         value.values = items[1::2]
         return value
 
-    def validate(self) -> None:
+    def _validate(self) -> None:
         """Check the result of `from_items`. Raises CorruptDataError."""
         if not self.are_distinct():
             raise CorruptDataError("a hash has a duplicate field")
@@ -128,7 +128,7 @@ class Hash(Members):
     def decode(cls, payload: bytes) -> Self:
         """Decode a hash from its payload. Raises CorruptDataError."""
         read = cls.from_items(slices.decode_items(payload, slices.decode_strings, 2))
-        read.validate()
+        read._validate()
         return read
 
     def encoding(self) -> bytes:

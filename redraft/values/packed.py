@@ -104,9 +104,7 @@ def from_untrusted(record: bytes) -> tuple[AnyValue | Packed, int | None]:
     """Like `from_record` for a record from a client or a peer. Raises CorruptDataError unless it is valid."""
     value, deadline_ms = from_record(record)
     if type(value) is Packed:
-        live = unpack(value)
-        if isinstance(live, (Hash, Set, SortedSet)):
-            live.validate()
+        codec.decode(record)
     return value, deadline_ms
 
 

@@ -90,7 +90,7 @@ class Set(Members):
         Members.__init__(value, items, compact)
         return value
 
-    def validate(self) -> None:
+    def _validate(self) -> None:
         """Check the result of `from_items`. Raises CorruptDataError."""
         if not self.are_distinct():
             raise CorruptDataError("a set has a duplicate member")
@@ -99,7 +99,7 @@ class Set(Members):
     def decode(cls, payload: bytes) -> Self:
         """Decode a set from its payload. Raises CorruptDataError."""
         read = cls.from_items(slices.decode_items(payload, slices.decode_strings))
-        read.validate()
+        read._validate()
         return read
 
     def encoding(self) -> bytes:

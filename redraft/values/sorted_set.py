@@ -364,7 +364,7 @@ class SortedSet(Members):
         value._fill(items, compact)
         return value
 
-    def validate(self) -> None:
+    def _validate(self) -> None:
         """Check the result of `from_items`. Raises CorruptDataError."""
         pairs = list(zip(self.scores, self.members, strict=True))
         if not all(map(lt, pairs, islice(pairs, 1, None))) or (pairs and math.isnan(pairs[0][0])):
@@ -376,7 +376,7 @@ class SortedSet(Members):
     def decode(cls, payload: bytes) -> Self:
         """Decode a sorted set from its payload. Raises CorruptDataError."""
         value = cls.from_items(decode_items(payload, decode_pairs))
-        value.validate()
+        value._validate()
         return value
 
     def encoding(self) -> bytes:

@@ -20,8 +20,10 @@ if TYPE_CHECKING:
 
 LIVE_BYTES, LIVE_FACTOR = 600, 6
 """A decoded collection takes about `LIVE_BYTES` plus `LIVE_FACTOR` times the size of its record."""
-PACKED_PER_TICK = 256
-"""The number of decoded collections that are packed again in each Raft tick, in about 1 ms."""
+LIVE_TICKS = 60
+"""The number of Raft ticks after which a decoded collection is packed again."""
+TICK_BYTES = 256 << 10
+"""The estimated memory of the collections that are packed again in one Raft tick, in about 1 ms."""
 
 
 def pack(database: Database, key: bytes) -> None:
@@ -50,10 +52,12 @@ def pack_new(database: Database) -> None:
 class DecodedCollections:
     """The small collections of a node that are live because a command used them, oldest first."""
 
-    __slots__ = ("_queue", "size_bytes")
+    __slots__ = ("_queue", "_ticks", "size_bytes")
 
     def __init__(self) -> None:
-        self._queue: deque[tuple[Database, bytes, int]] = deque()
+        self._queue: deque[tuple[Database, bytes, int, int]] = deque()
+        """Each collection's database, key and size, and the tick in which it was decoded."""
+        self._ticks = 0
         self.size_bytes = 0
         """Their estimated memory, in addition to that of their records."""
 
@@ -65,16 +69,25 @@ class DecodedCollections:
         footprint.records[key] = record
         footprint.decoded.add(key)
         size = LIVE_BYTES + LIVE_FACTOR * len(record)
-        self._queue.append((database, key, size))
+        self._queue.append((database, key, size, self._ticks))
         self.size_bytes += size
         return value
 
-    def pack_oldest(self, max_bytes: int, at_least: int = 0) -> None:
-        """Pack the oldest `at_least` collections, and more until the rest fit in `max_bytes`."""
+    def tick(self) -> None:
+        """Pack some of the collections that have been live for `LIVE_TICKS`."""
+        self._ticks += 1
+        self.pack_oldest(self.size_bytes - TICK_BYTES, LIVE_TICKS)
+
+    def needs_ticks(self) -> bool:
+        """Whether so much is decoded that an idle node should not skip Raft ticks."""
+        return self.size_bytes > TICK_BYTES
+
+    def pack_oldest(self, max_bytes: int, min_ticks: int = 0) -> None:
+        """Pack the oldest collections until the rest fit in `max_bytes`, or are younger than `min_ticks`."""
         queue = self._queue
-        while queue and (at_least > 0 or self.size_bytes > max_bytes):
-            database, key, size = queue.popleft()
+        while queue and self.size_bytes > max_bytes and self._ticks - queue[0][3] >= min_ticks:
+            database, key, size, _ = queue.popleft()
             self.size_bytes -= size
-            at_least -= 1
+            database.cache.changed[database] = None
             database.footprint.decoded.discard(key)
             pack(database, key)

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
 from redraft.keyspace.cache.cold import Cold, Stored
-from redraft.keyspace.cache.packing import PACKED_PER_TICK, DecodedCollections, pack_new
+from redraft.keyspace.cache.packing import DecodedCollections, pack_new
 from redraft.keyspace.cache.recency import Recency
 from redraft.keyspace.cache.replacement import PROBATION_DIVISOR, Replacement
 from redraft.keyspace.segments import HASH_SHIFT, SEGMENT_MASK
@@ -145,11 +145,15 @@ class ValueCache:
 
     def tick(self) -> None:
         """Pack some decoded collections, so that none stays live for long without use. Called in each Raft tick."""
-        self._decoded.pack_oldest(NO_LIMIT, at_least=PACKED_PER_TICK)
+        self._decoded.tick()
         while self._estimated:
             database, _ = self._estimated.popitem()
             database.footprint.count(MEASURED_PER_TICK, database.stored)
             self.changed[database] = None
+
+    def needs_ticks(self) -> bool:
+        """Whether `tick` has enough work that an idle node should not sleep."""
+        return self._decoded.needs_ticks()
 
     def has_work(self) -> bool:
         """Whether `trim` can reduce a surplus."""

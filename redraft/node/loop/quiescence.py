@@ -267,7 +267,7 @@ class Quiescence:
             return 1
         if self._bootstrap.in_progress or node.shutdown_requested is not None or self._proposals.pending():
             return 1
-        if table.moves or table.recovery:
+        if table.moves or table.recovery or shard_ctx.shard.keyspace.cache.needs_ticks():
             return 1
         if raft.leader is not None and self._has_work(shard_ctx, PING_INTERVAL_MS):
             return 1

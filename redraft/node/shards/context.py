@@ -31,6 +31,7 @@ from redraft.node.replica.durability_waits import DurabilityWaits
 from redraft.node.replica.eviction import Evictor
 from redraft.node.replica.expiry import ActiveExpiry
 from redraft.node.replica.flusher import Flusher, ShardStorage
+from redraft.node.replica.idle_flush import IdleFlush
 from redraft.node.replica.leadership import Leadership
 from redraft.node.replica.memory_quota import MemoryQuota
 from redraft.node.replica.notifications import Notifications
@@ -263,6 +264,7 @@ class ShardContext(ShardState):
             self.watches,
             storage,
         )
+        self._idle_flush = IdleFlush(shard, self.flusher, self.visit, node.settings, node.clock, node.registry.timers)
         self._subscribe()
         self._register(node)
         node.value_cache.add(shard.keyspace, storage.read, self.flusher.request_for_cache)
@@ -333,6 +335,7 @@ class ShardContext(ShardState):
         """Run the shard's periodic work after a Raft tick."""
         self.leadership.tick()
         self.leadership.refresh()
+        self._idle_flush.tick()
         self.reads.tick()
         self.forwarder.tick()
         self.evictor.report_accesses()

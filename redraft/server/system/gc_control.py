@@ -26,11 +26,15 @@ def enable_manual_gc() -> None:
 def gc_suspended() -> Iterator[None]:
     """Suspend collection while data is loaded, then freeze it. May be used from any thread."""
     _loading.append(None)
+    was_automatic = gc.isenabled()  # only at startup
+    gc.disable()
     try:
         yield
     finally:
         _loading.pop()
         gc.freeze()
+        if was_automatic:
+            gc.enable()
 
 
 def collect_young() -> None:
