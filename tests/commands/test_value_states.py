@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from oracle.drawing import long_lists
 from oracle.families import FAMILIES, PLAIN
 from redraft.commands.all import TABLE
+from redraft.commands.command import Kind
 from redraft.commands.context import Context
 from redraft.errors import CommandError
 from redraft.keyspace.cache.packing import pack
@@ -34,7 +35,8 @@ class Replica:
         self._context.begin(NOW_MS + index, seed=index)
         self._context.select(0)
         try:
-            handler = TABLE.lookup(argv).handler
+            command = TABLE.lookup(argv)
+            handler = None if command.kind is Kind.SESSION else command.handler
             reply = shown(handler(self._context, argv)) if handler else None
         except CommandError as error:
             reply = shown(error)
