@@ -105,6 +105,7 @@ NO_DISK = (
     "MISCONF the disks of this shard's nodes are nearly full: commands that need room are refused until there is some"
     " again (disk-reserve)"
 )
+NODE_FULL = "OOM a node that holds this shard is nearly out of memory: delete keys, or add memory or nodes"
 REPLY_TOO_LARGE = "OOM the reply does not fit in this node's memory: request less data at a time"
 TOO_LARGE_TO_FORWARD = (
     "ERR the replies are too large to be passed on to this node: ask the leader, or for less at a time"

@@ -21,9 +21,12 @@ def begin_to_serve(node: Node, persist: Callable[[list[Persist]], None]) -> None
     """Replay the logs and start accepting commands. `persist` makes Raft state durable synchronously."""
 
     def settle() -> None:
-        while persists := node.drive_raft():
-            persist(persists)
-            node.on_persisted(persists)
+        while True:
+            if persists := node.drive_raft():
+                persist(persists)
+                node.on_persisted(persists)
+            elif not node.flush_pacer.flush_during_replay():
+                return
 
     rafts = dict(all_groups(node))
     for group, raft in rafts.items():

@@ -13,7 +13,7 @@ that is answered immediately does not activate its shard. Other events that do n
 the latest in the shard's periodic work on a Raft tick.
 
 Invariants (`check`): every session with ready replies is in `SessionRegistry.outgoing`; the fast path is enabled
-exactly when the node is not loading, not paused and has no monitors.
+exactly when `allows_fast_path` holds.
 """
 
 from __future__ import annotations
@@ -45,11 +45,13 @@ from redraft.node.loop.client_input import ClientInput
 from redraft.node.loop.disk_quota import DiskQuota
 from redraft.node.loop.live_settings import follow_settings
 from redraft.node.loop.log_repair import LogRepair
+from redraft.node.loop.out_of_memory import OutOfMemory
 from redraft.node.loop.peer_input import PeerInput
 from redraft.node.loop.quiescence import Quiescence
 from redraft.node.loop.raft_timing import RaftTiming, raft_config
 from redraft.node.loop.shutdown import GracefulShutdown
 from redraft.node.loop.ticker import RaftTicker
+from redraft.node.loop.write_stall import WriteStall
 from redraft.node.migration.manager import MigrationManager
 from redraft.node.migration.payload_elision import PayloadElision
 from redraft.node.migration.slot_recovery import SlotRecovery
@@ -161,6 +163,8 @@ class Node(NodeServices[ShardContext]):
         )
         self.log_repair = LogRepair(self, self.registry, self.state_loss, self.integrity)
         self.disk_quota = DiskQuota(self, self.members, self.state_loss)
+        self.out_of_memory = OutOfMemory(self)
+        self.write_stall = WriteStall(self)
         self.shutdown = GracefulShutdown(self, self.registry, self.transactions)
 
         # Set by the server.
@@ -186,7 +190,7 @@ class Node(NodeServices[ShardContext]):
     def _subscribe(self) -> None:
         """Connect the events of the node's components."""
         self.slots_changed.subscribe(self.refresh_routing)
-        self.entries_applied.subscribe(self.membership.step)
+        self.entries_applied.subscribe(self.membership.step, self.out_of_memory.on_entries_applied)
         self.group_waking.subscribe(self.raft_clock.wake)
         self.proposals.applied.subscribe(
             self.eviction_hold.refresh, self.membership.on_metadata_changed, self.level_wait.resume
@@ -443,6 +447,7 @@ class Node(NodeServices[ShardContext]):
             return
         if self.value_cache.changed or self.value_cache.has_work():
             self.value_cache.trim()
+        self.write_stall.step()
         for shard_ctx in self.visited:
             shard_ctx.ready_loop.end_tick(idle=idle)
 
@@ -507,6 +512,8 @@ class Node(NodeServices[ShardContext]):
             if self.shard_router is not None:
                 self.shard_router.held.tick()
                 self.migrations.tick()
+            self.out_of_memory.tick()
+            self.write_stall.tick()
             for follower in (self.fencing, self.state_loss, self.disk_quota, self.liveness):
                 follower.tick()
             self.raft_timing.tick(self.awake)

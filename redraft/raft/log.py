@@ -69,6 +69,7 @@ class Log:
         self.committed = Index(max(committed, applied, storage.first_index() - 1))
         self.applying = Index(max(applied, storage.first_index() - 1))
         """Index of the last entry released for applying."""
+        self.is_apply_paused = False
         self.epoch = 0
         """Incremented whenever entries are replaced, to recognize the completion of an outdated write."""
         self._unstable: list[Entry] = []
@@ -247,7 +248,7 @@ class Log:
     def take_committed(self, max_bytes: int) -> list[Entry]:
         """Release the next committed and persisted entries for applying."""
         end = min(self.committed, self.stable)
-        if end <= self.applying or self._restored is not None:
+        if end <= self.applying or self._restored is not None or self.is_apply_paused:
             return []
         try:
             entries = self._storage.entries(Index(self.applying + 1), Index(end + 1), max_bytes)
@@ -262,6 +263,6 @@ class Log:
 
     def has_output(self) -> bool:
         """Whether `take_unstable` or `take_committed` would return anything."""
-        if self.committed > self.applying < self.stable and self._restored is None:
+        if self.committed > self.applying < self.stable and self._restored is None and not self.is_apply_paused:
             return True
         return bool(self._unstable) and self.has_unstable()

@@ -724,6 +724,21 @@ class RaftNode:
         if self.leader is not None and ready.entries:
             self.leader.on_persisted()
 
+    def pause_apply(self, index: Index) -> None:
+        """Take back the committed entries after `index`, and return none until `resume_apply`. A leader may do this
+        only while it is applying earlier terms."""
+        assert self._applied <= index <= self._log.applying
+        self._log.applying, self._log.is_apply_paused = index, True
+
+    def resume_apply(self) -> None:
+        """Return committed entries again."""
+        self._log.is_apply_paused = False
+
+    @property
+    def is_apply_paused(self) -> bool:
+        """Whether committed entries are being withheld."""
+        return self._log.is_apply_paused
+
     def applied_to(self, index: Index) -> None:
         """The state machine has applied everything up to `index`."""
         assert self._applied <= index <= self._log.applying

@@ -73,6 +73,7 @@ class Executor:
         "errors",
         "event_emitter",
         "followed",
+        "has_grown",
         "keyspace",
         "lookups",
         "on_slow",
@@ -109,6 +110,8 @@ class Executor:
         self.on_slow: SlowCallback | None = None
         self.commands = 0
         """How many commands were counted."""
+        self.has_grown = False
+        """Set by a write that may be far larger than its log entry, so that the value cache measures it."""
         self.peak_bytes = 0
         """The highest observed keyspace size that a log replay would reach."""
         self.followed = 0
@@ -257,6 +260,7 @@ class Executor:
                 cache.trim()
         if command.growth is not None and command.denies_oom and command.growth.basis is not Basis.RELOCATION:
             self.peak_bytes = max(self.peak_bytes, self.keyspace.memory_bytes())
+            self.has_grown = True
         if context.waiter_token is not None and NAMES_WAITER not in command.traits:
             context.waiter_token = None  # the token applied only to this command, whether or not it blocked
         if self.counts_calls:

@@ -145,6 +145,10 @@ class Shard:
         """The log index of the image on disk."""
         self.breakpoint: tuple[Index, Callable[[], None]] | None = None
         """An entry, and a function to call between applying it and the next."""
+        self.after_entry: Callable[[Shard], None] = lambda _: None
+        """Called after each applied entry. It may call `RaftNode.pause_apply`."""
+        self.flushing_bytes = 0
+        """The log bytes that the running flush covers."""
 
     @property
     def keyspace(self) -> Keyspace:
@@ -418,13 +422,17 @@ class Shard:
                     self.executor.apply_logged(header, list(entry.runs(committed.data)))
                 self._time_ms = max(self._time_ms, time_ms)
                 keyspace = self.executor.keyspace
-                keyspace.cache.on_applied(keyspace, len(committed.data))
+                has_grown, self.executor.has_grown = self.executor.has_grown, False
+                keyspace.cache.on_applied(keyspace, keyspace.cache.limit_bytes if has_grown else len(committed.data))
             elif committed.kind is EntryKind.CHANGE:
                 conf = self.raft.apply_change(committed)
                 table_version = int(decode_change(committed.data).context or table_version)
             self.applied = AppliedPoint(committed.index, committed.term, time_ms, conf, table_version)
             if self.breakpoint is not None and self.breakpoint[0] == committed.index:
                 self.breakpoint[1]()
+            self.after_entry(self)
+            if self.raft.is_apply_paused:
+                break
         if ready.committed:
             self.raft.applied_to(self.applied.index)
         return outcomes
@@ -499,7 +507,7 @@ class Shard:
             self.keyspace.enable_slot_prefixes(is_empty=not self.flushed)
         point = FlushPoint(self.applied, self.keyspace.meta())
         self.flush = self.keyspace.begin_flush(writer)
-        self.logged_bytes_since_flush = 0
+        self.flushing_bytes, self.logged_bytes_since_flush = self.logged_bytes_since_flush, 0
         return point
 
     def abort_flush(self) -> None:

@@ -230,6 +230,8 @@ class WatchedShard(Shard):
             self._machine.works()
             outcomes += super().apply_committed(ready._replace(committed=[committed]))
             invariants.applied(self._machine, self.group, committed)
+            if self.raft.is_apply_paused:
+                break
         return outcomes
 
     def add_writes(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int, packed: bytes) -> Batch:

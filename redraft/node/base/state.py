@@ -59,8 +59,14 @@ class NodeState(Generic[S_co]):
         self.loading = True
         """Whether the node is still replaying its logs."""
         self.fast_path = False
-        """Whether commands may take the fast path: the node is not loading, paused or monitored."""
-        self.is_disk_full = False
+        """Whether commands may take the fast path: the node is not loading, paused, stalled or monitored."""
+        self.is_disk_full = self.is_memory_full = False
+        self.is_write_stalled = False
+        """Whether writes wait for a flush on this node or a peer (`node.loop.write_stall`)."""
+        self.reports_flush_lag = False
+        """Whether this node asks its peers to stall writes."""
+        self.is_apply_behind = False
+        """Whether a local replica has yet to apply entries that had to wait for a flush."""
         self.is_repairing_log = False
         """Whether the log store is being rebuilt. Nothing becomes durable meanwhile."""
         self.shutdown_requested: ShutdownRequest | None = None

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from redraft.config.settings import Settings
 from redraft.ids import GroupId
+from redraft.keyspace.cache.value_cache import AUTO_DIVISOR
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Segment, Session
 from redraft.resp.budget import UNLIMITED, ReplyBudget
@@ -47,7 +48,8 @@ class MemoryLimits:
         return min(self._settings.memory_capacity or self.machine_bytes, self.address_space_bytes)
 
     def used_bytes(self) -> int:
-        """The size of all keys, including speculative writes. Only shards that have changed are measured again."""
+        """The size of all keys, as `maxmemory` counts it, including speculative writes. Only shards that have changed
+        are measured again."""
         total = 0
         for group, shard in self._shards.items():
             if shard.keyspace.undo_log is not None:
@@ -59,6 +61,10 @@ class MemoryLimits:
             total += cached[1]
         return total
 
+    def resident_bytes(self) -> int:
+        """The part of `used_bytes` that is in memory."""
+        return self.used_bytes() - sum([shard.keyspace.cold_bytes() for shard in self._shards.values()])
+
     def pending_bytes(self) -> int:
         """The estimated growth from writes that were admitted and are not applied yet."""
         shards = self._shards.values()
@@ -69,18 +75,23 @@ class MemoryLimits:
         shards = [shard for shard in self._shards.values() if shard is not without]
         return sum([batch.reserved_bytes for shard in shards for batch in shard.unapplied()])
 
-    def write_limit_bytes(self, used_bytes: int) -> int:
+    def write_limit_bytes(self) -> int:
         """How much all unapplied writes together may allocate. Unless `maxmemory` stops the keys from growing to the
         capacity, its last third is kept free."""
         capacity = self.capacity_bytes()
         ceiling = capacity if 0 < self._settings.maxmemory < capacity else capacity * 2 // 3
+        used_bytes = self.resident_bytes()
+        if (budget := self._settings.value_cache_size) > capacity // AUTO_DIVISOR:
+            # A large cache shrinks when memory is needed, so it must not rule out all large writes.
+            values = sum([shard.keyspace.resident_bytes() for shard in self._shards.values()])
+            used_bytes -= max(0, min(values, budget) - capacity // AUTO_DIVISOR)
         # With several shards, other leaders admit writes at the same time, and several flushes run at once.
         copies = WRITE_COPIES * min(2, len(self._shards))
         return min(ceiling - used_bytes, self.measure_free(capacity) - capacity // RESERVE_DIVISOR) // copies
 
     def reply_limit_bytes(self) -> int:
         """The limit for one client's pending replies."""
-        return max(MIN_REPLY_LIMIT_BYTES, (self.capacity_bytes() - self.used_bytes()) // REPLY_COPIES)
+        return max(MIN_REPLY_LIMIT_BYTES, (self.capacity_bytes() - self.resident_bytes()) // REPLY_COPIES)
 
     def _held_bytes(self) -> int:
         return sum(

@@ -5,6 +5,8 @@ meanwhile (`expiry`), but expired keys remain invisible to readers.
 
 Proxy sessions are paused too, so a pause on the leader also defers forwarded commands and transactions. If the node
 loses leadership, it rejects the requests that it has not started, and they are retried on the next leader.
+
+A write stall (`node.loop.write_stall`) defers sessions in the same way, but only for commands that change keys.
 """
 
 from __future__ import annotations
@@ -28,12 +30,25 @@ class Pause:
         self._on_change = on_change
         self._until_ns = 0
         self._writes_only = True
+        self._is_stalled = False
         self._sessions: list[Session] = []
 
     @property
     def is_active(self) -> bool:
         """Whether a pause is active."""
         return bool(self._until_ns)
+
+    @property
+    def defers_writes(self) -> bool:
+        """Whether a pause or a write stall is active."""
+        return self._is_stalled or bool(self._until_ns)
+
+    def set_stalled(self, is_stalled: bool) -> None:
+        """Begin or end a write stall."""
+        self._is_stalled = is_stalled
+        self._on_change()
+        if not self.defers_writes:
+            self._resume()
 
     def begin(self, milliseconds: int, *, writes_only: bool) -> None:
         """Pause all commands, or only writes. An active pause is never shortened."""
@@ -49,6 +64,9 @@ class Pause:
         """End the pause and resume the paused sessions."""
         self._until_ns = 0
         self._on_change()
+        self._resume()
+
+    def _resume(self) -> None:
         sessions, self._sessions = self._sessions, []
         for session in sessions:
             if session.blocked is not None and session.blocked.kind == "pause":
@@ -59,21 +77,21 @@ class Pause:
             self.end()
 
     def defers(self, command: Command, session: Session) -> bool:
-        """Whether an active pause defers this command."""
-        if not self._until_ns or DURING_PAUSE in command.traits:
+        """Whether an active pause or write stall defers this command."""
+        if not (self._until_ns or self._is_stalled) or DURING_PAUSE in command.traits:
             return False
-        if not self._writes_only:
+        if self._until_ns and not self._writes_only:
             return True
         if EXECUTES_QUEUE in command.traits:
-            return any(_is_write(queued) for queued, _ in session.multi or ())
-        return _is_write(command)
+            return any(self._is_write(queued) for queued, _ in session.multi or ())
+        return self._is_write(command)
 
     def defer(self, session: Session) -> None:
         """Block a session until the pause ends; its command stays in its backlog."""
         self._sessions.append(session)
         self._registry.block(session, Blocked("pause"))
 
-
-def _is_write(command: Command) -> bool:
-    changes_keys = command.kind is Kind.DATA_WRITE and ("write" in command.flags or command.has_keys)
-    return changes_keys or PAUSES_WITH_WRITES in command.traits  # caching a script changes no keys
+    def _is_write(self, command: Command) -> bool:
+        # Caching a script changes no keys.
+        changes_keys = command.kind is Kind.DATA_WRITE and ("write" in command.flags or command.has_keys)
+        return changes_keys or (self.is_active and PAUSES_WITH_WRITES in command.traits)

@@ -218,6 +218,10 @@ def memory(node: Node) -> Lines:
         ),
         "lazyfreed_objects": sum(shard_ctx.shard.keyspace.lazy_free.freed_objects for shard_ctx in node.shards),
         **value_cache.info_fields(node, cold),
+        "write_stalled": int(node.is_write_stalled),
+        "write_stalls": node.statistics.write_stalls,
+        "write_stall_milliseconds": node.statistics.write_stall_ms,
+        "out_of_memory": int(node.is_memory_full),
     }
 
 

@@ -42,6 +42,8 @@ def doctor(context: SessionContext, argv: list[bytes]) -> Any:
     used = totals.key_bytes(node)
     if limit and used > limit * 9 // 10:
         findings.append(f"Keys use {human(used)} of the {human(limit)} that maxmemory allows.")
+    if node.is_memory_full:
+        findings.append("This node is nearly out of memory, so its shards refuse writes that add data.")
     if (hit_rate := value_cache.hit_rate(node)) < LOW_HIT_RATE:
         findings.append(f"Only {hit_rate:.0%} of lookups found their value in memory; see value-cache-size.")
     if sessions and held / len(sessions) > HIGH_CLIENT_BYTES:

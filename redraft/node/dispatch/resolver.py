@@ -8,7 +8,7 @@ row applies:
 | `IGNORED`  | the session is closing |
 | `REFUSED`  | an admission check fails; the reply is an error |
 | `LEVEL_UNKNOWN` | it needs a feature level that the cluster may turn out to have (`level_wait`) |
-| `PAUSED`   | CLIENT PAUSE applies |
+| `PAUSED`   | CLIENT PAUSE or a write stall applies |
 | `LATER`    | an earlier command of the session must finish first |
 | `BEHIND`   | it reports on local data (INFO), and the session's writes are not yet applied locally |
 | `HERE`     | a session or node command, or a data command that this node may serve |
@@ -155,7 +155,7 @@ class Resolver:
         if command.kind is Kind.DATA_READ and not session.segments and self._shard.is_held:
             if self._may_read_stale(session, command, argv):
                 return Resolved(Destination.STALE_READ, command)
-            if self._peers.linked(self._shard.raft.leader_id):
+            if self._peers.linked(self._shard.raft.leader_id) and not self._node.is_apply_behind:
                 return Resolved(Destination.INDEX, command)
         return Resolved(Destination.NO_DATA if self.runs_without_data(command, argv) else Destination.LEADER, command)
 

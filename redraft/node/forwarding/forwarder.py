@@ -397,7 +397,7 @@ class Forwarder:
         commands = request.commands
         if request.split is not None:
             session.begin_multi(request.split.queued)
-            if not self._pause.is_active:
+            if not self._pause.defers_writes:
                 session.reply(self._exec.execute(session, permit))
                 self._registry.unblock(session, NO_REPLY)
                 return

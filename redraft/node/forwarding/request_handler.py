@@ -141,7 +141,7 @@ class RequestHandler:
                 proxy.reply(errors.exec_aborted_by(error))
             else:
                 proxy.begin_multi(queued)
-                if self._pause.is_active:  # the dispatcher applies CLIENT PAUSE as for any command
+                if self._pause.defers_writes:  # the dispatcher applies CLIENT PAUSE as for any command
                     self._scheduler.begin()
                     self._dispatcher.route(proxy, [REQUEUED_EXEC], None, self._leadership.permit())
                 else:

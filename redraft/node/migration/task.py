@@ -40,7 +40,7 @@ from collections.abc import Generator, Iterable, Iterator, Sized
 from redraft.cluster.slot_moves import EndMove, SlotMove
 from redraft.commands import errors
 from redraft.commands.slot_moves import DECLINED, MISSED, MORE, OWNED, pack_slots
-from redraft.error_codes import NO_DISK, STALE_MIGRATION
+from redraft.error_codes import NO_DISK, NODE_FULL, STALE_MIGRATION
 from redraft.errors import CommandError
 from redraft.ids import GroupId
 from redraft.keyspace import bulk, library
@@ -79,7 +79,7 @@ FINAL_ATTEMPT = 1 << 62
 """An attempt number that is higher than any real one."""
 CLOCK_TOLERANCE_MS = 1000
 """Two shards' replicated clocks count as equal if they differ by at most this much."""
-PERSISTENT_ERRORS = (b"-" + errors.OUT_OF_MEMORY.encode(), b"-" + NO_DISK.encode(), b"-ERR ")
+PERSISTENT_ERRORS = (*(b"-" + text.encode() for text in (errors.OUT_OF_MEMORY, NO_DISK, NODE_FULL)), b"-ERR ")
 """Destination errors (other than `STALE_MIGRATION`) that persist until an operator acts.
 
 Other errors are transient: the node is not the leader, or not yet."""

@@ -180,7 +180,8 @@ class PeerWatermarks:
         heard = self.watermarks.get(peer)
         token = heard.starts[-1].token if heard is not None else ""
         gone = self._members.removed(MAX_REMOVED_NODES) + self._node.config.being_dropped()
-        return Watermark(tuple(history_view.starts), token, (), gone, self._node.is_disk_full)
+        limits = self._node.is_disk_full, self._node.is_memory_full, self._node.reports_flush_lag
+        return Watermark(tuple(history_view.starts), token, (), gone, *limits)
 
     def _of_groups(self, peer: NodeId, rafts: Iterable[Group], history_view: BootHistoryView) -> list[GroupWatermark]:
         return [self._for_peer(peer, self._of_group(group, raft, history_view), raft) for group, raft in rafts]

@@ -22,7 +22,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from redraft.commands import errors
-from redraft.error_codes import NO_DISK
+from redraft.error_codes import NO_DISK, NODE_FULL
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.replica.duplicate_keys import DuplicateKeys
@@ -69,6 +69,8 @@ class MemoryQuota:
         """The bytes that this shard should evict, whether or not it can."""
         self.is_over = False
         """Whether the node's keys exceed `maxmemory`."""
+        self.lacks_memory = False
+        """Whether writes are rejected because a replica is nearly out of memory (`node.loop.out_of_memory`)."""
         self.lacks_disk = False
         """Whether writes are rejected for lack of disk space."""
         self._peak_bytes = 0
@@ -77,7 +79,7 @@ class MemoryQuota:
     def refresh(self) -> None:
         """Recompute the remaining quota."""
         self._refresh_memory()
-        if self.lacks_disk:
+        if self.lacks_disk or self.lacks_memory:
             self.remaining_bytes = 0
 
     def _refresh_memory(self) -> None:
@@ -141,7 +143,7 @@ class MemoryQuota:
     def has_reserve(self) -> bool:
         """Whether there is enough space to accept keys migrating from another shard."""
         limit = self._node.settings.maxmemory
-        if self.lacks_disk:
+        if self.lacks_disk or self.lacks_memory:
             return False
         if not limit or self.used_bytes()[0] < limit - limit // RESERVE_DIVISOR:
             return True
@@ -152,7 +154,7 @@ class MemoryQuota:
     @property
     def refusal(self) -> str:
         """The error for a command that exceeds the quota."""
-        return NO_DISK if self.lacks_disk else errors.OUT_OF_MEMORY
+        return NO_DISK if self.lacks_disk else NODE_FULL if self.lacks_memory else errors.OUT_OF_MEMORY
 
     def may_be_full(self) -> bool:
         """Whether the in-flight writes may exceed the quota."""
@@ -160,7 +162,7 @@ class MemoryQuota:
 
     def is_full(self) -> bool:
         """Whether commands that need memory or disk space are rejected."""
-        return self.lacks_disk or self.is_memory_full()
+        return self.lacks_disk or self.lacks_memory or self.is_memory_full()
 
     def is_memory_full(self) -> bool:
         """Whether the keys exceed `maxmemory` and no locally led shard can evict any."""

@@ -115,7 +115,7 @@ class WriteQuota:
         used, wanted = limits.used_bytes(), limits.pending_bytes() + size
         if maxmemory and used + wanted > maxmemory + min(maxmemory, self._memory_quota.usage().evictable_bytes):
             return False
-        return wanted <= limits.write_limit_bytes(used)
+        return wanted <= limits.write_limit_bytes()
 
     # During speculative execution.
 
@@ -126,7 +126,7 @@ class WriteQuota:
         elsewhere = limits.reserved_bytes(without=self._shard)
         if maxmemory and max(size, used + elsewhere) > maxmemory + max(maxmemory, MIN_OVERSHOOT_BYTES):
             return errors.OUT_OF_MEMORY
-        return NO_MEMORY if total + elsewhere > limits.write_limit_bytes(used) else None
+        return NO_MEMORY if total + elsewhere > limits.write_limit_bytes() else None
 
     def is_full(self) -> bool:
         """Whether the speculative writes so far have reached `maxmemory`, and nothing can be evicted."""

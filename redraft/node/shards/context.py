@@ -267,7 +267,8 @@ class ShardContext(ShardState):
         self._idle_flush = IdleFlush(shard, self.flusher, self.visit, node.settings, node.clock, node.registry.timers)
         self._subscribe()
         self._register(node)
-        node.value_cache.add(shard.keyspace, storage.read, self.flusher.request_for_cache)
+        node.value_cache.add(shard.keyspace, storage.read, partial(node.flush_pacer.request, shard))
+        node.flush_pacer.add(shard, self.flusher)
 
     def _subscribe(self) -> None:
         """Connect the events of this shard's components."""

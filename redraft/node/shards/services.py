@@ -11,7 +11,7 @@ from redraft.commands.table import CommandTable
 from redraft.common.clock import Clock
 from redraft.config.settings import Settings
 from redraft.ids import GroupId
-from redraft.keyspace.cache.value_cache import ValueCache, budget_bytes
+from redraft.keyspace.cache.value_cache import ValueCache
 from redraft.node.admission.checks import RequestCheck
 from redraft.node.base.events import Event
 from redraft.node.base.integrity import Integrity
@@ -37,8 +37,10 @@ from redraft.node.peers.members import Members
 from redraft.node.peers.metadata_proposals import MetadataProposals
 from redraft.node.replica.duplicate_keys import DuplicateKeys
 from redraft.node.replica.eviction_hold import EvictionHold
+from redraft.node.replica.flush_pacer import FlushPacer
 from redraft.node.replica.flusher import Flusher, FlushQueue
 from redraft.node.replica.log_retention import LogRetention
+from redraft.node.replica.memory_guard import MemoryGuard
 from redraft.node.replica.memory_quota import MemoryQuota
 from redraft.node.replica.shard_clock import ShardClock
 from redraft.node.scripts.busy_script import BusyScript
@@ -115,7 +117,9 @@ class NodeServices(NodeState[S_co]):
 
         # Memory and disk, which the shards share.
         self.value_cache = ValueCache()
+        self.memory_guard = MemoryGuard(settings, self.limits, self.value_cache)
         self.resize_value_cache()
+        self.flush_pacer = FlushPacer(settings, clock, self.value_cache, self.limits)
         self.memory_quotas: list[MemoryQuota] = []
         self.flushers: list[Flusher] = []
         self.flush_queue = FlushQueue()
@@ -126,11 +130,11 @@ class NodeServices(NodeState[S_co]):
 
     def resize_value_cache(self) -> None:
         """Apply `value-cache-size`, after it or the node's memory capacity has changed."""
-        self.value_cache.set_limit(budget_bytes(self.settings.value_cache_size, self.limits.capacity_bytes()))
+        self.memory_guard.reset()
 
     def allows_fast_path(self) -> bool:
         """Return whether the node's mode allows the fast path. The field `fast_path` caches the result."""
-        return not (self.loading or self.recorder.monitors or self.pause.is_active)
+        return not (self.loading or self.recorder.monitors or self.pause.defers_writes or self.is_apply_behind)
 
     def on_mode_changed(self) -> None:
         """Update `fast_path` after loading has ended, or a pause or a monitor has started or ended."""

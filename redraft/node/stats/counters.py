@@ -46,6 +46,7 @@ class NodeStatistics:
         self.connections_rejected = 0
         self.input_bytes = 0
         self.output_bytes = 0
+        self.write_stalls = self.write_stall_ms = 0
         self.ticks = 0
         self.tick_us = 0
         """The total duration of all ticks."""

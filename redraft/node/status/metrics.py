@@ -160,6 +160,10 @@ NODE_METRICS: tuple[tuple[Metric, Callable[[Node], Samples]], ...] = (
         lambda node: node.value_cache.misses),
     _scalar("redraft_value_cache_hit_ratio", GAUGE, "Fraction of hits since startup or CONFIG RESETSTAT.",
         value_cache.hit_rate),
+    _scalar("redraft_write_stall_seconds_total", COUNTER, "Time during which writes waited for a flush.",
+        lambda node: node.statistics.write_stall_ms / 1000),
+    _scalar("redraft_out_of_memory", GAUGE, "1 if writes are refused because this node is nearly out of memory.",
+        lambda node: node.is_memory_full),
 
     (Metric("redraft_node_up", GAUGE, "1 if the member is reachable from this node.", ("node",)),
      _nodes_up),

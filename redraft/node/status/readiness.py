@@ -59,6 +59,8 @@ def troubles(node: Node) -> list[str]:
         found.append("this node's clock is out of sync")
     if (free := node.process.disk_free_percent()) < FREE_PERCENT:
         found.append(f"this node's disk is nearly full: {free:.0f}% free")
+    if node.is_memory_full:
+        found.append("this node is nearly out of memory, so its shards refuse writes that add data")
     if trouble := node.process.archive_error():
         found.append(f"archiving is failing: {trouble}")
     return found

@@ -223,7 +223,7 @@ class Participant:
                 self._statistics.lock_waits += 1
 
     def _is_paused(self, request: LockRequest) -> bool:
-        return self._node.pause.is_active and not request.lock.is_read_only
+        return (self._node.pause.is_active or self._node.flush_pacer.is_overfull()) and not request.lock.is_read_only
 
     def _send_grant(self, request: LockRequest) -> None:
         shard, quota, now_ms = self._shard, self._shard_ctx.memory_quota, self._shard_ctx.clocks.now_ms()

@@ -105,6 +105,10 @@ class Watermark(msgspec.Struct, frozen=True, array_like=True):
     """The nodes most recently removed from the cluster, and thus from all groups. No peer waits for them."""
     disk_is_full: bool = False
     """Whether less than `disk-reserve` is free on the sender's disk."""
+    memory_is_full: bool = False
+    """Whether the sender is nearly out of memory."""
+    flush_lags: bool = False
+    """Whether the sender asks for writes to wait until it has flushed."""
 
 
 def has_lost_state(starts: Sequence[Boot], group: int, known: RecordedWatermark) -> bool:

@@ -1,0 +1,53 @@
+"""Rejects writes that add data to a shard while one of its replicas is nearly out of memory.
+
+Each node reports the verdict of its `MemoryGuard` to its peers. Unlike with disks (`disk_quota`), a full minority is
+not tolerated: it would be killed, and again by each replay of its log. Unreachable nodes are ignored.
+
+Invariant: a shard's quota is recomputed whenever `MemoryQuota.lacks_memory` changes.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from redraft.ids import NodeId
+from redraft.node.shards.context import ShardContext
+from redraft.node.shards.services import NodeServices
+
+log = logging.getLogger("redraft.node")
+
+
+class OutOfMemory:
+    """Tracks the nodes that are out of memory and updates the shards' write quotas."""
+
+    def __init__(self, node: NodeServices[ShardContext]) -> None:
+        self._node = node
+        self._full: list[NodeId] = []
+
+    def on_entries_applied(self) -> None:
+        """Keep measuring during the replay at startup, which has no ticks."""
+        if self._node.loading:
+            self._node.memory_guard.measure()
+
+    def tick(self) -> None:
+        """Update whether locally led shards accept writes that add data. Called in each Raft tick."""
+        node = self._node
+        node.memory_guard.measure()
+        if node.memory_guard.is_full != node.is_memory_full:
+            node.is_memory_full = node.memory_guard.is_full
+            message = (
+                "this node is nearly out of memory, so its shards refuse writes that add data; delete keys or add nodes"
+                if node.is_memory_full
+                else "this node has enough memory again"
+            )
+            node.log_throttle.warning(log, "", message)
+        reports = node.state_loss.peer_watermarks.watermarks
+        full = [peer for peer, report in reports.items() if report.memory_is_full and node.members.is_reachable(peer)]
+        if node.is_memory_full:
+            full.append(node.id)
+        for shard_ctx in node.shards if full or self._full else ():
+            raft, quota = shard_ctx.shard.raft, shard_ctx.memory_quota
+            if (lacks_memory := raft.leader is not None and any(map(raft.conf.has, full))) != quota.lacks_memory:
+                quota.lacks_memory = lacks_memory
+                quota.refresh()
+        self._full = full

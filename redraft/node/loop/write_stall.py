@@ -1,0 +1,95 @@
+"""Slows writes to the rate at which they are flushed, so that values stay within `value-cache-size`.
+
+While its flushes lag (`replica.flush_pacer`), a node defers writes as CLIENT PAUSE WRITE does. It reports the lag to
+its peers, and those that share a shard with it defer writes too. Writes thus wait at the client's node, before they can
+take a shard's lock or share a batch with other clients' reads.
+
+One slow replica must not stop the cluster, so it reports a lag for at most `MAX_REPORT_MS`. If its values keep growing,
+it stops applying entries until a flush completes. It still persists and acknowledges them, and it forwards reads until
+it has caught up.
+
+A flush never waits for a write or a transaction, so every stall ends.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from redraft.node.base.slot_map import shard_index_of
+from redraft.node.shards.context import ShardContext
+from redraft.node.shards.services import NodeServices
+
+log = logging.getLogger("redraft.flush")
+
+MAX_REPORT_MS = 2000
+MAX_RESERVED_MS = 5000
+"""A backup's flush reservations are cancelled when they alone have stalled writes for this long."""
+
+
+class WriteStall:
+    """Decides when a node defers writes, and when its paused replicas continue."""
+
+    def __init__(self, node: NodeServices[ShardContext]) -> None:
+        self._node = node
+        self._pacer = node.flush_pacer
+        self._is_lagging = self._has_lagging_peer = False
+        self._lagging_since_ms = self._flushing_ms = self._stepped_ms = 0
+
+    def step(self) -> None:
+        """Begin or end a stall. Called at the end of each tick."""
+        node = self._node
+        is_lagging = self._pacer.step()
+        if not (is_lagging or self._has_lagging_peer or node.is_write_stalled or self._pacer.paused):
+            return
+        now_ms = node.steady_ms
+        if is_lagging and not self._is_lagging:
+            self._lagging_since_ms = self._flushing_ms = now_ms
+        self._is_lagging = is_lagging
+        self._resume_replicas()
+        self._check_peers()
+        node.reports_flush_lag = (
+            is_lagging and not node.is_apply_behind and now_ms - self._lagging_since_ms < MAX_REPORT_MS
+        )
+        if node.is_write_stalled:
+            node.statistics.write_stall_ms += now_ms - self._stepped_ms
+        self._stepped_ms = now_ms
+        if (is_stalled := is_lagging or self._has_lagging_peer) != node.is_write_stalled:
+            node.is_write_stalled = is_stalled
+            node.statistics.write_stalls += is_stalled
+            node.pause.set_stalled(is_stalled)
+
+    def tick(self) -> None:
+        """Check the peers' reports and the flush reservations. Called in each Raft tick."""
+        node = self._node
+        self._check_peers()
+        if not self._is_lagging or any(flusher.in_progress for flusher in node.flushers):
+            self._flushing_ms = node.steady_ms
+        elif node.steady_ms - self._flushing_ms >= MAX_RESERVED_MS:
+            reserved = [flusher for flusher in node.flushers if flusher.reservation is not None]
+            if reserved:
+                log.warning("a backup or export must start again: it was delaying a flush that writes are waiting for")
+            for flusher in reserved:
+                flusher.release()
+
+    def _check_peers(self) -> None:
+        node = self._node
+        self._has_lagging_peer = any(
+            shard_ctx.shard.is_held and shard_ctx.shard.raft.conf.has(peer)
+            for peer, watermark in node.state_loss.peer_watermarks.watermarks.items()
+            if watermark.flush_lags and node.members.is_reachable(peer)
+            for shard_ctx in node.shards
+        )
+
+    def _resume_replicas(self) -> None:
+        node, paused = self._node, self._pacer.paused
+        is_overfull = self._pacer.is_overfull()
+        for shard in list(paused):
+            if not shard.raft.is_apply_paused:
+                if shard.applied.index >= shard.raft.commit_index or shard.has_applied_earlier_terms():
+                    del paused[shard]
+            elif not is_overfull or shard.has_applied_earlier_terms():
+                shard.raft.resume_apply()
+                node.shards[shard_index_of(shard.group)].ready_loop.request_drive()
+        if node.is_apply_behind != bool(paused):
+            node.is_apply_behind = bool(paused)
+            node.on_mode_changed()

@@ -1,0 +1,64 @@
+"""Keeps a node's process within its capacity: first by shrinking the value cache, then by refusing writes.
+
+The operating system's figure decides, since it includes buffers and fragmentation. But the allocator keeps most of what
+deleted keys and unloaded values free, so that memory counts as available until the process grows again.
+"""
+
+from __future__ import annotations
+
+from redraft.config.settings import Settings
+from redraft.keyspace.cache.value_cache import ValueCache, budget_bytes
+from redraft.node.clients.memory_limits import MemoryLimits
+
+SHRINK_DIVISOR = 4
+"""The cache shrinks to keep this fraction of the capacity available."""
+MIN_CACHE_DIVISOR = 32
+"""It does not shrink below this fraction of the capacity."""
+FULL_DIVISOR, RECOVERED_DIVISOR = 8, 7
+"""Writes are refused when less than the first fraction would be available even then, until the second is."""
+EXHAUSTED_DIVISOR = 32
+"""They are also refused while the operating system has less than this fraction left, whatever the allocator holds."""
+
+
+class MemoryGuard:
+    """Sets the value cache's budget, and tracks whether the node is out of memory."""
+
+    def __init__(self, settings: Settings, limits: MemoryLimits, cache: ValueCache) -> None:
+        self._settings = settings
+        self._limits = limits
+        self._cache = cache
+        self.is_full = False
+        self._budget_bytes = 0
+        self._peak: tuple[int, int] | None = None
+        """The free memory and the resident size of the keys when the process was at its largest."""
+
+    def reset(self) -> None:
+        """Apply a new capacity or `value-cache-size`."""
+        self._peak, self._budget_bytes = None, 0
+        self.measure()
+
+    def measure(self) -> None:
+        """Update the budget and `is_full` from the memory that is left."""
+        capacity, resident = self._limits.capacity_bytes(), self._cache.resident_bytes
+        free = self._limits.measure_free(capacity)
+        available = self._available_bytes(free, capacity)
+        budget = budget_bytes(self._settings.value_cache_size, capacity)
+        minimum = min(budget, capacity // MIN_CACHE_DIVISOR)
+        budget = min(budget, max(minimum, resident + available - capacity // SHRINK_DIVISOR))
+        if budget != self._budget_bytes:
+            self._budget_bytes = budget
+            self._cache.set_limit(budget)
+        reserve = capacity // (RECOVERED_DIVISOR if self.is_full else FULL_DIVISOR)
+        self.is_full = available + max(0, resident - minimum) < reserve or free < capacity // EXHAUSTED_DIVISOR
+
+    def _available_bytes(self, free: int, capacity: int) -> int:
+        """The free memory, plus what the allocator can reuse."""
+        if free > capacity // 2:
+            self._peak = None
+            return free
+        used = self._limits.resident_bytes()
+        # Deleting keys takes some memory too, which must not cancel what they have freed.
+        if self._peak is None or used >= self._peak[1] or free < self._peak[0] - capacity // EXHAUSTED_DIVISOR:
+            self._peak = free, used
+        peak_free, peak_used = self._peak
+        return max(free, min(free, peak_free) + peak_used - used)
