@@ -33,6 +33,7 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 19    | Migration of LRU and LFU history                           | node.migration.usage_transfer  |
 | 19    | Handshakes report the level, for use at bootstrap          | node.placement.reconciler      |
 | 20    | Transactions across shards                                 | node.transactions              |
+| 20    | Eviction from shards that other nodes lead                 | node.replica.node_eviction     |
 """
 
 FIRST = 1
@@ -62,5 +63,6 @@ EVICTION_HOLD = 19
 USAGE_HISTORY = 19
 HANDSHAKE_LEVELS = 19
 TRANSACTIONS = 20
+EVICTION_REQUESTS = 20
 NEWEST = 20
 """The highest level this version supports."""

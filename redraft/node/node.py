@@ -160,6 +160,7 @@ class Node(NodeServices[ShardContext]):
             self.quiescence,
             self.clock_offsets,
             self.transactions,
+            self.eviction,
         )
         self.log_repair = LogRepair(self, self.registry, self.state_loss, self.integrity)
         self.disk_quota = DiskQuota(self, self.members, self.state_loss)
@@ -190,13 +191,14 @@ class Node(NodeServices[ShardContext]):
     def _subscribe(self) -> None:
         """Connect the events of the node's components."""
         self.slots_changed.subscribe(self.refresh_routing)
-        self.entries_applied.subscribe(self.membership.step, self.out_of_memory.on_entries_applied)
+        self.entries_applied.subscribe(self.membership.step, self.out_of_memory.on_entries_applied, self.eviction.step)
+        self.recorder.was_reset.subscribe(self.eviction.reset_statistics)
         self.group_waking.subscribe(self.raft_clock.wake)
         self.proposals.applied.subscribe(
             self.eviction_hold.refresh, self.membership.on_metadata_changed, self.level_wait.resume
         )
         self.inbound.opened.subscribe(self.clock_offsets.forget, self.quiescence.on_link_opened)
-        self.inbound.lost.subscribe(self.peer_input.on_peer_lost, self.fencing.on_lost)
+        self.inbound.lost.subscribe(self.peer_input.on_peer_lost, self.fencing.on_lost, self.eviction_peers.forget)
         self.inbound.frame_received.subscribe(self.peer_input.receive_frame)
         self.inbound.bytes_received.subscribe(self.quiescence.on_bytes)
         self.scheduler.chunk_ready.subscribe(self.input.parse)
@@ -366,6 +368,7 @@ class Node(NodeServices[ShardContext]):
         if not self.loading:
             for shard_ctx in self.visited:
                 shard_ctx.ready_loop.begin_tick()
+            self.eviction.step(begins_tick=True)
         self.scheduler.run_preempted()
 
     def drive_raft(self, *, entries_first: bool = False) -> list[Persist]:
@@ -464,6 +467,7 @@ class Node(NodeServices[ShardContext]):
         left = (
             self.registry.woken
             or self.registry.fanout
+            or self.eviction.is_behind
             or self.scheduler.preempted
             or self.incremental.unfinished
             or self.pipeline_batcher.queued
@@ -520,6 +524,7 @@ class Node(NodeServices[ShardContext]):
             self.value_cache.tick()
             for shard_ctx in self.ticked:
                 shard_ctx.on_raft_tick()
+            self.eviction.tick()
 
     def skip_raft_ticks(self, ticks: int) -> None:
         """Count Raft ticks that were skipped while idle (`ticker`)."""
@@ -547,6 +552,7 @@ class Node(NodeServices[ShardContext]):
         self.peers.open(peer, self.clock.now_ms())
         self.quiescence.on_link_opened(peer)
         self.reconciler.on_link_opened(peer)
+        self.eviction_peers.on_link_opened(peer)
         self.state_loss.on_link_opened(peer)
         self.recorder.remote_slowlog.send_threshold([peer])
         if not self.loading:

@@ -20,6 +20,7 @@ from sim.cache_invariants import is_within_budget
 from sim.dials import address_of
 from sim.disk import Identity
 from sim.events import SECOND, Events
+from sim.eviction_check import is_eviction_done
 from sim.invariants import InvariantError, Invariants
 from sim.joining import JoinDial
 from sim.machine import Machine
@@ -382,14 +383,8 @@ class Cluster:
         )
 
     def has_evicted(self) -> bool:
-        """Whether no leader is above its `maxmemory` with keys that it may evict. Nodes with several shards are left
-        out: each shard evicts only its share, and others may lead the rest."""
-        return not any(
-            0 < node.settings.maxmemory < node.shards[0].shard.keyspace.memory_bytes()
-            and node.shards[0].memory_quota.evictable_bytes()
-            for node in [machine.node for machine in self._running_members()]
-            if len(node.shards) == 1 and node.shards[0].shard.raft.leader is not None
-        )
+        """Whether every node is within its `maxmemory`, or holds nothing that it can have evicted."""
+        return is_eviction_done([machine.node for machine in self._running_members()])
 
     def fits_budgets(self) -> bool:
         """Whether every member's value cache is within its budget."""

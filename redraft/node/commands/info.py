@@ -267,7 +267,7 @@ def _stats(node: Node) -> Lines:
     hits, misses = Lookups.hits_and_misses([shard_ctx.shard.executor.lookups for shard_ctx in node.shards])
     reap = node.table.find(b"redraft|reap")
     # The shards exceed the node's limit together, so their times overlap.
-    exceeded = [shard_ctx.evictor.exceeded_ms() for shard_ctx in node.shards]
+    total_exceeded_ms, current_exceeded_ms = node.eviction.exceeded_ms()
     return {
         "total_connections_received": counts.connections_received,
         "total_commands_processed": node.recorder.commands_processed(),
@@ -287,8 +287,8 @@ def _stats(node: Node) -> Lines:
         "expire_cycle_cpu_milliseconds": reap.nanoseconds // 1_000_000 if reap is not None else 0,
         "evicted_keys": sum(shard_ctx.evictor.evicted_keys for shard_ctx in node.shards),
         "evicted_clients": 0,
-        "total_eviction_exceeded_time": max(total_ms for total_ms, _ in exceeded),
-        "current_eviction_exceeded_time": max(current_ms for _, current_ms in exceeded),
+        "total_eviction_exceeded_time": total_exceeded_ms,
+        "current_eviction_exceeded_time": current_exceeded_ms,
         "keyspace_hits": hits,
         "keyspace_misses": misses,
         "pubsub_channels": node.channels.count(NAMED),

@@ -23,6 +23,7 @@ from redraft.node.peers.clock_offsets import ClockOffsets
 from redraft.node.peers.fencing import Fencing
 from redraft.node.peers.inbound import InboundLinks
 from redraft.node.peers.metadata_proposals import MetadataProposals
+from redraft.node.replica.node_eviction import NodeEviction
 from redraft.node.shards.context import ShardContext
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.node.transactions.service import TransactionService
@@ -57,7 +58,9 @@ class PeerInput:
         quiescence: Quiescence,
         clock_offsets: ClockOffsets,
         transactions: TransactionService,
+        eviction: NodeEviction,
     ) -> None:
+        self._eviction = eviction
         self._transactions = transactions
         self._node = node
         self._abridging = payload_elision
@@ -150,6 +153,8 @@ class PeerInput:
         for word in frame.slow:
             self._recorder.remote_slowlog.on_report(sender, word)
         self._dispatch_to_shards(sender, frame)
+        if frame.evictions:
+            self._eviction.receive(sender, frame.evictions)
         if frame.transactions:
             self._transactions.receive(sender, frame.transactions)
         if frame.slow:
@@ -204,7 +209,7 @@ class PeerInput:
                 shard_ctx.reads.on_read_index(read_index)
         for report in frame.uses:
             if (shard_ctx := activate_shard(report.group)) is not None:
-                shard_ctx.evictor.on_uses(report)
+                shard_ctx.key_accesses.on_report(report)
 
     def _step_group(self, group: int, message: AnyMessage, table_version: int) -> None:
         node = self._node

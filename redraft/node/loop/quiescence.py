@@ -35,7 +35,6 @@ from redraft.node.peers.bootstrap import Bootstrap
 from redraft.node.peers.clock_offsets import ClockOffsets
 from redraft.node.peers.fencing import PING_INTERVAL_MS, Fencing
 from redraft.node.peers.metadata_proposals import MetadataProposals
-from redraft.node.replica.memory_quota import RESERVE_DIVISOR
 from redraft.node.shards.context import ShardContext
 from redraft.node.transport.liveness import Liveness
 from redraft.raft.member import RaftNode
@@ -131,12 +130,12 @@ class Quiescence:
         """Quiesce idle groups on a Raft tick. Returns whether a shard must be removed from `awake`."""
         self.skip_ticks(1)
         node, begun = self._node, 0
-        is_full, idle_threshold_ticks = self._is_full(), self.idle_threshold_ticks
+        idle_threshold_ticks = self.idle_threshold_ticks
         if len(node.awake) > self.many_awake:
             idle_threshold_ticks = max(MIN_IDLE_TICKS, idle_threshold_ticks * self.many_awake // len(node.awake))
         for shard_ctx in node.awake[1:]:
-            begun += self._try_quiesce(shard_ctx, idle_threshold_ticks, is_full)
-        self._try_quiesce_first(is_full)
+            begun += self._try_quiesce(shard_ctx, idle_threshold_ticks)
+        self._try_quiesce_first()
         self._try_quiesce_metadata()
         return begun > 0
 
@@ -152,7 +151,7 @@ class Quiescence:
             if not shard_ctx.shard_index or (shard_ctx.shard_index + self._ticks) % MAINTENANCE_TICKS == 0
         ]
 
-    def _try_quiesce(self, shard_ctx: ShardContext, idle_threshold_ticks: int, is_full: bool) -> bool:
+    def _try_quiesce(self, shard_ctx: ShardContext, idle_threshold_ticks: int) -> bool:
         """Take the next step toward quiescing an awake shard. Returns whether it is now quiesced."""
         raft = shard_ctx.shard.raft
         # A follower quiesces with its leader regardless of feature level, since its metadata may be stale.
@@ -172,14 +171,12 @@ class Quiescence:
             and shard_ctx.idle_ticks > idle_threshold_ticks
             and raft.can_quiesce(self._absent_from(raft))
             and not shard_ctx.shard.keyspace.waiters.by_token
-            and not (
-                self._has_work(shard_ctx, EXPIRY_HORIZON_MS) or (is_full and shard_ctx.memory_quota.evictable_bytes())
-            )
+            and not self._has_work(shard_ctx, EXPIRY_HORIZON_MS)
         ):
             raft.quiesce()
         return shard_ctx.is_quiesced
 
-    def _try_quiesce_first(self, is_full: bool) -> None:
+    def _try_quiesce_first(self) -> None:
         shard_ctx = self._node.shards[0]
         raft = shard_ctx.shard.raft
         if shard_ctx.is_quiesced and raft.must_wake():
@@ -188,7 +185,7 @@ class Quiescence:
             silent_ticks = self._ticks - self._heard_at.get(raft.leader_id, self._ticks)
             shard_ctx.reads.on_alive(silent_ticks * self._node.settings.heartbeat_interval)
         elif raft.is_quiesced or not raft.is_alone:  # it may have become the only member after announcing quiescence
-            self._try_quiesce(shard_ctx, self.first_idle_threshold_ticks, is_full)
+            self._try_quiesce(shard_ctx, self.first_idle_threshold_ticks)
 
     def _try_quiesce_metadata(self) -> None:
         node = self._node
@@ -212,13 +209,6 @@ class Quiescence:
     def wake_needed(self) -> None:
         """Wake the shards that must not stay quiesced. Call after `tick`, once `awake` has been pruned."""
         node = self._node
-        for shard_ctx in node.shards if self._is_full() else ():
-            if (
-                shard_ctx.is_quiesced
-                and shard_ctx.shard.raft.leader is not None
-                and shard_ctx.memory_quota.evictable_bytes()
-            ):
-                shard_ctx.activate()
         for shard_ctx in node.shards[1:] if self._wall_clocks.is_skewed else ():
             if shard_ctx.shard.raft.leader is not None and not shard_ctx.shard.raft.is_alone:
                 shard_ctx.activate()  # only an awake shard notices the skew and transfers leadership (`shard_clock`)
@@ -286,12 +276,6 @@ class Quiescence:
     def has_heartbeats(self) -> bool:
         """Whether the first shard or the metadata group is awake, so that heartbeats wake the node."""
         return not (self._node.shards[0].is_quiesced and self.config.is_quiesced)
-
-    def _is_full(self) -> bool:
-        """Whether eviction may be needed soon. All shards evict evenly, so those with evictable keys must stay
-        awake."""
-        limit = self._node.settings.maxmemory
-        return limit > 0 and self._node.shards[0].memory_quota.used_bytes()[0] > limit - limit // RESERVE_DIVISOR
 
     def _quiesce(self, shard_ctx: ShardContext) -> None:
         shard_ctx.is_quiesced = True
@@ -424,7 +408,6 @@ class Quiescence:
         return (
             shard_ctx.shard.has_writes()
             or shard_ctx.ready_loop.wants_tick()
-            or shard_ctx.memory_quota.excess_bytes > 0
             or any(database.has_expired(by_ms) for database in self._actively_expired(shard_ctx))
         )
 

@@ -1,218 +1,215 @@
-"""Key eviction at `maxmemory` (Redis: evict.c).
-
-The ready leader chooses keys by its own `maxmemory-policy` and logs their deletion, so all replicas delete the same
-keys. As in Redis, it samples `maxmemory-samples` keys per eviction and keeps the best unused candidates in a pool,
-which approximates the exact order. `volatile-ttl` needs no sampling, because deadlines are sorted.
-
-Each tick evicts as much as the data has grown since the last one, which keeps pace with any load, and then continues
-for as long as `maxmemory-eviction-tenacity` allows. Space for a large value is freed over several ticks. Proposed
-writes and evictions count as already applied. CLIENT PAUSE suspends eviction, so that the data stays unchanged.
+"""Evicts chosen keys from one shard: the leader logs their deletion, and a follower asks the leader to.
 
 Evictions are logged like client commands, never inside a transaction. An earlier in-flight write may remove the TTL of
 a chosen key, so under a `volatile` policy REDRAFT EVICT skips keys without one. Until all nodes support that command,
 `PEXPIREAT key 0 XX` is used instead, or UNLINK for other policies.
 
-Duplicates made by a migration do not count against `maxmemory` (`duplicate_keys`), and are not evicted. Writes are
-rejected only if nothing can be evicted (`memory_quota`).
+A request names the index at which its sender measured the excess. The leader deducts the later evictions that the
+sender did not know of, so concurrent or repeated requests free the same excess only once.
 
-Invariant: a key with a pending eviction is not chosen again.
+Invariant: `taken` holds exactly the keys of the pending evictions, and no key is in two of them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from heapq import merge
-from itertools import islice
-from operator import itemgetter
+from collections import deque
+from dataclasses import dataclass
+from itertools import takewhile
 from typing import NamedTuple
 
 from redraft.commands.command import Command
 from redraft.commands.table import CommandTable
-from redraft.ids import NO_NODE
-from redraft.keyspace.database import Database
-from redraft.keyspace.usage import Frequency, KeyspaceUsage
+from redraft.ids import NO_NODE, NodeId
 from redraft.levels import EVICTIONS
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.pause import Pause
-from redraft.node.replica.duplicate_keys import DuplicateKeys
-from redraft.node.replica.memory_quota import MemoryQuota
+from redraft.node.replica.eviction_candidates import DbKey, EvictionCandidates
 from redraft.node.replica.watches import Watches
-from redraft.node.transport.outbox import KeyUses, Outbox
+from redraft.node.transport.eviction_messages import EvictionReply, EvictionRequest
+from redraft.node.transport.outbox import Outbox
 from redraft.shard.batch import Batch
-from redraft.slots import key_slot
 
-POOL_KEYS = 16
-"""How many candidates the pool keeps for the next eviction (EVPOOL_SIZE)."""
-KEYS_PER_ROUND = 64
-"""The maximum number of keys chosen per sampling round."""
-GROWTH_BUDGET_NS = 100_000_000
-"""The time budget per tick for offsetting recent growth, such as a large value; the next tick continues. It is several
-times the clients' write budget, so eviction usually keeps pace."""
-MAX_EXCESS_DIVISOR = 16
-"""`GROWTH_BUDGET_NS` does not apply while the keys exceed `maxmemory` by more than `maxmemory` divided by this."""
-MAX_SKIPPED_KEYS = 4096
-"""How many duplicates `volatile-ttl` skips in search of a candidate."""
-NEVER_NS = 1 << 62
+REQUEST_TIMEOUT_MS = 1000
+HISTORY_EVICTIONS = 1024
+"""How many applied evictions a leader remembers. A requester that is further behind has to catch up first."""
 
-DbKey = tuple[int, bytes]
-"""A database number and a key."""
+Requester = tuple[NodeId, int]
+"""A node and its request series."""
 
 
-class PendingEviction(NamedTuple):
-    """Keys whose eviction is proposed but not yet applied."""
+@dataclass(slots=True)
+class Freed:
+    """The memory that one logged eviction frees."""
+
+    size_bytes: int
+    known_bytes: dict[Requester, int]
+    """How much of it each requester has asked for, or has had deducted from a request."""
+
+
+class LoggedEviction(NamedTuple):
+    """An eviction that this node has batched as the leader, and not yet applied."""
 
     batch: Batch
     db_keys: list[DbKey]
-    size_bytes: int
+    freed: Freed
     logged_bytes: int
     """The size of the eviction commands in the log, which does not count as data growth."""
+    replies: list[tuple[NodeId, EvictionRequest]]
+    """The requests to answer once it is applied."""
 
 
-def slice_ns(tenacity: int) -> int:
-    """How long a tick may evict beyond recent growth (evict.c, evictionTimeLimitUs)."""
-    if tenacity >= 100:
-        return NEVER_NS
-    return 50_000 * tenacity if tenacity <= 10 else int(500_000 * 1.15 ** (tenacity - 10))
+@dataclass(slots=True)
+class RequestedEviction:
+    """An eviction that this node has asked the leader for, and not yet applied."""
+
+    sizes: dict[DbKey, int]
+    sent_ms: int
+    index: int | None = None
+    """The index in the leader's reply."""
 
 
 class Evictor:
-    """Evicts keys while this node is the ready leader (`leadership`)."""
+    """The pending evictions of one shard."""
 
     def __init__(
         self,
         node: NodeState[ShardState],
         state: ShardState,
-        duplicates: DuplicateKeys,
-        pause: Pause,
+        candidates: EvictionCandidates,
         peers: Outbox,
-        memory_quota: MemoryQuota,
         watches: Watches,
     ) -> None:
         self._node = node
-        self._state = state
+        self.state = state
         self._shard = state.shard
-        self._duplicates = duplicates
-        self._pause = pause
+        self.candidates = candidates
         self._peers = peers
-        self._memory_quota = memory_quota
         self._watches = watches
-        self._uses: KeyspaceUsage | None = None
-        """Key access statistics; None under `noeviction`."""
-        self._pool: dict[DbKey, int] = {}
-        """Candidates and their ranks. The lowest rank is evicted first."""
-        self._pending: list[PendingEviction] = []
-        self._over_bytes: int | None = 0
-        """How many bytes the last check left to evict, not counting recent growth; None if nothing could be evicted."""
-        self._limit_bytes = 0
-        """The value of `maxmemory` at the last check."""
-        self._growth_budget_ns = 0
-        """How much of `GROWTH_BUDGET_NS` is left in this tick."""
-        self._has_no_candidates = False
-        """Whether every candidate was already being evicted at the last check."""
-        self._exceeded_since_ms: int | None = None
-        self._exceeded_ms = 0
+        self.taken: set[DbKey] = set()
+        """The keys that must not be chosen again."""
+        self.pending_bytes = 0
+        """The memory that the pending evictions will free."""
         self.evicted_keys = 0
+        self._logged: deque[LoggedEviction] = deque()
+        self._history: deque[tuple[int, Freed]] = deque(maxlen=HISTORY_EVICTIONS)
+        """The applied evictions of this term, with their indexes."""
+        self._requested: dict[int, RequestedEviction] = {}
+        self._requested_term = self._series = self._number = 0
         self._commands = {name: _own_command(node.table, name) for name in (b"redraft|evict", b"unlink", b"pexpireat")}
 
-    def apply_policy(self) -> None:
-        """Apply the current eviction policy and LFU settings."""
-        node, settings = self._node, self._node.settings
-        policy = settings.maxmemory_policy
-        counts = policy.endswith("-lfu")
-        if policy == "noeviction":
-            self._uses = None
-        elif self._uses is None or (self._uses.frequency is not None) != counts:
-            frequency = Frequency(node.random, settings.lfu_log_factor, settings.lfu_decay_time) if counts else None
-            self._uses = KeyspaceUsage(frequency, node.steady_ms)
-        elif self._uses.frequency is not None:
-            self._uses.frequency.log_factor = settings.lfu_log_factor
-            self._uses.frequency.decay_minutes = settings.lfu_decay_time
-        self._pool.clear()
-        self._shard.executor.track_usage(self._uses)
+    def size_of(self, db_key: DbKey) -> int:
+        """The memory that evicting a key frees; 0 if it does not exist."""
+        database = self._shard.keyspace.maybe_database(db_key[0])
+        return 0 if database is None else database.usage_bytes(db_key[1])
 
-    def is_behind(self) -> bool:
-        """Whether the excess is larger than the pending evictions, and the last search found candidates."""
-        if not self._memory_quota.excess_bytes or self._has_no_candidates or self._pause.is_active:
-            return False
-        return self._memory_quota.excess_bytes > self._pending_bytes() and self._memory_quota.evictable_bytes() > 0
+    def incoming_bytes(self) -> int:
+        """The estimated growth from the writes that this node has admitted and not yet applied."""
+        if not self.state.is_ready_leader or self.candidates.duplicate_slots():
+            return 0  # migrating keys need no quota; client writes count once they are applied
+        written = sum([batch.logged_bytes for batch in self._shard.unapplied()])
+        return max(0, written - sum([each.logged_bytes for each in self._logged]))
 
-    def _pending_bytes(self) -> int:
-        return sum(each.size_bytes for each in self._pending)
+    def evict(self, sizes: dict[DbKey, int]) -> None:
+        """Start evicting keys that this node chose."""
+        if self.state.is_ready_leader:
+            self._log(sizes, (NO_NODE, 0), is_volatile=self.candidates.is_volatile)
+        else:
+            self._request(sizes)
 
-    def step(self, *, begins_tick: bool = False) -> None:
-        """Evict for one time slice at the start of a tick and, after writes, as many bytes as they added."""
-        node = self._node
-        if self._uses is not None:
-            self._uses.now_ms = node.steady_ms
-            self._uses.keep(self._shard.keyspace.databases.values())
-        if not node.settings.maxmemory and not self._pending:
-            return
-        self._collect_applied()
-        over = self._memory_quota.excess_bytes
-        self._measure(over > 0)
-        if over and self._state.is_ready_leader and self._memory_quota.evictable_bytes() and not self._pause.is_active:
-            written = sum(batch.logged_bytes for batch in self._shard.unapplied())
-            written -= sum(each.logged_bytes for each in self._pending)
-            if self._duplicate_slots():
-                written = 0  # migrating keys need no quota; client writes count once they are applied
-            self._evict(over + written - self._pending_bytes(), begins_tick=begins_tick)
-        elif over or not self._state.is_ready_leader:
-            self._over_bytes = None
+    def collect(self) -> None:
+        """End the pending evictions that have been applied or lost."""
+        while self._logged and self._logged[0].batch.applied:
+            done = self._logged.popleft()
+            self._release(done.db_keys, done.freed.size_bytes)
+            if done.batch.index is not None:
+                self.evicted_keys += len(done.db_keys)
+                self._history.append((done.batch.index, done.freed))
+            for sender, request in done.replies:
+                self._reply(sender, request)
+        if self._requested:
+            self._collect_requested()
 
-    def _duplicate_slots(self) -> frozenset[int]:
-        """The slots whose keys are copies of those in another shard of this node."""
+    def _release(self, db_keys: list[DbKey], size_bytes: int) -> None:
+        self.taken.difference_update(db_keys)
+        self.pending_bytes -= size_bytes
+
+    # At a follower.
+
+    def _request(self, sizes: dict[DbKey, int]) -> None:
         shard = self._shard
-        return shard.keyspace.hidden() if shard.group in self._duplicates.bytes_by_shard else frozenset()
+        if not self._requested:
+            self._series, self._requested_term = self._node.random.getrandbits(62), shard.raft.term
+        self._number += 1
+        self._requested[self._number] = RequestedEviction(sizes, self._node.steady_ms)
+        self.taken.update(sizes)
+        size, is_volatile = sum(sizes.values()), self.candidates.is_volatile
+        self.pending_bytes += size
+        request = EvictionRequest(
+            shard.group, self._series, self._number, shard.applied.index, is_volatile, list(sizes), size
+        )
+        self._peers.send_eviction(shard.raft.leader_id, request, sum([len(key) for _, key in sizes]))
 
-    def _collect_applied(self) -> None:
-        if self._pending and self._pending[0].batch.applied:
-            gone = [each for each in self._pending if each.batch.applied]
-            self._pending = [each for each in self._pending if not each.batch.applied]
-            self.evicted_keys += sum(len(each.db_keys) for each in gone if each.batch.index is not None)
+    def on_reply(self, reply: EvictionReply) -> None:
+        """Record the index at which a request is complete."""
+        if reply.series == self._series and reply.number in self._requested:
+            self._requested[reply.number].index = reply.index
 
-    def on_leadership_lost(self) -> None:
-        """Discard candidates and pending evictions, whose outcome this node will not learn."""
-        self._pending.clear()
-        self._pool.clear()
+    def _collect_requested(self) -> None:
+        shard, oldest = self._shard, next(iter(self._requested.values()))
+        is_lost = shard.raft.term != self._requested_term or self._node.steady_ms - oldest.sent_ms > REQUEST_TIMEOUT_MS
+        for number, each in list(self._requested.items()):
+            if is_lost or (each.index is not None and each.index <= shard.applied.index):
+                del self._requested[number]
+                self._release(list(each.sizes), sum(each.sizes.values()))
 
-    def _evict(self, wanted_bytes: int, *, begins_tick: bool) -> None:
-        """Evict up to `wanted_bytes`, as far as the time budget allows."""
-        node = self._node
-        limit_bytes, self._limit_bytes = self._limit_bytes, node.settings.maxmemory
-        is_old = self._over_bytes is None or limit_bytes != self._limit_bytes
-        grown = 0 if is_old else wanted_bytes - (self._over_bytes or 0)
-        self._growth_budget_ns = GROWTH_BUDGET_NS if begins_tick else self._growth_budget_ns
-        max_ns = slice_ns(node.settings.maxmemory_eviction_tenacity)
-        began_ns = now_ns = node.clock.monotonic_ns()
-        gone = {db_key for each in self._pending for db_key in each.db_keys}
-        freed, mean_bytes = 0, self._memory_quota.mean_key_bytes()
-        self._has_no_candidates = False
-        while freed < wanted_bytes:
-            has_time = (
-                now_ns - began_ns < self._growth_budget_ns
-                or wanted_bytes - freed > self._limit_bytes // MAX_EXCESS_DIVISOR
-            )
-            has_grown = freed < grown and has_time
-            in_slice = not freed or now_ns - began_ns < max_ns
-            if not has_grown and not (begins_tick and in_slice):
-                break
-            chosen = self._choose(wanted_bytes - freed, mean_bytes, gone)
-            if not chosen:
-                self._has_no_candidates = True
-                break
-            freed += self._remove(chosen)
-            now_ns = node.clock.monotonic_ns()
-        self._growth_budget_ns -= now_ns - began_ns
-        self._over_bytes = max(0, wanted_bytes - max(freed, grown))
+    # At the leader.
 
-    def _remove(self, chosen: dict[DbKey, int]) -> int:
-        """Propose the deletion of the chosen keys. Returns their total size."""
-        node = self._node
-        is_volatile = node.settings.maxmemory_policy.startswith("volatile")
-        for number in sorted({number for number, _ in chosen}):
-            db_keys = [db_key for db_key in chosen if db_key[0] == number]
+    def on_request(self, sender: NodeId, request: EvictionRequest) -> None:
+        """Evict the keys that a follower chose. A request that this node cannot serve is left to time out."""
+        leader, history = self._shard.raft.leader, self._history
+        if leader is None or not self.state.is_ready_leader or self.candidates.is_volatile > request.is_volatile:
+            return
+        self.collect()
+        if request.applied_index >= (history[0][0] if len(history) == history.maxlen else leader.first_index - 1):
+            requester = sender, request.series
+            self._log(self._still_needed(requester, request), requester, is_volatile=request.is_volatile)
+        if self._logged:
+            self._logged[-1].replies.append((sender, request))
+        else:
+            self._reply(sender, request)
+
+    def _still_needed(self, requester: Requester, request: EvictionRequest) -> dict[DbKey, int]:
+        """The requested keys that remain after deducting the evictions that the requester did not know of."""
+        unseen = [each.freed for each in self._logged]
+        unseen += [
+            freed for _, freed in takewhile(lambda each: each[0] > request.applied_index, reversed(self._history))
+        ]
+        wanted_bytes = request.size_bytes
+        for freed in unseen:
+            known_bytes = freed.known_bytes.get(requester, 0)
+            deducted = min(wanted_bytes, freed.size_bytes - known_bytes)
+            freed.known_bytes[requester] = known_bytes + deducted
+            wanted_bytes -= deducted
+        is_reduced = wanted_bytes < request.size_bytes
+        sizes = {}
+        for db_key in request.keys:
+            if db_key not in self.taken and (size := self.size_of(db_key)):
+                if is_reduced and 2 * wanted_bytes < size:  # rounded, since replicas estimate sizes differently
+                    break
+                sizes[db_key] = size
+                wanted_bytes -= size
+        return sizes
+
+    def _reply(self, sender: NodeId, request: EvictionRequest) -> None:
+        reply = EvictionReply(request.group, request.series, request.number, self._shard.applied.index)
+        self._peers.send_eviction(sender, reply)
+
+    def _log(self, sizes: dict[DbKey, int], requester: Requester, *, is_volatile: bool) -> None:
+        """Add the deletion of the keys to the open batch."""
+        self.state.activate()
+        for number in sorted({number for number, _ in sizes}):
+            db_keys = [db_key for db_key in sizes if db_key[0] == number]
             keys = [key for _, key in db_keys]
-            if node.table.level >= EVICTIONS:
+            if self._node.table.level >= EVICTIONS:
                 name, argvs = b"redraft|evict", [[b"REDRAFT", b"EVICT", b"VOLATILE" if is_volatile else b"ANY", *keys]]
             elif is_volatile:
                 name, argvs = b"pexpireat", [[b"PEXPIREAT", key, b"0", b"XX"] for key in keys]
@@ -226,140 +223,24 @@ class Evictor:
                 logged_bytes += batch.logged_bytes
                 if self._watches.watchers:
                     self._watches.on_batched(command, argv, number, batch)
-            self._pending.append(
-                PendingEviction(batch, db_keys, sum(chosen[db_key] for db_key in db_keys), logged_bytes)
-            )
-        return sum(chosen.values())
+            size = sum([sizes[db_key] for db_key in db_keys])
+            self._logged.append(LoggedEviction(batch, db_keys, Freed(size, {requester: size}), logged_bytes, []))
+            self.taken.update(db_keys)
+            self.pending_bytes += size
 
-    def _choose(self, wanted_bytes: int, mean_bytes: int, gone: set[DbKey]) -> dict[DbKey, int]:
-        """Choose keys worth up to `wanted_bytes`, add them to `gone`, and return their sizes. The result is empty
-        without candidates. `mean_bytes` is the mean size of a key."""
-        keyspace = self._shard.keyspace
-        count = min(KEYS_PER_ROUND, 1 + wanted_bytes // mean_bytes)
-        chosen: dict[DbKey, int] = {}
-        left = wanted_bytes
-        overhead_bytes = {
-            number: each.index_bytes() // max(1, each.size) for number, each in keyspace.databases.items()
-        }
-        for db_key in self._in_order(count, gone):
-            size = keyspace.database(db_key[0]).content_bytes(db_key[1])
-            chosen[db_key] = size and size + overhead_bytes[db_key[0]]
-            left -= chosen[db_key]
-            if left <= 0 or len(chosen) == count:
-                break
-        gone.update(chosen)
-        return chosen
-
-    def _in_order(self, count: int, gone: set[DbKey]) -> Iterator[DbKey]:
-        """Yield candidates in eviction order, removing them from the pool."""
-        policy = self._node.settings.maxmemory_policy
-        if policy == "volatile-ttl":
-            yield from self._by_deadline(gone)
-            return
-        self._sample(count, gone)
-        pool, keyspace = self._pool, self._shard.keyspace
-        if duplicates := self._duplicate_slots():
-            pool = self._pool = {
-                db_key: order for db_key, order in pool.items() if key_slot(db_key[1]) not in duplicates
-            }
-        in_order = sorted(pool.items(), key=itemgetter(1))
-        for db_key, _ in in_order[count + POOL_KEYS :]:
-            del pool[db_key]
-        for db_key, order in in_order[: count + POOL_KEYS]:
-            number, key = db_key
-            del pool[db_key]
-            used_since = self._order(number, key) > order
-            if db_key not in gone and key in keyspace.database(number) and not used_since:
-                yield db_key
-
-    def _by_deadline(self, gone: set[DbKey]) -> Iterator[DbKey]:
-        def deadlines(number: int, database: Database) -> Iterator[tuple[int, int, bytes]]:
-            return ((deadline, number, key) for deadline, key in database.expiry_index)
-
-        databases = self._shard.keyspace.databases
-        parts = [deadlines(number, database) for number, database in databases.items() if database.deadlines]
-        duplicates = self._duplicate_slots()
-        for _, number, key in islice(merge(*parts), len(gone) + (MAX_SKIPPED_KEYS if duplicates else KEYS_PER_ROUND)):
-            if (number, key) not in gone and not (duplicates and key_slot(key) in duplicates):
-                yield number, key
-
-    def _sample(self, count: int, gone: set[DbKey]) -> None:
-        """Sample `maxmemory-samples` keys per database into the pool, for each key to evict."""
-        node = self._node
-        random, wanted = node.random, count * node.settings.maxmemory_samples
-        is_volatile = node.settings.maxmemory_policy.startswith("volatile")
-        for number, database in self._shard.keyspace.databases.items():
-            if not (database.deadlines if is_volatile else database.size):
-                continue
-            if is_volatile:
-                due = database.expiry_index
-                keys = [due[int(random.random() * len(due))][1] for _ in range(min(wanted, 2 * len(due)))]
-            else:
-                assert self._uses is not None
-                keys = self._uses.of(database).draw(random, min(wanted, 2 * database.size))
-            if not keys and (key := database.random_key(random)) is not None:
-                keys = [key]  # no key has access statistics yet
-            orders = [0] * len(keys)
-            if self._uses is not None and not node.settings.maxmemory_policy.endswith("random"):
-                orders = self._uses.of(database).orders(keys, self._uses.now_ms)
-            for key, order in zip(keys, orders, strict=True):
-                if (number, key) not in gone:
-                    self._pool[number, key] = order
-
-    def _order(self, number: int, key: bytes) -> int:
-        if self._uses is None or self._node.settings.maxmemory_policy.endswith("random"):
-            return 0
-        return self._uses.of(self._shard.keyspace.database(number)).order(key, self._uses.now_ms)
-
-    # Reads at other nodes.
-
-    def report_accesses(self) -> None:
-        """Report the keys read on this node since the last call to the leader."""
-        uses = self._uses
-        if uses is None:
-            return
-        leader = self._shard.raft.leader_id
-        uses.reports_reads = self._shard.raft.leader is None and leader != NO_NODE
-        for number, counter in uses.take_read().items():
-            if uses.reports_reads:
-                self._peers.send_uses(leader, KeyUses(number, list(counter), list(counter.values()), self._shard.group))
-
-    def on_uses(self, report: KeyUses) -> None:
-        """Record the key accesses reported by a follower."""
-        database = self._shard.keyspace.maybe_database(report.database)
-        if self._uses is None or database is None:
-            return
-        uses = self._uses.of(database)
-        for key, count in zip(report.keys, report.counts, strict=False):
-            uses.note([key] * min(count, 256 if self._uses.frequency is not None else 1), self._uses.now_ms)
-
-    # Statistics.
-
-    def _measure(self, exceeded: bool) -> None:
-        now_ms = self._node.steady_ms
-        if exceeded and self._exceeded_since_ms is None:
-            self._exceeded_since_ms = now_ms
-        elif not exceeded and self._exceeded_since_ms is not None:
-            self._exceeded_ms += now_ms - self._exceeded_since_ms
-            self._exceeded_since_ms = None
-
-    def reset_statistics(self) -> None:
-        """Reset the count of evicted keys and the time spent over `maxmemory`."""
-        self.evicted_keys = self._exceeded_ms = 0
-        if self._exceeded_since_ms is not None:
-            self._exceeded_since_ms = self._node.steady_ms
-
-    def exceeded_ms(self) -> tuple[int, int]:
-        """The time spent over `maxmemory`: in total, and in the current period."""
-        now = 0 if self._exceeded_since_ms is None else self._node.steady_ms - self._exceeded_since_ms
-        return self._exceeded_ms + now, now
+    def on_leadership_lost(self) -> None:
+        """Discard the logged evictions, whose outcome this node will not learn."""
+        for each in self._logged:
+            self._release(each.db_keys, each.freed.size_bytes)
+        self._logged.clear()
+        self._history.clear()
 
     def check(self) -> None:
         """Assert the invariants."""
-        db_keys = [db_key for each in self._pending for db_key in each.db_keys]
-        assert len(db_keys) == len(set(db_keys))
-        if self._uses is not None:
-            self._uses.check()
+        db_keys = [db_key for each in self._logged for db_key in each.db_keys]
+        db_keys += [db_key for each in self._requested.values() for db_key in each.sizes]
+        assert sorted(db_keys) == sorted(self.taken)
+        assert bool(self.pending_bytes) == bool(self.taken)
 
 
 def _own_command(table: CommandTable, name: bytes) -> Command:

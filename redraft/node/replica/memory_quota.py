@@ -8,9 +8,8 @@ quota is also exhausted if a majority of disks are nearly full (`node.loop.disk_
 
 Only the ready leader (`leadership`) decides, using its own `maxmemory`; every replica applies what it admits.
 
-The limit is per node. Each shard evicts a share of the excess in proportion to its evictable bytes, even if only other
-shards are written to. A share below half an average key is ignored; otherwise a shard with few keys would lose one on
-every write.
+The limit is per node, so the evictable keys of all its shards count (`node_eviction`). Those of a shard whose leader
+accepts no eviction requests, as during an election, count only up to a small excess.
 
 Invariant: `remaining_bytes` is recomputed every tick, after each applied batch, after a change of the limit or policy,
 and when the node becomes the ready leader or gains a lease.
@@ -27,10 +26,13 @@ from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.replica.duplicate_keys import DuplicateKeys
 from redraft.node.replica.eviction_hold import EvictionHold
+from redraft.node.replica.eviction_peers import EvictionPeers
 
 UNLIMITED_BYTES = 1 << 62
 RESERVE_DIVISOR = 16
 """Incoming migrations must leave `maxmemory` divided by this free, so that clients can keep writing."""
+MAX_EXCESS_DIVISOR = 16
+"""While eviction is delayed, the keys may exceed `maxmemory` by `maxmemory` divided by this."""
 MAX_GROWTH = 16
 """The maximum ratio of a write's size in memory to its size in the log, except for tiny collections. A one-byte key and
 value take 30 bytes in the log and 150 in memory."""
@@ -55,6 +57,7 @@ class MemoryQuota:
         state: ShardState,
         duplicates: DuplicateKeys,
         eviction_hold: EvictionHold,
+        eviction_peers: EvictionPeers,
         memory_quotas: Sequence[MemoryQuota],
     ) -> None:
         self._node = node
@@ -62,19 +65,20 @@ class MemoryQuota:
         self._shard = state.shard
         self._duplicates = duplicates
         self._eviction_hold = eviction_hold
+        self._eviction_peers = eviction_peers
         self._memory_quotas = memory_quotas
         self.remaining_bytes = UNLIMITED_BYTES
         """Writes are admitted unchecked while the open batch is smaller than this."""
-        self.excess_bytes = 0
-        """The bytes that this shard should evict, whether or not it can."""
-        self.is_over = False
-        """Whether the node's keys exceed `maxmemory`."""
         self.lacks_memory = False
         """Whether writes are rejected because a replica is nearly out of memory (`node.loop.out_of_memory`)."""
+        self.reclaimable_bytes = 0
+        """The bytes that eviction can free in all shards of the node."""
+        self._is_exhausted = False
         self.lacks_disk = False
         """Whether writes are rejected for lack of disk space."""
         self._peak_bytes = 0
         self._usage: MemoryUsage | None = None
+        self._usage_index = 0
 
     def refresh(self) -> None:
         """Recompute the remaining quota."""
@@ -86,40 +90,34 @@ class MemoryQuota:
         node = self._node
         limit = node.settings.maxmemory
         self._usage = None
-        if limit:
-            for group in self._duplicates.refresh():
-                self._memory_quotas[shard_index_of(group)]._usage = None
-            evictable = self.usage().evictable_bytes
         if not limit or not self._state.is_ready_leader:
-            self.remaining_bytes, self.excess_bytes, self.is_over = UNLIMITED_BYTES, 0, False
+            self.remaining_bytes, self._is_exhausted = UNLIMITED_BYTES, False
             return
-        used = sum([self._memory_quotas[shard_ctx.shard_index].usage().held_bytes for shard_ctx in node.shards])
+        self.refresh_duplicates()
+        used = evictable = delayed = 0
+        for quota in self._memory_quotas:
+            usage = quota.usage()
+            used += usage.held_bytes
+            if usage.evictable_bytes and self._eviction_peers.can_evict(quota._state):
+                evictable += usage.evictable_bytes
+            else:
+                delayed += usage.evictable_bytes
         self._peak_bytes = max(self._peak_bytes, used)
-        left = limit - used
-        self.excess_bytes, self.is_over = max(0, -left), left < 0
-        if self.excess_bytes and len(node.shards) > 1:
-            self._share(used)
+        left = limit + min(delayed, limit // MAX_EXCESS_DIVISOR) - used
+        self.reclaimable_bytes, self._is_exhausted = evictable, left < 0 and not evictable
         in_flight = sum(batch.logged_bytes for batch in self._shard.unapplied()[:-1])
         left -= sum([batch.inflow_bytes for batch in self._shard.unapplied()])
         self.remaining_bytes = max(0, (left + evictable) // MAX_GROWTH - in_flight)
 
-    def _share(self, used: int) -> None:
-        """Divide the excess among the shards, in proportion to their evictable bytes."""
-        node, over = self._node, self.excess_bytes
-        usage = [self._memory_quotas[shard_ctx.shard_index].usage() for shard_ctx in node.shards]
-        evictable, keys = sum([each.evictable_bytes for each in usage]), sum([each.keys for each in usage])
-        for shard_ctx, each in zip(node.shards, usage, strict=True):
-            share = over * each.evictable_bytes // max(1, evictable)
-            if 2 * share * keys < used:
-                share = 0
-            if shard_ctx.shard_index == self._state.shard_index:
-                self.excess_bytes = share if evictable else over
-            elif share and shard_ctx.is_ready_leader:
-                shard_ctx.visit()
+    def refresh_duplicates(self) -> None:
+        """Account for the progress of migrations in the usage of all shards."""
+        for group in self._duplicates.refresh():
+            self._memory_quotas[shard_index_of(group)]._usage = None
 
     def usage(self) -> MemoryUsage:
         """This shard's memory usage, cached."""
-        if self._usage is None:
+        if self._usage is None or self._usage_index != self._shard.applied.index:
+            self._usage_index = self._shard.applied.index
             keyspace = self._shard.keyspace
             keys = sum(map(len, keyspace.databases.values()))
             held, evictable = keyspace.memory_bytes(), self.evictable_bytes()
@@ -165,15 +163,14 @@ class MemoryQuota:
         return self.lacks_disk or self.lacks_memory or self.is_memory_full()
 
     def is_memory_full(self) -> bool:
-        """Whether the keys exceed `maxmemory` and no locally led shard can evict any."""
-        if not self.may_be_full():
-            return False
+        """Whether the keys exceed `maxmemory` and none can be evicted."""
+        return self.may_be_full() and self.measures_full()
+
+    def measures_full(self) -> bool:
+        """Like `is_memory_full`, but always measures. The usage is not cached, as it may include speculative writes."""
         self.refresh()
-        return self.is_over and not any(
-            self._memory_quotas[shard_ctx.shard_index].usage().evictable_bytes
-            for shard_ctx in self._node.shards
-            if shard_ctx.is_ready_leader
-        )
+        self._usage = None
+        return self._is_exhausted
 
     def evictable_bytes(self) -> int:
         """The bytes of the keys that the policy may evict, estimated from the mean size of a key."""

@@ -113,7 +113,7 @@ class WriteQuota:
     def _fits(self, size: int) -> bool:
         limits, maxmemory = self._limits, self._settings.maxmemory
         used, wanted = limits.used_bytes(), limits.pending_bytes() + size
-        if maxmemory and used + wanted > maxmemory + min(maxmemory, self._memory_quota.usage().evictable_bytes):
+        if maxmemory and used + wanted > maxmemory + min(maxmemory, self._memory_quota.reclaimable_bytes):
             return False
         return wanted <= limits.write_limit_bytes()
 
@@ -130,5 +130,4 @@ class WriteQuota:
 
     def is_full(self) -> bool:
         """Whether the speculative writes so far have reached `maxmemory`, and nothing can be evicted."""
-        self._memory_quota.refresh()
-        return self._memory_quota.is_memory_full()
+        return self._memory_quota.measures_full()

@@ -29,9 +29,11 @@ from redraft.node.replica.access import ShardAccess
 from redraft.node.replica.blocking import Blocking
 from redraft.node.replica.durability_waits import DurabilityWaits
 from redraft.node.replica.eviction import Evictor
+from redraft.node.replica.eviction_candidates import EvictionCandidates
 from redraft.node.replica.expiry import ActiveExpiry
 from redraft.node.replica.flusher import Flusher, ShardStorage
 from redraft.node.replica.idle_flush import IdleFlush
+from redraft.node.replica.key_accesses import KeyAccesses
 from redraft.node.replica.leadership import Leadership
 from redraft.node.replica.memory_quota import MemoryQuota
 from redraft.node.replica.notifications import Notifications
@@ -92,9 +94,13 @@ class ShardContext(ShardState):
             node.log_retention,
             node.integrity,
         )
-        self.memory_quota = MemoryQuota(node, self, node.duplicates, node.eviction_hold, node.memory_quotas)
+        self.memory_quota = MemoryQuota(
+            node, self, node.duplicates, node.eviction_hold, node.eviction_peers, node.memory_quotas
+        )
         self.quota = WriteQuota(node.settings, node.limits, self.memory_quota, shard)
-        self.evictor = Evictor(node, self, node.duplicates, node.pause, node.peers, self.memory_quota, self.watches)
+        self.key_accesses = KeyAccesses(node, shard, node.peers)
+        candidates = EvictionCandidates(node, shard, self.key_accesses, node.duplicates)
+        self.evictor = Evictor(node, self, candidates, node.peers, self.watches)
         self.notifications = Notifications(node, self, node.channels)
 
         # Local execution.
@@ -249,7 +255,7 @@ class ShardContext(ShardState):
             self.clocks,
             node.registry,
             self.durability_waits,
-            self.evictor,
+            self.key_accesses,
             self.flusher,
             node.flushers,
             self.forwarder,
@@ -272,7 +278,7 @@ class ShardContext(ShardState):
 
     def _subscribe(self) -> None:
         """Connect the events of this shard's components."""
-        self.scheduled.subscribe(self.refresh_clock)
+        self.scheduled.subscribe(self.refresh_clock, self.key_accesses.refresh)
         self.needs_leader.subscribe(self.forwarder.forward)
         self.dispatcher.permit_missing.subscribe(self.follower_dispatch.route)
         self.read_batcher.unbatched.subscribe(self.reads.execute_individually)
@@ -298,7 +304,7 @@ class ShardContext(ShardState):
         node.limits.add_shard(self.shard)
         node.liveness.add(self.shard.group, self.shard.raft)
         node.recorder.configure_shard(self)
-        node.recorder.was_reset.subscribe(self.evictor.reset_statistics)
+        node.evictors.append(self.evictor)
         node.unpaused.subscribe(self._expire_overdue_keys)
         self.shard.executor.on_slow = node.recorder.on_slow
         for name in Thresholds.__struct_fields__:
@@ -306,8 +312,8 @@ class ShardContext(ShardState):
         for name in ("maxmemory", "maxmemory-policy"):
             node.settings.on_change(name, self.memory_quota.refresh)
         for name in ("maxmemory-policy", "lfu-log-factor", "lfu-decay-time"):
-            node.settings.on_change(name, self.evictor.apply_policy)
-        self.evictor.apply_policy()
+            node.settings.on_change(name, self.evictor.candidates.apply_policy)
+        self.evictor.candidates.apply_policy()
 
     def _expire_overdue_keys(self) -> None:
         """Delete the keys that expired during a pause before a resumed client can count them."""
@@ -339,13 +345,13 @@ class ShardContext(ShardState):
         self._idle_flush.tick()
         self.reads.tick()
         self.forwarder.tick()
-        self.evictor.report_accesses()
+        self.key_accesses.report()
 
     def check_components(self) -> None:
         """Assert the invariants of this shard's components."""
         for part in (
             self.shard, self.watches, self.blocking, self.write_batcher, self.read_batcher, self.forwarder,
-            self.proxies, self.reads, self.durability_waits, self.evictor,
+            self.proxies, self.reads, self.durability_waits, self.evictor, self.key_accesses,
         ):  # fmt: skip
             part.check()
 

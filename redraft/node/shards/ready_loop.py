@@ -24,9 +24,9 @@ from redraft.node.peers.amnesia import StateLossDetector
 from redraft.node.replica.access import WaitReceiver
 from redraft.node.replica.blocking import FOLLOW_MS, Blocking
 from redraft.node.replica.durability_waits import DurabilityWaits
-from redraft.node.replica.eviction import Evictor
 from redraft.node.replica.expiry import ActiveExpiry
 from redraft.node.replica.flusher import Flusher, ShardStorage
+from redraft.node.replica.key_accesses import KeyAccesses
 from redraft.node.replica.leadership import Leadership
 from redraft.node.replica.memory_quota import MemoryQuota
 from redraft.node.replica.proxy_sessions import ProxySessions
@@ -92,7 +92,7 @@ class ReadyLoop:
         clocks: ShardClock,
         registry: SessionRegistry,
         durability_waits: DurabilityWaits,
-        evictor: Evictor,
+        key_accesses: KeyAccesses,
         flusher: Flusher,
         flushers: Sequence[Flusher],
         forwarder: Forwarder,
@@ -114,7 +114,7 @@ class ReadyLoop:
         self._clocks = clocks
         self._registry = registry
         self._durability_waits = durability_waits
-        self._evictor = evictor
+        self._key_accesses = key_accesses
         self._flusher = flusher
         self._flushers = flushers
         self._forwarding = forwarder
@@ -144,13 +144,13 @@ class ReadyLoop:
         """Whether this tick left entries unapplied or messages unsent."""
 
     def begin_tick(self) -> None:
-        """Advance the read clock, then run active expiry and eviction."""
+        """Advance the read clock, run active expiry, and refresh the quota and the access statistics."""
         if self._shard.raft.leader is not None:
             self._shard.read_clock.set_clock(self._state.state_ms)
         self._reaper.step()
         if self._node.settings.maxmemory:
             self._memory_quota.refresh()
-        self._evictor.step(begins_tick=True)
+        self._key_accesses.refresh()
 
     def end_tick(self, *, idle: bool) -> None:
         """Run this tick's background work. `idle` means that there was no input."""
@@ -174,7 +174,7 @@ class ReadyLoop:
         """Whether another tick should follow at once."""
         if self._is_behind or self._shard.may_propose() or self._flusher.active() or self._may_sort_keys():
             return True
-        return self._reaper.is_behind() or self._evictor.is_behind()
+        return self._reaper.is_behind()
 
     def request_drive(self) -> None:
         """Make sure that `drive_raft` is called without delay, after Raft was given work outside of it."""
@@ -324,7 +324,6 @@ class ReadyLoop:
             reroute(self._registry, self._proxies, free)
         if outcomes and self._node.settings.maxmemory:
             self._memory_quota.refresh()
-            self._evictor.step()
         outgoing, group = self._registry.outgoing, self._shard.group
         resumed: list[Session] = []
         for batch, replies, _ in outcomes:

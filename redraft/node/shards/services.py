@@ -36,12 +36,15 @@ from redraft.node.peers.inbound import InboundLinks
 from redraft.node.peers.members import Members
 from redraft.node.peers.metadata_proposals import MetadataProposals
 from redraft.node.replica.duplicate_keys import DuplicateKeys
+from redraft.node.replica.eviction import Evictor
 from redraft.node.replica.eviction_hold import EvictionHold
+from redraft.node.replica.eviction_peers import EvictionPeers
 from redraft.node.replica.flush_pacer import FlushPacer
 from redraft.node.replica.flusher import Flusher, FlushQueue
 from redraft.node.replica.log_retention import LogRetention
 from redraft.node.replica.memory_guard import MemoryGuard
 from redraft.node.replica.memory_quota import MemoryQuota
+from redraft.node.replica.node_eviction import NodeEviction
 from redraft.node.replica.shard_clock import ShardClock
 from redraft.node.scripts.busy_script import BusyScript
 from redraft.node.scripts.script_cache import ReceivedScripts
@@ -127,6 +130,11 @@ class NodeServices(NodeState[S_co]):
         self.integrity = Integrity()
         self.duplicates = DuplicateKeys(config.tables, self._find_shard)
         self.eviction_hold = EvictionHold(settings, config, self.proposals, self._recheck_memory)
+        self.evictors: list[Evictor] = []
+        self.eviction_peers = EvictionPeers(self, self.peers)
+        self.eviction = NodeEviction(
+            self, self.evictors, self.memory_quotas, self.eviction_peers, self.eviction_hold, self.pause
+        )
 
     def resize_value_cache(self) -> None:
         """Apply `value-cache-size`, after it or the node's memory capacity has changed."""

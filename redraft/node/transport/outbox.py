@@ -17,6 +17,7 @@ from msgspec import structs
 from redraft.cluster.metadata_group import Proposal
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index, NodeId, Term
 from redraft.node.transport.clock_messages import ClockReport
+from redraft.node.transport.eviction_messages import EvictionMessage
 from redraft.node.transport.framing import FrameError
 from redraft.node.transport.slowlog_messages import SlowlogMessage
 from redraft.node.transport.transaction_messages import TransactionMessage
@@ -101,7 +102,7 @@ class ReadIndex(msgspec.Struct, frozen=True, array_like=True):
 
 
 class KeyUses(msgspec.Struct, frozen=True, array_like=True):
-    """Keys read on the sender, reported to the leader for LRU and LFU eviction."""
+    """Keys read on the sender, reported to the other replicas for LRU and LFU eviction."""
 
     database: int
     keys: list[bytes]
@@ -164,6 +165,7 @@ class Frame(msgspec.Struct, frozen=True, array_like=True):
     busy: str = ""
     """The BUSY error, if the sender made this frame from within a long script (see `busy_responder`)."""
     transactions: list[TransactionMessage] = []
+    evictions: list[EvictionMessage] = []
 
 
 FULL_BYTES = 64 << 20
@@ -327,8 +329,14 @@ class Outbox:
         if queue is not None:
             queue.transactions.append(message)
 
+    def send_eviction(self, peer: NodeId, message: EvictionMessage, size: int = 0) -> None:
+        """Queue an eviction message with `size` bytes of keys. It is dropped without a link."""
+        queue = self._queue(peer, size)
+        if queue is not None:
+            queue.evictions.append(message)
+
     def send_uses(self, peer: NodeId, uses: KeyUses) -> None:
-        """Queue a report of locally read keys for the leader. It is dropped without a link."""
+        """Queue a report of locally read keys. It is dropped without a link."""
         queue = self._queue(peer, sum(map(len, uses.keys)))
         if queue is not None:
             queue.uses.append(uses)

@@ -65,7 +65,7 @@ def test_a_migration_proceeds_if_the_destination_can_evict(fleet: Fleet) -> None
     assert say(fleet, client, "SET a v") == [b"OK"]
     leader.settings.maxmemory = 100_000  # the keys take 65,000 bytes, twice that during the migration
     leader.settings.maxmemory_policy = "allkeys-lru"
-    leader.shards[0].evictor.apply_policy()
+    leader.shards[0].evictor.candidates.apply_policy()
     begin_move(fleet)
     assert not leader.config.table.moves
 

@@ -301,7 +301,7 @@ def test_with_only_idempotency_records_left_the_node_reports_oom_and_idles(polic
 
 
 def test_eviction_for_a_large_value_spans_several_ticks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("redraft.node.replica.eviction.GROWTH_BUDGET_NS", 2_000_000)
+    monkeypatch.setattr("redraft.node.replica.node_eviction.GROWTH_BUDGET_NS", 2_000_000)
     world = World(maxmemory_policy="allkeys-lru")
     client, database = world.connect(), world.node.shards[0].shard.keyspace.databases[0]
     fill(client, 7000)
