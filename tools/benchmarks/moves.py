@@ -9,7 +9,10 @@ The cluster has three nodes and two shards. The phases are:
   (effect on other slots).
 - --split-mb: an idle shard is split in half and merged again. Reports duration, network bytes, and the maximum PING
   latency until the images are flushed.
+- --half-load-mb: runs instead of the other phases. 1 KB values migrate under half load. Reports the speed, and the p99
+  latency of other slots relative to its baseline.
 
+    tools/bench moves --half-load-mb 150     # under a minute
     tools/bench moves                        # 100 migrations
     tools/bench moves --moves 10 --copy-mb 20 --fields 100000 --json moves.json
     tools/bench moves --moves 0 --copy-mb 1000 --fields 0
@@ -312,6 +315,37 @@ def large_moves(cluster: RealCluster, start_load: Load, half_rate: float, megaby
     return results
 
 
+def half_load_move(cluster: RealCluster, start_load: Load, half_rate: float, megabytes: int) -> dict[str, float]:
+    """Migrate `megabytes` under half load. The baseline is measured before and afterwards."""
+
+    def cpu_seconds() -> float:
+        used = [cluster.info(node, "cpu") for node in cluster.ports]
+        return sum(each["used_cpu_user"] + each["used_cpu_sys"] for each in used)
+
+    def baseline() -> list[Sample]:
+        for node in cluster.ports:
+            cluster.ask(node, "SAVE")
+        wait_until_idle(cluster)
+        return sample_load(start_load(half_rate))
+
+    fill_large(cluster.ports[1], megabytes)
+    calm = baseline()
+    cpu_before, began, load = cpu_seconds(), time.monotonic(), start_load(half_rate)
+    moved = migrate_once(cluster.ports[1])
+    during = load.stop()
+    results = {
+        "half_load_mb_a_second": moved["bytes"] / 1000 / moved["milliseconds"],
+        "half_load_pause_ms": moved["pause-us"] / 1000,
+        "half_load_cores": (cpu_seconds() - cpu_before) / (time.monotonic() - began),
+    }
+    wait_until_idle(cluster)
+    for name, samples in (("calm", calm + baseline()), ("copying", during)):
+        others = [each.took_ms for each in samples if not each.is_moved]
+        results[f"others_{name}_p50_ms"] = percentile(others, 0.5)
+        results[f"others_{name}_p99_ms"] = percentile(others, 0.99)
+    return results | {"others_p99_ratio": results["others_copying_p99_ms"] / results["others_calm_p99_ms"]}
+
+
 @contextmanager
 def pinging(cluster: RealCluster, results: dict[str, float], name: str) -> Iterator[None]:
     """PING all nodes while the block runs and record the maximum latency in `results`."""
@@ -393,14 +427,19 @@ def main(argv: list[str]) -> None:
     parser.add_argument("--copy-mb", type=int, default=200, help="size of the large migration (default %(default)s)")
     parser.add_argument("--split-mb", type=int, default=0, help="size of the shard to split and merge (default: skip)")
     parser.add_argument("--fields", type=int, default=1_000_000, help="fields in the large hash (default %(default)s)")
+    parser.add_argument("--half-load-mb", type=int, default=0, help="only migrate this much data under half load")
+    parser.add_argument("--move-rest", metavar="MS", help="the nodes' move-rest option")
     add_directory_option(parser)
     add_json_option(parser)
     options = parser.parse_args(argv)
+    if options.half_load_mb:
+        options.moves = options.fields = options.copy_mb = 0
+    pacing = ["--move-rest", options.move_rest] if options.move_rest else []
     with temporary_directory(options.directory) as name, ExitStack() as stack:
         cluster, names, value = RealCluster(Path(name)), slot_tags(), b"v" * options.value_bytes
         stack.callback(cluster.stop)
         for node in cluster.ports:
-            cluster.start(node, "--initial-shards", "2", "--flush-dirty-keys", "500000")
+            cluster.start(node, "--initial-shards", "2", "--flush-dirty-keys", "500000", *pacing)
         ports = [*cluster.ports.values()]
         eventually(lambda: can_migrate(ports[0]))
         fill(ports[0], names, range(SLOT_COUNT), value, 8 * SLOT_COUNT)
@@ -410,6 +449,8 @@ def main(argv: list[str]) -> None:
 
         half_rate = len(sample_load(start_load(0))) / WARM_SECONDS / 2
         results = {"commands_a_second": half_rate}
+        if options.half_load_mb:
+            results |= half_load_move(cluster, start_load, half_rate, options.half_load_mb)
         if options.moves:
             results |= small_moves(ports, start_load, half_rate, options.moves)
         if options.fields:

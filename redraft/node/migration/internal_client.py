@@ -75,10 +75,15 @@ class InternalClient:
         self._shard_ctx.activate()
         self._shard_ctx.forwarder.step()  # send now: the node might otherwise sleep until the next Raft tick
 
+    def has_answer(self) -> bool:
+        """Whether the reply to the last command has arrived."""
+        session = self._session
+        return bool(session.out) and session.blocked is None and not session.segments
+
     def maybe_answer(self) -> bytes | None:
         """Return the reply to the last command, or None if it is pending."""
         session = self._session
-        if not session.out or session.blocked is not None or session.segments:
+        if not self.has_answer():
             return None
         answer = b"".join(session.out)
         session.out.clear()
@@ -105,6 +110,10 @@ class Operation:
         self._max_unanswered = MAX_UNANSWERED
         self._has_begun = False
         self.is_over = False
+
+    def count_unanswered(self) -> int:
+        """The number of commands in flight."""
+        return sum([not client.has_answer() for _, client in self._unanswered])
 
     def step(self) -> None:
         """Advance the operation if the replies that it needs have arrived."""

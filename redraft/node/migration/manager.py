@@ -17,7 +17,6 @@ from redraft.ids import GroupId
 from redraft.levels import TRANSACTIONS
 from redraft.node.base.round_robin import RoundRobin
 from redraft.node.base.slot_map import SlotMap, shard_index_of
-from redraft.node.base.state import NodeState
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.migration.internal_client import InternalCommand, Operation, Steps, leads
 from redraft.node.migration.pause_stats import PauseStats
@@ -27,6 +26,7 @@ from redraft.node.migration.task import FINAL_ATTEMPT, MigrationTask, Progress, 
 from redraft.node.migration.throttle import MAX_URGENCY, MigrationThrottle
 from redraft.node.peers.metadata_proposals import MetadataProposals
 from redraft.node.shards.context import ShardContext
+from redraft.node.shards.services import NodeServices
 from redraft.node.transport.outbox import Outbox
 from redraft.resp.encoder import encode
 
@@ -52,7 +52,7 @@ class MigrationManager:
 
     def __init__(
         self,
-        node: NodeState[ShardContext],
+        node: NodeServices[ShardContext],
         payload_elision: PayloadElision,
         proposals: MetadataProposals,
         registry: SessionRegistry,
@@ -97,15 +97,22 @@ class MigrationManager:
             if prepares:  # a busy node does this once per Raft tick
                 self.unprepared = self._prepare(node.config.table.moves)
                 self.has_deferred_work = bool(self.unprepared)
-            urgencies = [self.progress[number].urgency for number in self._operations]
-            may_step = self._throttle.try_acquire(
-                node.steady_ms, max([0, *[each for each in urgencies if each < MAX_URGENCY]])
-            )
+            may_step = self._may_step()
             for number, operation in list(self._operations.items()):
                 if (may_step or self.progress[number].urgency >= MAX_URGENCY) and not self._is_suspended(number):
                     operation.step()
             for operation in list(self._clearing.values()) if may_step and not node.config.table.recovery else ():
                 operation.step()
+
+    def _may_step(self) -> bool:
+        """Ask the throttle for one step of each migration and cleanup."""
+        node = self._node
+        urgencies = [self.progress[number].urgency for number in self._operations]
+        urgency = max([0, *[each for each in urgencies if each < MAX_URGENCY]])
+        unanswered = max([0, *[each.count_unanswered() for each in self._operations.values()]])
+        awaits_flush = bool(self._operations) and node.value_cache.awaits_flush
+        self._throttle.record_work(node.statistics.tick_us, node.steady_ms)
+        return self._throttle.try_acquire(node.steady_ms, urgency, unanswered, awaits_flush)
 
     def _is_suspended(self, number: int) -> bool:
         """Whether an unsealed migration must wait, because a local replica of one of its shards has a stalled

@@ -1,7 +1,9 @@
 """Throttles slot migration in favor of client traffic.
 
 Copying keys and deleting leftovers can saturate every replica's CPU and delay clients. So a busy node does one step of
-a few milliseconds at a time, followed by a pause (`move-rest`). A lightly loaded node is not throttled.
+about a millisecond at a time, and pauses for at least `move-rest`. The pause extends, up to `MAX_REST_MS`, while the
+event loop has no idle time, earlier chunks are unanswered, or the value cache waits for a flush. A lightly loaded node
+is throttled only by its cache.
 
 After the initial copy, a migration must outpace client writes. Its urgency rises with each round that fails to halve
 the remaining changes, and each level halves the pause.
@@ -20,6 +22,14 @@ MIN_SAMPLE_MS = 100
 """The shortest interval over which commands are counted."""
 MAX_SAMPLE_MS = 1000
 """Longer sampling intervals are capped to this when computing the command rate."""
+MAX_REST_MS = 60
+"""The pause on a saturated node, unless `move-rest` is longer."""
+STEP_IDLE_US = 500
+"""The idle time of the event loop that each step requires."""
+MAX_IDLE_US = 8 * STEP_IDLE_US
+"""Older idle time is forgotten."""
+BUSY_UNANSWERED = 2
+"""The number of chunks that a busy node keeps in flight. More would queue up in front of clients' writes."""
 MAX_URGENCY = 64
 """The urgency at which a migration is not throttled."""
 
@@ -31,6 +41,14 @@ class MigrationThrottle:
         self._settings = settings
         self._is_busy = False
         self._commands = self._counted_ms = self._began_ms = 0
+        self._idle_us = self._total_idle_us = 0
+        """The idle time that no step has used yet, and the running total at the last `record_work`."""
+
+    def record_work(self, worked_us: int, now_ms: int) -> None:
+        """Update the available idle time from the cumulative duration of the ticks before `now_ms`."""
+        total_us = now_ms * 1000 - worked_us
+        self._idle_us = max(-MAX_IDLE_US, min(MAX_IDLE_US, self._idle_us + total_us - self._total_idle_us))
+        self._total_idle_us = total_us
 
     def sample(self, commands: int, now_ms: int) -> None:
         """Update the load estimate from the node's cumulative command count."""
@@ -45,9 +63,15 @@ class MigrationThrottle:
         """Whether the node is lightly loaded."""
         return not self._is_busy
 
-    def try_acquire(self, now_ms: int, urgency: int = 0) -> bool:
+    def try_acquire(self, now_ms: int, urgency: int = 0, unanswered: int = 0, awaits_flush: bool = False) -> bool:
         """Return whether the next step may run now, and if so start a new interval."""
-        if self._is_busy and now_ms < self._began_ms + (self._settings.move_rest >> urgency):
+        rest_ms = self._settings.move_rest if self._is_busy else 0
+        has_idle_time = self._idle_us >= STEP_IDLE_US
+        if awaits_flush or (rest_ms and (not has_idle_time or unanswered >= BUSY_UNANSWERED)):
+            rest_ms = max(rest_ms, MAX_REST_MS)
+        if now_ms < self._began_ms + (rest_ms >> urgency):
             return False
         self._began_ms = now_ms
+        if has_idle_time:
+            self._idle_us -= STEP_IDLE_US
         return True

@@ -17,14 +17,28 @@ from support.world import World
 
 
 def test_a_busy_node_throttles_as_configured_and_resumes_when_load_stops() -> None:
-    pace = MigrationThrottle(World(move_rest=40).node.settings)
+    pace = MigrationThrottle(World(move_rest=80).node.settings)
     pace.sample(5000, 1000)
     assert not pace.is_quiet()
-    assert sum(map(pace.try_acquire, range(1000, 2000))) == 25
-    assert sum(pace.try_acquire(now_ms, urgency=2) for now_ms in range(2000, 3000)) == 100
+    assert sum(map(pace.try_acquire, range(1000, 2000))) == 13
+    assert sum(pace.try_acquire(now_ms, urgency=2) for now_ms in range(2000, 3000)) == 50
     pace.sample(5010, 3000)
     assert pace.is_quiet()
     assert all(map(pace.try_acquire, range(3000, 3100)))
+
+
+@pytest.mark.parametrize(
+    ("move_rest", "idle_percent", "unanswered", "steps"),
+    [(4, 50, 0, 300), (4, 5, 0, 120), (4, 0, 0, 20), (4, 50, 2, 20), (100, 50, 0, 12), (0, 0, 2, 1200)],
+)
+def test_a_busy_node_migrates_in_its_idle_time(move_rest: int, idle_percent: int, unanswered: int, steps: int) -> None:
+    pace = MigrationThrottle(World(move_rest=move_rest).node.settings)
+    pace.sample(5000, 1000)
+    acquired = []
+    for now_ms in range(1000, 3000):
+        pace.record_work(now_ms * 10 * (100 - idle_percent), now_ms)
+        acquired.append(pace.try_acquire(now_ms, unanswered=unanswered))
+    assert sum(acquired[-1200:]) == steps
 
 
 def test_a_migration_speeds_up_until_it_outpaces_client_writes(
