@@ -28,6 +28,7 @@ from redraft.error_codes import STALE_MIGRATION
 from redraft.errors import CommandError
 from redraft.keyspace import library
 from redraft.keyspace.bulk import CONTINUATION_SUFFIX, IDEMPOTENCY_DB
+from redraft.keyspace.cache.value_cache import ValueCache
 from redraft.keyspace.database import Database
 from redraft.keyspace.ownership import ALL_SLOTS, Ownership
 from redraft.keyspace.usage import decode_history
@@ -35,6 +36,7 @@ from redraft.levels import BULK_MIGRATION, CHECKPOINTS, MOVES, SLOT_RECOVERY, TR
 from redraft.resp.reply import OK, Status
 from redraft.slots import SlotRanges, in_ranges, key_slot
 from redraft.values import codec
+from redraft.values.packed import from_record
 from redraft.values.value import is_divisible
 
 CLEARED_KEYS = 250
@@ -85,6 +87,16 @@ def _accounted(context: Context, move: int) -> Iterator[None]:
     before_bytes = _measure(context)
     yield
     context.keyspace.migrations.add(move, _measure(context) - before_bytes)
+
+
+@contextmanager
+def _as_unused(cache: ValueCache) -> Iterator[None]:
+    """Record no accesses in the block, so that its values are unloaded before those that clients use."""
+    recency, cache.recency = cache.recency, None
+    try:
+        yield
+    finally:
+        cache.recency = recency
 
 
 def _measure(context: Context) -> int:
@@ -186,15 +198,18 @@ def import_bulk(context: Context, argv: list[bytes]) -> Reply:
     if not any(argv[7:]):  # the argument is empty after a miss, and `redraft repair` leaves it out
         return MISSED
     payload = context.keyspace.bulk_cache.take(argv[6], argv[7])
-    with _accounted(context, parse.positive(argv[2])):
+    # While the cache has room, whole slots are marked dirty and flushed after the migration. Otherwise the values must
+    # be flushed as they arrive, and a dirty slot would be rewritten by every flush and could not be unloaded.
+    defers_flush = context.keyspace.cache.recency is None
+    with _accounted(context, parse.positive(argv[2])), _as_unused(context.keyspace.cache):
         if payload.strings:
             database = _database(context, payload.database)
-            database.import_strings(payload.string_keys, payload.strings)
+            (database.import_strings if defers_flush else database.replace_all)(payload.string_keys, payload.strings)
             _record_access(context, database, payload.string_keys)
         _import_records(context, [payload.database] * len(payload.keys), payload.keys, payload.records, int(argv[5]))
-    if len(payload.keys) > 1:  # a single key may be a portion of a large value that has since expired
+    if defers_flush and len(payload.keys) > 1:  # a single key may be a portion of a large value that has since expired
         _database(context, payload.database).dirty_by_slot(payload.keys)
-    context.keyspace.imported_bytes += len(argv[7])
+    context.keyspace.imported_bytes = context.keyspace.imported_bytes + len(argv[7]) if defers_flush else 0
     return context.now_ms
 
 
@@ -245,7 +260,7 @@ def _import_records(
         if not record:
             database.delete(key)
             continue
-        value, deadline_ms = codec.decode(record)
+        value, deadline_ms = from_record(record)
         database.put(key, value, keeps_deadline=False)
         if deadline_ms is not None:
             database.set_deadline(key, min(deadline_ms + offset_ms, LAST_MS))

@@ -4,19 +4,26 @@ A *recipe* selects the data: the keys in a range of scan positions (`scan_index`
 result depends only on the recipe and the keys, so replicas with the same keys produce identical bytes. A node that
 holds both shards can therefore build the payload locally (`node.migration.payload_elision`).
 
+Packed and cold values are copied as records, without decoding them or changing the value cache.
+
 Most keys are strings without a TTL. They have two lists of their own, so that no Python code runs per key.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterator
+from itertools import accumulate
+from operator import add
 from typing import NamedTuple, cast
 
 import msgspec
 
+from redraft.keyspace.cache.cold import Cold
 from redraft.keyspace.database import Database
-from redraft.keyspace.sizes import value_bytes
+from redraft.keyspace.sizes import counted_bytes, value_bytes
 from redraft.values import codec
+from redraft.values.packed import Packed, unpack
 from redraft.values.value import AnyValue, is_divisible
 
 CONTINUATION_SUFFIX = b"+"
@@ -40,15 +47,19 @@ class Bulk(msgspec.Struct, frozen=True, array_like=True):
     records: list[bytes]
     """The records of `keys` (`values.codec`)."""
 
-    def add(self, key: bytes, value: AnyValue, deadline_ms: int | None) -> int:
-        """Append a key and return the encoded size of its value."""
-        if type(value) is bytes and deadline_ms is None:
-            self.string_keys.append(key)
-            self.strings.append(value)
-            return len(value)
-        self.keys.append(key)
-        self.records.append(codec.encode(value, deadline_ms))
-        return len(self.records[-1])
+    def add(self, database: Database, key: bytes) -> int:
+        """Append an existing key and return the encoded size of its value. Raises ColdReadError."""
+        value = database.stored(key)
+        if type(value) is not bytes or key in database.deadlines:
+            record = database.record(key)
+            if record[0] != codec.TAG_STRING:
+                self.keys.append(key)
+                self.records.append(record)
+                return len(record)
+            value = record[1:]
+        self.string_keys.append(key)
+        self.strings.append(value)
+        return len(value)
 
     def all_keys(self) -> list[bytes]:
         """All keys in the bulk."""
@@ -71,6 +82,8 @@ class Span(msgspec.Struct, frozen=True, array_like=True, tag="span"):
     max_bytes: int
     large_bytes: int
     """Larger values are skipped."""
+    skipped: list[bytes] | None = None
+    """The keys that the sender skipped. This overrides `large_bytes`, since size estimates differ between replicas."""
 
 
 class Portion(msgspec.Struct, frozen=True, array_like=True, tag="portion"):
@@ -131,37 +144,55 @@ class BulkCache:
 
 
 def maybe_bulk(database: Database, recipe: Recipe) -> Bulk | None:
-    """Build the bulk for a recipe. Returns None if the recipe names a missing key."""
-    return gather(database, recipe).bulk if isinstance(recipe, Span) else maybe_portion(database, recipe)
+    """Build the bulk for a recipe. Raises ColdReadError.
+
+    Returns None for a portion of a missing value, or of a cold one, which would have to be read in full each time.
+    """
+    if isinstance(recipe, Span):
+        return gather(database, recipe).bulk
+    value = database.stored(recipe.key)
+    if value is None or isinstance(value, Cold):
+        return None
+    return portion_of(unpack(value) if type(value) is Packed else value, database.deadline(recipe.key), recipe)
+
+
+def estimated_bytes(database: Database, key: bytes) -> int:
+    """The resident size of an existing key's value, without reading it. A small collection counts as packed."""
+    value = database.stored(key)
+    assert value is not None
+    if isinstance(value, (bytes, Cold)):
+        return counted_bytes(value)
+    packed = database.maybe_packed(key, value)
+    return value_bytes(value) if packed is None else counted_bytes(packed)
 
 
 def gather(database: Database, span: Span) -> SpanResult:
     """Read the keys of a span, including expired ones. Linear in their number, plus any sorting in the scan index.
 
     The byte limit applies to encoded records, not to `value_bytes`: that estimate can miss a long member among short
-    ones, and differs between replicas.
+    ones, and differs between replicas. Raises ColdReadError.
     """
     bulk = Bulk(span.database, [], [], [], [])
     large: list[bytes] = []
+    skipped = None if span.skipped is None else set(span.skipped)
     keys_left, bytes_left, cursor = span.max_keys, span.max_bytes, span.first
     for positions, keys in database.keys_between(span.first, span.end):
         some = keys[: max(0, keys_left)]
         strings, taken = _maybe_strings(database, some, span.large_bytes), 0
-        if strings is not None and (size := sum(map(len, some)) + sum(map(len, strings))) < bytes_left:
+        if strings is not None and bytes_left > 0:
             # Fast path, equivalent to the loop below.
-            bulk.string_keys.extend(some)
-            bulk.strings.extend(strings)
-            taken = len(some)
-            keys_left, bytes_left, cursor = keys_left - taken, bytes_left - size, positions[taken - 1] + 1
+            sizes = list(accumulate(map(add, map(len, some), map(len, strings))))
+            taken = min(len(some), bisect_left(sizes, bytes_left) + 1)
+            bulk.string_keys.extend(some[:taken])
+            bulk.strings.extend(strings[:taken])
+            keys_left, bytes_left, cursor = keys_left - taken, bytes_left - sizes[taken - 1], positions[taken - 1] + 1
         for position, key in zip(positions[taken:], keys[taken:], strict=True):
             if (keys_left <= 0 or bytes_left <= 0) and position >= cursor:  # never split a scan position
                 return SpanResult(bulk, large, cursor)
-            value = database.peek(key)
-            assert value is not None
-            if value_bytes(value) > span.large_bytes:
+            if estimated_bytes(database, key) > span.large_bytes if skipped is None else key in skipped:
                 large.append(key)
             else:
-                bytes_left -= bulk.add(key, value, database.deadlines.get(key))
+                bytes_left -= bulk.add(database, key)
             keys_left, bytes_left, cursor = keys_left - 1, bytes_left - len(key), position + 1
     return SpanResult(bulk, large, span.end)
 
@@ -186,14 +217,11 @@ def portions(database: bytes, key: bytes, value: AnyValue, max_members: int, max
     return (Portion(database, key, start, start + step) for start in range(0, max(1, length), step))
 
 
-def maybe_portion(database: Database, portion: Portion) -> Bulk | None:
-    """Build the bulk for a portion of a value. Returns None if the key is missing."""
-    value = database.peek(portion.key)
-    if value is None:
-        return None
+def portion_of(value: AnyValue, deadline_ms: int | None, portion: Portion) -> Bulk:
+    """Build the bulk for a portion of a value."""
     if isinstance(value, bytes | bytearray):
         value = bytearray(value[portion.start : portion.end])
     elif is_divisible(value):
         value = value.portion(portion.start, portion.end)
     number = portion.database + CONTINUATION_SUFFIX if portion.start else portion.database
-    return Bulk(number, [], [], [portion.key], [codec.encode(value, database.deadlines.get(portion.key))])
+    return Bulk(number, [], [], [portion.key], [codec.encode(value, deadline_ms)])

@@ -16,6 +16,8 @@ from redraft.cli.common.client import NodeClient
 from redraft.errors import UserError
 
 STOP_SECONDS = 10.0
+CACHE_BYTES = 64 << 20
+"""Each value is read only once, and a live node may need the machine's memory."""
 _READY = re.compile(r"Ready to accept connections on ([^,\s]+)")
 
 
@@ -33,7 +35,7 @@ def temporary_server(path: Path) -> Iterator[Callable[[], NodeClient]]:
     assert process.stdout is not None
     try:
         with process.stdin as configuration:
-            configuration.write(f"requirepass {password}\n")
+            configuration.write(f"requirepass {password}\nvalue-cache-size {CACHE_BYTES}\n")
         address = _address(process.stdout)
         reading = threading.Thread(target=process.stdout.read, daemon=True)  # a full pipe would block the server
         reading.start()

@@ -37,6 +37,7 @@ from redraft.resp.reply import (
 )
 from redraft.slots import key_slot
 from redraft.values import codec
+from redraft.values.packed import canonical
 from redraft.values.value import AnyValue
 
 log = logging.getLogger("redraft.node")
@@ -217,10 +218,10 @@ def _digest_value(context: SessionContext, key: bytes) -> Status:
 
 
 def _record(database: Database, key: bytes) -> bytes:
-    value = database.peek(key)
-    assert value is not None
-    immutable = bytes(value) if isinstance(value, bytearray) else value
-    return codec.encode(immutable, database.deadline(key))
+    record = canonical(database.record(key))
+    if record[0] & codec.TYPE_MASK == codec.TAG_STRING_RAW:
+        return bytes([record[0] & ~codec.TYPE_MASK | codec.TAG_STRING]) + record[1:]
+    return record
 
 
 @_sub("DEBUG LISTPACK", 3, summary="Check whether Redis would encode a value as a listpack")

@@ -25,7 +25,8 @@ from redraft.commands.table import command
 from redraft.error_codes import ALREADY_SPLIT, STALE_SPLIT
 from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT, GroupId
-from redraft.keyspace.sizes import KEY_BYTES, value_bytes
+from redraft.keyspace.bulk import estimated_bytes
+from redraft.keyspace.sizes import KEY_BYTES
 from redraft.keyspace.slot_counts import COUNTED_KEYS
 from redraft.levels import MOVES
 from redraft.node.clients.incremental import Steps
@@ -195,8 +196,8 @@ def _count_bytes(node: Node, shard_ctx: ShardContext, slots: range) -> Steps:
     for database in [each for each in shard_ctx.shard.keyspace.databases.values() if each.size]:
         for slot in [each for each in slots if node.slot_map.owners[each] == shard_ctx.shard_index]:
             for key in database.keys_in_slot(slot):
-                if (value := database.peek(key)) is not None:
-                    found[slot] += KEY_BYTES + len(key) + value_bytes(value)
+                if key in database:
+                    found[slot] += KEY_BYTES + len(key) + estimated_bytes(database, key)
                 yield
             yield
     return found

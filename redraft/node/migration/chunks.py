@@ -9,14 +9,18 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
 
+from msgspec import structs
+
 from redraft.keyspace import bulk
 from redraft.keyspace.bulk import IDEMPOTENCY_DB, Bulk, Portion, Recipe, Span
+from redraft.keyspace.cache.cold import Cold
 from redraft.keyspace.database import Database
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.scan_index import CRC_BITS, POSITIONS, scan_position
-from redraft.keyspace.sizes import value_bytes
 from redraft.slots import SlotRanges
 from redraft.values import codec
+from redraft.values.packed import Packed
+from redraft.values.value import AnyValue
 
 CHUNK_KEYS = 250
 CHUNK_BYTES = 128 * 1024
@@ -73,7 +77,7 @@ class InitialCopy:
             found, large, first = bulk.gather(database, span)
             self._cursors[number] = first
             if found.string_keys or found.keys:
-                yield span, found
+                yield structs.replace(span, skipped=large), found
             for key in large:
                 if (number, key) not in self._changed:
                     yield from _portions(database, (number, key), self._changed)
@@ -103,22 +107,38 @@ def _records(
 ) -> Iterator[tuple[bytes, bytes, bytes]]:
     number, key = named
     database = keyspace.idempotency_records if number == IDEMPOTENCY_DB else keyspace.database(int(number))
-    value, deadline_ms = database.peek(key), database.deadlines.get(key)
+    deadline_ms = database.deadline(key)
     is_whole = not splits_values or number == IDEMPOTENCY_DB
-    if value is None or (deadline_ms is not None and deadline_ms <= now_ms):
+    if key not in database or (deadline_ms is not None and deadline_ms <= now_ms):
         yield number, key, b""
-    elif is_whole or (len(value) if type(value) is bytes else value_bytes(value)) <= CHUNK_BYTES:
-        yield number, key, codec.encode(value, deadline_ms)
+    elif is_whole or bulk.estimated_bytes(database, key) <= CHUNK_BYTES:
+        yield number, key, database.record(key)
     else:
         for _, each in _portions(database, named, changed):
             yield each.database, key, each.records[0]
 
 
 def _portions(database: Database, named: NamedKey, changed: Collection[NamedKey]) -> Iterator[tuple[Portion, Bulk]]:
-    """Yield a large value in portions, stopping if it changes."""
-    value = database.peek(named[1])
-    for portion in () if value is None else bulk.portions(*named, value, CHUNK_KEYS, CHUNK_BYTES):
-        found = None if portion.start and named in changed else bulk.maybe_portion(database, portion)
-        if found is None:
-            return
-        yield portion, found
+    """Yield a large value in portions, stopping if it changes. A cold value is read once, bypassing the cache.
+
+    All portions must come from one object, since a reloaded value can have its members at other positions. So if the
+    value is unloaded midway, the transfer starts again from a private copy.
+    """
+    key = named[1]
+
+    def split(value: AnyValue, *, is_shared: bool) -> Iterator[tuple[Portion, Bulk]]:
+        for portion in bulk.portions(*named, value, CHUNK_KEYS, CHUNK_BYTES):
+            if key not in database or (portion.start and named in changed):
+                return
+            if is_shared and database.stored(key) is not value:
+                yield from split_copy()
+                return
+            yield portion, bulk.portion_of(value, database.deadline(key), portion)
+
+    def split_copy() -> Iterator[tuple[Portion, Bulk]]:
+        copy = codec.decode(database.record(key))[0]
+        yield from split(copy, is_shared=False)
+        database.lazy_free.retire(copy, objects=0)
+
+    if (stored := database.stored(key)) is not None:
+        yield from split_copy() if isinstance(stored, (Cold, Packed)) else split(stored, is_shared=True)

@@ -28,6 +28,7 @@ from msgspec import structs
 from redraft.cluster.slot_moves import SlotMove
 from redraft.ids import GroupId, Index, NodeId, Term
 from redraft.keyspace import bulk
+from redraft.keyspace.cache.cold import ColdReadError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import NodeState
@@ -184,7 +185,10 @@ def _rebuild_bulk(source: Keyspace, recipe: bulk.Recipe) -> bulk.Bulk | None:
     if source.undo_log is not None or source.prepare_slots(PREPARED_KEYS):
         return None
     database = source.by_label().get(recipe.database)
-    return None if database is None else bulk.maybe_bulk(database, recipe)
+    try:
+        return None if database is None else bulk.maybe_bulk(database, recipe)
+    except ColdReadError:
+        return None
 
 
 def _is_one_command(entry: Entry) -> bool:

@@ -44,7 +44,8 @@ from redraft.error_codes import NO_DISK, NODE_FULL, STALE_MIGRATION
 from redraft.errors import CommandError
 from redraft.ids import GroupId
 from redraft.keyspace import bulk, library
-from redraft.keyspace.bulk import CONTINUATION_SUFFIX, IDEMPOTENCY_DB, Bulk, Recipe
+from redraft.keyspace.bulk import CONTINUATION_SUFFIX, IDEMPOTENCY_DB, Bulk, Portion, Recipe
+from redraft.keyspace.cache.cold import Cold, ColdReadError
 from redraft.keyspace.database import Database
 from redraft.keyspace.usage import KeyspaceUsage
 from redraft.levels import BULK_MIGRATION, CHECKPOINTS, CHUNKED_VALUES, TRANSACTIONS, USAGE_HISTORY
@@ -225,6 +226,11 @@ class MigrationTask:
             return
         except OperationFailedError as error:
             failed = error
+        except ColdReadError as error:
+            self.progress.is_stuck, self.progress.phase = True, "is stuck"
+            self.progress.problem = f"shard {self._move.source} cannot read the key {error.key[:80]!r}: {error}"
+            log.warning("move %d failed and will be retried: %s", self._number, self.progress.problem)
+            raise OperationFailedError from None
         (answer,) = failed.args or (b"",)
         if answer.startswith(PERSISTENT_ERRORS) and not answer.startswith(b"-" + STALE_MIGRATION.encode()):
             yield from self._report_rejection(answer)
@@ -426,7 +432,7 @@ class MigrationTask:
     def _bulk(self, recipe: Recipe, found: Bulk) -> InternalCommand:
         """Build the BULK command for a recipe's keys. It is pipelined: later commands do not wait for its reply."""
         sent_ms, keys, data = self._shard_ctx.clocks.now_ms(), found.all_keys(), bulk.encode(found)
-        origin = self._abridging.encode_origin(self._move, recipe, found, data) if self._may_elide() else b""
+        origin = self._abridging.encode_origin(self._move, recipe, found, data) if self._may_elide(recipe) else b""
 
         def handle_reply(answer: bytes) -> None:
             self._last_key = keys[-1]
@@ -456,8 +462,10 @@ class MigrationTask:
         for history in histories:
             yield self._for_destination(b"USAGE", history)._replace(on_reply=lambda _: None)
 
-    def _may_elide(self) -> bool:
+    def _may_elide(self, recipe: Recipe) -> bool:
         """Whether payload elision applies: some node hosts both shards, and misses have not suspended it."""
+        if type(recipe) is Portion and type(self._keyspace.database(int(recipe.database)).stored(recipe.key)) is Cold:
+            return False  # probably cold on the other replicas too
         source, to = (self._node.config.table.shards[group].replicas for group in (self._move.source, self._move.to))
         return self._next_chunk >= self._unelided_until and not {*source}.isdisjoint(to)
 

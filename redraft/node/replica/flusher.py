@@ -471,6 +471,8 @@ class Flusher:
         source, self._source, self._next_source = self._next_source, None, None
         if source is None or not source._shard.flushed or source.needs_rebuild:
             return None
+        if any(database.cold_bytes() for database in self._shard.keyspace.parts()):
+            return None  # the shard has been flushing all along, and would have to read its values back
         try:
             writer = self._storage.new_image(source._storage)
         except CorruptDataError as error:

@@ -41,8 +41,7 @@ def copy_keys(table: CommandTable, keyspace: Keyspace, calls: list[Call]) -> dic
         database = keyspace.maybe_database(number)
         if database is not None and (size := database.usage_bytes(key)) <= min(MAX_KEY_BYTES, MAX_TOTAL_BYTES - total):
             total += size
-            value = database.peek(key)
-            records[number, key] = b"" if value is None else codec.encode(value, database.deadline(key))
+            records[number, key] = database.record(key) if key in database else b""
     return records
 
 

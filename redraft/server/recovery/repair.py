@@ -431,4 +431,4 @@ def _check(path: Path) -> None:
         stack.callback(store.close)
         for group in shard_groups(directory.identity):
             with closing(Image(directory.image_path(group))) as image:
-                DiskShardStorage(image, store, group).load()
+                DiskShardStorage(image, store, group).load(cache_bytes=0)

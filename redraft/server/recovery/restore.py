@@ -40,7 +40,8 @@ from redraft.storage.log_store import GroupUpdate, LogStore
 from redraft.storage.rocks import translated
 
 MAX_ENTRIES = 1000
-"""Maximum entries per write batch."""
+MAX_BYTES = 4 << 20
+"""Limits of a write batch."""
 
 
 class RestoredShard(NamedTuple):
@@ -139,11 +140,13 @@ def _copy(files: Sequence[tuple[str, Path]], directory: Path) -> None:
 
 def _write(store: LogStore, group: GroupId, entries: Iterable[Entry]) -> None:
     batch: list[Entry] = []
+    size_bytes = 0
     for entry in entries:
         batch.append(entry)
-        if len(batch) == MAX_ENTRIES:
+        size_bytes += len(entry.data)
+        if len(batch) == MAX_ENTRIES or size_bytes >= MAX_BYTES:
             _write_batch(store, group, batch)
-            batch = []
+            batch, size_bytes = [], 0
     if batch:
         _write_batch(store, group, batch)
 

@@ -37,6 +37,7 @@ from redraft.storage.log_store import LogStore
 from redraft.storage.markers import CLEAR_MARKER, NEW_IMAGE, NEW_IMAGE_MARKER, RESTORE_MARKER, SNAPSHOT_MARKER
 from redraft.storage.open_images import OpenImages
 from redraft.storage.rocks import translated
+from redraft.values.packed import canonical
 
 YIELD_EVERY = 500
 YIELD_SECONDS = 0.001
@@ -172,7 +173,7 @@ class DiskShardStorage:
                     applied = point_of(self.image.path, meta).applied
                     return SnapshotMeta(applied.index, applied.term, applied.conf)
 
-    def prepare(self, meta: SnapshotMeta) -> None:
+    def prepare(self, meta: SnapshotMeta, *, cache_bytes: int = NO_LIMIT) -> None:
         """Load a fully received, durable snapshot into memory. Slow; may run in any thread. Raises StorageError."""
         with translated(f"receiving a snapshot in {self.incoming}"):
             sync_directory(self.incoming)
@@ -180,7 +181,7 @@ class DiskShardStorage:
         try:
             point = _point_of_snapshot(image, meta)
             with gc_suspended():
-                keyspace = Keyspace.load(point.keyspace, image.items())
+                keyspace = Keyspace.load(point.keyspace, image.items(), cache_bytes=cache_bytes)
         finally:
             image.close()
         self._prepared = _Prepared(keyspace, point)
@@ -338,8 +339,9 @@ def _digest(point: FlushPoint, records: Iterator[tuple[bytes, bytes]]) -> ImageD
     fields = [each for each in structs.astuple(point.keyspace) if each != EMPTY_LEDGER]  # as older versions hash it
     whole = hashlib.sha256(msgspec.msgpack.encode((point.applied, fields)))
     keys = 0
-    for key, record in records:
+    for key, stored in records:
         if key[:4] in named:
+            record = canonical(stored)
             whole.update(b"%d %d " % (len(key), len(record)) + key + record)
             keys += 1
             if keys % YIELD_EVERY == 0:

@@ -256,13 +256,19 @@ class SnapshotReceiver:
     def _maybe_prepare(self) -> None:
         assert self._files is not None
         if self._files.is_whole():
-            self._in_a_thread(self._prepare, self._on_prepared)
+            self._in_a_thread(partial(self._prepare, self._cache_share_bytes()), self._on_prepared)
 
-    def _prepare(self) -> None:
+    def _cache_share_bytes(self) -> int:
+        """This shard's share of the unused value cache. All of a new node's snapshots may be loaded at once."""
+        node, cache = self._node, self._node.value_cache
+        replicas = sum(node.id in shard.replicas for shard in node.config.table.shards.values())
+        return max(0, cache.limit_bytes - cache.resident_bytes) // (replicas or len(node.shards))
+
+    def _prepare(self, cache_bytes: int) -> None:
         assert self._files is not None
         assert self._manifest is not None
         self._files.sync()
-        self._storage.prepare(self._manifest.meta)
+        self._storage.prepare(self._manifest.meta, cache_bytes=cache_bytes)
 
     def _on_prepared(self) -> None:
         assert self._manifest is not None

@@ -36,7 +36,8 @@ class Disk:
             return None
         return self.incoming.rename(self.incoming.with_name("aside"))
 
-    def prepare(self, meta: SnapshotMeta) -> None:
+    def prepare(self, meta: SnapshotMeta, *, cache_bytes: int) -> None:
+        assert cache_bytes == 300, "two shards share the unused value cache"
         self.prepared.append((meta.index, (self.incoming / "a").read_bytes()))
 
 
@@ -58,7 +59,8 @@ class Receiver:
         self.place = Disk(directory)
         self.node = SimpleNamespace(
             prepared_snapshot=None, reads_snapshot=False, registry=SimpleNamespace(outgoing={}),
-            shutdown_requested=None,
+            shutdown_requested=None, value_cache=SimpleNamespace(limit_bytes=1000, resident_bytes=400),
+            config=SimpleNamespace(table=SimpleNamespace(shards={})), shards=[None, None],
             jobs=SimpleNamespace(add=lambda run, done: self.jobs.append((run, done))),
             shard=SimpleNamespace(raft=SimpleNamespace(has_pending_snapshot=False), flushed=0, group=FIRST_SHARD_GROUP),
         )  # fmt: skip
