@@ -36,6 +36,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from redraft.ids import SLOT_COUNT
 from redraft.keyspace.cache.cold import ChangeSet, Cold, Stored
+from redraft.keyspace.cache.staging import ColdKey, cold_among
 from redraft.keyspace.database import ALL_SLOTS
 from redraft.keyspace.image_keys import prefix_of
 from redraft.keyspace.scan_index import CRC_BITS, scan_position
@@ -105,6 +106,7 @@ class DatabaseFlush:
         "prefix",
         "saved",
         "strings",
+        "upcoming",
         "waiting",
     )
 
@@ -123,6 +125,8 @@ class DatabaseFlush:
         self.waiting = database.dirty
         self.strings = database.dirty_strings
         self.saved: dict[bytes, Saved] = {}
+        self.upcoming: list[ColdKey] = []
+        """The cold keys whose records the next steps copy."""
         self._slots = database.dirty_slots
         """Bitmap of the slots to walk; 0 once the walk is complete."""
         self._walked_to = 0
@@ -240,6 +244,9 @@ class DatabaseFlush:
             keys = all_keys[first : first + BATCH_KEYS]
             records = self._take_records(keys) if self.waiting else self._take_strings(keys)
             if records is None:
+                self.upcoming = cold_among(self._database, keys)
+                if self.upcoming:
+                    yield RUN_UNITS  # ends the step, so that the caller can prefetch them
                 for key, image_key in zip(keys, image_keys[first : first + BATCH_KEYS], strict=True):
                     yield from self._write(key, image_key, writer)
                 continue
@@ -376,6 +383,14 @@ class Flush:
     def keys(self) -> int:
         """The total number of keys to write. It grows while dirty slots are walked."""
         return sum(part.keys for part in self.parts)
+
+    def take_upcoming(self) -> list[ColdKey]:
+        """The cold keys whose records the next steps copy. Each is returned once."""
+        keys: list[ColdKey] = []
+        for part in self.parts:
+            keys += part.upcoming
+            part.upcoming.clear()
+        return keys
 
     def remaining(self) -> int:
         """How many of `keys` are still to be written."""

@@ -369,6 +369,8 @@ class Node(NodeServices[ShardContext]):
             for shard_ctx in self.visited:
                 shard_ctx.ready_loop.begin_tick()
             self.eviction.step(begins_tick=True)
+        if self.prefetcher.ready:
+            self.prefetcher.notify()
         self.scheduler.run_preempted()
 
     def drive_raft(self, *, entries_first: bool = False) -> list[Persist]:
@@ -453,6 +455,8 @@ class Node(NodeServices[ShardContext]):
         self.write_stall.step()
         for shard_ctx in self.visited:
             shard_ctx.ready_loop.end_tick(idle=idle)
+        if self.prefetcher.queued:
+            self.prefetcher.start()
 
     def _advance_internal_sessions(self) -> None:
         """Advance the work that waits on internal sessions: multi-shard commands and migrations."""
@@ -471,6 +475,7 @@ class Node(NodeServices[ShardContext]):
             or self.scheduler.preempted
             or self.incremental.unfinished
             or self.pipeline_batcher.queued
+            or self.prefetcher.has_work()
             or (self.transactions.is_active and self.transactions.has_work())
         )
         return bool(left) or self.migrations.has_deferred_work or self.value_cache.has_work()
@@ -522,6 +527,7 @@ class Node(NodeServices[ShardContext]):
                 follower.tick()
             self.raft_timing.tick(self.awake)
             self.value_cache.tick()
+            self.prefetcher.tick()
             for shard_ctx in self.ticked:
                 shard_ctx.on_raft_tick()
             self.eviction.tick()

@@ -5,7 +5,7 @@ Invariants: `applying` ≤ `committed` ≤ `last_index`; `stable` ≤ `last_inde
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import NamedTuple, Protocol
 
 from redraft.ids import GroupId, Index, Term
@@ -70,6 +70,8 @@ class Log:
         self.applying = Index(max(applied, storage.first_index() - 1))
         """Index of the last entry released for applying."""
         self.is_apply_paused = False
+        self.is_gated = False
+        """Whether the gate of `take_committed` is holding the next entry back."""
         self.epoch = 0
         """Incremented whenever entries are replaced, to recognize the completion of an outdated write."""
         self._unstable: list[Entry] = []
@@ -245,14 +247,17 @@ class Log:
         if self._restored is not None and self._restored.index == meta.index:
             self._restored = None
 
-    def take_committed(self, max_bytes: int) -> list[Entry]:
-        """Release the next committed and persisted entries for applying."""
+    def take_committed(self, max_bytes: int, gate: Callable[[list[Entry]], int] | None = None) -> list[Entry]:
+        """Release the next committed and persisted entries for applying, or as many of them as `gate` returns."""
         end = min(self.committed, self.stable)
-        if end <= self.applying or self._restored is not None or self.is_apply_paused:
+        if end <= self.applying or self._restored is not None or self.is_apply_paused or self.is_gated:
             return []
         try:
             entries = self._storage.entries(Index(self.applying + 1), Index(end + 1), max_bytes)
         except UnreadableError:
+            return []
+        if gate is not None and not (entries := entries[: gate(entries)]):
+            self.is_gated = True
             return []
         self.applying = entries[-1].index
         return entries
@@ -264,5 +269,5 @@ class Log:
     def has_output(self) -> bool:
         """Whether `take_unstable` or `take_committed` would return anything."""
         if self.committed > self.applying < self.stable and self._restored is None and not self.is_apply_paused:
-            return True
+            return not self.is_gated or self.has_unstable()
         return bool(self._unstable) and self.has_unstable()

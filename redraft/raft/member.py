@@ -110,6 +110,8 @@ class RaftNode:
         self.successor = NO_NODE
         """The member that campaigns first if the leader fails, computed locally by each member. With NO_NODE the
         randomized timeouts decide."""
+        self.apply_gate: Callable[[list[Entry]], int] | None = None
+        """Returns how many committed entries a follower may apply now. After 0, none until `reopen_gate`."""
         self._log = Log(storage, hard_state.commit, applied)
         self._confs = Configurations(applied, conf if conf.members() or conf.is_unknown else alone)
         self._amnesia = AmnesiaState()
@@ -680,7 +682,8 @@ class RaftNode:
         leader = self.leader
         log = self._log
         later = entries_first and leader is None and log.has_unstable()
-        committed = [] if later else log.take_committed(self._config.max_committed_bytes_per_ready)
+        gate = self.apply_gate if leader is None else None
+        committed = [] if later else log.take_committed(self._config.max_committed_bytes_per_ready, gate)
         if leader is not None:
             leader.replicate(sends_commit=bool(committed))
             urgent, leader.out = leader.out, urgent
@@ -738,6 +741,10 @@ class RaftNode:
     def is_apply_paused(self) -> bool:
         """Whether committed entries are being withheld."""
         return self._log.is_apply_paused
+
+    def reopen_gate(self) -> None:
+        """Offer the entries that `apply_gate` held back again."""
+        self._log.is_gated = False
 
     def applied_to(self, index: Index) -> None:
         """The state machine has applied everything up to `index`."""

@@ -23,6 +23,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path
+from typing import cast
 
 import msgspec
 from rocksdict import (
@@ -50,10 +51,12 @@ from redraft.storage.image_records import (
     records,
 )
 from redraft.storage.mirror import Mirror
-from redraft.storage.open_images import FILES_PER_IMAGE, OpenImages
+from redraft.storage.open_images import OpenImages
 from redraft.storage.rocks import base_options, close_database, translated
 from redraft.storage.sizes import bytes_of_files
 
+BLOOM_BITS = 10
+"""Filter bits per key. Every flush spans the key range, so a point read would otherwise read a block of each."""
 NEW_FILE, NEW_PARTS_FILE = "flush.sst", "flush-parts.sst"
 """A flush's SST files, for records and for parts of split records. Any found at startup were never ingested."""
 
@@ -100,6 +103,8 @@ class Image:
         StorageError, CorruptDataError."""
         self.path = path
         self._opened = OpenImages() if opened is None else opened
+        self._uncached = ReadOptions()
+        self._uncached.fill_cache(False)  # type: ignore[call-arg]  # the value cache keeps the result
         self.epoch = 0
         """Increases whenever other files have replaced those at `path`."""
         self.reopen()
@@ -151,12 +156,14 @@ class Image:
             for name in (NEW_FILE, NEW_PARTS_FILE):
                 (path / name).unlink(missing_ok=True)
             options = base_options()
-            options.set_max_open_files(FILES_PER_IMAGE)
+            options.set_max_open_files(self._opened.files_per_image())
             table = BlockBasedOptions()
             table.set_block_cache(self._opened.cache)
+            table.set_bloom_filter(BLOOM_BITS, False)
             options.set_block_based_table_factory(table)
             options.set_write_buffer_size(1 << 20)
             self._file_options = base_options()
+            self._file_options.set_block_based_table_factory(table)
             self._file_options.set_compression_type(DBCompressionType.none())
             self._db = Rdict(str(path), options)
         self._is_writable = self._exists = True
@@ -208,6 +215,29 @@ class Image:
         with self._pin(), self._read():
             record: bytes | None = self._db.get(key)
             return assemble_record(self._db.iter(), key, record) if record and record[:1] == SPLIT_MARK else record
+
+    def get_all(self, keys: list[bytes]) -> list[bytes | None]:
+        """Batch version of `get`. Unlike that, it releases the GIL while it reads."""
+        if not self._exists:
+            return [None] * len(keys)
+        with self._pin(), self._read():
+            found = cast("list[bytes | None]", self._db.get(keys, read_opt=self._uncached))  # type: ignore[arg-type]
+            for position, record in enumerate(found):
+                if record and record[0] == SPLIT_TAG:
+                    found[position] = self._get_split(keys[position], record)
+            return found
+
+    def _get_split(self, key: bytes, record: bytes | None) -> bytes | None:
+        """Read a split record. Its part count is read again with the parts, since a flush may have changed it."""
+        while record and record[0] == SPLIT_TAG:
+            if len(record) != SPLIT.size or SPLIT.unpack(record)[1] > self._split.get(key, 0):
+                return self.get(key)  # corrupt, or just being ingested
+            keys = [key, *(part_key(key, number) for number in range(SPLIT.unpack(record)[1]))]
+            current, *parts = cast("list[bytes]", self._db.get(keys, read_opt=self._uncached))  # type: ignore[arg-type]
+            if current == record:
+                return b"".join(parts) if all(parts) else self.get(key)
+            record = current
+        return record
 
     def items(self) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over a snapshot of all records in key order, verifying checksums. Any thread may consume the

@@ -24,7 +24,7 @@ from redraft.storage.rocks import MIN_OPEN_FILES
 MAX_OPEN = 256
 """Maximum open images. With more busy shards, each flush reopens an image and stalls the node for 30 ms or more."""
 FILES_PER_IMAGE = MIN_OPEN_FILES
-"""Maximum file descriptors per image. Images are read sequentially, so more would not help."""
+"""The file descriptors that every open image may use."""
 MAX_IDLE_SWEEPS = 60
 """Calls of `close_unused` (one per second) after which an unused image is closed."""
 MAX_CLOSES_PER_SWEEP = 4
@@ -51,6 +51,8 @@ class OpenImages:
     def __init__(self, lock: AbstractContextManager[object] | None = None, max_open: int = MAX_OPEN) -> None:
         """`lock` must be reentrant (`threading.RLock`); none is needed where there is one thread."""
         self.max_open = max_open
+        self._images = 1
+        """The number of images at startup."""
         self.cache = Cache(CACHE_BYTES)
         self.lock = nullcontext() if lock is None else lock
         self._open: dict[Openable, int] = {}
@@ -63,6 +65,7 @@ class OpenImages:
     def open_first(self, images: Sequence[Openable]) -> None:
         """Open the first `max_open` images for writing, and close the others. Each gets its directory, since snapshots
         are received beside it. Raises StorageError, CorruptDataError."""
+        self._images = len(images)
         for image in images[: self.max_open]:
             image.open_for_writing()
         for image in images[self.max_open :]:
@@ -74,6 +77,11 @@ class OpenImages:
         with self.lock:
             self.max_open = max(1, min(MAX_OPEN, files // FILES_PER_IMAGE))
             self.close_surplus()
+
+    def files_per_image(self) -> int:
+        """The descriptor limit for an image that is being opened. Cold reads are fast only if its files stay open, so
+        the images divide half of all descriptors. The other half is for shards that are added later."""
+        return max(FILES_PER_IMAGE, self.max_open * FILES_PER_IMAGE // (2 * max(self._images, len(self._open) + 1)))
 
     def on_use(self, image: Openable) -> None:
         """Mark an open image as the most recently used."""

@@ -278,6 +278,10 @@ class SimShardStorage:
         """A record of the image, or None."""
         return self._disk.images[self._group].records.get(image_key)
 
+    def read_all(self, image_keys: list[bytes]) -> list[bytes | None]:
+        """Batch version of `read`."""
+        return list(map(self.read, image_keys))
+
     def writer(self) -> SimImageWriter:
         """Start a flush."""
         assert not self._damage_is_found, "a flush writes to an image known to be corrupt"

@@ -72,6 +72,10 @@ class DictStorage:
     def read(self, image_key: bytes) -> bytes | None:
         return self.records.get(image_key)
 
+    def read_all(self, image_keys: list[bytes]) -> list[bytes | None]:
+        """Batch version of `read`."""
+        return list(map(self.read, image_keys))
+
     def writer(self) -> DictWriter:
         return DictWriter(self)
 
@@ -258,6 +262,7 @@ class World:
         """Load the image, replay the log and start serving, as `server.app` does."""
         self.storages = {FIRST_SHARD_GROUP: self.image}
         self._add_groups(self.storages)
+        self.node.prefetcher.latency.forced = False
         self.node.state_loss.read(self.lives, self.promises)
         self.node.state_loss.born_ns = self.born_ns
         self.node.state_loss.save_boot_history = lambda data: setattr(self, "lives", data)

@@ -7,16 +7,23 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container
 from functools import lru_cache
-from typing import NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 import msgspec
 
-from redraft.errors import CorruptDataError
+from redraft.errors import CorruptDataError, StorageError
+from redraft.keyspace.cache.read_latency import ReadLatency
 from redraft.keyspace.image_keys import image_key
 from redraft.slots import key_slot
 from redraft.values import codec
 from redraft.values.packed import Packed
 from redraft.values.value import AnyValue
+
+if TYPE_CHECKING:
+    from redraft.keyspace.cache.staging import ColdKey
+
+BatchSource = Callable[[list[bytes]], list[bytes | None]]
+"""Returns the records under image keys, in any thread. Raises StorageError."""
 
 
 class Cold(msgspec.Struct, frozen=True, gc=False):
@@ -66,16 +73,23 @@ class ColdReadError(CorruptDataError):
 class ColdStore:
     """Reads the records of one keyspace's cold keys."""
 
-    __slots__ = ("has_slots", "source")
+    __slots__ = ("batch_source", "has_slots", "latency", "source", "staged")
 
     def __init__(self) -> None:
         self.source: Callable[[bytes], bytes | None] = lambda _: None
         """Returns the record under an image key. Raises StorageError."""
+        self.batch_source: BatchSource | None = None
+        self.latency = ReadLatency()
+        self.staged: dict[tuple[int, bytes], ColdKey] = {}
+        """Records that were or are being read ahead, by generation and key (`staging`)."""
         self.has_slots = False
         """Whether the image's keys included the slot after the last completed flush."""
 
     def read(self, generation: int, key: bytes) -> bytes:
         """The record of a cold key. Raises ColdReadError, StorageError."""
+        if self.staged and (staged := self.staged.get((generation, key))) is not None and staged.record:
+            return staged.record
+        began_ns = self.latency.monotonic_ns()
         try:
             record = self.source(image_key(generation, key, has_slots=self.has_slots))
             if record is None and not self.has_slots:  # a flush is just converting the image
@@ -84,4 +98,18 @@ class ColdStore:
             raise ColdReadError(generation, key, str(error)) from None
         if not record:
             raise ColdReadError(generation, key, "its record is missing")
+        self.latency.record(self.latency.monotonic_ns() - began_ns, 1, len(record))
         return record
+
+    def read_all(self, generation: int, keys: list[bytes]) -> list[bytes | None]:
+        """Read the records of cold keys from the image, in any thread. An unreadable one is None; `read` tells why."""
+        has_slots = self.has_slots
+        image_keys = [image_key(generation, key, has_slots=has_slots) for key in keys]
+        try:
+            return list(map(self.source, image_keys)) if self.batch_source is None else self.batch_source(image_keys)
+        except StorageError:
+            return [self.read_all(generation, [key])[0] for key in keys] if len(keys) > 1 else [None]
+
+    def drop_outdated(self) -> None:
+        """Drop the staged records that a completed flush may have outdated."""
+        self.staged = {name: each for name, each in self.staged.items() if type(each.database.stored(each.key)) is Cold}

@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
-from redraft.keyspace.cache.cold import Cold, Stored
+from redraft.keyspace.cache.cold import BatchSource, Cold, Stored
 from redraft.keyspace.cache.packing import DecodedCollections, pack_new
+from redraft.keyspace.cache.read_latency import ReadLatency
 from redraft.keyspace.cache.recency import Recency
 from redraft.keyspace.cache.replacement import PROBATION_DIVISOR, Replacement
 from redraft.keyspace.segments import HASH_SHIFT, SEGMENT_MASK
@@ -51,6 +52,9 @@ class ValueCache:
         """Where lookups and writes record their keys; None while accesses are not tracked."""
         self.changed: dict[Database, None] = {}
         """The databases that the next `trim` must measure."""
+        self.cold_databases: set[Database] = set()
+        """The databases that had cold values at the last `trim`. Always the same object."""
+        self.latency = ReadLatency()
         self.is_urgent = False
         """Whether `trim` must run before the next command instead of at the end of the tick."""
         self.lookups = self.misses = self.unloads = 0
@@ -70,18 +74,27 @@ class ValueCache:
 
     # Configuration.
 
-    def add(self, keyspace: Keyspace, source: Callable[[bytes], bytes | None], flush: Callable[[], None]) -> None:
+    def add(
+        self,
+        keyspace: Keyspace,
+        source: Callable[[bytes], bytes | None],
+        flush: Callable[[], None],
+        batch_source: BatchSource | None = None,
+    ) -> None:
         """Manage a keyspace. `source` reads a record from its image, and `flush` requests a flush."""
         self._keyspaces[keyspace] = flush
         keyspace.cache, keyspace.cold_store.source = self, source
+        keyspace.cold_store.batch_source, keyspace.cold_store.latency = batch_source, self.latency
         for database in keyspace.parts():
             database.cache = self
+            if database.footprint.cold_values:
+                self.cold_databases.add(database)
             self.changed[database] = None
 
     def replace(self, old: Keyspace, new: Keyspace) -> None:
         """Manage a keyspace that was loaded from disk instead of `old`, if that was managed."""
         if (flush := self._keyspaces.pop(old, None)) is not None:
-            self.add(new, old.cold_store.source, flush)
+            self.add(new, old.cold_store.source, flush, old.cold_store.batch_source)
         if self._replacement is not None:
             self._replacement.restart()
 
@@ -140,6 +153,9 @@ class ValueCache:
 
     def on_flushed(self) -> None:
         """Note that a flush has completed, so that its values can be unloaded."""
+        for keyspace in self._keyspaces:
+            if keyspace.cold_store.staged:
+                keyspace.cold_store.drop_outdated()
         if self._replacement is not None:
             self._replacement.awaits_flush = False
 
@@ -194,6 +210,7 @@ class ValueCache:
                 self._sizes[database] = size, values
             if database.footprint.uncounted:
                 self._estimated[database] = None
+            (self.cold_databases.add if values < database.size else self.cold_databases.discard)(database)
             self._bytes += size - old_bytes
             self._values += values - old_values
 

@@ -6,12 +6,17 @@ from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple
 
+READ_THREADS = 8
+"""The number of read jobs that the server runs concurrently."""
+
 
 class Job(NamedTuple):
     """A slow operation: `run` executes in any thread, then `done` on the node's thread."""
 
     run: Callable[[], None]
     done: Callable[[], None]
+    is_read: bool = False
+    """Whether it is a short read that clients wait for. These have their own threads."""
 
 
 class Jobs:
@@ -21,9 +26,9 @@ class Jobs:
         self._queued: deque[Job] = deque()
         """The jobs that the server has not taken yet."""
 
-    def add(self, run: Callable[[], None], done: Callable[[], None]) -> None:
+    def add(self, run: Callable[[], None], done: Callable[[], None], *, is_read: bool = False) -> None:
         """Queue `run` for a worker thread; `done` is called on the node's thread afterwards."""
-        self._queued.append(Job(run, done))
+        self._queued.append(Job(run, done, is_read))
 
     def take(self) -> Job | None:
         """Dequeue the next job. The caller must run and complete it before the node's files are closed."""

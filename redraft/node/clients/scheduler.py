@@ -31,6 +31,7 @@ from redraft.common.clock import Clock
 from redraft.common.log_throttle import LogThrottle
 from redraft.config.settings import Settings
 from redraft.errors import CommandError
+from redraft.keyspace.cache.cold import Cold
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.base.events import Event
 from redraft.node.clients.registry import SessionRegistry
@@ -48,6 +49,8 @@ MAX_READS_PER_CHECK = 64
 """The maximum number of reads between time slice checks."""
 MEMBER_NS = 500
 """The estimated cost of traversing one collection member. A string costs 1 ns per byte."""
+COLD_BYTE_NS = 10
+"""The estimated cost per byte of loading and traversing a cold value."""
 PIECE_BYTES = 64 * 1024
 """The parse step for input that starts with a RESP array: a few thousand commands."""
 SLOW_PIECE_BYTES = 4 * 1024
@@ -70,10 +73,16 @@ def walk_ns(keyspace: Keyspace, session: Session, command: Command, argv: list[b
     if (db := keyspace.maybe_database(session.database)) is None:
         return 0
     try:
-        values = [db.peek(argv[position]) for position in command.key_positions(argv)]
+        keys = [argv[position] for position in command.key_positions(argv)]
     except CommandError:
         return 0  # the command will be rejected
-    return sum([len(each) * (1 if isinstance(each, bytes | bytearray) else MEMBER_NS) for each in values if each])
+    total_ns = 0
+    for key in keys:
+        if isinstance(stored := db.stored(key), Cold):
+            total_ns += stored.counted_bytes * COLD_BYTE_NS
+        elif value := db.peek(key):
+            total_ns += len(value) * (1 if isinstance(value, bytes | bytearray) else MEMBER_NS)
+    return total_ns
 
 
 class Scheduler:

@@ -156,6 +156,7 @@ class Session:
         "out",
         "parent",
         "parser",
+        "prefetched",
         "protocol",
         "reads_stale",
         "redirect",
@@ -262,6 +263,8 @@ class Session:
         """The hello of a peer that has not authenticated yet."""
         self.link: Link | None = None
         """Consumes all input once the session is an authenticated peer link."""
+        self.prefetched: tuple[list[bytes], int] | None = None
+        """The first of the commands that have waited for their cold values, and their number."""
         self.blocked: Blocked | None = None
         self.backlog: deque[list[bytes]] = deque()
         """Parsed commands that wait for an earlier command to finish."""
@@ -407,8 +410,9 @@ class Session:
         return self.blocked is not None or bool(self.backlog)
 
     def is_waiting(self) -> bool:
-        """Whether the session is blocked on something other than a peer's response."""
-        return self.blocked is not None and (self.blocked.kind != "leader" or self.blocked.on_timeout is not None)
+        """Whether the session is blocked on something other than a peer's response or a disk read."""
+        blocked = self.blocked
+        return blocked is not None and (blocked.kind not in ("leader", "disk") or blocked.on_timeout is not None)
 
     def segment_for(self, batch: Batch) -> Segment:
         """The segment at the end of the queue for replies that wait for `batch`, created if necessary."""

@@ -106,6 +106,7 @@ class Dispatcher:
         self._state = state
         self._shard = state.shard
         self._access = access
+        self._cold_databases = state.shard.keyspace.cache.cold_databases
         self._admit_run = admission.admit_run
         self._blocking = blocking
         self._busy = busy
@@ -142,6 +143,8 @@ class Dispatcher:
             return
         if permit.as_of < session.arrival:
             raise StalePermitError(permit, session.arrival)
+        if self._cold_databases and commands and self._awaits_values(session, commands, permit):
+            return
         command = self._admit_run(session, commands)
         if command is None or command.is_unbatched:
             if command is not None and command.is_speculative and not self._watches.watchers:
@@ -182,6 +185,26 @@ class Dispatcher:
             commands = commands[:limit]
             packed = pack_all(commands)
         self._access.write(session, command, commands, packed)
+
+    def _awaits_values(self, session: Session, commands: list[list[bytes]], permit: ReadPermit) -> bool:
+        """Whether some commands must wait for cold values. If so, the ones before them have been dispatched."""
+        count = self._access.prefetch.admit(session, commands)
+        if count >= len(commands):
+            return False
+        if not count:
+            session.backlog.extend(commands)
+            return True
+        session.prefetched = commands[0], count
+        self.route(session, commands[:count], None, permit)
+        if session.is_blocked():
+            session.backlog.extend(commands[count:])
+        elif not (session.closed or session.close_after_reply):
+            self._preempt(session, commands[count:])
+        return True
+
+    def may_defer(self) -> bool:
+        """Whether a command may have to wait before it starts, for CLIENT PAUSE or for cold values."""
+        return self._pause.defers_writes or self._access.prefetch.is_active
 
     def _route_each(
         self, session: Session, run: Command | None, commands: list[list[bytes]], permit: ReadPermit

@@ -83,9 +83,14 @@ class ReadBatcher:
         """Execute reads in batches. Returns those that must be executed separately."""
         left: list[PendingReads] = []
         batches: dict[BatchKey, list[PendingReads]] = {}
+        must_wait = self._access.prefetch.must_wait if self._access.prefetch.is_active else None
         for reading in reads:
             session, commands, command = reading
-            if command is None or (len(commands) > 1 and len(commands) > self._scheduler.reads_until_check(command)):
+            if (
+                command is None
+                or (len(commands) > 1 and len(commands) > self._scheduler.reads_until_check(command))
+                or (must_wait and must_wait(command, commands, session.database))
+            ):
                 left.append(reading)
             else:
                 batches.setdefault((command, session.database, session.protocol), []).append(reading)

@@ -40,7 +40,6 @@ from redraft.node.base.events import Event
 from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.pause import Pause
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import NO_REPLY, Blocked, Session, SessionKind
@@ -87,7 +86,6 @@ class Forwarder:
         leadership: Leadership,
         liveness: Liveness,
         recorder: StatsRecorder,
-        pause: Pause,
         peers: Outbox,
         reads: ReadIndexReads,
         redirect: Redirect,
@@ -108,7 +106,6 @@ class Forwarder:
         self._leadership = leadership
         self._liveness = liveness
         self._recorder = recorder
-        self._pause = pause
         self._peers = peers
         self._reads = reads
         self._redirect = redirect
@@ -397,11 +394,11 @@ class Forwarder:
         commands = request.commands
         if request.split is not None:
             session.begin_multi(request.split.queued)
-            if not self._pause.defers_writes:
+            if not self._dispatcher.may_defer():
                 session.reply(self._exec.execute(session, permit))
                 self._registry.unblock(session, NO_REPLY)
                 return
-            commands = [REQUEUED_EXEC]  # the dispatcher applies CLIENT PAUSE as for any command
+            commands = [REQUEUED_EXEC]  # the dispatcher defers it like any command
         later = self._registry.detach_backlog(session)
         self._scheduler.begin()
         self._dispatcher.route(session, commands, None, permit)

@@ -22,7 +22,6 @@ from redraft.ids import NodeId
 from redraft.node.admission.checks import Admission
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.pause import Pause
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import ReplyMode, Session
@@ -54,7 +53,7 @@ def _commands_of(request: Request, parser: RequestParser) -> tuple[list[list[byt
 
 
 def _is_paused(proxy: Session) -> bool:
-    return proxy.blocked is not None and proxy.blocked.kind == "pause"
+    return proxy.blocked is not None and proxy.blocked.kind in ("pause", "disk")
 
 
 class RequestHandler:
@@ -70,7 +69,6 @@ class RequestHandler:
         exec: Transactions,
         forwarder: Forwarder,
         leadership: Leadership,
-        pause: Pause,
         peers: Outbox,
         proxies: ProxySessions,
         dispatcher: Dispatcher,
@@ -86,7 +84,6 @@ class RequestHandler:
         self._exec = exec
         self._forwarding = forwarder
         self._leadership = leadership
-        self._pause = pause
         self._peers = peers
         self._proxies = proxies
         self._dispatcher = dispatcher
@@ -141,7 +138,7 @@ class RequestHandler:
                 proxy.reply(errors.exec_aborted_by(error))
             else:
                 proxy.begin_multi(queued)
-                if self._pause.defers_writes:  # the dispatcher applies CLIENT PAUSE as for any command
+                if self._dispatcher.may_defer():
                     self._scheduler.begin()
                     self._dispatcher.route(proxy, [REQUEUED_EXEC], None, self._leadership.permit())
                 else:

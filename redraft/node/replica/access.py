@@ -13,6 +13,7 @@ from redraft.commands.command import Command, Kind, Reply
 from redraft.node.clients.session import ReplyMode, Session
 from redraft.node.replica.expiry import ActiveExpiry
 from redraft.node.replica.prepared_keys import PreparedKeys
+from redraft.node.replica.session_prefetch import SessionPrefetch
 from redraft.node.replica.watches import Watches
 from redraft.shard.batch import Recipients, Transaction
 from redraft.shard.shard import Shard
@@ -38,7 +39,10 @@ class LoggedWait(NamedTuple):
 class ShardAccess:
     """Submits client commands to one shard. The caller must hold a read permit."""
 
-    def __init__(self, shard: Shard, expiry: ActiveExpiry, watches: Watches, prepared: PreparedKeys) -> None:
+    def __init__(
+        self, shard: Shard, expiry: ActiveExpiry, watches: Watches, prepared: PreparedKeys, prefetch: SessionPrefetch
+    ) -> None:
+        self.prefetch = prefetch
         self._prepared = prepared
         self._executor = shard.executor
         self._shard = shard

@@ -34,7 +34,7 @@ from typing import NamedTuple, Protocol
 
 from redraft.errors import CorruptDataError
 from redraft.ids import Index, NodeId
-from redraft.keyspace.flush import RecordWriter
+from redraft.keyspace.flush import Flush, RecordWriter
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.base.integrity import Integrity, image_name
 from redraft.node.base.jobs import Jobs
@@ -42,6 +42,7 @@ from redraft.node.base.state import NodeState, ShardState
 from redraft.node.replica.flush_reservation import DeferredWriter, FlushReservation
 from redraft.node.replica.leadership import Leadership
 from redraft.node.replica.log_retention import LogRetention, ShardLog
+from redraft.node.replica.prefetcher import Prefetcher
 from redraft.raft.messages import SnapshotMeta
 from redraft.shard.shard import AppliedPoint, FlushPoint
 
@@ -107,6 +108,9 @@ class ShardStorage(Protocol):
     def read(self, image_key: bytes) -> bytes | None:
         """A record of the image, or None. Raises StorageError."""
 
+    def read_all(self, image_keys: list[bytes]) -> list[bytes | None]:
+        """Batch version of `read`, for any thread. Raises StorageError."""
+
     def writer(self) -> ImageWriter:
         """Return a writer for the next flush."""
 
@@ -155,6 +159,7 @@ class Flusher:
         flush_queue: FlushQueue,
         flushers: Sequence[Flusher],
         jobs: Jobs,
+        prefetcher: Prefetcher,
         leadership: Leadership,
         storage: ShardStorage,
         retention: LogRetention,
@@ -166,6 +171,8 @@ class Flusher:
         self._flush_queue = flush_queue
         self._flushers = flushers
         self._jobs = jobs
+        self._prefetcher = prefetcher
+        self._is_prefetching = False
         self._leadership = leadership
         shard = self._shard
         self._storage = storage
@@ -372,7 +379,17 @@ class Flusher:
         return (wanted and not self._is_reserved()) or is_writing or bool(self._shard.keyspace.lazy_free)
 
     def _may_write(self) -> bool:
-        return self.writer is not None or self._may_begin()
+        return not self._is_prefetching and (self.writer is not None or self._may_begin())
+
+    def _awaits_records(self, flush: Flush) -> bool:
+        """Whether the flush must pause until the cold records that it copies next are staged."""
+        if self._prefetcher.is_active and not self._is_prefetching:
+            self._is_prefetching = self._prefetcher.defers(flush.take_upcoming(), self._on_prefetched)
+        return self._is_prefetching
+
+    def _on_prefetched(self) -> None:
+        self._is_prefetching = False
+        self._state.visit()
 
     def _may_begin(self) -> bool:
         """Whether a flush may start. A log repair bypasses the queue, because shards ahead of it may be waiting for
@@ -502,7 +519,7 @@ class Flusher:
         behind = 1 + self._shard.keyspace.dirty_keys() // max(1, self._node.settings.flush_dirty_keys)
         end_ns = monotonic_ns() + SLICE_NS * min(behind, 8)
         while not flush.step(SLICE_UNITS):
-            if monotonic_ns() >= end_ns:
+            if self._awaits_records(flush) or monotonic_ns() >= end_ns:
                 return
         if (self._is_rebuilding or self._is_rewriting or self._source) and self._digests and waits_for_digests:
             # Do not replace files while a digest job is reading them.

@@ -366,10 +366,12 @@ class PipelineBatcher:
 
 
 def _read(batch: _PipelineBatch, access: ShardAccess, commands: list[list[bytes]], positions: list[int]) -> bool:
-    """Execute reads directly, as `read_batcher` does, unless a key has expired. Returns whether it did."""
+    """Execute reads directly, as `read_batcher` does, unless a key is expired or cold. Returns whether it did."""
     command, first = batch.command, batch.clients[0][0]
     recipients = list(zip(map(batch.senders.__getitem__, positions), repeat(1)))
-    if command is None or (replies := access.read(recipients, command, commands, first.database)) is None:
+    if command is None or access.prefetch.must_wait(command, commands, first.database):
+        return False
+    if (replies := access.read(recipients, command, commands, first.database)) is None:
         return False
     batch.put(positions, encode_each(replies, first.protocol))
     return True

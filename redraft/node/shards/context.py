@@ -26,6 +26,7 @@ from redraft.node.forwarding.follower_dispatch import FollowerDispatch
 from redraft.node.forwarding.request_handler import RequestHandler
 from redraft.node.forwarding.write_batcher import WriteBatcher
 from redraft.node.replica.access import ShardAccess
+from redraft.node.replica.apply_prefetch import ApplyPrefetch
 from redraft.node.replica.blocking import Blocking
 from redraft.node.replica.durability_waits import DurabilityWaits
 from redraft.node.replica.eviction import Evictor
@@ -39,6 +40,7 @@ from redraft.node.replica.memory_quota import MemoryQuota
 from redraft.node.replica.notifications import Notifications
 from redraft.node.replica.prepared_keys import PreparedKeys
 from redraft.node.replica.proxy_sessions import ProxySessions
+from redraft.node.replica.session_prefetch import SessionPrefetch
 from redraft.node.replica.watches import Watches
 from redraft.node.replica.write_quota import WriteQuota
 from redraft.node.scripts.handover import Handover
@@ -80,7 +82,9 @@ class ShardContext(ShardState):
         self.proxies = ProxySessions(node, self, node.registry, node.peers)
         self.active_expiry = ActiveExpiry(node, self, node.pause)
         self.prepared_keys = PreparedKeys(shard, self.watches)
-        self.access = ShardAccess(shard, self.active_expiry, self.watches, self.prepared_keys)
+        shard.raft.apply_gate = ApplyPrefetch(node, self, node.prefetcher).admit
+        prefetch = SessionPrefetch(shard, node.table, node.registry, node.prefetcher)
+        self.access = ShardAccess(shard, self.active_expiry, self.watches, self.prepared_keys, prefetch)
         self.blocking = Blocking(node, self, self.access, node.registry, node.recorder, self.proxies)
         self.durability_waits = DurabilityWaits(node.registry, node.clock, shard.raft)
         self.flusher = Flusher(
@@ -89,6 +93,7 @@ class ShardContext(ShardState):
             node.flush_queue,
             node.flushers,
             node.jobs,
+            node.prefetcher,
             self.leadership,
             storage,
             node.log_retention,
@@ -102,6 +107,8 @@ class ShardContext(ShardState):
         candidates = EvictionCandidates(node, shard, self.key_accesses, node.duplicates)
         self.evictor = Evictor(node, self, candidates, node.peers, self.watches)
         self.notifications = Notifications(node, self, node.channels)
+
+        node.value_cache.add(shard.keyspace, storage.read, partial(node.flush_pacer.request, shard), storage.read_all)
 
         # Local execution.
         self.admission = Admission(node, self.memory_quota, node.request_checks)
@@ -203,7 +210,6 @@ class ShardContext(ShardState):
             self.leadership,
             node.liveness,
             node.recorder,
-            node.pause,
             node.peers,
             self.reads,
             self.redirect,
@@ -239,7 +245,6 @@ class ShardContext(ShardState):
             self.exec,
             self.forwarder,
             self.leadership,
-            node.pause,
             node.peers,
             self.proxies,
             self.dispatcher,
@@ -273,7 +278,6 @@ class ShardContext(ShardState):
         self._idle_flush = IdleFlush(shard, self.flusher, self.visit, node.settings, node.clock, node.registry.timers)
         self._subscribe()
         self._register(node)
-        node.value_cache.add(shard.keyspace, storage.read, partial(node.flush_pacer.request, shard))
         node.flush_pacer.add(shard, self.flusher)
 
     def _subscribe(self) -> None:

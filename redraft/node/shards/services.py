@@ -45,6 +45,7 @@ from redraft.node.replica.log_retention import LogRetention
 from redraft.node.replica.memory_guard import MemoryGuard
 from redraft.node.replica.memory_quota import MemoryQuota
 from redraft.node.replica.node_eviction import NodeEviction
+from redraft.node.replica.prefetcher import Prefetcher
 from redraft.node.replica.shard_clock import ShardClock
 from redraft.node.scripts.busy_script import BusyScript
 from redraft.node.scripts.script_cache import ReceivedScripts
@@ -121,6 +122,8 @@ class NodeServices(NodeState[S_co]):
         # Memory and disk, which the shards share.
         self.value_cache = ValueCache()
         self.memory_guard = MemoryGuard(settings, self.limits, self.value_cache)
+        self.value_cache.latency.monotonic_ns = clock.monotonic_ns
+        self.prefetcher = Prefetcher(self.value_cache, self.jobs)
         self.resize_value_cache()
         self.flush_pacer = FlushPacer(settings, clock, self.value_cache, self.limits)
         self.memory_quotas: list[MemoryQuota] = []

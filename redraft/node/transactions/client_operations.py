@@ -99,6 +99,9 @@ class Pipeline(Operation):
             self.commands, self.targets = [], []
             self.weight += SPECULATIVE_WEIGHT * len(self._units)
 
+    def calls(self) -> list[tuple[int, list[bytes]]]:
+        return [(step.database, step.argv) for unit in self._units for step in unit.steps] or [*super().calls()]
+
     def _plan_unit(self, slot_map: SlotMap, unit: Unit) -> None:
         commands, targets, start = self.commands, self.targets, len(self.commands)
         used = {watcher.shard_index for watcher in self.watchers}

@@ -23,6 +23,8 @@ class Coordinator:
     def __init__(self, env: Environment) -> None:
         self._env = env
         self.queue: list[Operation] = []
+        self.prefetching: dict[Operation, None] = {}
+        """The operations that join the queue once their cold values are staged."""
         self._weight = 0
         self.attempt: Attempt | None = None
         self._steps: Generator[None, None, list[Operation]] | None = None
@@ -88,7 +90,8 @@ class Coordinator:
 
     def fail_all(self) -> None:
         """Fail all operations, because the node is shutting down."""
-        attempt, queue, self.queue = self.attempt, self.queue, []
+        attempt, queue, self.queue = self.attempt, [*self.queue, *self.prefetching], []
+        self.prefetching.clear()
         if attempt is not None and self._steps is not None:
             self._steps.close()
             self.attempt = self._steps = None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.clients.session import Session
@@ -41,6 +41,10 @@ class Operation(ABC):
     @abstractmethod
     def plan(self, slot_map: SlotMap) -> None:
         """Set the shards, and the commands if it is direct. Called again whenever slots have moved."""
+
+    def calls(self) -> Iterable[tuple[int, list[bytes]]]:
+        """The calls that are known before planning, each with its database, for prefetching."""
+        return [(self.session.database, argv) for argv in self.commands]
 
     def on_locked(self, grants: Mapping[int, Granted]) -> None:  # noqa: B027 - optional
         """Called in each attempt when all its locks are granted, before anything is submitted."""

@@ -6,6 +6,7 @@ Everything here is lost with leadership. The next leader finds a prepared transa
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 
 from redraft.commands.command import Command
 from redraft.error_codes import NO_LEADER
@@ -18,6 +19,7 @@ from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.availability import logged_slots
 from redraft.node.transactions.ballot import Ballot
 from redraft.node.transactions.messenger import Messenger
+from redraft.node.transactions.prefetch import message_keys
 from redraft.node.transactions.probes import run_probe
 from redraft.node.transactions.reply_limits import ReplyLimit
 from redraft.node.transactions.sections import batch_of_entry, build_batch, encode_replies
@@ -75,6 +77,8 @@ class Participant:
         self._doubt_ms = 0
         """How long it has been undecided, counted in ticks."""
         self._has_inquired = False
+        self._prefetched: list[Submit | Probe] = []
+        """Messages that were put back into the inbox after waiting for their cold values."""
         self._pollers: dict[NodeId, None] = {}
         self._later_terms: dict[int, int] = {}
         """By transaction, the sequence number at which an inquiry first named a term above this leader's."""
@@ -116,11 +120,15 @@ class Participant:
             self._on_holder_message(sender, message)
 
     def _on_holder_message(self, sender: NodeId, message: Renew | Release | Probe | Submit) -> None:
+        if has_waited := message in self._prefetched:
+            self._prefetched = [each for each in self._prefetched if each != message]
         request = self.lock.requests.get((sender, message.ticket))
         if request is None:
             self._messenger.send(sender, Revoked(self._group, message.ticket))
             return
         request.silent_ticks = 0
+        if isinstance(message, Submit | Probe) and not has_waited and self._awaits_values(request, message):
+            return
         if isinstance(message, Submit):
             self._on_submit(request, message)
         elif isinstance(message, Probe):
@@ -130,6 +138,16 @@ class Participant:
             self._messenger.send(sender, Renewed(self._group, message.ticket))
         elif request.submit is None:
             self.lock.remove(request)
+
+    def _awaits_values(self, request: LockRequest, message: Submit | Probe) -> bool:
+        """Whether a message must wait for cold values. To the protocol, it has not arrived until then."""
+        keys = message_keys(self._shard.keyspace, self._node.table, message)
+        return self._node.prefetcher.defers(keys, partial(self._redeliver, request, message))
+
+    def _redeliver(self, request: LockRequest, message: Submit | Probe) -> None:
+        if request in self.lock.holders:
+            self._prefetched.append(message)
+            self._messenger.inbox.append((request.sender, message))
 
     def _reply_limit_bytes(self) -> int:
         return min(self._node.limits.replies.limit_bytes(), MAX_ANSWER_BYTES)

@@ -23,6 +23,7 @@ from redraft.node.transactions.cut import Cut, CutOperation
 from redraft.node.transactions.messenger import Messenger
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.participant import Participant
+from redraft.node.transactions.prefetch import operation_keys
 from redraft.node.transactions.remote_shard import ReplyHistory
 from redraft.node.transactions.reply_limits import ReplyLimit
 from redraft.node.transactions.scripts import CrossShardScripts
@@ -78,8 +79,18 @@ class TransactionService:
 
     def submit(self, operation: Operation) -> None:
         """Queue an operation. It ends in a later call of `step`."""
-        self.coordinator.queue.append(operation)
-        self.is_active = True
+        self.coordinator.prefetching[operation] = None
+        if not (
+            self._node.value_cache.cold_databases
+            and self._node.prefetcher.defers(operation_keys(self._node, operation), partial(self._enqueue, operation))
+        ):
+            self._enqueue(operation)
+
+    def _enqueue(self, operation: Operation) -> None:
+        if operation in self.coordinator.prefetching:  # otherwise it was failed at shutdown
+            del self.coordinator.prefetching[operation]
+            self.coordinator.queue.append(operation)
+            self.is_active = True
 
     def _send(self, to: NodeId, message: TransactionMessage) -> None:
         """Send a message from outside `step`."""

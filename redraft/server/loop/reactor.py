@@ -33,6 +33,7 @@ from redraft.node.forwarding.busy_responder import BusyResponder
 from redraft.node.node import Node
 from redraft.node.peers.inbound import IncomingLink
 from redraft.node.shards.context import ShardContext
+from redraft.server.loop.read_pool import ReadPool
 from redraft.server.net.acceptor import Acceptor
 from redraft.server.net.certificates import Certificates
 from redraft.server.net.connection import RECEIVE_BYTES, RETRY_ERRNOS, Connection, Listener
@@ -113,6 +114,7 @@ class Reactor:
         self._persisting = False
         self._started_job = False
         """Whether the last tick started a background job, which a client may be waiting for."""
+        self._reads = ReadPool(self.wake)
         self._busy_tasks = 0
         """Number of busy background tasks; see `track_busy_task`."""
         self._persisted_ns = 0
@@ -169,6 +171,7 @@ class Reactor:
             await self._drain()
         finally:
             self._close_all()
+            self._reads.close()
 
     def _next_events(self) -> list[tuple[int, int]] | None:
         """Return the events for the next tick (possibly none), or None to yield to trio."""
@@ -212,6 +215,8 @@ class Reactor:
         node = self._node
         started_ns = time.monotonic_ns()
         self._input_deadline_ns = started_ns + INPUT_NS
+        if self._reads.finished:
+            self._reads.complete()
         node.begin_tick()
         self.acceptor.handshakes.seen = 0
         self._serve(events)
@@ -243,8 +248,11 @@ class Reactor:
         self._apply_back_pressure()
         self._started_job = False
         while (job := node.jobs.take()) is not None:
-            self.on_job(job)
-            self._started_job = True
+            if job.is_read:
+                self._reads.submit(job)
+            else:
+                self.on_job(job)
+                self._started_job = True
         for shard_ctx in node.visited:
             while shard_ctx.snapshot_requests:
                 self.on_snapshot_needed(shard_ctx, shard_ctx.snapshot_requests.pop())
@@ -346,6 +354,7 @@ class Reactor:
     def _other_event(self, fd: int, event: int) -> None:
         if fd == self._wake_fd:
             os.eventfd_read(fd)
+            self._reads.complete()  # those that finished after this tick began
             while self._intercepted:
                 self._node.receive(self._intercepted.pop(), b"")
         elif fd in self.links:

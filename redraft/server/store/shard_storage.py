@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import hashlib
 import shutil
-import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -26,6 +25,7 @@ from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.transactions import EMPTY_LEDGER
 from redraft.node.replica.flusher import ImageDigest, ImageWriter, ShardStorage
 from redraft.raft.messages import NON_MEMBER, ConfState, SnapshotMeta
+from redraft.server.store.shared_lock import SharedLock
 from redraft.server.system.gc_control import gc_suspended
 from redraft.shard.shard import AppliedPoint, FlushPoint
 from redraft.storage import image as images
@@ -57,8 +57,8 @@ class DiskShardStorage:
         self._store = store
         self._group = group
         self._prepared: _Prepared | None = None
-        self._replacing = threading.Lock()
-        """Held while the image is checkpointed or replaced."""
+        self._replacing = SharedLock()
+        """Shared while the image is read or checkpointed, and exclusive while it is replaced."""
         self._generations: set[int] = set()
         """Database generations that may have records in the image. A flush drops those it no longer references."""
 
@@ -66,6 +66,11 @@ class DiskShardStorage:
         """A record of the image, or None. Raises StorageError."""
         with self._replacing:
             return self.image.get(image_key)
+
+    def read_all(self, image_keys: list[bytes]) -> list[bytes | None]:
+        """Batch version of `read`, for any thread. Raises StorageError."""
+        with self._replacing:
+            return self.image.get_all(image_keys)
 
     def writer(self) -> ImageWriter:
         """Return a writer for the next flush."""
@@ -110,7 +115,7 @@ class DiskShardStorage:
     def watch_image(self) -> Callable[[], bool]:
         """Return a predicate that is true only while the current image has not been replaced."""
         epoch = self.image.epoch
-        return lambda: not self._replacing.locked() and self.image.epoch == epoch
+        return lambda: not self._replacing.has_writer and self.image.epoch == epoch
 
     def log_bytes(self, after: int, last: int) -> int:
         """The payload bytes of the stored log entries in (`after`, `last`]."""
@@ -195,7 +200,7 @@ class DiskShardStorage:
         assert prepared is not None
         assert prepared.point.applied.index == meta.index
         self._prepared = None
-        with self._replacing:
+        with self._replacing.exclusive():
             self.image.close()
             path = self.image.path
             _write_marker(path, SNAPSHOT_MARKER, meta)
@@ -211,7 +216,7 @@ class DiskShardStorage:
         Once the marker is durable, startup completes an interrupted deletion.
         """
         self.discard_prepared()
-        with self._replacing:
+        with self._replacing.exclusive():
             self.image.close()
             _write_marker(self.image.path, CLEAR_MARKER, SnapshotMeta(conf=NON_MEMBER))
             complete_install(self.image.path, self._store, self._group)
@@ -277,7 +282,7 @@ class DiskShardStorage:
         applied = point.applied
         meta = SnapshotMeta(applied.index, applied.term, applied.conf)
         _check_snapshot(new.path, meta, yields=True)
-        with self._replacing:
+        with self._replacing.exclusive():
             self.image.close()
             _write_marker(self.image.path, NEW_IMAGE_MARKER, meta)
             complete_install(self.image.path, self._store, self._group, is_whole=True)

@@ -1,0 +1,82 @@
+"""Staged records: cold records that were read ahead of the commands that need them.
+
+Invariant: if a key is cold, its staged record has its current payload. A key is reserved only while cold, and after a
+change it cannot become cold again until a flush completes. At that moment all records and reservations of keys that are
+not cold are dropped. A keyspace from a snapshot has its own `ColdStore`, and so starts with nothing staged.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from redraft.keyspace.cache.cold import Cold
+from redraft.keyspace.segments import HASH_SHIFT, SEGMENT_MASK
+
+if TYPE_CHECKING:
+    from redraft.keyspace.database import Database
+
+RECORD_OVERHEAD_BYTES = 1024
+"""Charged for each record, so that a limit on bytes also limits their number."""
+
+
+class ColdKey(msgspec.Struct, eq=False):
+    """A cold key, and its record once that is staged."""
+
+    database: Database
+    key: bytes
+    size_bytes: int
+    """The estimated cost of staging it."""
+    is_read: bool = False
+    record: bytes | None = None
+    """None until it is read, and if it is unreadable."""
+
+    def is_staged(self) -> bool:
+        """Whether a read of this key has completed, even if it failed."""
+        staged = self.database.cold_store.staged.get((self.database.generation, self.key))
+        return staged is not None and staged.is_read
+
+
+def cold_among(database: Database, keys: Iterable[bytes]) -> list[ColdKey]:
+    """Those of `keys` whose values are cold."""
+    segments = database.segments
+    return [
+        ColdKey(database, key, stored.counted_bytes + RECORD_OVERHEAD_BYTES)
+        for key in keys
+        if type(stored := segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key)) is Cold
+    ]
+
+
+class Staging:
+    """Tracks the staged records of a node, oldest first."""
+
+    def __init__(self) -> None:
+        self._queue: deque[ColdKey] = deque()
+        self.size_bytes = 0
+
+    @staticmethod
+    def reserve(cold: ColdKey) -> ColdKey | None:
+        """Register a read that is about to start. Returns the key's reservation, which may be an earlier one, or None
+        if the key is no longer cold."""
+        database = cold.database
+        if type(database.stored(cold.key)) is not Cold:
+            return None
+        return database.cold_store.staged.setdefault((database.generation, cold.key), cold)
+
+    def add(self, cold: ColdKey, record: bytes | None) -> None:
+        """Complete a reservation. If that was dropped meanwhile, the record is never used."""
+        cold.record, cold.is_read = record, True
+        self._queue.append(cold)
+        self.size_bytes += cold.size_bytes
+
+    def shrink(self, max_bytes: int) -> None:
+        """Drop the oldest records until the rest fit in `max_bytes`."""
+        while self._queue and self.size_bytes > max_bytes:
+            cold = self._queue.popleft()
+            self.size_bytes -= cold.size_bytes
+            staged, name = cold.database.cold_store.staged, (cold.database.generation, cold.key)
+            if staged.get(name) is cold:
+                del staged[name]

@@ -1,0 +1,146 @@
+"""Reads cold records in background jobs while the disk is slow, and stages them (`keyspace.cache.staging`).
+
+The requests of a tick are read together. Prefetching is only an optimization: a record that was not predicted, was
+unreadable or has been dropped again is read synchronously by its command. A caller therefore waits once and then
+proceeds, which guarantees progress with any budget.
+
+Staged and in-flight records stay within `limit_bytes`, except for a single larger request, which is read alone.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from functools import partial
+
+from redraft.keyspace.cache.staging import ColdKey, Staging
+from redraft.keyspace.cache.value_cache import ValueCache
+from redraft.keyspace.database import Database
+from redraft.node.base.jobs import READ_THREADS, Jobs
+
+MIN_STAGED_BYTES, MAX_STAGED_BYTES, STAGED_DIVISOR = 4 << 20, 16 << 20, 8
+"""Staged records may take this fraction of the budget, within these bounds."""
+LOOKAHEAD_BYTES = 1 << 20
+"""How far to read ahead in a pipeline or in the log."""
+MIN_JOB_KEYS = 8
+"""The smallest batch that is worth a thread of its own."""
+IDLE_TICKS = 20
+"""Raft ticks without reads after which the staged records are freed."""
+
+
+@dataclass(slots=True)
+class _Request:
+    keys: list[ColdKey]
+    size_bytes: int
+    on_ready: Callable[[], None]
+    unread: int = 0
+
+
+class _Read:
+    """One job's keys, all of one database."""
+
+    def __init__(self, database: Database, keys: list[ColdKey]) -> None:
+        self._store, self._generation = database.cold_store, database.generation
+        self.keys = keys
+        self.records: list[bytes | None] = []
+        self.took_ns = 0
+
+    def run(self) -> None:
+        monotonic_ns = self._store.latency.monotonic_ns
+        began_ns = monotonic_ns()
+        self.records = self._store.read_all(self._generation, [each.key for each in self.keys])
+        self.took_ns = monotonic_ns() - began_ns
+
+
+class Prefetcher:
+    """The prefetch requests of all shards of a node."""
+
+    def __init__(self, cache: ValueCache, jobs: Jobs) -> None:
+        self._cache = cache
+        self._jobs = jobs
+        self.latency = cache.latency
+        self.staging = Staging()
+        self.queued: deque[_Request] = deque()
+        self.ready: list[Callable[[], None]] = []
+        """The callbacks of completed requests."""
+        self._in_flight: dict[ColdKey, list[_Request]] = {}
+        self._in_flight_bytes = 0
+        self._idle_ticks = 0
+
+    @property
+    def is_active(self) -> bool:
+        """Whether there are cold values, and reading them inline would be slow."""
+        return bool(self._cache.cold_databases) and self.latency.is_slow
+
+    @property
+    def limit_bytes(self) -> int:
+        return max(MIN_STAGED_BYTES, min(MAX_STAGED_BYTES, self._cache.limit_bytes // STAGED_DIVISOR))
+
+    def defers(self, keys: Iterable[ColdKey], on_ready: Callable[[], None]) -> bool:
+        """Return whether the caller should wait for these keys. If so, a later tick begins by calling `on_ready`."""
+        if not self.is_active:
+            return False
+        wanted: list[ColdKey] = []
+        size, max_bytes = 0, max(self.limit_bytes, self._cache.limit_bytes // STAGED_DIVISOR)
+        for cold in keys:
+            if not cold.is_staged():
+                if wanted and size + cold.size_bytes > max_bytes:
+                    break
+                wanted.append(cold)
+                size += cold.size_bytes
+        if wanted:
+            self.queued.append(_Request(wanted, size, on_ready))
+        return bool(wanted)
+
+    def start(self) -> None:
+        """Start jobs for as many queued requests as fit. Half the limit is left to records that await their use."""
+        by_database: dict[Database, list[ColdKey]] = {}
+        limit = self.limit_bytes
+        while self.queued and (not self._in_flight or self._in_flight_bytes + self.queued[0].size_bytes <= limit // 2):
+            request = self.queued.popleft()
+            for cold in map(self.staging.reserve, request.keys):
+                if cold is None or cold.is_read:
+                    continue
+                if cold not in self._in_flight:
+                    self._in_flight[cold] = []
+                    self._in_flight_bytes += cold.size_bytes
+                    by_database.setdefault(cold.database, []).append(cold)
+                self._in_flight[cold].append(request)
+                request.unread += 1
+            request.keys.clear()
+            if not request.unread:
+                self.ready.append(request.on_ready)
+        self.staging.shrink(limit - self._in_flight_bytes)
+        for database, keys in by_database.items():
+            step = max(MIN_JOB_KEYS, -(-len(keys) // READ_THREADS))
+            for first in range(0, len(keys), step):
+                read = _Read(database, keys[first : first + step])
+                self._jobs.add(read.run, partial(self._on_read, read), is_read=True)
+
+    def _on_read(self, read: _Read) -> None:
+        self._idle_ticks = 0
+        self.latency.record(read.took_ns, len(read.keys), sum(map(len, filter(None, read.records))))
+        for cold, record in zip(read.keys, read.records, strict=True):
+            self.staging.add(cold, record)
+            self._in_flight_bytes -= cold.size_bytes
+            for request in self._in_flight.pop(cold):
+                request.unread -= 1
+                if not request.unread:
+                    self.ready.append(request.on_ready)
+
+    def notify(self) -> None:
+        """Call back the completed requests."""
+        ready, self.ready = self.ready, []
+        for on_ready in ready:
+            on_ready()
+
+    def has_work(self) -> bool:
+        """Whether another tick should follow at once."""
+        return bool(self.ready or (self.queued and not self._in_flight))
+
+    def tick(self) -> None:
+        """Free the staged records once reads have ceased. Called in each Raft tick."""
+        self._idle_ticks += 1
+        if self._idle_ticks >= IDLE_TICKS:
+            self.staging.shrink(0)

@@ -1,0 +1,52 @@
+"""Predicts the cold values that calls or a log entry will read. A wrong prediction costs only time."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain
+
+from redraft.commands.command import Command
+from redraft.commands.table import CommandTable
+from redraft.commands.traits import SELECTS
+from redraft.commands.value_keys import may_read_values, value_keys
+from redraft.keyspace.cache.staging import ColdKey, cold_among
+from redraft.keyspace.keyspace import Keyspace
+from redraft.shard import entry
+
+_DATABASE = re.compile(rb"\d{1,10}")
+_FIRST_WORDS = re.compile(rb"\*\d+\r\n\$\d+\r\n(\w+)\r\n\$\d+\r\n([\w-]{0,32})")
+
+
+def command_of(table: CommandTable, argv: list[bytes]) -> Command | None:
+    """The command of a client's, forwarded or logged call."""
+    return table.maybe_called(argv) or table.find(b"|".join(argv[:2])) or table.find(argv[0])
+
+
+def of_call(keyspace: Keyspace, command: Command, argv: list[bytes], database: int) -> Sequence[ColdKey]:
+    """The cold keys of one call."""
+    keys = value_keys(command, argv)
+    return cold_among(keyspace.databases[database], keys) if keys and database in keyspace.databases else ()
+
+
+def of_calls(
+    keyspace: Keyspace, table: CommandTable, argvs: Iterable[list[bytes]], database: int
+) -> Iterator[Sequence[ColdKey]]:
+    """Yield the cold keys of each call. The calls start in `database` and may select others."""
+    for argv in argvs:
+        if (command := command_of(table, argv)) is None:
+            yield ()
+            continue
+        if SELECTS in command.traits and _DATABASE.fullmatch(argv[-1]):
+            database = int(argv[-1])
+        yield of_call(keyspace, command, argv, database)
+
+
+def of_entry(keyspace: Keyspace, table: CommandTable, data: bytes) -> list[ColdKey]:
+    """The cold keys of a log entry's commands. Raises CorruptDataError."""
+    count = entry.header(data).commands
+    if count == 1 and (words := _FIRST_WORDS.match(data, entry.HEADER_BYTES)):
+        command = command_of(table, list(words.groups()))
+        if command is not None and not may_read_values(command):  # do not decode coalesced SETs or a migration chunk
+            return []
+    return list(chain.from_iterable(of_calls(keyspace, table, entry.unpack(data, count, entry.HEADER_BYTES), 0)))
