@@ -141,7 +141,7 @@ class Context:
         """Look up a string before writing it. An expired key is deleted first, so that the new value does not inherit
         its TTL. Raises WRONGTYPE."""
         db = self.db
-        if db.deadlines:
+        if db.deadlines.size:
             db.delete_if_expired(key, self.now_ms)
         value = db.peek(key)
         if value is None or isinstance(value, (bytes, bytearray)):

@@ -92,7 +92,7 @@ def set_(context: Context, argv: list[bytes]) -> Any:
         context.db.delete_if_expired(key, context.now_ms)
         context.db.put(key, argv[2])
     else:
-        context.db.put(key, argv[2], keeps_deadline=False)
+        context.db.put(key, argv[2], keeps_deadline=deadline_ms is not None)
         if deadline_ms is not None:
             context.db.set_deadline(key, deadline_ms)
     return old if b"get" in words else OK
@@ -128,7 +128,7 @@ def psetex(context: Context, argv: list[bytes]) -> Any:
 
 def _set_with_ttl(context: Context, argv: list[bytes], unit_ms: int) -> Any:
     deadline_ms = seconds_or_ms(context, argv[0], argv[2], unit_ms, relative=True)
-    context.db.put(argv[1], argv[3], keeps_deadline=False)
+    context.db.put(argv[1], argv[3])
     context.db.set_deadline(argv[1], deadline_ms)
     return OK
 

@@ -4,9 +4,8 @@ Values are stored in `keyspace.segments`, where they may be packed or cold (`key
 `mutable` make a value live, and raise ColdReadError if its record is unreadable. `in`, `stored` and `record` leave the
 cache as it is. A separate sorted index (`keyspace.key_order`) lets a prefix scan visit only matching keys.
 
-Deadlines are stored apart from values, since most keys have none. A key is expired once its deadline is at or before
-`now_ms`, which is the log entry's timestamp and never a clock reading. Reads ignore expired keys and writes delete
-them.
+A key is expired once its deadline (`keyspace.deadlines`) is at or before `now_ms`, which is the log entry's timestamp
+and never a clock reading. Reads ignore expired keys and writes delete them.
 
 A write that clients can observe signals the key's watchers and increments `changes`. Writes that Redis does not signal
 (consumer group state) or that may be no-ops (setting a bit that is already set) are silent: use `put_silently` or call
@@ -27,21 +26,22 @@ from bisect import bisect_right
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Sized
 from functools import partial
+from itertools import islice
 from operator import contains, getitem, setitem
 from random import Random
 from typing import Protocol
-
-from sortedcontainers import SortedList
 
 from redraft.ids import SLOT_COUNT
 from redraft.keyspace.cache.cold import ChangeSet, Cold, ColdStore, Stored, type_name_of
 from redraft.keyspace.cache.packing import pack_new
 from redraft.keyspace.cache.value_cache import ValueCache
+from redraft.keyspace.deadlines import Deadlines
+from redraft.keyspace.expiry_index import NEVER_MS
 from redraft.keyspace.footprint import Footprint, is_oversized, is_sparse
-from redraft.keyspace.key_order import RUN_KEYS, KeyOrder, sorted_in_slices
+from redraft.keyspace.key_order import RUN_KEYS, KeyOrder
 from redraft.keyspace.lazy_free import LazyFreeQueue
 from redraft.keyspace.scan_index import CRC_BITS, ScanIndex
-from redraft.keyspace.segments import HASH_SHIFT, SEGMENT_MASK, SEGMENTS, segment_of
+from redraft.keyspace.segments import HASH_SHIFT, SEGMENT_MASK, SEGMENTS, UNUSED, allocate, fill, rebuild, segment_of
 from redraft.keyspace.sizes import VALUE_BYTES, content_bytes
 from redraft.keyspace.slot_counts import SlotCounts
 from redraft.slots import key_slot, slots_of
@@ -52,12 +52,7 @@ from redraft.values.value import AnyValue
 ALL_SLOTS = (1 << SLOT_COUNT) - 1
 MAX_PACKABLE = 256
 """With more new collections than this, they are packed before the next command."""
-_NEVER_MS = 1 << 64
 _NOT_LIVE = frozenset({Packed, Cold})
-
-
-COPIED_KEYS = 16_384
-"""Roughly how many keys are copied per call when dicts are shrunk. Copying blocks clients."""
 
 
 def _existing(segments: Sequence[Mapping[bytes, object]], keys: Iterable[bytes]) -> list[bytes]:
@@ -66,10 +61,6 @@ def _existing(segments: Sequence[Mapping[bytes, object]], keys: Iterable[bytes])
 
 def _size(segments: Sequence[Sized]) -> int:
     return sum(map(len, segments))
-
-
-_UNUSED: dict[bytes, Stored] = {}
-"""Shared placeholder for the segments of a database that has never held a key."""
 
 
 class PreWriteHook(Protocol):
@@ -90,6 +81,7 @@ class Database:
     """
 
     __slots__ = (
+        "_newest_key",
         "_slot_counts",
         "cache",
         "changes",
@@ -126,7 +118,7 @@ class Database:
         self.cold_store = cold_store or ColdStore()
         self.lazy_free = LazyFreeQueue() if lazy_free is None else lazy_free
         """Frees large deleted values incrementally."""
-        self.segments: list[dict[bytes, Stored]] = [_UNUSED] * SEGMENTS
+        self.segments: list[dict[bytes, Stored]] = [UNUSED] * SEGMENTS
         """Values by key, partitioned by `segment_of`. Read-only outside this class. Allocated with the first key, since
         many databases stay empty."""
         self.size = 0
@@ -134,8 +126,10 @@ class Database:
         self._slot_counts: SlotCounts | None = None
         self.positions = ScanIndex(partial(_existing, self.segments), partial(_size, self.segments))
         self.order = KeyOrder(on_run=self.positions.add_all)
-        self.deadlines: dict[bytes, int] = {}
-        self.expiry_index: SortedList[tuple[int, bytes]] = SortedList()
+        self.deadlines = Deadlines(self.segments)
+        self.expiry_index = self.deadlines.index
+        self._newest_key = b""
+        """The key object that `put` added last."""
         self.dirty: set[bytes] = set()
         """Changed keys. The next flush writes their state at the time it starts."""
         self.dirty_strings: dict[bytes, bytes] = {}
@@ -172,7 +166,7 @@ class Database:
     def get(self, key: bytes, now_ms: int) -> AnyValue | None:
         """The key's value, or None if it is missing or expired. Do not modify the value in place."""
         value = self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key)
-        if value is None or (self.deadlines and self.deadlines.get(key, _NEVER_MS) <= now_ms):
+        if value is None or (self.expiry_index.floor_ms <= now_ms and self._is_expired(key, now_ms)):
             return None
         cache = self.cache
         cache.lookups += 1
@@ -182,7 +176,7 @@ class Database:
 
     def get_all(self, keys: list[bytes], now_ms: int) -> list[AnyValue | None]:
         """Batch version of `get`, three times as fast per key."""
-        if not self.deadlines:
+        if not self.has_expired(now_ms):
             segments, cache = self.segments, self.cache
             values = [segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key) for key in keys]
             if _NOT_LIVE.isdisjoint(map(type, values)):
@@ -194,7 +188,7 @@ class Database:
 
     def peek(self, key: bytes) -> AnyValue | None:
         """The key's value even if it has expired, or None. Do not modify the value in place."""
-        return self.get(key, -_NEVER_MS)
+        return self.get(key, -NEVER_MS)
 
     def stored(self, key: bytes) -> Stored | None:
         """The key's value in its current state, even if it has expired, or None."""
@@ -246,13 +240,16 @@ class Database:
         """Whether the key exists at `now_ms`."""
         if key not in self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK]:
             return False
-        deadline = self.deadlines.get(key)
-        return deadline is None or deadline > now_ms
+        return now_ms < self.expiry_index.floor_ms or not self._is_expired(key, now_ms)
+
+    def _is_expired(self, key: bytes, now_ms: int) -> bool:
+        """Callers first compare `expiry_index.floor_ms`, which usually saves this lookup."""
+        return self.deadlines.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key, NEVER_MS) <= now_ms
 
     def existing(self, keys: list[bytes], now_ms: int) -> list[bytes]:
         """The keys that exist at `now_ms`."""
         keys, deadline = _existing(self.segments, keys), self.deadlines.get
-        return [key for key in keys if deadline(key, _NEVER_MS) > now_ms] if self.has_expired(now_ms) else keys
+        return [key for key in keys if deadline(key, NEVER_MS) > now_ms] if self.has_expired(now_ms) else keys
 
     def deadline(self, key: bytes) -> int | None:
         """The key's deadline in Unix ms, or None."""
@@ -297,11 +294,6 @@ class Database:
 
     # Writing. Each method first saves the old state if a running flush needs it.
 
-    def _allocate_segments(self) -> None:
-        """Allocate the segments for the first key, unless they exist already."""
-        if self.segments[0] is _UNUSED:
-            self.segments[:] = [{} for _ in range(SEGMENTS)]
-
     def put(self, key: bytes, value: Stored, keeps_deadline: bool = True) -> None:
         """Set a key's value, and either keep its TTL (APPEND) or clear it (SET)."""
         if self.flushing is not None:
@@ -311,13 +303,14 @@ class Database:
         self.changes += 1
         self.dirty.add(key)
         if not self.size:
-            self._allocate_segments()
+            allocate(self.segments)
         footprint = self.footprint
         segment = self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK]
         old = segment.get(key)
         segment[key] = value
         if old is None:
             self.order.add(key)
+            self._newest_key = key
             self.size += 1
             footprint.key_bytes += len(key)
             if self._slot_counts is not None:
@@ -334,8 +327,8 @@ class Database:
                 self.cache.changed[self], self.cache.is_urgent = None, True
         if self.cache.recency is not None:
             self.cache.recency.touch((key,))
-        if not keeps_deadline and self.deadlines and key in self.deadlines:
-            self.expiry_index.remove((self.deadlines.pop(key), key))
+        if not keeps_deadline and self.deadlines.size:
+            self.deadlines.discard(key)
 
     def put_silently(self, key: bytes, value: AnyValue) -> None:
         """Like `put`, but without signaling watchers or counting a change. Call `signal_change` if the value did
@@ -367,7 +360,7 @@ class Database:
         self.changes += len(keys)
         self.dirty_strings.update(zip(keys, values, strict=True))
         if not self.size:
-            self._allocate_segments()
+            allocate(self.segments)
         segments = self.segments
         new: list[bytes] = []
         replaced: list[bytes] = []
@@ -390,13 +383,13 @@ class Database:
             if self._slot_counts is not None:
                 self._slot_counts.add_all(new, 1)
             self.order.add_all(new)
-        if self.deadlines:
-            for key in self.deadlines.keys() & set(keys):
-                self.expiry_index.remove((self.deadlines.pop(key), key))
+        if self.deadlines.size:
+            for key in self.deadlines.among(keys):
+                self.deadlines.discard(key)
 
     def import_strings(self, keys: list[bytes], values: list[bytes]) -> None:
         """Import distinct migrating keys: `replace_all` plus `dirty_by_slot`, with a fast path if all are new."""
-        self._allocate_segments()
+        allocate(self.segments)
         segments = self._segments_of(keys)
         if self.flushing is not None or self.on_change is not None or any(map(contains, segments, keys)):
             self.replace_all(keys, values)
@@ -455,10 +448,8 @@ class Database:
         self.positions.discard(self.size)
         if self._slot_counts is not None:
             self._slot_counts.add(key, -1)
-        if self.deadlines and key in self.deadlines:
-            deadline_ms = self.deadlines.pop(key)
-            if not keep_in_index:
-                self.expiry_index.remove((deadline_ms, key))
+        if self.deadlines.size:
+            self.deadlines.discard(key, keep_in_index)
         return value
 
     def delete_first(self, first: int, end: int, limit: int) -> int:
@@ -492,7 +483,7 @@ class Database:
         for key in keys:
             segment = segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK]
             value = segment.get(key)
-            if type(value) is not bytes or key in deadlines:
+            if type(value) is not bytes or (deadlines.size and key in deadlines):
                 others.append(key)
                 continue
             del segment[key]
@@ -513,12 +504,10 @@ class Database:
             self._before_change(key)
         self.changes += 1
         self.dirty.add(key)
-        old = self.deadlines.pop(key, None)
-        if old is not None:
-            self.expiry_index.remove((old, key))
-        if deadline_ms is not None:
-            self.deadlines[key] = deadline_ms
-            self.expiry_index.add((deadline_ms, key))
+        if deadline_ms is None:
+            self.deadlines.discard(key)
+        else:
+            self.deadlines.set(key, deadline_ms, key is self._newest_key)
 
     def mutable(self, key: bytes, now_ms: int, *, notify: bool = True) -> AnyValue | None:
         """The key's value for in-place modification by the current command, or None if it is missing.
@@ -526,7 +515,7 @@ class Database:
         An expired key is deleted first, and a running flush gets a frozen copy. With `notify`, the call counts as a
         change and signals watchers.
         """
-        if self.deadlines and key in self.deadlines and self.deadlines[key] <= now_ms:
+        if self.expiry_index.floor_ms <= now_ms and self._is_expired(key, now_ms):
             self.delete_if_expired(key, now_ms)
             return None
         value = self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key)
@@ -551,7 +540,7 @@ class Database:
 
     def delete_if_expired(self, key: bytes, now_ms: int) -> bool:
         """Delete the key if it has expired, and return whether it had. Writes call this for the keys they access."""
-        if self.deadlines and key in self.deadlines and self.deadlines[key] <= now_ms:
+        if self.expiry_index.floor_ms <= now_ms and self._is_expired(key, now_ms):
             self.expired += 1
             self.changes -= 1  # clients already saw the key as deleted
             return self.delete(key)
@@ -559,25 +548,23 @@ class Database:
 
     def has_expired(self, now_ms: int) -> bool:
         """Whether any key has expired."""
-        return bool(self.deadlines) and self.expiry_index[0][0] <= now_ms
+        return self.expiry_index.floor_ms <= now_ms and self.expiry_index.first_ms() <= now_ms
 
     def count_expired(self, now_ms: int) -> int:
-        """The number of expired keys. O(log n)."""
-        return self.expiry_index.bisect_left((now_ms + 1, b"")) if self.has_expired(now_ms) else 0
+        """The number of expired keys."""
+        return self.expiry_index.count_due(now_ms)
 
     def expires_between(self, after_ms: int, by_ms: int) -> bool:
         """Whether any key expires in the interval (`after_ms`, `by_ms`]."""
-        if not self.has_expired(by_ms):
-            return False
-        position = self.expiry_index.bisect_left((after_ms + 1, b""))
-        return position < len(self.expiry_index) and self.expiry_index[position][0] <= by_ms
+        return self.expiry_index.floor_ms <= by_ms and self.expiry_index.has_between(after_ms, by_ms)
 
     def delete_expired(self, now_ms: int, limit: int) -> int:
-        """Delete up to `limit` expired keys, earliest deadline first. Returns the count."""
-        deleted = min(limit, self.expiry_index.bisect_left((now_ms + 1, b"")))
-        for _, key in self.expiry_index[:deleted]:
+        """Delete up to `limit` expired keys in (deadline, key) order, as every version must. Returns the count."""
+        keys = list(islice(self.expiry_index.due(now_ms), limit))
+        for key in keys:
             self.delete(key, keep_in_index=True)
-        del self.expiry_index[:deleted]  # twice as fast as removing them one by one
+        deleted = len(keys)
+        self.expiry_index.remove_first(deleted)
         self.expired += deleted
         self.changes -= deleted
         return deleted
@@ -620,59 +607,34 @@ class Database:
     def shrink(self) -> None:
         """Reclaim some of the capacity left by deleted keys. Python's dicts do not shrink on deletion."""
         self.footprint.shrink()
-        copied = 0
-        if is_sparse(self.segments[-1]):  # representative of all segments, and shrunk last
-            for number, segment in enumerate(self.segments):
-                if copied < COPIED_KEYS and is_sparse(segment):
-                    self.segments[number] = dict(segment)
-                    copied += len(segment)
-        if len(self.deadlines) < COPIED_KEYS and is_sparse(self.deadlines):
-            self.deadlines = dict(self.deadlines)
+        self._newest_key = b""
+        for segments in (self.segments, self.deadlines.segments):
+            if is_sparse(segments[-1]):  # representative of all segments, and shrunk last
+                rebuild(segments, is_sparse)
 
     def compact(self) -> None:
         """A stricter `shrink`, for keys that have migrated: their dict entries would otherwise count against
         `maxmemory` in both shards. Each copy at least halves a dict, so the cost is amortized over the deletions."""
-        copied = 0
-        for number, segment in enumerate(self.segments):
-            if copied < COPIED_KEYS and is_oversized(segment):
-                self.segments[number] = dict(segment)
-                copied += len(segment)
-        if copied:
+        if rebuild(self.segments, is_oversized) + rebuild(self.deadlines.segments, is_oversized):
             self.footprint.shrink()
-        if is_oversized(self.deadlines):
-            self.deadlines = dict(self.deadlines)
 
-    def load(self, items: Iterable[tuple[bytes, Stored, int | None]], *, by_slot: bool = False) -> None:
-        """Fill an empty database from (key, value, deadline in Unix ms) items without marking them dirty. The items are
-        sorted by key, or by slot with `by_slot`."""
+    def load(
+        self, keys: list[bytes], values: Sequence[Stored], deadlines: Sequence[int | None], *, by_slot: bool = False
+    ) -> None:
+        """Fill an empty database without marking the keys dirty. They are sorted by name, or by slot with `by_slot`."""
         assert not self.size
-        self._allocate_segments()
-        self._slot_counts = None
-        segments = self.segments
-        keys: list[bytes] = []
-        strings_size = 0
-        for key, value, deadline_ms in items:
-            segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK][key] = value
-            keys.append(key)
-            if type(value) is bytes:
-                strings_size += len(value)
-            else:
-                self.footprint.add(key, value)
-            if deadline_ms is not None:
-                self.deadlines[key] = deadline_ms
-        self.size = len(keys)
-        self.footprint.held_bytes += strings_size
-        self.footprint.key_bytes = sum(map(len, keys))
+        fill(self.segments, keys, values)
+        self.size, self._slot_counts = len(keys), None
+        self.deadlines.load(keys, deadlines)
+        self.footprint.load(keys, values)
         pack_new(self)
         if by_slot:
             self.positions.load(keys)
-            keys = sorted_in_slices(keys)
         else:
             for first in range(0, len(keys), RUN_KEYS):
                 self.positions.add_all(keys[first : first + RUN_KEYS])
             self.positions.index_pending(len(keys))
-        self.order = KeyOrder(keys, on_run=self.positions.add_all)
-        self.expiry_index.update((deadline_ms, key) for key, deadline_ms in self.deadlines.items())
+        self.order = KeyOrder(keys, on_run=self.positions.add_all, is_sorted=not by_slot)
 
     def dirty_all(self) -> None:
         """Mark every key dirty, to replace an image that is corrupt. O(1)."""
@@ -685,12 +647,13 @@ class Database:
         The containers are replaced because emptied dicts never shrink: a lingering reference to the database, such as
         the last write's, would keep their memory alive.
         """
-        parts = (self.order, self.positions, self.deadlines, self.expiry_index, self.dirty, self.dirty_strings)
+        parts = (self.order, self.positions, *self.deadlines.parts(), self.dirty, self.dirty_strings)
         self.lazy_free.retire_database(self.segments, *parts, *self.footprint.parts())
-        self.segments, self.size, self.footprint = [_UNUSED] * SEGMENTS, 0, Footprint()
+        self.segments, self.size, self.footprint = [UNUSED] * SEGMENTS, 0, Footprint()
         self.positions = ScanIndex(partial(_existing, self.segments), partial(_size, self.segments))
         self.order = KeyOrder(on_run=self.positions.add_all)
-        self.deadlines, self.expiry_index = {}, SortedList()
+        self.deadlines = Deadlines(self.segments)
+        self.expiry_index = self.deadlines.index
         self.dirty, self.dirty_strings, self.dirty_slots, self._slot_counts = set(), {}, 0, None
         self.in_flight = self.cache.changed[self] = None
 
@@ -702,12 +665,12 @@ class Database:
 
     def check(self) -> None:
         """Assert the invariants; O(n log n)."""
-        assert not _UNUSED
+        assert not UNUSED
         if not self.size:
             assert not any(
                 (self.footprint.held_bytes, *self.footprint.parts(), self.deadlines, self.expiry_index, self.order)
             )
-            assert self.segments[0] is _UNUSED or not any(self.segments)
+            assert self.segments[0] is UNUSED or not any(self.segments)
             return
         used = [(number, segment) for number, segment in enumerate(self.segments) if segment]
         held = [(key, value) for _, segment in used for key, value in segment.items()]
@@ -715,8 +678,7 @@ class Database:
         live = {key for key, _ in held}
         assert all(segment_of(key) == number for number, segment in used for key in segment)
         assert self.size == len(live)
-        assert set(self.deadlines) <= live
-        assert set(self.expiry_index) == {(deadline, key) for key, deadline in self.deadlines.items()}
+        self.deadlines.check()
         assert len(self.order) == len(live)
         assert list(self.order.keys_from(b"")) == sorted(live)
         self.order.check()

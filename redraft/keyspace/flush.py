@@ -288,8 +288,8 @@ class DatabaseFlush:
                 continue
             if len(value) > LONG_BYTES:
                 return None
-            has_deadline = key in deadlines and key in waiting
-            records.append(codec.encode(value, deadlines[key]) if has_deadline else b"\0" + value)
+            deadline_ms = deadlines.get(key) if has_deadlines and key in waiting else None
+            records.append(b"\0" + value if deadline_ms is None else codec.encode(value, deadline_ms))
         self._mark_written(keys)
         return records
 

@@ -16,15 +16,16 @@ Invariant (`check`): `held_bytes` covers all values that have been measured at l
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
-from typing import Any, Protocol
+from collections.abc import Callable, Sequence
+from typing import Any, Protocol, cast
 
 from redraft.keyspace.cache.cold import Cold, Stored
+from redraft.keyspace.deadlines import Deadlines
 from redraft.keyspace.key_order import KeyOrder
 from redraft.keyspace.scan_index import ScanIndex
+from redraft.keyspace.segments import LOADED_KEYS
 from redraft.keyspace.sizes import (
     ADDED_BYTES,
-    DEADLINE_BYTES,
     INDEX_ENTRY_BYTES,
     KEY_BYTES,
     LIST_BYTES,
@@ -51,7 +52,7 @@ SAMPLED_KEYS = 64
 class Keys(Protocol):
     """What a footprint needs to know about its database."""
 
-    deadlines: dict[bytes, int]
+    deadlines: Deadlines
     order: KeyOrder
     positions: ScanIndex
     segments: list[dict[bytes, Stored]]
@@ -60,15 +61,30 @@ class Keys(Protocol):
     def stored(self, key: bytes) -> Stored | None: ...
 
 
+class _TableSizes:
+    """Caches the size of a list of segments."""
+
+    __slots__ = ("_bytes", "at_size")
+
+    def __init__(self) -> None:
+        self._bytes = self.at_size = 0
+
+    def measure(self, segments: list[dict[bytes, Any]], size: int) -> int:
+        """The memory of segments with `size` keys, excluding capacity that shrinking will reclaim."""
+        if abs(size - self.at_size) > size // REMEASURE_DIVISOR:
+            self._bytes, self.at_size = sum(map(sys.getsizeof, segments)), size
+        return min(SPARSE_BYTES * size, self._bytes)
+
+
 class Footprint:
     """The memory usage of one database, which updates `held_bytes` and `uncounted` directly."""
 
     __slots__ = (
         "_added_bytes",
+        "_deadline_tables",
         "_outdated",
         "_sampled_at_size",
-        "_tables_at_size",
-        "_tables_bytes",
+        "_value_tables",
         "cold_bytes",
         "cold_values",
         "decoded",
@@ -97,9 +113,7 @@ class Footprint:
         self._added_bytes: float = ADDED_BYTES
         """Average allocator overhead of a key and its string, sampled when there were `_sampled_at_size` keys."""
         self._sampled_at_size = 0
-        self._tables_bytes = 0
-        """The size of the segment dicts when there were `_tables_at_size` keys."""
-        self._tables_at_size = 0
+        self._value_tables, self._deadline_tables = _TableSizes(), _TableSizes()
 
     def on_change(self, key: bytes, value: AnyValue) -> None:
         """Queue a measured, mutable value for measuring again. Called before it is modified in place."""
@@ -118,6 +132,21 @@ class Footprint:
         else:
             self.uncounted.add(key)
             self.packable.append(key)
+
+    def load(self, keys: Sequence[bytes], values: Sequence[Stored]) -> None:
+        """Start counting many new keys and their values."""
+        for first in range(0, len(keys), LOADED_KEYS):
+            some_keys, some = keys[first : first + LOADED_KEYS], values[first : first + LOADED_KEYS]
+            self.key_bytes += sum(map(len, some_keys))
+            types = list(map(type, some))
+            if {bytes, Packed}.issuperset(types):
+                self.held_bytes += sum(map(len, cast("list[bytes]", some))) + PACKED_BYTES * types.count(Packed)
+                continue
+            for key, value in zip(some_keys, some, strict=True):
+                if type(value) is bytes:
+                    self.held_bytes += len(value)
+                else:
+                    self.add(key, value)
 
     def forget(self, key: bytes, value: Stored) -> None:
         """Stop counting a key's former value, which is not `bytes`."""
@@ -167,14 +196,13 @@ class Footprint:
 
     def index_bytes(self, keys: Keys) -> int:
         """Memory used by key indexes, excluding dict capacity that shrinking will reclaim."""
-        size, timed = keys.size, len(keys.deadlines)
+        size, deadlines = keys.size, keys.deadlines
         if not size:
             return 0
-        if abs(size - self._tables_at_size) > size // REMEASURE_DIVISOR:
-            self._tables_bytes, self._tables_at_size = sum(map(sys.getsizeof, keys.segments)), size
-        found = INDEX_ENTRY_BYTES * size + min(SPARSE_BYTES * size, self._tables_bytes)
-        found += LIST_BYTES * keys.positions.count_buckets()
-        return found + DEADLINE_BYTES * timed + min(SPARSE_BYTES * timed, sys.getsizeof(keys.deadlines))
+        found = INDEX_ENTRY_BYTES * size + self._value_tables.measure(keys.segments, size)
+        if timed := deadlines.size:
+            found += deadlines.index.memory_bytes(timed) + self._deadline_tables.measure(deadlines.segments, timed)
+        return found + LIST_BYTES * keys.positions.count_buckets()
 
     def _sample_overhead(self, keys: Keys) -> None:
         """Sample the allocator overhead of keys and strings."""
@@ -213,7 +241,7 @@ class Footprint:
 
     def shrink(self) -> None:
         """Invalidate cached measurements because the dicts are being rebuilt."""
-        self._sampled_at_size = self._tables_at_size = 0
+        self._sampled_at_size = self._value_tables.at_size = self._deadline_tables.at_size = 0
         if not self.uncounted:
             self.uncounted, self._outdated = set(), {}
 

@@ -6,6 +6,9 @@ per key), and eight runs are merged into one (0.1 µs per key, since the sort de
 into the sorted list incrementally; cache locality makes that twice as fast for long runs. A scan merges the sorted list
 with the remaining runs.
 
+A loaded database starts with unsorted runs, so that a restart does not wait for the sort. They are sorted in idle time,
+or when a query needs them.
+
 Deleting a key that is in a run only adds a tombstone to `_tombstones`.
 
 Invariants (`check`): each key is in exactly one of `_merged`, one run and `_fresh`; `_tombstones` has only keys of
@@ -16,7 +19,7 @@ from __future__ import annotations
 
 import heapq
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from itertools import chain, filterfalse, islice
 from random import Random
 from typing import Any
@@ -31,34 +34,10 @@ SMALL_RUN_KEYS = 64
 """A run of at most this many keys goes directly into the sorted list."""
 MAX_RUNS = 128
 """Beyond this many pending runs, each new run moves twice its length into the sorted list."""
-
-SLICES = 128
-"""The number of calls that a large sort is split into, because each call holds the GIL."""
+LOADED_RUN_KEYS = RUN_KEYS * RUNS_MERGED
+"""Keys per run of a loaded database. Sorting them takes about 3 ms."""
 
 _ABSENT = object()
-
-
-def sorted_in_slices(keys: list[bytes]) -> list[bytes]:
-    """Like `sorted`, but holds the GIL only briefly: 5 ms at a time for a million keys.
-
-    >>> keys = [b"%04d" % (number * 7 % 10000) for number in range(10000)]
-    >>> sorted_in_slices(keys) == sorted(keys)
-    True
-    """
-    length = max(RUN_KEYS, len(keys) // SLICES)
-    runs = [sorted(keys[first : first + length]) for first in range(0, len(keys), length)]
-    sample = sorted(key for run in runs for key in run[:: max(1, length // SLICES)])
-    found: list[bytes] = []
-    firsts = [0] * len(runs)
-    for end in (*sample[SLICES::SLICES], None):
-        lasts = [len(run) if end is None else bisect_left(run, end) for run in runs]
-        part: list[bytes] = []
-        for run, first, last in zip(runs, firsts, lasts, strict=True):
-            part += run[first:last]
-        part.sort()
-        found += part
-        firsts = lasts
-    return found
 
 
 def _merged(keys: list[bytes]) -> SortedList[bytes]:
@@ -81,14 +60,19 @@ class KeyOrder:
     [b'b', b'c']
     """
 
-    __slots__ = ("_fresh", "_merged", "_on_run", "_tombstones", "run_keys", "runs")
+    __slots__ = ("_fresh", "_merged", "_on_run", "_tombstones", "_unsorted", "run_keys", "runs")
 
-    def __init__(self, keys: Iterable[bytes] = (), on_run: Callable[[list[bytes]], None] | None = None) -> None:
-        """`keys` must be sorted. `on_run` receives added keys in batches, to amortize its cost."""
+    def __init__(
+        self, keys: Sequence[bytes] = (), on_run: Callable[[list[bytes]], None] | None = None, *, is_sorted: bool = True
+    ) -> None:
+        """`on_run` receives the keys that are added later, in batches to amortize its cost."""
         self._on_run = on_run
-        self._merged = _merged(list(keys))
-        self.runs: list[list[bytes]] = []
-        """Sorted runs not yet merged into the sorted list. Read-only."""
+        self._unsorted = 0 if is_sorted else len(keys) // LOADED_RUN_KEYS
+        """The number of leading runs that are not sorted yet."""
+        end = self._unsorted * LOADED_RUN_KEYS
+        self._merged = _merged(list(keys) if is_sorted else sorted(keys[end:]))
+        self.runs = [list(keys[first : first + LOADED_RUN_KEYS]) for first in range(0, end, LOADED_RUN_KEYS)]
+        """Runs not yet merged into the sorted list. Read-only."""
         self._fresh: dict[bytes, None] = {}
         self._tombstones: set[bytes] = set()
         self.run_keys = RUN_KEYS
@@ -135,6 +119,7 @@ class KeyOrder:
     def keys_from(self, start: bytes, *, after: bool = False) -> Iterator[bytes]:
         """Iterate in ascending order from `start` (exclusive if `after`). Any change invalidates the iterator."""
         self.close_run()
+        self._sort_runs(self._unsorted)
         merged = self._merged.irange(start, inclusive=(not after, True))
         if not self.runs:
             return merged
@@ -145,7 +130,10 @@ class KeyOrder:
 
     def maybe_range(self, start: bytes, end: bytes | None, limit: int) -> list[bytes] | None:
         """The sorted keys in [`start`, `end`), or None if there are more than `limit`. An `end` of None is unbounded.
-        Recently deleted keys may count toward the limit."""
+        Recently deleted keys may count toward the limit. Also None while many loaded keys are unsorted."""
+        self._sort_runs(2)
+        if self._unsorted:
+            return None
         self.close_run()
         found = list(islice(self._merged.irange(start, end, inclusive=(True, False)), limit + 1))
         for run in self.runs:
@@ -166,6 +154,7 @@ class KeyOrder:
         Only the matches are sorted: merging a million keys from 128 runs takes 2 s, filtering them 0.3 s.
         """
         self.close_run()
+        self._sort_runs(self._unsorted)
         parts = [self._merged.irange(start, end, inclusive=(True, False))]
         for run in self.runs:
             parts.append(islice(run, bisect_left(run, start), None if end is None else bisect_left(run, end)))
@@ -198,6 +187,9 @@ class KeyOrder:
 
     def index_pending(self, keys: int) -> None:
         """Move about `keys` keys from the runs into the sorted list, at a few microseconds each."""
+        while self._unsorted and keys > 0:
+            self._sort_runs(1)
+            keys -= LOADED_RUN_KEYS
         tombstones = self._tombstones
         merged = self._merged
         while self.runs and keys > 0:
@@ -212,6 +204,12 @@ class KeyOrder:
                     merged.add(key)
             if not run:
                 self.runs.pop()
+
+    def _sort_runs(self, count: int) -> None:
+        """Sort up to `count` of the loaded runs."""
+        for _ in range(min(count, self._unsorted)):
+            self._unsorted -= 1
+            self.runs[self._unsorted].sort()
 
     def release(self, keys: int) -> int:
         """Free about `keys` keys of a discarded index and return the count. Afterwards `len` includes deleted keys that
@@ -253,7 +251,7 @@ class KeyOrder:
     def check(self) -> None:
         """Assert the invariants; O(n log n)."""
         parts = [list(self._merged), *self.runs, sorted(self._fresh)]
-        assert all(part == sorted(part) for part in parts)
+        assert all(part == sorted(part) for part in (parts[0], *self.runs[self._unsorted :]))
         together = [key for part in parts for key in part]
         assert len(together) == len(set(together))
         assert self._tombstones <= {key for run in self.runs for key in run}

@@ -2,7 +2,7 @@
 
 Python frees an object and its contents as soon as the last reference is dropped. For a collection of a million members
 that would block clients for 50 to 300 ms. Large objects are queued here instead, and `free_some` empties them
-incrementally: dicts and sets by popping elements, collections and indexes through their `release` method.
+incrementally: built-in containers by popping elements, collections and indexes through their `release` method.
 
 Invariant: no other code reads or modifies a queued object.
 """
@@ -10,8 +10,6 @@ Invariant: no other code reads or modifies a queued object.
 from __future__ import annotations
 
 from typing import Any
-
-from sortedcontainers import SortedList
 
 from redraft.values.list import List
 from redraft.values.stream import Stream
@@ -51,7 +49,7 @@ class LazyFreeQueue:
         self.freed_objects += _allocations(value) > LAZY_FREE_ALLOCATIONS and len(value) <= LARGE_MEMBERS
 
     def retire_database(self, segments: list[dict[bytes, Any]], *parts: Any) -> None:
-        """Queue a database's segments and auxiliary containers (dicts, sets, objects with `release`), of any size."""
+        """Queue a database's segments and auxiliary containers (built-in, or with `release`), of any size."""
         self._pending += [(segment, 1) for segment in segments]
         self._pending += [(part, 0) for part in parts]
         self.pending_objects += sum(map(len, segments))
@@ -77,7 +75,7 @@ class LazyFreeQueue:
                     self.retire(last.popitem()[1], objects=0)
                 self._count(objects * taken)
                 members -= taken
-            elif isinstance(last, (set, SortedList)):
+            elif isinstance(last, (set, list)):
                 for _ in range(taken):
                     last.pop()
                 members -= taken

@@ -6,7 +6,7 @@ Strings and small collections are not decoded. A large collection is, even if it
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from itertools import chain
 
 from redraft.keyspace.cache.cold import Stored, cold_marker, type_name_of
@@ -52,10 +52,11 @@ class ImageLoader:
 
     def load(self, database: Database) -> None:
         """Load the next generation into an empty database. Raises CorruptDataError."""
-        database.load(self._items(), by_slot=self._has_slots)
+        database.load(*self._columns(), by_slot=self._has_slots)
 
-    def _items(self) -> Iterator[tuple[bytes, Stored, int | None]]:
-        """Yield each key with its value and deadline. The common cases of `from_record` are inlined for speed."""
+    def _columns(self) -> tuple[list[bytes], list[Stored], list[int | None]]:
+        """Read the keys, values and deadlines. The common cases of `from_record` are inlined for speed."""
+        keys, values, deadlines = [], [], []
         first, self._next = self._next, None
         assert first is not None
         end = (int.from_bytes(first[0][:4], "big") + 1).to_bytes(4, "big")
@@ -83,8 +84,11 @@ class ImageLoader:
                 free_bytes -= size + VALUE_BYTES
             else:
                 value = cold_marker(type_name_of(value), size)
-            yield image_key[key_start:], value, deadline_ms
+            keys.append(image_key[key_start:])
+            values.append(value)
+            deadlines.append(deadline_ms)
             loaded += 1
             if not loaded % progress_keys and self._progress is not None:
                 self._progress(loaded)
         self._free_bytes, self._loaded = free_bytes, loaded
+        return keys, values, deadlines

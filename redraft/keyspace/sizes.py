@@ -32,8 +32,8 @@ LIST_BYTES = allocated(56) + 8
 """Overhead of one scan index bucket."""
 DICT_ENTRY_BYTES = 40
 """Average size of a dict entry."""
-DEADLINE_BYTES = allocated(56) + NUMBER_BYTES + int(SLOT_BYTES)
-"""Size of a deadline, its (deadline, key) tuple and its entry in the expiry index."""
+DEADLINE_BYTES = int(SLOT_BYTES)
+"""Size of a key's entry in the expiry index."""
 MEASURED_PER_QUERY = 256
 """The number of collections measured per memory query, in about 1 ms."""
 

@@ -76,7 +76,7 @@ class ReadClock:
         if db is None:
             return False
         deadlines = db.deadlines
-        if not deadlines or not db.expires_between(context.now_ms, context.clock_ms):
+        if not deadlines.size or not db.expires_between(context.now_ms, context.clock_ms):
             return False
         if WALKS_KEYS in command.traits:
             return True

@@ -172,3 +172,19 @@ def test_a_mostly_deleted_set_is_freed_like_any_other() -> None:
     for number in range(key_order.RUN_KEYS - 10):
         order.discard(b"%d" % number)
     assert sum(released(order, 100)) == key_order.RUN_KEYS
+
+
+def test_loaded_keys_are_sorted_on_demand_or_in_idle_time() -> None:
+    keys = [b"%05d" % (number * 7 % 30_000) for number in range(30_000)]
+    scanned, matched, ranged, idle = orders = [KeyOrder(keys, is_sorted=False) for _ in range(4)]
+    for order in orders:
+        order.discard(b"00007")
+        order.add(b"00007x")
+    expected = sorted({*keys, b"00007x"} - {b"00007"})
+    assert list(scanned.keys_from(b"")) == expected
+    assert matched.matching(b"0", b"0001", bool) == expected[:10]
+    assert [ranged.maybe_range(b"0", b"0001", 100) for _ in range(2)] == [None, expected[:10]]
+    idle.check()
+    while idle.runs:
+        idle.index_pending(1000)
+    assert list(idle.keys_from(b"")) == expected

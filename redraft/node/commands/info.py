@@ -31,7 +31,6 @@ from redraft.shard.lookups import Lookups
 Lines = dict[str, Any]
 NON_DEFAULT_SECTIONS = ("commandstats", "latencystats")
 """Sections that only `INFO all` and `INFO everything` show."""
-TTL_SAMPLES = 32
 
 
 @command(
@@ -384,12 +383,8 @@ def _keyspace(node: Node) -> Lines:
 
 
 def _mean_ttl_ms(database: Database, now_ms: int) -> int:
-    """Estimate the mean TTL from evenly spaced samples of the sorted expiry times."""
-    due = database.expiry_index
-    if not due:
-        return 0
-    samples = [due[at * (len(due) - 1) // TTL_SAMPLES][0] for at in range(TTL_SAMPLES + 1)]
-    return max(0, sum(samples) // len(samples) - now_ms)
+    """Estimate the mean TTL of the keys that have one."""
+    return max(0, database.expiry_index.mean_ms() - now_ms)
 
 
 SECTIONS: dict[str, tuple[str, Callable[[Node], Lines]]] = {

@@ -283,7 +283,7 @@ class Quiescence:
             self._liveness.on_quiesce(shard_ctx.shard.group)
             self._quiesced_at[shard_ctx.shard.group] = self._ticks
         due_ms = [
-            database.expiry_index[0][0] for database in self._actively_expired(shard_ctx) if database.expiry_index
+            database.expiry_index.first_ms() for database in self._actively_expired(shard_ctx) if database.expiry_index
         ]
         if due_ms and shard_ctx.shard.raft.leader is not None:
             left_ms = max(0, min(due_ms) - shard_ctx.clocks.now_ms())

@@ -528,7 +528,7 @@ class MigrationTask:
         """Yield keys that are expired but not yet deleted at the seal; the destination may consider them live."""
         now_ms = self._shard_ctx.shard.applied.time_ms
         for number, database in self._keyspace.databases.items():
-            for _, key in database.expiry_index.irange(None, (now_ms + 1, b"")):
+            for key in database.expiry_index.due(now_ms):
                 if key_slot(key) in self._slots:
                     yield b"%d" % number, key
 

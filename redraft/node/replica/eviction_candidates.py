@@ -131,8 +131,7 @@ class EvictionCandidates:
     def _draw(self, database: Database, count: int) -> list[bytes]:
         random, uses = self._node.random, self._accesses.uses
         if self.is_volatile:
-            due = database.expiry_index
-            return [due[int(random.random() * len(due))][1] for _ in range(count)]
+            return database.expiry_index.sample(random, count)
         assert uses is not None
         keys = uses.of(database).draw(random, count)
         if not keys and (key := database.random_key(random)) is not None:

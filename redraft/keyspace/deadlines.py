@@ -1,0 +1,132 @@
+"""The expiry deadlines of one database, in Unix milliseconds.
+
+Deadlines are stored apart from values, since most keys have none, and are partitioned like them (`keyspace.segments`).
+They refer to the key objects that the values are stored under, and keys that get one deadline in succession share it.
+
+Invariant (`check`): `index` has exactly the keys that have a deadline.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from itertools import chain
+from typing import Any, TypeVar, overload
+
+from redraft.keyspace.expiry_index import NEVER_MS, ExpiryIndex
+from redraft.keyspace.segments import (
+    HASH_SHIFT,
+    LOADED_KEYS,
+    SEGMENT_MASK,
+    SEGMENTS,
+    UNUSED,
+    allocate,
+    fill,
+    segment_of,
+    stored_key,
+)
+
+Default = TypeVar("Default")
+
+
+class Deadlines(Mapping[bytes, int]):
+    """Deadlines by key. Only the database changes them. Hot paths test `size`, which is faster than `len`."""
+
+    __slots__ = ("_values", "index", "segments", "size")
+
+    def __init__(self, values: Sequence[Container[bytes]]) -> None:
+        """`values` are the database's segments."""
+        self._values = values
+        self.segments: list[dict[bytes, int]] = [UNUSED] * SEGMENTS
+        self.size = 0
+        self.index = ExpiryIndex(self.segments)
+
+    def __len__(self) -> int:
+        return self.size
+
+    def __iter__(self) -> Iterator[bytes]:
+        return chain.from_iterable(self.segments)
+
+    def __contains__(self, key: object) -> bool:
+        return self.size > 0 and key in self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK]
+
+    def __getitem__(self, key: bytes) -> int:
+        return self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK][key]
+
+    @overload
+    def get(self, key: bytes, /) -> int | None: ...
+    @overload
+    def get(self, key: bytes, /, default: Default) -> int | Default: ...
+    def get(self, key: bytes, /, default: Any = None) -> Any:
+        """A key's deadline, or `default`."""
+        return self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key, default) if self.size else default
+
+    def get_all(self, keys: Sequence[bytes]) -> list[int | None]:
+        """Batch version of `get`."""
+        if not self.size:
+            return [None] * len(keys)
+        segments = self.segments
+        return [segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key) for key in keys]
+
+    def among(self, keys: Iterable[bytes]) -> list[bytes]:
+        """Those of `keys` that have a deadline."""
+        segments = self.segments
+        return [key for key in keys if key in segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK]] if self.size else []
+
+    def any_of(self, keys: Iterable[bytes]) -> bool:
+        """Whether any of `keys` has a deadline."""
+        return bool(self.among(keys))
+
+    def set(self, key: bytes, deadline_ms: int, is_stored_key: bool) -> None:
+        """Set an existing key's deadline. `is_stored_key` saves a lookup if the value is stored under this object."""
+        if not self.size:
+            allocate(self.segments)
+        number = hash(key) >> HASH_SHIFT & SEGMENT_MASK
+        segment, index = self.segments[number], self.index
+        old_ms = segment.get(key)
+        if old_ms is None:
+            self.size += 1
+        elif old_ms == deadline_ms:
+            return
+        elif (shared_ms := index.maybe_postpone(old_ms, deadline_ms)) is not None:
+            segment[key] = shared_ms
+            return
+        else:
+            segment[key] = NEVER_MS  # deleting and inserting the entry would make the dict grow
+            index.remove(key, old_ms)
+        if not is_stored_key:
+            key = stored_key(self._values[number], key)
+        segment[key] = index.add(key, deadline_ms)
+
+    def discard(self, key: bytes, keep_in_index: bool = False) -> None:
+        """Clear a key's deadline, if it has one. With `keep_in_index` the caller updates `index`."""
+        old_ms = self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].pop(key, None)
+        if old_ms is not None:
+            self.size -= 1
+            if not keep_in_index:
+                self.index.remove(key, old_ms)
+
+    def load(self, keys: list[bytes], deadlines: Sequence[int | None]) -> None:
+        """Set the deadlines of a database that has none."""
+        times = [deadline_ms for deadline_ms in deadlines if deadline_ms is not None]
+        if not times:
+            return
+        if len(times) < len(keys):
+            keys = [key for key, deadline_ms in zip(keys, deadlines, strict=True) if deadline_ms is not None]
+        shared: dict[int, int] = {}
+        for first in range(0, len(times), LOADED_KEYS):
+            some = times[first : first + LOADED_KEYS]
+            times[first : first + LOADED_KEYS] = map(shared.setdefault, some, some)
+        fill(self.segments, keys, times)
+        self.size = len(keys)
+        self.index.load(keys, times, list(shared))
+
+    def parts(self) -> list[object]:
+        """The containers, for lazy freeing."""
+        return [*self.segments, *self.index.lists()] if self.size else []
+
+    def check(self) -> None:
+        """Assert the invariants; O(n log n)."""
+        assert self.size == sum(map(len, self.segments))
+        if self.size or self.index:
+            assert all(key in self._values[segment_of(key)] and key in self for key in self)
+            self.index.check()
