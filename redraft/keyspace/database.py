@@ -176,6 +176,8 @@ class Database:
 
     def get_all(self, keys: list[bytes], now_ms: int) -> list[AnyValue | None]:
         """Batch version of `get`, three times as fast per key."""
+        if self.footprint.cold_values:
+            self.cache.load_all(self, keys)
         if not self.has_expired(now_ms):
             segments, cache = self.segments, self.cache
             values = [segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key) for key in keys]

@@ -13,6 +13,7 @@ SUBCOMMANDS = {
     "cluster": "cluster throughput; cost of more processes or shards",
     "latency": "latency of one unpipelined client",
     "heavy": "expensive commands on large collections",
+    "cold": "more data than the value cache: random GETs, memory, load and restart time",
     "channels": "Pub/Sub fan-out",
     "transactions": "cross-shard transactions and ordered pipelines, against their single-shard forms",
     "moves": "slot migration, shard split and merge",

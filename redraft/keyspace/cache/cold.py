@@ -110,6 +110,20 @@ class ColdStore:
         except StorageError:
             return [self.read_all(generation, [key])[0] for key in keys] if len(keys) > 1 else [None]
 
+    def read_for_lookup(self, generation: int, keys: list[bytes]) -> list[tuple[bytes, bytes | None]]:
+        """Like `read_all`, on the node's thread: uses staged records and measures latency."""
+        found: list[tuple[bytes, bytes | None]] = []
+        if self.staged:
+            staged = [self.staged.get((generation, key)) for key in keys]
+            found = [(each.key, each.record) for each in staged if each is not None and each.is_read]
+            keys = [key for key, each in zip(keys, staged, strict=True) if each is None or not each.is_read]
+        if keys:
+            began_ns = self.latency.monotonic_ns()
+            records = self.read_all(generation, keys)
+            self.latency.record(self.latency.monotonic_ns() - began_ns, len(keys), sum(map(len, filter(None, records))))
+            found += zip(keys, records, strict=True)
+        return found
+
     def drop_outdated(self) -> None:
         """Drop the staged records that a completed flush may have outdated."""
         self.staged = {name: each for name, each in self.staged.items() if type(each.database.stored(each.key)) is Cold}

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
+from redraft.errors import CorruptDataError
 from redraft.keyspace.cache.cold import BatchSource, Cold, Stored
 from redraft.keyspace.cache.packing import DecodedCollections, pack_new
 from redraft.keyspace.cache.read_latency import ReadLatency
@@ -122,6 +123,25 @@ class ValueCache:
 
     def _load(self, database: Database, key: bytes, size: int) -> AnyValue | Packed:
         value = from_record(database.cold_store.read(database.generation, key))[0]
+        return self._install(database, key, value, size)
+
+    def load_all(self, database: Database, keys: list[bytes]) -> None:
+        """Load the cold values among `keys` with one read. An unreadable one stays cold, for its lookup to report."""
+        segments = database.segments
+        sizes = {
+            key: stored.counted_bytes
+            for key in keys
+            if type(stored := segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key)) is Cold
+        }
+        records = database.cold_store.read_for_lookup(database.generation, list(sizes))
+        for key, record in records:
+            try:
+                if record:
+                    self._install(database, key, from_record(record)[0] if record[0] else record[1:], sizes[key])
+            except CorruptDataError:
+                continue
+
+    def _install(self, database: Database, key: bytes, value: AnyValue | Packed, size: int) -> AnyValue | Packed:
         database.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK][key] = value
         database.footprint.on_loaded(value, size)
         self.misses += 1

@@ -41,7 +41,9 @@ def slow_disks(*worlds: World) -> Iterator[None]:
             unload_all(world)
             world.node.prefetcher.latency.forced = True
             for shard_ctx in world.node.shards:
-                stack.enter_context(mock.patch.object(shard_ctx.shard.keyspace.cold_store, "source", inline))
+                store = shard_ctx.shard.keyspace.cold_store
+                stack.enter_context(mock.patch.object(store, "source", inline))
+                stack.enter_context(mock.patch.object(store, "latency", mock.Mock(record=inline, monotonic_ns=int)))
         yield
     inline.assert_not_called()
 
