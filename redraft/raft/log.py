@@ -5,6 +5,7 @@ Invariants: `applying` ≤ `committed` ≤ `last_index`; `stable` ≤ `last_inde
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Callable, Mapping
 from typing import NamedTuple, Protocol
 
@@ -59,6 +60,15 @@ class LogStorage(Protocol):
         """Entries [low, high), at least one, about `max_bytes` at most. Raises CompactedError, UnreadableError."""
 
 
+class PauseReason(enum.Enum):
+    """Why committed entries are withheld."""
+
+    REQUEST = enum.auto()
+    """The application called `RaftNode.pause_apply`."""
+    GATE = enum.auto()
+    """`RaftNode.apply_gate` admitted no entry."""
+
+
 class Log:
     """Combined view of the stored and unstable entries."""
 
@@ -69,9 +79,8 @@ class Log:
         self.committed = Index(max(committed, applied, storage.first_index() - 1))
         self.applying = Index(max(applied, storage.first_index() - 1))
         """Index of the last entry released for applying."""
-        self.is_apply_paused = False
-        self.is_gated = False
-        """Whether the gate of `take_committed` is holding the next entry back."""
+        self.apply_pauses: set[PauseReason] = set()
+        """Why committed entries are being withheld. Each reason is lifted separately."""
         self.epoch = 0
         """Incremented whenever entries are replaced, to recognize the completion of an outdated write."""
         self._unstable: list[Entry] = []
@@ -250,14 +259,14 @@ class Log:
     def take_committed(self, max_bytes: int, gate: Callable[[list[Entry]], int] | None = None) -> list[Entry]:
         """Release the next committed and persisted entries for applying, or as many of them as `gate` returns."""
         end = min(self.committed, self.stable)
-        if end <= self.applying or self._restored is not None or self.is_apply_paused or self.is_gated:
+        if end <= self.applying or self._restored is not None or self.apply_pauses:
             return []
         try:
             entries = self._storage.entries(Index(self.applying + 1), Index(end + 1), max_bytes)
         except UnreadableError:
             return []
         if gate is not None and not (entries := entries[: gate(entries)]):
-            self.is_gated = True
+            self.apply_pauses.add(PauseReason.GATE)
             return []
         self.applying = entries[-1].index
         return entries
@@ -268,6 +277,6 @@ class Log:
 
     def has_output(self) -> bool:
         """Whether `take_unstable` or `take_committed` would return anything."""
-        if self.committed > self.applying < self.stable and self._restored is None and not self.is_apply_paused:
-            return not self.is_gated or self.has_unstable()
+        if self.committed > self.applying < self.stable and self._restored is None and not self.apply_pauses:
+            return True
         return bool(self._unstable) and self.has_unstable()

@@ -40,7 +40,7 @@ from redraft.raft.config import RaftConfig
 from redraft.raft.errors import DivergedError, NotLeaderError, TransferInProgressError, UnreadableError
 from redraft.raft.follower import Follower
 from redraft.raft.leader import Leader
-from redraft.raft.log import Log, LogStorage
+from redraft.raft.log import Log, LogStorage, PauseReason
 from redraft.raft.membership import LEAVE_JOINT, ConfChange, Configurations
 from redraft.raft.messages import (
     NO_TRANSFER,
@@ -111,7 +111,7 @@ class RaftNode:
         """The member that campaigns first if the leader fails, computed locally by each member. With NO_NODE the
         randomized timeouts decide."""
         self.apply_gate: Callable[[list[Entry]], int] | None = None
-        """Returns how many committed entries a follower may apply now. After 0, none until `reopen_gate`."""
+        """Returns how many committed entries a follower may apply now. After 0, none until `resume_apply`."""
         self._log = Log(storage, hard_state.commit, applied)
         self._confs = Configurations(applied, conf if conf.members() or conf.is_unknown else alone)
         self._amnesia = AmnesiaState()
@@ -731,20 +731,17 @@ class RaftNode:
         """Take back the committed entries after `index`, and return none until `resume_apply`. A leader may do this
         only while it is applying earlier terms."""
         assert self._applied <= index <= self._log.applying
-        self._log.applying, self._log.is_apply_paused = index, True
+        self._log.applying = index
+        self._log.apply_pauses.add(PauseReason.REQUEST)
 
-    def resume_apply(self) -> None:
-        """Return committed entries again."""
-        self._log.is_apply_paused = False
+    def resume_apply(self, reason: PauseReason = PauseReason.REQUEST) -> None:
+        """Return committed entries again, unless they are also withheld for another reason."""
+        self._log.apply_pauses.discard(reason)
 
     @property
     def is_apply_paused(self) -> bool:
-        """Whether committed entries are being withheld."""
-        return self._log.is_apply_paused
-
-    def reopen_gate(self) -> None:
-        """Offer the entries that `apply_gate` held back again."""
-        self._log.is_gated = False
+        """Whether `pause_apply` is in effect."""
+        return PauseReason.REQUEST in self._log.apply_pauses
 
     def applied_to(self, index: Index) -> None:
         """The state machine has applied everything up to `index`."""

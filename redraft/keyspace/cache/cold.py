@@ -20,7 +20,7 @@ from redraft.values.packed import Packed
 from redraft.values.value import AnyValue
 
 if TYPE_CHECKING:
-    from redraft.keyspace.cache.staging import ColdKey
+    from redraft.keyspace.database import Database
 
 BatchSource = Callable[[list[bytes]], list[bytes | None]]
 """Returns the records under image keys, in any thread. Raises StorageError."""
@@ -68,6 +68,23 @@ class ColdReadError(CorruptDataError):
     def __init__(self, generation: int, key: bytes, reason: str) -> None:
         super().__init__(f"a value cannot be read from disk: {reason}")
         self.generation, self.key = generation, key
+
+
+class ColdKey(msgspec.Struct, eq=False):
+    """A cold key, and its record once that is staged."""
+
+    database: Database
+    key: bytes
+    size_bytes: int
+    """The estimated cost of staging it."""
+    is_read: bool = False
+    record: bytes | None = None
+    """None until it is read, and if it is unreadable."""
+
+    def is_staged(self) -> bool:
+        """Whether a read of this key has completed, even if it failed."""
+        staged = self.database.cold_store.staged.get((self.database.generation, self.key))
+        return staged is not None and staged.is_read
 
 
 class ColdStore:

@@ -11,9 +11,7 @@ from collections import deque
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-import msgspec
-
-from redraft.keyspace.cache.cold import Cold
+from redraft.keyspace.cache.cold import Cold, ColdKey
 from redraft.keyspace.segments import HASH_SHIFT, SEGMENT_MASK
 
 if TYPE_CHECKING:
@@ -21,23 +19,6 @@ if TYPE_CHECKING:
 
 RECORD_OVERHEAD_BYTES = 1024
 """Charged for each record, so that a limit on bytes also limits their number."""
-
-
-class ColdKey(msgspec.Struct, eq=False):
-    """A cold key, and its record once that is staged."""
-
-    database: Database
-    key: bytes
-    size_bytes: int
-    """The estimated cost of staging it."""
-    is_read: bool = False
-    record: bytes | None = None
-    """None until it is read, and if it is unreadable."""
-
-    def is_staged(self) -> bool:
-        """Whether a read of this key has completed, even if it failed."""
-        staged = self.database.cold_store.staged.get((self.database.generation, self.key))
-        return staged is not None and staged.is_read
 
 
 def cold_among(database: Database, keys: Iterable[bytes]) -> list[ColdKey]:

@@ -5,9 +5,10 @@ A leader never delays them, because its reads rely on the applied state. It pref
 
 from __future__ import annotations
 
-from redraft.keyspace.cache.staging import ColdKey
+from redraft.keyspace.cache.cold import ColdKey
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.replica.prefetcher import LOOKAHEAD_BYTES, Prefetcher
+from redraft.raft.log import PauseReason
 from redraft.raft.messages import Entry, EntryKind
 from redraft.shard import cold_keys
 
@@ -46,5 +47,5 @@ class ApplyPrefetch:
         return 0
 
     def _resume(self) -> None:
-        self._shard.raft.reopen_gate()
+        self._shard.raft.resume_apply(PauseReason.GATE)
         self._state.activate()

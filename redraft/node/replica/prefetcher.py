@@ -14,7 +14,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
 
-from redraft.keyspace.cache.staging import ColdKey, Staging
+from redraft.keyspace.cache.cold import ColdKey
+from redraft.keyspace.cache.staging import Staging
 from redraft.keyspace.cache.value_cache import ValueCache
 from redraft.keyspace.database import Database
 from redraft.node.base.jobs import READ_THREADS, Jobs
