@@ -77,6 +77,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is using {{ $value | humanizePercentage }} of maxmemory"
 
+      - alert: RedraftOutOfMemory
+        expr: redraft_out_of_memory == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is nearly out of memory, and its shards refuse writes"
+
       - alert: RedraftHeldUp
         expr: histogram_quantile(0.99, rate(redraft_tick_duration_seconds_bucket[5m])) > 0.1
         for: 5m

@@ -38,7 +38,6 @@ from redraft.config.scalar_types import OptionError
 from redraft.config.settings import Settings
 from redraft.errors import CORRUPTION_ADVICE, OLD_COPY, CorruptDataError, OldCopyError, RedraftError, UserError
 from redraft.ids import METADATA_GROUP, GroupId, NodeId
-from redraft.keyspace.cache.value_cache import budget_bytes
 from redraft.levels import LOG_CHECKSUMS, SIDELOADING
 from redraft.node.base.credentials import Cluster
 from redraft.node.base.jobs import Job
@@ -59,6 +58,7 @@ from redraft.server.recovery.force_new_cluster import complete_recovery
 from redraft.server.sidecars.archiver import Archive
 from redraft.server.sidecars.keepalive import run_keepalive
 from redraft.server.startup.identity import needs_member_probe, open_directory, parse_initial_members
+from redraft.server.startup.load_shards import load_shards
 from redraft.server.startup.member_probe import probe_for_members
 from redraft.server.store.log_writer import LogWriter
 from redraft.server.store.scrubber import Scrubber
@@ -191,14 +191,7 @@ class App:
         images = [storage.image for storage in storages.values()]
         began = time.monotonic()
         empty_bytes = resident_bytes()
-        capacity_bytes = min(settings.memory_capacity or capacity.machine_bytes(), capacity.address_space_bytes())
-        cache_bytes = budget_bytes(settings.value_cache_size, capacity_bytes)
-        shards = {}
-        for group, storage in storages.items():
-            with gc_control.gc_suspended():
-                loaded = storage.load(lambda keys: log.info("loading: %d keys", keys), cache_bytes=cache_bytes)
-            shards[group] = Stored(loaded, storage)
-            cache_bytes -= loaded[0].resident_bytes()
+        shards = load_shards(settings, storages)
         if complete_recovery(directory, store, images):
             log.warning("completed an interrupted recovery: this node is now a single-node cluster")
 

@@ -2,7 +2,7 @@
 
 While its flushes lag (`replica.flush_pacer`), a node defers writes as CLIENT PAUSE WRITE does. It reports the lag to
 its peers, and those that share a shard with it defer writes too. Writes thus wait at the client's node, before they can
-take a shard's lock or share a batch with other clients' reads.
+take a shard's lock or share a batch with other clients' reads. During a migration, all peers do.
 
 One slow replica must not stop the cluster, so it reports a lag for at most `MAX_REPORT_MS`. If its values keep growing,
 it stops applying entries until a flush completes. It still persists and acknowledges them, and it forwards reads until
@@ -47,9 +47,8 @@ class WriteStall:
         self._is_lagging = is_lagging
         self._resume_replicas()
         self._check_peers()
-        node.reports_flush_lag = (
-            is_lagging and not node.is_apply_behind and now_ms - self._lagging_since_ms < MAX_REPORT_MS
-        )
+        is_brief = not node.is_apply_behind and now_ms - self._lagging_since_ms < MAX_REPORT_MS
+        node.reports_flush_lag = is_lagging and (is_brief or self._is_importing())
         if node.is_write_stalled:
             node.statistics.write_stall_ms += now_ms - self._stepped_ms
         self._stepped_ms = now_ms
@@ -71,10 +70,15 @@ class WriteStall:
             for flusher in reserved:
                 flusher.release()
 
+    def _is_importing(self) -> bool:
+        """Whether this node leads the destination of a migration, whose source alone can hold back the keys."""
+        groups = {move.to for move in self._node.config.table.moves.values()}
+        return any(each.is_ready_leader and each.shard.group in groups for each in self._node.awake)
+
     def _check_peers(self) -> None:
         node = self._node
         self._has_lagging_peer = any(
-            shard_ctx.shard.is_held and shard_ctx.shard.raft.conf.has(peer)
+            node.config.table.moves or (shard_ctx.shard.is_held and shard_ctx.shard.raft.conf.has(peer))
             for peer, watermark in node.state_loss.peer_watermarks.watermarks.items()
             if watermark.flush_lags and node.members.is_reachable(peer)
             for shard_ctx in node.shards

@@ -116,7 +116,7 @@ class MigrationManager:
 
     def _is_suspended(self, number: int) -> bool:
         """Whether an unsealed migration must wait, because a local replica of one of its shards has a stalled
-        transaction. Its cut-over would freeze the slots without being able to finish."""
+        transaction. Its cut-over would freeze the slots without being able to finish. It also waits in a write stall."""
         node = self._node
         move = node.config.table.moves.get(number)
         if move is None or move.is_cancelled:
@@ -124,7 +124,7 @@ class MigrationManager:
         source, destination = node.shards[shard_index_of(move.source)], node.shards[shard_index_of(move.to)]
         if source.shard.closed or is_sealed(source, number):
             return False
-        return any(
+        return node.is_write_stalled or any(
             (prepared := each.shard.keyspace.ledger.prepared) is not None
             and each.clocks.now_ms() - prepared.header.time_ms >= STALLED_TICKS * node.settings.heartbeat_interval
             for each in (source, destination)

@@ -74,6 +74,15 @@ async def test_overview_shows_health_clients_and_errors(house: HttpHarness) -> N
     assert "this node's clock is out of sync" in Page(await house.ask("GET", "/")).text
 
 
+async def test_overview_shows_the_value_cache(house: HttpHarness) -> None:
+    client = house.world.connect()
+    client.pipeline("CONFIG SET value-cache-size 1", "SET a 1", "SET b 1")
+    house.world.finish()
+    client("CONFIG SET value-cache-size 1mb")
+    assert [client("GET a") for _ in range(4)] == [b"1"] * 4
+    assert " 1 3 1 75.0% " in " ".join(Page(await house.ask("GET", "/")).text.split())
+
+
 async def test_event_stream_sends_panels_named_after_page_elements(house: HttpHarness) -> None:
     stream = await trio.open_tcp_stream("127.0.0.1", house.http.port)
     await stream.send_all(b"GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
