@@ -32,6 +32,8 @@ TRIM_AFTER_SHRINK_BYTES = 32 << 20
 """Minimum drop in key memory that justifies a trim; smaller amounts are simply reused."""
 TRIM_AFTER_GROWTH_BYTES = 16 << 20
 """Growth in key memory (at least an eighth) that triggers a trim, to release outgrown dict tables."""
+FULL_TRIM_MS = 10_000
+"""The interval between trims while the node is nearly out of memory."""
 SHRINK_BATCH_SHARDS = 16
 """Shards whose containers are shrunk per sample."""
 
@@ -80,6 +82,7 @@ class SystemProcess:
         """Index of the shard that `_awaited_flush` refers to: the one with the most dirty keys at the last trim."""
         self._awaits_sort = False
         """Whether keys were still unsorted at the last trim; sorting them frees more memory."""
+        self._full_trim_due_ms = 0
         self._shrink_cursor = 0
         """Start index of the last batch of shrunk shards."""
         self._round_robin = RoundRobin()
@@ -219,6 +222,8 @@ class SystemProcess:
             self._awaited_flush = 0
         elif self._awaits_sort and not any(keyspace.has_index_backlog() for keyspace in keyspaces):
             self._awaits_sort = False
+        elif node.is_memory_full and node.steady_ms >= self._full_trim_due_ms:
+            self._full_trim_due_ms = node.steady_ms + FULL_TRIM_MS
         else:
             return False
         self._peak_key_bytes = self._trimmed_at_bytes = held
