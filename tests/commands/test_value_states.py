@@ -19,7 +19,7 @@ from redraft.keyspace.cache.replacement import unload
 from redraft.keyspace.keyspace import Keyspace
 from redraft.values.packed import canonical
 from support.replicas import Changes, shown
-from support.shell import NOW_MS
+from support.shell import NOW_MS, as_bytes
 from support.tries import tries
 
 
@@ -57,7 +57,8 @@ class Replica:
 def assert_same_replies(commands: Iterable[Sequence[bytes]]) -> list[bytes | None]:
     live, *others = map(Replica, ("live", "packed", "cold"))
     replies = []
-    for index, argv in enumerate(commands):
+    for index, words in enumerate(commands):
+        argv = list(map(as_bytes, words))
         replies.append(live.execute(list(argv), index))
         assert [each.execute(list(argv), index) for each in others] == replies[-1:] * 2, argv
     assert [each.records() for each in others] == [live.records()] * 2
