@@ -106,7 +106,7 @@ class ColdStore:
         """The record of a cold key. Raises ColdReadError, StorageError."""
         if self.staged and (staged := self.staged.get((generation, key))) is not None and staged.record:
             return staged.record
-        began_ns = self.latency.monotonic_ns()
+        began = self.latency.mark()
         try:
             record = self.source(image_key(generation, key, has_slots=self.has_slots))
             if record is None and not self.has_slots:  # a flush is just converting the image
@@ -115,7 +115,7 @@ class ColdStore:
             raise ColdReadError(generation, key, str(error)) from None
         if not record:
             raise ColdReadError(generation, key, "its record is missing")
-        self.latency.record(self.latency.monotonic_ns() - began_ns, 1, len(record))
+        self.latency.record(self.latency.disk_ns(began), 1, len(record))
         return record
 
     def read_all(self, generation: int, keys: list[bytes]) -> list[bytes | None]:
@@ -135,9 +135,9 @@ class ColdStore:
             found = [(each.key, each.record) for each in staged if each is not None and each.is_read]
             keys = [key for key, each in zip(keys, staged, strict=True) if each is None or not each.is_read]
         if keys:
-            began_ns = self.latency.monotonic_ns()
+            began = self.latency.mark()
             records = self.read_all(generation, keys)
-            self.latency.record(self.latency.monotonic_ns() - began_ns, len(keys), sum(map(len, filter(None, records))))
+            self.latency.record(self.latency.disk_ns(began), len(keys), sum(map(len, filter(None, records))))
             found += zip(keys, records, strict=True)
         return found
 

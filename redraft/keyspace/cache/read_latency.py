@@ -14,11 +14,17 @@ BACKOFF_FACTOR, MAX_BACKOFF_NS = 20, 60_000_000_000
 """After a stall, reads stay off the event loop for a multiple of its duration."""
 
 
+Mark = tuple[int, int, int]
+"""The time, and the calling thread's counts of disk blocks read and of sleeps."""
+
+
 class ReadLatency:
     """The observed speed of a node's cold reads. The disk is presumed slow at first."""
 
     def __init__(self, monotonic_ns: Callable[[], int] = lambda: 0) -> None:
         self.monotonic_ns = monotonic_ns
+        self.thread_counters: Callable[[], tuple[int, int]] | None = None
+        """Returns the counts of a `Mark`. Without it, all elapsed time is attributed to the disk."""
         self.forced: bool | None = None
         """Overrides `is_slow`, for use with a virtual clock."""
         self._fast_reads = self._delay_ns = self._slow_until_ns = 0
@@ -27,6 +33,20 @@ class ReadLatency:
     def is_slow(self) -> bool:
         """Whether reads belong in a thread."""
         return self._fast_reads < FAST_READS if self.forced is None else self.forced
+
+    def mark(self) -> Mark:
+        """Begin to time a read, in any thread."""
+        blocks, sleeps = (0, 0) if self.thread_counters is None else self.thread_counters()
+        return self.monotonic_ns(), blocks, sleeps
+
+    def disk_ns(self, began: Mark, *, in_job: bool = False) -> int:
+        """The duration of a read, or 0 if it waited only for a CPU. A job also sleeps for the GIL, so only its block
+        count can tell. A file system that counts no blocks is still found slow by each attempt to read inline."""
+        took_ns = self.monotonic_ns() - began[0]
+        if took_ns <= CALL_NS or self.thread_counters is None:
+            return took_ns
+        blocks, sleeps = self.thread_counters()
+        return took_ns if blocks > began[1] or (sleeps > began[2] and not in_job) else 0
 
     def record(self, took_ns: int, records: int, size_bytes: int) -> None:
         """Account for one call that read `records` records."""

@@ -48,10 +48,9 @@ class _Read:
         self.took_ns = 0
 
     def run(self) -> None:
-        monotonic_ns = self._store.latency.monotonic_ns
-        began_ns = monotonic_ns()
+        began = self._store.latency.mark()
         self.records = self._store.read_all(self._generation, [each.key for each in self.keys])
-        self.took_ns = monotonic_ns() - began_ns
+        self.took_ns = self._store.latency.disk_ns(began, in_job=True)
 
 
 class Prefetcher:

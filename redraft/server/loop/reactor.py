@@ -33,7 +33,7 @@ from redraft.node.forwarding.busy_responder import BusyResponder
 from redraft.node.node import Node
 from redraft.node.peers.inbound import IncomingLink
 from redraft.node.shards.context import ShardContext
-from redraft.server.loop.read_pool import ReadPool
+from redraft.server.loop.read_pool import ReadPool, thread_counters
 from redraft.server.net.acceptor import Acceptor
 from redraft.server.net.certificates import Certificates
 from redraft.server.net.connection import RECEIVE_BYTES, RETRY_ERRNOS, Connection, Listener
@@ -115,6 +115,7 @@ class Reactor:
         self._started_job = False
         """Whether the last tick started a background job, which a client may be waiting for."""
         self._reads = ReadPool(self.wake)
+        node.prefetcher.latency.thread_counters = thread_counters
         self._busy_tasks = 0
         """Number of busy background tasks; see `track_busy_task`."""
         self._persisted_ns = 0

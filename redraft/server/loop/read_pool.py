@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+import resource
 import threading
 from collections import deque
 from collections.abc import Callable
 from queue import SimpleQueue
 
 from redraft.node.base.jobs import READ_THREADS, Job
+
+
+def thread_counters() -> tuple[int, int]:
+    """The calling thread's counts of disk blocks read and of voluntary context switches."""
+    usage = resource.getrusage(resource.RUSAGE_THREAD)
+    return usage.ru_inblock, usage.ru_nvcsw
 
 
 class ReadPool:

@@ -36,6 +36,7 @@ def unload_all(world: World) -> None:
 def slow_disks(*worlds: World) -> Iterator[None]:
     """Make all values cold, and assert that none is read on the event loop."""
     inline = mock.Mock(return_value=None)
+    latency = mock.Mock(wraps=read_latency.ReadLatency(), record=inline)
     with ExitStack() as stack:
         for world in worlds:
             unload_all(world)
@@ -43,7 +44,7 @@ def slow_disks(*worlds: World) -> Iterator[None]:
             for shard_ctx in world.node.shards:
                 store = shard_ctx.shard.keyspace.cold_store
                 stack.enter_context(mock.patch.object(store, "source", inline))
-                stack.enter_context(mock.patch.object(store, "latency", mock.Mock(record=inline, monotonic_ns=int)))
+                stack.enter_context(mock.patch.object(store, "latency", latency))
         yield
     inline.assert_not_called()
 
@@ -242,6 +243,16 @@ def test_a_failed_prefetch_leaves_the_read_to_the_command() -> None:
     world.node.shards[0].shard.keyspace.cold_store.batch_source = mock.Mock(side_effect=StorageError("timeout"))
     world.finish()
     assert client.replies() == [[b"1", b"2"]]
+
+
+@pytest.mark.parametrize(
+    ("counters", "in_job", "expected_ns"),
+    [((0, 0), False, 0), ((0, 1), False, 9_000_000), ((0, 1), True, 0), ((8, 1), True, 9_000_000)],
+)
+def test_waiting_for_a_cpu_or_the_gil_is_not_blamed_on_the_disk(counters, in_job: bool, expected_ns: int) -> None:
+    latency = read_latency.ReadLatency(mock.Mock(side_effect=[0, 9_000_000]))
+    latency.thread_counters = mock.Mock(side_effect=[(0, 0), counters])
+    assert latency.disk_ns(latency.mark(), in_job=in_job) == expected_ns
 
 
 def test_reads_are_inline_only_while_they_are_fast() -> None:
