@@ -8,12 +8,14 @@ portions, the rest is skipped and the migration task (`task`) resends it.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
+from itertools import islice
 
 from msgspec import structs
 
 from redraft.keyspace import bulk
 from redraft.keyspace.bulk import IDEMPOTENCY_DB, Bulk, Portion, Recipe, Span
-from redraft.keyspace.cache.cold import Cold
+from redraft.keyspace.cache.cold import Cold, ColdKey
+from redraft.keyspace.cache.staging import cold_among
 from redraft.keyspace.database import Database
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.scan_index import CRC_BITS, POSITIONS, scan_position
@@ -27,6 +29,8 @@ CHUNK_BYTES = 128 * 1024
 """Approximate chunk size. Client latency on both shards grows in proportion."""
 QUIET_FACTOR = 4
 """Chunk size multiplier on a lightly loaded node, since each entry costs every replica an fsync."""
+READ_AHEAD_FACTOR = 2
+"""Prefetching goes by resident sizes, which exceed those of the records in a chunk."""
 NEVER_LARGE = 1 << 62
 
 NamedKey = tuple[bytes, bytes]
@@ -63,6 +67,23 @@ class InitialCopy:
         )
         return 100 * done // (positions * sum(size for *_, size in self._sized) or 1)
 
+    def cold_keys_ahead(self) -> Iterator[ColdKey]:
+        """The cold keys of the next chunk and somewhat beyond, for prefetching."""
+        factor = QUIET_FACTOR if self._is_quiet() else 1
+        bytes_left = READ_AHEAD_FACTOR * factor * CHUNK_BYTES
+        for database, key in islice(self._keys_ahead(), factor * CHUNK_KEYS):
+            yield from cold_among(database, [key])
+            bytes_left -= bulk.estimated_bytes(database, key)
+            if bytes_left <= 0:
+                return
+
+    def _keys_ahead(self) -> Iterator[tuple[Database, bytes]]:
+        for number, database, _ in self._sized:
+            for first, end in self._ranges:
+                if (cursor := self._cursors[number]) < end:
+                    for _, keys in database.keys_between(max(first, cursor), end):
+                        yield from ((database, key) for key in keys)
+
     def __iter__(self) -> Iterator[tuple[Recipe, Bulk]]:
         for number, database, _ in self._sized:
             for first, end in self._ranges:
@@ -81,6 +102,16 @@ class InitialCopy:
             for key in large:
                 if (number, key) not in self._changed:
                     yield from _portions(database, (number, key), self._changed)
+
+
+def cold_keys(keyspace: Keyspace, keys: Iterable[NamedKey]) -> Iterator[ColdKey]:
+    """Those of `keys` whose values are cold."""
+    for number, key in keys:
+        yield from cold_among(_database(keyspace, number), [key])
+
+
+def _database(keyspace: Keyspace, number: bytes) -> Database:
+    return keyspace.idempotency_records if number == IDEMPOTENCY_DB else keyspace.database(int(number))
 
 
 def record_chunks(
@@ -106,7 +137,7 @@ def _records(
     keyspace: Keyspace, named: NamedKey, changed: Collection[NamedKey], now_ms: int, splits_values: bool
 ) -> Iterator[tuple[bytes, bytes, bytes]]:
     number, key = named
-    database = keyspace.idempotency_records if number == IDEMPOTENCY_DB else keyspace.database(int(number))
+    database = _database(keyspace, number)
     deadline_ms = database.deadline(key)
     is_whole = not splits_values or number == IDEMPOTENCY_DB
     if key not in database or (deadline_ms is not None and deadline_ms <= now_ms):

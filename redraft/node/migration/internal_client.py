@@ -45,7 +45,16 @@ class InternalCommand(NamedTuple):
     without the reply."""
 
 
-Steps = Generator[InternalCommand | None, bytes, None]
+class Wait:
+    """Suspends an operation until `end` is called."""
+
+    is_over = False
+
+    def end(self) -> None:
+        self.is_over = True
+
+
+Steps = Generator[InternalCommand | Wait | None, bytes, None]
 """A generator that yields internal commands and is sent their answers. It yields None to wait for all answers."""
 
 
@@ -109,6 +118,7 @@ class Operation:
         """Commands awaiting a reply, in send order."""
         self._max_unanswered = MAX_UNANSWERED
         self._has_begun = False
+        self._wait: Wait | None = None
         self.is_over = False
 
     def count_unanswered(self) -> int:
@@ -117,7 +127,7 @@ class Operation:
 
     def step(self) -> None:
         """Advance the operation if the replies that it needs have arrived."""
-        if self.is_over:
+        if self.is_over or (self._wait is not None and not self._wait.is_over):
             return
         try:
             try:
@@ -155,7 +165,10 @@ class Operation:
             else None
         )
 
-    def _submit(self, step_command: InternalCommand | None) -> None:
+    def _submit(self, step_command: InternalCommand | Wait | None) -> None:
+        if isinstance(step_command, Wait):
+            self._wait = step_command
+            return
         self._max_unanswered = MAX_UNANSWERED if step_command is not None else 1
         if step_command is None:
             return

@@ -110,13 +110,12 @@ class MigrationManager:
         urgencies = [self.progress[number].urgency for number in self._operations]
         urgency = max([0, *[each for each in urgencies if each < MAX_URGENCY]])
         unanswered = max([0, *[each.count_unanswered() for each in self._operations.values()]])
-        awaits_flush = bool(self._operations) and node.value_cache.awaits_flush
         self._throttle.record_work(node.statistics.tick_us, node.steady_ms)
-        return self._throttle.try_acquire(node.steady_ms, urgency, unanswered, awaits_flush)
+        return self._throttle.try_acquire(node.steady_ms, urgency, unanswered)
 
     def _is_suspended(self, number: int) -> bool:
         """Whether an unsealed migration must wait, because a local replica of one of its shards has a stalled
-        transaction. Its cut-over would freeze the slots without being able to finish. It also waits in a write stall."""
+        transaction. Its cut-over would freeze the slots without being able to finish. A write stall suspends too."""
         node = self._node
         move = node.config.table.moves.get(number)
         if move is None or move.is_cancelled:

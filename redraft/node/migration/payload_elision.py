@@ -31,8 +31,8 @@ from redraft.keyspace import bulk
 from redraft.keyspace.cache.cold import ColdReadError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.base.slot_map import shard_index_of
-from redraft.node.base.state import NodeState
 from redraft.node.shards.context import ShardContext
+from redraft.node.shards.services import NodeServices
 from redraft.node.transport.framing import FrameError
 from redraft.node.transport.outbox import Frame, Request
 from redraft.raft.messages import AnyMessage, Append, Entry, EntryKind
@@ -71,7 +71,7 @@ class _ParsedOrigin(NamedTuple):
 class PayloadElision:
     """Elides payloads from outgoing frames and restores them in incoming ones."""
 
-    def __init__(self, node: NodeState[ShardContext]) -> None:
+    def __init__(self, node: NodeServices[ShardContext]) -> None:
         self._node = node
         self._sent: dict[tuple[NodeId, int], tuple[Term, Index]] = {}
         """The last elided entry, by receiver and shard."""
@@ -172,6 +172,8 @@ class PayloadElision:
         bulk_cache = shards[shard_index_of(origin.to)].shard.keyspace.bulk_cache
         if (made := bulk_cache.maybe_bulk(encoded_origin)) is not None:
             return bulk.encode(made)
+        if self._node.prefetcher.is_active:
+            return None  # reading from a slow disk would stall the node
         made = _rebuild_bulk(shards[shard_index_of(origin.source)].shard.keyspace, origin.recipe)
         if made is None or sha256(keys := bulk.encode(made)).digest() != origin.sha256:
             return None

@@ -45,19 +45,19 @@ from redraft.errors import CommandError
 from redraft.ids import GroupId
 from redraft.keyspace import bulk, library
 from redraft.keyspace.bulk import CONTINUATION_SUFFIX, IDEMPOTENCY_DB, Bulk, Portion, Recipe
-from redraft.keyspace.cache.cold import Cold, ColdReadError
+from redraft.keyspace.cache.cold import Cold, ColdKey, ColdReadError
 from redraft.keyspace.database import Database
 from redraft.keyspace.usage import KeyspaceUsage
 from redraft.levels import BULK_MIGRATION, CHECKPOINTS, CHUNKED_VALUES, TRANSACTIONS, USAGE_HISTORY
 from redraft.node.base.slot_map import SlotMap, shard_index_of
-from redraft.node.base.state import NodeState
-from redraft.node.migration.chunks import InitialCopy, record_chunks
-from redraft.node.migration.internal_client import InternalCommand, OperationFailedError, Steps, expect
+from redraft.node.migration.chunks import InitialCopy, cold_keys, record_chunks
+from redraft.node.migration.internal_client import InternalCommand, OperationFailedError, Steps, Wait, expect
 from redraft.node.migration.payload_elision import PayloadElision
 from redraft.node.migration.throttle import MAX_URGENCY, MigrationThrottle
 from redraft.node.migration.usage_transfer import UsageTransfer
 from redraft.node.peers.metadata_proposals import MetadataProposals
 from redraft.node.shards.context import ShardContext
+from redraft.node.shards.services import NodeServices
 from redraft.resp.encoder import encode
 from redraft.slots import in_ranges, key_slot
 
@@ -71,6 +71,8 @@ MAX_ROUNDS = 20
 """After this many rounds of sending changes, the slots are sealed however many remain."""
 THROTTLED_CHANGES = 1000
 """Catch-up rounds with fewer changed keys than this are not throttled."""
+PREFETCHED_CHANGES = 1000
+"""The number of changed keys whose cold values are prefetched together."""
 MAX_MISSES = 4
 UNELIDED_CHUNKS = 32
 """Number of chunks sent in full after `MAX_MISSES` consecutive elision misses on the destination's leader."""
@@ -135,7 +137,7 @@ class MigrationTask:
 
     def __init__(
         self,
-        node: NodeState[ShardContext],
+        node: NodeServices[ShardContext],
         payload_elision: PayloadElision,
         proposals: MetadataProposals,
         slot_map: SlotMap,
@@ -357,6 +359,7 @@ class MigrationTask:
         self._copy = copy = InitialCopy(
             self._keyspace, self._move.slots, self._changed, splits_values=splits_values, is_quiet=is_quiet
         )
+        yield from self._prefetch(copy.cold_keys_ahead())
         for recipe, found in copy:
             progress.percent = copy.percent()
             yield (
@@ -365,8 +368,15 @@ class MigrationTask:
                 else self._bring(found.words())
             )
             yield from self._send_usage(self._usage.of_keys(found.database, found.all_keys()))
+            yield from self._prefetch(copy.cold_keys_ahead())
         self._copy = None
         yield None  # wait for all replies: elision misses count as changed keys
+
+    def _prefetch(self, keys: Iterable[ColdKey]) -> Steps:
+        """If the disk is slow, wait until a background job has read the keys."""
+        wait = Wait()
+        if self._node.prefetcher.defers(keys, wait.end):
+            yield wait
 
     def _copy_changes(self) -> Steps:
         """Copy changed keys in rounds until few remain."""
@@ -381,8 +391,12 @@ class MigrationTask:
             elif len(self._changed) > before // 2:
                 self.progress.urgency += 1
             before = len(self._changed)
-            for chunk in self._chunks(self._take_changes()):
-                yield self._bring(chunk)
+            changes = self._take_changes()
+            for first in range(0, len(changes), PREFETCHED_CHANGES):
+                batch = changes[first : first + PREFETCHED_CHANGES]
+                yield from self._prefetch(cold_keys(self._keyspace, batch))
+                for chunk in self._chunks(batch):
+                    yield self._bring(chunk)
             if before > FEW_CHANGES:  # the last rounds must stay short
                 yield from self._send_usage(self._usage.outdated())
         self.progress.urgency = MAX_URGENCY
@@ -464,6 +478,8 @@ class MigrationTask:
 
     def _may_elide(self, recipe: Recipe) -> bool:
         """Whether payload elision applies: some node hosts both shards, and misses have not suspended it."""
+        if self._node.prefetcher.is_active:
+            return False  # the other replicas would have to read from disk too
         if type(recipe) is Portion and type(self._keyspace.database(int(recipe.database)).stored(recipe.key)) is Cold:
             return False  # probably cold on the other replicas too
         source, to = (self._node.config.table.shards[group].replicas for group in (self._move.source, self._move.to))

@@ -2,8 +2,7 @@
 
 Copying keys and deleting leftovers can saturate every replica's CPU and delay clients. So a busy node does one step of
 about a millisecond at a time, and pauses for at least `move-rest`. The pause extends, up to `MAX_REST_MS`, while the
-event loop has no idle time, earlier chunks are unanswered, or the value cache waits for a flush. A lightly loaded node
-is throttled only by its cache.
+event loop has no idle time or earlier chunks are unanswered. A lightly loaded node is not throttled.
 
 After the initial copy, a migration must outpace client writes. Its urgency rises with each round that fails to halve
 the remaining changes, and each level halves the pause.
@@ -63,11 +62,11 @@ class MigrationThrottle:
         """Whether the node is lightly loaded."""
         return not self._is_busy
 
-    def try_acquire(self, now_ms: int, urgency: int = 0, unanswered: int = 0, awaits_flush: bool = False) -> bool:
+    def try_acquire(self, now_ms: int, urgency: int = 0, unanswered: int = 0) -> bool:
         """Return whether the next step may run now, and if so start a new interval."""
         rest_ms = self._settings.move_rest if self._is_busy else 0
         has_idle_time = self._idle_us >= STEP_IDLE_US
-        if awaits_flush or (rest_ms and (not has_idle_time or unanswered >= BUSY_UNANSWERED)):
+        if rest_ms and (not has_idle_time or unanswered >= BUSY_UNANSWERED):
             rest_ms = max(rest_ms, MAX_REST_MS)
         if now_ms < self._began_ms + (rest_ms >> urgency):
             return False

@@ -186,7 +186,7 @@ class DiskShardStorage:
         try:
             point = _point_of_snapshot(image, meta)
             with gc_suspended():
-                keyspace = Keyspace.load(point.keyspace, image.items(), cache_bytes=cache_bytes)
+                keyspace = Keyspace.load(point.keyspace, image.items(), cache_bytes=cache_bytes, validates=True)
         finally:
             image.close()
         self._prepared = _Prepared(keyspace, point)

@@ -96,6 +96,7 @@ def test_scans_digests_and_expiry_leave_values_cold(world: World) -> None:
     assert client("PEXPIRE {t}hash 1") == 1
     world.clock.ns += 10**9
     world.node.raft_tick()
+    world.settle()
     assert client("DBSIZE") == 8
     assert world.node.value_cache.misses == 0
     assert database.footprint.cold_values == database.size
@@ -114,6 +115,24 @@ def test_replicas_with_cold_and_resident_values_build_the_same_payloads() -> Non
         assert database_of(world, 1).size == 8
         assert say(fleet, world.connect(), "DEBUG DIGEST") == digest
         assert world.node.payload_elision.misses == world.node.value_cache.misses == 0
+
+
+def test_a_migration_reads_a_slow_disk_only_in_background_jobs() -> None:
+    fleet, sources = one_shard_fleet(), []
+    say(fleet, fleet[1].connect(), *WRITES)
+    fleet.pass_time(RAFT_TICK_MS)
+    for world in fleet.worlds.values():
+        unload_all(world)
+        world.node.value_cache.changed[database_of(world)] = None
+        world.node.prefetcher.latency.forced = True
+        store = database_of(world).cold_store
+        store.batch_source = lambda keys, read=store.source: list(map(read, keys))
+        store.source = mock.Mock(side_effect=store.source)
+        sources.append(store.source)
+    say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1")
+    run_with_jobs(fleet, 60 * RAFT_TICK_MS)
+    assert [database_of(world, 1).size for world in fleet.worlds.values()] == [9] * 3
+    assert not any(source.called for source in sources)
 
 
 def test_a_slot_larger_than_the_cache_is_flushed_by_key_and_not_read_back() -> None:
