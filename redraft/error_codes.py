@@ -90,6 +90,14 @@ STALE_SPLIT = ErrorCode(
 """The split was planned before the latest migration started."""
 MOVE_FINISHED = ErrorCode("MOVE_FINISHED", "move {} is over", "move {} is over")
 
+# Corruption.
+
+VALUE_LOST = ErrorCode(
+    "VALUE_LOST",
+    "the value of key {key} was lost to disk corruption: overwrite or delete the key, or restore a backup",
+)
+REPLICA_CORRUPT = ErrorCode("REPLICA_CORRUPT", "a corrupt replica is being repaired: retry the command")
+
 # Frozen texts. Changing one breaks rolling upgrades.
 
 UNKNOWN_OUTCOME = (

@@ -29,6 +29,10 @@ class CommandError(RedraftError):
         return str(self.args[0])
 
 
+class UncatchableError(CommandError):
+    """An error reply that also ends the calling script, whose `pcall` cannot catch it."""
+
+
 class StorageError(RedraftError):
     """A disk or operating system failure that must stop the node."""
 

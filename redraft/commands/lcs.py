@@ -7,7 +7,7 @@ from typing import Any
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
 from redraft.commands.table import command
-from redraft.errors import CommandError
+from redraft.errors import CommandError, UncatchableError
 from redraft.resp.reply import Map
 from redraft.values.subsequence import LcsTable, Match
 
@@ -28,6 +28,8 @@ _TOO_LARGE = "ERR Insufficient memory, transient memory for LCS exceeds proto-ma
 def lcs(context: Context, argv: list[bytes]) -> Any:
     try:
         first, second = (bytes(context.string(key) or b"") for key in argv[1:3])
+    except UncatchableError:
+        raise
     except CommandError:
         raise CommandError(_NO_STRINGS) from None
     words = set()

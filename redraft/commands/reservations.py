@@ -18,6 +18,7 @@ from itertools import islice
 from redraft.commands.blocking_calls import BlockingCall, parse_blocking
 from redraft.commands.context import Context
 from redraft.commands.stream_arguments import strict_id
+from redraft.keyspace.cache.cold import ColdReadError
 from redraft.keyspace.waiters import Waiter
 from redraft.values import codec
 from redraft.values.list import List
@@ -99,8 +100,11 @@ def is_reserved(context: Context, key: bytes, call: BlockingCall, token: int, be
 
 
 def value_of_type(context: Context, key: bytes, type_name: bytes) -> AnyValue | None:
-    """A key's value; None if it is missing or has another type."""
-    value = context.get(key)
+    """A key's value; None if it is missing, lost or has another type."""
+    try:
+        value = context.get(key)
+    except ColdReadError:
+        return None
     return value if value is not None and codec.type_name(value) == type_name else None
 
 

@@ -314,7 +314,7 @@ class DatabaseFlush:
         elif record[0] is None:
             writer.delete(image_key)
         elif isinstance(record[0], Cold):
-            old = self._database.cold_store.read(self._database.generation, key)
+            old = self._database.cold_store.read_for_flush(self._database.generation, key, record[0])
             for _ in writer.put_pieces(image_key, codec.record_pieces(codec.with_deadline(old, record[1]))):
                 yield COLD_UNITS
         else:

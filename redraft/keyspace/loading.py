@@ -10,9 +10,10 @@ from collections.abc import Callable, Iterable
 from itertools import chain
 
 from redraft.keyspace.cache.cold import Stored, cold_marker, type_name_of
+from redraft.keyspace.cache.lost_values import is_loss_record, lost_type_name
 from redraft.keyspace.database import Database
 from redraft.keyspace.sizes import PACKED_BYTES, VALUE_BYTES, value_bytes
-from redraft.values.codec import DEADLINE_BYTES, HAS_DEADLINE, TAG_STRING
+from redraft.values.codec import DEADLINE_BYTES, HAS_DEADLINE, TAG_STRING, deadline_of
 from redraft.values.packed import HEAD_BYTES, MAX_BYTES, SMALL_HEADS, Packed, from_record, from_untrusted
 
 _EXPIRING_STRING = TAG_STRING | HAS_DEADLINE
@@ -77,6 +78,8 @@ class ImageLoader:
                 size, deadline_ms = len(value), _deadline_of(record)[0]
             elif size <= trusted_bytes and record[:HEAD_BYTES] in SMALL_HEADS:
                 value, size = Packed(record), size + PACKED_BYTES
+            elif is_loss_record(record):
+                value, size, deadline_ms = cold_marker(lost_type_name(record), 0), 0, deadline_of(record)
             else:
                 value, deadline_ms = decode(record)
                 size = len(value) + PACKED_BYTES if type(value) is Packed else value_bytes(value)

@@ -335,7 +335,7 @@ class Leader:
         """Whether the group can quiesce: it is idle and all members were recently active. `absent` members are ignored
         if the others form a majority."""
         all_active = all(
-            member in absent or (each.active and each.round >= self._waking_round)
+            member in absent or (each.active and each.round >= self._waking_round and not each.repair_index)
             for member, each in self.followers.items()
         )
         return all_active and self.is_idle(absent) and self.has_quorum_without(absent)
@@ -476,6 +476,9 @@ class Leader:
         progress = self._on_reply(message)
         if progress is None:
             return
+        progress.repair_index = message.repair_index
+        if message.repair_index and progress.state is not ProgressState.SNAPSHOT:
+            self.snapshot_requests.append(sender)
         progress.awaiting = False
         if progress.state is ProgressState.REPLICATE and progress.match < self._log.last_index:
             if progress.next > self._log.last_index or progress.in_flight():
@@ -579,11 +582,32 @@ class Leader:
             raise TransferError(f"node {to} is already the leader or is not a voter")
         if to in self._amnesiac_peers:
             raise TransferError(f"node {to} lost acknowledged entries and has not caught up yet")
+        if self.followers[to].repair_index:
+            raise TransferError(f"node {to} has a corrupt replica that is being repaired")
         if self.transferee != NO_NODE:
             raise TransferError(f"leadership is already being transferred to node {self.transferee}")
         self.transferee = to
         self._transfer_ticks = 0
         self._maybe_send_timeout_now()
+
+    def best_successor(self) -> tuple[Index, NodeId]:
+        """The match index and id of the most up-to-date voter that could serve as leader; zeros if there is none."""
+        return max(
+            (
+                (progress.match, member)
+                for member, progress in self.followers.items()
+                if self._conf.is_voter(member) and member not in self._amnesiac_peers
+                if progress.state is ProgressState.REPLICATE and not progress.repair_index
+            ),
+            default=(Index(0), NO_NODE),
+        )
+
+    def last_messages(self) -> list[AnyMessage]:
+        """The unsent entries, then TimeoutNow for the best successor. The caller must step down at once."""
+        self.replicate()
+        if (successor := self.best_successor()[1]) != NO_NODE:
+            self.out.append(TimeoutNow(self._config.id, successor, self.term, self._aborted_transfers))
+        return self.out
 
     @property
     def _drain_ticks(self) -> int:

@@ -67,6 +67,8 @@ class PauseReason(enum.Enum):
     """The application called `RaftNode.pause_apply`."""
     GATE = enum.auto()
     """`RaftNode.apply_gate` admitted no entry."""
+    HALTED = enum.auto()
+    """The state machine is corrupt (`RaftNode.halt`)."""
 
 
 class Log:

@@ -105,6 +105,8 @@ class RaftNode:
         self.leader_id = NO_NODE
         self.leader: Leader | None = None
         """Leader state; None in any other role."""
+        self.is_halted = False
+        """Whether the state machine is waiting for a snapshot to repair it (`halt`)."""
         self.delays_campaign = False
         """Whether this member delays its campaign to let all others go first."""
         self.successor = NO_NODE
@@ -226,6 +228,8 @@ class RaftNode:
         if self.leader is not None:
             if not self.leader.tick(now_ms):
                 self._become_follower(self.term, NO_NODE)
+            elif self.is_halted and self.leader.best_successor()[0] == self.last_index:
+                self.step_down()
             elif self.conf.auto_leave and self.leader.may_change():
                 self._leave_joint(self.leader)
             return
@@ -250,7 +254,7 @@ class RaftNode:
         """
         if (self.is_quiesced or self.conf.is_unknown) and not self.has_ready():
             return _NEVER
-        if self.amnesiac or self.has_amnesiac_peer() or self.conf.outgoing or self.has_ready():
+        if self.amnesiac or self.has_amnesiac_peer() or self.conf.outgoing or self.has_ready() or self.is_halted:
             return 1
         if self.leader is not None:
             return self.leader.ticks_to_deadline()
@@ -259,7 +263,7 @@ class RaftNode:
     def _campaign_ticks(self) -> int:
         """Return the ticks without a leader after which this member campaigns."""
         # Without pre-vote every candidate, even one that cannot win, restarts the election timers of the others.
-        delays_campaign = self.delays_campaign and self._config.pre_vote
+        delays_campaign = (self.delays_campaign or self.is_halted) and self._config.pre_vote
         campaign_ticks = self._timeout_ticks
         if self.successor != NO_NODE:
             is_first = self.successor == self._config.id
@@ -286,7 +290,7 @@ class RaftNode:
         """Quiesce if this follower is fully caught up, and return whether it did."""
         log = self._log
         has_all = message.leader_commit == log.committed == log.stable == log.last_index
-        self.is_quiesced = has_all and not (self.amnesiac or self._must_persist_vote())
+        self.is_quiesced = has_all and not (self.amnesiac or self._must_persist_vote() or self.is_halted)
         return self.is_quiesced
 
     def must_wake(self) -> bool:
@@ -464,6 +468,34 @@ class RaftNode:
         if message.term == self.term:
             index = message.meta.index
             self._reply(AppendReply(self._config.id, message.sender, self.term, index, round=0, rejected=True))
+
+    # A corrupt state machine.
+
+    def halt(self) -> None:
+        """Stop releasing entries for applying, and request a snapshot from each leader until `resume_at`.
+
+        The member still stores entries and votes. It campaigns last, since it may have the only complete log, and then
+        leads only until another voter has that log.
+        """
+        self.is_halted = True
+        self._log.apply_pauses.add(PauseReason.HALTED)
+
+    def step_down(self) -> None:
+        """Stop leading at once, and tell the most up-to-date voter to campaign."""
+        if self.leader is not None:
+            self._messages += self.leader.last_messages()
+            self._become_follower(self.term, NO_NODE)
+
+    def can_resume_at(self, index: Index) -> bool:
+        """Whether a snapshot at `index` can replace the halted state machine while the log is kept."""
+        log = self._log
+        return self.is_halted and log.applying <= index <= min(log.committed, log.durable)
+
+    def resume_at(self, index: Index) -> None:
+        """Continue applying after `index`, where a snapshot has replaced the halted state machine."""
+        self.is_halted = False
+        self._log.apply_pauses.discard(PauseReason.HALTED)
+        self._applied = self._log.applying = index
 
     # Lost state (`raft.amnesia`).
 
@@ -923,8 +955,11 @@ class RaftNode:
         if message.is_quiesced and self._try_quiesce(message):
             return
         config = self._config
+        repair_index = self._log.applying if self.is_halted else Index(0)
         self._reply(
-            HeartbeatReply(config.id, message.sender, self.term, message.round, config.promise_ms, config.drift_ms)
+            HeartbeatReply(
+                config.id, message.sender, self.term, message.round, config.promise_ms, config.drift_ms, repair_index
+            )
         )
 
     @staticmethod

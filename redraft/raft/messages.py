@@ -179,6 +179,8 @@ class HeartbeatReply(Message, frozen=True, array_like=True, tag="beaten"):
     """How long the sender refuses votes after receiving this round, by its own clock."""
     drift_ms: int = 0
     """The sender's configured allowance for clock drift during that time."""
+    repair_index: Index = Index(0)
+    """If the sender has halted (`RaftNode.halt`), it requests a snapshot at this index or later; otherwise 0."""
 
 
 class InstallSnapshot(Message, frozen=True, array_like=True, tag="snapshot"):

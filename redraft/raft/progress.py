@@ -42,6 +42,7 @@ class Progress:
         "next",
         "promise_ms",
         "promised_until_ms",
+        "repair_index",
         "round",
         "snapshot",
         "state",
@@ -63,6 +64,8 @@ class Progress:
         """Vote promise duration and drift allowance reported with that round."""
         self.promised_until_ms = -1
         """Expiry of the follower's vote promise by the leader's clock; -1 if none is known."""
+        self.repair_index = Index(0)
+        """The follower's last `HeartbeatReply.repair_index`. Replication continues during its repair."""
         self.commit_sent = Index(0)
         """The last commit index sent to the follower."""
         self.snapshot: SnapshotMeta | None = None
@@ -82,6 +85,10 @@ class Progress:
     def wait_for_snapshot(self) -> None:
         """Pause replication until the follower has a snapshot: the entries that it needs were compacted."""
         self._enter(ProgressState.SNAPSHOT)
+
+    def needs_snapshot(self) -> bool:
+        """Whether the driver has yet to deliver a snapshot."""
+        return self.snapshot is None and (self.state is ProgressState.SNAPSHOT or self.repair_index > 0)
 
     def _enter(self, state: ProgressState) -> None:
         self.state = state

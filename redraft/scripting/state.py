@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 
 from lupa.lua51 import LuaMemoryError, LuaRuntime
 
-from redraft.errors import CommandError
+from redraft.errors import CommandError, UncatchableError
 from redraft.resp.budget import reply_bytes
 from redraft.resp.reply import OK, Status
 from redraft.scripting.bytecode import TooComplex, patch_bytecode
@@ -343,8 +343,8 @@ class State:
             return None if self._protocol == 3 else False
         if kind is Status:
             return self._text(reply.text, _STATUS)
-        if kind is CommandError:
-            return self._text(error_text(reply), _ERROR)
+        if isinstance(reply, CommandError):
+            return self._error_for_lua(reply)
         if not self._has_memory(reply_bytes(reply)):
             return OUT_OF_MEMORY, _STOP
         self._runtime.set_max_memory(0)
@@ -355,7 +355,7 @@ class State:
         return value if self._has_memory(0) else (OUT_OF_MEMORY, _STOP)
 
     def _error_for_lua(self, error: BaseException) -> Any:
-        if isinstance(error, CommandError):
+        if isinstance(error, CommandError) and not isinstance(error, UncatchableError):
             return self._text(error_text(error), _ERROR)
         self._failure = error
         return self._text(b"ERR stopped", _STOP)

@@ -33,6 +33,7 @@ from redraft.commands.reservations import Action, QueueScan, value_of_type
 from redraft.commands.table import CommandTable
 from redraft.commands.traits import NAMES_WAITER
 from redraft.errors import CommandError, StorageError
+from redraft.keyspace.cache.cold import ColdReadError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.usage import KeyspaceUsage
 from redraft.keyspace.waiters import Waiter
@@ -132,6 +133,7 @@ class Executor:
     def install_keyspace(self, keyspace: Keyspace) -> None:
         """Switch to a keyspace that has its own blocked commands, such as one from a snapshot."""
         self.keyspace.cache.replace(self.keyspace, keyspace)
+        keyspace.cold_store.failures = self.keyspace.cold_store.failures
         self.keyspace = keyspace
         self.write_context.keyspace = keyspace
         self.read_context.keyspace = keyspace
@@ -211,6 +213,8 @@ class Executor:
         if run is not None and len(argvs) > 1 and slow_ns >= RUN_NS:
             try:
                 together = run(context, argvs)
+            except ColdReadError:
+                together = None  # bulk handlers read before they write, so each call can get its own reply
             except Exception as error:  # noqa: BLE001 - see the module's docstring
                 together = [self.failed(command, argvs[0], error)] * len(argvs)
             if together is not None:
@@ -348,6 +352,11 @@ class Executor:
                 for argv in argvs:
                     self.write(None, self._logged(argv), [argv], database)
         self.counts_calls = True
+
+    def abort_entry(self) -> None:
+        """Reset the execution state after an entry was interrupted."""
+        self.counts_calls = True
+        self.write_context.in_transaction = self.read_context.in_transaction = False
 
     def _logged(self, argv: list[bytes]) -> Command:
         try:

@@ -31,8 +31,10 @@ from redraft.commands.command import Command, Reply
 from redraft.commands.table import CommandTable
 from redraft.commands.traits import MUST_LOG
 from redraft.error_codes import NOT_PROPOSED, UNKNOWN_OUTCOME
-from redraft.errors import CommandError
+from redraft.errors import CommandError, StorageError
 from redraft.ids import GroupId, Index, Term
+from redraft.keyspace.cache.cold import ColdReadError
+from redraft.keyspace.cache.lost_values import RETRY
 from redraft.keyspace.flush import Flush, RecordWriter
 from redraft.keyspace.keyspace import Keyspace, KeyspaceMeta
 from redraft.keyspace.ownership import Ownership
@@ -85,6 +87,10 @@ class FlushPoint(msgspec.Struct, frozen=True, array_like=True):
     keyspace: KeyspaceMeta
 
 
+class _EntryAbortedError(StorageError):
+    """The replica halted while it was applying an entry."""
+
+
 class Outcome(NamedTuple):
     """The result of a batch: executed, rejected or unknown."""
 
@@ -131,6 +137,7 @@ class Shard:
         self._in_flight: deque[Batch] = deque()
         self._writes_answered = 0
         """Writes in the last executed batch: an estimate of how many clients are about to write again."""
+        self._is_applying = False
         self._seeds = seeds
         self._time_ms = applied.time_ms
         self.flush: Flush | None = None
@@ -250,7 +257,10 @@ class Shard:
             return False
         if (is_noop := command.is_noop) is not None:
             # Deleting an expired key would be a change.
-            return not db.has_expired(self.read_clock.clock_ms) and all(is_noop(db.peek, argv) for argv in argvs)
+            try:
+                return not db.has_expired(self.read_clock.clock_ms) and all(is_noop(db.peek, argv) for argv in argvs)
+            except ColdReadError:
+                return False
         return all(argv[position] not in db for argv in argvs for position in command.key_positions(argv))
 
     def unapplied(self) -> list[Batch]:
@@ -294,7 +304,7 @@ class Shard:
         With no entry in flight, any non-empty batch qualifies. Below the in-flight limit it must be full or urgent and
         contain no script, since a script must see all earlier writes. A batch closed early always qualifies.
         """
-        if not (self.batch.items or self._closed) or self.holds_back():
+        if not (self.batch.items or self._closed) or self.holds_back() or self.raft.is_halted:
             return False
         if self._closed and self._closed[0].is_early:
             return True
@@ -350,6 +360,8 @@ class Shard:
         # Close the open batch only when no other is queued. Otherwise a steady stream of scripts would always keep a
         # batch queued, and every WATCH would fail.
         while self._closed or (self.batch.items and (everything or self.may_propose())):
+            if self.raft.is_halted:
+                break  # the batches go to the next leader
             if not self._closed:
                 self._close_batch()
             batch = self._closed.popleft()
@@ -364,7 +376,7 @@ class Shard:
             try:
                 data = batch.data or self._encode(batch, is_preemptible=not everything)
             except SpeculationAbortedError:
-                outcomes.append(_refused(batch, NOT_PROPOSED))
+                outcomes.append(_refused(batch, RETRY if self.raft.is_halted else NOT_PROPOSED))
                 continue
             if not data:
                 outcomes.append(self._execute(batch, entry.EntryHeader(self.applied.time_ms, 0)))
@@ -395,6 +407,8 @@ class Shard:
             return batch.encode(self._time_ms, seed)
         started_ns = self._monotonic_ns()
         self.speculator.speculate(batch, self._time_ms, seed, is_preemptible=is_preemptible)
+        if self.raft.is_halted:
+            raise SpeculationAbortedError
         self.is_speculation_paused = self._monotonic_ns() - started_ns >= MAX_SPECULATION_NS
         if batch.logged or self.has_expiry_by(self._time_ms):
             batch.data = batch.encode(self._time_ms, seed)
@@ -405,8 +419,25 @@ class Shard:
         return any(each.expires_between(self.applied.time_ms, time_ms) for each in self.keyspace.databases.values())
 
     def apply_committed(self, ready: Ready) -> list[Outcome]:
-        """Apply a Ready's committed entries in order and return the outcomes of local batches."""
+        """Apply a Ready's committed entries in order and return the outcomes of local batches. If the replica halts,
+        the current entry stays partly applied and the rest are skipped."""
         outcomes: list[Outcome] = []
+        self._is_applying = True
+        try:
+            self._apply(ready, outcomes)
+        except _EntryAbortedError:
+            self.executor.abort_entry()
+        self._is_applying = False
+        return outcomes
+
+    def halt(self) -> None:
+        """Stop applying and serving until a snapshot arrives. Does not return while an entry is being applied."""
+        self.raft.halt()
+        self.speculator.is_halted = True
+        if self._is_applying:
+            raise _EntryAbortedError
+
+    def _apply(self, ready: Ready, outcomes: list[Outcome]) -> None:
         conf, time_ms, table_version = self.applied.conf, self.applied.time_ms, self.applied.table_version
         for committed in ready.committed:
             outcomes += self._superseded_by(committed)
@@ -416,7 +447,8 @@ class Shard:
                     header = header._replace(time_ms=time_ms)
                 time_ms = header.time_ms
                 if self._in_flight and self._in_flight[0].index == committed.index:
-                    outcomes.append(self._execute(self._in_flight.popleft(), header))
+                    outcomes.append(self._execute(self._in_flight[0], header))
+                    self._in_flight.popleft()
                 else:
                     self.logged_bytes_since_flush += len(committed.data)
                     self.executor.apply_logged(header, list(entry.runs(committed.data)))
@@ -435,7 +467,6 @@ class Shard:
                 break
         if ready.committed:
             self.raft.applied_to(self.applied.index)
-        return outcomes
 
     def reject_unproposed(self) -> list[Outcome]:
         """Reject all unproposed batches after losing leadership. The log decides the outcome of the others."""
@@ -536,6 +567,9 @@ class Shard:
         self.read_clock.set_state(applied.time_ms)
         self.flushed = applied.index
         self.logged_bytes_since_flush = 0
+        if self.raft.is_halted:
+            self.raft.resume_at(applied.index)
+            self.speculator.is_halted = False
 
     def clear(self) -> None:
         """Discard all state after this replica was removed from the group."""
@@ -548,8 +582,8 @@ class Shard:
 
     @property
     def is_held(self) -> bool:
-        """Whether this replica has the shard's data: the configuration that it has applied names it as a member."""
-        return self.applied.conf.has(self.raft.id)
+        """Whether this replica has the shard's data: its applied configuration names it, and it has not halted."""
+        return self.applied.conf.has(self.raft.id) and not self.raft.is_halted
 
     def statistics(self) -> dict[str, int]:
         """Counts for INFO."""

@@ -60,7 +60,7 @@ BULK = 100
 
 
 class SpeculationAbortedError(Exception):
-    """Speculative execution was aborted because the node is shutting down."""
+    """Speculative execution was aborted because the node is shutting down or the replica has halted."""
 
 
 class NodeServices(Protocol):
@@ -128,6 +128,8 @@ class Speculator:
     ) -> None:
         """`apply_executor` is the executor for committed entries, and `reads` the random generator for reads."""
         self.table = table
+        self.is_halted = False
+        """Whether the replica has halted, so that results may differ from those of other replicas."""
         self.verifies_replies = False
         """For tests: assert that each applied write returns the same reply as during speculation."""
         self.database = 0

@@ -5,6 +5,7 @@ from __future__ import annotations
 from redraft.commands import errors
 from redraft.commands.command import Kind, Reply
 from redraft.errors import CommandError
+from redraft.keyspace.cache.lost_values import RETRY
 from redraft.shard.batch import Batch
 from redraft.shard.speculation import Speculator
 
@@ -25,6 +26,10 @@ class Trial:
 
     def call(self, database: int, argv: list[bytes]) -> tuple[Reply, bool]:
         """Execute a call. Returns its reply and whether it must be logged."""
+        result = self._execute(database, argv)
+        return (CommandError(RETRY), False) if self._speculator.is_halted else result
+
+    def _execute(self, database: int, argv: list[bytes]) -> tuple[Reply, bool]:
         speculator = self._speculator
         if argv == END_OF_UNIT:
             self._effects = speculator.next_transaction()

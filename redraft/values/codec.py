@@ -33,6 +33,8 @@ TAG_HASH = 3
 TAG_SET = 4
 TAG_ZSET = 5
 TAG_STREAM = 6
+TAG_LOST = 7
+"""Stands for a value that was lost to corruption (`keyspace.cache.lost_values`). It cannot be decoded."""
 
 HAS_DEADLINE = 0x80
 HAS_GROWN = 0x20
@@ -158,6 +160,8 @@ def decode(record: bytes) -> tuple[AnyValue, int | None]:
         return bytearray(payload), deadline_ms
     collection = COLLECTIONS.get(tag)
     if collection is None:
+        if tag == TAG_LOST:
+            raise CorruptDataError("the value was lost to disk corruption")
         raise CorruptDataError(f"an image record has the unknown type {record[0] & ~HAS_DEADLINE}")
     value = collection.decode(payload)
     if isinstance(value, Members):

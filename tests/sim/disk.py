@@ -245,6 +245,9 @@ class SimShardStorage:
         self._prepared_keyspace: tuple[Keyspace, AppliedPoint] | None = None
         self.is_damaged = False
         """Whether this process sees the image as corrupt (`sim.image_chaos`)."""
+        self.is_unreadable: Callable[[bytes], bool] | None = None
+        """Whether reading the record under an image key fails in this process."""
+        self.load_error = ""
         self._damage_stops_flushes = False
         self._damage_is_found = False
 
@@ -262,6 +265,7 @@ class SimShardStorage:
         """Replace the image, clearing any corruption."""
         self._disk.images[self._group] = image
         self.is_damaged = self._damage_is_found = False
+        self.is_unreadable = None
 
     def load(self, *, cache_bytes: int = NO_LIMIT) -> tuple[Keyspace, AppliedPoint]:
         """Load the image. Raises CorruptDataError if it does not match the log."""
@@ -275,7 +279,9 @@ class SimShardStorage:
         return image.load(cache_bytes=cache_bytes)
 
     def read(self, image_key: bytes) -> bytes | None:
-        """A record of the image, or None."""
+        """A record of the image, or None. Raises CorruptDataError."""
+        if self.is_unreadable is not None and self.is_unreadable(image_key):
+            raise CorruptDataError("a record of the simulated image has a wrong checksum")
         return self._disk.images[self._group].records.get(image_key)
 
     def read_all(self, image_keys: list[bytes]) -> list[bytes | None]:
@@ -355,6 +361,25 @@ class SimShardStorage:
         loaded = self._prepared_keyspace
         self.forget_prepared()
         return loaded
+
+    def replace_image(self) -> tuple[Keyspace, AppliedPoint]:
+        """Install the prepared snapshot and keep the log, atomically and durably."""
+        image, loaded = self.prepared, self._prepared_keyspace
+        assert image is not None
+        assert loaded is not None
+        self._disk.sync()
+        self.replace(image)
+        self.forget_prepared()
+        return loaded
+
+    def mark_corrupt(self) -> None:
+        """Simulated corruption ends with the process, so it needs no marker."""
+
+    def record_losses(self, records: dict[bytes, bytes]) -> None:
+        raise AssertionError(f"values were lost: {sorted(records)}")
+
+    def preserve_image(self) -> str:
+        raise AssertionError("a value was given up although other replicas have it")
 
     def clear(self) -> None:
         """Delete the image and the log, atomically and durably."""

@@ -10,7 +10,9 @@ log must still match it. Corruption found at startup is fatal and is covered by 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
+from zlib import crc32
 
+from redraft.ids import GroupId
 from sim.events import SECOND
 from sim.recurring_events import RecurringEvents
 
@@ -37,3 +39,34 @@ class ImageChaos(RecurringEvents):
         storage.damage(stops_flushes=storage.is_damaged or self._random.random() < 0.5)
         self._cluster.note_event(machine, f"CHAOS corrupt the image of shard {group}")
         return True
+
+
+class ColdRecordChaos(RecurringEvents):
+    """Makes half of an image's records unreadable, so that its replica needs a snapshot (`replica_repair`).
+
+    Reads fail only while the shard has two other voters and no other replica is corrupt, since the history checks
+    allow no lost values.
+    """
+
+    def __init__(self, clients: Clients, chaos: Chaos) -> None:
+        super().__init__(clients, chaos, "damage_cold", 0.5, 5 * SECOND)
+
+    def happen(self, machine: Machine) -> bool:
+        group = self._random.choice(machine.node.shards).shard.group
+        if self._chaos.only_loads or machine.disk.images[group].point is None:
+            return False
+        parity = self._random.randrange(2)
+        machine.storages[group].is_unreadable = lambda key: crc32(key) % 2 == parity and self._may_fail(machine, group)
+        self._cluster.note_event(machine, f"CHAOS corrupt cold records of shard {group}")
+        return True
+
+    def _may_fail(self, machine: Machine, group: GroupId) -> bool:
+        peers = {*machine.shard_ctx(group).shard.raft.conf.voters} - {machine.id}
+        return (
+            len(peers) >= 2
+            and not self._chaos.stopped
+            and not any(
+                each is not machine and group in each.storages and each.shard_ctx(group).shard.raft.is_halted
+                for each in self._cluster.up()
+            )
+        )

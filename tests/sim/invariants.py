@@ -508,7 +508,7 @@ class Invariants:
         """Return a replica's state digest, checking it against other replicas at the same index."""
         index = machine.shard_ctx(group).shard.applied.index
         digest = digest_of(machine, group)
-        if not self.acknowledged_is_durable:
+        if not self.acknowledged_is_durable or machine.shard_ctx(group).shard.raft.is_halted:
             return digest
         other, node = self.digests.setdefault((group, index), (digest, machine.id))
         require(other == digest, f"nodes {node} and {machine.id} have different state at index {index}")
@@ -520,7 +520,7 @@ class Invariants:
         known: dict[tuple[GroupId, Term, Index], tuple[str, NodeId]] = {}
         for machine, shard_ctx in [(each, shard_ctx) for each in self._cluster.up() for shard_ctx in each.node.shards]:
             shard = shard_ctx.shard
-            if shard.raft.leader_id != NO_NODE:
+            if shard.raft.leader_id != NO_NODE and not shard.raft.is_halted:
                 digest = digest_of(machine, shard.group)
                 place = (shard.group, shard.raft.term, shard.applied.index)
                 other, node = known.setdefault(place, (digest, machine.id))

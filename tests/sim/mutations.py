@@ -323,6 +323,9 @@ MUTATIONS = (
     Mutation("damaged-image-stays", "a node does not rebuild an image that it found corrupt", (
         ("node/replica/flusher.py", "        self.needs_rebuild = True\n", ""),
     ), only="damage_image"),
+    Mutation("applies-past-corruption", "a replica keeps applying entries after a failed cold read", (
+        ("node/replica/replica_repair.py", "        else:\n            self._shard.halt()\n", ""),
+    ), only="damage_cold", profiles="cold"),
     Mutation("new-image-of-changes", "a rebuilt image contains only recently changed keys", (
         ("shard/shard.py", "        self.keyspace.dirty_all()\n", ""),
     ), only="damage_image kill"),

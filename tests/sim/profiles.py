@@ -43,7 +43,7 @@ PROFILES: dict[str, dict[str, Any]] = {
         "replica_move_interval_ns": 60 * SECOND, "log_retain_entries": 3,
         "faults": {
             "resize_cache", "kill", "power", "blackout", "stop", "pause", "halves", "transfer", "flush", "slow_disk",
-            "move",
+            "move", "damage_cold", "damage_image",
         },
     },
     "budgets": {"has_budgets": True},

@@ -25,7 +25,7 @@ from sim.former_replicas import FormerReplicas
 from sim.full_disks import FullDisks
 from sim.huge_values import HugeValues
 from sim.idle_periods import IdlePeriods
-from sim.image_chaos import ImageChaos
+from sim.image_chaos import ColdRecordChaos, ImageChaos
 from sim.invariants import InvariantError
 from sim.lagging import LaggingReplicas
 from sim.lockstep import LockstepPeriods
@@ -261,7 +261,7 @@ class Run:
 
     def _add_budgets(self) -> None:
         self.cluster.cache_budgets = CacheBudgets(self.clients, self.chaos)
-        self.recurring = [each for each in self.recurring if not isinstance(each, ImageChaos)]
+        self.recurring.append(ColdRecordChaos(self.clients, self.chaos))
         self.recurring.append(self.cluster.cache_budgets)
         if self._keeps_guarantees:
             self.values = ValueWorkload(self.clients)

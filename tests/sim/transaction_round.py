@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from sim.clients import Clients
     from sim.machine import Machine
 
-REFUSALS = tuple(each for each in NOT_EXECUTED if each not in (NOT_LOCAL, "MOVED", "TRYAGAIN"))
+REFUSALS = (*(each for each in NOT_EXECUTED if each not in (NOT_LOCAL, "MOVED", "TRYAGAIN")), "TRYAGAIN a corrupt")
 """The errors after which nothing may be written. Any other, except UNKNOWN, is a violation."""
 RETRY_NS = SECOND // 2
 

@@ -229,6 +229,8 @@ class WatchedShard(Shard):
         for committed in ready.committed:
             self._machine.works()
             outcomes += super().apply_committed(ready._replace(committed=[committed]))
+            if self.raft.is_halted:
+                break
             invariants.applied(self._machine, self.group, committed)
             if self.raft.is_apply_paused:
                 break

@@ -66,6 +66,7 @@ class DictStorage:
     def __init__(self, log: MemoryStorage) -> None:
         self.records: dict[bytes, bytes] = {}
         self.point: FlushPoint | None = None
+        self.load_error = ""
         self.prepared: tuple[dict[bytes, bytes], FlushPoint | None] = ({}, None)
         self.log = log
 
@@ -116,6 +117,19 @@ class DictStorage:
         self.records, self.point = self.prepared
         self.log.restore(meta)
         return self.load()
+
+    def replace_image(self) -> tuple[Keyspace, AppliedPoint]:
+        self.records, self.point = self.prepared
+        return self.load()
+
+    def mark_corrupt(self) -> None:
+        """A dict always loads, so it needs no marker."""
+
+    def record_losses(self, records: dict[bytes, bytes]) -> None:
+        """Only `redraft repair` uses the journal."""
+
+    def preserve_image(self) -> str:
+        return "memory"
 
     def clear(self) -> None:
         self.records.clear()

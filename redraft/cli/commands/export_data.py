@@ -172,7 +172,8 @@ def _export_shard(
             line.show(f"shard {number}: {size(end.taken)}")
     except (TimeoutError, ConnectionError) as error:
         raise UserError(
-            f"redraft: the export of shard {number} was interrupted: {error}", exit_code=EXIT_UNREACHABLE
+            f"redraft: the export of shard {number} was interrupted: {error}; see the node's log",
+            exit_code=EXIT_UNREACHABLE,
         ) from error
 
 

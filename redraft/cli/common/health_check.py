@@ -169,7 +169,12 @@ def _warnings(statuses: list[Row]) -> list[str]:
         for status in statuses
         if (age_ms := status.get("oldest-undecided-ms", 0)) > MAX_UNDECIDED_MS
     ]
-    return repaired + undecided
+    lost = [
+        f"node {status['node-id']} has lost {count} {'value' if count == 1 else 'values'} to corruption: see its log"
+        for status in statuses
+        if (count := status.get("lost-values"))
+    ]
+    return lost + repaired + undecided
 
 
 def _probe_all(here: Row, known: list[Row], connect: Connect, shards: Sequence[Row] = ()) -> list[_NodeProbe]:

@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 import msgspec
 
-from redraft.errors import CorruptDataError, StorageError
+from redraft.errors import CorruptDataError, StorageError, UncatchableError
+from redraft.keyspace.cache.lost_values import RETRY, ReadFailures, is_loss_record, loss_message, loss_record
 from redraft.keyspace.cache.read_latency import ReadLatency
 from redraft.keyspace.image_keys import image_key
 from redraft.slots import key_slot
@@ -62,12 +63,12 @@ class ChangeSet(NamedTuple):
         return key in self.keys or key in self.string_keys or bool(self.slots and self.slots >> key_slot(key) & 1)
 
 
-class ColdReadError(CorruptDataError):
-    """The record of a cold key is corrupt or missing."""
+class ColdReadError(UncatchableError):
+    """A cold value is unreadable. Either it is lost (`lost_values`), or the replica has halted to be repaired."""
 
-    def __init__(self, generation: int, key: bytes, reason: str) -> None:
-        super().__init__(f"a value cannot be read from disk: {reason}")
-        self.generation, self.key = generation, key
+    def __init__(self, key: bytes, *, is_lost: bool) -> None:
+        super().__init__(f"ERR {loss_message(key)}" if is_lost else RETRY)
+        self.key, self.is_lost = key, is_lost
 
 
 class ColdKey(msgspec.Struct, eq=False):
@@ -90,7 +91,7 @@ class ColdKey(msgspec.Struct, eq=False):
 class ColdStore:
     """Reads the records of one keyspace's cold keys."""
 
-    __slots__ = ("batch_source", "has_slots", "latency", "source", "staged")
+    __slots__ = ("batch_source", "failures", "has_slots", "latency", "source", "staged")
 
     def __init__(self) -> None:
         self.source: Callable[[bytes], bytes | None] = lambda _: None
@@ -101,20 +102,46 @@ class ColdStore:
         """Records that were or are being read ahead, by generation and key (`staging`)."""
         self.has_slots = False
         """Whether the image's keys included the slot after the last completed flush."""
+        self.failures = ReadFailures()
+
+    def read_for_flush(self, generation: int, key: bytes, marker: Cold) -> bytes:
+        """Like `read`, but returns a loss record for a lost value."""
+        try:
+            return self.read(generation, key)
+        except ColdReadError as error:
+            if not error.is_lost:
+                raise
+        if (generation, key) in self.failures.lost:
+            self.failures.recorded.add((generation, key))
+        return loss_record(marker.type_name)
 
     def read(self, generation: int, key: bytes) -> bytes:
         """The record of a cold key. Raises ColdReadError, StorageError."""
+        failures = self.failures
+        if failures.lost and (generation, key) in failures.lost:
+            raise ColdReadError(key, is_lost=True)
+        try:
+            record = self._fetch(generation, key)
+        except CorruptDataError as error:
+            reason = str(error)  # only the text, because the traceback would keep the image open
+        else:
+            if is_loss_record(record):
+                raise ColdReadError(key, is_lost=True)
+            if failures.readable is not None:
+                failures.readable.append((generation, key))
+            return record
+        raise ColdReadError(key, is_lost=failures.report(generation, key, reason))
+
+    def _fetch(self, generation: int, key: bytes) -> bytes:
+        """Raises CorruptDataError, StorageError."""
         if self.staged and (staged := self.staged.get((generation, key))) is not None and staged.record:
             return staged.record
         began = self.latency.mark()
-        try:
-            record = self.source(image_key(generation, key, has_slots=self.has_slots))
-            if record is None and not self.has_slots:  # a flush is just converting the image
-                record = self.source(image_key(generation, key, has_slots=True))
-        except CorruptDataError as error:
-            raise ColdReadError(generation, key, str(error)) from None
+        record = self.source(image_key(generation, key, has_slots=self.has_slots))
+        if record is None and not self.has_slots:  # a flush is just converting the image
+            record = self.source(image_key(generation, key, has_slots=True))
         if not record:
-            raise ColdReadError(generation, key, "its record is missing")
+            raise CorruptDataError("the record of a cold value is missing")
         self.latency.record(self.latency.disk_ns(began), 1, len(record))
         return record
 

@@ -18,6 +18,8 @@ class Integrity:
     def __init__(self) -> None:
         self.unrepaired: set[str] = set()
         self.repaired = 0
+        self.lost_values = 0
+        """Cold values that were corrupt on a shard's only replica."""
         self.scrub_passes = 0
         self.scrub_bytes = 0
         self.scrub_errors = 0
@@ -49,4 +51,5 @@ class Integrity:
             "scrub_last_pass_time": self.last_scrub_s,
             "corruptions_found": self.found,
             "corruptions_repaired": self.repaired,
+            "corruptions_lost_values": self.lost_values,
         }

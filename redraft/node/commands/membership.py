@@ -294,6 +294,7 @@ def status(context: SessionContext, argv: list[bytes]) -> Any:
             (b"last-move-pause-us", node.config.table.last_pause_us()),
             (b"corrupt", ", ".join(sorted(node.integrity.unrepaired)).encode()),
             (b"corruptions-repaired", node.integrity.repaired),
+            (b"lost-values", node.integrity.lost_values),
             (b"shards-held", found.shards_held),
             (b"shards-led", found.shards_led),
             (b"oldest-undecided-ms", oldest_undecided_ms(node)),

@@ -173,6 +173,8 @@ class ReadIndexReads:
 
     def step(self) -> None:
         """Execute the rounds whose read index has been applied."""
+        if self._rounds and self._shard.raft.is_halted:
+            return  # they time out and are forwarded
         applied = self._shard.applied.index
         for found in [each for each in self._rounds.values() if each.index is not None and each.index <= applied]:
             del self._rounds[found.number]

@@ -89,7 +89,11 @@ class WriteStall:
         is_overfull = self._pacer.is_overfull()
         for shard in list(paused):
             if not shard.raft.is_apply_paused:
-                if shard.applied.index >= shard.raft.commit_index or shard.has_applied_earlier_terms():
+                if (
+                    shard.applied.index >= shard.raft.commit_index
+                    or shard.has_applied_earlier_terms()
+                    or shard.raft.is_halted
+                ):
                     del paused[shard]
             elif not is_overfull or shard.has_applied_earlier_terms():
                 shard.raft.resume_apply()

@@ -142,5 +142,7 @@ class FlushPacer:
 
     def _can_shrink(self) -> bool:
         """Whether flushing or unloading can make progress. Nothing may wait otherwise."""
-        self._unflushed = {shard: None for shard in self._unflushed if shard.applied.index != shard.flushed}
+        self._unflushed = {
+            each: None for each in self._unflushed if each.applied.index != each.flushed and not each.raft.is_halted
+        }
         return bool(self._unflushed) or self._cache.has_work()

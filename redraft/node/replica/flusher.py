@@ -9,7 +9,8 @@ bounds both the dirty set and the log replayed at restart. The phases are:
 
 A flush, snapshot, scrub or backup may find the image corrupt. The memtable and the log are unaffected, so the node logs
 an error, transfers leadership if possible, and rebuilds the image from memory in the next flush. The new image is
-verified before it replaces the old one. If it is corrupt too, the disk is unusable and the node stops.
+verified before it replaces the old one. If it is corrupt too, the disk is unusable and the node stops. Cold values
+are copied from the old image; if one is unreadable, `replica_repair` takes over.
 
 Migrated keys do not trigger a flush until the migration ends, because a restart can replay them from the log. After a
 split, unless the new shard is small, its first flush starts from a checkpoint of the source's local image, drops the
@@ -29,13 +30,16 @@ from __future__ import annotations
 import enum
 import logging
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import NamedTuple, Protocol
 
 from redraft.errors import CorruptDataError
 from redraft.ids import Index, NodeId
+from redraft.keyspace.cache.cold import ColdReadError
 from redraft.keyspace.flush import Flush, RecordWriter
 from redraft.keyspace.keyspace import Keyspace
+from redraft.node.base.events import Event
 from redraft.node.base.integrity import Integrity, image_name
 from redraft.node.base.jobs import Jobs
 from redraft.node.base.state import NodeState, ShardState
@@ -101,6 +105,9 @@ class ImageDigest(NamedTuple):
 class ShardStorage(Protocol):
     """A shard's disk operations other than Raft's own log access; implemented by the storage layer."""
 
+    load_error: str
+    """Why the replica started without its keys, because its image is known to be corrupt; empty if it did not."""
+
     def load(self, *, cache_bytes: int) -> tuple[Keyspace, AppliedPoint]:
         """The keyspace in the image, with at most `cache_bytes` of resident values, and the point in the log that it
         reflects. Raises CorruptDataError."""
@@ -136,6 +143,18 @@ class ShardStorage(Protocol):
     def install(self, meta: SnapshotMeta) -> tuple[Keyspace, AppliedPoint]:
         """Install the prepared snapshot as the image and restart the log after it. Durable, and atomic across power
         failures. Returns the snapshot's contents."""
+
+    def replace_image(self) -> tuple[Keyspace, AppliedPoint]:
+        """Like `install`, but keep the log, which must include the snapshot's last entry."""
+
+    def mark_corrupt(self) -> None:
+        """Let a restart wait for a snapshot instead of refusing the current image."""
+
+    def record_losses(self, records: dict[bytes, bytes]) -> None:
+        """Durably note loss records by image key, in case the node crashes before the image is rebuilt."""
+
+    def preserve_image(self) -> str:
+        """Keep the image's files for manual recovery, and return their location."""
 
     def clear(self) -> None:
         """Delete the image and the log, durably and atomically."""
@@ -211,6 +230,12 @@ class Flusher:
         """The shard that this one was split off, if the next flush is to begin with a checkpoint of its image."""
         self._source: Flusher | None = None
         """The shard whose checkpoint the current flush started from, if any."""
+        self.completing: Event[[]] = Event()
+        """A flush is about to be completed or forced, so any pending corruption must be reported now."""
+        self.rebuilding: Event[[]] = Event()
+        """Emitted in each step of the flush that rebuilds a corrupt image."""
+        self.rebuilt: Event[[]] = Event()
+        """A corrupt image was rebuilt from local data."""
         self.reservation: FlushReservation | None = None
         self._deferred = DeferredWriter()
 
@@ -333,6 +358,12 @@ class Flusher:
             "this node's image is corrupt: %s; transferring leadership and rebuilding the image from memory",
             str(error),
         )  # fmt: skip
+        self.abandon_image(error)
+
+    def abandon_image(self, error: CorruptDataError) -> None:
+        """Abort any flush, and write no more to the corrupt image or to those that share its files."""
+        if not self._shard.raft.is_alone:
+            self._storage.mark_corrupt()
         self._integrity.on_corrupt(image_name(self._shard.group))
         self.needs_rebuild = True
         self._abort()
@@ -359,6 +390,8 @@ class Flusher:
 
     def step(self) -> None:
         """Do one tick's flush and lazy-free work."""
+        if self._shard.raft.is_halted:
+            return
         if self._shard.raft.has_pending_snapshot and not self.gap_end:
             # A snapshot is about to replace the image, so start nothing. A log repair is exempt: the install waits for
             # it.
@@ -370,10 +403,14 @@ class Flusher:
                 self._begin()
         if self.phase is Phase.WRITING and self._may_write():
             self._write_slice()
+        if self._is_rebuilding and self._shard.flush is not None:
+            self.rebuilding.emit()
         self._shard.keyspace.free_some(500)
 
     def active(self) -> bool:
         """Whether there is work for the next tick even without client activity."""
+        if self._shard.raft.is_halted:
+            return False
         wanted = (self._wanted or self._is_queued) and self.phase is Phase.IDLE and self._may_begin()
         is_writing = self.phase is Phase.WRITING and self._may_write()
         return (wanted and not self._is_reserved()) or is_writing or bool(self._shard.keyspace.lazy_free)
@@ -397,9 +434,12 @@ class Flusher:
         return self.gap_end > 0 or not self._flush_queue.must_wait(self)
 
     def run_to_end(self) -> None:
-        """Flush everything now, in this thread (SHUTDOWN). Raises StorageError."""
+        """Flush everything now, in this thread (SHUTDOWN), unless the replica has halted. Raises StorageError."""
+        self.completing.emit()
         self._finish_writing()
         while self._shard.applied.index != self._shard.flushed or self.needs_rebuild or self.gap_end:
+            if self._shard.raft.is_halted:
+                return
             self._begin()
             self._finish_writing()
 
@@ -412,6 +452,13 @@ class Flusher:
         self.gap_end = Index(0)
         self._shard.install(keyspace, applied)
 
+    def replace_image(self) -> None:
+        """Repair a halted replica with the prepared snapshot, keeping the log."""
+        assert not self.uses_image()
+        self._on_image_replaced()
+        self._shard.install(*self._storage.replace_image())
+        log.warning("shard %d: repaired from a snapshot of entry %d", self._shard.group, self._shard.flushed)
+
     def clear(self) -> None:
         """Delete the local replica from memory and disk."""
         assert not self.uses_image()
@@ -423,6 +470,7 @@ class Flusher:
 
     def _on_image_replaced(self) -> None:
         self.needs_rebuild = False
+        self._shard.keyspace.cold_store.failures.readable = None
         self._integrity.on_replaced(image_name(self._shard.group))
         self._retention.set_unflushed(self._log, 0)
 
@@ -518,9 +566,13 @@ class Flusher:
         monotonic_ns = self._node.clock.monotonic_ns
         behind = 1 + self._shard.keyspace.dirty_keys() // max(1, self._node.settings.flush_dirty_keys)
         end_ns = monotonic_ns() + SLICE_NS * min(behind, 8)
-        while not flush.step(SLICE_UNITS):
-            if self._awaits_records(flush) or monotonic_ns() >= end_ns:
-                return
+        with suppress(ColdReadError):  # the replica has halted, which aborts the flush below
+            while not flush.step(SLICE_UNITS):
+                if self._awaits_records(flush) or monotonic_ns() >= end_ns:
+                    return
+        self.completing.emit()
+        if self.phase is not Phase.WRITING:
+            return
         if (self._is_rebuilding or self._is_rewriting or self._source) and self._digests and waits_for_digests:
             # Do not replace files while a digest job is reading them.
             return
@@ -539,6 +591,7 @@ class Flusher:
 
     def _on_finished(self) -> None:
         self._state.visit()  # another flush may be pending, and the shard may have quiesced
+        self.completing.emit()
         self._leave_queue()
         point = self._point
         assert point is not None
@@ -550,7 +603,7 @@ class Flusher:
             self.on_image_corrupt(corruption)
             if self._source is not None:
                 self._source._on_shared_files_corrupt(corruption)
-        if self.needs_rebuild and not self._is_rebuilding:
+        if (self.needs_rebuild and not self._is_rebuilding) or self._shard.raft.is_halted:
             # This flush went to the corrupt image, so disregard it.
             self.phase = Phase.IDLE
             self.writer = self._point = None
@@ -571,6 +624,8 @@ class Flusher:
         self._after_next_flush = []
         if self._after_flush:
             self._wanted = True
+        if self._is_rebuilding:
+            self.rebuilt.emit()
         for callback in done:
             callback()
         self._state.flushed.emit()

@@ -242,6 +242,7 @@ class Leadership:
             for node, progress in leader.followers.items()
             if progress.state is ProgressState.REPLICATE
             and raft.conf.is_voter(node)
+            and not progress.repair_index
             and node not in leaving
             and node not in raft.amnesiac_peers
             and self._peers.linked(node)

@@ -40,6 +40,7 @@ from redraft.node.replica.memory_quota import MemoryQuota
 from redraft.node.replica.notifications import Notifications
 from redraft.node.replica.prepared_keys import PreparedKeys
 from redraft.node.replica.proxy_sessions import ProxySessions
+from redraft.node.replica.replica_repair import ReplicaRepair
 from redraft.node.replica.session_prefetch import SessionPrefetch
 from redraft.node.replica.watches import Watches
 from redraft.node.replica.write_quota import WriteQuota
@@ -253,6 +254,7 @@ class ShardContext(ShardState):
             self.watches,
         )
 
+        self.repair = ReplicaRepair(node, self, self.flusher, self.leadership, storage, node.integrity)
         self.ready_loop = ReadyLoop(
             node,
             self,
@@ -269,6 +271,7 @@ class ShardContext(ShardState):
             node.peers,
             self.proxies,
             self.reads,
+            self.repair,
             self.active_expiry,
             self.memory_quota,
             node.scheduler,
@@ -286,6 +289,8 @@ class ShardContext(ShardState):
         self.needs_leader.subscribe(self.forwarder.forward)
         self.dispatcher.permit_missing.subscribe(self.follower_dispatch.route)
         self.read_batcher.unbatched.subscribe(self.reads.execute_individually)
+        self.repair.started.subscribe(self.ready_loop.request_drive)
+        self.repair.halted.subscribe(self.reads.reroute, self.blocking.retry_reads, self._node.slots_changed.emit)
         leadership = self.leadership
         for part in (
             self.ready_loop, self.blocking, self.forwarder, self.watches, self.reads, self.durability_waits,

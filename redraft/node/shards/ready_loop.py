@@ -30,6 +30,7 @@ from redraft.node.replica.key_accesses import KeyAccesses
 from redraft.node.replica.leadership import Leadership
 from redraft.node.replica.memory_quota import MemoryQuota
 from redraft.node.replica.proxy_sessions import ProxySessions
+from redraft.node.replica.replica_repair import ReplicaRepair
 from redraft.node.replica.shard_clock import ShardClock
 from redraft.node.replica.watches import Watches
 from redraft.node.transport.outbox import Outbox
@@ -101,6 +102,7 @@ class ReadyLoop:
         peers: Outbox,
         proxies: ProxySessions,
         reads: ReadIndexReads,
+        repair: ReplicaRepair,
         active_expiry: ActiveExpiry,
         memory_quota: MemoryQuota,
         scheduler: Scheduler,
@@ -123,6 +125,7 @@ class ReadyLoop:
         self._peers = peers
         self._proxies = proxies
         self._reads = reads
+        self._repair = repair
         self._reaper = active_expiry
         self._memory_quota = memory_quota
         self._scheduler = scheduler
@@ -196,6 +199,10 @@ class ReadyLoop:
             self._drop_replica()
         self.propose()
         self._is_behind = False
+        if self._repair.is_active:
+            self._repair.step()
+            if self._repair.can_install():
+                self._replace(self._flusher.replace_image)
         while raft.has_ready() and not node.is_repairing_log:
             self.has_advanced = True
             if self._applied_ms == node.steady_ms and self._is_over_apply_budget():
@@ -212,6 +219,7 @@ class ReadyLoop:
             if ready.committed or ready.snapshot is not None:
                 self._applied_ms = node.steady_ms
                 outcomes = shard.apply_committed(ready)
+                self._repair.step()  # before anything can see a partly applied entry
                 while node.loading and shard.keyspace.lazy_free:  # no tick frees deleted data during a replay
                     shard.keyspace.free_some(1_000_000)
                 if shard.keyspace.ownership is not self._ownership or shard.applied.conf is not self._conf:
@@ -286,9 +294,9 @@ class ReadyLoop:
         self.deliver(self._shard.reject_unproposed() + self._shard.fail_in_flight(self._shard.raft.term))
 
     def _want_snapshot(self, peers: Sequence[NodeId]) -> None:
-        """Schedule a snapshot for `peers`, flushing first if there is no image yet."""
+        """Schedule a snapshot for `peers`, flushing first if there is no image yet or it is too old for a repair."""
         if self._shard.flushed:
-            self._state.snapshot_requests += peers
+            self._state.snapshot_requests += [peer for peer in peers if self._repair.prepare_image_for(peer)]
         else:
             self._flusher.request(lambda: self._state.snapshot_requests.extend(peers))
 

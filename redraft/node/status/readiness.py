@@ -69,6 +69,8 @@ def troubles(node: Node) -> list[str]:
 def _shard_problem(shard_ctx: ShardContext) -> str:
     if shard_ctx.redirect.reachable_leader() == NO_NODE:
         return "has no leader that this node can reach"
+    if shard_ctx.shard.raft.is_halted:
+        return "has a corrupt replica and is waiting for a snapshot"
     if shard_ctx.prepared_snapshot is not None:
         return "is installing a snapshot"
     lag = shard_ctx.reads.lag_entries()

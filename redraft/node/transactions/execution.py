@@ -9,7 +9,7 @@ from typing import NoReturn
 
 from redraft.commands.command import Command, Kind, Reply
 from redraft.commands.table import CommandTable
-from redraft.error_codes import REPLY_TOO_LARGE
+from redraft.error_codes import REPLICA_CORRUPT, REPLY_TOO_LARGE, VALUE_LOST
 from redraft.errors import CommandError
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.clients.session import Session
@@ -180,6 +180,10 @@ class Execution:
             self._remote_ns += took_ns
             if is_omitted and not self._passes_reply:
                 raise _Refused(REPLY_TOO_LARGE)
+        if isinstance(reply := result[0], CommandError) and (
+            REPLICA_CORRUPT.matches(reply) or VALUE_LOST.matches(reply)
+        ):
+            raise _Refused(reply.text)
         return result
 
     # `ShardCalls`.

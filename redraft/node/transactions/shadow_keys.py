@@ -12,6 +12,7 @@ from redraft.commands.command import Reply
 from redraft.commands.context import Context
 from redraft.commands.table import CommandTable
 from redraft.errors import CommandError
+from redraft.keyspace.cache.cold import ColdReadError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.waiters import DbKey
 from redraft.node.transport.transaction_messages import Call
@@ -41,7 +42,8 @@ def copy_keys(table: CommandTable, keyspace: Keyspace, calls: list[Call]) -> dic
         database = keyspace.maybe_database(number)
         if database is not None and (size := database.usage_bytes(key)) <= min(MAX_KEY_BYTES, MAX_TOTAL_BYTES - total):
             total += size
-            records[number, key] = database.record(key) if key in database else b""
+            with suppress(ColdReadError):  # the call itself reports it
+                records[number, key] = database.record(key) if key in database else b""
     return records
 
 

@@ -36,6 +36,7 @@ from redraft.cluster.records import NodeRecord
 from redraft.cluster.table import ClusterMetadata
 from redraft.errors import CorruptDataError, StorageError
 from redraft.ids import METADATA_GROUP, NO_NODE, GroupId, Index, NodeId, Term
+from redraft.keyspace.cache.lost_values import is_loss_record
 from redraft.keyspace.keyspace import Keyspace, KeyspaceMeta
 from redraft.keyspace.transactions import EMPTY_LEDGER
 from redraft.node.peers.amnesia import without_former_groups
@@ -54,6 +55,7 @@ from redraft.storage.image_reader import ImageReader
 from redraft.storage.image_records import PART_BYTES
 from redraft.storage.log_reader import LAST_NUMBER, GroupState, Hole, LogReader
 from redraft.storage.log_store import GroupUpdate, LogStore
+from redraft.storage.loss_journal import read_losses
 from redraft.storage.overwritten import find_overwritten
 from redraft.storage.salvage import LostKeys, open_log, readable
 from redraft.storage.stopped import StoppedDirectory
@@ -186,7 +188,7 @@ def rebuild_directory(old: StoppedDirectory, new: Path, scratch: Path) -> Repair
         starts: dict[GroupId, tuple[GroupState, SnapshotMeta, FlushPoint | None]] = {}
         for group in groups:
             state, point = states[group], _point(old, group, damage)
-            if point is not None and _log_covers_image(log, state, point) and _has_lost_keys(old, group):
+            if point is not None and _log_covers_image(log, state, point) and _needs_replay(old, group):
                 found.replayed.append(group)
                 point = None
             base = state.start
@@ -281,9 +283,24 @@ def _log_covers_image(log: LogReader, state: GroupState, point: FlushPoint) -> b
     return any((entry.index, entry.term) == (point.applied.index, point.applied.term) for entry, _ in whole)
 
 
-def _has_lost_keys(directory: StoppedDirectory, group: GroupId) -> bool:
+def _needs_replay(directory: StoppedDirectory, group: GroupId) -> bool:
     with directory.image(group) as image:
+        if read_losses(image.path):
+            return False  # a replay of the whole log would execute the writes that failed on these values
         return any(isinstance(found, LostKeys) for found in readable(image))
+
+
+def _with_losses(image: ImageReader) -> Iterator[tuple[bytes, bytes] | LostKeys]:
+    """Like `readable`, with the records of the image's loss journal merged in."""
+    losses = read_losses(image.path)
+    pending = sorted(losses.items(), reverse=True)
+    yield from (LostKeys(b"", b"", "the running node could not read its value", key) for key in sorted(losses))
+    for found in readable(image):
+        while pending and not isinstance(found, LostKeys) and pending[-1][0] <= found[0]:
+            yield pending.pop()
+        if isinstance(found, LostKeys) or found[0] not in losses:
+            yield found
+    yield from reversed(pending)
 
 
 def _proposed(identity: NodeIdentity, change: Change) -> bytes:
@@ -351,7 +368,7 @@ def _copy_image(reader: ImageReader | None, storage: DiskShardStorage, point: Fl
     writer = storage.writer()
     named = point.keyspace.prefixes()
     keys = 0
-    for found in () if reader is None else readable(reader):
+    for found in () if reader is None else _with_losses(reader):
         if isinstance(found, LostKeys):
             lost.append(found)
             continue
@@ -359,7 +376,8 @@ def _copy_image(reader: ImageReader | None, storage: DiskShardStorage, point: Fl
         if key[:4] not in named:
             continue
         try:
-            codec.decode(record)
+            if not is_loss_record(record):
+                codec.decode(record)
         except CorruptDataError as error:
             lost.append(LostKeys(b"", b"", str(error), key))
             continue

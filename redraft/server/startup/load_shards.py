@@ -53,7 +53,7 @@ def _load(storages: Mapping[GroupId, DiskShardStorage], cache_bytes: int, capaci
 
     shards, left_bytes = {}, cache_bytes
     for group, storage in storages.items():
-        loaded = storage.load(on_progress, cache_bytes=left_bytes)
+        loaded = storage.load_at_startup(on_progress, cache_bytes=left_bytes)
         shards[group] = Stored(loaded, storage)
         left_bytes -= loaded[0].resident_bytes()
         if left_bytes < cache_bytes:

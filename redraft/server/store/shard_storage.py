@@ -34,9 +34,17 @@ from redraft.storage.directory import DataDirectory, NodeIdentity, make_director
 from redraft.storage.image import Image
 from redraft.storage.image_records import FORMAT, FORMAT_WITHOUT_SLOTS, ImageMeta
 from redraft.storage.log_store import LogStore
-from redraft.storage.markers import CLEAR_MARKER, NEW_IMAGE, NEW_IMAGE_MARKER, RESTORE_MARKER, SNAPSHOT_MARKER
+from redraft.storage.loss_journal import append_losses, read_losses
+from redraft.storage.markers import (
+    CLEAR_MARKER,
+    CORRUPT_MARKER,
+    NEW_IMAGE,
+    NEW_IMAGE_MARKER,
+    RESTORE_MARKER,
+    SNAPSHOT_MARKER,
+)
 from redraft.storage.open_images import OpenImages
-from redraft.storage.rocks import translated
+from redraft.storage.rocks import is_corruption, translated
 from redraft.values.packed import canonical
 
 YIELD_EVERY = 500
@@ -56,6 +64,7 @@ class DiskShardStorage:
         self.image = image
         self._store = store
         self._group = group
+        self.load_error = ""
         self._prepared: _Prepared | None = None
         self._replacing = SharedLock()
         """Shared while the image is read or checkpointed, and exclusive while it is replaced."""
@@ -65,7 +74,12 @@ class DiskShardStorage:
     def read(self, image_key: bytes) -> bytes | None:
         """A record of the image, or None. Raises StorageError."""
         with self._replacing:
-            return self.image.get(image_key)
+            try:
+                return self.image.get(image_key)
+            except StorageError as error:
+                if is_corruption(error):
+                    raise CorruptDataError(str(error)) from None
+                raise
 
     def read_all(self, image_keys: list[bytes]) -> list[bytes | None]:
         """Batch version of `read`, for any thread. Raises StorageError."""
@@ -210,6 +224,56 @@ class DiskShardStorage:
         self._generations = prepared.point.keyspace.image_generations()
         return prepared.keyspace, prepared.point.applied
 
+    def replace_image(self) -> tuple[Keyspace, AppliedPoint]:
+        """Install the prepared snapshot as the image, and keep the log. Raises StorageError."""
+        prepared, self._prepared = self._prepared, None
+        assert prepared is not None
+        self._store.sync()
+        with translated(f"replacing the image {self.image.path}"):
+            self.incoming.rename(self._remove_new_image())
+            sync_directory(self.image.path.parent)
+        applied = prepared.point.applied
+        self._swap_in(SnapshotMeta(applied.index, applied.term, applied.conf), prepared.point)
+        return prepared.keyspace, applied
+
+    def mark_corrupt(self) -> None:
+        """Let a restart wait for a snapshot instead of refusing the current image, if the disk allows it."""
+        with suppress(OSError, StorageError):
+            write_file(self.image.path / CORRUPT_MARKER, b"")
+
+    def record_losses(self, records: dict[bytes, bytes]) -> None:
+        """Add to the image's loss journal. Raises StorageError."""
+        with self._replacing:
+            append_losses(self.image.path, records)
+
+    def preserve_image(self) -> str:
+        """Hard-link the image's files into a new directory, and return its path. Raises StorageError."""
+        path = self.image.path
+        kept = path.with_name(f"{path.name}.damaged-{time.time_ns()}")
+        with self._replacing, translated(f"preserving the image {path}"):
+            make_directory(kept)
+            for file in path.glob("*"):
+                with suppress(FileNotFoundError):  # a compaction has just removed it
+                    (kept / file.name).hardlink_to(file)
+            sync_directory(kept)
+        return str(kept)
+
+    def load_at_startup(self, progress: Callable[[int], None], *, cache_bytes: int) -> tuple[Keyspace, AppliedPoint]:
+        """Like `load`, but an unreadable image that was marked as corrupt yields no keys and sets `load_error`."""
+        if read_losses(self.image.path):
+            raise CorruptDataError(f"the image {self.image.path} has lost values, and its rebuild was interrupted")
+        try:
+            return self.load(progress, cache_bytes=cache_bytes)
+        except CorruptDataError as error:
+            meta, log = self.image.meta(), self._store.group(self._group)
+            if meta is None or not (self.image.path / CORRUPT_MARKER).exists():
+                raise
+            point = point_of(self.image.path, meta)
+            if not log.start.index <= point.applied.index <= log.last_index():
+                raise
+            self.load_error = str(error)
+            return Keyspace.load(point.keyspace, ()), point.applied
+
     def clear(self) -> None:
         """Delete the image and the log. Raises StorageError.
 
@@ -282,6 +346,10 @@ class DiskShardStorage:
         applied = point.applied
         meta = SnapshotMeta(applied.index, applied.term, applied.conf)
         _check_snapshot(new.path, meta, yields=True)
+        self._swap_in(meta, point)
+
+    def _swap_in(self, meta: SnapshotMeta, point: FlushPoint) -> None:
+        """Replace the image with the verified one in `NEW_IMAGE`."""
         with self._replacing.exclusive():
             self.image.close()
             _write_marker(self.image.path, NEW_IMAGE_MARKER, meta)

@@ -28,6 +28,7 @@ import trio
 from redraft.commands.dump_contents import content_of
 from redraft.errors import CommandError, CorruptDataError, StorageError
 from redraft.ids import FIRST_SHARD_GROUP, SLOT_COUNT, GroupId
+from redraft.keyspace.cache.lost_values import is_loss_record, loss_message
 from redraft.keyspace.image_keys import key_of, slot_of
 from redraft.keyspace.lazy_free import LazyFreeQueue
 from redraft.keyspace.ownership import Ownership
@@ -381,6 +382,8 @@ def _records(directory: Path, parts: RdbContents) -> Iterator[bytes]:
             key = key_of(image_key, has_slots=has_slots)
             if number is None or (hidden and (slot_of(image_key) if has_slots else key_slot(key)) in hidden):
                 continue  # a flushed database, an idempotency record, or another shard's key
+            if is_loss_record(record):
+                raise StorageError(f"database {number}: {loss_message(key)}")
             if number != last:
                 yield file_writer.database(number)
                 last = number

@@ -25,7 +25,6 @@ import trio
 from redraft.ids import GroupId, NodeId
 from redraft.node.shards.context import ShardContext
 from redraft.node.transport.outbox import Outbox
-from redraft.raft.progress import ProgressState
 
 MAX_CONCURRENT = 4
 """Maximum concurrent transfers, the same as for flushes: each reads a whole image in a thread and contends for the
@@ -76,4 +75,4 @@ def _is_wanted(shard_ctx: ShardContext, peer: NodeId) -> bool:
     """Whether this node still leads the shard and the peer still needs a snapshot."""
     leader = shard_ctx.shard.raft.leader
     progress = None if leader is None else leader.followers.get(peer)
-    return progress is not None and progress.state is ProgressState.SNAPSHOT and progress.snapshot is None
+    return progress is not None and progress.needs_snapshot()

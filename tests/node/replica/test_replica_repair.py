@@ -1,0 +1,193 @@
+"""An unreadable cold value is repaired from another replica, or else fails only the commands that need it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from redraft.error_codes import REPLICA_CORRUPT, VALUE_LOST
+from redraft.keyspace.cache.replacement import unload
+from support.fleet import Fleet, say
+from support.world import World
+
+SWALLOWS = "pcall(function() redis.pcall('GET', KEYS[1]) end) return redis.call('SET', KEYS[2], 'wrong')"
+
+
+def corrupt(world: World, key: bytes = b"bad") -> dict[bytes, bytes]:
+    """Make all values cold and remove one key's record. Returns what was removed."""
+    removed = {}
+    for shard_ctx in world.node.shards:
+        shard_ctx.flusher.request()
+        shard_ctx.activate()
+        world.finish()
+        database = shard_ctx.shard.keyspace.databases[0]
+        for each in list(database.keys_from(b"")):
+            assert database.is_flushed(each)
+            unload(database, each)
+        database.cache.changed[database] = None
+        records = world.storages[shard_ctx.shard.group].records
+        removed |= {name: records.pop(name) for name in list(records) if name.endswith(key)}
+    assert removed
+    return removed
+
+
+def losses(replies: list[Any]) -> list[Any]:
+    return ["lost" if VALUE_LOST.matches(str(each)) else each for each in replies]
+
+
+def lone_node(**settings: Any) -> World:
+    world = World(**settings)
+    world.connect().pipeline("SET bad 1", "SET a 1", "SET b 1")
+    corrupt(world)
+    return world
+
+
+@pytest.mark.parametrize("shards", [1, 4])
+@pytest.mark.parametrize(
+    "line",
+    [
+        "GET bad", "MGET a b bad", "INCR bad", "SETRANGE bad 9 x", "RENAME bad a", "RENAME bad b", "COPY bad a REPLACE",
+        "BITOP OR a b bad", "LCS a bad", "DUMP bad", "GETEX bad", "PFADD bad", "BLPOP bad 0", "MOVE bad 1",
+        "SET bad 2 GET", "REDRAFT ONCE name INCR bad",
+    ],
+)  # fmt: skip
+def test_a_command_that_needs_a_lost_value_fails_and_changes_nothing(line: str, shards: int) -> None:
+    world = lone_node(initial_shards=shards)
+    for _ in range(2):
+        replies = world.connect().pipeline(line, "GET a", "GET b", "EXISTS bad", "GET bad")
+        assert losses(replies) == ["lost", b"1", b"1", 1, "lost"]
+        world.finish()
+        world.restart()
+
+
+def test_other_calls_of_a_run_succeed_and_replay_alike() -> None:
+    world = lone_node()
+    for count in (2, 3):
+        assert losses(world.connect().pipeline("INCR a", "INCR bad", "INCR b")) == [count, "lost", count]
+        world.finish()
+        world.restart()
+        assert losses(world.connect().pipeline("GET a", "GET bad")) == [b"%d" % count, "lost"]
+
+
+@pytest.mark.parametrize(("line", "value"), [("SET bad 5", b"5"), ("DEL bad", None), ("FLUSHALL", None)])
+def test_overwriting_or_deleting_heals_a_key(line: str, value: bytes | None) -> None:
+    world = lone_node()
+    assert losses(world.connect().pipeline("GET bad", line, "GET bad"))[::2] == ["lost", value]
+    world.finish()
+    world.restart()
+    assert world.connect()("GET", "bad") == value
+
+
+@pytest.mark.parametrize("shards", [1, 4])
+def test_pcall_cannot_catch_a_lost_value(shards: int) -> None:
+    client = lone_node(initial_shards=shards).connect()
+    for key in ("a", "b"):
+        assert losses([client("EVAL", SWALLOWS, 2, "bad", key), client("GET", key)]) == ["lost", b"1"]
+
+
+def test_a_flush_keeps_the_type_and_deadline_of_a_lost_value() -> None:
+    world = World()
+    world.connect()("RPUSH", "bad", "x")
+    corrupt(world)
+    world.connect().pipeline("PEXPIREAT bad 9000000000000", "SAVE")
+    world.finish()
+    assert world.node.integrity.lost_values == world.node.integrity.repaired == 1
+    world.restart()
+    assert losses(world.connect().pipeline("LLEN bad", "PEXPIRETIME bad")) == ["lost", 9000000000000]
+    assert world.node.shards[0].shard.keyspace.databases[0].type_name(b"bad", 0) == b"list"
+
+
+def test_a_value_stays_lost_if_its_record_becomes_readable_again() -> None:
+    world = World()
+    client = world.connect()
+    client("SET", "bad", 1)
+    removed = corrupt(world)
+    client.ask("GET bad")
+    world.tick()
+    next(iter(world.storages.values())).records.update(removed)
+    world.finish()
+    world.restart()
+    assert losses([*client.replies(), world.connect()("GET", "bad")]) == ["lost", "lost"]
+
+
+def test_values_read_during_a_rebuild_are_unloaded_again() -> None:
+    world = lone_node()
+    client = world.connect()
+    client.pipeline("CONFIG SET value-cache-size 1", "GET bad")
+    world.settle()
+    assert client.pipeline("GET a", "INCR b") == [b"1", 2]
+    world.settle()
+    assert world.node.shards[0].flusher.needs_rebuild
+    assert world.node.shards[0].shard.keyspace.databases[0].footprint.cold_values == 2
+    world.finish()
+    assert client("MGET", "a", "b") == [b"1", b"2"]
+
+
+def cluster(corrupt_node: int, size: int = 3) -> Fleet:
+    fleet = Fleet(size)
+    fleet.elect(1)
+    say(fleet, fleet[1].connect(), "MSET bad 1 a 1 b 1")
+    corrupt(fleet[corrupt_node])
+    return fleet
+
+
+def assert_repaired(fleet: Fleet, node: int, values: list[bytes]) -> None:
+    for _ in range(3):
+        fleet.pass_time(300)
+        for world in fleet.worlds.values():
+            world.finish()
+    assert fleet[node].node.integrity.repaired == 1
+    for world in fleet.worlds.values():
+        shard = world.node.shards[0].shard
+        assert shard.is_held
+        assert [shard.keyspace.databases[0].peek(key) for key in (b"a", b"bad", b"b")] == values
+
+
+@pytest.mark.parametrize("size", [2, 3])
+@pytest.mark.parametrize("node", [1, 2])
+def test_a_partly_applied_entry_is_neither_served_nor_flushed(node: int, size: int) -> None:
+    fleet = cluster(node, size)
+    shard_ctx = fleet[node].node.shards[0]
+    flushed, first_index = shard_ctx.shard.flushed, shard_ctx.shard.raft.first_index
+    fleet._carry_snapshots = lambda world: None
+    say(fleet, fleet[1].connect(), "MULTI", "INCR a", "INCR bad", "INCR b", "EXEC")
+    shard_ctx.flusher.request()
+    fleet.pass_time(200)
+    assert fleet.leader() != node
+    assert say(fleet, fleet[node].connect(), "READONLY", "MGET a bad b", "INCR a")[1:] == [[b"2"] * 3, 3]
+    fleet[node].finish()
+    assert shard_ctx.shard.flushed == flushed
+    del fleet._carry_snapshots
+    assert_repaired(fleet, node, [b"3", b"2", b"2"])
+    assert shard_ctx.shard.raft.first_index == first_index
+
+
+@pytest.mark.parametrize("node", [1, 2])
+def test_a_failed_read_can_be_retried_at_once(node: int) -> None:
+    fleet = cluster(node)
+    client = fleet[node].connect()
+    assert REPLICA_CORRUPT.matches(str(say(fleet, client, "GET bad")[0]))
+    assert say(fleet, client, "GET bad") == [b"1"]
+    assert_repaired(fleet, node, [b"1"] * 3)
+
+
+def test_a_script_on_a_corrupt_leader_logs_nothing() -> None:
+    fleet = cluster(1)
+    client = fleet[1].connect()
+    client.send(f"EVAL \"redis.call('INCR', 'b') {SWALLOWS}\" 2 bad a\r\n".encode())
+    fleet.pass_time(300)
+    assert REPLICA_CORRUPT.matches(str(client.replies()))
+    assert_repaired(fleet, 1, [b"1"] * 3)
+
+
+def test_a_halted_replica_passes_on_entries_that_only_it_has() -> None:
+    fleet = cluster(2)
+    fleet.kill(3)
+    assert say(fleet, fleet[1].connect(), "INCR bad") == [2]
+    fleet.kill(1)
+    assert fleet[2].node.shards[0].shard.raft.is_halted
+    fleet.start(3)
+    fleet.pass_time(6000)
+    assert fleet.leader() == 3
+    assert_repaired(fleet, 2, [b"1", b"2", b"1"])
