@@ -73,7 +73,7 @@ def test_a_field_is_set_by_its_owner_only(field: str, owners: set[str]) -> None:
 
 def test_a_node_is_notified_when_its_fast_path_conditions_change() -> None:
     """`NodeServices` passes `on_mode_changed` to the pause and the statistics recorder."""
-    assert files_with("on_mode_changed") == {"node/shards/services.py", "node/lifecycle.py"}
+    assert files_with("on_mode_changed") == {"node/shards/services.py", "node/lifecycle.py", "node/loop/write_stall.py"}
     assert files_with(r"monitors(\[|\.(pop|clear|update|setdefault))") == {"node/stats/recorder.py"}
 
 

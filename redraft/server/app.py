@@ -5,7 +5,7 @@ and replays the rest of the log through Raft. Connections wait in the listen bac
 
 Nothing but the lock is written until all known committed entries are replayed, so a refused startup leaves the
 directory unchanged. The exception is an interrupted snapshot installation, recovery or replica removal, which is
-completed first, once its files are verified.
+completed first, once its files are verified. A replay that overflows the value cache also flushes as it goes.
 
 Shutdown applies and answers pending proposals, flushes the memtable (unless SHUTDOWN NOSAVE), closes the stores and
 releases the lock.

@@ -15,7 +15,6 @@ from redraft.config.settings import Settings
 from redraft.ids import GroupId
 from redraft.keyspace.cache.value_cache import budget_bytes
 from redraft.node.shards.context import Stored
-from redraft.server.process_info import trim
 from redraft.server.store.shard_storage import DiskShardStorage
 from redraft.server.system import capacity, gc_control
 
@@ -38,7 +37,6 @@ def load_shards(settings: Settings, storages: Mapping[GroupId, DiskShardStorage]
             return _load(storages, cache_bytes, capacity_bytes)
         log.warning("the keys take most of this node's memory; loading again without caching values")
         gc.collect()
-        trim()
         return _load(storages, 0, capacity_bytes)
 
 

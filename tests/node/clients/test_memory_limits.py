@@ -95,6 +95,7 @@ def test_a_copy_is_logged_only_if_it_fits(world: World, client: Client, write: s
     client("GEOADD", "geo", 1, 1, value)
     client("RPUSH list string")
     client("CONFIG SET memory-capacity 1mb")
+    world.finish()
     index = world.node.shards[0].shard.applied.index
     assert client.pipeline(write, "EXISTS to") == [REFUSED, 0]
     assert world.node.shards[0].shard.applied.index == index
@@ -124,6 +125,7 @@ def test_a_full_node_takes_writes_that_allocate_little(client: Client) -> None:
     client("SET", "bits", VALUE)
     client("ZADD", "z", *(word for n in range(2000) for word in (n, f"member{n}")))
     client("CONFIG SET memory-capacity 1mb")
+    client.world.finish()
     assert client.pipeline("SETBIT bits 8000000 1", "ZRANGESTORE top z 0 9", "RENAME bits b") == [0, 10, b"OK"]
 
 
@@ -283,6 +285,7 @@ def test_metered_writes_behave_like_ordinary_ones(seed: int, monkeypatch: pytest
 def test_popped_data_is_always_delivered(client: Client) -> None:
     client("RPUSH", "k", *[VALUE] * 10)
     assert client("LRANGE k 0 -1") == TOO_LARGE
+    client.world.finish()
     assert client("LPOP k 10") == [VALUE] * 10
 
 

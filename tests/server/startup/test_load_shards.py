@@ -14,7 +14,9 @@ from support.shards import ShardedWorld
 
 
 @pytest.mark.parametrize(("free_bytes", "resident_values"), [(500_000, 15), (200_000, 0)])
-def test_values_are_cached_only_if_memory_is_left(free_bytes: int, resident_values: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_values_are_cached_only_if_memory_is_left(
+    free_bytes: int, resident_values: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     world = ShardedWorld()
     world.connect().pipeline(*[f"SETRANGE k{number} 9999 v" for number in range(20)], "SAVE")
     world.finish()
@@ -24,7 +26,6 @@ def test_values_are_cached_only_if_memory_is_left(free_bytes: int, resident_valu
     }
     monkeypatch.setattr(capacity, "free_bytes", lambda _: free_bytes)
     monkeypatch.setattr(gc_control, "gc_suspended", nullcontext)
-    monkeypatch.setattr(load_shards, "trim", lambda: None)
     shards = load_shards.load_shards(Settings(memory_capacity=1_000_000, value_cache_size=155_000), storages)
     keyspaces = [each.loaded[0] for each in shards.values()]
     assert sum(len(each.database(0)) for each in keyspaces) == 20

@@ -191,6 +191,7 @@ def test_panels_show_a_degraded_cluster_and_escape_its_values() -> None:
         "clients": [],
         "slowlog": [[1, 0, 20_000, ["GET", EVIL], "127.0.0.1:1"]],
         "errors": [],
+        "value_cache": [],
     }
     html = "".join(render_blocks("panels.html", context).values())
     assert "<script>" not in html
