@@ -177,7 +177,11 @@ class Database:
     def get_all(self, keys: list[bytes], now_ms: int) -> list[AnyValue | None]:
         """Batch version of `get`, three times as fast per key."""
         if self.footprint.cold_values:
-            self.cache.load_all(self, keys)
+            return self.cache.get_all(self, keys, now_ms)
+        return self.get_resident(keys, now_ms)
+
+    def get_resident(self, keys: list[bytes], now_ms: int) -> list[AnyValue | None]:
+        """Like `get_all`, but any cold values are read one by one."""
         if not self.has_expired(now_ms):
             segments, cache = self.segments, self.cache
             values = [segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key) for key in keys]

@@ -125,21 +125,45 @@ class ValueCache:
         value = from_record(database.cold_store.read(database.generation, key))[0]
         return self._install(database, key, value, size)
 
-    def load_all(self, database: Database, keys: list[bytes]) -> None:
-        """Load the cold values among `keys` with one read. An unreadable one stays cold, for its lookup to report."""
+    def get_all(self, database: Database, keys: list[bytes], now_ms: int) -> list[AnyValue | None]:
+        """`Database.get_all` for a database with cold values, which are read with one call."""
         segments = database.segments
         sizes = {
             key: stored.counted_bytes
-            for key in keys
+            for key in (database.existing(keys, now_ms) if database.has_expired(now_ms) else keys)
             if type(stored := segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key)) is Cold
         }
-        records = database.cold_store.read_for_lookup(database.generation, list(sizes))
-        for key, record in records:
+        if not sizes or not (uncached := self._load_all(database, sizes)):
+            return database.get_resident(keys, now_ms)
+        others = database.get_resident([key for key in keys if key not in uncached], now_ms)
+        self.lookups += len(keys) - len(others)
+        self.misses += len(uncached)
+        others.reverse()
+        return [uncached[key] if key in uncached else others.pop() for key in keys]
+
+    def _load_all(self, database: Database, sizes: dict[bytes, int]) -> dict[bytes, bytes]:
+        """Load cold values. An unreadable one stays cold, for its lookup to report.
+
+        A full cache takes a string only at its second miss, since loading and unloading it costs more than the read.
+        Returns the strings that it did not take.
+        """
+        recency = self.recency if self._is_full(0) else None
+        uncached = {}
+        for key, record in database.cold_store.read_for_lookup(database.generation, list(sizes)):
+            if not record:
+                continue
             try:
-                if record:
-                    self._install(database, key, from_record(record)[0] if record[0] else record[1:], sizes[key])
+                value = from_record(record)[0] if record[0] else record[1:]
             except CorruptDataError:
                 continue
+            if recency is not None and type(value) is bytes and not recency.record_miss(key):
+                uncached[key] = value
+            else:
+                self._install(database, key, value, sizes[key])
+        return uncached
+
+    def _is_full(self, added_bytes: int) -> bool:
+        return self._trimmed_bytes + added_bytes > self.limit_bytes - self.limit_bytes // PROBATION_DIVISOR
 
     def _install(self, database: Database, key: bytes, value: AnyValue | Packed, size: int) -> AnyValue | Packed:
         database.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK][key] = value
@@ -150,7 +174,7 @@ class ValueCache:
         limit = self.limit_bytes
         if self._loaded_bytes > limit // SLACK_DIVISOR:
             self.is_urgent = True
-        if self._replacement is not None and self._trimmed_bytes + size > limit - limit // PROBATION_DIVISOR:
+        if self._replacement is not None and self._is_full(size):
             self._replacement.admit(database, key, size + VALUE_BYTES)
         return value
 

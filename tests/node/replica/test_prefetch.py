@@ -255,6 +255,19 @@ def test_waiting_for_a_cpu_or_the_gil_is_not_blamed_on_the_disk(counters, in_job
     assert latency.disk_ns(latency.mark(), in_job=in_job) == expected_ns
 
 
+def test_a_full_cache_takes_the_strings_of_a_batch_at_their_second_miss() -> None:
+    world = World(value_cache_size=100_000)
+    client, database = world.connect(), world.node.shards[0].shard.keyspace.databases[0]
+    client.pipeline("SET a 1", "SET expired 2 PX 5000", "RPUSH list x")
+    unload_all(world)
+    client("SET", "large", bytes(97_000))
+    for stored in (database.stored(b"a"), b"1"):
+        values = database.get_all([b"none", b"a", b"expired", b"large", b"a"], world.clock.now_ms() + 6000)
+        assert values == [None, b"1", None, bytes(97_000), b"1"]
+        assert database.stored(b"a") == stored
+    assert client("MGET", "list", "a") == [None, b"1"]
+
+
 def test_reads_are_inline_only_while_they_are_fast() -> None:
     clock = mock.Mock(return_value=0)
     latency = read_latency.ReadLatency(clock)
