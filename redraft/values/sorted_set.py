@@ -295,7 +295,8 @@ class SortedSet(Members):
     def at_ranks(self, ranks: list[int]) -> Iterator[Pair]:
         """Iterate over the pairs with the given ranks. O(log n) each, or O(n) in total if that is faster."""
         order = list(self._order) if len(ranks) * 64 > len(self) > MAX_KEYS else self._order
-        return map(pair_at, [order[rank] for rank in ranks])
+        pairs = {rank: pair_at(order[rank]) for rank in set(ranks)}  # a repeated member must not be copied again
+        return map(pairs.__getitem__, ranks)
 
     def between(self, low: float, high: float) -> Iterator[Pair]:
         """Iterate over the pairs with scores in [`low`, `high`). This never has to rebuild the rank index. Any change

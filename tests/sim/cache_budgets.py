@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING
 
-from redraft.keyspace.cache.value_cache import ValueCache
+from redraft.node.node import Node
 from sim.events import SECOND
 from sim.profiles import parameter
 from sim.recurring_events import RecurringEvents
@@ -40,12 +40,13 @@ class CacheBudgets(RecurringEvents):
 
     def on_closed(self, machine: Machine) -> None:
         """Keep the counts of a process that has exited."""
-        self._counts += _counts_of(machine.node.value_cache)
+        self._counts += _counts_of(machine.node)
 
     def counts(self) -> dict[str, int]:
-        """The cold reads and unloads of all processes so far."""
-        return dict(sum([_counts_of(machine.node.value_cache) for machine in self._cluster.up()], self._counts))
+        """The cold reads, unloads and write stalls of all processes so far."""
+        return dict(sum([_counts_of(machine.node) for machine in self._cluster.up()], self._counts))
 
 
-def _counts_of(cache: ValueCache) -> Counter[str]:
-    return Counter({"cold reads": cache.misses, "unloads": cache.unloads})
+def _counts_of(node: Node) -> Counter[str]:
+    cache = node.value_cache
+    return Counter({"cold reads": cache.misses, "unloads": cache.unloads, "write stalls": node.statistics.write_stalls})
