@@ -41,6 +41,7 @@ class WriteStall:
         is_lagging = self._pacer.step()
         if not (is_lagging or self._has_lagging_peer or node.is_write_stalled or self._pacer.paused):
             return
+        node.shards[0].idle_ticks = 0  # a sleeping node would be late to report the end of its lag
         now_ms = node.steady_ms
         if is_lagging and not self._is_lagging:
             self._lagging_since_ms = self._flushing_ms = now_ms

@@ -67,6 +67,15 @@ def test_the_end_of_a_stall_does_not_end_client_pause() -> None:
     assert writer.pipeline() == [b"OK"]
 
 
+def test_a_stalled_node_skips_no_raft_ticks() -> None:
+    fleet = Fleet(**SMALL)
+    fleet.elect()
+    client = fleet[1].connect()
+    assert not all(say(fleet, client, f"SET k{number} {VALUE}") for number in range(100))
+    fleet.pass_time(100 * RAFT_TICK_MS)
+    assert [world.node.quiescence.ticks_to_deadline() for world in fleet.worlds.values()] == [1, 1, 1]
+
+
 def test_a_stream_of_writes_does_not_displace_the_working_set() -> None:
     world = World(value_cache_size=400_000, flush_log_bytes=400_000)
     client, hot = world.connect(), [f"hot{number}" for number in range(20)]
