@@ -156,6 +156,8 @@ class ColdStore:
 
     def read_for_lookup(self, generation: int, keys: list[bytes]) -> list[tuple[bytes, bytes | None]]:
         """Like `read_all`, on the node's thread: uses staged records and measures latency."""
+        if self.failures.lost or self.failures.readable is not None:
+            return []  # during a repair, every lookup must go through `read`
         found: list[tuple[bytes, bytes | None]] = []
         if self.staged:
             staged = [self.staged.get((generation, key)) for key in keys]

@@ -106,6 +106,7 @@ def test_a_value_stays_lost_if_its_record_becomes_readable_again() -> None:
     client.ask("GET bad")
     world.tick()
     next(iter(world.storages.values())).records.update(removed)
+    assert losses(world.connect().pipeline(*["GET bad"] * 8)) == ["lost"] * 8
     world.finish()
     world.restart()
     assert losses([*client.replies(), world.connect()("GET", "bad")]) == ["lost", "lost"]
