@@ -79,7 +79,7 @@ def any_command(random: Random) -> Command:
     """Return a random command."""
     while True:
         found: Command = draw(random.choice(_FAMILIES), random)
-        if found and _is_allowed(found):
+        if found and is_allowed(found):
             # Some strategies generate arguments that are not bytes.
             return _in_free_databases(tuple(map(as_bytes, found)), random)
 
@@ -102,7 +102,8 @@ def as_bytes(word: bytes | str) -> bytes:
     return word if isinstance(word, bytes) else word.encode()
 
 
-def _is_allowed(argv: Command) -> bool:
+def is_allowed(argv: Command) -> bool:
+    """Whether a command is cheap and does not disrupt other clients."""
     name = argv[0].upper()
     if name in _NEVER or len(argv) > MAX_WORDS or sum(map(len, argv)) > LONGEST_BYTES:
         return False
