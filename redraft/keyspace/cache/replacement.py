@@ -71,6 +71,9 @@ class Replacement:
         stamps, mask = self.recency.stamps, self.recency.mask
         for _, key, _ in self._arrivals:
             stamps[hash(key) & mask] = 0
+        # Values that are deleted after one read never cause a surplus, so `free` would not drain their entries.
+        while self._probation and self._probation_bytes > 4 * limit_bytes // PROBATION_DIVISOR:
+            self._probation_bytes -= self._probation.popleft()[2]
         self._probation += self._arrivals
         self._arrivals.clear()
         self._epoch_bytes = max(0, self._epoch_bytes + added_bytes)
