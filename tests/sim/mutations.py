@@ -21,6 +21,7 @@ from functools import cache
 from importlib.util import cache_from_source
 from pathlib import Path
 
+from sim.cache_mutations import CACHE_MUTATIONS
 from sim.move_mutations import MIGRATION_MUTATIONS
 from sim.mutation import Mutation
 from sim.quiescence_mutations import QUIESCENCE_MUTATIONS
@@ -47,6 +48,7 @@ MUTATIONS = (
     *MIGRATION_MUTATIONS,
     *QUIESCENCE_MUTATIONS,
     *TRANSACTION_MUTATIONS,
+    *CACHE_MUTATIONS,
     Mutation("vote-not-synced", "a vote is sent before it is durable", (
         ("raft/member.py", "must_sync = bool(entries) or changes_vote or snapshot is not None",
          "must_sync = bool(entries) or snapshot is not None"),

@@ -77,6 +77,7 @@ PROFILES: dict[str, dict[str, Any]] = {
     "busy": {"clients": 5, "client_pause_ns": 100 * MS},
     "frequent-faults": {"fault_interval_ns": SECOND // 2},
     "migrations": {"migrations": True},
+    "frequent-migrations": {"migration_interval_ns": 4 * SECOND},
     "late-ownership": {"migration_fault": "_at_move_come_late"},
     "late-evictions": {"eviction_delay_ns": 300 * MS, "hash_rewrite_share": 1.0},
     "registers": {"key_kinds": ("register",)},
