@@ -1,4 +1,7 @@
-"""Gives the nodes different, tiny value cache budgets, which change at every restart and through CONFIG SET."""
+"""Gives the nodes different, tiny value cache budgets, which change at every restart and through CONFIG SET.
+
+Each change also decides anew whether the disk counts as slow, in which case background jobs prefetch the cold values.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,6 @@ from typing import TYPE_CHECKING
 
 from redraft.node.node import Node
 from sim.events import SECOND
-from sim.profiles import parameter
 from sim.recurring_events import RecurringEvents
 from sim.single_request import SingleRequest
 
@@ -19,6 +21,7 @@ if TYPE_CHECKING:
 AUTO = 0
 """The default setting, which no simulated data set exceeds."""
 BUDGETS = (1, 1, 200, 600, 2000, 8000, 30_000, AUTO)
+SLOW_READ_SHARE = 0.6
 
 
 class CacheBudgets(RecurringEvents):
@@ -30,9 +33,14 @@ class CacheBudgets(RecurringEvents):
 
     def draw(self) -> int:
         """Return a value for `value-cache-size`."""
-        return self._random.choice(parameter("budgets", BUDGETS))
+        return self._random.choice(BUDGETS)
+
+    def draw_read_speed(self, machine: Machine) -> None:
+        """Choose between prefetching and reading on the event loop."""
+        machine.node.prefetcher.latency.forced = self._random.random() < SLOW_READ_SHARE
 
     def happen(self, machine: Machine) -> bool:
+        self.draw_read_speed(machine)
         budget = self.draw() or "auto"
         SingleRequest(self._cluster, machine, ("CONFIG", "SET", "value-cache-size", budget))
         self._cluster.note_event(machine, f"CHAOS value-cache-size {budget}")

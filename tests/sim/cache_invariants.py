@@ -48,4 +48,4 @@ def is_within_budget(machine: Machine) -> bool:
     """Whether a node's values fit its budget, and its cache counts exactly those."""
     cache = machine.node.value_cache
     resident_bytes = sum(shard_ctx.shard.keyspace.resident_bytes() for shard_ctx in machine.node.shards)
-    return cache.resident_bytes == resident_bytes <= cache.limit_bytes
+    return cache._bytes == resident_bytes and cache.resident_bytes <= cache.limit_bytes

@@ -26,6 +26,8 @@ CACHE_MUTATIONS = (
           "= counted_bytes(value)")),
     _bug("stale-cold-deadline", "a flush copies a cold record with its old deadline",
          ("keyspace/flush.py", "codec.with_deadline(old, record[1])", "old")),
+    _bug("stale-prefetched-record", "a prefetched record outlives the flush of a newer value",
+         ("keyspace/cache/value_cache.py", "keyspace.cold_store.drop_outdated()", "pass")),
     _bug("cache-misses-flush", "the cache keeps waiting for a flush that has completed",
          ("keyspace/cache/value_cache.py", "self._replacement.awaits_flush = False", "pass")),
 )  # fmt: skip

@@ -227,6 +227,8 @@ class Cluster:
     def opened(self, machine: Machine) -> None:
         """Called when a process has loaded its data."""
         self.invariants.opened(machine)
+        if self.cache_budgets is not None:
+            self.cache_budgets.draw_read_speed(machine)
 
     def closed(self, machine: Machine) -> None:
         """Called when a process has exited."""

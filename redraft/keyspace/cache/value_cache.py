@@ -184,7 +184,7 @@ class ValueCache:
         """Note that a log entry has changed a keyspace."""
         for database in keyspace.databases.values():
             self.changed[database] = None
-        if keyspace.idempotency_records.changes:
+        if keyspace.idempotency_records.changes or keyspace.idempotency_records.dirty:  # expiry counts as no change
             self.changed[keyspace.idempotency_records] = None
         self._logged_bytes += entry_bytes
         if self._logged_bytes > self.limit_bytes // REMEASURE_DIVISOR:

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from redraft.keyspace.cache.cold import Cold
+from redraft.keyspace.cache.packing import LIVE_TICKS
 from redraft.keyspace.database import Database
 from support.cross_shard import A, B, C, sharded_fleet
 from support.fleet import RAFT_TICK_MS
@@ -58,7 +59,7 @@ class CachedNode:
         return sum(not isinstance(self.database(key).stored(key.encode()), Cold) for key in keys)
 
     def idle(self) -> None:
-        run_with_jobs(self.fleet, 20 * RAFT_TICK_MS)
+        run_with_jobs(self.fleet, (LIVE_TICKS + 5) * RAFT_TICK_MS)
 
     def references(self) -> list[object]:
         """Everything that the cache's bookkeeping refers to, down to the databases, once per reference."""
@@ -176,6 +177,19 @@ def test_values_that_are_read_once_and_deleted_leave_nothing_behind(node: Cached
     assert set(node.each("GETDEL {}", [key for key in keys if not node.resident([key])], 1)) == {VALUE.encode()}
     node.idle()
     assert len(node.references()) < before + 2 * FITTING
+
+
+def test_expired_idempotency_records_stop_counting(node: CachedNode) -> None:
+    keyspace = node.world.node.shards[0].shard.keyspace
+    records = keyspace.idempotency_records
+    records.put(b"token", b"reply")
+    records.set_deadline(b"token", 1 << 60)
+    node.run(f"SET {A} 1", f"DEL {A}", "SAVE")
+    assert node.cache.resident_bytes
+    records.delete_expired(1 << 60, 1)
+    node.cache.on_applied(keyspace, 1)
+    node.cache.trim()
+    assert not node.cache.resident_bytes
 
 
 def test_short_lived_collections_leave_nothing_behind(node: CachedNode) -> None:
