@@ -7,6 +7,7 @@ from random import Random
 from typing import Any
 
 import pytest
+from sim.any_commands import is_allowed
 
 from oracle.drawing import draw
 from oracle.families import FAMILIES, PLAIN
@@ -19,7 +20,6 @@ from redraft.keyspace.undo_log import KeyspaceUndoLog
 from redraft.resp.encoder import encode
 from redraft.shard.shard import AppliedPoint, FlushPoint
 from redraft.values import codec
-from sim.any_commands import is_allowed
 from support.memory_log import MemoryStorage
 from support.shell import NOW_MS, TABLE, as_bytes
 from support.tries import tries
