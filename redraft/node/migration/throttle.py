@@ -17,6 +17,9 @@ if TYPE_CHECKING:
 
 BUSY_COMMANDS_PER_SECOND = 500
 """Commands per second at which a node counts as busy."""
+HYSTERESIS_FACTOR = 10
+"""The threshold is this much lower on a node that was just busy. Otherwise a migration that slows the clients down
+would lose its throttle and slow them further."""
 MIN_SAMPLE_MS = 100
 """The shortest interval over which commands are counted."""
 MAX_SAMPLE_MS = 1000
@@ -39,7 +42,7 @@ class MigrationThrottle:
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self._is_busy = False
-        self._commands = self._counted_ms = self._began_ms = 0
+        self._commands = self._counted_ms = self._began_ms = self._hysteresis_until_ms = 0
         self._idle_us = self._total_idle_us = 0
         """The idle time that no step has used yet, and the running total at the last `record_work`."""
 
@@ -53,9 +56,11 @@ class MigrationThrottle:
         """Update the load estimate from the node's cumulative command count."""
         if (passed_ms := now_ms - self._counted_ms) >= MIN_SAMPLE_MS:
             # Nothing is sampled between migrations, so all commands since the last sample may be recent.
-            self._is_busy = (commands - self._commands) * 1000 >= BUSY_COMMANDS_PER_SECOND * min(
-                passed_ms, MAX_SAMPLE_MS
-            )
+            rate = (commands - self._commands) * 1000 / min(passed_ms, MAX_SAMPLE_MS)
+            factor = HYSTERESIS_FACTOR if now_ms < self._hysteresis_until_ms else 1
+            self._is_busy = rate * factor >= BUSY_COMMANDS_PER_SECOND
+            if self._is_busy:
+                self._hysteresis_until_ms = now_ms + MAX_SAMPLE_MS
             self._commands, self._counted_ms = commands, now_ms
 
     def is_quiet(self) -> bool:

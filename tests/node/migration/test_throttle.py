@@ -78,6 +78,16 @@ def test_a_node_that_was_idle_for_an_hour_is_busy_as_soon_as_clients_come() -> N
     assert pace.is_quiet()
 
 
+def test_a_node_stays_busy_when_the_migration_slows_its_clients() -> None:
+    pace = MigrationThrottle(World().node.settings)
+    pace.sample(200, 1000)
+    assert pace.is_quiet()
+    pace.sample(300, 1100)
+    for step in range(1, 30):
+        pace.sample(300 + 20 * step, 1100 + 100 * step)
+        assert not pace.is_quiet()
+
+
 def test_follower_traffic_also_counts_as_busy(monkeypatch: pytest.MonkeyPatch) -> None:
     """Long migration steps on a follower delay its acknowledgements to the leaders."""
     fleet = fleet_of_four()
