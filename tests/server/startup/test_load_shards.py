@@ -21,7 +21,7 @@ def test_values_are_cached_only_if_memory_is_left(
     world.connect().pipeline(*[f"SETRANGE k{number} 9999 v" for number in range(20)], "SAVE")
     world.finish()
     storages = {
-        group: SimpleNamespace(load=lambda _, cache_bytes, image=image: image.load(cache_bytes=cache_bytes))
+        group: SimpleNamespace(load_at_startup=lambda _, cache_bytes, image=image: image.load(cache_bytes=cache_bytes))
         for group, image in world.images.items()
     }
     monkeypatch.setattr(capacity, "free_bytes", lambda _: free_bytes)
