@@ -79,7 +79,7 @@ MIGRATION_MUTATIONS = (
         ("keyspace/flush.py", "elif self._slots and key not in self.saved and", "elif False and"),
     ), shards=2, only="cutover", profiles="light migrations idle rare-flushes"),
     Mutation("checkpoint-of-changes", "an image that starts from a checkpoint gets only the changed keys", (
-        ("node/replica/flusher.py", "self._shard.keyspace.dirty_all()\n        return writer", "return writer"),
+        ("node/replica/flusher.py", "self._shard.keyspace.rewrite_all()\n        return writer", "return writer"),
     ), shards=2, only="move new_shard flush"),
     Mutation("any-epoch-will-do", "a leader accepts requests routed with a stale ownership epoch", (
         ("node/forwarding/request_handler.py", " and not closed and request.epoch >= ownership.epoch:",
