@@ -31,6 +31,7 @@ from redraft.node.migration import payload_elision
 from redraft.node.migration.payload_elision import Origin
 from redraft.node.transport import clock_messages, handshake, outbox, slowlog_messages, watermarks
 from redraft.node.transport.clock_messages import ClockReport, ShardClockReport
+from redraft.node.transport.eviction_messages import EvictionReply, EvictionRequest, EvictionStatus
 from redraft.node.transport.handshake import Introduction
 from redraft.node.transport.outbox import Answer, Frame, Interrupt, KeyUses, Published, ReadIndex, Request
 from redraft.node.transport.slowlog_messages import SlowClient, SlowCommand, SlowThreshold
@@ -84,7 +85,8 @@ RECORDS: list[msgspec.Struct] = [
     AppendReply(ONE, TWO, TERM, AT, 1), Heartbeat(ONE, TWO, TERM, AT, 1), HeartbeatReply(ONE, TWO, TERM, 1),
     InstallSnapshot(ONE, TWO, TERM, SnapshotMeta(AT, TERM), 1), TimeoutNow(ONE, TWO, TERM), ENTRY, HardState(),
     ConfState((ONE, TWO)), SnapshotMeta(AT, TERM), CHANGE, ConfChange((CHANGE,)),
-    Introduction("life"),
+    Introduction("life"), EvictionStatus(), EvictionReply(FIRST_SHARD_GROUP, 1, 2, 3),
+    EvictionRequest(FIRST_SHARD_GROUP, 1, 2, 3, False, [(0, b"key")], 4),
     Frame(), Request(1, 2, 0, 3, b"*1\r\n$4\r\nPING\r\n"), Answer(1, 2, b"+OK\r\n"), Interrupt(1, 2, True),
     ReadIndex(1, AT), ClockReport(1, 2), ShardClockReport(FIRST_SHARD_GROUP, 1, 2), KeyUses(0, [b"key"], [1]),
     Published(False, b"x", b"y"), SlowThreshold(1), SlowCommand(1, [b"GET", b"k"], 2, 3), SlowClient(1, b"a:1", b"me"),

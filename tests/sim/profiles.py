@@ -68,6 +68,7 @@ PROFILES: dict[str, dict[str, Any]] = {
     "late-decisions": {"commit_steps": ("Decide",), "commit_faults": ("delay", "crash")},
     "lock-crashes": {"commit_steps": ("Granted",), "commit_faults": ("crash",)},
     "deposed-holders": {"commit_steps": ("Submit READ",), "commit_faults": ("freeze",)},
+    "eviction": {"evicts": True, "shard_counts": (2, 3, 4)},
     "upgrade": {"upgrade": True},
     "relaxed-pipelines": {"relaxed_pipelines": True},
     "one-node": {"nodes": 1},

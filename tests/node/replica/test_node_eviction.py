@@ -7,6 +7,7 @@ from unittest import mock
 
 import pytest
 
+from redraft.keyspace.cache.cold import ColdStore
 from redraft.node.replica.eviction_peers import EvictionPeers
 from redraft.node.replica.node_eviction import NodeEviction
 from redraft.slots import key_slot
@@ -207,3 +208,52 @@ def test_before_all_nodes_are_upgraded_each_leader_evicts_its_share() -> None:
         limit_to(fleet, 30)
         new, old, *_ = counts(fleet)
         assert 12 < new == old <= 15  # each leader applies its own evictions before it sees those of the other
+
+
+def test_every_kind_of_read_counts_as_a_use_on_all_replicas() -> None:
+    fleet = old_and_new()
+    fleet.pass_time(3000)
+    old, new = ([f"{TAGS[shard]}{number}" for number in range(7)] for shard in (1, 0))
+    script = "EVAL return{redis.call('GET',KEYS[1]),redis.call('GET',KEYS[2])} 2"
+    ask(fleet, f"MGET {old[0]} {new[0]}")
+    ask(fleet, "MULTI", f"GET {old[1]}", f"SET {new[1]} v", "EXEC")
+    ask(fleet, "MULTI", f"GET {old[2]}", f"SET {old[3]} v", "EXEC")
+    ask(fleet, f"{script} {old[4]} {new[4]}", f"{script} {old[5]} {old[5]}")
+    for world in fleet.worlds.values():
+        shard_ctx = world.node.shards[1]
+        uses, database = shard_ctx.key_accesses.uses, shard_ctx.shard.keyspace.databases[0]
+        assert uses is not None
+        assert [uses.idle_s(database, key.encode()) for key in old] == [0] * 6 + [3]
+
+
+@pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-random", "volatile-lfu", "volatile-ttl"])
+def test_cold_values_count_against_the_limit_and_are_evicted_unread(policy: str) -> None:
+    world = FourShardWorld(maxmemory_policy=policy, notify_keyspace_events="Ee")
+    client, quota = world.connect(), world.node.shards[0].memory_quota
+    client.pipeline(*sets(0, 10, " EX 999"))
+    for number in range(10):
+        client.pipeline(f"HSET {TAGS[1]}{number} field {VALUE}", f"EXPIRE {TAGS[1]}{number} 999")
+    used = quota.used_bytes()[0]
+    world.node.flush()
+    world.finish()
+    world.node.value_cache.set_limit(1)
+    world.finish()
+    assert sum(each.shard.keyspace.databases[0].cold_bytes() for each in world.node.shards) > 0.9 * used
+    with mock.patch.object(ColdStore, "read") as read:
+        client(f"CONFIG SET maxmemory {used * 11 // 40}")
+        assert client("DBSIZE") == 5
+    read.assert_not_called()
+
+
+def test_keys_unused_since_a_restart_go_before_newer_keys() -> None:
+    world = FourShardWorld(maxmemory_policy="allkeys-lru")
+    world.connect().pipeline(*sets(1, 20))
+    world.node.flush()
+    world.finish()
+    world.restart()
+    world.advance(1000)
+    client = world.connect()
+    client.pipeline(*sets(0, 20))
+    world.advance(1000)
+    client(f"CONFIG SET maxmemory {world.node.shards[0].memory_quota.used_bytes()[0] * 6 // 10}")
+    assert len(client(f"KEYS {TAGS[0]}*")) == 20
