@@ -29,7 +29,7 @@ from redraft.keyspace.keyspace import KeyspaceMeta
 from redraft.keyspace.waiters import Waiter
 from redraft.node.migration import payload_elision
 from redraft.node.migration.payload_elision import Origin
-from redraft.node.transport import clock_messages, handshake, outbox, slowlog_messages, watermarks
+from redraft.node.transport import clock_messages, eviction_messages, handshake, outbox, slowlog_messages, watermarks
 from redraft.node.transport.clock_messages import ClockReport, ShardClockReport
 from redraft.node.transport.eviction_messages import EvictionReply, EvictionRequest, EvictionStatus
 from redraft.node.transport.handshake import Introduction
@@ -67,7 +67,7 @@ from redraft.values.thresholds import Thresholds
 MODULES = (
     messages, membership, handshake, outbox, changes, records, table, metadata_group, keyspace, waiters, thresholds,
     shard, image_records, snapshots, snapshot_files, watermarks, clock_messages, slowlog_messages, bulk,
-    payload_elision,
+    payload_elision, eviction_messages,
 )  # fmt: skip
 NOT_SENT = {messages.Message, metadata_group.ProposalResult}
 """Excluded types: one is only a base class, and one never leaves its process."""

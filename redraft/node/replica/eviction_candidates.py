@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 from heapq import merge
+from itertools import repeat
 from operator import itemgetter
 
 from redraft.keyspace.database import Database
@@ -20,7 +21,7 @@ from redraft.slots import key_slot
 
 POOL_KEYS = 16
 """How many candidates the pool keeps beyond those of the current sample (EVPOOL_SIZE)."""
-EVICTIONS_PER_SAMPLE = 8
+EVICTIONS_PER_SAMPLE = 16
 """Keys are sampled for this many evictions at once, which is faster."""
 MAX_SKIPPED_KEYS = 4096
 """How many duplicates are skipped in search of a candidate."""
@@ -90,13 +91,14 @@ class EvictionCandidates:
         yield from merge(*[deadlines(*each) for each in databases.items() if each[1].deadlines], key=itemgetter(1))
 
     def _by_sampling(self, taken: Collection[DbKey], duplicates: frozenset[int]) -> Iterator[tuple[DbKey, int]]:
+        fresh: Collection[DbKey] = ()
         while True:
             if self._until_sample <= 0 or not self._pool:
-                self._sample(taken, duplicates)
+                fresh = self._sample(taken, duplicates)
                 if not self._pool:
                     return
             db_key, rank = self._pool[-1]
-            if db_key not in taken and self._is_current(db_key, rank):
+            if db_key not in taken and (db_key in fresh or self._is_current(db_key, rank)):
                 yield db_key, rank
             self._pool.pop()
             self._until_sample -= 1
@@ -109,24 +111,24 @@ class EvictionCandidates:
             return False
         return self._ranks(database, [key])[0] <= rank
 
-    def _sample(self, taken: Collection[DbKey], duplicates: frozenset[int]) -> None:
-        """Add a sample of each database to the pool."""
+    def _sample(self, taken: Collection[DbKey], duplicates: frozenset[int]) -> Collection[DbKey]:
+        """Add a sample of each database to the pool, and return the sampled keys."""
         self._accesses.refresh()
-        pool = dict(self._pool)
+        sample: dict[DbKey, int] = {}
         wanted = EVICTIONS_PER_SAMPLE * self._node.settings.maxmemory_samples
-        for number, database in self._shard.keyspace.databases.items():
-            count = self._count_in(database)
-            drawn = self._draw(database, min(wanted, 2 * count)) if count else []
-            keys = [key for key in drawn if (number, key) not in taken]
+        databases = [each for each in self._shard.keyspace.databases.items() if self._count_in(each[1])]
+        for number, database in databases:
+            keys = self._draw(database, min(wanted, 2 * self._count_in(database)))
             if duplicates:
                 keys = [key for key in keys if key_slot(key) not in duplicates]
-            pool.update(zip([(number, key) for key in keys], self._ranks(database, keys), strict=True))
-        candidates = list(pool.items())
-        if len(self._shard.keyspace.databases) > 1:
+            sample.update(zip(zip(repeat(number), keys), self._ranks(database, keys), strict=True))
+        candidates = [each for each in (dict(self._pool) | sample).items() if each[0] not in taken]
+        if len(databases) > 1:
             self._node.random.shuffle(candidates)  # equal ranks must not favor a database
         candidates.sort(key=itemgetter(1))
         self._pool = candidates[: POOL_KEYS + EVICTIONS_PER_SAMPLE][::-1]
         self._until_sample = EVICTIONS_PER_SAMPLE
+        return sample
 
     def _draw(self, database: Database, count: int) -> list[bytes]:
         random, uses = self._node.random, self._accesses.uses
