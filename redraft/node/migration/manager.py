@@ -109,7 +109,7 @@ class MigrationManager:
         node = self._node
         urgencies = [self.progress[number].urgency for number in self._operations]
         urgency = max([0, *[each for each in urgencies if each < MAX_URGENCY]])
-        unanswered = max([0, *[each.count_unanswered() for each in self._operations.values()]])
+        unanswered = sum([each.count_unanswered() for each in (*self._operations.values(), *self._clearing.values())])
         self._throttle.record_work(node.statistics.tick_us, node.steady_ms)
         return self._throttle.try_acquire(node.steady_ms, urgency, unanswered)
 

@@ -1,8 +1,8 @@
 """Throttles slot migration in favor of client traffic.
 
 Copying keys and deleting leftovers can saturate every replica's CPU and delay clients. So a busy node does one step of
-about a millisecond at a time, and pauses for at least `move-rest`. The pause extends, up to `MAX_REST_MS`, while the
-event loop has no idle time or earlier chunks are unanswered. A lightly loaded node is not throttled.
+a few milliseconds at a time, at least `move-rest` apart. The interval grows, up to `MAX_REST_MS`, with the time that a
+step takes to commit, and while the event loop has no idle time. A lightly loaded node is not throttled.
 
 After the initial copy, a migration must outpace client writes. Its urgency rises with each round that fails to halve
 the remaining changes, and each level halves the pause.
@@ -30,8 +30,9 @@ STEP_IDLE_US = 500
 """The idle time of the event loop that each step requires."""
 MAX_IDLE_US = 8 * STEP_IDLE_US
 """Older idle time is forgotten."""
-BUSY_UNANSWERED = 2
-"""The number of chunks that a busy node keeps in flight. More would queue up in front of clients' writes."""
+ROUND_TRIPS = 2
+"""The interval between steps, in round trips of the last one. Slow disks and peers lengthen the round trip, but leave
+the local event loop idle."""
 MAX_URGENCY = 64
 """The urgency at which a migration is not throttled."""
 
@@ -43,6 +44,8 @@ class MigrationThrottle:
         self._settings = settings
         self._is_busy = False
         self._commands = self._counted_ms = self._began_ms = self._hysteresis_until_ms = 0
+        self._round_trip_ms = 0
+        self._is_in_flight = False
         self._idle_us = self._total_idle_us = 0
         """The idle time that no step has used yet, and the running total at the last `record_work`."""
 
@@ -71,11 +74,15 @@ class MigrationThrottle:
         """Return whether the next step may run now, and if so start a new interval."""
         rest_ms = self._settings.move_rest if self._is_busy else 0
         has_idle_time = self._idle_us >= STEP_IDLE_US
-        if rest_ms and (not has_idle_time or unanswered >= BUSY_UNANSWERED):
-            rest_ms = max(rest_ms, MAX_REST_MS)
+        if self._is_in_flight:
+            self._round_trip_ms = now_ms - self._began_ms
+        self._is_in_flight = unanswered > 0
+        if rest_ms:
+            wanted_ms = ROUND_TRIPS * self._round_trip_ms if has_idle_time and not unanswered else MAX_REST_MS
+            rest_ms = max(rest_ms, min(MAX_REST_MS, wanted_ms))
         if now_ms < self._began_ms + (rest_ms >> urgency):
             return False
-        self._began_ms = now_ms
+        self._began_ms, self._round_trip_ms = now_ms, 0
         if has_idle_time:
             self._idle_us -= STEP_IDLE_US
         return True

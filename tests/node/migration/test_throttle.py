@@ -41,6 +41,17 @@ def test_a_busy_node_migrates_in_its_idle_time(move_rest: int, idle_percent: int
     assert sum(acquired[-1200:]) == steps
 
 
+@pytest.mark.parametrize(("commit_ms", "interval_ms"), [(2, 4), (10, 20), (45, 60)])
+def test_slow_commits_lengthen_the_interval(commit_ms: int, interval_ms: int) -> None:
+    pace, steps = MigrationThrottle(World().node.settings), [0]
+    pace.sample(5000, 1000)
+    for now_ms in range(1000, 1300):
+        pace.record_work(0, now_ms)
+        if pace.try_acquire(now_ms, unanswered=int(now_ms < steps[-1] + commit_ms)):
+            steps.append(now_ms)
+    assert steps[-1] - steps[-2] == interval_ms
+
+
 def test_a_migration_speeds_up_until_it_outpaces_client_writes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
