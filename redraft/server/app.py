@@ -242,7 +242,7 @@ class App:
         def add_staging(shard_ctx: ShardContext) -> None:
             group = shard_ctx.shard.group
             place = stagings[group] = SnapshotStaging(node, shard_ctx, storages[group])
-            shard_ctx.flushed.subscribe(place.tidy)
+            shard_ctx.flushed.subscribe(place.tidy, partial(self._process.on_flushed, node))
 
         for shard_ctx in node.shards:
             add_staging(shard_ctx)

@@ -83,6 +83,8 @@ class SystemProcess:
         self._awaits_sort = False
         """Whether keys were still unsorted at the last trim; sorting them frees more memory."""
         self._full_trim_due_ms = 0
+        self._awaits_pause = False
+        """Whether the keys have grown or shrunk a lot since all writes were last flushed."""
         self._shrink_cursor = 0
         """Start index of the last batch of shrunk shards."""
         self._round_robin = RoundRobin()
@@ -138,6 +140,15 @@ class SystemProcess:
         except StorageError as error:
             log.warning("could not release the log's write buffers: %s", error)
         trim()
+
+    def on_flushed(self, node: Node) -> None:
+        """Trim once a load has ended and is flushed, since its log buffers and dirty sets will not be reused."""
+        if self._awaits_pause and not any(
+            shard_ctx.flusher.in_progress or shard_ctx.shard.keyspace.dirty_keys() for shard_ctx in node.awake
+        ):
+            self._awaits_pause, self._awaited_flush = False, 0
+            self._store.clear_cache()
+            node.jobs.add(self.trim_memory, lambda: None)
 
     def disk_free_percent(self) -> float:
         """Return the free percentage of the data disk."""
@@ -217,6 +228,7 @@ class SystemProcess:
         if has_shrunk or held - self._trimmed_at_bytes >= max(TRIM_AFTER_GROWTH_BYTES, held // 8):
             dirtiest = max(node.shards, key=lambda shard_ctx: shard_ctx.shard.keyspace.unwritten_bytes())
             self._awaited_shard, self._awaited_flush = dirtiest.shard_index, dirtiest.flusher.flushes + 1
+            self._awaits_pause = True
             self._awaits_sort = any(keyspace.has_index_backlog() for keyspace in keyspaces)
         elif 0 < self._awaited_flush <= node.shards[self._awaited_shard].flusher.flushes:
             self._awaited_flush = 0

@@ -86,3 +86,18 @@ def test_a_disk_error_while_releasing_memory_is_not_fatal(tmp_path: Path, caplog
     store.flush_memtables.side_effect = StorageError("the disk is full")
     SystemProcess(Settings(dir=str(tmp_path)), [], store, Mock(), 0).trim_memory()
     assert "could not release the log's write buffers: the disk is full" in caplog.text
+
+
+def test_memory_is_released_once_when_a_load_is_flushed(tmp_path: Path) -> None:
+    world, store = World(), Mock()
+    client = world.connect()
+    process = SystemProcess(Settings(dir=str(tmp_path)), [], store, Mock(), 0)
+    world.node.shards[0].flushed.subscribe(lambda: process.on_flushed(world.node))
+    for size in (TRIM_AFTER_SHRINK_BYTES, 1):
+        client("APPEND", "k", "x" * size)
+        process.sample(world.node)
+        client.ask("SAVE")
+        world.finish()
+        assert client.replies() == [b"OK"]
+        store.flush_memtables.assert_called_once()
+        assert not process.sample(world.node)

@@ -9,6 +9,7 @@ from redraft.config.options import BY_NAME, OPTIONS
 from redraft.config.scalar_types import Bool, Enum, Secret
 from redraft.config.settings import Settings, help_text
 from redraft.server.app import App
+from redraft.server.system.allocator import use_one_arena
 from redraft.server.system.logs import start_logging
 
 _HEAD = """\
@@ -57,6 +58,7 @@ def run(words: list[str]) -> int:
     check_config.validate(settings)
     if settings.processes != 1:
         return run_processes(settings)
+    use_one_arena()
     with start_logging(settings):
         return App(settings).run()
 

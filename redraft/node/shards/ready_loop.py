@@ -171,7 +171,8 @@ class ReadyLoop:
     def _may_sort_keys(self) -> bool:
         """Whether there are unsorted keys and input has been idle long enough not to delay a busy client."""
         is_quiet = self._node.clock.monotonic_ns() - self._last_input_ns >= QUIET_NS
-        return is_quiet and self._shard.keyspace.has_index_backlog()
+        # A flush goes first: index lists allocated among its temporary ones would keep their memory from being freed.
+        return is_quiet and not self._flusher.in_progress and self._shard.keyspace.has_index_backlog()
 
     def wants_tick(self) -> bool:
         """Whether another tick should follow at once."""
